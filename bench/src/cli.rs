@@ -11,6 +11,7 @@ use crate::engines::args::{BigArgs, EnginesArgs};
 use crate::generator::value::ValueSize;
 use crate::generator::workload::Distribution;
 use crate::growth::GrowthArgs;
+use crate::interference::InterferenceArgs;
 use crate::kubernetes::KubernetesArgs;
 use crate::leases::args::LeasesArgs;
 use crate::new_engine::NewEngineArgs;
@@ -78,6 +79,12 @@ pub(crate) enum Command {
     /// Measure the latency of puts before, during and after a compaction and a vacuum.
     #[command(after_help = "Example: varve-bench upkeep --clients 64 --conns 8 --rate 5000")]
     Upkeep(UpkeepArgs),
+    /// Measure how long the requests of a small, steady load wait beside big jobs.
+    ///
+    /// Backups, mass deletions, compaction, defrag, a stop, a crash and an overload, each on all
+    /// stores. Takes about three minutes for each store.
+    #[command(after_help = "Example: varve-bench interference etcd varve --plots plots")]
+    Interference(InterferenceArgs),
     /// Measure leases and locks: memory, keep-alives, expiries, new leaders, and the effect on puts.
     ///
     /// Starts a cluster of its own. Fails if a lease ends early.

@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 use varve_harness::files::temporary_folder;
-use varve_harness::process::{NodeFlags, Signal, free_ports, log_tail, send_signal, start_logged};
+use varve_harness::process::{
+    NodeFlags, Signal, ended, free_ports, log_tail, send_signal, start_logged,
+};
 use varve_harness::{Error, Result, http};
 
 use crate::cli::{SpawnArgs, TargetKind};
@@ -182,6 +184,16 @@ impl Cluster {
         }
     }
 
+    /// Stops one node after the other with SIGTERM. Returns whether each ended within `limit`.
+    pub(crate) async fn terminate(&mut self, limit: Duration) -> bool {
+        let mut have_ended = true;
+        for node in &mut self.nodes {
+            send_signal(&node.child, Signal::TERM);
+            have_ended &= ended(&mut node.child, limit).await.is_some();
+        }
+        have_ended
+    }
+
     /// Kills all nodes and starts them again. Returns the time from their start until they are healthy.
     pub(crate) async fn crash(&mut self) -> Result<Duration> {
         for endpoint in self.endpoints() {
@@ -230,7 +242,7 @@ impl Cluster {
                     let seconds = HEALTH_TIMEOUT.as_secs();
                     return Err(node.failed(&format!("is not healthy after {seconds} s ({last})")));
                 }
-                tokio::time::sleep(Duration::from_millis(50)).await;
+                tokio::time::sleep(Duration::from_millis(10)).await;
             }
         }
         Ok(())

@@ -8,6 +8,7 @@
 //!   watchers get a change.
 //! - `kubernetes` runs `compare` and `watch` with the load of an API server, and prints one table.
 //! - `growth` measures stores of several sizes, and the bytes that their disk writes.
+//! - `interference` measures a small, steady load beside big jobs. `ballast` has their keys.
 //! - `paper` runs the commands of a page in `papers/`, and compares old and new figures.
 //! - `generator` makes the load, checks every answer, and reads everything back at the end.
 //! - `target` speaks the protocols of the systems under test, and `peers` starts those that are not
@@ -16,6 +17,7 @@
 //!   starts a new one.
 //! - `torture` is a crate of its own. It shares `varve-harness` with this one.
 
+mod ballast;
 mod builds;
 mod cli;
 mod cluster;
@@ -23,6 +25,7 @@ mod compare;
 pub mod engines;
 mod generator;
 mod growth;
+mod interference;
 mod kubernetes;
 mod leases;
 mod load;
@@ -74,6 +77,7 @@ pub fn main() -> ExitCode {
             Command::Leases(args) => leases::run(args).await,
             Command::Kubernetes(args) => kubernetes::run(&args).await,
             Command::Growth(args) => growth::run(&args).await,
+            Command::Interference(args) => interference::run(&args).await,
             Command::Watch(args) => watch::run(args).await,
             #[cfg(feature = "torture")]
             Command::Torture(args) => varve_torture::run(args).await,

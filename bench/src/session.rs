@@ -3,7 +3,8 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use varve_harness::interrupt::{interrupted, unless_interrupted};
 use varve_harness::{Error, Result};
@@ -15,12 +16,17 @@ use crate::generator::progress::{self, Progress, Total};
 use crate::generator::verify::{Baseline, Verdict, verify};
 use crate::generator::{Control, Memory, Phase, Work, run_phase};
 use crate::report;
-use crate::target::Admin;
+use crate::target::{Admin, Chore};
 
 /// etcd 3.4 drops the buffer of a burst of writes at the second commit after it.
 const SETTLE_ROUNDS: usize = 3;
 /// Longer than etcd's commit interval of 100 ms.
 const SETTLE_PAUSE: Duration = Duration::from_millis(250);
+
+/// No job beside a load takes this long.
+const LONGEST_JOB: Duration = Duration::from_secs(24 * 3600);
+/// How long a load may take for the operations that were due during a job.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// One cluster under load.
 pub(crate) struct Session {
@@ -105,6 +111,41 @@ impl Session {
         Ok(counts)
     }
 
+    /// Traces puts and gets at the rate of `shape` for as long as `job` runs. Operations that were due
+    /// by then are still sent, so that a pause at the end counts in full.
+    pub(crate) async fn beside<T>(
+        &mut self,
+        shape: &LoadShape,
+        job: impl Future<Output = Result<T>>,
+    ) -> Result<(Counts, T)> {
+        self.fill(shape).await?;
+        let mut shape = shape.clone();
+        (shape.warmup, shape.duration) = (Duration::ZERO, LONGEST_JOB);
+        let phase = Phase {
+            target: self.target,
+            endpoints: self.loaded.clone(),
+            shape,
+            work: Work::Measure(OpMix::Mixed),
+            is_traced: true,
+        };
+        let control = Arc::new(Control::default());
+        let job = async {
+            let started = Instant::now();
+            let done = job.await;
+            let (due, ended) = (started.elapsed().as_secs_f64(), Instant::now());
+            let answered =
+                || control.done.load(Ordering::Relaxed) + control.failed.load(Ordering::Relaxed);
+            while (answered() as f64) < due * phase.shape.rate && ended.elapsed() < CATCH_UP_TIMEOUT
+            {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+            control.stop();
+            done
+        };
+        let (counts, done) = tokio::join!(run_phase(&phase, &mut self.memory, &control), job);
+        Ok((counts?, done?))
+    }
+
     /// Waits until the cluster has finished its work for the last phase, so that the next one
     /// does not pay for it.
     pub(crate) async fn settle(&self) -> Result<()> {
@@ -165,6 +206,7 @@ impl Session {
             endpoints: self.loaded.clone(),
             shape: shape.clone(),
             work,
+            is_traced: false,
         };
         let control = Arc::new(Control::default());
         let mut progress = Progress::new(format!("{} {label}", self.target.name()), total);
@@ -209,7 +251,8 @@ async fn keep_compacting(
         let revision = admin.range(b"compact", b"", 1).await?.revision;
         // Compacting the same revision twice is an error.
         if revision > compacted {
-            admin.compact(revision).await?;
+            let physical = false;
+            admin.perform(Chore::Compact { revision, physical }).await?;
             compacted = revision;
         }
     }

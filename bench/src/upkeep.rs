@@ -3,33 +3,26 @@
 use std::time::{Duration, Instant};
 
 use serde_json::json;
-use tokio::task::JoinSet;
-use varve_client::{Client, ClientConfig};
 use varve_harness::files::write_json;
 use varve_harness::http::Metrics;
 use varve_harness::interrupt::unless_interrupted;
 use varve_harness::machine::Machine;
 use varve_harness::process::varve_binary;
 use varve_harness::{Error, Result};
-use varve_types::{CompactionRequest, DeleteRangeRequest, PutRequest};
 
+use crate::ballast::Ballast;
 use crate::cli::{LoadShape, OpMix, TargetKind, UpkeepArgs};
 use crate::cluster::Cluster;
 use crate::generator::counts::Counts;
 use crate::report::{self, Run, grouped};
 use crate::session::Session;
+use crate::target::{Admin, Chore};
 
-/// Ballast is extra data that is deleted later, so that a vacuum has space to free. Its keys
-/// start with this, unlike those of the load.
-const BALLAST: &[u8] = b"\x7fballast/";
 const BALLAST_VALUE_BYTES: usize = 1024;
-const BALLAST_TASKS: usize = 64;
 /// Number of requests that delete the ballast, so that none of them is large.
-const BALLAST_PARTS: usize = 256;
+const BALLAST_PARTS: u32 = 256;
 /// How long the file may take to get shorter.
 const VACUUM_TIMEOUT: Duration = Duration::from_secs(60);
-/// Long, because a command may wait behind a saturating load.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// One measurement of puts.
 struct Measurement {
@@ -48,20 +41,19 @@ pub(crate) async fn run(args: UpkeepArgs) -> Result<bool> {
     let machine = Machine::describe(Some(cluster.path()));
     report::print_machine(&machine, &args.shape);
     let endpoints = cluster.endpoints();
-    let config = ClientConfig {
-        command_timeout: COMMAND_TIMEOUT,
-        ..ClientConfig::default()
+    let ballast = Ballast {
+        target: TargetKind::Varve,
+        endpoint: endpoints[0].clone(),
+        value_size: BALLAST_VALUE_BYTES,
     };
-    let client = Client::new(&endpoints, config).map_err(|error| failed(&endpoints, error))?;
     let mut upkeep = Upkeep {
-        session: Session::open(TargetKind::Varve, endpoints.clone(), &args.shape, false).await?,
-        client,
-        endpoints,
+        session: Session::open(TargetKind::Varve, endpoints, &args.shape, false).await?,
+        ballast,
         args: &args,
         measurements: Vec::new(),
     };
     unless_interrupted(upkeep.make_history()).await?;
-    unless_interrupted(upkeep.write_ballast()).await?;
+    unless_interrupted(upkeep.ballast.write(0..upkeep.ballast_keys(), 0)).await?;
     upkeep.session.settle().await?;
     upkeep.measure("before").await?;
     let compacted = upkeep.compaction().await?;
@@ -123,24 +115,15 @@ struct Vacuum {
 
 struct Upkeep<'a> {
     session: Session,
-    client: Client,
-    endpoints: Vec<String>,
+    ballast: Ballast,
     args: &'a UpkeepArgs,
     measurements: Vec<Measurement>,
 }
 
-fn failed(endpoints: &[String], error: impl std::fmt::Display) -> Error {
-    Error::failed(endpoints.join(","), error)
-}
-
 impl Upkeep<'_> {
-    fn failed(&self, error: impl std::fmt::Display) -> Error {
-        failed(&self.endpoints, error)
-    }
-
     async fn revision(&self) -> Result<i64> {
-        let status = self.client.status(&self.endpoints[0]).await;
-        Ok(status.map_err(|error| self.failed(error))?.header.revision)
+        let mut admin = Admin::connect(TargetKind::Varve, &self.ballast.endpoint).await?;
+        Ok(admin.range(b"revision", b"", 1).await?.revision)
     }
 
     /// Puts keys until the store has `--revisions`.
@@ -156,29 +139,8 @@ impl Upkeep<'_> {
         Ok(())
     }
 
-    async fn write_ballast(&self) -> Result<()> {
-        let keys = (self.args.ballast_mib << 20) / BALLAST_VALUE_BYTES;
-        let mut tasks = JoinSet::new();
-        for task in 0..BALLAST_TASKS {
-            let client = self.client.clone();
-            tasks.spawn(async move {
-                for number in (task..keys).step_by(BALLAST_TASKS) {
-                    let key = ballast_key(number % BALLAST_PARTS, number);
-                    let put = PutRequest {
-                        key: &key,
-                        value: &[number as u8; BALLAST_VALUE_BYTES],
-                        ..PutRequest::default()
-                    };
-                    client.put(&put).await?;
-                }
-                Ok::<_, varve_client::ClientError>(())
-            });
-        }
-        while let Some(done) = tasks.join_next().await {
-            done.map_err(|error| self.failed(error))?
-                .map_err(|error| self.failed(error))?;
-        }
-        Ok(())
+    fn ballast_keys(&self) -> u32 {
+        ((self.args.ballast_mib << 20) / BALLAST_VALUE_BYTES) as u32
     }
 
     async fn measure(&mut self, name: &'static str) -> Result<()> {
@@ -206,21 +168,16 @@ impl Upkeep<'_> {
     /// Compacts everything during a measurement, after its warm-up.
     async fn compaction(&mut self) -> Result<Compacted> {
         let revision = self.revision().await?;
-        let client = self.client.clone();
-        let warmup = self.args.shape.warmup;
+        let (ballast, warmup) = (&self.ballast, self.args.shape.warmup);
         let compact = async move {
             tokio::time::sleep(warmup).await;
-            let started = Instant::now();
-            let request = CompactionRequest {
-                revision,
-                physical: true,
-            };
-            let answer = client.compact(&request).await;
+            let (started, physical) = (Instant::now(), true);
+            let answer = ballast.perform(Chore::Compact { revision, physical }).await;
             answer.map(|_| started.elapsed())
         };
         let (counts, took) =
             tokio::join!(self.session.measure(OpMix::Put, &self.args.shape), compact);
-        let took = took.map_err(|error| self.failed(error))?;
+        let took = took?;
         self.note("during compaction", &counts?);
         Ok(Compacted {
             revisions: revision,
@@ -230,26 +187,17 @@ impl Upkeep<'_> {
 
     /// Deletes the ballast, compacts, and waits during a measurement until the file is shorter.
     async fn vacuum(&mut self) -> Result<Vacuum> {
+        let keys = self.ballast_keys().div_ceil(BALLAST_PARTS).max(1);
         for part in 0..BALLAST_PARTS {
-            let (key, range_end) = (ballast_part(part), ballast_part(part + 1));
-            let delete = DeleteRangeRequest {
-                key: &key,
-                range_end: &range_end,
-                ..DeleteRangeRequest::default()
-            };
-            let deleted = self.client.delete_range(&delete).await;
-            deleted.map_err(|error| self.failed(error))?;
+            self.ballast.delete(part * keys..(part + 1) * keys).await?;
         }
-        let revision = self.revision().await?;
-        let request = CompactionRequest {
-            revision,
-            physical: true,
-        };
-        let file_before = sizes(&self.endpoints[0]).await?.0;
+        let (revision, physical) = (self.revision().await?, true);
+        let endpoint = self.ballast.endpoint.clone();
+        let file_before = sizes(&endpoint).await?.0;
         let started = Instant::now();
-        let compacted = self.client.compact(&request).await;
-        compacted.map_err(|error| self.failed(error))?;
-        let endpoint = self.endpoints[0].clone();
+        self.ballast
+            .perform(Chore::Compact { revision, physical })
+            .await?;
         let shorter = async move {
             loop {
                 let (file, used) = sizes(&endpoint).await?;
@@ -263,7 +211,7 @@ impl Upkeep<'_> {
         let (counts, took) =
             tokio::join!(self.session.measure(OpMix::Put, &self.args.shape), shorter);
         self.note("during vacuum", &counts?);
-        let (file_after, used_after) = sizes(&self.endpoints[0]).await?;
+        let (file_after, used_after) = sizes(&self.ballast.endpoint).await?;
         Ok(Vacuum {
             file_before,
             file_after,
@@ -274,24 +222,12 @@ impl Upkeep<'_> {
 }
 
 /// Returns the length of a member's store file, and the bytes in use.
-async fn sizes(endpoint: &str) -> Result<(f64, f64)> {
+pub(crate) async fn sizes(endpoint: &str) -> Result<(f64, f64)> {
     let metrics = Metrics::read(endpoint).await?;
     Ok((
         metrics.get("etcd_mvcc_db_total_size_in_bytes")?,
         metrics.get("etcd_mvcc_db_total_size_in_use_in_bytes")?,
     ))
-}
-
-fn ballast_part(part: usize) -> Vec<u8> {
-    let mut key = BALLAST.to_vec();
-    key.extend_from_slice(&(part as u16).to_be_bytes());
-    key
-}
-
-fn ballast_key(part: usize, number: usize) -> Vec<u8> {
-    let mut key = ballast_part(part);
-    key.extend_from_slice(&(number as u64).to_be_bytes());
-    key
 }
 
 /// Prints the results and returns whether the goals were reached.

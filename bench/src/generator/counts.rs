@@ -1,12 +1,21 @@
-//! The counters of a generator thread. They take little memory, however long the run.
+//! The counters of a generator thread. Without a trace they take little memory, however long the run.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 
 /// Only this many different messages and examples are kept.
 const EXAMPLES: usize = 16;
+
+/// An operation that has its answer.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Sample {
+    pub(crate) due: Instant,
+    pub(crate) latency: Duration,
+    pub(crate) is_put: bool,
+    pub(crate) is_failed: bool,
+}
 
 /// Counters of one worker, or of several after [`Counts::merge`].
 #[derive(Debug)]
@@ -29,6 +38,8 @@ pub(crate) struct Counts {
     pub(crate) messages: BTreeMap<String, u64>,
     /// The first violations.
     pub(crate) examples: Vec<String>,
+    /// Every operation, if the phase is traced.
+    pub(crate) trace: Option<Vec<Sample>>,
 }
 
 impl Counts {
@@ -45,6 +56,7 @@ impl Counts {
             longest_pause: Duration::ZERO,
             messages: BTreeMap::new(),
             examples: Vec::new(),
+            trace: None,
         }
     }
 
@@ -67,6 +79,9 @@ impl Counts {
         }
         self.examples.extend(other.examples);
         self.examples.truncate(EXAMPLES);
+        if let Some(trace) = &mut self.trace {
+            trace.extend(other.trace.into_iter().flatten());
+        }
     }
 
     /// Returns the 95 % margin of the rate in percent, judging from its changes during the run. It

@@ -93,6 +93,8 @@ pub(crate) struct Phase {
     pub(crate) endpoints: Vec<String>,
     pub(crate) shape: LoadShape,
     pub(crate) work: Work,
+    /// Whether [`Counts::trace`] gets every operation.
+    pub(crate) is_traced: bool,
 }
 
 impl Phase {
@@ -247,6 +249,7 @@ async fn run_connections(
 
     let start = *control.start.get_or_init(Instant::now);
     let mut worker = plan.worker;
+    worker.counts.trace = phase.is_traced.then(Vec::new);
     let (mut window, mut deadline) = (None, None);
     if let Work::Measure(_) = phase.work {
         let measure_from = start + phase.shape.warmup;

@@ -6,7 +6,7 @@
 
 use std::time::Instant;
 
-use super::counts::Counts;
+use super::counts::{Counts, Sample};
 use super::ledger::Ledger;
 use super::operation::{Entry, NO_REVISION, Op, OpKind, Reply};
 use super::pace::Window;
@@ -201,6 +201,14 @@ impl Worker {
         slot.is_halfway = std::mem::take(&mut slot.then_writes) && !is_failed;
         slot.is_busy = slot.is_halfway;
         self.outstanding -= u64::from(!slot.is_halfway);
+        if let Some(trace) = &mut self.counts.trace {
+            trace.push(Sample {
+                due: slot.issued_at,
+                latency: now.duration_since(slot.issued_at),
+                is_put: matches!(slot.kind, OpKind::Put { .. }),
+                is_failed,
+            });
+        }
         let (key, floor) = (slot.key, slot.floor);
         match (slot.kind, reply) {
             (_, Reply::Failed(message)) => {

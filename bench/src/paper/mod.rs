@@ -23,7 +23,7 @@ use crate::report;
 /// The list of all pages, with their questions.
 const INDEX: &str = "papers/README.md";
 /// Runs before the commands of a page, so that they measure the code as it is.
-const BUILD: &str = "cargo build --release -p varve -p varve-etcd -p varve-bench";
+const BUILD: &str = "cargo build --release -p varve -p varve-etcd -p varvectl -p varve-bench";
 
 /// Arguments of `paper`.
 #[derive(Debug, Clone, Args)]

@@ -26,7 +26,7 @@ const MARKER: &str = "__RESULTS__";
 /// Arguments of `report`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ReportArgs {
-    /// Measure for three minutes instead of twenty, with fewer keys and wider margins.
+    /// Measure for four minutes instead of twenty-five, with fewer keys and wider margins.
     #[arg(long)]
     pub(crate) quick: bool,
     /// The page to write.
@@ -137,6 +137,7 @@ fn steps(quick: bool) -> Vec<Step> {
         );
         steps.push(Step::new("sizes", seconds * 2.0 + 4.0 + fill, &arguments));
     }
+    steps.push(interference(quick, is_there(&TargetKind::Etcd)));
     let (keys, rest) = match quick {
         true => (50_000, 0),
         false => (1_000_000, 5),
@@ -149,6 +150,22 @@ fn steps(quick: bool) -> Vec<Step> {
     let engines = engines::stores::names().len() as f64;
     steps.push(Step::new("engines", each * engines, &arguments));
     steps
+}
+
+fn interference(quick: bool, has_etcd: bool) -> Step {
+    let (seconds, flags) = match quick {
+        true => (15.0, "--keys 50000 --before 1s --jobs snapshot,delete"),
+        false => (180.0, "--keys 500000"),
+    };
+    let (seconds, systems) = match has_etcd {
+        true => (seconds * 2.0, "etcd varve"),
+        false => (seconds, "varve"),
+    };
+    Step::new(
+        "interference",
+        seconds,
+        &format!("interference {systems} {flags}"),
+    )
 }
 
 /// Runs the suite and writes the page. Returns whether all steps succeeded.

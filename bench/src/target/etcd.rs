@@ -16,14 +16,14 @@ use http::{HeaderMap, Method, Request, Version};
 use prost::Message;
 use varve_client::tls::Stream as Socket;
 use varve_etcd_api::{
-    CompactionRequest, Compare, CompareField, EmptyRequest, Enum, LeaseGrantRequest,
-    LeaseGrantResponse, LeaseIdRequest, PutRequest, PutResponse, RangeRequest, RangeResponse,
+    CompactionRequest, Compare, CompareField, DeleteRangeRequest, EmptyRequest, EmptyResponse,
+    Enum, LeaseGrantRequest, LeaseIdRequest, PutRequest, PutResponse, RangeRequest, RangeResponse,
     RequestOp, StatusResponse, TxnRequest, TxnResponse,
 };
 use varve_harness::http::authority;
 
-use super::Page;
 use super::wire::{Answers, Ready};
+use super::{Chore, LEASE_SECONDS, Page};
 use crate::generator::BACK_OFF;
 use crate::generator::operation::{Entry, Op, OpKind, Reply};
 use crate::generator::pace::Pace;
@@ -32,12 +32,13 @@ use crate::generator::value::KEYS_END;
 
 pub(crate) const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
+const DELETE_RANGE: &str = "/etcdserverpb.KV/DeleteRange";
+const DEFRAGMENT: &str = "/etcdserverpb.Maintenance/Defragment";
 const TXN: &str = "/etcdserverpb.KV/Txn";
 const COMPACT: &str = "/etcdserverpb.KV/Compact";
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 const LEASE_GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
 const LEASE_REVOKE: &str = "/etcdserverpb.Lease/LeaseRevoke";
-const LEASE_SECONDS: i64 = 60;
 const WINDOW: u32 = 16 << 20;
 
 /// The message in the answer to a call.
@@ -191,17 +192,40 @@ impl Link {
             .is_some_and(|header| header.member_id == answer.leader))
     }
 
-    pub(crate) async fn compact(&mut self, revision: i64) -> Result<(), String> {
-        let request = self.request(COMPACT)?;
-        self.call(
-            &request,
-            framed(&CompactionRequest {
-                revision,
-                physical: false,
-            }),
-        )
-        .await?;
-        Ok(())
+    pub(crate) async fn perform(&mut self, chore: Chore<'_>) -> Result<i64, String> {
+        let (path, body) = match chore {
+            Chore::Put { pairs, lease } => {
+                let mut txn = TxnRequest::default();
+                for (key, value) in pairs {
+                    let mut op = RequestOp::default();
+                    let put = op.request_put.get_or_insert_default();
+                    (put.key, put.value, put.lease) =
+                        (key.clone().into(), value.clone().into(), lease);
+                    txn.success.push(op);
+                }
+                (TXN, framed(&txn))
+            }
+            Chore::Delete { from, end } => {
+                let delete = DeleteRangeRequest {
+                    key: Bytes::copy_from_slice(from),
+                    range_end: Bytes::copy_from_slice(end),
+                    prev_kv: false,
+                };
+                (DELETE_RANGE, framed(&delete))
+            }
+            Chore::Compact { revision, physical } => {
+                (COMPACT, framed(&CompactionRequest { revision, physical }))
+            }
+            Chore::Grant(id) => {
+                let ttl = LEASE_SECONDS;
+                (LEASE_GRANT, framed(&LeaseGrantRequest { id, ttl }))
+            }
+            Chore::Revoke(id) => (LEASE_REVOKE, framed(&LeaseIdRequest { id })),
+            Chore::Defragment => (DEFRAGMENT, framed(&EmptyRequest {})),
+        };
+        let answer = self.call(&self.request(path)?, body).await?;
+        let answer = EmptyResponse::decode(answer).map_err(|error| error.to_string())?;
+        Ok(answer.header.map_or(0, |header| header.revision))
     }
 
     /// Grants a lease and revokes it.
@@ -210,17 +234,9 @@ impl Link {
     /// only when a later batch writes something other than keys, such as a lease. Without this,
     /// reads after many writes are four times slower. etcd 3.5 does not have the problem.
     pub(crate) async fn settle(&mut self) -> Result<(), String> {
-        let grant = self.request(LEASE_GRANT)?;
-        let body = framed(&LeaseGrantRequest {
-            ttl: LEASE_SECONDS,
-            id: 0,
-        });
-        let answer = self.call(&grant, body).await?;
-        let lease = LeaseGrantResponse::decode(answer).map_err(|error| error.to_string())?;
-        let revoke = self.request(LEASE_REVOKE)?;
-        self.call(&revoke, framed(&LeaseIdRequest { id: lease.id }))
-            .await?;
-        Ok(())
+        let id = i64::from(std::process::id()) << 32;
+        self.perform(Chore::Grant(id)).await?;
+        self.perform(Chore::Revoke(id)).await.map(drop)
     }
 
     fn request(&self, path: &str) -> Result<Request<()>, String> {

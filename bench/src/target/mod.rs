@@ -121,6 +121,31 @@ pub(crate) struct Page {
     pub(crate) revision: i64,
 }
 
+/// A request that changes a store beside the load.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Chore<'a> {
+    /// Put keys and values in one transaction, with a lease or with 0.
+    Put {
+        pairs: &'a [(Vec<u8>, Vec<u8>)],
+        lease: i64,
+    },
+    Delete {
+        from: &'a [u8],
+        end: &'a [u8],
+    },
+    Compact {
+        revision: i64,
+        physical: bool,
+    },
+    /// Grant the lease with this id for [`LEASE_SECONDS`].
+    Grant(i64),
+    Revoke(i64),
+    Defragment,
+}
+
+/// Longer than any measurement.
+const LEASE_SECONDS: i64 = 24 * 3600;
+
 /// A connection for the requests before and after a measurement.
 pub(crate) struct Admin {
     endpoint: String,
@@ -156,11 +181,11 @@ impl Admin {
         answer.map_err(|what| Error::failed(&self.endpoint, what))
     }
 
-    /// Compacts up to `revision`.
-    pub(crate) async fn compact(&mut self, revision: i64) -> Result<()> {
+    /// Sends a request that changes the store. Returns the revision in its answer.
+    pub(crate) async fn perform(&mut self, chore: Chore<'_>) -> Result<i64> {
         let answer = match &mut self.link {
-            Link::Varve(link) => link.compact(revision).await,
-            Link::Etcd(link) => link.compact(revision).await,
+            Link::Varve(link) => link.perform(chore).await,
+            Link::Etcd(link) => link.perform(chore).await,
         };
         answer.map_err(|what| Error::failed(&self.endpoint, what))
     }

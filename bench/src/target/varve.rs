@@ -5,12 +5,14 @@ use std::time::Duration;
 use varve_client::RawConnection;
 use varve_protocol::{Flags, Frame, Request, StatusResponse, WireError, decode_reply, opcode};
 use varve_types::{
-    CompactionRequest, DecodeError, KeyValue, RangeRequest, RangeResponse, Reader, ResponseHeader,
+    CompactionRequest, DecodeError, DeleteRangeRequest, KeyValue, LeaseGrantRequest,
+    LeaseRevokeRequest, PutRequest, RangeRequest, RangeResponse, Reader, RequestOp, ResponseHeader,
+    TxnRequest,
 };
 
 use super::stream::open;
 use super::wire::{Answers, Wire};
-use super::{Page, UNSUPPORTED};
+use super::{Chore, LEASE_SECONDS, Page, UNSUPPORTED};
 use crate::generator::operation::{Entry, Op, OpKind, Reply};
 use crate::generator::value::KEYS_END;
 
@@ -65,12 +67,42 @@ impl Link {
         Ok(leads)
     }
 
-    pub(crate) async fn compact(&mut self, revision: i64) -> Result<(), String> {
-        let request = Request::Compaction(CompactionRequest {
-            revision,
-            physical: false,
-        });
-        self.ask(&request, |_| Ok(())).await
+    pub(crate) async fn perform(&mut self, chore: Chore<'_>) -> Result<i64, String> {
+        let request = match chore {
+            Chore::Put { pairs, lease } => {
+                let puts = pairs.iter().map(|(key, value)| PutRequest {
+                    key,
+                    value,
+                    lease,
+                    ..PutRequest::default()
+                });
+                Request::Txn(TxnRequest {
+                    success: puts.map(RequestOp::Put).collect(),
+                    ..TxnRequest::default()
+                })
+            }
+            Chore::Delete { from, end } => Request::DeleteRange(DeleteRangeRequest {
+                key: from,
+                range_end: end,
+                ..DeleteRangeRequest::default()
+            }),
+            Chore::Compact { revision, physical } => {
+                Request::Compaction(CompactionRequest { revision, physical })
+            }
+            Chore::Grant(id) => {
+                let ttl = LEASE_SECONDS;
+                Request::LeaseGrant(LeaseGrantRequest { id, ttl })
+            }
+            Chore::Revoke(id) => Request::LeaseRevoke(LeaseRevokeRequest { id }),
+            Chore::Defragment => Request::Defragment(varve_protocol::Empty),
+        };
+        let mut revision = 0;
+        self.ask(&request, |body| {
+            revision = ResponseHeader::decode(&mut Reader::new(body))?.revision;
+            Ok(())
+        })
+        .await?;
+        Ok(revision)
     }
 
     /// Sends one request and passes each frame of the answer to `take`.

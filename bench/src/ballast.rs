@@ -1,0 +1,87 @@
+//! Ballast: the keys that give deletions, compactions, vacuums and backups their work. They lie apart
+//! from those of the load generator, and transactions write them as fast as a store can.
+
+use std::cell::RefCell;
+use std::ops::Range;
+
+use futures_util::future::try_join_all;
+use varve_harness::Result;
+
+use crate::cli::TargetKind;
+use crate::generator::value;
+use crate::random::Random;
+use crate::target::{Admin, Chore};
+
+const PREFIX: &[u8] = b"\x7fballast/";
+const CONNECTIONS: usize = 8;
+/// A transaction stays within etcd's default limits.
+const TXN_KEYS: usize = 128;
+const TXN_BYTES: usize = 512 << 10;
+
+/// The numbered keys of one store.
+pub(crate) struct Ballast {
+    pub(crate) target: TargetKind,
+    pub(crate) endpoint: String,
+    pub(crate) value_size: usize,
+}
+
+fn key(number: u32) -> Vec<u8> {
+    [PREFIX, &number.to_be_bytes()].concat()
+}
+
+impl Ballast {
+    /// Sends one request on a new connection. Returns the revision in its answer.
+    pub(crate) async fn perform(&self, chore: Chore<'_>) -> Result<i64> {
+        let mut admin = Admin::connect(self.target, &self.endpoint).await?;
+        admin.perform(chore).await
+    }
+
+    /// Writes keys in order, with a lease or with 0.
+    pub(crate) async fn write(&self, mut keys: Range<u32>, lease: i64) -> Result<()> {
+        let next = |most| keys.by_ref().take(most).collect();
+        self.put(next, lease).await
+    }
+
+    /// Makes `puts` writes that are scattered over `keys`.
+    pub(crate) async fn overwrite(&self, keys: Range<u32>, mut puts: usize) -> Result<()> {
+        let mut random = Random::new(puts as u64);
+        let next = |most: usize| {
+            // A transaction must not have a key twice.
+            let step = keys.len().div_ceil(most).max(1);
+            let scattered = keys.clone().skip(random.below(step as u32) as usize);
+            let numbers: Vec<u32> = scattered.step_by(step).take(puts).collect();
+            puts -= numbers.len();
+            numbers
+        };
+        self.put(next, 0).await
+    }
+
+    /// Deletes keys with one request, and returns its revision.
+    pub(crate) async fn delete(&self, keys: Range<u32>) -> Result<i64> {
+        let (from, end) = (&key(keys.start), &key(keys.end));
+        self.perform(Chore::Delete { from, end }).await
+    }
+
+    /// Sends transactions until `next`, which gets the most keys of one, returns none.
+    async fn put(&self, next: impl FnMut(usize) -> Vec<u32>, lease: i64) -> Result<()> {
+        let (next, most) = (RefCell::new(next), TXN_BYTES / self.value_size);
+        let pair = |number| {
+            let mut bytes = Vec::new();
+            value::fill(&mut bytes, self.value_size, number, 0);
+            (key(number), bytes)
+        };
+        let connection = async || {
+            let mut admin = Admin::connect(self.target, &self.endpoint).await?;
+            loop {
+                let numbers = next.borrow_mut()(most.clamp(1, TXN_KEYS));
+                if numbers.is_empty() {
+                    return Ok(());
+                }
+                let pairs: &Vec<_> = &numbers.into_iter().map(&pair).collect();
+                admin.perform(Chore::Put { pairs, lease }).await?;
+            }
+        };
+        let connections = (0..CONNECTIONS).map(|_| connection());
+        try_join_all(connections).await.map(drop)
+    }
+}

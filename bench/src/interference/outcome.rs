@@ -1,0 +1,239 @@
+//! The results of a job: its figures, and the latencies of the steady load before and beside it.
+
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+use serde::Serialize;
+use varve_harness::Result;
+
+use super::jobs::Job;
+use crate::generator::counts::{Counts, Sample};
+use crate::report::grouped;
+
+/// The p99 beside a job covers at least this time, so that it has enough operations.
+const LEAST_SPAN: Duration = Duration::from_secs(1);
+/// The number of equal parts into which the time is cut for plots.
+const MOMENTS: u32 = 350;
+
+/// A job that has run.
+pub(super) struct Done {
+    span: Range<Instant>,
+    is_finished: bool,
+    /// Whether its own answers were right.
+    pub(super) is_right: bool,
+    pub(super) figures: Vec<(&'static str, f64)>,
+}
+
+impl Done {
+    /// Returns a job that ends now, or is left now.
+    pub(super) fn since(started: Instant, is_finished: bool) -> Self {
+        Self {
+            span: started..Instant::now(),
+            is_finished,
+            is_right: true,
+            figures: Vec::new(),
+        }
+    }
+
+    /// Runs a job.
+    pub(super) async fn of<T>(job: impl Future<Output = Result<T>>) -> Result<Self> {
+        let started = Instant::now();
+        job.await.map(|_| Self::since(started, true))
+    }
+}
+
+/// The results of one job on one store. The field names are those of the JSON.
+#[derive(Serialize)]
+pub(super) struct Outcome {
+    pub(super) job: Job,
+    pub(super) store: String,
+    /// The seconds of `timeline` in which the job ran.
+    pub(super) span: Range<f64>,
+    is_finished: bool,
+    without: Latencies,
+    with: Latencies,
+    errors: u64,
+    pub(super) is_right: bool,
+    figures: Vec<(&'static str, f64)>,
+    pub(super) timeline: Vec<Moment>,
+}
+
+/// Latencies of the steady load. An operation that failed counts with the time of its error.
+#[derive(Debug, PartialEq, Serialize)]
+struct Latencies {
+    put_p99_ms: f64,
+    get_p99_ms: f64,
+    longest_ms: f64,
+}
+
+/// The longest latencies of the operations that were due in a short time.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize)]
+pub(super) struct Moment {
+    pub(super) second: f64,
+    pub(super) put_ms: Option<f64>,
+    pub(super) get_ms: Option<f64>,
+    pub(super) errors: u64,
+}
+
+fn millis(sample: &Sample) -> f64 {
+    sample.latency.as_micros() as f64 / 1e3
+}
+
+impl Latencies {
+    /// Takes the p99 of the operations that were due in `span`, and the longest of those that were due
+    /// from its start to `end`.
+    fn of(trace: &[Sample], span: &Range<Instant>, end: Instant) -> Self {
+        let p99 = |is_put| {
+            let due = trace.iter().filter(|it| span.contains(&it.due));
+            let mut times: Vec<f64> = due.filter(|it| it.is_put == is_put).map(millis).collect();
+            times.sort_by(f64::total_cmp);
+            times.get(times.len() * 99 / 100).copied().unwrap_or(0.0)
+        };
+        let all = trace
+            .iter()
+            .filter(|it| (span.start..end).contains(&it.due));
+        Self {
+            put_p99_ms: p99(true),
+            get_p99_ms: p99(false),
+            longest_ms: all.map(millis).fold(0.0, f64::max),
+        }
+    }
+}
+
+impl Outcome {
+    /// Judges the trace in `counts`. The load ran alone in the time `quiet`.
+    pub(super) fn new(
+        job: Job,
+        store: &str,
+        quiet: &Range<Instant>,
+        done: Done,
+        counts: &Counts,
+    ) -> Self {
+        let trace = counts.trace.as_deref().unwrap_or_default();
+        let Range { start, end } = done.span;
+        let last = trace.iter().map(|sample| sample.due).fold(end, Ord::max);
+        let second = |time: Instant| time.duration_since(quiet.start).as_secs_f64();
+        let step = second(last) / f64::from(MOMENTS);
+        let moment = |number| Moment {
+            second: f64::from(number) * step,
+            ..Moment::default()
+        };
+        let mut timeline: Vec<Moment> = (0..=MOMENTS).map(moment).collect();
+        for sample in trace {
+            let moment = &mut timeline[(second(sample.due) / step) as usize];
+            moment.errors += u64::from(sample.is_failed);
+            let longest = match sample.is_put {
+                true => &mut moment.put_ms,
+                false => &mut moment.get_ms,
+            };
+            *longest = Some(millis(sample).max(longest.unwrap_or(0.0)));
+        }
+        // An operation that still waited when the quiet time ended may have waited for the job.
+        let is_quiet = |sample: &&Sample| sample.due + sample.latency < quiet.end;
+        let alone: Vec<Sample> = trace.iter().filter(is_quiet).copied().collect();
+        Self {
+            job,
+            store: store.to_owned(),
+            span: second(start)..second(end),
+            is_finished: done.is_finished,
+            without: Latencies::of(&alone, quiet, quiet.end),
+            with: Latencies::of(trace, &(start..end.max(start + LEAST_SPAN)), last),
+            errors: counts.errors,
+            is_right: done.is_right && counts.violations == 0,
+            figures: done.figures,
+            timeline,
+        }
+    }
+
+    fn seconds(&self) -> String {
+        let more = if self.is_finished { "" } else { "over " };
+        format!("{more}{:.2}", self.span.end - self.span.start)
+    }
+
+    pub(super) fn summary(&self) -> String {
+        let (seconds, longest) = (self.seconds(), grouped(self.with.longest_ms));
+        format!("{seconds} s, longest wait {longest} ms")
+    }
+}
+
+fn header(names: &str) -> Vec<Vec<String>> {
+    vec![names.split(',').map(str::to_owned).collect()]
+}
+
+/// Returns the table of the latencies.
+pub(super) fn latencies(outcomes: &[Outcome]) -> Vec<Vec<String>> {
+    let mut rows = header("job,store,job s,put p99 ms,get p99 ms,longest ms,errors");
+    rows.extend(outcomes.iter().map(|outcome| {
+        let pair = |of: fn(&Latencies) -> f64| {
+            let times = [&outcome.without, &outcome.with];
+            times.map(|it| grouped(of(it))).join(" / ")
+        };
+        vec![
+            outcome.job.name(),
+            outcome.store.clone(),
+            outcome.seconds(),
+            pair(|it| it.put_p99_ms),
+            pair(|it| it.get_p99_ms),
+            pair(|it| it.longest_ms),
+            grouped(outcome.errors as f64),
+        ]
+    }));
+    rows
+}
+
+/// Returns the table of the figures that only some jobs have.
+pub(super) fn figures(outcomes: &[Outcome]) -> Vec<Vec<String>> {
+    let mut rows = header("job,store,figure,value");
+    for outcome in outcomes {
+        rows.extend(outcome.figures.iter().map(|(name, value)| {
+            let (job, store) = (outcome.job.name(), outcome.store.clone());
+            vec![job, store, (*name).to_owned(), grouped(*value)]
+        }));
+    }
+    rows
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::plot;
+    use super::*;
+
+    #[test]
+    fn a_pause_counts_for_the_job_and_shows_at_its_time() {
+        let start = Instant::now();
+        let at = |millis| start + Duration::from_millis(millis);
+        // Puts wait from 2.995 s to 3.5 s, and one get fails after the job.
+        let sample = |due: u64| Sample {
+            due: at(due),
+            latency: Duration::from_millis(match due {
+                2_995..3_500 if due.is_multiple_of(2) => 3_500 - due,
+                5_001 => 700,
+                _ => 1,
+            }),
+            is_put: due.is_multiple_of(2),
+            is_failed: due == 5_001,
+        };
+        let mut counts = Counts::new();
+        (counts.trace, counts.errors) = (Some((0..=7_000).map(sample).collect()), 1);
+        let mut done = Done::since(start, true);
+        done.span = at(3_000)..at(3_500);
+        let outcomes = [Outcome::new(
+            Job::Delete,
+            "a<b",
+            &(start..at(3_000)),
+            done,
+            &counts,
+        )];
+        let row = latencies(&outcomes)[1].join(",");
+        assert_eq!(row, "delete,a<b,0.50,1 / 492,1 / 1,1 / 700,1");
+        let csv = plot::csv(&outcomes);
+        assert!(csv.contains("\na<b,3.020,true,480,1,0\n"), "{csv}");
+        assert!(csv.contains("\na<b,5.000,false,1,700,1\n"), "{csv}");
+        let svg = plot::svg(&outcomes);
+        assert!(svg.contains("a&lt;b"), "{svg}");
+        assert!(
+            svg.contains(r#"<rect x="360.0" y="44" width="50.0""#),
+            "{svg}"
+        );
+    }
+}
