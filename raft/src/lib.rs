@@ -77,4 +77,4 @@ pub use node::transport::{
 };
 pub use node::{Node, Watchers, wall_clock};
 pub use snapshot::receiver::SnapshotReceiver;
-pub use snapshot::restore::{Loaded, Restored, restore, restore_with};
+pub use snapshot::restore::{Loaded, Restored, load_snapshot, restore, restore_with};

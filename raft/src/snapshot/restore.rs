@@ -13,7 +13,8 @@ use std::sync::Arc;
 
 use varve_engine::backend::{Applied, Backend};
 use varve_engine::mvcc::{
-    BatchOptions, CompactBudget, SnapshotFileReader, SnapshotInfo, SnapshotSink, Store, WriteTxn,
+    BatchOptions, CompactBudget, MvccError, SnapshotFileReader, SnapshotInfo, SnapshotSink, Store,
+    WriteTxn,
 };
 use varve_engine::wal::{Identity, Wal, WalConfig};
 use varve_types::{
@@ -63,13 +64,42 @@ pub fn restore<R: Read>(
     file: &mut SnapshotFileReader<R>,
 ) -> Result<Restored, RaftError> {
     restore_with(config, |backend| {
-        let mut sink = SnapshotSink::new(Arc::clone(backend))?;
-        file.chunks(|chunk| sink.push(chunk))?;
         Ok(Loaded {
-            snapshot: sink.finish()?,
+            snapshot: load_snapshot(config, backend, file)?,
             ..Loaded::default()
         })
     })
+}
+
+/// Loads a full snapshot into the empty store of [`restore_with`].
+pub fn load_snapshot<R: Read>(
+    config: &Config,
+    backend: &Arc<dyn Backend>,
+    file: &mut SnapshotFileReader<R>,
+) -> Result<SnapshotInfo, RaftError> {
+    let mut sink = SnapshotSink::new(Arc::clone(backend))?;
+    load_chunks(config, &**backend, file, |chunk| sink.push(chunk))?;
+    Ok(sink.finish()?)
+}
+
+/// Calls `push` with each chunk. The checkpoints keep the kernel from collecting gigabytes of dirty
+/// pages, which would delay a node on the same disk.
+fn load_chunks<R: Read>(
+    config: &Config,
+    backend: &dyn Backend,
+    file: &mut SnapshotFileReader<R>,
+    mut push: impl FnMut(&[u8]) -> Result<(), MvccError>,
+) -> Result<(), RaftError> {
+    let mut unsaved = 0;
+    Ok(file.chunks(|chunk| {
+        push(chunk)?;
+        unsaved += chunk.len();
+        if unsaved >= config.snapshot_checkpoint_bytes {
+            backend.checkpoint()?;
+            unsaved = 0;
+        }
+        Ok(())
+    })?)
 }
 
 /// Like [`restore`], but `load` fills the empty store. It must load the same on every member.

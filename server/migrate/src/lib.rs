@@ -23,6 +23,7 @@ mod import;
 pub mod mistaken;
 pub mod new_member;
 pub mod output;
+pub mod paced;
 mod progress;
 
 pub use error::MigrateError;

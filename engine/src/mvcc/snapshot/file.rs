@@ -38,7 +38,7 @@ pub enum SnapshotFileError {
     /// This version does not know the format.
     #[error("it has format {0}, this version reads format {FORMAT}; use the version that wrote it")]
     Format(u32),
-    /// This version does not know the format of the content.
+    /// The content is not damaged, but cannot be loaded.
     #[error(transparent)]
     Content(MvccError),
     /// The file ends too early.
@@ -73,7 +73,7 @@ impl SnapshotFileError {
     /// Wraps the error of the chunk at `offset`.
     fn of_chunk(offset: u64, source: MvccError) -> Self {
         match source {
-            MvccError::Format { .. } => Self::Content(source),
+            MvccError::Format { .. } | MvccError::Backend(_) => Self::Content(source),
             source => Self::Chunk { offset, source },
         }
     }

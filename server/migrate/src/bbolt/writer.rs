@@ -1,12 +1,13 @@
 //! Writes a new file from front to back. Only one unfinished page of each level is in memory.
 
 use std::fs::File;
-use std::io::{self, BufWriter, Seek, SeekFrom, Write};
+use std::io::{self, BufWriter, Seek, Write};
 
 use super::{
     BRANCH, BUCKET_BYTES, ELEMENT_BYTES, FREE_LIST, HEADER_BYTES, IS_BUCKET, LEAF, META, Meta,
     u64_at,
 };
+use crate::paced::Paced;
 
 const PAGE_BYTES: usize = 4096;
 /// The free list, which is empty, is behind the two meta records.
@@ -18,7 +19,7 @@ const LEAST_CHILDREN: usize = 2;
 /// Writes buckets one after another.
 #[derive(Debug)]
 pub(crate) struct Writer {
-    output: BufWriter<File>,
+    output: BufWriter<Paced<File>>,
     /// The number of pages written.
     pages: u64,
     /// Name and root page of each bucket.
@@ -28,7 +29,7 @@ pub(crate) struct Writer {
 impl Writer {
     /// Starts a file, which must be empty.
     pub(crate) fn new(file: File) -> io::Result<Self> {
-        let mut output = BufWriter::with_capacity(1 << 20, file);
+        let mut output = BufWriter::with_capacity(1 << 20, Paced::cached(file));
         // The meta records follow at the end.
         output.write_all(&[0; 2 * PAGE_BYTES])?;
         let mut writer = Self {
@@ -71,8 +72,8 @@ impl Writer {
             list.push(&name, Payload::Value(IS_BUCKET, &bucket));
         }
         let root = list.write(&mut self)?;
-        let mut output = self.output;
-        output.seek(SeekFrom::Start(0))?;
+        let mut file = self.output.into_inner()?.into_file();
+        file.rewind()?;
         for transaction in 0..2 {
             let meta = Meta {
                 page_bytes: PAGE_BYTES as u32,
@@ -84,11 +85,8 @@ impl Writer {
             let mut page = header(transaction, META, 0, 1).to_vec();
             page.extend_from_slice(&meta.encode());
             page.resize(PAGE_BYTES, 0);
-            output.write_all(&page)?;
+            file.write_all(&page)?;
         }
-        let file = output
-            .into_inner()
-            .map_err(io::IntoInnerError::into_error)?;
         Ok((file, self.pages * PAGE_BYTES as u64))
     }
 }

@@ -26,6 +26,7 @@ use crate::etcd::snapshot::checksum;
 use crate::etcd::{ChangeKey, bucket};
 use crate::new_member::put_in_place;
 use crate::output::{Target, open_stream};
+use crate::paced::Paced;
 use crate::progress;
 
 /// The snapshot holds all keys, so only its owner may read it.
@@ -95,7 +96,7 @@ impl Export {
             }
             Target::Stream(target) => {
                 open_stream(target)
-                    .and_then(|mut stream| io::copy(&mut file, &mut stream))
+                    .and_then(|stream| io::copy(&mut file, &mut Paced::new(stream)))
                     .map_err(io_failed("write", &self.to))?;
             }
         }

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Seek, Write};
 
 use super::Job;
+use crate::paced::Paced;
 
 /// A merge sort. Each run has more than twice the records of the next one, so few files are open.
 pub(super) struct Sorter<'j> {
@@ -35,7 +36,8 @@ impl<'j> Sorter<'j> {
     }
 
     fn write(&self, records: impl Records) -> io::Result<Run> {
-        let mut output = BufWriter::new(tempfile::tempfile_in(self.job.directory)?);
+        let file = tempfile::tempfile_in(self.job.directory)?;
+        let mut output = BufWriter::new(Paced::cached(file));
         let mut left = 0;
         for record in records {
             self.job.check()?;
@@ -44,7 +46,7 @@ impl<'j> Sorter<'j> {
             output.write_all(&record)?;
             left += 1;
         }
-        let mut input = BufReader::new(output.into_inner()?);
+        let mut input = BufReader::new(output.into_inner()?.into_file());
         input.rewind()?;
         Ok(Run { input, left })
     }

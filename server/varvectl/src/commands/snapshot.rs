@@ -8,6 +8,7 @@ use varve_engine::backend;
 use varve_engine::mvcc::SnapshotFileWriter;
 use varve_migrate::new_member::NewMember;
 use varve_migrate::output::Output;
+use varve_migrate::paced::Paced;
 use varve_migrate::{EtcdSnapshotStatus, Import, mistaken};
 use varve_protocol::HashKvResponse;
 use varve_raft::Restored;
@@ -63,7 +64,7 @@ async fn save(args: &SnapshotFileArgs, settings: &Settings) -> Result<(), Failur
 /// Writes a snapshot of a node to a file.
 pub(crate) async fn fetch(file: &File, endpoint: &str, client: &Client) -> Result<(), Failure> {
     let mut snapshot = client.snapshot(endpoint).await?;
-    let mut writer = SnapshotFileWriter::new(file).map_err(failed)?;
+    let mut writer = SnapshotFileWriter::new(Paced::new(file)).map_err(failed)?;
     while let Some(chunk) = snapshot.next().await? {
         writer.push(&chunk).map_err(failed)?;
     }
