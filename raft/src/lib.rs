@@ -77,4 +77,6 @@ pub use node::transport::{
 };
 pub use node::{Node, Watchers, wall_clock};
 pub use snapshot::receiver::SnapshotReceiver;
-pub use snapshot::restore::{Loaded, Restored, load_snapshot, restore, restore_with};
+pub use snapshot::restore::{
+    Loaded, Restored, load_increment, load_snapshot, restore, restore_with,
+};

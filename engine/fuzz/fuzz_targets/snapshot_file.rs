@@ -3,9 +3,10 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use varve_engine::mvcc::fuzz::{read_snapshot, repair};
+use varve_engine::mvcc::fuzz::{read_increment, read_snapshot, repair};
 
 fuzz_target!(|data: &[u8]| {
     read_snapshot(data);
     read_snapshot(&repair(data));
+    read_increment(&repair(data));
 });

@@ -57,6 +57,9 @@ pub enum MvccError {
     /// A snapshot cannot be loaded.
     #[error("snapshot: {0}")]
     Snapshot(String),
+    /// A snapshot does not continue the one before it.
+    #[error("{0}")]
+    Chain(String),
     /// A change of another store cannot be taken over.
     #[error("revision {revision}, key \"{}\": {what}", key.escape_ascii())]
     Import {

@@ -61,7 +61,7 @@ pub struct Config {
     /// The size of the chunks in which snapshots are sent. A chunk that ends with a large entry
     /// may be longer.
     pub snapshot_chunk_bytes: usize,
-    /// How many bytes of a received snapshot are loaded between two checkpoints. After a
+    /// How many bytes of a received or restored snapshot are loaded between two checkpoints. After a
     /// restart the transfer continues at the last one.
     pub snapshot_checkpoint_bytes: usize,
     /// The number of applied entries after which a checkpoint is made.

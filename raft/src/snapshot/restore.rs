@@ -13,8 +13,8 @@ use std::sync::Arc;
 
 use varve_engine::backend::{Applied, Backend};
 use varve_engine::mvcc::{
-    BatchOptions, CompactBudget, MvccError, SnapshotFileReader, SnapshotInfo, SnapshotSink, Store,
-    WriteTxn,
+    BatchOptions, CompactBudget, IncrementSink, MvccError, SnapshotFileReader, SnapshotInfo,
+    SnapshotSink, Store, WriteTxn,
 };
 use varve_engine::wal::{Identity, Wal, WalConfig};
 use varve_types::{
@@ -80,6 +80,20 @@ pub fn load_snapshot<R: Read>(
     let mut sink = SnapshotSink::new(Arc::clone(backend))?;
     load_chunks(config, &**backend, file, |chunk| sink.push(chunk))?;
     Ok(sink.finish()?)
+}
+
+/// Loads an incremental snapshot into the store of [`restore_with`], after its base.
+pub fn load_increment<R: Read>(
+    config: &Config,
+    backend: &Arc<dyn Backend>,
+    file: &mut SnapshotFileReader<R>,
+) -> Result<SnapshotInfo, RaftError> {
+    let mut sink = IncrementSink::new(Arc::clone(backend))?;
+    load_chunks(config, &**backend, file, |chunk| sink.push(chunk))?;
+    let info = sink.finish()?;
+    // A chain may have thousands of small files.
+    backend.checkpoint()?;
+    Ok(info)
 }
 
 /// Calls `push` with each chunk. The checkpoints keep the kernel from collecting gigabytes of dirty

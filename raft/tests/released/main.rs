@@ -20,7 +20,7 @@ use varve_engine::backend::memory::Memory;
 use varve_engine::backend::{self, Backend};
 use varve_engine::disk::psync::PsyncDisk;
 use varve_engine::mvcc::{SnapshotFileReader, SnapshotSink, Store, View};
-use varve_raft::{Config, InitialCluster, NoTransport, Node, restore};
+use varve_raft::{Config, InitialCluster, NoTransport, Node, load_snapshot, restore};
 use varve_types::RangeRequest;
 
 /// The content of the files of a release.
@@ -124,13 +124,29 @@ fn data_directories_and_snapshots_of_earlier_releases_open_whole() {
         let mut file = Vec::new();
         release.file("snapshot").read_to_end(&mut file).unwrap();
         let length = file.len() as u64;
-        let mut file = SnapshotFileReader::new(Cursor::new(file), length).unwrap();
-        restore(&config(&path("restored")), &mut file).unwrap();
+        let open = || SnapshotFileReader::new(Cursor::new(&file), length).unwrap();
+        let restored = restore(&config(&path("restored")), &mut open()).unwrap();
+        assert_eq!(open().outline().unwrap().info(), Some(restored.snapshot));
         let (node, view) = release.open(&path("restored"), release.snapshot);
         compare(&view);
         put(node.handle(), b"new", b"value").unwrap();
         node.handle().view().check().unwrap();
     }
+}
+
+/// Otherwise all pages of a large store would be dirty at once.
+#[test]
+fn a_restore_makes_checkpoints_while_it_loads() {
+    let (mut file, dir) = (Vec::new(), tempfile::tempdir().unwrap());
+    RELEASES[1].file("snapshot").read_to_end(&mut file).unwrap();
+    let config = Config {
+        snapshot_checkpoint_bytes: file.len() / 2,
+        ..config(dir.path())
+    };
+    let open = || (config.open_store)(&dir.path().join("store")).unwrap();
+    let mut file = SnapshotFileReader::new(&file[..], file.len() as u64).unwrap();
+    load_snapshot(&config, &open(), &mut file).unwrap();
+    assert!(SnapshotSink::resume(open()).unwrap().is_some());
 }
 
 /// A member of an earlier release sends the same chunks.

@@ -9,8 +9,8 @@ use varve_protocol::{
     Empty, ErrorCode, HashKvRequest, HashKvResponse, HelloRequest, HelloResponse,
     LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseListResponse, LeaseTimeToLiveRequest,
     LeaseTimeToLiveResponse, MemberAddRequest, MemberAddResponse, MemberIdRequest,
-    MemberListRequest, MemberListResponse, MemberUpdateRequest, Reply, Request, SpaceRequest,
-    SpaceResponse, StatusResponse, WatchRequest,
+    MemberListRequest, MemberListResponse, MemberUpdateRequest, Reply, Request, SnapshotBase,
+    SpaceRequest, SpaceResponse, StatusResponse, WatchRequest,
 };
 use varve_types::{
     AlarmAction, AlarmRequest, AlarmResponse, ApiError, CompactionRequest, DeleteRangeRequest,
@@ -387,7 +387,22 @@ impl Client {
     pub async fn snapshot(&self, endpoint: &str) -> Result<Snapshot, ClientError> {
         let config = &self.inner.config;
         let connection = dial(&Endpoint::parse(endpoint)?, config).await?;
-        Snapshot::open(connection, endpoint, config).await
+        Snapshot::open(connection, endpoint, config, None).await
+    }
+
+    /// Opens an incremental snapshot: the changes of a node's store since `base`.
+    ///
+    /// Its first chunk fails with `ApiError::Compacted` if some of them are gone, with
+    /// `ApiError::FutureRevision` if the node is behind `base`, and with
+    /// `ApiError::ClusterIdMismatch` if it had other keys at that revision.
+    pub async fn snapshot_since(
+        &self,
+        endpoint: &str,
+        base: SnapshotBase,
+    ) -> Result<Snapshot, ClientError> {
+        let config = &self.inner.config;
+        let connection = dial(&Endpoint::parse(endpoint)?, config).await?;
+        Snapshot::open(connection, endpoint, config, Some(base)).await
     }
 
     /// Returns the name and version of a node.

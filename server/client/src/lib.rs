@@ -50,7 +50,7 @@ pub use srv::{SrvError, SrvLookup, SrvTarget, srv_service};
 pub use v2::{V2ApiError, V2Client, V2Error, V2Member, V2Node, V2Request, V2Response};
 pub use watch::{Watch, WatchUpdate};
 
-pub use varve_protocol::{Request, WatchRequest};
+pub use varve_protocol::{Request, SnapshotBase, WatchRequest};
 pub use varve_types::{
     Access, AuthChange, CompactionRequest, DeleteRangeRequest, Event, KeyValue, Permission,
     PutRequest, RangeRequest, TxnRequest,

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::{Instant, timeout_at};
-use varve_protocol::{Flags, Request, SnapshotCreditRequest, SnapshotRequest};
+use varve_protocol::{
+    Flags, Request, SnapshotBase, SnapshotCreditRequest, SnapshotRequest, SnapshotSinceRequest,
+};
 use varve_types::{Reader, ResponseHeader};
 
 use crate::connection::{CallError, Connection, StreamFrame};
@@ -30,8 +32,13 @@ impl Snapshot {
         connection: Connection,
         endpoint: &str,
         config: &ClientConfig,
+        base: Option<SnapshotBase>,
     ) -> Result<Self, ClientError> {
-        let request = Request::Snapshot(SnapshotRequest { credit: WINDOW });
+        let credit = WINDOW;
+        let request = match base {
+            None => Request::Snapshot(SnapshotRequest { credit }),
+            Some(base) => Request::SnapshotSince(SnapshotSinceRequest { credit, base }),
+        };
         let endpoint = endpoint.to_owned();
         match connection.open_stream(&request).await {
             Ok((id, frames)) => Ok(Self {

@@ -310,6 +310,7 @@ pub fn corpus() -> Vec<u8> {
         Request::RevisionAt(RevisionAtRequest { time: -600 }),
         Request::Defragment(Empty),
         Request::Snapshot(SnapshotRequest { credit: 1 << 20 }),
+        Request::SnapshotSince(Default::default()),
         Request::SnapshotCredit(SnapshotCreditRequest {
             snapshot: 13,
             bytes: 1 << 20,

@@ -37,11 +37,12 @@ pub use message::{
     LeaseTimeToLiveResponse, LockRequest, LockResponse, Member, MemberAddRequest,
     MemberAddResponse, MemberIdRequest, MemberListRequest, MemberListResponse, MemberUpdateRequest,
     NameRequest, NamesResponse, ProclaimRequest, Reply, Request, ResignRequest, RevisionAtRequest,
-    RevisionAtResponse, RoleResponse, SnapshotCreditRequest, SnapshotRequest, SpaceLine,
-    SpaceRequest, SpaceResponse, StatusResponse, UnlockRequest, WaitCancelRequest,
-    WatchCancelRequest, WatchCreditRequest, WatchRequest, WatchResponse, decode_reply,
+    RevisionAtResponse, RoleResponse, SnapshotBase, SnapshotCreditRequest, SnapshotRequest,
+    SnapshotSinceRequest, SpaceLine, SpaceRequest, SpaceResponse, StatusResponse, UnlockRequest,
+    WaitCancelRequest, WatchCancelRequest, WatchCreditRequest, WatchRequest, WatchResponse,
+    decode_reply,
 };
 pub use reply::{
     EventsWriter, RangeWriter, encode_connection_error, encode_error, encode_get_reply,
-    encode_put_reply, encode_reply, encode_snapshot_part, encode_watch,
+    encode_put_reply, encode_reply, encode_snapshot_part, encode_stream_part, encode_watch,
 };

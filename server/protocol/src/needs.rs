@@ -49,7 +49,8 @@ impl Request<'_> {
             | Self::MemberPromote(_)
             | Self::MoveLeader(_)
             | Self::Defragment(_)
-            | Self::Snapshot(_) => check(Need::Root),
+            | Self::Snapshot(_)
+            | Self::SnapshotSince(_) => check(Need::Root),
             // They are about the connection, or about an earlier request that was checked.
             Self::Hello(_)
             | Self::Ping(_)

@@ -58,6 +58,8 @@ pub const DEFRAGMENT: u8 = 70;
 pub const SNAPSHOT: u8 = 71;
 /// Allows a snapshot to send more.
 pub const SNAPSHOT_CREDIT: u8 = 72;
+/// Asks for the changes since an older snapshot. Otherwise like [`SNAPSHOT`].
+pub const SNAPSHOT_SINCE: u8 = 73;
 
 /// Says who uses the connection.
 pub const AUTHENTICATE: u8 = 81;
@@ -89,7 +91,7 @@ pub const RESIGN: u8 = 102;
 /// Gives up a request that waits for a lock or for leaders.
 pub const WAIT_CANCEL: u8 = 103;
 
-// Reserved: 54-63 leases, 69 and 73-79 maintenance, 87-95 users and roles, 104-111 locks
+// Reserved: 54-63 leases, 69 and 74-79 maintenance, 87-95 users and roles, 104-111 locks
 // and elections.
 
 /// First number of the peer port.

@@ -92,17 +92,22 @@ pub fn encode_snapshot_part(
     chunk: &[u8],
     is_last: bool,
 ) {
+    encode_stream_part(out, (request_id, opcode::SNAPSHOT), header, chunk, is_last);
+}
+
+/// Appends a chunk of the stream that answers the request with this id and opcode.
+pub fn encode_stream_part(
+    out: &mut Vec<u8>,
+    (request_id, opcode): (u64, u8),
+    header: &ResponseHeader,
+    chunk: &[u8],
+    is_last: bool,
+) {
     let end = if is_last { Flags::END } else { Flags::NONE };
-    encode_frame(
-        out,
-        opcode::SNAPSHOT,
-        Flags::REPLY.with(end),
-        request_id,
-        |out| {
-            header.encode(out);
-            out.extend_from_slice(chunk);
-        },
-    );
+    encode_frame(out, opcode, Flags::REPLY.with(end), request_id, |out| {
+        header.encode(out);
+        out.extend_from_slice(chunk);
+    });
 }
 
 /// Encodes the reply to a range, one key at a time, and splits it into frames.

@@ -260,6 +260,10 @@ proptest! {
             Request::MemberPromote(MemberIdRequest { id: numbers[0] as u64 }),
             Request::MoveLeader(MemberIdRequest { id: numbers[0] as u64 }),
             Request::Snapshot(varve_protocol::SnapshotRequest { credit }),
+            Request::SnapshotSince(varve_protocol::SnapshotSinceRequest {
+                credit,
+                base: varve_protocol::SnapshotBase { index: 7, revision: numbers[0], hash: 1 << 99 },
+            }),
             Request::SnapshotCredit(varve_protocol::SnapshotCreditRequest {
                 snapshot: numbers[0] as u64, bytes: credit,
             }),

@@ -127,7 +127,7 @@ fn administrative<'a>(request: &'a Request<'_>) -> Option<Summary<'a>> {
             }
         }
         Request::Defragment(_) => only("defragment"),
-        Request::Snapshot(_) => only("snapshot"),
+        Request::Snapshot(_) | Request::SnapshotSince(_) => only("snapshot"),
         _ => return None,
     })
 }

@@ -17,7 +17,6 @@ use super::flight::Load;
 use super::inbox::{Delivery, Maintained, Reads, ReadsDone, Unconfirmed, Writes, WritesDone};
 use super::leases::Renewals;
 use super::slow::ReadTimes;
-use super::snapshot::SnapshotOut;
 use super::work::Work;
 use crate::memory::Turn;
 use crate::metrics::{Kind, Kinds, add};
@@ -392,17 +391,9 @@ impl Connection {
                 watches.ask_progress(id, out);
             }
             Request::Defragment(_) => self.defragment((id, header.opcode)),
-            Request::Snapshot(_) if self.streams.snapshot.is_some() => {
-                return Err(WireError::new(
-                    ErrorCode::TooManyInFlight,
-                    "a connection can stream only one snapshot at a time",
-                ));
-            }
-            Request::Snapshot(snapshot) => {
-                let view = self.service.node.view();
-                let reply_header = self.service.header(view.revision(), self.service.term());
-                let sending = SnapshotOut::new(id, reply_header, view, snapshot.credit);
-                self.streams.snapshot = Some(sending);
+            Request::Snapshot(full) => self.open_snapshot(header, full.credit, None)?,
+            Request::SnapshotSince(since) => {
+                self.open_snapshot(header, since.credit, Some(since.base))?;
             }
             Request::SnapshotCredit(credit) => {
                 if let Some(snapshot) = &mut self.streams.snapshot {

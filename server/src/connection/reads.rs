@@ -178,7 +178,7 @@ impl Connection {
             return;
         };
         let (start, out) = (self.out.bytes.len(), &mut self.out.bytes);
-        let request = (snapshot.request_id(), opcode::SNAPSHOT);
+        let request = snapshot.request();
         let is_complete = match self.service.check_now(&|check| check(Need::Root)) {
             Ok(()) => snapshot.send(&self.service.metrics, out),
             Err(error) => {

@@ -8,16 +8,21 @@ use std::task::Context;
 use std::time::Instant;
 
 use tokio::time::Sleep;
-use varve_engine::mvcc::{SnapshotSource, View};
-use varve_protocol::{ErrorCode, WireError, encode_error, encode_snapshot_part, opcode};
+use varve_engine::backend::Applied;
+use varve_engine::mvcc::{SnapshotInfo, SnapshotSource};
+use varve_protocol::{
+    ErrorCode, FrameHeader, SnapshotBase, WireError, encode_error, encode_stream_part,
+};
 use varve_types::{ApiError, ResponseHeader};
 
+use super::Connection;
 use crate::metrics::Metrics;
 use crate::service::snapshots::{CHUNK_BYTES, LEAST_BYTES_PER_SECOND, PATIENCE, due};
 
 /// A snapshot in transfer.
 pub(super) struct SnapshotOut {
     request_id: u64,
+    opcode: u8,
     header: ResponseHeader,
     source: SnapshotSource,
     /// Bytes that the client allows to send. `None` without flow control.
@@ -28,29 +33,55 @@ pub(super) struct SnapshotOut {
     due: Pin<Box<Sleep>>,
 }
 
-impl SnapshotOut {
-    /// Starts to send the state in `view`.
-    pub(super) fn new(
-        request_id: u64,
-        header: ResponseHeader,
-        view: Arc<View>,
+impl Connection {
+    /// Starts to send the newest state, or the changes since `base`.
+    pub(super) fn open_snapshot(
+        &mut self,
+        request: &FrameHeader,
         credit: u32,
-    ) -> Self {
-        let now = Instant::now();
-        Self {
-            request_id,
-            header,
-            source: SnapshotSource::new(view),
+        base: Option<SnapshotBase>,
+    ) -> Result<(), WireError> {
+        if self.streams.snapshot.is_some() {
+            let text = "a connection can stream only one snapshot at a time";
+            return Err(WireError::new(ErrorCode::TooManyInFlight, text));
+        }
+        let (service, now) = (&self.service, Instant::now());
+        let view = service.node.view();
+        let source = match base {
+            None => SnapshotSource::new(Arc::clone(&view)),
+            Some(base) => {
+                let older = SnapshotInfo {
+                    applied: Applied {
+                        index: base.index,
+                        ..Applied::default()
+                    },
+                    revision: base.revision,
+                    hash: base.hash,
+                    ..SnapshotInfo::default()
+                };
+                let source = SnapshotSource::since(Arc::clone(&view), &older);
+                source.map_err(|error| service.wire_error(&error, &view))?
+            }
+        };
+        self.streams.snapshot = Some(SnapshotOut {
+            request_id: request.request_id,
+            opcode: request.opcode,
+            header: service.header(view.revision(), service.term()),
+            source,
             credit: (credit > 0).then_some(i64::from(credit)),
             started: now,
             last: now,
             bytes: 0,
             due: Box::pin(tokio::time::sleep_until((now + PATIENCE).into())),
-        }
+        });
+        Ok(())
     }
+}
 
-    pub(super) fn request_id(&self) -> u64 {
-        self.request_id
+impl SnapshotOut {
+    /// Returns id and opcode of the request.
+    pub(super) fn request(&self) -> (u64, u8) {
+        (self.request_id, self.opcode)
     }
 
     /// Adds credit, if `request_id` is this snapshot's.
@@ -69,14 +100,13 @@ impl SnapshotOut {
 
     /// Appends the next chunk. Returns whether it was the last.
     pub(super) fn send(&mut self, metrics: &Metrics, out: &mut Vec<u8>) -> bool {
-        let id = self.request_id;
         // Reading a chunk may wait for the disk, and the last one counts all entries.
         let next = tokio::task::block_in_place(|| self.source.next_chunk(CHUNK_BYTES));
         let failed = match next {
             Ok(Some(chunk)) => {
                 let length = chunk.len();
                 let is_last = self.source.is_done();
-                encode_snapshot_part(out, id, &self.header, &chunk, is_last);
+                encode_stream_part(out, self.request(), &self.header, &chunk, is_last);
                 if let Some(credit) = &mut self.credit {
                     *credit = credit.saturating_sub_unsigned(length as u64);
                 }
@@ -94,7 +124,7 @@ impl SnapshotOut {
                 WireError::internal(error.to_string())
             }
         };
-        encode_error(out, opcode::SNAPSHOT, id, &failed);
+        encode_error(out, self.opcode, self.request_id, &failed);
         true
     }
 
@@ -111,7 +141,7 @@ impl SnapshotOut {
                 );
                 tracing::warn!("{text}");
                 let error = WireError::new(ErrorCode::Api(ApiError::Timeout), text);
-                encode_error(out, opcode::SNAPSHOT, self.request_id, &error);
+                encode_error(out, self.opcode, self.request_id, &error);
                 return true;
             }
             self.due.as_mut().reset(due.into());

@@ -163,7 +163,7 @@ impl Method {
             opcode::ALARM => Self::Alarm,
             opcode::DEFRAGMENT => Self::Defragment,
             opcode::HASH_KV => Self::HashKV,
-            opcode::SNAPSHOT => Self::Snapshot,
+            opcode::SNAPSHOT | opcode::SNAPSHOT_SINCE => Self::Snapshot,
             opcode::MOVE_LEADER => Self::MoveLeader,
             opcode::AUTH_STATUS => Self::AuthStatus,
             opcode::AUTHENTICATE => Self::Authenticate,

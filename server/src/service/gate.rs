@@ -166,6 +166,7 @@ fn is_checked_here(request: &Request<'_>) -> bool {
         Request::Watch(_)
         | Request::Space(_)
         | Request::Snapshot(_)
+        | Request::SnapshotSince(_)
         | Request::HashKv(_)
         | Request::Defragment(_)
         | Request::LeaseKeepAlive(_)

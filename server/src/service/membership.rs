@@ -46,6 +46,7 @@ impl Service {
                 | opcode::TXN
                 | opcode::WATCH
                 | opcode::SNAPSHOT
+                | opcode::SNAPSHOT_SINCE
                 | opcode::SPACE
                 | opcode::LEADER
                 | opcode::HISTORY
@@ -58,7 +59,11 @@ impl Service {
             opcode == opcode::RANGE && body.first().is_some_and(|bits| bits & 1 != 0);
         let is_local = matches!(
             opcode,
-            opcode::SNAPSHOT | opcode::SNAPSHOT_CREDIT | opcode::SPACE | opcode::AUTHENTICATE
+            opcode::SNAPSHOT
+                | opcode::SNAPSHOT_SINCE
+                | opcode::SNAPSHOT_CREDIT
+                | opcode::SPACE
+                | opcode::AUTHENTICATE
         );
         let is_answered = is_serializable_range || is_local;
         (self.node.is_learner() && !is_answered).then(|| ApiError::NotSupportedForLearner.into())

@@ -6,9 +6,9 @@ use varve_protocol::{
     AuthenticateRequest, CampaignRequest, Empty, HashKvRequest, HelloRequest, HistoryRequest,
     LeaderKey, LeaderRequest, LeaseKeepAliveRequest, LeaseTimeToLiveRequest, LockRequest,
     MemberAddRequest, MemberIdRequest, MemberListRequest, MemberUpdateRequest, NameRequest,
-    ProclaimRequest, Request, ResignRequest, RevisionAtRequest, SnapshotCreditRequest,
-    SnapshotRequest, SpaceRequest, UnlockRequest, WaitCancelRequest, WatchCancelRequest,
-    WatchCreditRequest, WatchRequest,
+    ProclaimRequest, Request, ResignRequest, RevisionAtRequest, SnapshotBase,
+    SnapshotCreditRequest, SnapshotRequest, SnapshotSinceRequest, SpaceRequest, UnlockRequest,
+    WaitCancelRequest, WatchCancelRequest, WatchCreditRequest, WatchRequest,
 };
 use varve_types::{
     Access, Action, AlarmAction, AlarmKind, AlarmRequest, AuthChange, CompactionRequest, Compare,
@@ -375,7 +375,14 @@ pub(crate) fn random(attacker: &mut Attacker) -> Request<'static> {
         74..76 => lease(attacker),
         76..78 => coordination(attacker),
         78..81 => of_cluster(attacker),
-        81..84 => Request::Snapshot(SnapshotRequest { credit: bytes }),
+        81..83 => Request::Snapshot(SnapshotRequest { credit: bytes }),
+        83 => Request::SnapshotSince(SnapshotSinceRequest {
+            credit: bytes,
+            base: SnapshotBase {
+                revision: id as i64,
+                ..SnapshotBase::default()
+            },
+        }),
         84 => Request::SnapshotCredit(SnapshotCreditRequest {
             snapshot: id,
             bytes,

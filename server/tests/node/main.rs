@@ -10,6 +10,7 @@ mod connections;
 mod defrag;
 mod etcdctl_outputs;
 mod history;
+mod increments;
 mod inspect;
 mod kill;
 mod leases;

@@ -402,6 +402,7 @@ fn members_alarms_and_leases_are_not_for_anybody() {
         Request::Compaction(Default::default()),
         Request::Status(Empty),
         Request::Snapshot(Default::default()),
+        Request::SnapshotSince(Default::default()),
     ];
     let mut nobody = User::nobody(member);
     for request in &requests {
@@ -414,6 +415,7 @@ fn members_alarms_and_leases_are_not_for_anybody() {
     joe.ask::<AlarmResponse>(&requests[1]).unwrap();
     joe.is_denied(Request::LeaseList(Empty));
     joe.is_denied(Request::Defragment(Empty));
+    joe.is_denied(Request::SnapshotSince(Default::default()));
     joe.is_denied(Request::AuthChange(AuthChange::Disable));
     root.change(AuthChange::Disable);
     nobody.put(b"free", 0).unwrap();

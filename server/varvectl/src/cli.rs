@@ -576,14 +576,25 @@ pub(crate) struct SnapshotArgs {
 #[derive(Debug, Subcommand)]
 pub(crate) enum SnapshotCommand {
     /// Stores a snapshot of one node to a given file or pipe
-    Save(SnapshotFileArgs),
+    Save(SnapshotSaveArgs),
     /// Gets status of a given snapshot file
     Status(SnapshotFileArgs),
     /// Restores a snapshot to a new data directory
     Restore(SnapshotRestoreArgs),
 }
 
-/// Arguments of `snapshot save` and `snapshot status`.
+/// Arguments of `snapshot save`.
+#[derive(Debug, Args)]
+pub(crate) struct SnapshotSaveArgs {
+    /// Save only the changes since this snapshot, which may be incremental itself
+    #[arg(long, value_name = "OLDER_FILE")]
+    pub(crate) since: Option<OsString>,
+    /// The snapshot file
+    #[arg(value_name = "FILENAME")]
+    pub(crate) args: Vec<OsString>,
+}
+
+/// Arguments of `snapshot status`.
 #[derive(Debug, Args)]
 pub(crate) struct SnapshotFileArgs {
     /// The snapshot file
@@ -628,7 +639,7 @@ switches! {
         /// Storage engine of the new data directory
         #[arg(long)]
         pub(crate) engine: Option<String>,
-        /// The snapshot file
+        /// The full snapshot, then the incremental ones, oldest first
         #[arg(value_name = "FILENAME")]
         pub(crate) args: Vec<OsString>,
     }

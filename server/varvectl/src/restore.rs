@@ -1,19 +1,21 @@
-//! Creates a data directory from a snapshot file, completely or not at all.
+//! Creates a data directory from snapshot files, completely or not at all.
 
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use varve_engine::mvcc::{SnapshotFileError, SnapshotFileReader};
+use varve_engine::mvcc::{SnapshotCheck, SnapshotFileError, SnapshotFileReader};
 use varve_migrate::mistaken;
 use varve_migrate::new_member::{NewMember, NewMemberError};
-use varve_raft::{RaftError, Restored};
+use varve_raft::{Loaded, RaftError, Restored, load_increment, load_snapshot, restore_with};
 
 /// The snapshot, and the member to create.
 #[derive(Debug, Clone)]
 pub(crate) struct RestoreOptions {
     /// The snapshot file.
     pub(crate) file: PathBuf,
+    /// The incremental snapshots that continue it, oldest first.
+    pub(crate) increments: Vec<PathBuf>,
     /// The directory for the log, if it is not below the data directory.
     pub(crate) wal_dir: Option<PathBuf>,
     /// The member to create.
@@ -52,7 +54,15 @@ pub(crate) enum RestoreError {
     NewMember(#[from] NewMemberError),
     /// Creating the store or the log failed.
     #[error(transparent)]
-    Raft(RaftError),
+    Raft(#[from] RaftError),
+}
+
+/// Returns a function that adds `path` to the error of a snapshot file.
+pub(crate) fn of_file(path: &Path) -> impl Fn(SnapshotFileError) -> RestoreError {
+    |source| RestoreError::Snapshot {
+        path: path.to_owned(),
+        source,
+    }
 }
 
 /// Opens the snapshot file at `path`.
@@ -81,17 +91,48 @@ pub(crate) fn open_snapshot(
     })
 }
 
+/// Describes the snapshot file at `path`, without reading all of it.
+pub(crate) fn outline(path: &Path) -> Result<SnapshotCheck, RestoreError> {
+    open_snapshot(path)?.outline().map_err(of_file(path))
+}
+
+/// Fails if a file does not continue the one before it.
+fn check_chain(options: &RestoreOptions) -> Result<(), RestoreError> {
+    let mut older = None;
+    for path in std::iter::once(&options.file).chain(&options.increments) {
+        let check = outline(path)?;
+        let follows = check.follows(older.as_ref());
+        follows.map_err(|error| of_file(path)(SnapshotFileError::Content(error)))?;
+        older = check.info();
+    }
+    Ok(())
+}
+
 /// Restores a snapshot. The directory gets its name when everything in it is synced.
 pub(crate) fn restore(options: &RestoreOptions) -> Result<Restored, RestoreError> {
-    let mut file = open_snapshot(&options.file)?;
+    let mut full = open_snapshot(&options.file)?;
+    // Loading would find a wrong chain as well, but only after minutes.
+    if !options.increments.is_empty() {
+        check_chain(options)?;
+    }
+    let failed = |path: &Path, error| match error {
+        RaftError::SnapshotFile(source) => of_file(path)(source),
+        RaftError::Store(source) => of_file(path)(SnapshotFileError::Content(source)),
+        other => other.into(),
+    };
     let member = &options.member;
     member.create_with_log_in(options.wal_dir.as_deref(), |config| {
-        varve_raft::restore(config, &mut file).map_err(|error| match error {
-            RaftError::SnapshotFile(source) => RestoreError::Snapshot {
-                path: options.file.clone(),
-                source,
-            },
-            other => RestoreError::Raft(other),
+        restore_with(config, |backend| {
+            let loaded = load_snapshot(config, backend, &mut full);
+            let mut snapshot = loaded.map_err(|error| failed(&options.file, error))?;
+            for path in &options.increments {
+                let loaded = load_increment(config, backend, &mut open_snapshot(path)?);
+                snapshot = loaded.map_err(|error| failed(path, error))?;
+            }
+            Ok(Loaded {
+                snapshot,
+                ..Loaded::default()
+            })
         })
     })
 }

@@ -2,6 +2,7 @@
 
 use varve_types::Reader;
 
+use super::increment::Base;
 use super::{
     CRC_BYTES, KIND_END, KIND_ENTRIES, KIND_INFO, ORDER, SnapshotInfo, SnapshotPosition, is_intact,
     place, refused,
@@ -13,7 +14,7 @@ use crate::mvcc::history::decode;
 use crate::mvcc::keys::STATE;
 use crate::mvcc::lease::lease_hash;
 use crate::mvcc::state::MvccState;
-use crate::mvcc::{LATEST, LEASES, META, varint};
+use crate::mvcc::{LATEST, LEASES, LOG, META, varint};
 
 /// Called with the tree, key and value of each entry.
 pub type EntryVisitor<'v, 'c> = dyn FnMut(TreeId, &'c [u8], &'c [u8]) -> Result<()> + 'v;
@@ -23,6 +24,8 @@ pub type EntryVisitor<'v, 'c> = dyn FnMut(TreeId, &'c [u8], &'c [u8]) -> Result<
 pub struct SnapshotCheck {
     pub(super) position: SnapshotPosition,
     pub(super) info: Option<SnapshotInfo>,
+    /// `None` in a full snapshot.
+    pub(super) base: Option<Base>,
     pub(super) counts: [u64; ORDER.len()],
     pub(super) hash: u128,
     pub(super) lease_hash: u128,
@@ -34,6 +37,16 @@ impl SnapshotCheck {
     /// Describes the snapshot, once the first chunk was accepted.
     pub fn info(&self) -> Option<SnapshotInfo> {
         self.info
+    }
+
+    /// Returns the revision that an incremental snapshot continues, or `None` for a full one.
+    pub fn since(&self) -> Option<i64> {
+        self.base.map(|base| base.revision)
+    }
+
+    /// Returns the number of changes so far.
+    pub fn changes(&self) -> u64 {
+        self.counts[place(LOG.0)]
     }
 
     /// Returns the number of live keys so far.
@@ -67,7 +80,10 @@ impl SnapshotCheck {
             )));
         }
         match rest {
-            [KIND_INFO, body @ ..] if number == 0 => self.info = Some(SnapshotInfo::decode(body)?),
+            [KIND_INFO, body @ ..] if number == 0 => {
+                let (base, info) = Base::split(body)?;
+                (self.base, self.info) = (base, Some(SnapshotInfo::decode(info)?));
+            }
             [KIND_ENTRIES, body @ ..] if number > 0 => self.entries(body, visit)?,
             [KIND_END, body @ ..] if number > 0 => self.end(body)?,
             _ => return Err(refused(format!("chunk {number} has an unknown kind"))),
@@ -141,7 +157,8 @@ impl SnapshotCheck {
                 self.position.chunks
             )));
         };
-        if self.hash != info.hash {
+        // The hash after an increment is verified when it is loaded.
+        if self.base.is_none() && self.hash != info.hash {
             return Err(refused(format!(
                 "the loaded data has the hash {:032x}, the source has {:032x}",
                 self.hash, info.hash

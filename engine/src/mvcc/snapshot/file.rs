@@ -5,9 +5,9 @@
 //! little-endian. The checksum of a chunk also detects a wrong length. The file ends with
 //! the last chunk.
 
-use std::io::{self, Read, Write};
+use std::io::{self, Read, Seek, SeekFrom, Write};
 
-use super::{SnapshotCheck, SnapshotInfo};
+use super::{BODY_AT, KIND_END, ORDER, SnapshotCheck, SnapshotInfo, is_intact, refused};
 use crate::mvcc::error::MvccError;
 use crate::mvcc::upgrade::StreamUpgrade;
 
@@ -73,7 +73,9 @@ impl SnapshotFileError {
     /// Wraps the error of the chunk at `offset`.
     fn of_chunk(offset: u64, source: MvccError) -> Self {
         match source {
-            MvccError::Format { .. } | MvccError::Backend(_) => Self::Content(source),
+            MvccError::Format { .. } | MvccError::Backend(_) | MvccError::Chain(_) => {
+                Self::Content(source)
+            }
             source => Self::Chunk { offset, source },
         }
     }
@@ -255,6 +257,32 @@ impl<R: Read> SnapshotFileReader<R> {
         check
             .finish()
             .map_err(|source| SnapshotFileError::Chunk { offset, source })?;
+        Ok(check)
+    }
+}
+
+impl<R: Read + Seek> SnapshotFileReader<R> {
+    /// Verifies only the first chunk, which describes the snapshot, and that the last one is there.
+    pub fn outline(mut self) -> Result<SnapshotCheck, SnapshotFileError> {
+        let (mut check, mut chunk, offset) = (SnapshotCheck::default(), Vec::new(), self.offset);
+        if self.next_chunk(&mut chunk)? {
+            let first = self.upgrade.chunk(&chunk);
+            first
+                .and_then(|first| check.accept(&first, &mut |_, _, _| Ok(())))
+                .map_err(|source| SnapshotFileError::of_chunk(offset, source))?;
+        }
+        // Earlier releases wrote a shorter last chunk.
+        let longest = (BODY_AT + 8 * ORDER.len()) as u64;
+        let offset = self.length.saturating_sub(longest).max(self.offset);
+        let sought = self.input.seek(SeekFrom::Start(offset));
+        self.offset = sought.map_err(|source| SnapshotFileError::Io { offset, source })?;
+        let mut end = vec![0; (self.length - offset) as usize];
+        self.fill(&mut end)?;
+        let is_last = |chunk: &[u8]| chunk.get(BODY_AT - 1) == Some(&KIND_END) && is_intact(chunk);
+        if !(0..end.len()).any(|at| is_last(&end[at..])) {
+            let source = refused("it is cut off, or its end is damaged; use another copy");
+            return Err(SnapshotFileError::Chunk { offset, source });
+        }
         Ok(check)
     }
 }

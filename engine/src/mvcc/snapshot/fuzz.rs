@@ -6,7 +6,9 @@ use std::sync::Arc;
 use varve_types::RangeRequest;
 
 use super::file::{FORMAT, HEADER_BYTES, LENGTH_BYTES, MAGIC};
-use super::{CRC_BYTES, SnapshotFileReader, SnapshotFileWriter, SnapshotSink, SnapshotSource};
+use super::{
+    CRC_BYTES, IncrementSink, SnapshotFileReader, SnapshotFileWriter, SnapshotSink, SnapshotSource,
+};
 use crate::backend::Backend;
 use crate::backend::memory::Memory;
 use crate::mvcc::{BatchOptions, MvccError, Store};
@@ -29,8 +31,8 @@ pub fn read_snapshot(data: &[u8]) -> bool {
     let loaded = open()
         .and_then(|mut reader| reader.chunks(|chunk| sink.push(chunk)))
         .is_ok_and(|()| sink.finish().is_ok());
-    let Ok(check) = verified else {
-        assert!(!loaded, "loaded, but does not verify");
+    let Some(check) = verified.ok().filter(|check| check.since().is_none()) else {
+        assert!(!loaded, "loaded, but does not verify as a full snapshot");
         return false;
     };
     assert!(loaded, "verified, but does not load");
@@ -82,11 +84,41 @@ pub fn repair(data: &[u8]) -> Vec<u8> {
     out
 }
 
+/// Loads `data` as an incremental snapshot after [`seed`]. Returns whether it is a valid one.
+///
+/// # Panics
+///
+/// If it loads but does not verify.
+pub fn read_increment(data: &[u8]) -> bool {
+    let open = || SnapshotFileReader::new(data, data.len() as u64);
+    let base = Arc::clone(store_after(SEED_WRITES).backend());
+    let mut sink = IncrementSink::new(base).expect("memory does not fail");
+    let loaded = open()
+        .and_then(|mut reader| reader.chunks(|chunk| sink.push(chunk)))
+        .is_ok_and(|()| sink.finish().is_ok());
+    let verified = open().and_then(SnapshotFileReader::verify);
+    assert!(!loaded || verified.is_ok(), "loaded, but does not verify");
+    loaded
+}
+
+const SEED_WRITES: u64 = 12;
+
 /// Returns a valid file to start from, with live keys, deleted keys and some history.
 pub fn seed() -> Vec<u8> {
+    file_of(SnapshotSource::new(store_after(SEED_WRITES).view()))
+}
+
+/// Returns a valid incremental file that continues [`seed`].
+pub fn seed_increment() -> Vec<u8> {
+    let older = SnapshotSource::new(store_after(SEED_WRITES).view()).info();
+    let source = SnapshotSource::since(store_after(2 * SEED_WRITES).view(), &older);
+    file_of(source.expect("the same history"))
+}
+
+fn store_after(writes: u64) -> Store {
     let write = || {
         let mut store = Store::open(Arc::new(Memory::new()))?;
-        for index in 1..=12_u64 {
+        for index in 1..=writes {
             let mut txn = store.begin(BatchOptions::default())?;
             let key = [b'k', (index % 5) as u8];
             let put = varve_types::PutRequest {
@@ -104,15 +136,14 @@ pub fn seed() -> Vec<u8> {
             })?;
             txn.publish(crate::backend::Applied { term: 1, index })?;
         }
-        let mut source = SnapshotSource::new(store.view());
-        let mut chunks = Vec::new();
-        while let Some(chunk) = source.next_chunk(120)? {
-            chunks.push(chunk);
-        }
-        Ok::<_, MvccError>(chunks)
+        Ok::<_, MvccError>(store)
     };
+    write().expect("memory does not fail")
+}
+
+fn file_of(mut source: SnapshotSource) -> Vec<u8> {
     let mut writer = SnapshotFileWriter::new(Vec::new()).expect("memory does not fail");
-    for chunk in write().expect("memory does not fail") {
+    while let Some(chunk) = source.next_chunk(120).expect("memory does not fail") {
         writer.push(&chunk).expect("a chunk of the source");
     }
     writer.finish().expect("the chunks are a whole").0

@@ -11,6 +11,7 @@
 mod check;
 mod file;
 pub mod fuzz;
+mod increment;
 mod progress;
 
 use std::ops::{Bound, ControlFlow};
@@ -29,6 +30,8 @@ use crate::mutations::{Mutation, is_on};
 pub(super) use check::take_entry;
 pub use check::{EntryVisitor, SnapshotCheck};
 pub use file::{SnapshotFileError, SnapshotFileReader, SnapshotFileWriter};
+use increment::Increment;
+pub use increment::IncrementSink;
 
 pub(super) const ORDER: [TreeId; 7] = [LATEST, DEAD, LOG, LEASES, LEASED, TIMES, META];
 pub(super) const FORMAT: u8 = 3;
@@ -131,6 +134,8 @@ pub struct SnapshotSource {
     view: Arc<View>,
     position: SnapshotPosition,
     done: bool,
+    /// `None` in a full snapshot.
+    increment: Option<Increment>,
 }
 
 impl SnapshotSource {
@@ -146,6 +151,7 @@ impl SnapshotSource {
             view,
             position,
             done: false,
+            increment: None,
         }
     }
 
@@ -176,6 +182,9 @@ impl SnapshotSource {
         let body_at = chunk.len();
         if self.position.chunks == 0 {
             chunk[body_at - 1] = KIND_INFO;
+            if let Some(increment) = &self.increment {
+                increment.base.encode(&mut chunk);
+            }
             self.info().encode(&mut chunk);
         } else {
             self.entries(&mut chunk, max_bytes)?;
@@ -191,13 +200,19 @@ impl SnapshotSource {
     }
 
     fn entries(&mut self, chunk: &mut Vec<u8>, max_bytes: usize) -> Result<()> {
+        if let Some(increment) = &mut self.increment
+            && increment.put_changes(&self.view, chunk, max_bytes)?
+        {
+            return Ok(());
+        }
         let after = self.position.after.take();
         let first = after.as_ref().map_or(0, |(tree, _)| place(*tree));
         let mut last: Option<(u8, Vec<u8>)> = None;
         for (number, tree) in ORDER.iter().enumerate().skip(first) {
-            let start = match &after {
-                Some((_, key)) if number == first => Bound::Excluded(&key[..]),
-                _ => Bound::Unbounded,
+            let start = match (&after, self.start_in(*tree)) {
+                (_, None) => continue,
+                (Some((_, key)), _) if number == first => Bound::Excluded(&key[..]),
+                (_, Some(start)) => start,
             };
             let visit = &mut |key: &[u8], value: &[u8]| {
                 put_entry(chunk, tree.0, key, value);
@@ -221,14 +236,22 @@ impl SnapshotSource {
     }
 
     fn counts(&self, chunk: &mut Vec<u8>) -> Result<()> {
+        let read = self.view.read();
         for tree in ORDER {
-            let sums = self
-                .view
-                .read()
-                .sums(tree, (Bound::Unbounded, Bound::Unbounded))?;
-            chunk.extend_from_slice(&sums.entries.to_le_bytes());
+            let count = match (self.start_in(tree), &self.increment) {
+                (Some(start), _) => read.sums(tree, (start, Bound::Unbounded))?.entries,
+                (None, Some(increment)) if tree == LOG => increment.changes,
+                (None, _) => 0,
+            };
+            chunk.extend_from_slice(&count.to_le_bytes());
         }
         Ok(())
+    }
+
+    /// Returns the start of the entries of `tree` that are copied, if there are any.
+    fn start_in(&self, tree: TreeId) -> Option<Bound<&[u8]>> {
+        let increment = self.increment.as_ref();
+        increment.map_or(Some(Bound::Unbounded), |part| part.start_in(tree))
     }
 }
 
@@ -317,6 +340,7 @@ impl SnapshotSink {
             }
             Ok(())
         })?;
+        check.follows(None)?;
         for (tree, entries) in &parts {
             batch.append(*tree, entries)?;
         }

@@ -75,6 +75,7 @@ impl SnapshotCheck {
         let check = Self {
             position,
             info,
+            base: None,
             counts,
             hash,
             lease_hash,
@@ -127,6 +128,7 @@ mod tests {
                 after: Some((2, b"k".to_vec())),
             },
             info: None,
+            base: None,
             counts: [1, 2, 3, 4, 5, 6, 7],
             hash: 1 << 64 | 7,
             lease_hash: 8,

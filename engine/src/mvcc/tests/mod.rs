@@ -5,6 +5,7 @@ mod compaction;
 mod engines;
 mod history;
 mod import;
+mod increments;
 mod leases;
 mod model;
 mod nodes;

@@ -76,6 +76,24 @@ fn every_flipped_bit_and_every_cut_is_found() {
     ));
 }
 
+/// Returns `file` with a few random changes.
+pub(super) fn mutated(file: &[u8], random: &mut Random) -> Vec<u8> {
+    let mut changed = file.to_vec();
+    for _ in 0..=random.below(3) {
+        let at = random.below(changed.len());
+        match random.below(4) {
+            0 => changed[at] = random.number() as u8,
+            1 => changed[at] ^= 1 << random.below(8),
+            2 => changed.truncate(at.max(1)),
+            _ => drop(changed.drain(at..(at + random.below(30)).min(changed.len()))),
+        }
+        if changed.is_empty() {
+            changed.push(0);
+        }
+    }
+    changed
+}
+
 /// Damage is found even if the checksums are correct.
 #[test]
 fn changed_files_never_panic() {
@@ -85,19 +103,7 @@ fn changed_files_never_panic() {
     let mut random = Random::new(5);
     let mut whole = 0;
     for _ in 0..5000 {
-        let mut changed = file.clone();
-        for _ in 0..=random.below(3) {
-            let at = random.below(changed.len());
-            match random.below(4) {
-                0 => changed[at] = random.number() as u8,
-                1 => changed[at] ^= 1 << random.below(8),
-                2 => changed.truncate(at.max(1)),
-                _ => drop(changed.drain(at..(at + random.below(30)).min(changed.len()))),
-            }
-            if changed.is_empty() {
-                changed.push(0);
-            }
-        }
+        let changed = mutated(&file, &mut random);
         fuzz::read_snapshot(&changed);
         whole += usize::from(fuzz::read_snapshot(&fuzz::repair(&changed)));
     }

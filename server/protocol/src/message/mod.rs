@@ -30,7 +30,7 @@ pub use node::{
     HashKvRequest, HashKvResponse, HelloRequest, HelloResponse, Member, MemberListRequest,
     MemberListResponse, StatusResponse,
 };
-pub use snapshot::{SnapshotCreditRequest, SnapshotRequest};
+pub use snapshot::{SnapshotBase, SnapshotCreditRequest, SnapshotRequest, SnapshotSinceRequest};
 pub use space::{SpaceLine, SpaceRequest, SpaceResponse};
 pub use watch::{WatchCancelRequest, WatchCreditRequest, WatchRequest, WatchResponse};
 
@@ -157,6 +157,8 @@ requests! {
     Defragment(Empty) = opcode::DEFRAGMENT;
     /// Get a snapshot of the node's store.
     Snapshot(SnapshotRequest) = opcode::SNAPSHOT;
+    /// Get the changes since an older snapshot.
+    SnapshotSince(SnapshotSinceRequest) = opcode::SNAPSHOT_SINCE;
     /// Allow a snapshot to send more.
     SnapshotCredit(SnapshotCreditRequest) = opcode::SNAPSHOT_CREDIT;
     /// Open a watch.

@@ -3,22 +3,25 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use varve_client::Client;
+use varve_client::{Client, ClientError};
 use varve_engine::backend;
 use varve_engine::mvcc::SnapshotFileWriter;
 use varve_migrate::new_member::NewMember;
 use varve_migrate::output::Output;
 use varve_migrate::paced::Paced;
 use varve_migrate::{EtcdSnapshotStatus, Import, mistaken};
-use varve_protocol::HashKvResponse;
+use varve_protocol::{ErrorCode, HashKvResponse, SnapshotBase};
 use varve_raft::Restored;
+use varve_types::ApiError;
 
 use crate::called::Called;
-use crate::cli::{SnapshotArgs, SnapshotCommand, SnapshotFileArgs, SnapshotRestoreArgs};
+use crate::cli::{
+    SnapshotArgs, SnapshotCommand, SnapshotFileArgs, SnapshotRestoreArgs, SnapshotSaveArgs,
+};
 use crate::failure::{EXIT_ERROR, EXIT_INTERRUPTED, Failure};
 use crate::output::{to_stderr, to_stdout};
 use crate::printer::SnapshotStatus;
-use crate::restore::{RestoreError, RestoreOptions, open_snapshot, restore};
+use crate::restore::{RestoreError, RestoreOptions, of_file, open_snapshot, outline, restore};
 use crate::settings::Settings;
 
 /// The snapshot holds all keys, so only its owner may read it.
@@ -33,7 +36,7 @@ pub(super) async fn run(args: &SnapshotArgs, settings: &Settings) -> Result<(), 
 }
 
 /// Saves a snapshot. A file gets its name when it is complete and synced.
-async fn save(args: &SnapshotFileArgs, settings: &Settings) -> Result<(), Failure> {
+async fn save(args: &SnapshotSaveArgs, settings: &Settings) -> Result<(), Failure> {
     let [path] = args.args.as_slice() else {
         return Err(Failure::bad_args("snapshot save expects one argument"));
     };
@@ -47,9 +50,11 @@ async fn save(args: &SnapshotFileArgs, settings: &Settings) -> Result<(), Failur
         ));
     };
     let path = Path::new(path);
+    let older = args.since.as_ref().map(Path::new);
+    let base = older.map(|older| base_of(older, path)).transpose()?;
     let cannot_write = |error| failed(format!("could not write {} ({error})", path.display()));
     let output = Output::create(path, FILE_MODE).map_err(cannot_write)?;
-    fetch(output.file(), endpoint, &settings.client()?).await?;
+    fetch(output.file(), endpoint, &settings.client()?, base).await?;
     let is_stream = matches!(output, Output::Stream(_));
     output.finish().map_err(cannot_write)?;
     let saved = format!("Snapshot saved at {}", path.display());
@@ -61,14 +66,73 @@ async fn save(args: &SnapshotFileArgs, settings: &Settings) -> Result<(), Failur
     Ok(())
 }
 
-/// Writes a snapshot of a node to a file.
-pub(crate) async fn fetch(file: &File, endpoint: &str, client: &Client) -> Result<(), Failure> {
-    let mut snapshot = client.snapshot(endpoint).await?;
+/// Identifies the snapshot `older`, which the file `new` is to continue.
+fn base_of(older: &Path, new: &Path) -> Result<SnapshotBase, Failure> {
+    let check = outline(older).map_err(|error| Failure::new(EXIT_ERROR, error))?;
+    if new.exists() && new.canonicalize().ok() == older.canonicalize().ok() {
+        return Err(Failure::bad_args(format!(
+            "the changes would replace {}, which a restore needs as well; choose another name",
+            older.display()
+        )));
+    }
+    let info = check.info().unwrap_or_default();
+    Ok(SnapshotBase {
+        index: info.applied.index,
+        revision: info.revision,
+        hash: info.hash,
+    })
+}
+
+/// Writes a snapshot of a node to a file: the changes since `base`, or everything.
+pub(crate) async fn fetch(
+    file: &File,
+    endpoint: &str,
+    client: &Client,
+    base: Option<SnapshotBase>,
+) -> Result<(), Failure> {
+    let mut snapshot = match base {
+        None => client.snapshot(endpoint).await?,
+        Some(base) => client.snapshot_since(endpoint, base).await?,
+    };
     let mut writer = SnapshotFileWriter::new(Paced::new(file)).map_err(failed)?;
-    while let Some(chunk) = snapshot.next().await? {
+    while let Some(chunk) = snapshot.next().await.map_err(|error| advise(error, base))? {
         writer.push(&chunk).map_err(failed)?;
     }
     writer.finish().map(drop).map_err(failed)
+}
+
+/// Explains why a node refuses to continue `base`.
+fn advise(error: ClientError, base: Option<SnapshotBase>) -> Failure {
+    let (ClientError::Server(refusal), Some(base)) = (&error, base) else {
+        return error.into();
+    };
+    let reason = match refusal.code {
+        ErrorCode::Api(ApiError::Compacted) => format!(
+            "the history is compacted up to revision {}, by a compaction or a restore; save a full \
+             snapshot, and keep history for longer than the time between two backups",
+            refusal.detail
+        ),
+        ErrorCode::Api(ApiError::FutureRevision) => {
+            "the node is behind the older file; try again if it lags, and save a full snapshot if \
+             it was restored or belongs to another cluster"
+                .to_owned()
+        }
+        ErrorCode::Api(ApiError::ClusterIdMismatch) => {
+            "the node had other keys at that revision, so it was restored or belongs to another \
+             cluster; check --endpoints, or save a full snapshot"
+                .to_owned()
+        }
+        ErrorCode::UnknownOpcode => {
+            "the node does not know incremental snapshots; upgrade it, or save a full snapshot"
+                .to_owned()
+        }
+        _ => return error.into(),
+    };
+    let text = format!(
+        "cannot save the changes since revision {}: {reason}",
+        base.revision
+    );
+    Failure::new(EXIT_ERROR, text)
 }
 
 fn failed(error: impl std::fmt::Display) -> Failure {
@@ -109,6 +173,7 @@ fn status_of_etcd(path: &Path) -> Result<SnapshotStatus, Failure> {
         revision: status.revision,
         total_keys: status.entries,
         total_size: status.bytes,
+        since: None,
     })
 }
 
@@ -116,12 +181,7 @@ fn status_of_varve(path: &Path) -> Result<SnapshotStatus, Failure> {
     let damaged = |error: RestoreError| Failure::new(EXIT_ERROR, error);
     let reader = open_snapshot(path).map_err(damaged)?;
     let total_size = reader.file_bytes();
-    let check = reader.verify().map_err(|source| {
-        damaged(RestoreError::Snapshot {
-            path: path.to_owned(),
-            source,
-        })
-    })?;
+    let check = reader.verify().map_err(of_file(path)).map_err(damaged)?;
     // A complete file always has this information.
     let info = check.info().unwrap_or_default();
     let hash = HashKvResponse {
@@ -131,15 +191,19 @@ fn status_of_varve(path: &Path) -> Result<SnapshotStatus, Failure> {
     Ok(SnapshotStatus {
         hash: hash.hash32(),
         revision: info.revision,
-        total_keys: check.live_keys(),
+        total_keys: match check.since() {
+            None => check.live_keys(),
+            Some(_) => check.changes(),
+        },
         total_size,
+        since: check.since(),
     })
 }
 
 fn restore_to(args: &SnapshotRestoreArgs) -> Result<(), Failure> {
-    let [file] = args.args.as_slice() else {
+    let [file, increments @ ..] = args.args.as_slice() else {
         return Err(Failure::bad_args(
-            "snapshot restore requires exactly one argument",
+            "snapshot restore requires exactly one argument, or a full snapshot and incremental ones",
         ));
     };
     let engine = match &args.engine {
@@ -169,6 +233,7 @@ fn restore_to(args: &SnapshotRestoreArgs) -> Result<(), Failure> {
     }
     let options = RestoreOptions {
         file: PathBuf::from(file),
+        increments: increments.iter().map(PathBuf::from).collect(),
         wal_dir: args.wal_dir.as_ref().map(PathBuf::from),
         member: NewMember {
             data_dir,
@@ -183,7 +248,7 @@ fn restore_to(args: &SnapshotRestoreArgs) -> Result<(), Failure> {
     let restored = restore_any(&options, args.skip_hash_check)?;
     to_stderr(&format!(
         "restored snapshot {} of revision {} into {} at revision {}: member {:x} of cluster {:x}",
-        options.file.display(),
+        options.increments.last().unwrap_or(&options.file).display(),
         restored.snapshot.revision,
         options.member.data_dir.display(),
         restored.revision,
@@ -195,7 +260,7 @@ fn restore_to(args: &SnapshotRestoreArgs) -> Result<(), Failure> {
 
 /// Restores a snapshot in either format.
 fn restore_any(options: &RestoreOptions, skip_hash_check: bool) -> Result<Restored, Failure> {
-    if !announce_etcd_format(&options.file) {
+    if !options.increments.is_empty() || !announce_etcd_format(&options.file) {
         if skip_hash_check {
             to_stderr("--skip-hash-check has no effect: every snapshot of varve has checksums");
         }

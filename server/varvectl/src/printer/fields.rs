@@ -258,6 +258,9 @@ pub(super) fn snapshot_status(status: &SnapshotStatus) -> Vec<u8> {
     lines.field("Revision", status.revision);
     lines.field("Keys", status.total_keys);
     lines.field("Size", status.total_size);
+    if let Some(since) = status.since {
+        lines.field("Since", since);
+    }
     lines.done()
 }
 

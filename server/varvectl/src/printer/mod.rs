@@ -48,6 +48,9 @@ pub(crate) struct SnapshotStatus {
     #[serde(rename = "totalKey")]
     pub(crate) total_keys: u64,
     pub(crate) total_size: u64,
+    /// The revision that an incremental snapshot continues. `total_keys` then counts changes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) since: Option<i64>,
 }
 
 /// The reply of one endpoint.

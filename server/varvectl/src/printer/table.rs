@@ -155,14 +155,19 @@ fn text(bytes: &[u8], hex: bool) -> String {
 }
 
 pub(super) fn snapshot_status(status: &SnapshotStatus) -> Table {
+    let mut row = vec![
+        format!("{:x}", status.hash),
+        status.revision.to_string(),
+        status.total_keys.to_string(),
+        size(status.total_size),
+    ];
+    row.extend(status.since.map(|since| since.to_string()));
     Table {
-        headings: &["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE"],
-        rows: vec![vec![
-            format!("{:x}", status.hash),
-            status.revision.to_string(),
-            status.total_keys.to_string(),
-            size(status.total_size),
-        ]],
+        headings: match status.since {
+            None => &["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE"],
+            Some(_) => &["HASH", "REVISION", "CHANGES", "TOTAL SIZE", "SINCE"],
+        },
+        rows: vec![row],
     }
 }
 

@@ -47,6 +47,7 @@ pub(super) async fn run(args: &BackupArgs, session: &Session) -> Result<(), Fail
     let snapshot = PathBuf::from(name);
     let options = RestoreOptions {
         file: snapshot.clone(),
+        increments: Vec::new(),
         wal_dir: args.backup_wal_dir.as_ref().map(PathBuf::from),
         member: NewMember {
             data_dir: backup_dir.clone(),
@@ -80,7 +81,7 @@ async fn save(path: &Path, endpoint: &str, client: &Client) -> Result<(), Failur
     let mut options = File::options();
     let file = options.write(true).create_new(true).mode(0o600).open(path);
     let file = file.map_err(|error| failed(format!("create {}: {error}", path.display())))?;
-    fetch(&file, endpoint, client).await
+    fetch(&file, endpoint, client, None).await
 }
 
 /// Returns the endpoint of the node that uses the directory, and its member id.
