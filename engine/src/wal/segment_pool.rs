@@ -28,6 +28,9 @@ use crate::disk::{AlignedBuf, BLOCK_BYTES, Disk, DiskError, File, OpenMode};
 const FILL_STEP_BYTES: u64 = 4 << 20;
 /// The log grows fast if it needs a segment within this time.
 const BUSY_TIME: Duration = Duration::from_secs(5);
+/// The most spares that closing the log removes, because each may take tens of milliseconds. The
+/// next open finds the others.
+const CLOSING_REMOVALS: usize = 4;
 
 /// A segment file that only lacks its header.
 pub(super) struct Prepared {
@@ -341,11 +344,17 @@ fn run(mut files: SegmentFiles, queue: &Receiver<Job>) {
                 files.released.extend(released);
                 files.dispose_or_warn(usize::MAX);
             }
-            Err(idle) => {
-                while queue.is_empty() && files.remove_extra_spare() {}
-                if idle == RecvTimeoutError::Disconnected {
-                    return;
+            Err(RecvTimeoutError::Timeout) => {
+                while queue.is_empty()
+                    && !files.stop.load(Ordering::Relaxed)
+                    && files.remove_extra_spare()
+                {}
+            }
+            Err(RecvTimeoutError::Disconnected) => {
+                for _ in 0..CLOSING_REMOVALS {
+                    files.remove_extra_spare();
                 }
+                return;
             }
         }
     }

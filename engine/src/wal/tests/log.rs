@@ -170,20 +170,18 @@ fn works_on_real_files() {
 }
 
 #[test]
-fn a_busy_log_reuses_all_its_segments_and_a_closed_one_keeps_few() {
+fn a_busy_log_reuses_all_its_segments_and_each_close_removes_a_few() {
     let (disk, dir) = (crate::disk::by_name("psync"), tempfile::tempdir().unwrap());
     let config = WalConfig {
         prepare_in_background: true,
         ..config()
     };
-    let opened = Wal::open(
-        disk.unwrap().disk,
-        dir.path(),
-        config,
-        IDENTITY,
-        &mut |_, _, _| {},
-    );
-    let (mut wal, _) = opened.unwrap();
+    let disk = disk.unwrap().disk;
+    let open = || {
+        let (disk, config) = (disk.clone(), config.clone());
+        Wal::open(disk, dir.path(), config, IDENTITY, &mut |_, _, _| {}).unwrap()
+    };
+    let (mut wal, _) = open();
     let files = |ending: &str| {
         let names = std::fs::read_dir(&dir)
             .unwrap()
@@ -200,7 +198,13 @@ fn a_busy_log_reuses_all_its_segments_and_a_closed_one_keeps_few() {
     wal.release(end);
     // The thread works in order, so it has seen the release before it prepares the second of these.
     fill(&mut wal, 2);
-    assert!(files("spare") > 10);
+    let before = files("spare");
+    assert!(before > 10);
+    // Closing removes only a few. One more may become the next segment meanwhile.
     drop(wal);
+    assert!((4..=5).contains(&(before - files("spare"))));
+    for _ in 0..4 {
+        drop(open());
+    }
     assert_eq!(files("spare"), 1);
 }
