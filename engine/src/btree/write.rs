@@ -48,7 +48,12 @@ impl Writer<'_, '_> {
             return Ok(());
         }
         let removed = self.remove_old()?;
-        self.insert_value(key, value, removed)
+        self.insert_value(key, value, removed)?;
+        // After a split the cursor is invalid, and the leaves are full enough.
+        match removed.bytes > (key.len() + value.len()) as u64 && self.cursor.valid {
+            true => self.merge_if_underfull(),
+            false => Ok(()),
+        }
     }
 
     /// Puts `value` in place of a long value, whose run stays allocated. Returns the payload
@@ -147,13 +152,19 @@ impl Writer<'_, '_> {
         let removed = self.remove_old()?;
         self.cursor.found = false;
         self.propagate(Delta::removed(removed), None, false)?;
+        self.merge_if_underfull()?;
+        Ok(true)
+    }
+
+    /// Merges the current leaf with a neighbour if it has become too empty.
+    fn merge_if_underfull(&mut self) -> Result<()> {
         let leaf = self.pages.page(self.cursor.path.leaf().page)?;
         if merge::is_underfull(leaf) {
             self.cursor.valid = false;
             let path = self.cursor.path.clone();
             self.rebalance(&path)?;
         }
-        Ok(true)
+        Ok(())
     }
 
     fn make_path_writable(&mut self) -> Result<()> {

@@ -210,6 +210,10 @@ fn drop_replaced(
         },
     )?;
     remove_tombstones(batch, &tombstones)?;
+    // Entries that shrink in place would leave their pages mostly empty.
+    for (key, _) in &stripped {
+        batch.delete(LOG, key)?;
+    }
     for (key, change) in &stripped {
         batch.put(LOG, key, change)?;
     }

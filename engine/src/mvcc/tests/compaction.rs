@@ -122,6 +122,42 @@ fn emptying_and_compacting_frees_what_was_there() {
     assert_eq!(bench.events_from(102, true).unwrap().len(), 100);
 }
 
+/// Only the events of the deletion stay, in well filled pages.
+#[test]
+fn compacting_at_a_mass_deletion_frees_the_pages_of_its_values() {
+    const KEYS: u64 = 3_000;
+    for value_bytes in [60, 130, 1000, 3000] {
+        let mut bench = Bench::new();
+        let (applied, value) = (bench.next(), "v".repeat(value_bytes));
+        let mut txn = bench.store.begin(BatchOptions::default()).unwrap();
+        for number in 0..KEYS {
+            let key = format!("k{number:015}");
+            txn.apply(&Command::Put(put(&key, &value))).unwrap();
+        }
+        txn.publish(applied).unwrap();
+        bench.delete_with(DeleteRangeRequest {
+            key: b"k",
+            range_end: b"l",
+            ..DeleteRangeRequest::default()
+        });
+        bench.compact(bench.revision()).unwrap();
+        let shared = |bench: &Bench| {
+            let (view, events) = (bench.view(), bench.events_from(bench.revision(), true));
+            (view.hash(), view.bytes_in_use(), events.unwrap())
+        };
+        let before = shared(&bench);
+        while bench.compact_step(1000) {}
+        assert!(shared(&bench) == before && before.2.len() as u64 == KEYS);
+        bench.check();
+        bench.store.backend().checkpoint().unwrap();
+        let used = bench.store.backend().stats().used_bytes;
+        assert!(
+            used < KEYS * 75,
+            "{used} bytes after values of {value_bytes}"
+        );
+    }
+}
+
 #[test]
 fn steps_are_as_small_as_asked() {
     let mut bench = Bench::new();
