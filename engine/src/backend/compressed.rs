@@ -359,6 +359,10 @@ impl Backend for Compressed {
         self.inner.vacuums()
     }
 
+    fn truncate_step(&self, max_bytes: u64) -> Result<bool> {
+        self.inner.truncate_step(max_bytes)
+    }
+
     fn stats(&self) -> Stats {
         self.inner.stats()
     }

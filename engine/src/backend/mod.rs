@@ -142,6 +142,15 @@ pub trait Backend: Send + Sync {
     fn vacuums(&self) -> bool {
         false
     }
+
+    /// Gives up to `max_bytes` that a vacuum has emptied back to the file system. Returns false if
+    /// there was nothing to give back.
+    ///
+    /// From the first call on, checkpoints leave this work to the caller, which must therefore
+    /// call it regularly. Until then, a checkpoint gives everything back at once.
+    fn truncate_step(&self, _max_bytes: u64) -> Result<bool> {
+        Ok(false)
+    }
 }
 
 /// Reads from a snapshot or from an open batch.

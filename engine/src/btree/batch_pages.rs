@@ -62,6 +62,11 @@ impl<'b> BatchPages<'b> {
         self.store.set_cold(self.birth());
     }
 
+    /// Makes this batch ask the kernel which pages are in memory.
+    pub(super) fn expect_absent(&mut self) {
+        self.is_cold = true;
+    }
+
     pub(super) fn is_cold(&self) -> bool {
         self.is_cold
     }

@@ -99,13 +99,18 @@ impl Bitmap {
         None
     }
 
-    /// Allocates `pages` free pages in a row. Searches from the last run on, then from the
-    /// start.
+    /// Allocates `pages` free pages in a row.
     pub(super) fn take_run(&mut self, pages: u64) -> Option<u64> {
+        self.take_run_below(pages, u64::MAX)
+    }
+
+    /// Allocates `pages` free pages in a row that end before `limit`. Searches from the last run
+    /// on, then from the start.
+    pub(super) fn take_run_below(&mut self, pages: u64, limit: u64) -> Option<u64> {
         if self.count < pages {
             return None;
         }
-        let limit = self.words.len() as u64 * 64;
+        let limit = limit.min(self.words.len() as u64 * 64);
         let start = self
             .find_run(self.run_cursor, limit, pages)
             .or_else(|| self.find_run(0, limit.min(self.run_cursor + pages), pages))?;
@@ -118,23 +123,14 @@ impl Bitmap {
 
     /// Whether a page before `limit` is free.
     pub(super) fn has_before(&self, limit: u64) -> bool {
-        self.find_run(0, limit.min(self.words.len() as u64 * 64), 1)
+        let from = self.lowest_chunk as u64 * CHUNK_PAGES;
+        self.find_run(from, limit.min(self.words.len() as u64 * 64), 1)
             .is_some()
     }
 
-    /// Allocates the first run of `pages` free pages that ends before `limit`.
-    pub(super) fn take_run_below(&mut self, pages: u64, limit: u64) -> Option<u64> {
-        let limit = limit.min(self.words.len() as u64 * 64);
-        let start = self.find_run(0, limit, pages)?;
-        for page in start..start + pages {
-            self.remove(page);
-        }
-        Some(start)
-    }
-
-    /// Returns the page after the last one in use below `end`.
-    pub(super) fn last_used(&self, mut end: u64) -> u64 {
-        while end > 0 && self.contains(end - 1) {
+    /// Returns the page after the last one in use below `end`, but at least `lowest`.
+    pub(super) fn last_used(&self, lowest: u64, mut end: u64) -> u64 {
+        while end > lowest && self.contains(end - 1) {
             // Skips a whole word if all its pages are free.
             let word = self.words[((end - 1) / 64) as usize];
             end = if end.is_multiple_of(64) && word == u64::MAX {
@@ -143,7 +139,7 @@ impl Bitmap {
                 end - 1
             };
         }
-        end
+        end.max(lowest)
     }
 
     /// Removes the free pages `from..to`, because the file ends before them now.
@@ -234,15 +230,16 @@ mod tests {
         let end = 3 * CHUNK_PAGES;
         for used in [0, 1, 63, 64, 65, 1000, end - 1] {
             let mut bitmap = with((0..end).filter(|page| *page != used));
-            assert_eq!(bitmap.last_used(end), used + 1);
+            assert_eq!(bitmap.last_used(0, end), used + 1);
+            assert_eq!(bitmap.last_used(70, end), 70.max(used + 1));
             bitmap.cut(used + 1, end);
             assert_eq!(
-                (bitmap.count(), bitmap.last_used(used + 1)),
+                (bitmap.count(), bitmap.last_used(0, used + 1)),
                 (used, used + 1)
             );
             assert!(!bitmap.contains(end - 1));
         }
-        assert_eq!(with(0..end).last_used(end), 0);
+        assert_eq!(with(0..end).last_used(0, end), 0);
     }
 
     #[test]

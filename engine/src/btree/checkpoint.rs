@@ -8,20 +8,13 @@
 //!   could not be written for lack of space are written by the next checkpoint.
 //! - After a failed write or sync the store is read-only. The same data is never synced again.
 
-use std::time::Instant;
-
 use super::meta::{META_PAGES, Meta, SECTOR_BYTES};
 use super::page::PAGE_BYTES;
 use super::page_file::{PageFile, View, disk_error};
 use super::space::{Extent, NewPages, STRETCH_PAGES};
 use super::store::{LastCheckpoint, Store};
+use super::truncation;
 use crate::backend::{Applied, BackendError, Result};
-
-/// Cuts that one checkpoint makes at most: 1 GiB. The log has to wait for the next checkpoint
-/// meanwhile.
-const MOST_CUTS: u32 = 4096;
-/// The pause after a cut, relative to its duration.
-const CUT_PAUSE_PART: u32 = 2;
 
 /// If a checkpoint panics, the pages that it took over are never written. So the store becomes
 /// read-only.
@@ -51,7 +44,7 @@ pub(super) fn checkpoint(store: &Store) -> Result<Applied> {
         if pin.number == last.meta.state.number {
             drop((pin, space));
             store.recycle();
-            cut(store)?;
+            truncation::after_checkpoint(store)?;
             return Ok(last.meta.state.applied);
         }
         store.page_file().check_room()?;
@@ -114,7 +107,7 @@ pub(super) fn checkpoint(store: &Store) -> Result<Applied> {
         },
         "a page has no use"
     );
-    cut(store)?;
+    truncation::after_checkpoint(store)?;
     Ok(state.applied)
 }
 
@@ -139,42 +132,6 @@ fn fill_checksums(
         }
     }
     Ok(())
-}
-
-/// Truncates the file after a vacuum. The durable state does not reach the pages at its end, so
-/// the new length need not be durable.
-fn cut(store: &Store) -> Result<()> {
-    let end = store.space().checkpointed();
-    let is_cut = end.map_or(Ok(true), |end| cut_down_to(store, end))?;
-    if is_cut {
-        // Only now, so that callers who wait for the vacuum find the file truncated.
-        store.space().end_vacuum();
-    }
-    Ok(())
-}
-
-/// Truncates the file in small steps. Returns false if the next checkpoint has to go on.
-///
-/// While the file is truncated, the first store to any page waits: ext4 holds the map's lock
-/// until the disk has discarded the space. Each step takes less than a millisecond, with a
-/// pause after it.
-fn cut_down_to(store: &Store, end: u64) -> Result<bool> {
-    for _ in 0..MOST_CUTS {
-        // Releases the space's lock before the truncation, because batches need it to allocate
-        // pages.
-        let part = store.space().cut(store.page_file(), end);
-        let Some((part, more)) = part else {
-            return Ok(true);
-        };
-        let started = Instant::now();
-        let cut = part.finish();
-        cut.map_err(|error| store.stop_writes_unless_full(error))?;
-        if !more {
-            return Ok(true);
-        }
-        std::thread::sleep(CUT_PAUSE_PART * started.elapsed());
-    }
-    Ok(false)
 }
 
 /// Writes back the new pages in stretches. So writes of the log wait for one stretch at most,

@@ -24,7 +24,7 @@
 //! | free space | `bitmap`, `pending_free`, `space`, `free_map` |
 //! | reading a tree | `read`, `sums`, `path`, `prefetch`, `page_use` |
 //! | changing a tree | `batch_pages`, `write`, `bulk`, `cells`, `split`, `spill`, `merge`, `delete_range`, `vacuum` |
-//! | operations on a store | `open`, `batch`, `snapshot`, `checkpoint`, `check`, `scrub`, `inspect` |
+//! | operations on a store | `open`, `batch`, `snapshot`, `checkpoint`, `truncation`, `check`, `scrub`, `inspect` |
 //!
 //! `engine/FORMAT.md` describes every byte.
 
@@ -72,6 +72,7 @@ mod split;
 mod state;
 mod store;
 mod sums;
+mod truncation;
 mod vacuum;
 mod write;
 
@@ -162,6 +163,10 @@ impl Backend for Btree {
 
     fn vacuums(&self) -> bool {
         self.store.space().vacuums()
+    }
+
+    fn truncate_step(&self, max_bytes: u64) -> Result<bool> {
+        truncation::step(&self.store, max_bytes)
     }
 
     fn stats(&self) -> Stats {

@@ -30,8 +30,9 @@ const SLACK_PAGES: u64 = 256;
 /// A vacuum ends after this many checkpoints. It makes a new pass after every second one.
 /// Readers hold whatever it could not free by then.
 const VACUUM_CHECKPOINTS: u32 = 8;
-/// Pages truncated at a time: 256 KiB.
-const CUT_PAGES: u64 = 64;
+/// Pages that a vacuum moves before it waits for a checkpoint: 64 MiB. This keeps checkpoints
+/// short, and a stop waits for them.
+const MOST_MOVED_PAGES: u64 = 16_384;
 
 /// A run of pages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -82,6 +83,8 @@ pub(super) struct Space {
     pending: PendingFree,
     use_of_free: UseOfFree,
     vacuum: Option<Vacuum>,
+    /// Whether checkpoints leave the truncation of the file to another caller.
+    is_cut_in_steps: bool,
 }
 
 /// The pages that the next checkpoint has to write.
@@ -94,6 +97,8 @@ pub(super) struct NewPages {
     pub(super) stretches: Vec<u64>,
     /// Their number. Single pages that were freed again do not count, because they are reused first.
     count: u64,
+    /// How many pages a vacuum has moved.
+    moved: u64,
 }
 
 /// Pages written back at a time: 1 MiB.
@@ -138,6 +143,8 @@ struct Vacuum {
     pass: Option<VacuumPass>,
     /// Checkpoints since the pass ended. Old copies are free only after some.
     checkpoints: u32,
+    /// Whether a checkpoint may have freed pages at the end of the file.
+    is_truncating: bool,
     /// Whether only truncating the file is left.
     is_over: bool,
 }
@@ -309,6 +316,7 @@ impl Space {
             cut,
             pass: Some(VacuumPass::new(cut)),
             checkpoints: 0,
+            is_truncating: false,
             is_over: false,
         });
     }
@@ -318,9 +326,15 @@ impl Space {
         self.vacuum.is_some()
     }
 
-    /// Returns the pass that the next step continues.
+    /// Returns the pass that the next step continues, unless it waits for a checkpoint.
     pub(super) fn vacuum_pass(&self) -> Option<VacuumPass> {
-        self.vacuum.as_ref()?.pass.clone()
+        let pass = self.vacuum.as_ref()?.pass.as_ref();
+        pass.filter(|_| !self.has_moved_enough()).cloned()
+    }
+
+    /// Whether the pass waits for a checkpoint. It does not if other writes make up most of it.
+    fn has_moved_enough(&self) -> bool {
+        self.new_pages.moved >= MOST_MOVED_PAGES.max(self.new_pages.count / 2)
     }
 
     /// Returns the first page that a vacuum wants to be free.
@@ -334,6 +348,7 @@ impl Space {
 
     /// Records how far a step came. `None` ends the pass.
     pub(super) fn set_vacuum_pass(&mut self, pass: Option<VacuumPass>) {
+        self.new_pages.moved += self.taken.iter().map(|extent| extent.pages).sum::<u64>();
         if let Some(vacuum) = &mut self.vacuum {
             vacuum.pass = pass;
         }
@@ -349,8 +364,11 @@ impl Space {
         } else {
             MOST_WAITING_PAGES + 2 * used
         };
-        let vacuum = self.vacuum.as_ref();
-        vacuum.is_some_and(|vacuum| vacuum.pass.is_none()) || waiting > most_waiting
+        let is_waiting = |vacuum: &Vacuum| match vacuum.pass {
+            Some(_) => self.has_moved_enough(),
+            None => !(vacuum.is_truncating && self.is_cut_in_steps),
+        };
+        self.vacuum.as_ref().is_some_and(is_waiting) || waiting > most_waiting
     }
 
     /// Returns how many pages the next checkpoint has to write.
@@ -358,48 +376,52 @@ impl Space {
         self.new_pages.count
     }
 
-    /// Records a checkpoint. Returns where the file can end now, if a vacuum has emptied its
-    /// end.
-    pub(super) fn checkpointed(&mut self) -> Option<u64> {
+    /// Records a checkpoint. After a vacuum's pass, it may have freed the end of the file.
+    pub(super) fn checkpointed(&mut self) {
         let used = &mut self.use_of_free;
         used.lowest_before = std::mem::replace(&mut used.lowest, self.free.count());
-        let vacuum = self.vacuum.as_mut()?;
-        if vacuum.pass.is_some() {
-            return None;
-        }
+        let vacuum = self.vacuum.as_mut();
+        let Some(vacuum) = vacuum.filter(|vacuum| vacuum.pass.is_none() && !vacuum.is_over) else {
+            return;
+        };
         vacuum.checkpoints += 1;
+        vacuum.is_truncating = true;
         let cut = vacuum.cut;
-        let last_used = self.free.last_used(self.end).max(cut);
-        if last_used == cut || vacuum.checkpoints == VACUUM_CHECKPOINTS {
+        if self.free.last_used(cut, self.end) == cut || vacuum.checkpoints == VACUUM_CHECKPOINTS {
             vacuum.is_over = true;
         } else if vacuum.checkpoints.is_multiple_of(2) {
             // There may be room now, or readers may have let go of pages.
             vacuum.pass = Some(VacuumPass::new(cut));
         }
-        (last_used < self.end).then_some(last_used)
     }
 
-    /// Ends the vacuum if only truncating the file was left.
-    pub(super) fn end_vacuum(&mut self) {
-        self.vacuum.take_if(|vacuum| vacuum.is_over);
+    /// Takes the truncation over from checkpoints. Returns whether one is due.
+    pub(super) fn cut_in_steps(&mut self) -> bool {
+        self.is_cut_in_steps = true;
+        self.vacuum
+            .as_ref()
+            .is_some_and(|vacuum| vacuum.is_truncating)
     }
 
-    /// Removes up to [`CUT_PAGES`] free pages at the end of the file, but none below `end`.
-    /// Returns the truncation, to be done without this lock, and whether there is more to cut.
-    /// Pages that were allocated meanwhile stay.
-    pub(super) fn cut<'p>(
-        &mut self,
-        page_file: &'p PageFile,
-        end: u64,
-    ) -> Option<(FileCut<'p>, bool)> {
-        let last_used = self.free.last_used(self.end).max(end);
-        let to = last_used.max(self.end.saturating_sub(CUT_PAGES));
+    pub(super) fn is_cut_in_steps(&self) -> bool {
+        self.is_cut_in_steps
+    }
+
+    /// Removes up to `pages` free pages at the end of the file. Returns the truncation, to be done
+    /// without this lock. Only the call after the last truncation ends the vacuum, so that callers
+    /// that wait for it find the file truncated.
+    pub(super) fn cut<'p>(&mut self, page_file: &'p PageFile, pages: u64) -> Option<FileCut<'p>> {
+        let vacuum = self.vacuum.as_mut().filter(|vacuum| vacuum.is_truncating)?;
+        let lowest = vacuum.cut.max(self.end.saturating_sub(pages));
+        let to = self.free.last_used(lowest, self.end);
         if to == self.end {
+            vacuum.is_truncating = false;
+            self.vacuum.take_if(|vacuum| vacuum.is_over);
             return None;
         }
         self.free.cut(to, self.end);
         self.end = to;
-        Some((page_file.cut(to), to > last_used))
+        Some(page_file.cut(to))
     }
 
     /// Returns the pages of the newest published state.

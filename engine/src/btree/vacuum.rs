@@ -3,8 +3,8 @@
 //! A *pass* walks over all trees and copies every page at or behind a *cut* to a free page
 //! before it. It moves a few pages at a time, as part of ordinary batches: in a copy-on-write
 //! tree, a moved page is a changed page. After a checkpoint the old copies are free, and the
-//! file is truncated at the cut. A pass reads all branches, but only those leaves that have
-//! overflow runs.
+//! file is truncated at the cut (`truncation`). A pass reads all branches, but only those leaves
+//! that it moves or that have overflow runs.
 //!
 //! Readers are not disturbed. A page that a reader holds is not free, so the file is not
 //! truncated there. The file says nothing about a vacuum. After a crash the next vacuum starts
@@ -70,6 +70,8 @@ impl VacuumPass {
         pages: &mut BatchPages<'_>,
         roots: &mut [Root; MAX_TREES],
     ) -> Result<bool> {
+        // Neither the pages to move nor the free ones need have been used for a long time.
+        pages.expect_absent();
         let mut budget = Budget {
             pages: STEP_PAGES,
             visits: STEP_VISITS,
@@ -141,6 +143,7 @@ impl VacuumPass {
         }
         let last = steps[steps.len() - 1];
         let mut branch = last.page;
+        self.read_ahead(pages, last)?;
         for index in last.index..pages.page(branch)?.count() {
             let page = pages.page(branch)?;
             let child = page.child(index);
@@ -160,6 +163,17 @@ impl VacuumPass {
         Ok(next.map_or(Visited::End, Visited::Until))
     }
 
+    /// Asks the kernel for all leaves of a branch that the pass reads, from `from` on.
+    fn read_ahead(&self, pages: &BatchPages<'_>, from: PathStep) -> Result<()> {
+        let branch = pages.page(from.page)?;
+        for child in (from.index..branch.count()).map(|index| branch.child(index)) {
+            if (child.page >= self.cut || child.has_overflow) && pages.is_absent(child.page) {
+                pages.view().will_need(child.page, 1);
+            }
+        }
+        Ok(())
+    }
+
     /// Moves a leaf and its overflow runs before the cut, if there is room. Returns the leaf's
     /// new number.
     fn move_leaf(
@@ -175,18 +189,16 @@ impl VacuumPass {
         }
         if has_overflow {
             budget.visits = budget.visits.saturating_sub(1);
-            if pages.is_cold() {
-                let view = pages.view();
-                let runs = view.page(number)?.long_values().map(|long| long.run);
-                let mut pages = budget.pages;
-                for run in runs.filter(|run| run.end() > self.cut) {
-                    if pages == 0 {
-                        break;
-                    }
-                    pages = pages.saturating_sub(run.pages());
-                    if !view.is_resident(run.page) {
-                        view.will_need(run.page, run.pages());
-                    }
+            let view = pages.view();
+            let runs = view.page(number)?.long_values().map(|long| long.run);
+            let mut ahead = budget.pages;
+            for run in runs.filter(|run| run.end() > self.cut) {
+                if ahead == 0 {
+                    break;
+                }
+                ahead = ahead.saturating_sub(run.pages());
+                if !view.is_resident(run.page) {
+                    view.will_need(run.page, run.pages());
                 }
             }
             for index in 0..pages.page(number)?.count() {

@@ -170,7 +170,8 @@ impl<T> Gate<T> {
     }
 
     /// Returns all free space to the file system, and waits until that is done. The applier
-    /// moves the pages. This thread makes the checkpoints that free their old places.
+    /// moves the pages. This thread makes the checkpoints that free their old places, and the
+    /// upkeep thread truncates the file.
     pub(super) fn vacuum(&self) -> Result<()> {
         self.backend.start_vacuum(VacuumExtent::All);
         while self.backend.vacuums() {
@@ -179,6 +180,9 @@ impl<T> Gate<T> {
             }
             if self.backend.wants_checkpoint(false) {
                 self.checkpoint()?;
+                if let Some(queues) = &self.lock().queues {
+                    let _ = queues.upkeep.try_send(());
+                }
             }
             std::thread::sleep(VACUUM_POLL);
         }

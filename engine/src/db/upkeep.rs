@@ -1,4 +1,4 @@
-//! The task that makes checkpoints.
+//! The task that makes checkpoints, and truncates the file after a vacuum.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,7 +10,7 @@ use super::error::{DbError, Result};
 use super::gate::Gate;
 use super::options::Options;
 use crate::backend::memory;
-use crate::pipeline::{CheckpointPolicy, Checkpointer, Next, Position, Task};
+use crate::pipeline::{CheckpointPolicy, Checkpointer, Next, Position, Task, Truncator};
 
 /// The time between two checks whether a checkpoint is due.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -20,6 +20,7 @@ pub(super) struct Upkeep<T> {
     gate: Arc<Gate<T>>,
     queue: Receiver<()>,
     checkpointer: Checkpointer,
+    truncator: Truncator,
 }
 
 impl<T> Upkeep<T> {
@@ -41,6 +42,7 @@ impl<T> Upkeep<T> {
             gate,
             queue,
             checkpointer: Checkpointer::new(policy, Instant::now(), covered),
+            truncator: Truncator::default(),
         }
     }
 }
@@ -79,6 +81,11 @@ impl<T> Task for Upkeep<T> {
             };
             self.checkpointer.made(now, Instant::now(), covered);
         }
-        Ok(Next::Within(CHECK_INTERVAL))
+        let truncate = |bytes| backend.truncate_step(bytes);
+        let pause = match self.truncator.step(position, truncate) {
+            Err(error) if error.is_no_space() => None,
+            pause => pause?,
+        };
+        Ok(Next::Within(pause.unwrap_or(CHECK_INTERVAL)))
     }
 }

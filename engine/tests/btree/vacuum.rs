@@ -202,6 +202,76 @@ fn batches_go_on_while_the_file_is_cut() {
     test.copy().verify();
 }
 
+/// A checkpoint and a stop wait for one step at most.
+#[test]
+fn a_caller_that_truncates_in_steps_takes_that_work_from_checkpoints() {
+    const STEP: u64 = 256 << 10;
+    let mut test = Test::new(4_000, 1000, |number| number % 8 == 0);
+    test.store.checkpoint().expect("checkpoint");
+    assert!(!test.store.truncate_step(STEP).expect("nothing to do"));
+    test.store.start_vacuum(VacuumExtent::All);
+    let (before, mut steps) = (test.file_bytes(), 0);
+    while test.store.vacuums() {
+        let length = test.file_bytes();
+        test.batch(|batch, _| {
+            batch.vacuum_step().expect("a step");
+        });
+        test.store.checkpoint().expect("checkpoint");
+        assert!(test.file_bytes() >= length);
+        test.copy().verify();
+        if test.store.truncate_step(STEP).expect("a step") {
+            steps += 1;
+            assert!((1..=STEP).contains(&(length - test.file_bytes())));
+            assert!(!test.store.wants_checkpoint(false));
+        }
+    }
+    assert!(steps > 8 && test.file_bytes() < before / 2, "{steps} steps");
+    test.verify();
+}
+
+#[test]
+fn a_vacuum_leaves_no_more_than_64_mib_to_one_checkpoint() {
+    let mut test = Test::new(0, 0, |_| true);
+    for keys in [0..70_u8, 70..140] {
+        test.batch(|batch, _| {
+            for key in keys {
+                batch.put(TREE, &[key; 1000], &[key; 1 << 20]).expect("put");
+            }
+        });
+    }
+    test.batch(|batch, _| {
+        let bounds = (Bound::Unbounded, Bound::Excluded(&[70][..]));
+        batch.delete_range(TREE, bounds).expect("delete");
+    });
+    test.store.checkpoint().expect("checkpoint");
+    let used = test.store.stats().used_bytes;
+    test.store.start_vacuum(VacuumExtent::All);
+    for _ in 0..100 {
+        test.batch(|batch, _| {
+            batch.vacuum_step().expect("a step");
+        });
+    }
+    let moved_mib = (test.store.stats().used_bytes - used) >> 20;
+    assert!((60..=67).contains(&moved_mib), "{moved_mib} MiB");
+    test.vacuum();
+    assert!(test.file_bytes() < used + (4 << 20));
+}
+
+#[test]
+fn values_that_shrink_give_their_leaves_back() {
+    let mut test = Test::new(3_000, 1000, |_| true);
+    test.batch(|batch, model| {
+        for (key, value) in model {
+            value.truncate(10);
+            batch.put(TREE, key, value).expect("put");
+        }
+    });
+    test.store.checkpoint().expect("checkpoint");
+    let used = test.store.stats().used_bytes;
+    assert!(used < 3_000 * 100, "{used} bytes");
+    test.verify();
+}
+
 #[test]
 fn a_store_that_lost_most_of_its_keys_shrinks_to_what_is_left() {
     for value_bytes in [900, 3000] {
@@ -322,7 +392,7 @@ fn a_file_that_lost_pages_in_use_is_refused() {
     assert!(error.contains("is missing"), "{error}");
 }
 
-/// Vacuums until nothing is left to do, or until an error.
+/// Vacuums and truncates in steps until nothing is left to do, or until an error.
 fn try_vacuum(test: &mut Test) -> Result<(), BackendError> {
     test.store.start_vacuum(VacuumExtent::All);
     while test.store.vacuums() {
@@ -333,6 +403,7 @@ fn try_vacuum(test: &mut Test) -> Result<(), BackendError> {
             term: 1,
             index: test.index,
         })?;
+        while test.store.truncate_step(64 << 10)? {}
         if test.store.wants_checkpoint(false) {
             test.store.checkpoint()?;
         }

@@ -1,13 +1,14 @@
 //! A disk on which the store's checkpoints take as long as a test wants, while
 //! the log goes on.
 
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use varve_engine::btree::inspect::{Inspector, MetaPage};
-use varve_engine::db::{Db, Options};
+use varve_engine::db::{Db, Kv, Options};
 use varve_engine::disk::{Disk, SimDisk};
+use varve_types::KeyRange;
 
 use crate::hooked::HookedDisk;
 use crate::{db_on, dir, options};
@@ -138,4 +139,29 @@ fn what_is_logged_during_a_checkpoint_is_kept() {
     let db = db_on(&disk.inner.crash_now(0)).unwrap();
     assert_eq!(db.revision(), 61);
     db.check().unwrap();
+}
+
+#[test]
+fn closing_leaves_the_truncation_after_its_current_step() {
+    let mut disk = HookedDisk::new(SimDisk::new(), "tree.btree");
+    let steps = Arc::new(AtomicU64::new(0));
+    let counted = Arc::clone(&steps);
+    disk.truncate = Arc::new(move || {
+        counted.fetch_add(1, Ordering::Relaxed);
+        std::thread::sleep(Duration::from_millis(500));
+        true
+    });
+    let disk: Arc<dyn Disk> = Arc::new(disk);
+    let kv = Kv::open_on(&disk, dir(), options()).unwrap();
+    for key in 0..12 {
+        kv.put(&[key], &[key; 1 << 20]).unwrap();
+    }
+    kv.delete_range(KeyRange::From(&[1])).unwrap();
+    kv.checkpoint().unwrap();
+    until("truncated", || steps.load(Ordering::Relaxed) > 0);
+    kv.close().unwrap();
+    assert_eq!(steps.load(Ordering::Relaxed), 1);
+    let kv = Kv::open_on(&disk, dir(), options()).unwrap();
+    assert!(kv.stats().file_bytes > 8 << 20);
+    kv.check().unwrap();
 }

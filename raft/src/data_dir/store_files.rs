@@ -8,12 +8,16 @@
 //! 3. The member uses the new store.
 //!
 //! So after a crash at any moment, the log names a complete store. All other files are leftovers.
+//!
+//! Removing a large file takes seconds, and nothing interrupts it. So such a file is truncated in
+//! steps first. It keeps its name until the end, and the next start finds it if the node stops.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use varve_engine::backend::{Backend, BackendError};
-use varve_engine::disk::Disk;
+use varve_engine::btree;
+use varve_engine::disk::{Disk, OpenMode};
 
 use crate::error::RaftError;
 
@@ -23,12 +27,32 @@ pub type StoreOpener = Arc<dyn Fn(&Path) -> Result<Arc<dyn Backend>, BackendErro
 /// The store that the first start creates.
 pub(crate) const FIRST_STORE: u64 = 1;
 
+/// A store up to this size is removed at once.
+const SMALL_STORE_BYTES: u64 = 16 << 20;
+
+/// A store that is removed in steps.
+struct Retired {
+    number: u64,
+    /// `None` once the store is closed.
+    backend: Option<Arc<dyn Backend>>,
+}
+
+impl Retired {
+    /// Whether the file may still be read. A read of a truncated page would end the process.
+    fn is_in_use(&self) -> bool {
+        // In this order: without another handle, no new reader can come.
+        let is_used = |it: &Arc<dyn Backend>| Arc::strong_count(it) > 1 || it.stats().readers > 0;
+        self.backend.as_ref().is_some_and(is_used)
+    }
+}
+
 /// Opens and removes store files by their number.
 #[derive(Clone)]
 pub(crate) struct StoreFiles {
     directory: PathBuf,
     disk: Arc<dyn Disk>,
     opener: StoreOpener,
+    retired: Arc<Mutex<Vec<Retired>>>,
 }
 
 impl StoreFiles {
@@ -38,6 +62,7 @@ impl StoreFiles {
             directory,
             disk,
             opener,
+            retired: Arc::default(),
         }
     }
 
@@ -66,6 +91,51 @@ impl StoreFiles {
         Ok(())
     }
 
+    /// Closes and removes a store, or leaves a large one to [`StoreFiles::remove_step`]. Readers
+    /// that have it open can continue.
+    pub(crate) fn retire(&self, number: u64, backend: Arc<dyn Backend>) -> Result<(), RaftError> {
+        // Other engines need not count their readers, or have a single file.
+        if backend.name() != btree::NAME || backend.stats().file_bytes <= SMALL_STORE_BYTES {
+            drop(backend);
+            return self.remove(number);
+        }
+        let backend = Some(backend);
+        self.retired().push(Retired { number, backend });
+        Ok(())
+    }
+
+    /// Removes up to `bytes` of a retired store that is no longer read. Returns false if there is
+    /// none.
+    pub(crate) fn remove_step(&self, bytes: u64) -> bool {
+        let unused = self.retired().extract_if(.., |it| !it.is_in_use()).next();
+        let Some(Retired { number, backend }) = unused else {
+            return false;
+        };
+        drop(backend);
+        // If the truncation fails, the removal may still work.
+        if self.shorten(number, bytes).unwrap_or(false) {
+            let backend = None;
+            self.retired().push(Retired { number, backend });
+        } else if let Err(error) = self.remove(number) {
+            tracing::warn!("cannot remove store {number}: {error}");
+        }
+        true
+    }
+
+    /// Truncates the file of a store by `bytes`. Returns false if it is not that long.
+    fn shorten(&self, number: u64, bytes: u64) -> Result<bool, RaftError> {
+        let file = self.disk.open(&self.path(number), OpenMode::Existing)?;
+        let rest = file.len()?.saturating_sub(bytes);
+        if rest > 0 {
+            file.truncate(rest)?;
+        }
+        Ok(rest > 0)
+    }
+
+    fn retired(&self) -> MutexGuard<'_, Vec<Retired>> {
+        self.retired.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Returns the numbers of all store files.
     pub(crate) fn numbers(&self) -> Result<Vec<u64>, RaftError> {
         let names = self.disk.list(&self.directory)?;
@@ -82,7 +152,42 @@ fn number_of(name: &str) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    use varve_engine::backend::{Applied, TreeId};
+    use varve_engine::disk::SimDisk;
+
     use super::*;
+
+    #[test]
+    fn a_large_store_is_removed_in_steps_after_its_last_reader() {
+        const VALUE: &[u8] = &[7; 1 << 20];
+        let disk = SimDisk::new();
+        disk.create_dir(Path::new("/data")).unwrap();
+        let shared: Arc<dyn Disk> = Arc::new(disk.clone());
+        let opener = move |path: &Path| -> Result<Arc<dyn Backend>, BackendError> {
+            let options = btree::Options { map_bytes: 1 << 26 };
+            Ok(Arc::new(btree::Btree::open(&disk, path, options)?))
+        };
+        let files = StoreFiles::new(PathBuf::from("/data"), shared, Arc::new(opener));
+        let (small, large) = (files.open(1).unwrap(), files.open(2).unwrap());
+        let mut batch = large.begin().unwrap();
+        for key in 0..20 {
+            batch.put(TreeId(0), &[key], VALUE).unwrap();
+        }
+        batch.publish(Applied::default()).unwrap();
+        let bytes = large.stats().file_bytes;
+        files.retire(1, small).unwrap();
+        files.retire(2, Arc::clone(&large)).unwrap();
+        assert_eq!(files.numbers().unwrap(), [2]);
+        assert!(!files.remove_step(1 << 20), "a handle can start a reader");
+        let reader = large.snapshot().unwrap();
+        drop(large);
+        assert!(!files.remove_step(1 << 20));
+        assert!(reader.get(TreeId(0), &[19]).unwrap().unwrap() == VALUE);
+        drop(reader);
+        let steps = (0..).take_while(|_| files.remove_step(1 << 20)).count();
+        assert_eq!(steps as u64, bytes.div_ceil(1 << 20));
+        assert_eq!(files.numbers().unwrap(), []);
+    }
 
     #[test]
     fn names_carry_their_number() {

@@ -87,8 +87,9 @@ impl Member {
         let metrics = &shared.metrics;
         metrics.snapshots_received.fetch_add(1, Ordering::Relaxed);
         self.report(batch);
+        let backend = Arc::clone(old.backend());
         drop(old);
-        shared.files.remove(old_number)
+        shared.files.retire(old_number, backend)
     }
 
     /// Answers the leader's state comparison once this member has applied up to its index.

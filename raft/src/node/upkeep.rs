@@ -1,4 +1,5 @@
-//! The upkeep task: makes checkpoints, and removes stores that are not needed.
+//! The upkeep task: makes checkpoints, truncates the store after a vacuum, and removes stores that
+//! are not needed. It truncates one step per turn, so neither a stop nor a checkpoint waits for more.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -6,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam::channel::{Receiver, TryRecvError};
 use varve_engine::backend::memory;
-use varve_engine::pipeline::{CheckpointPolicy, Checkpointer, Next, Position, Task};
+use varve_engine::pipeline::{CheckpointPolicy, Checkpointer, Next, Position, Task, Truncator};
 use varve_types::ApiError;
 
 use crate::consensus::io::{ApplyJob, Input};
@@ -18,6 +19,8 @@ use crate::snapshot::outgoing::Offer;
 
 /// The time between two checks whether a checkpoint is due.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// The same while a caller waits for a vacuum, which needs many checkpoints.
+const AWAITED_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Slow work that the core leaves to the upkeep thread.
 pub(crate) enum UpkeepJob {
@@ -32,6 +35,7 @@ pub(crate) struct Upkeep {
     shared: Arc<Shared>,
     jobs: Receiver<UpkeepJob>,
     checkpointer: Checkpointer,
+    truncator: Truncator,
     /// Whether the last checkpoint failed because the disk was full.
     is_full: bool,
 }
@@ -58,16 +62,39 @@ impl Upkeep {
             shared,
             jobs,
             checkpointer: checkpointer.with_max_log_bytes(config.checkpoint_max_bytes),
+            truncator: Truncator::default(),
             is_full: false,
         }
     }
 
+    fn position(&self) -> Position {
+        Position {
+            applied: self.shared.metrics.applied_index.load(Ordering::Relaxed),
+            log_end: self.shared.wal_stats.end_lsn.load(Ordering::Relaxed),
+        }
+    }
+
+    /// Returns some space to the file system. Returns the pause before the next step, if there may
+    /// be more.
+    fn truncate(&mut self) -> Result<Option<Duration>, RaftError> {
+        let (position, shared) = (self.position(), &self.shared);
+        let backend = Arc::clone(&shared.current.load().backend);
+        let stepped = self.truncator.step(position, |bytes| {
+            let has_cut = backend.truncate_step(bytes);
+            has_cut.map(|has_cut| has_cut || shared.files.remove_step(bytes))
+        });
+        match stepped {
+            Err(error) if error.is_no_space() => {
+                let refusal = ApplyJob::RefuseVacuums(ApiError::NoSpace);
+                shared.input(Input::ForApplier(refusal));
+                Ok(None)
+            }
+            pause => Ok(pause?),
+        }
+    }
+
     fn checkpoint_if_due(&mut self, now: Instant) -> Result<(), RaftError> {
-        let shared = &self.shared;
-        let position = Position {
-            applied: shared.metrics.applied_index.load(Ordering::Relaxed),
-            log_end: shared.wal_stats.end_lsn.load(Ordering::Relaxed),
-        };
+        let (position, shared) = (self.position(), &self.shared);
         let backend = Arc::clone(&shared.current.load().backend);
         let is_awaited = shared.is_vacuum_awaited.load(Ordering::Relaxed);
         if !self
@@ -115,8 +142,9 @@ impl Task for Upkeep {
             match self.jobs.try_recv() {
                 Ok(UpkeepJob::Discard(loaded)) => {
                     let number = loaded.store_number;
+                    let backend = Arc::clone(loaded.store.backend());
                     drop(loaded);
-                    if let Err(error) = self.shared.files.remove(number) {
+                    if let Err(error) = self.shared.files.retire(number, backend) {
                         tracing::warn!("cannot remove store {number}: {error}");
                     }
                 }
@@ -127,7 +155,11 @@ impl Task for Upkeep {
         }
         self.shared.loading.expire(&self.shared.files);
         self.checkpoint_if_due(now)?;
-        Ok(Next::Within(CHECK_INTERVAL))
+        let interval = match self.shared.is_vacuum_awaited.load(Ordering::Relaxed) {
+            true => AWAITED_INTERVAL,
+            false => CHECK_INTERVAL,
+        };
+        Ok(Next::Within(self.truncate()?.unwrap_or(interval)))
     }
 }
 

@@ -218,9 +218,9 @@ fn reopen(files: &StoreFiles, number: u64) -> Result<Option<PartialStore>, RaftE
 }
 
 fn remove(partial: PartialStore, files: &StoreFiles) {
-    let number = partial.store_number;
+    let (number, backend) = (partial.store_number, Arc::clone(&partial.backend));
     drop(partial);
-    if let Err(error) = files.remove(number) {
+    if let Err(error) = files.retire(number, backend) {
         tracing::warn!("cannot remove the unfinished store {number}: {error}");
     }
 }

@@ -1,0 +1,76 @@
+//! The pace at which files are truncated.
+//!
+//! Writes wait during a truncation. A call of 1 MiB takes hardly longer than a smaller one, and
+//! larger calls return more space per second (`papers/upkeep.md`). So steps are small and have
+//! pauses while writes arrive, and grow while none do.
+
+use std::time::{Duration, Instant};
+
+use super::Position;
+
+/// The bytes of a step after a write.
+const LEAST_STEP_BYTES: u64 = 1 << 20;
+/// The bytes of a step while nothing is written. These steps have no pauses.
+const MOST_STEP_BYTES: u64 = 16 << 20;
+/// The pause after a smaller step, relative to its duration.
+const PAUSE_PART: u32 = 2;
+
+/// Decides how much a step truncates, and when the next one follows.
+#[derive(Debug, Default)]
+pub struct Truncator {
+    /// The position at the last step and its bytes, while there is something to truncate.
+    last: Option<(Position, u64)>,
+}
+
+impl Truncator {
+    /// Calls `truncate` with the most bytes of one step, as for
+    /// [`Backend::truncate_step`](crate::backend::Backend::truncate_step). Returns the pause
+    /// before the next step, or `None` if there was nothing to truncate.
+    pub fn step<E>(
+        &mut self,
+        position: Position,
+        truncate: impl FnOnce(u64) -> Result<bool, E>,
+    ) -> Result<Option<Duration>, E> {
+        let bytes = match self.last.take() {
+            Some((at, bytes))
+                if (at.applied, at.log_end) == (position.applied, position.log_end) =>
+            {
+                MOST_STEP_BYTES.min(2 * bytes)
+            }
+            _ => LEAST_STEP_BYTES,
+        };
+        let started = Instant::now();
+        if !truncate(bytes)? {
+            return Ok(None);
+        }
+        self.last = Some((position, bytes));
+        Ok(Some(match bytes {
+            MOST_STEP_BYTES => Duration::ZERO,
+            _ => PAUSE_PART * started.elapsed(),
+        }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn steps_grow_and_lose_their_pauses_until_a_write_arrives() {
+        let mut truncator = Truncator::default();
+        let mut step = |(applied, log_end)| {
+            let mut mib = 0;
+            let pause = truncator.step(Position { applied, log_end }, |bytes| {
+                mib = bytes >> 20;
+                std::thread::sleep(Duration::from_micros(1));
+                Ok::<_, ()>(true)
+            });
+            (mib, pause != Ok(Some(Duration::ZERO)))
+        };
+        let idle = [(1, 1); 6].map(&mut step);
+        assert_eq!(idle.map(|(mib, _)| mib), [1, 2, 4, 8, 16, 16]);
+        assert!(idle.iter().all(|(mib, pauses)| *pauses == (*mib < 16)));
+        // A write shows in the log first, also while the truncation holds up the applier.
+        assert_eq!([(1, 2), (2, 2), (3, 3)].map(step), [(1, true); 3]);
+    }
+}
