@@ -18,6 +18,8 @@ use crate::printer::{Format, Printer};
 pub(crate) struct Settings {
     pub(crate) endpoints: Vec<String>,
     config: ClientConfig,
+    /// `--command-timeout`, unless the default applies.
+    pub(crate) given_timeout: Option<Duration>,
     /// `--user`.
     user: String,
     /// `--password`.
@@ -75,12 +77,9 @@ impl Settings {
         let period = |flag: Option<Duration>, name: &str, default: Duration| {
             Ok::<_, Failure>(resolve(flag, name, parse_duration)?.unwrap_or(default))
         };
+        let given_timeout = resolve(global.command_timeout, "COMMAND_TIMEOUT", parse_duration)?;
         let mut config = ClientConfig {
-            command_timeout: period(
-                global.command_timeout,
-                "COMMAND_TIMEOUT",
-                defaults.command_timeout,
-            )?,
+            command_timeout: given_timeout.unwrap_or(defaults.command_timeout),
             dial_timeout: period(global.dial_timeout, "DIAL_TIMEOUT", defaults.dial_timeout)?,
             keepalive_time: period(
                 global.keepalive_time,
@@ -133,6 +132,7 @@ impl Settings {
         Ok(Self {
             endpoints: endpoints.iter().map(|e| e.trim().to_owned()).collect(),
             config,
+            given_timeout,
             user: resolve(global.user, "USER", text)?.unwrap_or_default(),
             password: resolve(global.password, "PASSWORD", text)?,
             credentials: OnceCell::new(),

@@ -1,19 +1,51 @@
 //! `defrag`.
 
+use std::time::Duration;
+
+use indicatif::{HumanBytes, ProgressBar, ProgressFinish, ProgressStyle};
+use tokio::time::{Instant, sleep, timeout_at};
+use varve_client::{Client, ClientConfig};
+
 use super::endpoint::asked_endpoints;
 use crate::cli::DefragArgs;
 use crate::failure::{EXIT_ERROR, Failure};
 use crate::output::{to_stderr, to_stdout};
 use crate::settings::Settings;
 
+/// The time between two questions for the size of the store.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Without `--command-timeout`, the command gives up if the sizes do not change for so long.
+const STALL_TIME: Duration = Duration::from_secs(60);
+/// Stands for no timeout.
+const FOREVER: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+
 /// Defragments one member after the other, as etcd recommends. The output is etcdctl's.
 pub(super) async fn run(args: &DefragArgs, settings: &Settings) -> Result<(), Failure> {
     let endpoints = asked_endpoints(args.cluster, settings).await?;
-    let client = settings.client()?;
+    let (command_timeout, patience) = match settings.given_timeout {
+        Some(timeout) => (timeout, FOREVER),
+        None => (FOREVER, STALL_TIME),
+    };
+    let config = ClientConfig {
+        command_timeout,
+        ..settings.config()?
+    };
+    // With these endpoints, the questions for the size share the connection of the request.
+    let client = Client::new(&endpoints, config).map_err(Failure::bad_args)?;
     let mut has_failed = false;
     for endpoint in endpoints {
-        match client.defragment(&endpoint).await {
-            Ok(_) => {
+        let sizes = async || {
+            let status = client.status(&endpoint).await.ok()?.body;
+            Some((status.db_size as u64, status.db_size_in_use as u64))
+        };
+        let outcome = tokio::select! {
+            done = client.defragment(&endpoint) => done.map(drop).map_err(|error| error.to_string()),
+            () = show_progress(&endpoint, patience, sizes) => Err(format!(
+                "no progress for {patience:?}; the member goes on, and --command-timeout waits longer"
+            )),
+        };
+        match outcome {
+            Ok(()) => {
                 to_stdout(format!("Finished defragmenting etcd member[{endpoint}]\n").as_bytes())?
             }
             Err(error) => {
@@ -27,5 +59,57 @@ pub(super) async fn run(args: &DefragArgs, settings: &Settings) -> Result<(), Fa
     match has_failed {
         true => Err(Failure::silent(EXIT_ERROR)),
         false => Ok(()),
+    }
+}
+
+/// Draws a bar if standard error is a terminal. `sizes` returns the bytes of the file and the bytes
+/// in use. Returns once they have not changed for the time `patience`.
+async fn show_progress(
+    endpoint: &str,
+    patience: Duration,
+    sizes: impl AsyncFn() -> Option<(u64, u64)>,
+) {
+    let style = ProgressStyle::with_template("{spinner} {prefix} {wide_bar} {msg}, {elapsed}");
+    let bar = ProgressBar::no_length()
+        .with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
+        .with_prefix(endpoint.to_owned())
+        .with_finish(ProgressFinish::AndClear);
+    let (mut largest, mut last) = (0, None);
+    let mut deadline = Instant::now() + patience;
+    while Instant::now() < deadline {
+        sleep(POLL_INTERVAL).await;
+        let Ok(Some((file, used))) = timeout_at(deadline, sizes()).await else {
+            continue;
+        };
+        if last.replace((file, used)) != Some((file, used)) {
+            deadline = Instant::now() + patience;
+        }
+        largest = file.max(largest);
+        bar.set_message(format!("{}, {} in use", HumanBytes(file), HumanBytes(used)));
+        bar.set_length(largest.saturating_sub(used).max(1));
+        bar.set_position(largest - file);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_wait_lasts_as_long_as_the_sizes_change() {
+        let file = Cell::new(20_u64);
+        // The changes take twice as long as the patience.
+        let shrinking = async || {
+            file.set(file.get().saturating_sub(1));
+            Some((file.get(), 0))
+        };
+        let patience = 10 * POLL_INTERVAL;
+        tokio::join!(
+            show_progress("shrinks", patience, shrinking),
+            show_progress("hangs", patience, std::future::pending),
+        );
+        assert_eq!(file.get(), 0);
     }
 }
