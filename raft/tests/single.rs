@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use varve_engine::backend::memory::Memory;
 use varve_engine::disk::sim::{Fault, FaultOn};
-use varve_engine::mvcc::CommandResponse;
+use varve_engine::mvcc::{CommandResponse, View};
 use varve_raft::{InitialCluster, NoTransport, Node};
-use varve_types::{ApiError, Command, MemberAttributes};
+use varve_types::{ApiError, Command, MemberAttributes, Quota};
 
 #[test]
 fn writes_are_answered_and_read_back() {
@@ -43,6 +43,32 @@ fn each_command_of_a_proposal_gets_an_answer() {
         .map(|reply| reply.revision)
         .collect();
     assert_eq!(revisions, (2..1002).collect::<Vec<_>>());
+}
+
+#[test]
+fn history_gives_way_within_an_entry_and_only_from_the_command_that_says_so() {
+    let mut cluster = Cluster::start(1, |_| {});
+    let node = cluster.handle("n0");
+    // Returns how many of 100 puts of a tenth of the quota are done.
+    let burst = |rule| {
+        let mut commands = vec![command(b"k", &[0; 959]); 101];
+        commands[0] = Command::Quota(Quota {
+            member_id: node.member_id(),
+            bytes: 10_100 | rule,
+        });
+        let replies = propose(&node, &commands).recv().unwrap().unwrap().replies;
+        replies[1..].iter().filter(|it| it.result.is_ok()).count()
+    };
+    assert_eq!(burst(0), 10);
+    assert!(node.is_quota_used_up());
+    assert_eq!(burst(Quota::GIVES_WAY), 100);
+    assert_eq!(burst(0), 5);
+    let state = |view: &View| (view.revision(), view.compacted(), view.bytes_in_use());
+    let before = state(&node.view());
+    assert_eq!(before, (116, 107, 10_000));
+    cluster.crash("n0", 0);
+    cluster.boot("n0");
+    assert_eq!(state(&read(&cluster.handle("n0")).unwrap()), before);
 }
 
 #[test]

@@ -47,6 +47,11 @@ impl Default for BatchOptions {
     }
 }
 
+/// Most entries that one step of compaction removes.
+const MAX_STEP_ENTRIES: usize = 1 << 16;
+/// About the length of an entry of LOG with a short key and value.
+const SHORT_ENTRY_BYTES: usize = 64;
+
 /// How much history one step of compaction may read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CompactBudget {
@@ -67,12 +72,23 @@ impl CompactBudget {
         self.bytes += bytes;
     }
 
+    /// Returns how many entries may have to be removed to make room for these. Old entries can be
+    /// far shorter than new ones.
+    fn displaced(self) -> usize {
+        self.entries.max(self.bytes / SHORT_ENTRY_BYTES)
+    }
+
+    /// Returns whether a step must follow now, so that it can still remove more than was added.
+    pub(super) fn is_large(self) -> bool {
+        self.displaced() >= MAX_STEP_ENTRIES / 4
+    }
+
     /// Returns a budget that removes twice as much as this, but at least the default, and
     /// not so much that commands would have to wait long.
     pub(super) fn doubled(self) -> Self {
         let usual = Self::default();
         Self {
-            entries: (2 * self.entries).clamp(usual.entries, 1 << 16),
+            entries: (2 * self.displaced()).clamp(usual.entries, MAX_STEP_ENTRIES),
             bytes: (2 * self.bytes).clamp(usual.bytes, 1 << 28),
         }
     }

@@ -151,6 +151,12 @@ impl Store {
         self.removed
     }
 
+    /// Returns whether [`Store::tidy`] must come before the next batch, for compaction to keep up
+    /// with the writes.
+    pub fn is_tidy_due(&self) -> bool {
+        self.added.is_large() && self.state.compaction_pending()
+    }
+
     /// Does one step of background work in a batch of its own: it removes compacted
     /// history, or gives free space back to the file system. Returns whether there may be
     /// more to do.
@@ -270,6 +276,11 @@ impl WriteTxn<'_> {
     /// Returns the bytes in use after the last command: see [`View::bytes_in_use`].
     pub fn bytes_in_use(&self) -> u64 {
         self.writer.state.usage.total()
+    }
+
+    /// Returns whether the batch should end, for compaction to keep up with the writes.
+    pub fn is_tidy_due(&self) -> bool {
+        self.writer.added.is_large() && self.writer.state.compaction_pending()
     }
 
     /// Loads the keys that the coming commands need. The caller calls it before each

@@ -8,10 +8,20 @@
 //! - *History* is what changes leave behind: each adds an entry to LOG, with the value that it
 //!   replaced, and a deletion also adds a tombstone. The sum only grows. LOG holds it with each
 //!   change, so that a compaction knows what it frees without reading the history.
+//!
+//! So members can also agree, without a further command, on the history that gives way to new
+//! writes: see [`WriteTxn::give_way`].
+
+use std::ops::RangeInclusive;
 
 use varve_types::{Command, PutRequest, RequestOp, TxnRequest};
 
-use super::View;
+use super::compaction::compact;
+use super::error::Result;
+use super::history::newest_change;
+use super::record::LogEntry;
+use super::{View, WriteTxn};
+use crate::backend::Read;
 
 /// Space that an entry of a tree takes besides its key and value. With this number, the count is
 /// close to the size of the pages in use on the B+tree.
@@ -47,8 +57,33 @@ pub(super) fn lease_bytes() -> u64 {
 
 impl Usage {
     pub(super) fn total(&self) -> u64 {
-        let history = self.history.saturating_sub(self.compacted);
-        self.live.saturating_add(history)
+        self.live.saturating_add(self.readable())
+    }
+
+    /// Returns the history that is not compacted.
+    fn readable(&self) -> u64 {
+        self.history.saturating_sub(self.compacted)
+    }
+
+    /// Returns the first of `revisions` that at most `bytes` of history follow, or else the last.
+    fn first_within(
+        &self,
+        read: &dyn Read,
+        revisions: RangeInclusive<i64>,
+        bytes: u64,
+    ) -> Result<i64> {
+        let before = self.history.saturating_sub(bytes);
+        let (mut first, mut last) = revisions.into_inner();
+        // The first one is tried first, because it is often the answer.
+        let mut tried = first;
+        while first < last {
+            match newest_change(read, tried, LogEntry::history_of)?.unwrap_or(0) >= before {
+                true => last = tried,
+                false => first = tried + 1,
+            }
+            tried = first + (last - first) / 2;
+        }
+        Ok(last)
     }
 
     /// Counts a put. `old` is the length of the value that it replaces, if the key was live.
@@ -121,5 +156,51 @@ impl View {
     /// history that is not compacted. Equal on all members, unlike the size of their files.
     pub fn bytes_in_use(&self) -> u64 {
         self.state().usage.total()
+    }
+
+    /// Returns the part of [`View::bytes_in_use`] that no compaction frees: keys with their newest
+    /// values, and leases.
+    pub fn live_bytes(&self) -> u64 {
+        self.state().usage.live
+    }
+
+    /// Returns the oldest revision from `revision` on that at most `bytes` of history follow,
+    /// compacted or not.
+    pub fn oldest_within(&self, revision: i64, bytes: u64) -> Result<i64> {
+        let usage = self.state().usage;
+        usage.first_within(self.read(), revision..=self.revision(), bytes)
+    }
+}
+
+impl WriteTxn<'_> {
+    /// Returns the live bytes after the last command: see [`View::live_bytes`].
+    pub fn live_bytes(&self) -> u64 {
+        self.writer.state.usage.live
+    }
+
+    /// Compacts the oldest history if history takes more than half of the room that live data
+    /// leaves in `quota`. Returns whether it did. All members must call it after the same commands.
+    ///
+    /// The other half is for the engine's overhead, and for compacted history that is still stored.
+    /// The newest revision keeps the values that it replaced, unless they exceed the quota.
+    pub fn give_way(&mut self, quota: u64) -> Result<bool> {
+        let (read, state) = (&*self.writer.batch, &mut self.writer.state);
+        let allowed = quota.saturating_sub(state.usage.live) / 2;
+        if state.usage.readable() <= allowed {
+            return Ok(false);
+        }
+        let before = state.compacted;
+        // Revision 1 is the empty store.
+        let older = before.max(1) + 1..=state.revision - 1;
+        if !older.is_empty() {
+            // A sixteenth more goes, so that the next commands need no search.
+            let kept = allowed - allowed / 16;
+            let revision = state.usage.first_within(read, older, kept)?;
+            compact(read, state, revision)?;
+        }
+        if state.usage.total() > quota && state.compacted < state.revision {
+            compact(read, state, state.revision)?;
+        }
+        Ok(state.compacted > before)
     }
 }

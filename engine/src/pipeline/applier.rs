@@ -8,7 +8,7 @@ use crossbeam::channel::{Receiver, TryRecvError};
 use super::{Next, Task};
 use crate::backend::Backend;
 
-/// Under load, one step of upkeep follows this many batches.
+/// Under load, one step of upkeep follows at most this many batches.
 const BATCHES_PER_TIDY: u32 = 8;
 /// The time between two attempts on a full disk.
 pub(crate) const SPACE_RETRY: Duration = Duration::from_millis(250);
@@ -33,6 +33,11 @@ pub trait Machine {
     /// Makes one step of compaction or vacuum. Returns whether there is more to do. `is_idle`
     /// says that no job arrived for a while.
     fn tidy(&mut self, now: Instant, is_idle: bool) -> Result<bool, Self::Error>;
+
+    /// Returns whether the last batches have written so much that a step must follow at once.
+    fn is_tidy_due(&self) -> bool {
+        false
+    }
 
     /// Returns the storage engine.
     fn backend(&self) -> &dyn Backend;
@@ -129,7 +134,7 @@ impl<M: Machine> Task for Applier<M> {
             Err(error) => return Err(error),
         }
         self.batches = self.batches.wrapping_add(1);
-        if self.batches.is_multiple_of(BATCHES_PER_TIDY) {
+        if self.batches.is_multiple_of(BATCHES_PER_TIDY) || self.machine.is_tidy_due() {
             self.tidy(now, false)?;
         }
         Ok(Next::Now)

@@ -45,11 +45,15 @@ pub struct MemberAttributes {
 pub struct Quota {
     /// The leader that set it. The alarm NOSPACE names this member.
     pub member_id: u64,
-    /// The limit, or 0 for none.
+    /// The limit, or 0 for none. [`Quota::GIVES_WAY`] may be added to a limit.
     pub bytes: u64,
 }
 
 impl Quota {
+    /// The bit of `bytes` that lets history give way: the members compact it early, and refuse a
+    /// write only if the live data does not fit. Without it, all history counts as live data does.
+    pub const GIVES_WAY: u64 = 1 << 63;
+
     /// Appends the encoding.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.member_id.to_le_bytes());

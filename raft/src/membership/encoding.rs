@@ -13,6 +13,7 @@ impl Membership {
     /// 2. `[u32 count]` and the ids of removed members.
     /// 3. If there are alarms or a quota: `[u32 count]` and the alarms.
     /// 4. If there is one: the quota, and `u8`, which is 1 if it has raised the alarm NOSPACE.
+    /// 5. If history gives way: `u8` 1. Releases that do not know this rule refuse the byte.
     pub fn encode(&self, out: &mut Vec<u8>) {
         put_u32(out, self.members.len());
         for member in self.members.values() {
@@ -39,6 +40,7 @@ impl Membership {
         if let Some(quota) = &self.quota {
             quota.encode(out);
             out.push(u8::from(self.is_full));
+            out.extend(self.gives_way.then_some(1));
         }
     }
 
@@ -81,6 +83,9 @@ impl Membership {
         if reader.remaining() > 0 {
             membership.quota = Some(Quota::decode(reader)?);
             membership.is_full = reader.u8("state of the quota")? != 0;
+        }
+        if reader.remaining() > 0 {
+            membership.gives_way = reader.u8("rule of the quota")? != 0;
         }
         Ok(membership)
     }
@@ -132,6 +137,16 @@ mod tests {
             [[0; 4].as_slice(), &[1, 0, 0, 0, 0, 0, 0, 0, 2], &[0; 8]].concat()
         );
         let decoded = Membership::decode(&mut Reader::new(&bytes));
+        assert_eq!(decoded.unwrap(), limited);
+
+        limited.set_quota(Quota {
+            member_id: 1,
+            bytes: 2 | Quota::GIVES_WAY,
+        });
+        let mut longer = Vec::new();
+        limited.encode(&mut longer);
+        assert_eq!(longer, [&bytes[..], &[1]].concat());
+        let decoded = Membership::decode(&mut Reader::new(&longer));
         assert_eq!(decoded.unwrap(), limited);
     }
 }

@@ -67,6 +67,8 @@ pub struct Membership {
     quota: Option<Quota>,
     /// The quota has raised the alarm NOSPACE, and ends it.
     is_full: bool,
+    /// See [`Quota::GIVES_WAY`]. `quota` is without this bit.
+    gives_way: bool,
 }
 
 impl Membership {

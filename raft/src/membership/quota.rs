@@ -4,6 +4,10 @@
 //! numbers whether a write fits, so all refuse the same ones. The alarm is on from the first write
 //! that does not fit until a tenth of the quota is free. Meanwhile only writes that need no space
 //! are applied.
+//!
+//! If the command says that history gives way, only live data counts for this, and each member
+//! compacts the same history as part of the write that needs its room. So neither a burst of
+//! writes nor a change of the leader can outrun the compaction.
 
 use varve_types::{AlarmAction, AlarmKind, AlarmRequest, Quota};
 
@@ -16,7 +20,14 @@ impl Membership {
     }
 
     pub(crate) fn set_quota(&mut self, quota: Quota) {
-        self.quota = Some(quota);
+        let bytes = quota.bytes & !Quota::GIVES_WAY;
+        self.quota = Some(Quota { bytes, ..quota });
+        self.gives_way = quota.bytes > Quota::GIVES_WAY;
+    }
+
+    /// Returns whether history is compacted early, so that only live data can use up the quota.
+    pub fn history_gives_way(&self) -> bool {
+        self.gives_way
     }
 
     /// Raises or ends the alarm as [`Membership::due_alarm`] asks.
@@ -27,7 +38,7 @@ impl Membership {
     }
 
     /// Returns the limit for the bytes in use, or `u64::MAX` if there is none.
-    fn quota_bytes(&self) -> u64 {
+    pub(crate) fn quota_bytes(&self) -> u64 {
         match self.quota {
             None | Some(Quota { bytes: 0, .. }) => u64::MAX,
             Some(Quota { bytes, .. }) => bytes,

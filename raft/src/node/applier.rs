@@ -199,6 +199,10 @@ impl Machine for Member {
         Ok(more)
     }
 
+    fn is_tidy_due(&self) -> bool {
+        self.state_machine.is_tidy_due()
+    }
+
     fn backend(&self) -> &dyn Backend {
         self.state_machine.backend()
     }

@@ -143,7 +143,7 @@ impl<'a> Batch<'a> {
                 Ok(Command::Auth(change)) => self.change_auth(&change),
                 Ok(Command::MemberAttributes(attributes)) => self.publish_member(attributes),
                 Ok(Command::Alarm(request)) => self.alarm(&request),
-                Ok(Command::Quota(quota)) => self.set_quota(quota, txn.bytes_in_use()),
+                Ok(Command::Quota(quota)) => Ok(self.set_quota(txn, quota)?),
                 Ok(_) if self.is_corrupt() => Err(ApiError::Corrupt),
                 // The next leader decides for itself.
                 Ok(Command::LeaseExpire(expire)) if expire.term != self.term => {
@@ -196,14 +196,15 @@ impl<'a> Batch<'a> {
         Ok(CommandResponse::Auth)
     }
 
-    /// Applies a command if it fits into the quota. Then raises or ends the alarm NOSPACE.
+    /// Applies a command if it fits into the quota.
     fn apply_command(
         &mut self,
         txn: &mut WriteTxn<'_>,
         command: &Command<'_>,
         is_awaited: bool,
     ) -> Result<Reply, RaftError> {
-        txn.limit_bytes(self.members().max_bytes());
+        let spare = txn.bytes_in_use() - self.counted_bytes(txn);
+        txn.limit_bytes(self.members().max_bytes().saturating_add(spare));
         let reply = match is_awaited {
             true => txn.apply(command)?,
             false => txn.apply_silent(command)?,
@@ -222,28 +223,52 @@ impl<'a> Batch<'a> {
             total.fetch_add(count as u64, Ordering::Relaxed);
         }
         let is_refused = matches!(reply.result, Err(ApiError::NoSpace));
-        self.judge_space(txn.bytes_in_use(), is_refused);
+        self.judge_space(txn, is_refused)?;
         Ok(reply)
     }
 
-    fn judge_space(&mut self, in_use: u64, is_refused: bool) {
-        let Some(request) = self.members().due_alarm(in_use, is_refused) else {
-            return;
+    /// Returns the bytes in use, without history that would give way.
+    fn counted_bytes(&self, txn: &WriteTxn<'_>) -> u64 {
+        match self.members().history_gives_way() {
+            true => txn.live_bytes(),
+            false => txn.bytes_in_use(),
+        }
+    }
+
+    /// Lets history give way after a command, then raises or ends the alarm NOSPACE.
+    fn judge_space(&mut self, txn: &mut WriteTxn<'_>, is_refused: bool) -> Result<(), RaftError> {
+        let members = self.members();
+        if members.history_gives_way() && txn.give_way(members.quota_bytes())? {
+            let total = &self.metrics.early_compactions;
+            total.fetch_add(1, Ordering::Relaxed);
+        }
+        let in_use = self.counted_bytes(txn);
+        let Some(request) = members.due_alarm(in_use, is_refused) else {
+            return Ok(());
         };
         if request.action == AlarmAction::Activate {
+            let remedy = match members.history_gives_way() {
+                true => "delete keys or raise --quota-backend-bytes",
+                false => "compact old revisions or delete keys",
+            };
             tracing::warn!(
                 "the quota is used up, with {in_use} bytes in use: writes that need space are \
-                 refused until a tenth of it is free; compact old revisions or delete keys"
+                 refused until a tenth of it is free; {remedy}"
             );
         }
         let kind = AlarmKind::NoSpace.name();
         tracing::warn!("alarm {kind}: {:?}", request.action);
         self.change_members().judge_space(&request);
+        Ok(())
     }
 
-    fn set_quota(&mut self, quota: Quota, in_use: u64) -> Result<CommandResponse, ApiError> {
+    fn set_quota(
+        &mut self,
+        txn: &mut WriteTxn<'_>,
+        quota: Quota,
+    ) -> Result<CommandResponse, RaftError> {
         self.change_members().set_quota(quota);
-        self.judge_space(in_use, false);
+        self.judge_space(txn, false)?;
         Ok(CommandResponse::Quota)
     }
 

@@ -114,6 +114,8 @@ pub struct Metrics {
     pub is_disk_stuck: AtomicBool,
     /// Whether writes that need space are refused: the alarm NOSPACE is on.
     pub is_quota_used_up: AtomicBool,
+    /// How often history gave way to new writes.
+    pub early_compactions: AtomicU64,
     /// How often the disk got stuck.
     pub disk_stalls: AtomicU64,
     /// Durations of applying a batch.

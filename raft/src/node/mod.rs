@@ -80,7 +80,8 @@ pub trait Watchers: Send {
     fn members_changed(&mut self, _change: &Change, _outcome: Result<(), ApiError>) {}
 
     /// Returns the oldest revision that a client still reads, or `i64::MAX`. The store keeps its
-    /// history from there on. Called often while there is history below `compacted` to remove.
+    /// history from there on, up to the size of the quota. Called often while there is history
+    /// below `compacted` to remove.
     fn oldest_needed(&mut self, _compacted: i64, _now: Instant) -> i64 {
         i64::MAX
     }

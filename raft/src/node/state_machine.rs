@@ -45,6 +45,10 @@ const BATCH_ENTRIES: usize = 4096;
 /// get their replies, and can send the next requests, while the next batch is applied.
 const AWAITED_COMMANDS: u64 = 64;
 
+/// Readers keep compacted history until all stored history is as large as the quota, or as this
+/// if the quota is smaller. Otherwise a slow reader could fill the disk.
+const LEAST_READER_BYTES: u64 = 64 << 20;
+
 /// At most one log line about slow batches per interval.
 const WARN_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -195,6 +199,7 @@ impl StateMachine {
         let (mut count, mut is_awaited) = (0, false);
         while count < BATCH_ENTRIES
             && txn.reply_bytes() < BATCH_REPLY_BYTES
+            && !txn.is_tidy_due()
             && !(is_awaited && batch.commands >= AWAITED_COMMANDS)
             && let Some(ApplyJob::Entry(entry)) = jobs.get(count)
             && (count == 0 || entry.index != self.replayed + 1)
@@ -427,6 +432,11 @@ impl StateMachine {
         self.store.compaction_pending()
     }
 
+    /// Returns whether a step of compaction must come before the next batch.
+    pub(crate) fn is_tidy_due(&self) -> bool {
+        self.store.is_tidy_due()
+    }
+
     /// Starts to return all free space to the file system.
     pub(crate) fn start_vacuum(&self) {
         self.store.backend().start_vacuum(VacuumExtent::All);
@@ -441,7 +451,11 @@ impl StateMachine {
     pub(crate) fn tidy(&mut self, now: Instant, is_idle: bool) -> Result<bool, RaftError> {
         let view = self.store.view();
         if view.compaction_pending() {
-            let needed = self.watchers.oldest_needed(view.compacted(), now);
+            let mut needed = self.watchers.oldest_needed(view.compacted(), now);
+            if needed < view.compacted() {
+                let bytes = self.membership.quota_bytes().max(LEAST_READER_BYTES);
+                needed = view.oldest_within(needed, bytes)?;
+            }
             self.store.keep_from(needed);
         }
         drop(view);

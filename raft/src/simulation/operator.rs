@@ -23,7 +23,7 @@ const MAX_MEMBERS: usize = 6;
 
 /// In one seed of so many, users and roles change.
 const AUTH_SEEDS: u64 = 7;
-/// One seed in so many has a quota.
+/// One seed in so many has a quota, and another one a quota for which history gives way.
 const QUOTA_SEEDS: u64 = 5;
 /// Clients reach it between two compactions.
 const QUOTA_BYTES: u64 = 10_000;
@@ -120,7 +120,11 @@ impl World {
     /// Lets a member publish its name until the membership has it, and the leader set the quota, as
     /// the server does.
     pub(super) fn publish_member(&mut self, id: u64) {
-        let has_quota = self.seed.is_multiple_of(QUOTA_SEEDS);
+        let bytes = match self.seed % QUOTA_SEEDS {
+            0 => Some(QUOTA_BYTES),
+            1 => Some(QUOTA_BYTES | Quota::GIVES_WAY),
+            _ => None,
+        };
         let Some(node) = self.hosts.get(&id).and_then(|host| host.node.as_ref()) else {
             return;
         };
@@ -133,11 +137,18 @@ impl World {
             // Both are proposed again until the membership has them.
             requests::propose(&node.handle, &Command::MemberAttributes(attributes), |_| {});
         }
-        let quota = Quota {
-            member_id: id,
-            bytes: QUOTA_BYTES,
-        };
-        if has_quota && node.replica().raft.is_leader() && node.members().quota() != Some(quota) {
+        let is_set = node
+            .members()
+            .quota()
+            .is_some_and(|set| set.member_id == id);
+        if let Some(bytes) = bytes
+            && node.replica().raft.is_leader()
+            && !is_set
+        {
+            let quota = Quota {
+                member_id: id,
+                bytes,
+            };
             requests::propose(&node.handle, &Command::Quota(quota), |_| {});
         }
     }

@@ -200,6 +200,8 @@ pub struct Config {
     pub tls: TlsSettings,
     /// `--auto-compaction-mode` and `--auto-compaction-retention`.
     pub auto_compaction: AutoCompaction,
+    /// History gives way before the quota is used up.
+    pub early_compaction: bool,
     compacts_by_period: bool,
     compaction_retention: String,
     pub max_request_bytes: u32,
@@ -349,6 +351,10 @@ fn finish(config: &mut Config, given: &[&str], called: Called) -> Result<(), Con
     let (by_period, retention) = (config.compacts_by_period, &config.compaction_retention);
     config.auto_compaction =
         AutoCompaction::parse(by_period, retention).map_err(ConfigError::Invalid)?;
+    // Refused writes can be repeated, but history that an operator wants to keep cannot come back.
+    let keeps_all = config.auto_compaction == AutoCompaction::Off
+        && given.contains(&"auto-compaction-retention");
+    config.early_compaction &= !keeps_all || given.contains(&"early-compaction");
     if !config.cluster_given {
         let pairs: Vec<_> = config
             .advertise_peer_urls
@@ -401,6 +407,20 @@ mod tests {
         assert_eq!(config.max_request_bytes, 1_572_864);
         assert_eq!(config.request_timeout(), Duration::from_secs(7));
         assert!(!config.cluster_given);
+    }
+
+    #[test]
+    fn history_gives_way_unless_the_operator_wants_to_keep_it() {
+        for (line, is_early) in [
+            ("", true),
+            ("--auto-compaction-retention 72", true),
+            ("--auto-compaction-mode revision", true),
+            ("--auto-compaction-retention 0", false),
+            ("--auto-compaction-retention 0 --early-compaction", true),
+            ("--early-compaction=false", false),
+        ] {
+            assert_eq!(run(line, &[]).unwrap().early_compaction, is_early, "{line}");
+        }
     }
 
     #[test]

@@ -383,12 +383,17 @@ settings! {
         "Highest TLS version. Empty means the newest one.",
         |config, text| config.tls.max_version = text.trim().to_owned();
     Storage "quota-backend-bytes" = "0",
-        "Limit for the bytes in use: keys, values and history that is not compacted. 0 means 2 GiB,\n\
+        "Limit for keys, values and history; see --early-compaction. 0 means 2 GiB,\n\
          a negative number no limit. The leader's setting counts, so give all members the same.",
         |config, text| config.quota_bytes = match number::<i64>(text)? {
             0 => DEFAULT_QUOTA_BYTES,
             bytes => u64::try_from(bytes).unwrap_or(0),
         };
+    Storage "early-compaction" = "true",
+        "Compact the oldest history before its time if it fills half of the quota that live data\n\
+         leaves. If false, writes are refused instead once the quota is used up. False by default\n\
+         with --auto-compaction-retention 0.",
+        |config, text| config.early_compaction = boolean(text)?;
     Storage "auto-compaction-mode" = "periodic",
         "What automatic compaction keeps: 'periodic' the history of a period,\n\
          'revision' a number of revisions.",
@@ -511,6 +516,7 @@ settings! {
 
 /// Settings that can be given without a value.
 pub(super) const SWITCHES: &[&str] = &[
+    "early-compaction",
     "strict-reconfig-check",
     "auto-heal",
     "force-new-cluster",

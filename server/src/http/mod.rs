@@ -41,7 +41,7 @@ use crate::VERSION;
 use crate::api::{Peer, own_load};
 use crate::config::Port;
 use crate::members::StandbyNotice;
-use crate::members::peer_client::{Certainty, DAMAGED_HEADER, MemberJson};
+use crate::members::peer_client::{Certainty, DAMAGED_HEADER, EARLY_COMPACTION, MemberJson};
 use crate::metrics::text;
 use crate::service::Service;
 use crate::tls::MemberCertificate;
@@ -208,7 +208,10 @@ async fn route(
     }
     let known = match (port, request.uri().path()) {
         (Port::Peer, path) => {
-            matches!(path, "/version" | "/members" | "/load" | "/tokens")
+            matches!(
+                path,
+                "/version" | "/members" | "/load" | "/tokens" | "/features"
+            )
         }
         (_, path) => is_monitoring(path),
     };
@@ -240,6 +243,7 @@ async fn route(
             json::to_vec(&own_load(service), Style::Gateway),
         ),
         "/tokens" => reply(StatusCode::OK, PLAIN, service.login.uses()),
+        "/features" => reply(StatusCode::OK, PLAIN, EARLY_COMPACTION),
         "/members" => members(service, &request).await,
         path => match probes::Probe::of(path) {
             Some(probe) => probe.answer(service, query).await,

@@ -570,7 +570,9 @@ fn start_tasks(config: &Config, service: &Arc<Service>) -> JoinSet<()> {
     tasks.spawn(learn_rights(Arc::clone(service)));
     tasks.spawn(recheck_watches(Arc::clone(service)));
     tasks.spawn(share_tokens(Arc::clone(service)));
-    tasks.spawn(quota::run(Arc::clone(service), config.quota_bytes));
+    let (bytes, is_early) = (config.quota_bytes, config.early_compaction);
+    tasks.spawn(quota::set(Arc::clone(service), bytes, is_early));
+    tasks.spawn(quota::report(Arc::clone(service)));
     let retention = config.auto_compaction;
     tasks.spawn(auto_compaction::run(Arc::clone(service), retention));
     tasks.spawn(formation::remove_the_gone(Arc::clone(service)));

@@ -6,42 +6,92 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use varve_engine::mvcc::View;
+use varve_raft::{Membership, wall_clock};
 use varve_types::{Command, Quota};
 
 use crate::log_limit::LogLimit;
+use crate::members::peer_client::{EARLY_COMPACTION, has_feature};
+use crate::metrics::get;
 use crate::service::{Guarded, Service};
 
 /// Pause between checks whether the quota is set and how much of it is used.
 const INTERVAL: Duration = Duration::from_millis(100);
 /// At most one warning per interval.
 const WARN_INTERVAL: Duration = Duration::from_secs(600);
+/// Members that start together answer within this time. Afterwards, the pause between questions.
+const START_TIME: Duration = Duration::from_secs(5);
+/// Early compaction is announced again after this time without one.
+const CALM: Duration = Duration::from_secs(24 * 3600);
 /// Time over which the growth is measured.
 const MEASURED: Duration = Duration::from_secs(300);
 /// Time between two samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Keeps the cluster's quota equal to `bytes` while this member leads, and warns when 80 % of it
-/// are used.
-pub(super) async fn run(service: Arc<Service>, bytes: u64) {
-    let mut growth = Growth::default();
+/// Keeps the cluster's quota equal to `bytes` while this member leads. With `is_early`, history
+/// gives way as soon as all members know that rule. The others would refuse different writes.
+pub(super) async fn set(service: Arc<Service>, bytes: u64, is_early: bool) {
     let warnings = LogLimit::new(WARN_INTERVAL);
     let node = Guarded::for_node(&service);
+    let mut waits_since = None;
     loop {
-        let quota = service.node.members().quota();
-        let own = Quota {
-            member_id: service.member_id,
-            bytes,
-        };
+        let members = service.node.members();
         let leads = service.node.metrics().is_leader.load(Ordering::Relaxed);
-        if leads
-            && quota != Some(own)
-            && let Err(error) = node.write(&Command::Quota(own)).await
-        {
-            tracing::debug!("cannot set the quota yet: {error}");
+        let is_wanted = is_early && bytes > 0;
+        let outdated = match leads && is_wanted && !members.history_gives_way() {
+            true => outdated_member(&service, &members).await,
+            false => None,
+        };
+        let gives_way = is_wanted && outdated.is_none();
+        let mut own = Quota {
+            member_id: service.member_id,
+            bytes: bytes.min(Quota::GIVES_WAY - 1),
+        };
+        if leads && (members.quota(), members.history_gives_way()) != (Some(own), gives_way) {
+            own.bytes |= if gives_way { Quota::GIVES_WAY } else { 0 };
+            if let Err(error) = node.write(&Command::Quota(own)).await {
+                tracing::debug!("cannot set the quota yet: {error}");
+            }
         }
-        let limit = quota.map_or(0, |quota| quota.bytes);
-        let in_use = service.node.view().bytes_in_use();
-        growth.note(Instant::now(), in_use);
+        waits_since = outdated.map(|_| waits_since.unwrap_or_else(Instant::now));
+        let is_late = waits_since.is_some_and(|since| since.elapsed() > START_TIME);
+        if let Some(id) = outdated.filter(|_| is_late && warnings.pass().is_some()) {
+            tracing::warn!(
+                "history can still use up the quota, because member {id:x} does not answer or runs \
+                 an earlier release: start, upgrade or remove it"
+            );
+        }
+        tokio::time::sleep(if is_late { START_TIME } else { INTERVAL }).await;
+    }
+}
+
+/// Returns a member that may not know how history gives way.
+async fn outdated_member(service: &Service, members: &Membership) -> Option<u64> {
+    let others = members.members().filter(|it| it.id != service.member_id);
+    for member in others.cloned().collect::<Vec<_>>() {
+        let knows = has_feature(&service.dialer, &member.peer_urls, EARLY_COMPACTION).await;
+        // A member that has never run has no release yet.
+        if !knows.unwrap_or(member.client_urls.is_empty()) {
+            return Some(member.id);
+        }
+    }
+    None
+}
+
+/// Estimates when the quota is used up, warns when 80 % of it are used, and says when history begins
+/// to give way.
+pub(super) async fn report(service: Arc<Service>) {
+    let mut growth = Growth::default();
+    let warnings = LogLimit::new(WARN_INTERVAL);
+    let (mut compactions, mut last_compaction) = (0, None::<Instant>);
+    loop {
+        let (members, view, now) = (service.node.members(), service.node.view(), Instant::now());
+        let limit = members.quota().map_or(0, |quota| quota.bytes);
+        let in_use = match members.history_gives_way() {
+            true => view.live_bytes(),
+            false => view.bytes_in_use(),
+        };
+        growth.note(now, in_use);
         let left = growth.time_left(limit);
         let seconds = left.map_or(u64::MAX, |left| left.as_secs());
         service
@@ -49,24 +99,55 @@ pub(super) async fn run(service: Arc<Service>, bytes: u64) {
             .quota_seconds_left
             .store(seconds, Ordering::Relaxed);
         if limit > 0 && in_use > limit / 5 * 4 && warnings.pass().is_some() {
-            warn(in_use, limit, left);
+            warn(in_use, limit, left, members.history_gives_way());
         }
+        let newest = get(&service.node.metrics().early_compactions);
+        if std::mem::replace(&mut compactions, newest) < newest {
+            let last = last_compaction.replace(now);
+            if last.is_none_or(|last| now - last > CALM) {
+                announce_early_compaction(&view, limit);
+            }
+        }
+        drop(view);
         tokio::time::sleep(INTERVAL).await;
     }
 }
 
-fn warn(in_use: u64, limit: u64, left: Option<Duration>) {
-    let left = match left.map(|left| left.as_secs()) {
-        Some(seconds @ ..120) => format!("at the present rate, the rest lasts {seconds} seconds"),
-        Some(seconds) => format!(
-            "at the present rate, the rest lasts {} minutes",
-            seconds / 60
-        ),
-        None => "use is not growing".to_owned(),
+fn announce_early_compaction(view: &View, limit: u64) {
+    // Revision 1 is the empty store. An error of the store is reported elsewhere.
+    let oldest = view.compacted().max(2);
+    let time = match view.time_of(oldest).ok().flatten() {
+        Some(time) => span(wall_clock().saturating_sub(time).max(0).unsigned_abs()),
+        None => "an unknown time".to_owned(),
     };
     tracing::warn!(
-        "{} % of the quota are used ({in_use} of {limit} bytes); {left}: compact old revisions, \
-         delete keys, or raise --quota-backend-bytes on all members",
+        "compacting the oldest history early, to stay within the quota of {limit} bytes; history \
+         still covers {time}, from revision {oldest} on: to keep more, raise \
+         --quota-backend-bytes on all members"
+    );
+}
+
+fn span(seconds: u64) -> String {
+    match seconds {
+        0 => "less than a second".to_owned(),
+        1 => "1 second".to_owned(),
+        2..120 => format!("{seconds} seconds"),
+        _ => format!("{} minutes", seconds / 60),
+    }
+}
+
+fn warn(in_use: u64, limit: u64, left: Option<Duration>, gives_way: bool) {
+    let left = match left.map(|left| span(left.as_secs())) {
+        Some(left) => format!("at the rate of the last 5 minutes, the rest lasts {left}"),
+        None => "use is not growing".to_owned(),
+    };
+    let remedy = match gives_way {
+        true => "delete keys",
+        false => "compact old revisions, delete keys,",
+    };
+    tracing::warn!(
+        "{} % of the quota are used ({in_use} of {limit} bytes); {left}: {remedy} or raise \
+         --quota-backend-bytes on all members",
         u128::from(in_use) * 100 / u128::from(limit)
     );
 }

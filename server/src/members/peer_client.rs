@@ -35,6 +35,9 @@ pub(crate) struct MemberReport {
 /// The header that carries `is_damaged`.
 pub(crate) const DAMAGED_HEADER: &str = "x-varve-damaged";
 
+/// The line of `/features` that says that a member knows [`varve_types::Quota::GIVES_WAY`].
+pub(crate) const EARLY_COMPACTION: &str = "early-compaction";
+
 /// How reliable a member's list of members is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Certainty {
@@ -151,6 +154,18 @@ pub(crate) async fn load(dialer: &Dialer, urls: &[String]) -> Result<MemberLoad,
 /// Asks which tokens the member with these URLs has seen lately.
 pub(crate) async fn token_uses(dialer: &Dialer, urls: &[String]) -> Result<String, String> {
     first_answer(dialer, urls, "GET /tokens", Ok).await
+}
+
+/// Asks whether the member with these URLs has a feature. Returns `None` if it does not answer.
+pub(crate) async fn has_feature(dialer: &Dialer, urls: &[String], feature: &str) -> Option<bool> {
+    for url in urls {
+        let asked = exchange(dialer, url, "GET /features", "");
+        if let Ok(Ok(answer)) = timeout(LOAD_TIMEOUT, asked).await {
+            let (status, body) = status_and_body(&answer)?;
+            return Some(status == 200 && body.lines().any(|line| line == feature));
+        }
+    }
+    None
 }
 
 /// Asks a member at one URL after the other, until `read` takes the answer.

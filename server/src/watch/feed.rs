@@ -61,7 +61,9 @@ impl Watchers for Feed {
         let is_due = self.next_look.is_none_or(|due| due <= now);
         if is_due || self.last_look.0 != compacted {
             let started = Instant::now();
-            let oldest = self.hub.oldest_unread(now).min(self.paging.oldest(now));
+            // Events have their previous values only while the revision before them is kept.
+            let watched = self.hub.oldest_unread(now).max(1) - 1;
+            let oldest = watched.min(self.paging.oldest(now));
             self.last_look = (compacted, oldest);
             // With very many watches this takes at most a hundredth of the time.
             self.next_look = Some(now + LEAST_PAUSE.max(100 * started.elapsed()));

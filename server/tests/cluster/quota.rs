@@ -1,6 +1,8 @@
 //! Members count the bytes in use alike, and refuse the same writes.
 
 use crate::common::{Cluster, put, wait_until};
+use tokio::task::JoinSet;
+use varve_client::Client;
 use varve_types::CompactionRequest;
 
 const QUOTA: u32 = 4_000_000;
@@ -12,10 +14,11 @@ const KINDS: [&[&str]; 3] = [
     &["--engine", "btree", "--value-compression", "lz4"],
 ];
 
-fn spawn(cluster: &mut Cluster, index: usize) {
+fn spawn(cluster: &mut Cluster, index: usize, is_early: bool) {
+    let early = format!("--early-compaction={is_early}");
     let quota = format!("--quota-backend-bytes={QUOTA}");
     let kind = KINDS[index].iter().map(|flag| (*flag).to_owned());
-    cluster.flags = kind.chain([quota]).collect();
+    cluster.flags = kind.chain([quota, early]).collect();
     cluster.spawn(index);
 }
 
@@ -24,15 +27,45 @@ fn is_full(cluster: &Cluster, index: usize) -> bool {
     body.contains("ALARM NOSPACE")
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn members_agree_on_the_quota_through_restarts_and_elections() {
+fn start(is_early: bool) -> Cluster {
     let mut cluster = Cluster::prepare(3, &[]);
-    (0..3).for_each(|index| spawn(&mut cluster, index));
+    (0..3).for_each(|index| spawn(&mut cluster, index, is_early));
     cluster.wait_healthy();
     wait_until("the quota is set", || {
         let quota = |index: usize| cluster.members[index].metric("etcd_server_quota_backend_bytes");
         (0..3).all(|index| quota(index) == f64::from(QUOTA))
     });
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members_compact_the_same_history_through_restarts_and_elections() {
+    let mut cluster = start(true);
+    // Each burst is in flight at once, and larger than the quota.
+    let burst = |client: Client| async move {
+        let mut puts = JoinSet::new();
+        for _ in 0..60 {
+            let client = client.clone();
+            puts.spawn(async move { put(&client, "k", &"v".repeat(100_000)).await.unwrap() });
+        }
+        puts.join_all().await
+    };
+    let leader = cluster.leader().await;
+    burst(cluster.members[(leader + 1) % 3].client()).await;
+    cluster.members[leader].kill();
+    let next = cluster.leader().await;
+    burst(cluster.members[next].client()).await;
+    spawn(&mut cluster, leader, true);
+    cluster.wait_healthy();
+    cluster.assert_same_state().await;
+    let used = |index: usize| cluster.members[index].metric("varve_quota_used_bytes");
+    assert_eq!([used(1), used(2)], [used(0); 2]);
+    assert!((0.45..0.55).contains(&(used(0) / f64::from(QUOTA))));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members_agree_on_the_quota_through_restarts_and_elections() {
+    let mut cluster = start(false);
     let client = cluster.client();
     let mut last = 0;
     let refused = loop {
@@ -65,7 +98,7 @@ async fn members_agree_on_the_quota_through_restarts_and_elections() {
         refused.unwrap_err().to_string(),
         "etcdserver: mvcc: database space exceeded"
     );
-    spawn(&mut cluster, leader);
+    spawn(&mut cluster, leader, false);
     wait_until("it has caught up", || {
         cluster.members[leader].get("/readyz").0.contains(" 200 ") && is_full(&cluster, leader)
     });

@@ -1,13 +1,17 @@
 //! A node that reaches `--quota-backend-bytes`.
 
-use std::io::Write;
+use std::io::{Read, Write};
+use std::net::TcpListener;
 use std::process::Stdio;
 use std::time::Instant;
 
 use crate::common::{self, Cluster, Member, put, run_varvectl, wait_until};
-use varve_types::DeleteRangeRequest;
+use varve_protocol::WatchRequest;
+use varve_types::{ApiError, DeleteRangeRequest};
 
 const SPACE_EXCEEDED: &str = "etcdserver: mvcc: database space exceeded";
+const QUOTA: &str = "--quota-backend-bytes=16777216";
+const KEEP: &str = "--early-compaction=false";
 
 /// Runs varvectl and returns its output.
 fn varvectl(member: &Member, arguments: &[&str]) -> String {
@@ -57,8 +61,103 @@ fn fill(member: &Member) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn history_gives_way_and_watches_keep_it_within_a_limit() {
+    let cluster = Cluster::start(1, &[QUOTA]);
+    let (member, client) = (&cluster.members[0], cluster.client());
+    wait_for_quota(member, 16 << 20);
+    let request = WatchRequest {
+        key: b"key",
+        prev_kv: true,
+        ..WatchRequest::default()
+    };
+    let value = "v".repeat(1 << 20);
+    put(&client, "key", &value).await.unwrap();
+    // It has a connection of its own, and reads only after the puts.
+    let watcher = member.client();
+    let mut watch = watcher.watch(&request);
+    watch.opened().await.unwrap();
+    for _ in 0..50 {
+        put(&client, "key", &value).await.unwrap();
+    }
+    assert!(member.metric("varve_quota_used_bytes") < f64::from(9 << 20));
+    let mut events = 0;
+    while events < 50 {
+        let update = watch.next().await.unwrap().unwrap();
+        assert!(update.events.iter().all(|event| event.prev_kv.is_some()));
+        events += update.events.len();
+    }
+
+    for _ in 0..150 {
+        put(&client, "key", &value).await.unwrap();
+    }
+    wait_until("at most 64 MiB of history are stored", || {
+        member.metric("etcd_debugging_mvcc_db_compaction_keys_total") >= f64::from(200 - 65)
+    });
+    let error = loop {
+        if let Err(error) = watch.next().await.unwrap() {
+            break error;
+        }
+    };
+    assert_eq!(error.api(), Some(ApiError::Compacted));
+    let log = member.log();
+    assert_eq!(log.matches("history still covers").count(), 1, "{log}");
+    assert!(!log.contains("NOSPACE") && !log.contains("% of the quota"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn live_data_raises_the_alarm_after_the_alert_of_etcd_and_a_deletion_ends_it() {
+    const BYTES: u32 = 100_000;
+    // Compressed, the values take far less of the file than of the quota.
+    let flags = ["--quota-backend-bytes=100000", "--value-compression=lz4"];
+    let cluster = Cluster::start(1, &[flags[0], flags[1], "--engine=memory"]);
+    let (member, client) = (&cluster.members[0], cluster.client());
+    wait_for_quota(member, BYTES);
+    let value = "v".repeat(2000);
+    let (mut keys, mut alerts) = (0, 0);
+    while put(&client, &format!("k{keys:02}"), &value).await.is_ok() {
+        let size = member.metric("etcd_mvcc_db_total_size_in_bytes");
+        alerts += u32::from(size > 0.95 * f64::from(BYTES));
+        keys += 1;
+    }
+    assert_eq!((keys, alerts), (BYTES / 2043, 3));
+    assert!(member.metric("varve_store_file_bytes") < 0.95 * f64::from(BYTES));
+    assert!(varvectl(member, &["alarm", "list"]).contains("NOSPACE"));
+    assert_eq!(varvectl(member, &["del", "--prefix", "k0"]), "10\n");
+    put(&client, "k", &value).await.unwrap();
+    assert_eq!(varvectl(member, &["alarm", "list"]), "");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn history_gives_way_only_when_no_member_runs_an_earlier_release() {
+    let earlier = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("--peer-urls=http://{}", earlier.local_addr().unwrap());
+    std::thread::spawn(move || {
+        for mut stream in earlier.incoming().flatten() {
+            let _ = stream.read(&mut [0; 1024]);
+            let _ = stream.write_all(b"HTTP/1.0 404 Not Found\r\n\r\n");
+        }
+    });
+    let mut cluster = Cluster::start(1, &[KEEP]);
+    let add = ["member", "add", "earlier", "--learner", &url];
+    let added = varvectl(&cluster.members[0], &add);
+    assert!(cluster.members[0].signal("TERM").success());
+    cluster.flags = vec![QUOTA.to_owned()];
+    cluster.spawn(0);
+    cluster.wait_healthy();
+    let member = &cluster.members[0];
+    wait_for_quota(member, 16 << 20);
+    assert_eq!(fill(member), 15);
+    let size = member.metric("etcd_mvcc_db_total_size_in_use_in_bytes");
+    assert!(size >= f64::from(16 << 20), "the alert is on");
+
+    let id = added.split_whitespace().nth(1).unwrap();
+    varvectl(member, &["member", "remove", id]);
+    wait_until("the alarm ends", || put_mebibyte(member, 0).is_ok());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn one_deletion_and_one_compaction_make_room() {
-    let cluster = Cluster::start(1, &["--quota-backend-bytes=16777216"]);
+    let cluster = Cluster::start(1, &[QUOTA, KEEP]);
     let member = &cluster.members[0];
     wait_for_quota(member, 16 << 20);
     assert_eq!(fill(member), 15);
@@ -120,7 +219,7 @@ async fn one_deletion_and_one_compaction_make_room() {
 /// The way out of a full quota that etcd's users know: compact, defragment, disarm.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_procedure_for_etcd_works_too() {
-    let cluster = Cluster::start(1, &["--quota-backend-bytes=16777216"]);
+    let cluster = Cluster::start(1, &[QUOTA, KEEP]);
     let member = &cluster.members[0];
     wait_for_quota(member, 16 << 20);
     fill(member);
@@ -140,7 +239,7 @@ async fn the_procedure_for_etcd_works_too() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_alarm_survives_a_restart_and_ends_with_a_higher_quota() {
-    let mut cluster = Cluster::start(1, &["--quota-backend-bytes=1000000"]);
+    let mut cluster = Cluster::start(1, &["--quota-backend-bytes=1000000", KEEP]);
     wait_for_quota(&cluster.members[0], 1_000_000);
     let client = cluster.client();
     let value = "v".repeat(100_000);

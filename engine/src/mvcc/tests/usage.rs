@@ -1,12 +1,16 @@
 //! The bytes in use, and writes that do not fit.
 
+use std::time::Instant;
+
 use varve_types::{
     ApiError, Command, Compare, CompareResult, CompareTarget, DeleteRangeRequest,
     LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RequestOp, TxnRequest,
 };
 
+use super::super::compaction::oldest_change;
 use super::super::{BatchOptions, always_grows};
 use super::Bench;
+use crate::backend::Upkeep;
 
 fn put(key: &'static [u8], value: &'static [u8]) -> PutRequest<'static> {
     PutRequest {
@@ -99,6 +103,78 @@ fn only_commands_that_cannot_delete_are_known_to_grow() {
     };
     assert!(!always_grows(&Command::Txn(nested)));
     assert!(!always_grows(&Command::DeleteRange(delete(b"a"))));
+}
+
+/// Applies a command, and lets history give way. Returns the compacted revision.
+fn within(bench: &mut Bench, quota: u64, command: &Command<'_>) -> i64 {
+    let (applied, before) = (bench.next(), bench.view().compacted());
+    let mut txn = bench.store.begin(BatchOptions::default()).unwrap();
+    txn.apply(command).unwrap().result.unwrap();
+    let gave_way = txn.give_way(quota).unwrap();
+    let compacted = txn.publish(applied).unwrap().view.compacted();
+    assert_eq!(gave_way, compacted > before);
+    compacted
+}
+
+#[test]
+fn history_keeps_half_of_the_room_whenever_a_member_removes_the_rest() {
+    // The key takes 100 bytes, and so does each of its old versions.
+    let command = Command::Put(put(b"k", &[0; 59]));
+    let (mut eager, mut lazy) = (Bench::new(), Bench::new());
+    let mut compactions = Vec::new();
+    for _ in 0..42 {
+        let compacted = within(&mut eager, 6500, &command);
+        eager.compact_fully();
+        assert_eq!(within(&mut lazy, 6500, &command), compacted);
+        assert!(lazy.view().bytes_in_use() <= 100 + 3200);
+        compactions.push((compacted, lazy.revision()));
+    }
+    compactions.dedup_by_key(|(compacted, _)| *compacted);
+    assert_eq!(compactions, [(-1, 2), (4, 34), (7, 37), (10, 40), (13, 43)]);
+    // Readers may keep compacted history, as far as it is stored.
+    let oldest = |bench: &Bench, from, bytes| bench.view().oldest_within(from, bytes).unwrap();
+    assert_eq!(oldest(&lazy, 1, u64::MAX), 1);
+    assert_eq!(oldest(&lazy, 1, 3500), 8);
+    assert_eq!(oldest(&lazy, 9, 3500), 9);
+    assert_eq!(oldest(&eager, 1, 3500), 13);
+}
+
+#[test]
+fn the_newest_revision_gives_way_only_if_it_exceeds_the_quota() {
+    let mut bench = Bench::new();
+    let command = Command::Put(put(b"k", &[0; 59]));
+    assert_eq!(within(&mut bench, 200, &command), -1);
+    assert_eq!(within(&mut bench, 200, &command), 2);
+    assert_eq!(within(&mut bench, 200, &command), 3);
+    let deletion = Command::DeleteRange(delete(b"k"));
+    assert_eq!(within(&mut bench, 140, &deletion), 5);
+    assert_eq!(bench.view().bytes_in_use(), 0);
+}
+
+/// The writer is never idle, and each long value displaces thousands of short ones.
+#[test]
+fn removal_keeps_up_when_long_values_follow_short_ones() {
+    const QUOTA: u64 = 4_000_000;
+    let mut bench = Bench::new();
+    let applied = bench.next();
+    let mut txn = bench.store.begin(BatchOptions::default()).unwrap();
+    for _ in 0..40_000 {
+        txn.apply(&Command::Put(put(b"k", b""))).unwrap();
+    }
+    txn.publish(applied).unwrap();
+    let (mut upkeep, now) = (Upkeep::default(), Instant::now());
+    bench.store.tidy(&mut upkeep, now, false).unwrap();
+    let value = "v".repeat(100_000);
+    for _ in 0..100 {
+        within(&mut bench, QUOTA, &Command::Put(super::put("k", &value)));
+        if bench.store.is_tidy_due() {
+            bench.store.tidy(&mut upkeep, now, false).unwrap();
+        }
+        let view = bench.view();
+        let stored = oldest_change(view.read()).unwrap().unwrap().main;
+        assert_eq!(view.oldest_within(stored, QUOTA).unwrap(), stored);
+    }
+    assert!(bench.store.removed_changes() > 40_060);
 }
 
 /// The quota should mean about what operators see in the size of the store.

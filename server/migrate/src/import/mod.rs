@@ -23,6 +23,8 @@ use crate::new_member::NewMember;
 
 /// Database and snapshots in a data directory of etcd.
 const SNAP_DIR: &str = "member/snap";
+/// The default of `--quota-backend-bytes`, here and in etcd.
+const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 
 /// An import from etcd.
 #[derive(Debug)]
@@ -134,6 +136,7 @@ impl Import {
                 let view = loader.store.view();
                 keys = view.live_sums(KeyRange::From(b"\0"))?.keys;
                 leases = view.leases()?.len();
+                notes.extend(quota_note(view.live_bytes(), database.bytes()));
                 Ok::<_, MigrateError>(adjust(Loaded {
                     snapshot: SnapshotInfo {
                         applied: view.applied(),
@@ -207,6 +210,19 @@ impl Import {
     }
 }
 
+/// Names the quota that `live` bytes need, unless both the default and each quota that held etcd's
+/// database suffice. Keys with leases count for more than in etcd, and etcd does not count `/v2`.
+fn quota_note(live: u64, in_etcd: u64) -> Option<String> {
+    // Writes that were refused resume when a tenth is free.
+    let needed = live + live.div_ceil(9);
+    (live > in_etcd || needed > DEFAULT_QUOTA_BYTES).then(|| {
+        format!(
+            "the keys count as {live} bytes for the quota, and etcd's database has {in_etcd}: \
+             --quota-backend-bytes must be at least {needed} (the default is {DEFAULT_QUOTA_BYTES})"
+        )
+    })
+}
+
 fn members(database: &Database) -> Result<Vec<Member>, MigrateError> {
     let entries = database.entries(bucket::MEMBERS)?;
     let members = entries.iter().map(|(_, json)| serde_json::from_slice(json));
@@ -260,6 +276,15 @@ mod tests {
         // Whatever was accepted is a valid store.
         loader.store.check()?;
         Ok(())
+    }
+
+    #[test]
+    fn the_quota_is_named_if_that_of_etcd_or_the_default_may_be_too_small() {
+        assert_eq!(quota_note(900, 900), None);
+        let note = quota_note(900, 899).unwrap();
+        assert!(note.contains("must be at least 1000 "), "{note}");
+        let note = quota_note(9 << 30, 20 << 30).unwrap();
+        assert!(note.contains("must be at least 10737418240 "), "{note}");
     }
 
     /// Random damage gives an error or other data, but never a panic or an endless loop.

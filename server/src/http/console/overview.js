@@ -169,12 +169,13 @@ function compaction() {
 function showQuota() {
   const member = load.members.find((member) => member.quota_used) ?? {};
   const used = usedQuota();
-  const left = Number(member.quota_seconds_left);
+  // The estimate looks back five minutes, so it outlasts the writes that it is about.
+  const left = samples.at(-1)?.write.rate > 0 ? Number(member.quota_seconds_left) : Infinity;
   show('quota',
     h('span', null, `${size(member.quota_used)} in use`, used > 0 && ` of ${size(member.quota)}, with history`),
     used > 0 && h('span.meter', { role: 'img', 'aria-label': `${Math.round(used * 100)} %` },
       h(`span${used > 0.8 ? '.bad' : ''}`, { style: { width: `${Math.min(used, 1) * 100}%` } })),
-    left < 30 * 86400 && h('span.soft', null, `full in ${span(left)} at this rate`),
+    left < 30 * 86400 && h('span.soft', null, `full in ${span(left)} at the rate of the last 5 min`),
     h('span.space'), changeButton('Compact the history…', compaction));
 }
 

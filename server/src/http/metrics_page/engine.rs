@@ -15,22 +15,35 @@ pub(super) fn storage(page: &mut Page, service: &Service) {
         .members()
         .quota()
         .map_or(0, |quota| quota.bytes);
+    let in_use = service.node.view().bytes_in_use();
+    // etcd's alert compares the size with the quota. It must fire although the file is smaller.
+    let least = match quota {
+        0 => 0,
+        _ if service.node.is_quota_used_up() => in_use.max(quota),
+        _ => in_use,
+    };
+    let size = stats.file_bytes.max(least);
     let quota = if quota == 0 { -1.0 } else { quota as f64 };
     let left = match get(&service.metrics.quota_seconds_left) {
         u64::MAX => "+Inf".to_owned(),
         seconds => seconds.to_string(),
     };
     metrics! { page:
-        gauge "etcd_mvcc_db_total_size_in_bytes" = stats.file_bytes,
-            "Total size of the underlying database physically allocated in bytes.";
-        gauge "etcd_debugging_mvcc_db_total_size_in_bytes" = stats.file_bytes,
+        gauge "etcd_mvcc_db_total_size_in_bytes" = size,
+            "Size of the database's file in bytes, or the used part of the quota if that is more.";
+        gauge "etcd_debugging_mvcc_db_total_size_in_bytes" = size,
             "The same under its older name.";
-        gauge "etcd_mvcc_db_total_size_in_use_in_bytes" = stats.used_bytes,
+        gauge "etcd_mvcc_db_total_size_in_use_in_bytes" = stats.used_bytes.max(least),
             "Total size of the underlying database logically in use in bytes.";
+        gauge "varve_store_file_bytes" = stats.file_bytes, "Size of the store's file.";
         gauge "etcd_server_quota_backend_bytes" = quota,
             "Current backend storage quota size in bytes. -1 for none.";
-        gauge "varve_quota_used_bytes" = service.node.view().bytes_in_use(),
+        gauge "varve_quota_used_bytes" = in_use,
             "Bytes that count for the quota: keys, values and history. Equal on all members.";
+        gauge "varve_quota_live_bytes" = service.node.view().live_bytes(),
+            "The same without history.";
+        counter "varve_early_compactions_total" = get(&service.node.metrics().early_compactions),
+            "How often history was compacted before its time, to stay within the quota.";
         gauge "varve_quota_seconds_left" = left,
             "Seconds until the quota is used up, at the rate of the last 5 minutes.";
         gauge "etcd_mvcc_db_open_read_transactions" = stats.readers,
