@@ -119,12 +119,14 @@ fn the_console_asks_for_a_login_when_users_are_checked() {
     assert!(browser.evaluate(buttons).is_null(), "it only reads");
     crate::v3::enable_users(member);
     browser.wait_for("#login", "Password");
+    let behind = "document.querySelector('main').innerText.trim()";
+    assert_eq!(browser.evaluate(behind), "");
     browser.click("#login input[name=user]", "");
     browser.enter("root");
     browser.click("#login input[name=password]", "");
     browser.enter("wrong");
     browser.press("Enter", 13);
-    browser.wait_for("#refusal", "authentication failed");
+    browser.wait_for("#refusal", "the password is wrong");
     browser.evaluate("document.querySelector('#login input[name=password]').select()");
     browser.enter("pw");
     browser.press("Enter", 13);
@@ -133,5 +135,35 @@ fn the_console_asks_for_a_login_when_users_are_checked() {
         browser.evaluate("document.getElementById('login').open") == false
     });
     browser.wait_for("#entries a", "key");
+    let shown = browser.evaluate(behind).to_string();
+    assert!(!shown.contains("user name is empty"), "{shown}");
+    assert_eq!(browser.errors, [""; 0]);
+}
+
+#[test]
+fn the_console_tells_a_new_user_the_next_step() {
+    let mut cluster = Cluster::start(3, &[]);
+    let member = &cluster.members[0];
+    let url = format!("http://{}/", member.endpoint());
+    let Some(mut browser) = Browser::open(&url) else {
+        return;
+    };
+    browser.wait_for("#entries code", "put greeting hello");
+    assert_eq!(
+        browser.evaluate("document.getElementById('map').clientHeight"),
+        0
+    );
+
+    put(member, "-long", &"v".repeat(200_001));
+    browser.click("#entries a", "-long");
+    browser.wait_for("#key p", "Only the first 200,000 characters");
+    browser.wait_for("#key code", "get --print-value-only --rev=2 -- -long");
+    browser.press("Escape", 27);
+
+    cluster.members[2].kill();
+    browser.wait_for("#problems summary", "lost for good");
+    let advice = browser.wait_for(".problem", "n3 does not answer");
+    assert!(advice.contains("may only be restarting"), "{advice}");
+    assert!(!advice.contains("member remove"), "{advice}");
     assert_eq!(browser.errors, [""; 0]);
 }

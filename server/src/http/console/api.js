@@ -12,27 +12,56 @@ const LOGGED_OUT = ['etcdserver: user name is empty', 'etcdserver: invalid auth 
 
 const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
+/**
+ * The login that requests wait for, while it is open.
+ * @type {PromiseWithResolvers<void> | null}
+ */
+let awaited = null;
+
+/**
+ * Returns the reply to a request. If the node wants a login first, waits for one and asks again.
+ * @param {string} path
+ * @param {object} body
+ * @param {AbortSignal} [signal]
+ * @returns {Promise<Response>}
+ */
 async function send(path, body, signal) {
-  const headers = { 'content-type': 'application/json' };
-  const used = token;
-  if (used) headers.authorization = used;
-  const reply = await fetch(`v3/${path}`, { method: 'POST', headers, body: JSON.stringify(body), signal });
-  if (reply.ok) return reply;
-  const text = await reply.text();
-  const { message } = text.startsWith('{') ? JSON.parse(text) : { message: text || `status ${reply.status}` };
-  // The login may have changed since.
-  if (LOGGED_OUT.includes(message) && used === token) askForLogin();
-  throw new Error(message.replace(/^etcdserver: /, ''));
+  for (;;) {
+    const used = token;
+    const headers = { 'content-type': 'application/json', ...used && { authorization: used } };
+    const reply = await fetch(`v3/${path}`, { method: 'POST', headers, body: JSON.stringify(body), signal });
+    if (reply.ok) return reply;
+    const text = await reply.text();
+    const { message } = text.startsWith('{') ? JSON.parse(text) : { message: text || `status ${reply.status}` };
+    if (!LOGGED_OUT.includes(message)) throw new Error(message.replace(/^etcdserver: /, ''));
+    // The login may have changed since.
+    if (used === token) await askForLogin();
+  }
+}
+
+/**
+ * Returns an error as a sentence for the page.
+ * @param {Error} error
+ * @param {string} [denied] The sentence for a user without the permission.
+ */
+function explained(error, denied = 'You do not have the permission for this.') {
+  // The browser reports broken connections as errors of this type.
+  if (error instanceof TypeError) return 'This node does not answer.';
+  if (error.message === 'permission denied') return denied;
+  if (error.message.startsWith('no leader')) return 'The cluster has no leader.';
+  return error.message.startsWith('request timed out') ? 'The cluster did not answer in time.' : error.message;
 }
 
 async function call(path, body = {}) {
   return (await send(path, body)).json();
 }
 
-// Opens the login, unless it is open. The page goes on by itself afterwards.
+/** Opens the login, unless it is open, and waits until it has succeeded. */
 function askForLogin() {
-  const dialog = document.getElementById('login');
+  const dialog = /** @type {HTMLDialogElement} */ (document.getElementById('login'));
   if (!dialog.open) dialog.showModal();
+  awaited ??= Promise.withResolvers();
+  return awaited.promise;
 }
 
 async function logIn(event) {
@@ -46,17 +75,17 @@ async function logIn(event) {
     ({ token } = await call('auth/authenticate', login));
     user = name.value;
     password.value = '';
+    awaited.resolve();
+    awaited = null;
     document.getElementById('login').close();
-    refresh();
   } catch (error) {
-    refusal.textContent = error.message;
+    refusal.textContent = error.message.startsWith('authentication failed') ? 'The user or the password is wrong.' : explained(error);
   }
 }
 
+/** Forgets the login together with all that its user has seen. */
 function logOut() {
-  token = '';
-  user = '';
-  askForLogin();
+  location.reload();
 }
 
 // Returns the messages of a stream, which are lines.
@@ -82,6 +111,7 @@ function watch(key, end, seen, failed = () => {}) {
     const reply = await send('watch', { create_request: range }, signal);
     let [start, count] = [performance.now(), 0];
     for await (const { events = [], canceled, cancel_reason: reason } of messages(reply)) {
+      if (LOGGED_OUT.some((text) => reason?.includes(text))) return;
       if (canceled) throw new Error(reason?.includes('denied') ? 'permission denied' : reason ?? 'compacted');
       if (performance.now() - start > 1000) [start, count] = [performance.now(), 0];
       count += events.length;

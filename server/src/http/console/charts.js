@@ -33,6 +33,8 @@ function pathOf(valueOf, top, isArea) {
       start = null;
     } else {
       path += `${start === null ? 'M' : 'L'}${x} ${(100 - 100 * value / top).toFixed(1)}`;
+      // A sample without neighbours is a dot.
+      if (start === null) path += 'h0';
       start ??= x;
     }
     last = x;

@@ -26,7 +26,9 @@ function morph(old, fresh) {
     if (old.data !== fresh.data) old.data = fresh.data;
     return;
   }
-  for (const { name } of [...old.attributes]) if (name !== 'style' && !fresh.hasAttribute(name)) old.removeAttribute(name);
+  // Details that the user has opened stay open.
+  const isGone = (name) => !['style', 'open'].includes(name) && !fresh.hasAttribute(name);
+  for (const { name } of [...old.attributes]) if (isGone(name)) old.removeAttribute(name);
   for (const { name, value } of fresh.attributes) {
     if (name !== 'style' && old.getAttribute(name) !== value) old.setAttribute(name, value);
   }
@@ -84,7 +86,7 @@ function ask({ heading, text, action, inputs = [], toCommand, run }) {
       dialog.close();
       refresh();
     } catch (error) {
-      problem.textContent = error.message;
+      problem.textContent = explained(error);
     }
   };
   const buttons = h('div.buttons', null,

@@ -6,6 +6,9 @@ const place = { prefix: '', shown: '', entries: [], inner: new Map(), isPartial:
 const MOST_ENTRIES = 1000;
 const LISTED = 100;
 let listed = LISTED;
+// The most characters of a value that are shown.
+const MOST_SHOWN = 200_000;
+const DENIED = 'You may not read all these keys. Enter a prefix above that you may read.';
 
 const toPrefix = (prefix) => `#prefix=${encodeURIComponent(prefix)}`;
 const toKey = (key) => `#key=${encodeURIComponent(key)}`;
@@ -42,7 +45,7 @@ async function loadKeys() {
     const inner = await Promise.all(large.slice(0, 12).map(async ({ name }) => [name, (await entriesOf(name, 60)).entries]));
     showPlace(prefix, { shown, ...found, inner: new Map(inner), error: null });
   } catch (error) {
-    showPlace(prefix, { shown: prefix, entries: [], inner: new Map(), error: error.message });
+    showPlace(prefix, { shown: prefix, entries: [], inner: new Map(), error: explained(error, DENIED) });
   }
 }
 
@@ -58,8 +61,9 @@ function showKeys() {
   const parts = place.shown.split(/(?<=\/)/);
   show('path', h('a', { href: toPrefix('') }, 'All'),
     parts.map((part, at) => part !== '' && part !== '/' && h('a', { href: toPrefix(parts.slice(0, at + 1).join('')) }, readable(part))));
-  showMap();
   const { entries, error, isPartial } = place;
+  document.getElementById('keys').classList.toggle('empty', !entries.length);
+  showMap();
   const most = Math.max(...entries.map(({ bytes }) => bytes));
   const row = (entry) => h('a.entry', { href: linkOf(entry) },
     h('span.bar', { style: { width: `${100 * entry.bytes / most}%` } }),
@@ -67,8 +71,11 @@ function showKeys() {
     h('span.soft', null, entry.directory && whole(entry.keys)),
     h('span.size', null, size(entry.bytes)));
   show('entries',
-    error && h('p.soft', null, error === 'permission denied' ? 'You may not read all these keys. Enter a prefix above that you may read.' : error),
-    !error && !entries.length && h('p.soft', null, place.shown ? 'No keys here.' : 'There are no keys yet.'),
+    error && h('p.soft', null, error),
+    !error && !entries.length && [
+      h('p.soft', null, place.shown ? 'No keys here. This would write one:' : 'There are no keys yet. Write the first one, and it appears here:'),
+      copyable(command('put', ...operands(`${place.shown}greeting`, 'hello'))),
+    ],
     entries.slice(0, listed).map(row),
     entries.length > listed && h('button', { type: 'button', onclick: () => { listed += LISTED; showKeys(); } },
       `Show more of ${whole(entries.length)}`),
@@ -84,7 +91,7 @@ function showMap() {
   const box = { x: 0, y: 0, w: map.clientWidth, h: map.clientHeight };
   const cell = ({ item, x, y, w, h: height }, colour, children) => {
     const style = { left: `${x}px`, top: `${y}px`, width: `${w}px`, height: `${height}px`, '--colour': colour };
-    const hint = `${readable(item.name)}\n${size(item.bytes)}, ${whole(item.keys)} keys`;
+    const hint = `${readable(item.name)}\n${size(item.bytes)}, ${counted(item.keys, 'key')}`;
     const hasText = w > 44 && height > 20;
     return h(`a.cell${children ? '.outer' : ''}`, { href: linkOf(item), style, title: hint, 'aria-label': hint, tabindex: hasText ? 0 : -1 },
       hasText && h('span.name', null, readable(item.name.slice(item.from))),
@@ -114,6 +121,7 @@ function openKey(key) {
   Object.assign(opened, { key, versions: [], revision: 0 });
   const drawer = document.getElementById('drawer');
   if (!drawer.open) drawer.showModal();
+  show('key', keyTitle(key));
   loadVersions();
   opened.end = watch(key, '', loadVersions);
 }
@@ -129,8 +137,19 @@ async function loadVersions() {
     const { versions = [] } = await call('varve/history', { key: btoa(key), limit: 100 });
     if (key === opened.key) showKey(versions);
   } catch (error) {
-    show('key', title(readable(key)), h('p.bad', null, error.message));
+    if (key === opened.key) show('key', keyTitle(key), h('p.bad', null, explained(error, 'You may not read this key.')));
   }
+}
+
+/**
+ * Returns the head of the drawer.
+ * @param {string} key
+ * @param {...(Element | false)} buttons
+ */
+function keyTitle(key, ...buttons) {
+  const drawer = /** @type {HTMLDialogElement} */ (document.getElementById('drawer'));
+  return h('div.title', null, h('h2.mono', null, readable(key)), buttons,
+    h('button', { type: 'button', onclick: () => drawer.close() }, 'Close'));
 }
 
 function showKey(versions) {
@@ -138,10 +157,12 @@ function showKey(versions) {
   const { key, revision } = opened;
   const newest = versions[0];
   const at = Math.max(versions.findIndex((version) => version.mod_revision === revision), 0);
-  const linesOf = (version) => indented(readable(atob(version?.value ?? ''), '\n\t')).slice(0, 200_000).split('\n');
+  const [text, before] = [at, at + 1].map((index) => indented(readable(atob(versions[index]?.value ?? ''), '\n\t')));
+  /** @param {string} value */
+  const linesOf = (value) => value.slice(0, MOST_SHOWN).split('\n');
   // A comma at the end of a line is no difference: another line may only follow it now.
   const plain = (line) => line.replace(/,$/, '');
-  const earlier = new Set(linesOf(versions[at + 1]).map(plain));
+  const earlier = new Set(linesOf(before).map(plain));
   const isNew = (line) => versions[at + 1] && !earlier.has(plain(line));
   const select = (version) => () => {
     opened.revision = version === newest ? 0 : version.mod_revision;
@@ -154,10 +175,9 @@ function showKey(versions) {
   const lives = newest && newest.type !== 'DELETE';
   const shown = versions[at];
   show('key',
-    h('div.title', null, h('h2.mono', null, readable(key)), h('span.space'),
+    keyTitle(key,
       lives && changeButton('Edit…', () => editor(key, atob(newest.value ?? ''))),
-      lives && changeButton('Delete…', () => deletion(key)),
-      h('button', { type: 'button', onclick: () => document.getElementById('drawer').close() }, 'Close')),
+      lives && changeButton('Delete…', () => deletion(key))),
     !newest && h('p.soft', null, 'There is no such key, and none in the history that is kept.'),
     newest && h('div.versions', null, h('nav', { 'aria-label': 'Versions' }, versions.map(row)),
       h('div', null,
@@ -167,10 +187,13 @@ function showKey(versions) {
           shown.lease && `lease ${idOf(shown.lease)}`,
           shown.time && new Date(shown.time * 1000).toLocaleString('sv'),
         ].filter(Boolean).join(' · ')),
+        text.length > MOST_SHOWN && h('div.cut', null,
+          h('p', null, `Only the first ${whole(MOST_SHOWN)} characters are shown. This prints the whole value:`),
+          copyable(command('get', '--print-value-only', `--rev=${shown.mod_revision}`, ...operands(key)))),
         shown.type === 'DELETE'
           ? h('p.soft', null, 'This revision deleted the key.')
-          : h('pre', null, linesOf(shown).map((line) => h(`span${isNew(line) ? '.new' : ''}`, null, `${line}\n`))),
-        copyable(command('history', key)))));
+          : h('pre', null, linesOf(text).map((line) => h(`span${isNew(line) ? '.new' : ''}`, null, `${line}\n`))),
+        copyable(command('history', ...operands(key))))));
 }
 
 // Returns the question for a new value. `value` is null for a new key.
@@ -185,9 +208,9 @@ function editor(key, value) {
   const words = () => [isNew ? bytesOf(keyField.value, true) : key, bytesOf(valueField.value)];
   const toCommand = () => {
     const [name, content] = words();
-    const flags = [!isNew && '--ignore-lease', [name, content].some((word) => word.startsWith('-')) && '--'].filter(Boolean);
-    if (content.length > 2000) return `${command('put', ...flags, name)} < FILE`;
-    return command('put', ...flags, name, content);
+    const flags = isNew ? [] : ['--ignore-lease'];
+    if (content.length > 2000) return `${command('put', ...flags, ...operands(name))} < FILE`;
+    return command('put', ...flags, ...operands(name, content));
   };
   return {
     heading: isNew ? 'New key' : 'Change this key',
@@ -207,7 +230,7 @@ function deletion(key) {
     heading: 'Delete this key?',
     inputs: [h('p.mono', null, readable(key))],
     action: 'Delete',
-    toCommand: () => command('del', key),
+    toCommand: () => command('del', ...operands(key)),
     run: () => call('kv/deleterange', { key: btoa(key) }),
   };
 }
@@ -223,8 +246,9 @@ function follow(prefix) {
     const changes = events.map(({ type, kv }) => ({ time, type, key: atob(kv.key), revision: kv.mod_revision, value: atob((kv.value ?? '').slice(0, 400)) }));
     Object.assign(feed, { events: [...changes.reverse(), ...feed.events].slice(0, 100), error: null });
     if (skips) feed.skippedAt = time;
+    if (events.length && !place.entries.length) loadKeys();
   };
-  const failed = (error) => { feed.error = error.message; };
+  const failed = (error) => { feed.error = explained(error, 'You may not read all these keys.'); };
   feed.end = watch(prefix || '\0', endOf(prefix), seen, failed);
 }
 
@@ -259,7 +283,7 @@ async function loadLeases() {
     if (leaseKeys.size > 1000) leaseKeys.clear();
     showLeases(rows, leases.length);
   } catch (error) {
-    show('leases', title('Leases'), h('p.soft', null, error.message === 'permission denied' ? 'Only root may list the leases.' : error.message));
+    show('leases', title('Leases'), h('p.soft', null, explained(error)));
   }
 }
 

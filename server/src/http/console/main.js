@@ -20,9 +20,8 @@ async function search(event) {
 }
 
 function showFailure(error) {
-  // The browser reports broken connections as errors of this type.
-  const text = error instanceof TypeError ? 'This node does not answer' : error.message;
-  show('summary', h('span.health.bad', null, text));
+  show('summary', h('span.health.bad', null, explained(error)));
+  document.body.classList.add('stale');
 }
 
 // Repeats a step forever, with a pause after each.
@@ -42,6 +41,8 @@ function refresh() {
 document.getElementById('search').onsubmit = search;
 document.querySelector('#login form').onsubmit = logIn;
 document.getElementById('login').oncancel = (event) => event.preventDefault();
+// Browsers close a dialog at the second Escape in any case.
+document.getElementById('login').onclose = () => awaited && askForLogin();
 document.getElementById('drawer').onclose = () => {
   closeKey();
   if (location.hash.startsWith('#key=')) location.hash = toPrefix(place.prefix);
@@ -52,6 +53,8 @@ document.getElementById('drawer').onclick = (event) => {
 window.onhashchange = visit;
 new ResizeObserver(showMap).observe(document.getElementById('map'));
 
+// Without a leader, the first answer about leases takes seconds.
+show('leases', title('Leases'), h('p.soft', null, 'Waiting for the leader…'));
 repeat(loadMembers, 1000);
 repeat(loadLeases, 5000);
 repeat(loadKeys, 5000);

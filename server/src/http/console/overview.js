@@ -60,6 +60,7 @@ async function loadMembers() {
   while (samples[0]?.time < Date.now() - CHART_MS) samples.shift();
   newest.members.sort((a, b) => (a.name ?? '').localeCompare(b.name ?? '', 'en', { numeric: true }));
   load = newest;
+  document.body.classList.remove('stale');
   showSummary();
   showProblems();
   showCharts();
@@ -74,7 +75,7 @@ function leader() {
 
 function showSummary() {
   const count = problems().length;
-  const health = count ? `${count} problem${count > 1 ? 's' : ''}` : 'Healthy';
+  const health = count ? counted(count, 'problem') : 'Healthy';
   const revision = Math.max(...load.members.map((member) => member.revision ?? 0));
   show('summary',
     h(`span.health${count ? '.bad' : '.good'}`, null, health),
@@ -185,16 +186,10 @@ function problems() {
   const errors = new Map();
   for (const member of load.members) {
     const name = member.name ?? idOf(member.ID);
-    if (member.unreachable) {
-      found.push({
-        heading: `${name} does not answer`,
-        text: 'Start it again on its machine. It catches up by itself. If the machine is lost for good, remove the member and add a new one.',
-        commands: [command('member', 'remove', idOf(member.ID))],
-      });
-    }
+    if (member.unreachable) found.push(absence(name, member.ID));
     for (const error of member.errors ?? []) errors.set(error, [...errors.get(error) ?? [], name]);
   }
-  for (const [error, members] of errors) found.push(remedy(error, members));
+  for (const [error, members] of errors) found.unshift(remedy(error, members));
   if (usedQuota() > 0.8 && !found.some(({ heading }) => heading === NO_SPACE)) {
     found.push({
       heading: `${Math.round(usedQuota() * 100)} % of the space is used`,
@@ -203,6 +198,22 @@ function problems() {
     });
   }
   return found;
+}
+
+/**
+ * Returns the problem of a member that does not answer. Its removal needs a leader.
+ * @param {string} name
+ * @param {string} id
+ */
+function absence(name, id) {
+  return {
+    heading: `${name} does not answer`,
+    text: 'It may only be restarting, and catches up by itself when it is back. Otherwise start it on its machine.',
+    // Without a leader, that problem has this command.
+    commands: leader() ? [command('endpoint', 'health', '--cluster')] : [],
+    lastResort: leader() && h('details', null, h('summary', null, 'If its machine is lost for good'),
+      h('p', null, 'Remove the member, then add a new one.'), copyable(command('member', 'remove', idOf(id)))),
+  };
 }
 
 const NO_SPACE = 'The alarm NOSPACE is active, so writes are refused';
@@ -244,7 +255,7 @@ function remedy(error, members) {
 }
 
 function showProblems() {
-  show('problems', problems().map(({ heading, text, commands, buttons }) =>
+  show('problems', problems().map(({ heading, text, commands, buttons, lastResort }) =>
     h('div.problem', null, h('div', null, h('h3', null, heading), paragraph(text), buttons),
-      h('div', null, commands.map(copyable)))));
+      h('div', null, commands.map(copyable), lastResort))));
 }

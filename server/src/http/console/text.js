@@ -76,6 +76,14 @@ function command(...words) {
   return ['varvectl', ...endpoint, ...login, ...words].map(quoted).join(' ');
 }
 
+/**
+ * Returns keys and values as words of a command, so that none is taken for a flag.
+ * @param {...string} words
+ */
+function operands(...words) {
+  return words.some((word) => word.startsWith('-')) ? ['--', ...words] : words;
+}
+
 // Returns a number with three digits and a unit.
 function scaled(number, units, step = 1000) {
   let unit = 0;
@@ -88,6 +96,8 @@ function scaled(number, units, step = 1000) {
 }
 
 const whole = (number) => Number(number ?? 0).toLocaleString('en');
+/** @type {(number: number, noun: string) => string} */
+const counted = (number, noun) => `${whole(number)} ${noun}${number === 1 ? '' : 's'}`;
 const rate = (number) => number < 9999.5 ? whole(Math.round(number)) : scaled(number, ['', 'k', 'M']);
 const size = (bytes) => scaled(Number(bytes ?? 0), ['B', 'kB', 'MB', 'GB', 'TB']);
 const latency = (us) => us == null ? '–' : scaled(us, ['µs', 'ms', 's']);
