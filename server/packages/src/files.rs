@@ -1,5 +1,6 @@
 //! The files of the packages.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -110,25 +111,39 @@ pub(crate) fn unpacked(release: &Release, folder: &str) -> Result<Vec<Entry>> {
     Ok(files)
 }
 
-/// Returns the licence, the README, and the pages that it links to, in the same folders.
+/// Returns the README, and all files that its links lead to in any number of steps, in the same
+/// folders.
 fn docs(folder: &str) -> Result<Vec<Entry>> {
-    let mut pages = vec!["LICENSE".into(), "README.md".into(), "CHANGELOG.md".into()];
-    for folder in ["server/docs", "server/docs/images"] {
-        for page in fs::read_dir(repository().join(folder))? {
-            let page = page?;
-            if page.file_type()?.is_file() {
-                pages.push(Path::new(folder).join(page.file_name()));
-            }
+    let root = repository().canonicalize()?;
+    let (mut pages, mut unread) = (BTreeMap::new(), vec![root.join("README.md")]);
+    while let Some(path) = unread.pop() {
+        let path = path.canonicalize()?;
+        let page = path.strip_prefix(&root)?.to_owned();
+        if pages.contains_key(&page) {
+            continue;
         }
+        let bytes = fs::read(&path)?;
+        if page.extension().is_some_and(|ending| ending == "md") {
+            unread.extend(links(str::from_utf8(&bytes)?).map(|link| path.with_file_name(link)));
+        }
+        pages.insert(page, bytes);
     }
-    pages.sort();
-    let folders = ["", "/server", "/server/docs", "/server/docs/images"];
-    let mut files: Vec<_> = folders
-        .map(|name| Entry::folder(format!("{folder}{name}"), 0o755))
-        .into();
-    for page in pages {
-        let bytes = fs::read(repository().join(&page))?;
-        files.push(Entry::file(format!("{folder}/{}", page.display()), bytes));
-    }
-    Ok(files)
+    let folders = pages.keys().flat_map(|page| page.ancestors().skip(1));
+    let place = |path: &Path| {
+        let place = format!("{folder}/{}", path.display());
+        place.trim_end_matches('/').to_owned()
+    };
+    let folders: BTreeSet<_> = folders.map(place).collect();
+    let folders = folders.into_iter().map(|name| Entry::folder(name, 0o755));
+    let files = pages
+        .into_iter()
+        .map(|(page, bytes)| Entry::file(place(&page), bytes));
+    Ok(folders.chain(files).collect())
+}
+
+/// Returns the relative paths that a page of Markdown links to.
+fn links(page: &str) -> impl Iterator<Item = &str> {
+    let targets = page.split("](").skip(1);
+    let targets = targets.filter_map(|rest| rest.split([')', '#']).next());
+    targets.filter(|target| !target.is_empty() && !target.contains("://"))
 }

@@ -215,6 +215,16 @@ fn the_tarball_unpacks_into_one_folder() {
     let files = read_tar(&unzip(&package));
     assert_has_programs(&files, folder);
     assert!(files.keys().all(|path| path.starts_with(folder)));
+    let readme = String::from_utf8_lossy(&files[&format!("{folder}/README.md")].bytes);
+    for link in readme.split("](").skip(1) {
+        let target = link.split([')', '#']).next().unwrap();
+        let path = format!("{folder}/{target}");
+        assert!(files.contains_key(&path), "{path} is missing");
+    }
+    // Only other pages link to these.
+    for page in ["engine/FORMAT.md", "server/packages/compose.yaml"] {
+        assert!(files.contains_key(&format!("{folder}/{page}")), "{page}");
+    }
 }
 
 #[test]
