@@ -1,7 +1,7 @@
 //! The embedded store: `cargo run -p varve-engine --example embedded`
 
+use varve_engine::KeyRange;
 use varve_engine::db::{Db, Options, WriteBatch};
-use varve_types::KeyRange;
 
 pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
     let dir = tempfile::tempdir()?;

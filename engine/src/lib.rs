@@ -34,3 +34,6 @@ mod sync;
 pub mod wal;
 
 pub use db::{Db, Kv};
+/// Requests, responses and errors, as the methods of this crate take and return them.
+pub use varve_types as types;
+pub use varve_types::{ApiError, Event, EventKind, KeyRange, KeyValue};

@@ -174,7 +174,7 @@ pub(crate) fn run(args: &ReportArgs) -> Result<bool> {
     let steps = steps(args.quick);
     let total: f64 = steps.iter().map(|step| step.seconds).sum();
     eprintln!(
-        "{} steps, about {:.0} minutes",
+        "{} steps, about {:.0} min",
         steps.len(),
         (total / 60.0).ceil()
     );

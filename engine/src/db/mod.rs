@@ -11,7 +11,7 @@
 //!
 //! ```
 //! use varve_engine::db::{Db, Options, WriteBatch};
-//! use varve_types::{KeyRange, RangeRequest};
+//! use varve_engine::types::{KeyRange, RangeRequest};
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! # let directory = tempfile::tempdir()?;

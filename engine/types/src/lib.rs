@@ -20,6 +20,7 @@ mod lease;
 mod node;
 mod request;
 mod response;
+mod text;
 mod view;
 
 pub use alarm::{Alarm, AlarmAction, AlarmKind, AlarmRequest, AlarmResponse};
@@ -40,6 +41,8 @@ pub use response::{
     DeleteRangeResponse, Event, EventKind, KeyValue, PutResponse, RangeResponse, ResponseHeader,
     ResponseOp, TxnResponse,
 };
+#[doc(hidden)]
+pub use text::counted;
 pub use view::{EventRef, KeyValueRef};
 
 /// Longest key that a node accepts, in bytes. Members may run different storage engines

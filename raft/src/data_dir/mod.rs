@@ -34,6 +34,7 @@ use raft::eraftpb::HardState;
 use varve_engine::backend::Applied;
 use varve_engine::mvcc::{BatchOptions, Store};
 use varve_engine::wal::{Group, Identity, Wal, WalConfig};
+use varve_types::counted;
 
 pub(crate) use crate::data_dir::log_dir::wal_dir;
 use crate::data_dir::member_file::Owner;
@@ -155,10 +156,10 @@ fn open_log(
     )
     .map_err(|error| log_dir::explain(config, identity, error))?;
     tracing::info!(
-        "log: {:?}, {} records in {} segments, {} bytes cut",
+        "log: {:?}, {} in {}, {} bytes cut",
         recovered.case,
-        recovered.records,
-        recovered.segments,
+        counted(recovered.records, "record"),
+        counted(recovered.segments, "segment"),
         recovered.truncated_bytes
     );
     Ok((wal, replay))

@@ -54,9 +54,9 @@ pub fn summary(lsn: u64, kind: u8, payload: &[u8]) -> Result<RecordSummary, Raft
             index: Some(marker.index),
             term: marker.term,
             detail: format!(
-                "store {:06}, {} members{}",
+                "store {:06}, {}{}",
                 marker.store,
-                marker.membership.members().count(),
+                varve_types::counted(marker.membership.members().count(), "member"),
                 if marker.reset {
                     ", voids what was before"
                 } else {

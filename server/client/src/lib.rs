@@ -50,7 +50,11 @@ pub use srv::{SrvError, SrvLookup, SrvTarget, srv_service};
 pub use v2::{V2ApiError, V2Client, V2Error, V2Member, V2Node, V2Request, V2Response};
 pub use watch::{Watch, WatchUpdate};
 
+/// The messages about members, leases, users and nodes.
+pub use varve_protocol as protocol;
 pub use varve_protocol::{Request, SnapshotBase, WatchRequest};
+/// The parts of requests about keys, their responses, and errors.
+pub use varve_types as types;
 pub use varve_types::{
     Access, AuthChange, CompactionRequest, DeleteRangeRequest, Event, KeyValue, Permission,
     PutRequest, RangeRequest, TxnRequest,

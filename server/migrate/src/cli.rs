@@ -8,6 +8,7 @@ use clap::{ArgGroup, Args, Parser, Subcommand};
 use varve_client::tls::{ClientTls, Connector, TlsFiles};
 use varve_client::{ClientConfig, Credentials};
 use varve_engine::backend;
+use varve_types::counted;
 
 use crate::new_member::NewMember;
 use crate::output::Target;
@@ -169,8 +170,11 @@ fn describe(import: &Import, imported: &Imported) -> String {
         text.push_str(&format!("note: {note}.\n"));
     }
     text.push_str(&format!(
-        "imported {keys} keys, {leases} leases and {users} users at revision {} into {}\n\
+        "imported {}, {} and {} at revision {} into {}\n\
          member {:x} of cluster {:x}\n",
+        counted(keys, "key"),
+        counted(leases, "lease"),
+        counted(users, "user"),
         restored.revision,
         import.member.data_dir.display(),
         restored.member_id,
@@ -216,7 +220,8 @@ fn export(args: ExportArgs) -> Result<String, MigrateError> {
         ),
     };
     Ok(format!(
-        "{note}exported {changes} changes up to revision {revision} to {} ({bytes} bytes)\n",
+        "{note}exported {} up to revision {revision} to {} ({bytes} bytes)\n",
+        counted(changes, "change"),
         export.to.display()
     ))
 }

@@ -11,6 +11,7 @@ use varve_engine::disk::frozen::FrozenDisk;
 use varve_engine::mvcc::{MvccError, Store, is_outdated};
 use varve_engine::wal::inspect;
 use varve_raft::inspect::summary;
+use varve_types::counted;
 
 use super::target::Target;
 use super::{Out, TargetArgs, failed};
@@ -100,7 +101,10 @@ fn check_store(target: &Target, has_revisions: bool, note: &mut Note<'_>) -> Res
     note(
         "store",
         checked
-            .map(|report| format!("{} pages, {} entries", report.pages, report.entries))
+            .map(|report| {
+                let pages = counted(report.pages, "page");
+                format!("{pages}, {}", counted(report.entries, "entry"))
+            })
             .map_err(|error| error.to_string()),
     );
     if is_whole && has_revisions {
@@ -119,11 +123,11 @@ fn check_revisions(store: Arc<dyn Backend>) -> Result<String, MvccError> {
     let view = store.view();
     let report = view.check()?;
     Ok(format!(
-        "revision {}, {} live keys, {} deleted, {} changes",
+        "revision {}, {}, {} deleted, {}",
         view.revision(),
-        report.live,
+        counted(report.live, "live key"),
         report.dead,
-        report.changes
+        counted(report.changes, "change")
     ))
 }
 
@@ -153,8 +157,12 @@ fn check_log(target: &Target, note: &mut Note<'_>) -> Result<(), Failure> {
             (Err(error), _) => Err(error.to_string()),
             (Ok(_), Some(what)) => Err(what),
             (Ok(found), None) => Ok(format!(
-                "{:?}, {} records in {} segments, lsn {} to {}",
-                found.case, found.records, found.segments, found.start_lsn, found.end_lsn
+                "{:?}, {} in {}, lsn {} to {}",
+                found.case,
+                counted(found.records, "record"),
+                counted(found.segments, "segment"),
+                found.start_lsn,
+                found.end_lsn
             )),
         },
     );

@@ -5,6 +5,7 @@ use std::fmt::Write;
 use serde_json::{Value, json};
 use varve_engine::btree::inspect::{Inspector, MetaPage, PageView, Payload, TreeView};
 use varve_engine::disk::frozen::FrozenDisk;
+use varve_types::counted;
 
 use super::target::Target;
 use super::{Out, PageArgs, TargetArgs, TreeArgs, failed, json_bytes};
@@ -93,8 +94,9 @@ fn meta_page(page: &MetaPage) -> (String, Value) {
             let name = tree_name(tree);
             let _ = writeln!(
                 text,
-                "  tree {name}: root {root}, {} entries, {} bytes",
-                sums.entries, sums.bytes
+                "  tree {name}: root {root}, {}, {} bytes",
+                counted(sums.entries, "entry"),
+                sums.bytes
             );
             trees.push(
                 json!({ "tree": name, "root": root, "entries": sums.entries, "bytes": sums.bytes }),
@@ -185,8 +187,9 @@ fn page_text(number: u64, page: &PageView, out: &Out) -> String {
             }
             Payload::Child { page, sums, .. } => {
                 format!(
-                    "page {page}: {} entries, {} bytes",
-                    sums.entries, sums.bytes
+                    "page {page}: {}, {} bytes",
+                    counted(sums.entries, "entry"),
+                    sums.bytes
                 )
             }
         };
@@ -282,22 +285,22 @@ fn tree_number(name: &str) -> Result<usize, Failure> {
 fn tree_text(text: &mut String, number: usize, view: &TreeView) {
     let _ = writeln!(
         text,
-        "tree {}: root {}, depth {}, {} entries, {} bytes",
+        "tree {}: root {}, depth {}, {}, {} bytes",
         tree_name(number),
         view.root,
         view.depth,
-        view.found.entries,
+        counted(view.found.entries, "entry"),
         view.found.bytes
     );
     let _ = writeln!(
         text,
-        "  {} leaves {:.1} % full, {} branches {:.1} % full, {} long values in {} pages",
-        view.leaves,
+        "  {} {:.1} % full, {} {:.1} % full, {} in {}",
+        counted(view.leaves, "leaf"),
         view.leaf_fill() * 100.0,
-        view.branches,
+        counted(view.branches, "branch"),
         view.branch_fill() * 100.0,
-        view.runs,
-        view.run_pages
+        counted(view.runs, "long value"),
+        counted(view.run_pages, "page")
     );
     for fault in &view.faults {
         let _ = writeln!(text, "  DAMAGED: {fault}");
