@@ -17,7 +17,7 @@ use varve_types::ApiError;
 
 pub use calls::{CODES, Call, Calls, Method, MethodCounters};
 pub use histogram::{BOUNDS_US, Histogram, HistogramSnapshot};
-pub use nodes::{NodeCounters, NodeRequest, PeerTimes};
+pub use nodes::{NodeCounters, NodeRequest, PeerRates, PeerTimes};
 pub(crate) use peers::Open;
 pub use peers::{Peer, Peers, Transfers};
 
@@ -103,6 +103,7 @@ pub struct Metrics {
     pub peer_received_frames: AtomicU64,
     pub peer_sent_frames: AtomicU64,
     pub peer_times: PeerTimes,
+    pub peer_rates: PeerRates,
     pub peer_refused: AtomicU64,
     pub peers: Peers,
     pub snapshot_received_bytes: AtomicU64,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// A kind of request to `/v2/keys`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,7 +57,7 @@ impl NodeCounters {
     }
 }
 
-/// How long it took to hand messages to a member's connection, in seconds.
+/// How long it took to hand messages to a member's connection, in milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 #[allow(missing_docs)]
 pub struct SendTimes {
@@ -93,15 +93,15 @@ impl PeerTimes {
             times.failures += 1;
             return;
         };
-        let seconds = elapsed.as_secs_f64();
+        let millis = elapsed.as_secs_f64() * 1000.0;
         times.minimum = match times.successes {
-            0 => seconds,
-            _ => times.minimum.min(seconds),
+            0 => millis,
+            _ => times.minimum.min(millis),
         };
-        times.maximum = times.maximum.max(seconds);
-        times.current = seconds;
-        times.sum += seconds;
-        times.sum_of_squares += seconds * seconds;
+        times.maximum = times.maximum.max(millis);
+        times.current = millis;
+        times.sum += millis;
+        times.sum_of_squares += millis * millis;
         times.successes += 1;
     }
 
@@ -112,9 +112,46 @@ impl PeerTimes {
     }
 }
 
+/// The traffic between the members, as of the last time that it was asked for.
+#[derive(Debug)]
+pub struct PeerRates(Mutex<(Instant, [u64; 4], [f64; 4])>);
+
+impl Default for PeerRates {
+    fn default() -> Self {
+        Self(Mutex::new((Instant::now(), [0; 4], [0.0; 4])))
+    }
+}
+
+impl PeerRates {
+    /// Returns by how much the counters have grown per second since the call before. Calls within a
+    /// second get the same answer.
+    pub fn of(&self, counters: [u64; 4], now: Instant) -> [f64; 4] {
+        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (then, before, rates) = &mut *last;
+        let seconds = now.duration_since(*then).as_secs_f64();
+        if seconds >= 1.0 {
+            *rates =
+                [0, 1, 2, 3].map(|at| counters[at].saturating_sub(before[at]) as f64 / seconds);
+            (*then, *before) = (now, counters);
+        }
+        *rates
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn rates_are_those_since_the_last_question() {
+        let rates = PeerRates::default();
+        let start = Instant::now();
+        let at = |millis| start + Duration::from_millis(millis);
+        rates.of([100; 4], at(1000));
+        let grown = [0.0, 1.0, 2.0, 50.0];
+        assert_eq!(rates.of([100, 102, 104, 200], at(3000)), grown);
+        assert_eq!(rates.of([900; 4], at(3001)), grown);
+    }
 
     #[test]
     fn times_are_summed_up() {
@@ -125,11 +162,11 @@ mod tests {
         peers.note(7, None);
         let times = peers.get(7);
         let (average, deviation) = times.average();
-        assert!((average - 0.002).abs() < 1e-9 && (deviation - 0.001).abs() < 1e-9);
+        assert!((average - 2.0).abs() < 1e-9 && (deviation - 1.0).abs() < 1e-9);
         assert_eq!((times.successes, times.failures), (2, 1));
         assert_eq!(
             (times.minimum, times.maximum, times.current),
-            (0.001, 0.003, 0.003)
+            (1.0, 3.0, 3.0)
         );
         assert_eq!(peers.get(8), SendTimes::default());
     }

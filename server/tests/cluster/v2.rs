@@ -40,6 +40,10 @@ async fn every_member_serves_v2() {
         (&own["state"], &own["leaderInfo"]["leader"]),
         (&"StateFollower".into(), &known["id"])
     );
+    wait_until("a follower has rates of receiving", || {
+        let own = json(send(first, "GET", "/v2/stats/self", ""));
+        own["recvPkgRate"].as_f64() > Some(0.0) && own["recvBandwidthRate"].as_f64() > Some(0.0)
+    });
     // Members publish their URLs soon after their start.
     wait_until("all members are listed", || {
         let machines = send(first, "GET", "/v2/machines", "").text();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use hyper::StatusCode;
 use serde::Serialize;
@@ -39,7 +39,15 @@ struct Own<'a> {
     start_time: String,
     leader_info: LeaderInfo,
     recv_append_request_cnt: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    recv_pkg_rate: Option<f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    recv_bandwidth_rate: Option<f64>,
     send_append_request_cnt: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    send_pkg_rate: Option<f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    send_bandwidth_rate: Option<f64>,
 }
 
 #[derive(Serialize)]
@@ -50,7 +58,18 @@ struct LeaderInfo {
     start_time: String,
 }
 
-/// Answers `/v2/stats/self`.
+/// Formats a time as Go does, such as `1m32.3s`.
+fn uptime(time: Duration) -> String {
+    let millis = time.as_millis();
+    let seconds = (millis % 60_000) as f64 / 1000.0;
+    match (millis / 3_600_000, millis / 60_000 % 60) {
+        (0, 0) => format!("{seconds}s"),
+        (0, minutes) => format!("{minutes}m{seconds}s"),
+        (hours, minutes) => format!("{hours}h{minutes}m{seconds}s"),
+    }
+}
+
+/// Answers `/v2/stats/self`. As in etcd, a leader has rates of sending and a follower of receiving.
 pub(super) fn own(service: &Service) -> Reply {
     let leader = service.node.status().leader;
     let since = service
@@ -59,21 +78,33 @@ pub(super) fn own(service: &Service) -> Reply {
         .leader_since_ms
         .load(Ordering::Relaxed);
     let since = UNIX_EPOCH + Duration::from_millis(since);
+    let (metrics, leads) = (&service.metrics, leader == service.member_id);
+    let counters = [
+        get(&metrics.peer_received_frames),
+        metrics.peers.total(|peer| &peer.received_bytes),
+        get(&metrics.peer_sent_frames),
+        metrics.peers.total(|peer| &peer.sent_bytes),
+    ];
+    let rates = metrics.peer_rates.of(counters, Instant::now());
     json_reply(&Own {
         name: &service.name,
         id: format!("{:x}", service.member_id),
-        state: match leader == service.member_id {
+        state: match leads {
             true => "StateLeader",
             false => "StateFollower",
         },
         start_time: utc(service.started_at),
         leader_info: LeaderInfo {
             leader: format!("{leader:x}"),
-            uptime: format!("{}s", since.elapsed().unwrap_or_default().as_secs_f64()),
+            uptime: uptime(since.elapsed().unwrap_or_default()),
             start_time: utc(since),
         },
-        recv_append_request_cnt: get(&service.metrics.peer_received_frames),
-        send_append_request_cnt: get(&service.metrics.peer_sent_frames),
+        recv_append_request_cnt: counters[0],
+        recv_pkg_rate: (!leads).then_some(rates[0]),
+        recv_bandwidth_rate: (!leads).then_some(rates[1]),
+        send_append_request_cnt: counters[2],
+        send_pkg_rate: leads.then_some(rates[2]),
+        send_bandwidth_rate: leads.then_some(rates[3]),
     })
 }
 
@@ -89,7 +120,7 @@ struct Follower {
     counts: Counts,
 }
 
-/// In seconds, as in etcd.
+/// In milliseconds, as in etcd.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Latency {
@@ -135,4 +166,15 @@ pub(super) fn leader(service: &Service) -> Reply {
         leader: format!("{:x}", service.member_id),
         followers: followers.collect(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn uptimes_read_as_in_go() {
+        let times = [2_000, 92_300, 3_600_001].map(Duration::from_millis);
+        assert_eq!(times.map(uptime), ["2s", "1m32.3s", "1h0m0.001s"]);
+    }
 }
