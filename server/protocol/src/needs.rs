@@ -33,6 +33,8 @@ impl Request<'_> {
             Self::LeaseGrant(_)
             | Self::LeaseKeepAlive(_)
             | Self::LeaseTimeToLive(_)
+            // The reply leaves out leases with keys that the user may not read.
+            | Self::LeaseList(_)
             | Self::RevisionAt(_)
             | Self::MemberList(_)
             | Self::Status(_) => check(Need::User),
@@ -41,7 +43,6 @@ impl Request<'_> {
             | Self::AuthStatus(_)
             | Self::UserList(_)
             | Self::RoleList(_)
-            | Self::LeaseList(_)
             | Self::HashKv(_)
             | Self::MemberAdd(_)
             | Self::MemberRemove(_)

@@ -103,14 +103,10 @@ pub async fn leases(gate: &Gate, _: EmptyRequest) -> Answer<LeaseLeasesResponse>
     let service = gate.admit(&request).await?;
     let read = service.read(false, &|check| request.needs(check)).await?;
     let place = service.memory.long_reads.enter(1).await?;
-    let leases = tokio::task::block_in_place(|| read.view.leases());
+    let mut ids = tokio::task::block_in_place(|| service.readable_leases(&read.view))?;
     drop(place);
-    let leases = leases.map_err(|error| service.wire_error(&error, &read.view))?;
     let header = service.header(read.view.revision(), read.term);
     drop(read);
-    // Those with a time to live of 0 have ended.
-    let live = leases.iter().filter(|lease| lease.ttl != Some(0));
-    let mut ids: Vec<_> = live.map(|lease| lease.id).collect();
     if ids.len() <= MAX_SORTED {
         let times = service.lease_times(ids.clone(), false).await?;
         let mut sorted: Vec<_> = ids.into_iter().zip(times).collect();

@@ -215,7 +215,7 @@ fn is_long(request: &Request<'_>) -> bool {
 
 /// Answers a read other than a range.
 fn answer_read(
-    service: &Service,
+    service: &Guarded,
     out: &mut Vec<u8>,
     Source { view, header, .. }: &Source,
     (id, opcode): (u64, u8),
@@ -248,12 +248,13 @@ fn answer_read(
                 return encode_error(out, opcode, id, &error);
             }
         },
-        Ok(Request::LeaseList(_)) => view.leases().map(|leases| {
-            // Those with a time to live of 0 have ended.
-            let leases = leases.iter().filter(|lease| lease.ttl != Some(0));
-            let ids = leases.map(|lease| lease.id).collect();
-            encode_reply(out, opcode, id, header, &LeaseListResponse { ids });
-        }),
+        Ok(Request::LeaseList(_)) => match service.readable_leases(view) {
+            Ok(ids) => return encode_reply(out, opcode, id, header, &LeaseListResponse { ids }),
+            Err(error) => {
+                add(&service.metrics.failed, 1);
+                return encode_error(out, opcode, id, &error);
+            }
+        },
         Ok(Request::Leader(request)) => first_in(view, &request.name).map(|leader| match leader {
             Some(kv) => encode_reply(out, opcode, id, header, &LeaderResponse { kv }),
             None => encode_error(out, opcode, id, &ApiError::ElectionNoLeader.into()),

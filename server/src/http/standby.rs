@@ -2,9 +2,9 @@
 
 use hyper::StatusCode;
 use hyper::header::HeaderValue;
+use varve_protocol::ETCD_VERSION;
 
 use super::{JSON, PLAIN, Reply, not_found, reply, version};
-use crate::VERSION;
 use crate::config::Port;
 use crate::members::StandbyNotice;
 use crate::metrics::text::{CONTENT_TYPE, Page};
@@ -58,7 +58,7 @@ fn metrics(notice: &StandbyNotice) -> String {
     let mut page = Page::default();
     let version = "Which version is running. 1 for 'server_version' label with current version.";
     page.metric("etcd_server_version", "gauge", version);
-    let label = format!("server_version=\"{VERSION}\"");
+    let label = format!("server_version=\"{ETCD_VERSION}\"");
     page.sample("etcd_server_version", &label, 1);
     page.gauge(
         "etcd_server_has_leader",

@@ -10,10 +10,11 @@ use varve_engine::mvcc::{CommandResponse, View, always_grows, reply_bytes, valid
 use varve_protocol::{ErrorCode, WireError, opcode};
 use varve_raft::{LeaseTime, Proposal, ReadView};
 use varve_types::{
-    ApiError, Command, LeaseGrantRequest, MAX_REPLY_BYTES, ResponseHeader, push_command,
+    ApiError, Command, LeaseGrantRequest, MAX_KEY_BYTES, MAX_REPLY_BYTES, ResponseHeader,
+    push_command,
 };
 
-use super::{Guarded, Needs, Service, ask};
+use super::{Guarded, Needs, Service, ask, too_long};
 use crate::memory::Place;
 use crate::metrics::{Kind, Kinds, add};
 
@@ -56,7 +57,11 @@ impl Service {
         if body.len() > self.limits.request_bytes {
             return Err(ApiError::RequestTooLarge.into());
         }
-        validate(command, &self.limits.store).map_err(WireError::from)?;
+        validate(command, &self.limits.store).map_err(|error| match error {
+            // The check knows no other sizes than those of keys.
+            ApiError::RequestTooLarge => too_long("key", MAX_KEY_BYTES),
+            error => error.into(),
+        })?;
         // All members would refuse it, but it would take space in the log.
         if self.node.is_quota_used_up() && always_grows(command) {
             return Err(ApiError::NoSpace.into());

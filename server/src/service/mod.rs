@@ -22,8 +22,8 @@ use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::oneshot;
 use varve_engine::mvcc::{Limits, MvccError, SpaceQuery, View};
 use varve_protocol::{
-    HashKvRequest, HashKvResponse, HelloResponse, SpaceLine, SpaceRequest, SpaceResponse,
-    StatusResponse, WireError,
+    ErrorCode, HashKvRequest, HashKvResponse, HelloResponse, SpaceLine, SpaceRequest,
+    SpaceResponse, StatusResponse, WireError,
 };
 use varve_raft::{NodeHandle, Responder, is_damaged_store};
 use varve_types::{AlarmRequest, AlarmResponse, ApiError, ResponseHeader};
@@ -277,6 +277,13 @@ impl Service {
             errors: status.errors,
         }
     }
+}
+
+/// Returns the refusal of a key, or of a name that becomes part of one.
+pub(crate) fn too_long(what: &str, most_bytes: usize) -> WireError {
+    let error = ApiError::RequestTooLarge;
+    let text = format!("{error}: the {what} is too long, it may have at most {most_bytes} bytes");
+    WireError::new(ErrorCode::Api(error), text)
 }
 
 /// Returns how much space the keys take, by path component.

@@ -108,7 +108,7 @@ impl Guarded {
         if let AuthChange::GrantPermission { permission, .. } = &change
             && permission.key.len().max(permission.range_end.len()) > MAX_KEY_BYTES
         {
-            return Err(ApiError::RequestTooLarge.into());
+            return Err(super::too_long("key", MAX_KEY_BYTES));
         }
         let written = self.write(&Command::Auth(change)).await?;
         Ok((written.header, Empty))

@@ -5,6 +5,8 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use varve_protocol::ETCD_VERSION;
+
 use crate::common::{Cluster, free_port, get, http_get, put, varvectl, wait_until};
 
 /// The programs as a package of etcd installs them.
@@ -107,6 +109,8 @@ fn a_tool_called_etcdctl_behaves_like_it() {
     );
     let mut node = installed.start();
     assert_eq!(installed.output("etcdctl", &["put", "a", "1"]), "OK\n");
+    let status = installed.output("etcdctl", &["endpoint", "status"]);
+    let metrics = http_get(installed.client, "/metrics").1;
     let found = installed.output("etcdctl", &["--debug", "get", "a"]);
     let added = installed.output(
         "etcdctl",
@@ -116,6 +120,13 @@ fn a_tool_called_etcdctl_behaves_like_it() {
     node.kill().unwrap();
     node.wait().unwrap();
     assert_eq!(found, "a\n1\n");
+    let columns: Vec<_> = status.split(", ").collect();
+    assert_eq!(
+        (columns.len(), columns[2], columns[4]),
+        (10, ETCD_VERSION, "true")
+    );
+    let version = format!("etcd_server_version{{server_version=\"{ETCD_VERSION}\"}} 1");
+    assert!(metrics.contains(&version), "{metrics}");
     assert!(
         added.contains("\nETCD_NAME=\"b\"\nETCD_INITIAL_CLUSTER=\""),
         "{added}"
@@ -175,4 +186,23 @@ async fn flags_about_http_and_syncs_have_their_meaning() {
     cluster.members[0].kill();
     cluster.spawn(0);
     assert_eq!(get(&cluster.client(), "k").await.as_deref(), Some("v"));
+}
+
+#[test]
+fn etcdctl_tells_people_and_shells_its_commands() {
+    let installed = Installed::new();
+    for shell in ["bash", "zsh", "fish", "powershell"] {
+        let script = installed.output("etcdctl", &["completion", shell]);
+        for word in ["etcdctl", "keep-alive", "write-out"] {
+            assert!(script.contains(word), "{shell}: {word}");
+        }
+    }
+    let old = installed
+        .command("etcdctl")
+        .env("ETCDCTL_API", "2")
+        .output();
+    let help = String::from_utf8(old.unwrap().stdout).unwrap();
+    let (commands, options) = help.split_once("GLOBAL OPTIONS:").unwrap();
+    assert!(commands.contains("cluster-health"), "{help}");
+    assert!(options.contains("--no-sync"), "{help}");
 }

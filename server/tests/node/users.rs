@@ -2,9 +2,9 @@
 
 use varve_engine::backend::conformance::Random;
 use varve_protocol::{
-    AuthenticateRequest, AuthenticateResponse, Empty, Flags, LeaseTimeToLiveRequest,
-    LeaseTimeToLiveResponse, MemberListRequest, MemberListResponse, Reply, Request, SpaceRequest,
-    SpaceResponse, WatchRequest, WatchResponse, WireError, decode_reply,
+    AuthenticateRequest, AuthenticateResponse, Empty, Flags, LeaseListResponse,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, MemberListRequest, MemberListResponse, Reply,
+    Request, SpaceRequest, SpaceResponse, WatchRequest, WatchResponse, WireError, decode_reply,
 };
 use varve_types::{
     Access, AlarmAction, AlarmRequest, AlarmResponse, ApiError, AuthChange, Compare, CompareResult,
@@ -413,7 +413,7 @@ fn members_alarms_and_leases_are_not_for_anybody() {
     let members = joe.ask::<MemberListResponse>(&requests[0]).unwrap();
     assert_eq!(members.members.len(), 1);
     joe.ask::<AlarmResponse>(&requests[1]).unwrap();
-    joe.is_denied(Request::LeaseList(Empty));
+    joe.ask::<LeaseListResponse>(&requests[4]).unwrap();
     joe.is_denied(Request::Defragment(Empty));
     joe.is_denied(Request::SnapshotSince(Default::default()));
     joe.is_denied(Request::AuthChange(AuthChange::Disable));

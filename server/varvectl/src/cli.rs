@@ -9,6 +9,7 @@ use clap::{ArgAction, Args, Parser, Subcommand};
 use crate::commands::auth::AuthArgs;
 use crate::commands::cert::CertArgs;
 use crate::commands::check::CheckArgs;
+use crate::commands::completion::CompletionArgs;
 use crate::commands::history::HistoryArgs;
 use crate::commands::inspect::InspectArgs;
 use crate::commands::make_mirror::MirrorArgs;
@@ -42,6 +43,7 @@ pub(crate) struct Cli {
 
 /// Flags of every command. Missing ones are read from the environment.
 #[derive(Debug, Default, Args)]
+#[command(next_help_heading = "Global options")]
 pub(crate) struct Global {
     /// Client addresses of the nodes, or unix://PATH [default: 127.0.0.1:2379]
     #[arg(long, global = true, value_delimiter = ',', value_name = "HOST:PORT")]
@@ -55,14 +57,14 @@ pub(crate) struct Global {
     /// Name server for SRV records, instead of those in /etc/resolv.conf
     #[arg(long, global = true, value_name = "IP:PORT")]
     pub(crate) discovery_dns: Option<SocketAddr>,
-    /// Output format: fields, json, simple or table [default: simple]
+    /// Output format: fields, json, protobuf, simple or table [default: simple]
     #[arg(short, long, global = true, value_name = "FORMAT")]
     pub(crate) write_out: Option<String>,
     /// Print byte strings as hex encoded strings
     #[arg(long, global = true, num_args = 0..=1, require_equals = true,
           default_missing_value = "true", value_parser = parse_bool, value_name = "BOOL")]
     pub(crate) hex: Option<bool>,
-    /// Timeout for a command, including retries [default: 5s]
+    /// Timeout for a command, including retries [default: 8s]
     #[arg(long, global = true, value_parser = parse_duration, allow_hyphen_values = true)]
     pub(crate) command_timeout: Option<Duration>,
     /// Timeout for connecting to one node [default: 2s]
@@ -105,7 +107,8 @@ pub(crate) enum Command {
     /// Processes all the requests in one transaction, read from standard input
     Txn(TxnArgs),
     /// Compacts the event history
-    #[command(alias = "compact")]
+    // The short forms could also mean `completion`.
+    #[command(aliases = ["compact", "comp", "com", "co"])]
     Compaction(CompactionArgs),
     /// Lists the versions of a key that are not compacted, newest first
     History(HistoryArgs),
@@ -128,7 +131,7 @@ pub(crate) enum Command {
     Defrag(DefragArgs),
     /// Prints the number of keys and bytes under a prefix, by path component
     Space(SpaceArgs),
-    /// Shows members, load, space and changes of the cluster, and renews them
+    /// Shows members, load, space and changes of the cluster, and renews them until q is pressed
     Top(TopArgs),
     /// Membership related commands
     #[command(subcommand_required = true, arg_required_else_help = true)]
@@ -158,6 +161,8 @@ pub(crate) enum Command {
     /// Creates a certificate authority, and certificates for members and clients
     #[command(subcommand_required = true, arg_required_else_help = true)]
     Cert(CertArgs),
+    /// Prints a script that completes commands and flags in a shell
+    Completion(CompletionArgs),
     /// Prints the version of varvectl
     Version,
 }
@@ -166,8 +171,18 @@ impl Command {
     /// Returns whether the command works without a node, and so without its certificates.
     pub(crate) fn is_local(&self) -> bool {
         match self {
-            Self::Cert(_) | Self::Inspect(_) | Self::Version => true,
+            Self::Cert(_) | Self::Completion(_) | Self::Inspect(_) | Self::Version => true,
             Self::Snapshot(args) => !matches!(args.command, SnapshotCommand::Save(_)),
+            _ => false,
+        }
+    }
+
+    /// Returns whether the command prints something else than messages of etcd's API.
+    pub(crate) fn lacks_protobuf(&self) -> bool {
+        match self {
+            Self::Endpoint(_) | Self::History(_) | Self::Inspect(_) => true,
+            Self::Lease(_) | Self::Space(_) => true,
+            Self::Snapshot(args) => matches!(args.command, SnapshotCommand::Status(_)),
             _ => false,
         }
     }
@@ -486,7 +501,7 @@ pub(crate) struct SpaceArgs {
     /// Separator of path components
     #[arg(long, default_value = "/")]
     pub(crate) separator: OsString,
-    /// Common prefix of the keys; '' for all keys
+    /// Common prefix of the keys [default: all keys]
     #[arg(value_name = "PREFIX")]
     pub(crate) args: Vec<OsString>,
 }

@@ -7,7 +7,7 @@ use varve_types::ApiError;
 
 /// The command failed.
 pub(crate) const EXIT_ERROR: i32 = 1;
-/// The cluster does not accept the client's password.
+/// The cluster does not accept the client's password, or a question about a lease failed.
 pub(crate) const EXIT_BAD_CONNECTION: i32 = 2;
 /// The input of `txn` or `watch -i` is invalid.
 pub(crate) const EXIT_INVALID_INPUT: i32 = 3;
@@ -26,16 +26,17 @@ pub(crate) struct Failure {
     pub(crate) code: i32,
     /// Printed after `Error: `, if present.
     pub(crate) message: Option<String>,
-    /// An additional line before the message.
+    /// Additional lines before the message.
     pub(crate) hint: Option<String>,
+    /// The cluster did not answer in time, so it may have no leader.
+    pub(crate) is_unanswered: bool,
 }
 
 impl Failure {
     pub(crate) fn new(code: i32, message: impl Display) -> Self {
         Self {
-            code,
             message: Some(message.to_string()),
-            hint: None,
+            ..Self::silent(code)
         }
     }
 
@@ -53,6 +54,15 @@ impl Failure {
             code,
             message: None,
             hint: None,
+            is_unanswered: false,
+        }
+    }
+
+    /// Marks a failure that a missing leader could explain.
+    pub(crate) fn unanswered(self) -> Self {
+        Self {
+            is_unanswered: true,
+            ..self
         }
     }
 
@@ -75,8 +85,14 @@ impl From<ClientError> for Failure {
             Some(ApiError::AuthFailed) => EXIT_BAD_CONNECTION,
             _ => EXIT_ERROR,
         };
+        let is_unanswered = matches!(error, ClientError::Timeout { .. })
+            || matches!(
+                error.api(),
+                Some(ApiError::NoLeader | ApiError::Timeout | ApiError::TimeoutLeaderFailure)
+            );
         Self {
             hint,
+            is_unanswered,
             ..Self::new(code, error)
         }
     }

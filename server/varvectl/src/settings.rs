@@ -13,6 +13,9 @@ use crate::output::to_stderr;
 use crate::password::credentials;
 use crate::printer::{Format, Printer};
 
+/// A node with default settings gives up after 7 s. Its error tells more than a timeout of the client.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(8);
+
 /// The settings of a command.
 #[derive(Debug)]
 pub(crate) struct Settings {
@@ -79,7 +82,7 @@ impl Settings {
         };
         let given_timeout = resolve(global.command_timeout, "COMMAND_TIMEOUT", parse_duration)?;
         let mut config = ClientConfig {
-            command_timeout: given_timeout.unwrap_or(defaults.command_timeout),
+            command_timeout: given_timeout.unwrap_or(COMMAND_TIMEOUT),
             dial_timeout: period(global.dial_timeout, "DIAL_TIMEOUT", defaults.dial_timeout)?,
             keepalive_time: period(
                 global.keepalive_time,
@@ -161,11 +164,16 @@ impl Settings {
         })
     }
 
+    /// Returns whether the output format is `protobuf`.
+    pub(crate) fn is_protobuf(&self) -> bool {
+        self.write_out == "protobuf"
+    }
+
     /// Creates a printer for the output format.
     pub(crate) fn printer(&self) -> Result<Printer, Failure> {
         let format = match self.write_out.as_str() {
             "simple" => Format::Simple { value_only: false },
-            "json" => Format::Json,
+            "json" | "protobuf" => Format::Json,
             "fields" => Format::Fields,
             "table" => Format::Table,
             _ => return Err(Failure::new(EXIT_BAD_FEATURE, "unsupported output format")),
@@ -173,6 +181,7 @@ impl Settings {
         Ok(Printer {
             format,
             hex: self.hex,
+            is_protobuf: self.is_protobuf(),
         })
     }
 }

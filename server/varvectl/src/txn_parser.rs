@@ -186,10 +186,14 @@ type Partial<'l> = (Vec<u8>, &'l str);
 
 /// Parses `"key") op "value"`.
 fn scan(rest: &str) -> Result<Parts<'_>, Partial<'_>> {
-    let (key, rest) = unquote(rest).ok_or_else(|| (Vec::new(), ""))?;
-    let Some(rest) = rest.strip_prefix(") ").map(str::trim_start) else {
+    let (key, rest) = unquote(rest.trim_start()).ok_or_else(|| (Vec::new(), ""))?;
+    let Some(rest) = rest
+        .strip_prefix(')')
+        .and_then(|rest| rest.strip_prefix(char::is_whitespace))
+    else {
         return Err((key, ""));
     };
+    let rest = rest.trim_start();
     let (op, rest) = rest.split_once(char::is_whitespace).unwrap_or((rest, ""));
     match unquote(rest.trim_start()) {
         Some((value, _)) => Ok((key, op, value)),
@@ -307,6 +311,14 @@ mod tests {
                 ..DeleteRangeRequest::default()
             })]
         );
+    }
+
+    #[test]
+    fn any_white_space_is_a_space() {
+        let plain = parse_compare("val(\"k\") = \"v\"").unwrap();
+        for line in ["val(\"k\")\t=\t\"v\"", "val( \"k\")\u{a0} = \"v\""] {
+            assert_eq!(parse_compare(line).unwrap(), plain, "{line}");
+        }
     }
 
     #[test]

@@ -13,11 +13,7 @@ pub(crate) fn explain(error: &clap::Error) -> Result<(), Failure> {
         ErrorKind::DisplayHelp
         | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
         | ErrorKind::DisplayVersion => to_stdout(error.render().to_string().as_bytes()),
-        _ => Err(Failure {
-            hint: None,
-            code: EXIT_ERROR,
-            message: Some(message(error)),
-        }),
+        _ => Err(Failure::new(EXIT_ERROR, message(error))),
     }
 }
 

@@ -1,5 +1,6 @@
 //! The replica's metrics.
 
+use varve_protocol::ETCD_VERSION;
 use varve_raft::OPERATIONS;
 
 use super::{flag, load, replica_times, server_times};
@@ -16,6 +17,11 @@ pub(super) fn identity(page: &mut Page, service: &Service) {
         (
             "etcd_server_version",
             "Which version is running. 1 for 'server_version' label with current version.",
+            format!("server_version=\"{ETCD_VERSION}\""),
+        ),
+        (
+            "varve_server_version",
+            "The version of Varve, as the label 'server_version'.",
             format!("server_version=\"{VERSION}\""),
         ),
         (

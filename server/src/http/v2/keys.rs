@@ -23,7 +23,7 @@ use crate::http::Reply;
 use crate::http::room::{self, ReadError};
 use crate::memory::{NO_ROOM_FOR_REPLY, Share};
 use crate::metrics::NodeRequest;
-use crate::service::{Gate, Guarded, Service, keep};
+use crate::service::{Gate, Guarded, Service, keep, too_long};
 
 /// Largest body of a form, as in etcd.
 const MAX_FORM_BYTES: usize = 10 << 20;
@@ -38,7 +38,7 @@ pub(super) async fn answer(
     request: Request<Incoming>,
 ) -> Reply {
     if path.len() >= MAX_KEY_BYTES {
-        return refused(service, &ApiError::RequestTooLarge.into());
+        return refused(service, &too_long("key", MAX_KEY_BYTES - 1).into());
     }
     let mut share = Share::new(Arc::clone(&service.memory));
     let method = request.method().clone();

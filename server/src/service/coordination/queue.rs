@@ -15,7 +15,7 @@ use varve_types::{ApiError, KeyRange};
 use super::PAUSE;
 use super::keys::{MAX_NAME_BYTES, QueueKeys};
 use super::order::{Order, Standing, Turn};
-use crate::service::{Guarded, LocalWatch, Service};
+use crate::service::{Guarded, LocalWatch, Service, too_long};
 
 /// Most keys under the name of a lock. A member keeps them in memory while its clients wait.
 const MAX_KEYS: i64 = 1_000_000;
@@ -50,7 +50,7 @@ impl Queues {
     /// watches, or if too many keys start with the name.
     pub(super) fn join(service: &Arc<Service>, name: &[u8]) -> Result<Arc<Queue>, WireError> {
         if name.len() > MAX_NAME_BYTES {
-            return Err(ApiError::RequestTooLarge.into());
+            return Err(too_long("name", MAX_NAME_BYTES));
         }
         let mut open = service.queues.lock();
         if let Some(queue) = open.get(name).and_then(Weak::upgrade) {

@@ -6,6 +6,7 @@ use varve_client::socket::is_tls;
 use varve_client::{Answer, Client, ClientConfig, ClientError};
 use varve_types::ApiError;
 
+use crate::called::Called;
 use crate::cli::{EndpointArgs, EndpointCommand};
 use crate::failure::{EXIT_ERROR, Failure};
 use crate::go_format::duration;
@@ -25,14 +26,14 @@ pub(super) async fn run(args: &EndpointArgs, settings: &Settings) -> Result<(), 
             to_stdout(&printer.health(&list))?;
             match list.iter().all(|health| health.error.is_empty()) {
                 true => Ok(()),
-                false => Err(Failure::new(EXIT_ERROR, "unhealthy cluster")),
+                false => Err(Failure::new(EXIT_ERROR, "unhealthy cluster").unanswered()),
             }
         }
         EndpointCommand::Status(_) => {
             let client = settings.client()?;
             let status = async |endpoint: &str| client.status(endpoint).await;
             let (list, failed) = ask_each(endpoints, "status", status).await;
-            to_stdout(&printer.status(&list))?;
+            to_stdout(&printer.status(&list, Called::now()))?;
             failed.map_or(Ok(()), |_| Err(Failure::silent(EXIT_ERROR)))
         }
         EndpointCommand::Hashkv(args) => {

@@ -6,7 +6,7 @@ use varve_client::{Client, ClientError};
 use varve_types::ApiError;
 
 use crate::cli::{LeaseArgs, LeaseCommand};
-use crate::failure::{EXIT_ERROR, Failure};
+use crate::failure::{EXIT_BAD_CONNECTION, Failure};
 use crate::go_format::{parse_int, parse_int_radix};
 use crate::output::to_stdout;
 use crate::printer::Printer;
@@ -36,10 +36,16 @@ pub(super) async fn run(args: &LeaseArgs, settings: &Settings) -> Result<(), Fai
                 &args.args,
                 "lease timetolive command needs lease ID as argument",
             )?;
-            let lives = client.lease_time_to_live(id, args.keys).await?;
+            let lives = client
+                .lease_time_to_live(id, args.keys)
+                .await
+                .map_err(not_known)?;
             to_stdout(&printer.lease_time_to_live(&lives, args.keys)?)
         }
-        LeaseCommand::List(_) => to_stdout(&printer.leases(&client.lease_list().await?)?),
+        LeaseCommand::List(_) => {
+            let leases = client.lease_list().await.map_err(not_known)?;
+            to_stdout(&printer.leases(&leases)?)
+        }
         LeaseCommand::KeepAlive(args) => {
             let id = one_id(
                 &args.args,
@@ -53,7 +59,18 @@ pub(super) async fn run(args: &LeaseArgs, settings: &Settings) -> Result<(), Fai
 fn failed(what: &str, error: ClientError) -> Failure {
     match error.api() {
         Some(ApiError::AuthFailed) => error.into(),
-        _ => Failure::new(EXIT_ERROR, format!("failed to {what} lease ({error})")),
+        _ => Failure {
+            message: Some(format!("failed to {what} lease ({error})")),
+            ..error.into()
+        },
+    }
+}
+
+/// Returns the failure of a question about a lease, with etcdctl's exit code.
+fn not_known(error: ClientError) -> Failure {
+    Failure {
+        code: EXIT_BAD_CONNECTION,
+        ..error.into()
     }
 }
 
@@ -69,8 +86,11 @@ fn one_id(args: &[String], missing: &str) -> Result<i64, Failure> {
 /// Renews a lease every third of its time to live, until it is gone.
 async fn keep_alive(client: &Client, printer: Printer, id: i64, once: bool) -> Result<(), Failure> {
     loop {
-        let renewed = client.lease_keep_alive(id).await?;
+        let renewed = client.lease_keep_alive(id).await.map_err(not_known)?;
         let ttl = renewed.body.ttl;
+        if ttl == 0 && once {
+            return Err(not_known(ApiError::LeaseNotFound.into()));
+        }
         if ttl == 0 {
             return to_stdout(format!("lease {id:016x} expired or revoked.\n").as_bytes());
         }

@@ -5,6 +5,7 @@ pub(crate) mod auth;
 pub(crate) mod cert;
 pub(crate) mod check;
 mod compaction;
+pub(crate) mod completion;
 mod defrag;
 pub(crate) mod del;
 mod elect;
@@ -14,11 +15,13 @@ pub(crate) mod history;
 mod http;
 pub(crate) mod inspect;
 mod lease;
+mod load;
 mod lock;
 pub(crate) mod make_mirror;
 mod member;
 mod move_leader;
 pub(crate) mod put;
+pub(crate) mod quorum;
 pub(crate) mod role;
 mod signals;
 pub(crate) mod snapshot;
@@ -33,40 +36,58 @@ mod watch_args;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
+use varve_client::http::Method;
 use varve_types::KeyRange;
 
 use crate::cli::Command;
-use crate::failure::Failure;
+use crate::failure::{EXIT_BAD_FEATURE, Failure};
 use crate::settings::Settings;
 
-/// Runs a command.
+/// Runs a command. If it gets no answer, finds out why.
 pub(crate) async fn run(command: Command, settings: Settings) -> Result<(), Failure> {
+    if settings.is_protobuf() && command.lacks_protobuf() {
+        let message = "protobuf not supported as output format";
+        return Err(Failure::new(EXIT_BAD_FEATURE, message));
+    }
+    match dispatch(command, &settings).await {
+        Err(failure) if failure.is_unanswered => {
+            let send = async |endpoint: &str, request: (Method, &str)| {
+                http::send(&settings, endpoint, request, "").await.ok()
+            };
+            Err(quorum::explain(failure, &settings.endpoints, send).await)
+        }
+        outcome => outcome,
+    }
+}
+
+async fn dispatch(command: Command, settings: &Settings) -> Result<(), Failure> {
     match command {
-        Command::Get(args) => get::run(&args, &settings).await,
-        Command::Put(args) => put::run(&args, &settings).await,
-        Command::Del(args) => del::run(&args, &settings).await,
-        Command::Top(args) => top::run(&args, &settings).await,
-        Command::Txn(args) => txn::run(&args, &settings).await,
-        Command::Compaction(args) => compaction::run(&args, &settings).await,
-        Command::History(args) => history::run(&args, &settings).await,
-        Command::Watch(args) => watch::run(args, &settings).await,
-        Command::Lease(args) => lease::run(&args, &settings).await,
-        Command::Lock(args) => lock::run(&args, &settings).await,
-        Command::Elect(args) => elect::run(&args, &settings).await,
-        Command::Endpoint(args) => endpoint::run(&args, &settings).await,
-        Command::Alarm(args) => alarm::run(&args, &settings).await,
-        Command::Defrag(args) => defrag::run(&args, &settings).await,
-        Command::Space(args) => space::run(&args, &settings).await,
-        Command::Member(args) => member::run(&args, &settings).await,
-        Command::MoveLeader(args) => move_leader::run(&args, &settings).await,
-        Command::Snapshot(args) => snapshot::run(&args, &settings).await,
-        Command::Inspect(args) => inspect::run(&args, &settings),
-        Command::Auth(args) => auth::run(&args, &settings).await,
-        Command::User(args) => user::run(&args, &settings).await,
-        Command::Role(args) => role::run(&args, &settings).await,
-        Command::MakeMirror(args) => make_mirror::run(&args, &settings).await,
-        Command::Check(args) => check::run(&args, &settings).await,
+        Command::Get(args) => get::run(&args, settings).await,
+        Command::Put(args) => put::run(&args, settings).await,
+        Command::Del(args) => del::run(&args, settings).await,
+        Command::Top(args) => top::run(&args, settings).await,
+        Command::Txn(args) => txn::run(&args, settings).await,
+        Command::Compaction(args) => compaction::run(&args, settings).await,
+        Command::History(args) => history::run(&args, settings).await,
+        Command::Watch(args) => watch::run(args, settings).await,
+        Command::Lease(args) => lease::run(&args, settings).await,
+        Command::Lock(args) => lock::run(&args, settings).await,
+        Command::Elect(args) => elect::run(&args, settings).await,
+        Command::Endpoint(args) => endpoint::run(&args, settings).await,
+        Command::Alarm(args) => alarm::run(&args, settings).await,
+        Command::Defrag(args) => defrag::run(&args, settings).await,
+        Command::Space(args) => space::run(&args, settings).await,
+        Command::Member(args) => member::run(&args, settings).await,
+        Command::MoveLeader(args) => move_leader::run(&args, settings).await,
+        Command::Snapshot(args) => snapshot::run(&args, settings).await,
+        Command::Inspect(args) => inspect::run(&args, settings),
+        Command::Auth(args) => auth::run(&args, settings).await,
+        Command::User(args) => user::run(&args, settings).await,
+        Command::Role(args) => role::run(&args, settings).await,
+        Command::MakeMirror(args) => make_mirror::run(&args, settings).await,
+        Command::Check(args) => check::run(&args, settings).await,
         Command::Cert(args) => cert::run(&args),
+        Command::Completion(args) => completion::run(&args),
         Command::Version => version::run(),
     }
 }
@@ -99,7 +120,7 @@ fn is_linearizable(consistency: &str) -> Result<bool, Failure> {
         "l" => Ok(true),
         "s" => Ok(false),
         other => Err(Failure::new(
-            crate::failure::EXIT_BAD_FEATURE,
+            EXIT_BAD_FEATURE,
             format!(
                 "unknown consistency flag {}",
                 crate::go_format::quote(other.as_bytes())

@@ -10,8 +10,10 @@ use crate::output::to_stdout;
 use crate::settings::Settings;
 
 pub(super) async fn run(args: &SpaceArgs, settings: &Settings) -> Result<(), Failure> {
-    let [prefix] = args.args.as_slice() else {
-        return Err(Failure::bad_args("space command needs 1 argument"));
+    let prefix = match args.args.as_slice() {
+        [] => &b""[..],
+        [prefix] => prefix.as_bytes(),
+        _ => return Err(Failure::bad_args("space command takes at most 1 prefix")),
     };
     let Ok(depth @ 1..) = u32::try_from(args.depth) else {
         return Err(Failure::bad_args("depth must be 1 or more"));
@@ -23,7 +25,7 @@ pub(super) async fn run(args: &SpaceArgs, settings: &Settings) -> Result<(), Fai
     let mut last: Option<(Vec<u8>, bool)> = None;
     loop {
         let request = SpaceRequest {
-            prefix: prefix.as_bytes(),
+            prefix,
             separator: args.separator.as_bytes(),
             depth,
             limit: 0,

@@ -228,16 +228,20 @@ pub(super) fn health(list: &[Health]) -> Vec<u8> {
     lines.done()
 }
 
-pub(super) fn status(list: &[At<StatusResponse>]) -> Vec<u8> {
+pub(super) fn status(list: &[At<StatusResponse>], is_3_5: bool) -> Vec<u8> {
     let mut lines = Lines::default();
     for At { endpoint, answer } in list {
         let status = &answer.body;
         lines.header(&answer.header);
         lines.text("Version", status.version.as_bytes());
-        lines.text("StorageVersion", status.storage_version.as_bytes());
-        lines.field("DBSize", status.db_size);
-        lines.field("DBSizeInUse", status.db_size_in_use);
-        lines.field("DBSizeQuota", status.db_size_quota);
+        if is_3_5 {
+            lines.field("DBSize", status.db_size);
+        } else {
+            lines.text("StorageVersion", status.storage_version.as_bytes());
+            lines.field("DBSize", status.db_size);
+            lines.field("DBSizeInUse", status.db_size_in_use);
+            lines.field("DBSizeQuota", status.db_size_quota);
+        }
         lines.field("Leader", status.leader);
         lines.field("IsLearner", status.is_learner);
         lines.field("RaftIndex", status.raft_index);
@@ -245,8 +249,10 @@ pub(super) fn status(list: &[At<StatusResponse>]) -> Vec<u8> {
         lines.field("RaftAppliedIndex", status.raft_applied_index);
         lines.field("Errors", format!("[{}]", status.errors.join(" ")));
         lines.text("Endpoint", endpoint.as_bytes());
-        lines.text("DowngradeTargetVersion", b"");
-        lines.field("DowngradeEnabled", false);
+        if !is_3_5 {
+            lines.text("DowngradeTargetVersion", b"");
+            lines.field("DowngradeEnabled", false);
+        }
         lines.blank();
     }
     lines.done()

@@ -11,11 +11,13 @@ use varve_types::{
 };
 
 use super::{At, Format, Health, MemberChange, Printer, WatchNews};
+use crate::called::Called;
 use crate::failure::Failure;
 
 const SIMPLE: Printer = Printer {
     format: Format::Simple { value_only: false },
     hex: false,
+    is_protobuf: false,
 };
 const HEX: Printer = Printer {
     hex: true,
@@ -24,14 +26,17 @@ const HEX: Printer = Printer {
 const JSON: Printer = Printer {
     format: Format::Json,
     hex: false,
+    is_protobuf: false,
 };
 const FIELDS: Printer = Printer {
     format: Format::Fields,
     hex: false,
+    is_protobuf: false,
 };
 const TABLE: Printer = Printer {
     format: Format::Table,
     hex: false,
+    is_protobuf: false,
 };
 
 fn header(revision: i64) -> ResponseHeader {
@@ -309,16 +314,28 @@ fn status() {
         ),
     }];
     assert_eq!(
-        print(SIMPLE.status(&list)),
+        print(SIMPLE.status(&list, Called::Varvectl)),
         "127.0.0.1:23790, 2e1259d415f2a040, 3.6.0, 3.6.0, 20 kB, 16 kB, 20%, 2.1 GB, true, false, 2, 16, 16, , , false\n"
     );
+    // As etcdctl 3.5.1 prints them.
     assert_eq!(
-        print(JSON.status(&list)),
+        print(SIMPLE.status(&list, Called::Etcdctl)),
+        "127.0.0.1:23790, 2e1259d415f2a040, 3.5.24, 20 kB, true, false, 2, 16, 16, \n"
+    );
+    assert!(print(JSON.status(&list, Called::Etcdctl)).ends_with(
+        r#""version":"3.5.24","dbSize":20480,"leader":3319814642761637952,"raftIndex":16,"raftTerm":2,"raftAppliedIndex":16,"dbSizeInUse":16384}}]
+"#
+    ));
+    let fields = print(FIELDS.status(&list, Called::Etcdctl));
+    assert!(fields.contains("\"3.5.24\"\n\"DBSize\" : 20480\n\"Leader\""));
+    assert!(fields.ends_with("\"Endpoint\" : \"127.0.0.1:23790\"\n\n"));
+    assert_eq!(
+        print(JSON.status(&list, Called::Varvectl)),
         r#"[{"Endpoint":"127.0.0.1:23790","Status":{"header":{"cluster_id":324952591200643719,"member_id":3319814642761637952,"revision":10,"raft_term":2},"version":"3.6.0","dbSize":20480,"leader":3319814642761637952,"raftIndex":16,"raftTerm":2,"raftAppliedIndex":16,"dbSizeInUse":16384,"storageVersion":"3.6.0","dbSizeQuota":2147483648,"downgradeInfo":{}}}]
 "#
     );
     assert_eq!(
-        print(TABLE.status(&list)),
+        print(TABLE.status(&list, Called::Varvectl)),
         "\
 +-----------------+------------------+---------+-----------------+---------+--------+-----------------------+--------+-----------+------------+-----------+------------+--------------------+--------+--------------------------+-------------------+
 |    ENDPOINT     |        ID        | VERSION | STORAGE VERSION | DB SIZE | IN USE | PERCENTAGE NOT IN USE | QUOTA  | IS LEADER | IS LEARNER | RAFT TERM | RAFT INDEX | RAFT APPLIED INDEX | ERRORS | DOWNGRADE TARGET VERSION | DOWNGRADE ENABLED |
@@ -328,7 +345,7 @@ fn status() {
 "
     );
     assert_eq!(
-        print(FIELDS.status(&list)),
+        print(FIELDS.status(&list, Called::Varvectl)),
         r#""ClusterID" : 324952591200643719
 "MemberID" : 3319814642761637952
 "Revision" : 10
@@ -648,4 +665,43 @@ fn leases() {
         json(r#""leases":[{"id":7300795158345552903},{"id":5}]}"#)
     );
     assert!(TABLE.leases(&list).is_err());
+}
+
+/// The bytes of etcdctl 3.5.1.
+#[test]
+fn protobuf() {
+    let printer = Printer {
+        is_protobuf: true,
+        ..JSON
+    };
+    let header = ResponseHeader {
+        cluster_id: 2_973_932_550_045_878_131,
+        member_id: 4_830_453_721_249_757_234,
+        revision: 4,
+        raft_term: 2,
+    };
+    let with_header = |rest: &[u8]| {
+        let ids =
+            b"\x08\xf3\x8e\xd3\xfb\xdc\xfc\xe1\xa2\x29\x10\xb2\xf0\xb8\xf8\x90\x82\xce\x84\x43";
+        Ok([&b"\x0a\x18"[..], ids, b"\x18\x04\x20\x02", rest].concat())
+    };
+    let kv = KeyValue {
+        key: b"a".to_vec(),
+        create_revision: 2,
+        mod_revision: 2,
+        version: 1,
+        value: b"1".to_vec(),
+        ..KeyValue::default()
+    };
+    let encoded = &b"\x12\x0c\x0a\x01a\x10\x02\x18\x02\x20\x01\x2a\x011"[..];
+    let body = RangeResponse {
+        kvs: vec![kv],
+        count: 1,
+        ..RangeResponse::default()
+    };
+    assert_eq!(
+        printer.get(&Answer { header, body }),
+        with_header(&[encoded, b"\x20\x01"].concat())
+    );
+    assert_eq!(printer.done(&header, "text"), with_header(b""));
 }

@@ -6,14 +6,10 @@ use varve_client::Answer;
 use varve_etcd_api::json::{self, GoFormatter, Object, Style};
 use varve_etcd_api::{self as etcd, Body, Field};
 use varve_protocol::{
-    AuthStatusResponse, Empty, HashKvResponse, KeyVersion, LeaseKeepAliveResponse,
-    LeaseListResponse, LeaseTimeToLiveResponse, MemberAddResponse, MemberListResponse,
-    NamesResponse, RoleResponse, SpaceLine, StatusResponse,
+    HashKvResponse, KeyVersion, LeaseKeepAliveResponse, LeaseListResponse, LeaseTimeToLiveResponse,
+    MemberListResponse, SpaceLine, StatusResponse,
 };
-use varve_types::{
-    AlarmResponse, DeleteRangeResponse, LeaseGrantResponse, PutResponse, RangeResponse,
-    ResponseHeader, TxnResponse,
-};
+use varve_types::{LeaseGrantResponse, ResponseHeader};
 
 use super::{At, Health, WatchNews, kind_of};
 use crate::time::format_time;
@@ -43,32 +39,9 @@ fn append_objects<T>(list: &[T], out: &mut Vec<u8>, fields: impl Fn(&T, &mut Obj
     });
 }
 
-macro_rules! messages {
-    ($($name:ident($body:ty) = $message:ident;)+) => {$(
-        pub(super) fn $name(answer: &Answer<$body>) -> Vec<u8> {
-            let message = etcd::$message::new(&answer.header, answer.body.clone());
-            ended(json::to_vec(&message, Style::Go))
-        }
-    )+};
-}
-
-messages! {
-    get(RangeResponse) = RangeResponse;
-    put(PutResponse) = PutResponse;
-    delete(DeleteRangeResponse) = DeleteRangeResponse;
-    txn(TxnResponse) = TxnResponse;
-    auth_status(AuthStatusResponse) = AuthStatusResponse;
-    users(NamesResponse) = UserListResponse;
-    roles(NamesResponse) = RoleListResponse;
-    role(RoleResponse) = RoleGetResponse;
-    member_added(MemberAddResponse) = MemberAddResponse;
-    alarm(AlarmResponse) = AlarmResponse;
-}
-
-/// Formats a reply of which etcdctl prints only the header.
-pub(super) fn header(header: &ResponseHeader) -> Vec<u8> {
-    let message = etcd::EmptyResponse::new(header, Empty);
-    ended(json::to_vec(&message, Style::Go))
+/// Returns a line with a message of etcd's API.
+pub(super) fn message(message: &impl Body) -> Vec<u8> {
+    ended(json::to_vec(message, Style::Go))
 }
 
 /// Formats a reply about leases. etcdctl prints the fields of the header beside the others.
@@ -127,12 +100,8 @@ pub(super) fn watch(news: &WatchNews<'_>) -> Vec<u8> {
     })
 }
 
-pub(super) fn members(answer: &Answer<MemberListResponse>, hex: bool) -> Vec<u8> {
-    if !hex {
-        let message = etcd::MemberListResponse::new(&answer.header, answer.body.clone());
-        return ended(json::to_vec(&message, Style::Go));
-    }
-    // With `--hex`, ids are strings. The spelling of `clientURLS` is etcdctl's.
+/// Formats members with `--hex`, whose ids are strings. The spelling of `clientURLS` is etcdctl's.
+pub(super) fn members_in_hex(answer: &Answer<MemberListResponse>) -> Vec<u8> {
     object(|object| {
         object.object("header", |object| {
             object.value("cluster_id", &format!("{:x}", answer.header.cluster_id));
@@ -172,10 +141,10 @@ fn of_endpoints<T: Clone, M: Field>(
     })
 }
 
-pub(super) fn status(list: &[At<StatusResponse>]) -> Vec<u8> {
+pub(super) fn status(list: &[At<StatusResponse>], is_3_5: bool) -> Vec<u8> {
     of_endpoints("Status", list, |header, body| etcd::StatusResponse {
         // Varve has no downgrades.
-        downgrade_info: Some(etcd::DowngradeInfo::default()),
+        downgrade_info: (!is_3_5).then(etcd::DowngradeInfo::default),
         ..etcd::StatusResponse::new(header, body)
     })
 }

@@ -8,10 +8,11 @@ mod simple;
 mod table;
 
 use varve_client::Answer;
+use varve_etcd_api::{self as etcd, Body};
 use varve_protocol::{
-    AuthStatusResponse, HashKvResponse, KeyVersion, LeaseKeepAliveResponse, LeaseListResponse,
-    LeaseTimeToLiveResponse, MemberAddResponse, MemberListResponse, NamesResponse, RoleResponse,
-    SpaceLine, StatusResponse,
+    AuthStatusResponse, ETCD_VERSION, Empty, HashKvResponse, KeyVersion, LeaseKeepAliveResponse,
+    LeaseListResponse, LeaseTimeToLiveResponse, MemberAddResponse, MemberListResponse,
+    NamesResponse, RoleResponse, SpaceLine, StatusResponse,
 };
 use varve_types::{
     AlarmResponse, DeleteRangeResponse, Event, LeaseGrantResponse, PutResponse, RangeResponse,
@@ -19,6 +20,7 @@ use varve_types::{
 };
 
 pub(crate) use self::simple::range_text;
+use crate::called::Called;
 use crate::failure::{EXIT_BAD_FEATURE, Failure};
 
 /// An output format.
@@ -82,6 +84,8 @@ pub(crate) enum MemberChange {
 pub(crate) struct Printer {
     pub(crate) format: Format,
     pub(crate) hex: bool,
+    /// With [`Format::Json`]: the same messages are written in protobuf.
+    pub(crate) is_protobuf: bool,
 }
 
 /// Returns the type of the event that wrote a version.
@@ -112,10 +116,27 @@ impl Printer {
         }
     }
 
+    /// Encodes a message of etcd's API.
+    fn message<M: Body>(&self, message: &M) -> Vec<u8> {
+        match self.is_protobuf {
+            true => message.encode_to_vec(),
+            false => json::message(message),
+        }
+    }
+
+    /// Encodes the message that `new` makes of a reply.
+    fn reply<T: Clone, M: Body>(
+        &self,
+        answer: &Answer<T>,
+        new: impl Fn(&ResponseHeader, T) -> M,
+    ) -> Vec<u8> {
+        self.message(&new(&answer.header, answer.body.clone()))
+    }
+
     pub(crate) fn get(&self, answer: &Answer<RangeResponse>) -> Printed {
         Ok(match self.format {
             Format::Simple { value_only } => self.simple(value_only).get(&answer.body),
-            Format::Json => json::get(answer),
+            Format::Json => self.reply(answer, etcd::RangeResponse::new),
             Format::Fields => fields::get(answer),
             Format::Table => return no_table(),
         })
@@ -124,7 +145,7 @@ impl Printer {
     pub(crate) fn put(&self, answer: &Answer<PutResponse>) -> Printed {
         Ok(match self.format {
             Format::Simple { value_only } => self.simple(value_only).put(&answer.body),
-            Format::Json => json::put(answer),
+            Format::Json => self.reply(answer, etcd::PutResponse::new),
             Format::Fields => fields::put(answer),
             Format::Table => return no_table(),
         })
@@ -133,7 +154,7 @@ impl Printer {
     pub(crate) fn delete(&self, answer: &Answer<DeleteRangeResponse>) -> Printed {
         Ok(match self.format {
             Format::Simple { value_only } => self.simple(value_only).delete(&answer.body),
-            Format::Json => json::delete(answer),
+            Format::Json => self.reply(answer, etcd::DeleteRangeResponse::new),
             Format::Fields => fields::delete(answer),
             Format::Table => return no_table(),
         })
@@ -142,7 +163,7 @@ impl Printer {
     pub(crate) fn txn(&self, answer: &Answer<TxnResponse>) -> Printed {
         Ok(match self.format {
             Format::Simple { value_only } => self.simple(value_only).txn(&answer.body),
-            Format::Json => json::txn(answer),
+            Format::Json => self.reply(answer, etcd::TxnResponse::new),
             Format::Fields => fields::txn(answer),
             Format::Table => return no_table(),
         })
@@ -151,6 +172,13 @@ impl Printer {
     pub(crate) fn watch(&self, news: &WatchNews<'_>) -> Printed {
         Ok(match self.format {
             Format::Simple { value_only } => self.simple(value_only).watch(news),
+            Format::Json if self.is_protobuf => self.message(&etcd::WatchResponse {
+                header: Some((&news.header).into()),
+                events: news.events.iter().cloned().map(etcd::Event::from).collect(),
+                canceled: news.canceled,
+                compact_revision: news.compact_revision,
+                ..etcd::WatchResponse::default()
+            }),
             Format::Json => json::watch(news),
             Format::Fields => fields::watch(news),
             Format::Table => return no_table(),
@@ -160,7 +188,8 @@ impl Printer {
     pub(crate) fn member_list(&self, answer: &Answer<MemberListResponse>) -> Vec<u8> {
         match self.format {
             Format::Simple { .. } => simple::rows(&table::members(&answer.body)),
-            Format::Json => json::members(answer, self.hex),
+            Format::Json if self.hex && !self.is_protobuf => json::members_in_hex(answer),
+            Format::Json => self.reply(answer, etcd::MemberListResponse::new),
             Format::Fields => fields::members(answer),
             Format::Table => table::members(&answer.body).render(),
         }
@@ -186,7 +215,7 @@ impl Printer {
     ) -> Printed {
         self.check_member_change()?;
         Ok(match self.format {
-            Format::Json => json::member_added(answer),
+            Format::Json => self.reply(answer, etcd::MemberAddResponse::new),
             _ => simple::member_added(answer, name, peer_urls),
         })
     }
@@ -199,7 +228,7 @@ impl Printer {
     ) -> Printed {
         self.check_member_change()?;
         Ok(match self.format {
-            Format::Json => json::members(answer, false),
+            Format::Json => self.reply(answer, etcd::MemberListResponse::new),
             _ => simple::member_changed(&answer.header, id, what),
         })
     }
@@ -208,7 +237,7 @@ impl Printer {
         self.check_member_change()?;
         Ok(match self.format {
             // etcd's reply has no header.
-            Format::Json => b"{}\n".to_vec(),
+            Format::Json => self.message(&etcd::EmptyResponse::default()),
             _ => format!("Leadership transferred from {from:x} to {to:x}\n").into_bytes(),
         })
     }
@@ -232,12 +261,23 @@ impl Printer {
         }
     }
 
-    pub(crate) fn status(&self, list: &[At<StatusResponse>]) -> Vec<u8> {
+    /// Formats the status of endpoints. `varvectl` has the columns of etcd 3.6. `etcdctl` says that it
+    /// is of version 3.5, so scripts get the columns of that version.
+    pub(crate) fn status(&self, list: &[At<StatusResponse>], called: Called) -> Vec<u8> {
+        let is_3_5 = called != Called::Varvectl;
+        let mut list = list.to_vec();
+        if is_3_5 {
+            for status in list.iter_mut().map(|at| &mut at.answer.body) {
+                ETCD_VERSION.clone_into(&mut status.version);
+                status.storage_version.clear();
+                status.db_size_quota = 0;
+            }
+        }
         match self.format {
-            Format::Simple { .. } => simple::rows(&table::status(list)),
-            Format::Json => json::status(list),
-            Format::Fields => fields::status(list),
-            Format::Table => table::status(list).render(),
+            Format::Simple { .. } => simple::rows(&table::status(&list, is_3_5)),
+            Format::Json => json::status(&list, is_3_5),
+            Format::Fields => fields::status(&list, is_3_5),
+            Format::Table => table::status(&list, is_3_5).render(),
         }
     }
 
@@ -273,7 +313,7 @@ impl Printer {
     pub(crate) fn alarm(&self, answer: &Answer<AlarmResponse>) -> Printed {
         Ok(match self.format {
             Format::Simple { .. } => simple::alarm(&answer.body),
-            Format::Json => json::alarm(answer),
+            Format::Json => self.reply(answer, etcd::AlarmResponse::new),
             Format::Fields => fields::alarm(answer),
             Format::Table => return no_table(),
         })
@@ -292,7 +332,7 @@ impl Printer {
     pub(crate) fn done(&self, header: &ResponseHeader, text: impl Into<Vec<u8>>) -> Printed {
         Ok(match self.format {
             Format::Simple { .. } => text.into(),
-            Format::Json => json::header(header),
+            Format::Json => self.message(&etcd::EmptyResponse::new(header, Empty)),
             Format::Fields => fields::header(header),
             Format::Table => return no_table(),
         })
@@ -333,7 +373,7 @@ impl Printer {
     pub(crate) fn auth_status(&self, answer: &Answer<AuthStatusResponse>) -> Printed {
         Ok(match self.format {
             Format::Simple { .. } => simple::auth_status(answer.body),
-            Format::Json => json::auth_status(answer),
+            Format::Json => self.reply(answer, etcd::AuthStatusResponse::new),
             Format::Fields => return no_fields(),
             Format::Table => return no_table(),
         })
@@ -342,7 +382,7 @@ impl Printer {
     pub(crate) fn users(&self, answer: &Answer<NamesResponse>) -> Printed {
         Ok(match self.format {
             Format::Simple { .. } => simple::names(&answer.body),
-            Format::Json => json::users(answer),
+            Format::Json => self.reply(answer, etcd::UserListResponse::new),
             Format::Fields => return no_fields(),
             Format::Table => return no_table(),
         })
@@ -352,7 +392,7 @@ impl Printer {
     pub(crate) fn user(&self, name: &str, answer: &Answer<NamesResponse>) -> Printed {
         Ok(match self.format {
             Format::Simple { .. } => simple::user(name, &answer.body),
-            Format::Json => json::roles(answer),
+            Format::Json => self.reply(answer, etcd::RoleListResponse::new),
             Format::Fields => return no_fields(),
             Format::Table => return no_table(),
         })
@@ -361,7 +401,7 @@ impl Printer {
     pub(crate) fn roles(&self, answer: &Answer<NamesResponse>) -> Printed {
         Ok(match self.format {
             Format::Simple { .. } => simple::names(&answer.body),
-            Format::Json => json::roles(answer),
+            Format::Json => self.reply(answer, etcd::RoleListResponse::new),
             Format::Fields => fields::roles(answer),
             Format::Table => return no_table(),
         })
@@ -371,7 +411,7 @@ impl Printer {
     pub(crate) fn role(&self, name: &str, answer: &Answer<RoleResponse>) -> Printed {
         Ok(match self.format {
             Format::Simple { .. } => simple::role(name, &answer.body),
-            Format::Json => json::role(answer),
+            Format::Json => self.reply(answer, etcd::RoleGetResponse::new),
             Format::Fields => fields::role(answer),
             Format::Table => return no_table(),
         })

@@ -11,7 +11,7 @@ const CELL_WIDTH: usize = 30;
 
 /// A table with centred headings and right-aligned cells.
 pub(super) struct Table {
-    headings: &'static [&'static str],
+    headings: Vec<&'static str>,
     pub(super) rows: Vec<Vec<String>>,
 }
 
@@ -31,7 +31,7 @@ pub(super) fn members(list: &MemberListResponse) -> Table {
         ]
     });
     Table {
-        headings: &[
+        headings: vec![
             "ID",
             "STATUS",
             "NAME",
@@ -53,12 +53,15 @@ pub(super) fn health(list: &[Health]) -> Table {
         ]
     });
     Table {
-        headings: &["ENDPOINT", "HEALTH", "TOOK", "ERROR"],
+        headings: vec!["ENDPOINT", "HEALTH", "TOOK", "ERROR"],
         rows: rows.collect(),
     }
 }
 
-pub(super) fn status(list: &[At<StatusResponse>]) -> Table {
+/// The positions of the columns of [`status`] that etcd 3.5 does not have.
+const NEW_IN_3_6: [usize; 6] = [3, 5, 6, 7, 14, 15];
+
+pub(super) fn status(list: &[At<StatusResponse>], is_3_5: bool) -> Table {
     let rows = list.iter().map(|At { endpoint, answer }| {
         let status = &answer.body;
         vec![
@@ -84,8 +87,8 @@ pub(super) fn status(list: &[At<StatusResponse>]) -> Table {
             false.to_string(),
         ]
     });
-    Table {
-        headings: &[
+    let mut table = Table {
+        headings: vec![
             "ENDPOINT",
             "ID",
             "VERSION",
@@ -104,7 +107,16 @@ pub(super) fn status(list: &[At<StatusResponse>]) -> Table {
             "DOWNGRADE ENABLED",
         ],
         rows: rows.collect(),
+    };
+    if is_3_5 {
+        for column in NEW_IN_3_6.into_iter().rev() {
+            table.headings.remove(column);
+            for row in &mut table.rows {
+                row.remove(column);
+            }
+        }
     }
+    table
 }
 
 pub(super) fn hash_kv(list: &[At<HashKvResponse>]) -> Table {
@@ -112,7 +124,7 @@ pub(super) fn hash_kv(list: &[At<HashKvResponse>]) -> Table {
         .iter()
         .map(|At { endpoint, answer }| vec![endpoint.clone(), answer.body.hash32().to_string()]);
     Table {
-        headings: &["ENDPOINT", "HASH"],
+        headings: vec!["ENDPOINT", "HASH"],
         rows: rows.collect(),
     }
 }
@@ -126,7 +138,7 @@ pub(super) fn space(lines: &[SpaceLine], hex: bool) -> Table {
         ]
     });
     Table {
-        headings: &["NAME", "KEYS", "BYTES"],
+        headings: vec!["NAME", "KEYS", "BYTES"],
         rows: rows.collect(),
     }
 }
@@ -142,7 +154,7 @@ pub(super) fn history(versions: &[KeyVersion], hex: bool) -> Table {
         ]
     });
     Table {
-        headings: &["REVISION", "TIME", "TYPE", "VERSION", "VALUE"],
+        headings: vec!["REVISION", "TIME", "TYPE", "VERSION", "VALUE"],
         rows: rows.collect(),
     }
 }
@@ -164,8 +176,8 @@ pub(super) fn snapshot_status(status: &SnapshotStatus) -> Table {
     row.extend(status.since.map(|since| since.to_string()));
     Table {
         headings: match status.since {
-            None => &["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE"],
-            Some(_) => &["HASH", "REVISION", "CHANGES", "TOTAL SIZE", "SINCE"],
+            None => vec!["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE"],
+            Some(_) => vec!["HASH", "REVISION", "CHANGES", "TOTAL SIZE", "SINCE"],
         },
         rows: vec![row],
     }
@@ -298,7 +310,10 @@ mod tests {
 +----------+----+---------+-----------------+---------+--------+-----------------------+-------+-----------+------------+-----------+------------+--------------------+--------+--------------------------+-------------------+
 +----------+----+---------+-----------------+---------+--------+-----------------------+-------+-----------+------------+-----------+------------+--------------------+--------+--------------------------+-------------------+
 ";
-        assert_eq!(String::from_utf8(status(&[]).render()).unwrap(), expected);
+        assert_eq!(
+            String::from_utf8(status(&[], false).render()).unwrap(),
+            expected
+        );
     }
 
     #[test]

@@ -16,7 +16,10 @@ use crate::tls::path;
     name = "varvectl",
     disable_version_flag = true,
     args_override_self = true,
-    arg_required_else_help = true
+    arg_required_else_help = true,
+    // The headings of etcdctl.
+    help_template = "{about}\n\nUSAGE:\n  {usage}\n\nCOMMANDS:\n{subcommands}\n\n\
+        GLOBAL OPTIONS:\n{options}"
 )]
 pub(super) struct OldCli {
     #[command(flatten)]

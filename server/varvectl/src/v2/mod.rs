@@ -16,11 +16,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::{CommandFactory, Parser};
-use varve_client::http::HttpClient;
+use varve_client::http::{HttpClient, Method, url_at};
 use varve_client::tls::{Connector, TlsFiles};
 use varve_client::{SrvLookup, V2Client, V2Error, V2Response};
 
 use self::cli::{Global, OldCli, OldCommand};
+use crate::commands::quorum;
 use crate::failure::{EXIT_ERROR, Failure};
 use crate::output::{to_stderr, to_stdout};
 use crate::password::ask;
@@ -87,16 +88,30 @@ pub(crate) fn main(arguments: Vec<OsString>) -> Result<(), Failure> {
 
 async fn run(cli: OldCli) -> Result<(), Failure> {
     let session = Session::new(cli.global)?;
-    match cli.command {
-        OldCommand::Backup(args) => backup::run(&args, &session).await,
-        OldCommand::ClusterHealth(args) => health::run(&args, &session).await,
-        OldCommand::Watch(args) => watch::run(&args, &session).await,
-        OldCommand::ExecWatch(args) => watch::exec(&args, &session).await,
-        OldCommand::Member(args) => members::run(&args.command, &session).await,
-        OldCommand::Auth(args) => users::auth(&args.command, &session).await,
-        OldCommand::User(args) => users::user(&args.command, &session).await,
-        OldCommand::Role(args) => users::role(&args.command, &session).await,
-        command => keys::run(&command, &session).await,
+    match dispatch(cli.command, &session).await {
+        Err(failure) if failure.is_unanswered => {
+            let send = async |endpoint: &str, (method, path): (Method, &str)| {
+                let (http, url) = (session.http(), url_at(endpoint, path));
+                http.send(method, &url, "", String::new()).await.ok()
+            };
+            let endpoints = session.endpoints().await.unwrap_or_default();
+            Err(quorum::explain(failure, &endpoints, send).await)
+        }
+        outcome => outcome,
+    }
+}
+
+async fn dispatch(command: OldCommand, session: &Session) -> Result<(), Failure> {
+    match command {
+        OldCommand::Backup(args) => backup::run(&args, session).await,
+        OldCommand::ClusterHealth(args) => health::run(&args, session).await,
+        OldCommand::Watch(args) => watch::run(&args, session).await,
+        OldCommand::ExecWatch(args) => watch::exec(&args, session).await,
+        OldCommand::Member(args) => members::run(&args.command, session).await,
+        OldCommand::Auth(args) => users::auth(&args.command, session).await,
+        OldCommand::User(args) => users::user(&args.command, session).await,
+        OldCommand::Role(args) => users::role(&args.command, session).await,
+        command => keys::run(&command, session).await,
     }
 }
 
@@ -236,7 +251,7 @@ impl Session {
     /// Waits for a command at most for `--total-timeout`.
     async fn limited<T>(&self, command: impl Future<Output = T>) -> Result<T, Failure> {
         let limited = tokio::time::timeout(self.global.total_timeout, command);
-        let late = |_| Failure::new(EXIT_SERVER_ERROR, " context deadline exceeded");
+        let late = |_| Failure::new(EXIT_SERVER_ERROR, " context deadline exceeded").unanswered();
         limited.await.map_err(late)
     }
 
@@ -279,6 +294,7 @@ fn failure(code: i32, error: &V2Error) -> Failure {
             text += &format!("\nerror #{at}: {reason}");
         }
         text.push('\n');
+        return Failure::new(code, text).unanswered();
     }
     Failure::new(code, text)
 }

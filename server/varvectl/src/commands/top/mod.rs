@@ -1,20 +1,21 @@
 //! `top`: what the web console shows, in a terminal.
 
-mod load;
+mod keyboard;
 mod screen;
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
-use varve_client::http::Method;
 use varve_client::{Client, ClientError};
 use varve_protocol::{SpaceLine, SpaceRequest, WatchRequest};
-use varve_types::EventKind;
+use varve_types::{EventKind, counted};
 
-use self::load::{Load, READS, Traffic, WRITES};
+use self::keyboard::Keyboard;
 use self::screen::{Screen, sparkline, time};
 use super::http;
+use super::load::{self, Load, READS, Traffic, WRITES};
+use super::signals::{Signals, ended_by};
 use crate::cli::switches;
 use crate::failure::{EXIT_ERROR, Failure};
 use crate::go_format::{parse_duration, size};
@@ -42,7 +43,24 @@ switches! {
 }
 
 pub(super) async fn run(args: &TopArgs, settings: &Settings) -> Result<(), Failure> {
+    // This may ask for a password, so it comes before the keyboard is taken.
     let client = settings.client()?;
+    let mut signals = Signals::catch()?;
+    let keyboard = (!args.once).then(Keyboard::take).flatten();
+    let quit = async {
+        match &keyboard {
+            Some(keyboard) => keyboard.quit().await,
+            None => std::future::pending().await,
+        }
+    };
+    tokio::select! {
+        shown = show(args, settings, &client) => shown,
+        signal = signals.next() => Err(ended_by(signal)),
+        () = quit => Ok(()),
+    }
+}
+
+async fn show(args: &TopArgs, settings: &Settings, client: &Client) -> Result<(), Failure> {
     let mut before = ask(settings).await?;
     let mut sparks = [VecDeque::new(), VecDeque::new()];
     let mut screen = Screen::default();
@@ -52,7 +70,7 @@ pub(super) async fn run(args: &TopArgs, settings: &Settings) -> Result<(), Failu
             Ok(after) => {
                 overview(&mut screen, &before, &after, &mut sparks);
                 problems(&mut screen, &after);
-                keys(&mut screen, &client, &after).await;
+                keys(&mut screen, client, &after).await;
                 before = after;
             }
             Err(error) if args.once => return Err(error),
@@ -69,8 +87,7 @@ pub(super) async fn run(args: &TopArgs, settings: &Settings) -> Result<(), Failu
 async fn ask(settings: &Settings) -> Result<Load, Failure> {
     let mut failure = Failure::bad_args("no endpoint is given");
     for endpoint in &settings.endpoints {
-        let request = (Method::POST, "/v3/varve/load");
-        match http::send(settings, endpoint, request, "").await {
+        match http::send(settings, endpoint, load::REQUEST, "").await {
             Ok(reply) if reply.status == 200 => return Load::parse(&reply.body),
             Ok(reply) => {
                 let text = load::error_in(&reply.body);
@@ -198,7 +215,7 @@ async fn keys(screen: &mut Screen, client: &Client, load: &Load) {
     }
     if let Ok(leases) = client.lease_list().await {
         screen.line(String::new());
-        screen.line(format!("{} leases", leases.body.ids.len()));
+        screen.line(counted(leases.body.ids.len(), "lease"));
     }
     let changes = changes(
         client,

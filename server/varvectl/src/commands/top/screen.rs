@@ -8,6 +8,9 @@ use rustix::termios::tcgetwinsize;
 use crate::failure::Failure;
 use crate::output::to_stdout;
 
+/// The most characters of a cell. The tables with keys then fit into 80 columns.
+const CELL_WIDTH: usize = 56;
+
 /// The lines of one update.
 #[derive(Debug, Default)]
 pub(super) struct Screen {
@@ -29,7 +32,8 @@ impl Screen {
 
     /// Adds a table whose first row has the headings. The first `left` columns and a last one
     /// without a heading are aligned to the left.
-    pub(super) fn table(&mut self, left: usize, rows: Vec<Vec<String>>) {
+    pub(super) fn table(&mut self, left: usize, mut rows: Vec<Vec<String>>) {
+        rows.iter_mut().flatten().for_each(shorten);
         let width = |column: usize| {
             let cells = rows.iter().filter_map(|row| row.get(column));
             cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
@@ -81,6 +85,15 @@ impl Screen {
     }
 }
 
+/// Cuts the middle out of a long text, because keys often differ only at their ends.
+fn shorten(text: &mut String) {
+    let starts: Vec<_> = text.char_indices().map(|(at, _)| at).collect();
+    if starts.len() > CELL_WIDTH {
+        let kept = CELL_WIDTH / 2;
+        text.replace_range(starts[kept]..starts[starts.len() - kept + 1], "…");
+    }
+}
+
 /// Formats microseconds.
 pub(super) fn time(us: Option<f64>) -> String {
     match us {
@@ -121,6 +134,9 @@ mod tests {
 
     #[test]
     fn values_are_short() {
+        let mut key = format!("a{}z", "é".repeat(900));
+        shorten(&mut key);
+        assert_eq!(key, format!("a{}…{}z", "é".repeat(27), "é".repeat(26)));
         assert_eq!(
             [None, Some(350.0), Some(1.8e3), Some(2e6)].map(time),
             ["-", "350 µs", "1.8 ms", "2.0 s"]

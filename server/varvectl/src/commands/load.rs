@@ -3,9 +3,12 @@
 use std::iter::Sum;
 
 use serde_json::Value;
+use varve_client::http::Method;
 
 use crate::failure::{EXIT_ERROR, Failure};
 
+/// The request for the load.
+pub(super) const REQUEST: (Method, &str) = (Method::POST, "/v3/varve/load");
 /// The kinds of requests that write.
 pub(super) const WRITES: &[&str] = &["put", "delete_range", "txn"];
 /// The kinds of requests that read.
@@ -34,6 +37,14 @@ fn numbers(list: &Value) -> Vec<u64> {
 /// Returns a member's name.
 pub(super) fn name(member: &Value) -> &str {
     member["name"].as_str().unwrap_or("(not started)")
+}
+
+/// Returns whether a member answers, as a sentence.
+pub(super) fn presence(member: &Value) -> String {
+    match member["unreachable"].as_str() {
+        Some(why) => format!("{} does not answer: {why}", name(member)),
+        None => format!("{} answers", name(member)),
+    }
 }
 
 /// Returns the message of a refused request.
@@ -147,12 +158,12 @@ impl Load {
     pub(super) fn problems(&self) -> Vec<(String, String)> {
         let mut problems = Vec::new();
         for member in &self.members {
-            if let Some(why) = member["unreachable"].as_str() {
+            if member["unreachable"].is_string() {
                 let remedy = format!(
-                    "start it again; if it is lost for good: varvectl member remove {:x}",
+                    "wait if it restarts, or start it; if it is lost for good: varvectl member remove {:x}",
                     number(member, "ID")
                 );
-                problems.push((format!("{} does not answer: {why}", name(member)), remedy));
+                problems.push((presence(member), remedy));
             }
             for error in member["errors"].as_array().into_iter().flatten() {
                 let error = error.as_str().unwrap_or_default().trim().to_owned();

@@ -1,0 +1,53 @@
+//! Finds out whether a command has failed for lack of a leader.
+
+use std::time::Duration;
+
+use tokio::time::timeout;
+use varve_client::http::{HttpReply, Method};
+use varve_types::ApiError;
+
+use super::load::{self, Load};
+use crate::failure::Failure;
+
+/// How long an endpoint may take. It waits a second for the other members.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// Adds a list of the members to a failure if an endpoint has no leader. The error itself stays,
+/// because it tells whether a write may still take effect. `send` sends a request to an endpoint.
+pub(crate) async fn explain(
+    mut failure: Failure,
+    endpoints: &[String],
+    send: impl AsyncFn(&str, (Method, &str)) -> Option<HttpReply>,
+) -> Failure {
+    let ask = async |endpoint: &str, request: (Method, &str)| {
+        timeout(PATIENCE, send(endpoint, request)).await.ok()?
+    };
+    let (mut lines, mut leaderless) = (Vec::new(), None);
+    for endpoint in endpoints {
+        let Some(health) = ask(endpoint, (Method::GET, "/health")).await else {
+            lines.push(format!("{endpoint} does not answer"));
+            continue;
+        };
+        lines.push(format!("{endpoint} answers"));
+        if String::from_utf8_lossy(&health.body).contains("RAFT NO LEADER") {
+            leaderless = Some(endpoint);
+        }
+    }
+    let Some(endpoint) = leaderless else {
+        return failure;
+    };
+    // If this needs a login, it needs a leader too. Then only the endpoints are listed.
+    if let Some(reply) = ask(endpoint, load::REQUEST).await
+        && reply.status == 200
+        && let Ok(load) = Load::parse(&reply.body)
+    {
+        lines = load.members().iter().map(load::presence).collect();
+    }
+    let cause = failure.hint.map(|cause| cause + "\n").unwrap_or_default();
+    failure.hint = Some(format!(
+        "{cause}{}: more than half of the members must run and reach each other\n  {}",
+        ApiError::NoLeader,
+        lines.join("\n  ")
+    ));
+    failure
+}
