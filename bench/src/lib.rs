@@ -10,6 +10,7 @@
 //! - `growth` measures stores of several sizes, and the bytes that their disk writes.
 //! - `interference` measures a small, steady load beside big jobs. `ballast` has their keys.
 //! - `paper` runs the commands of a page in `papers/`, and compares old and new figures.
+//! - [`plot`] draws curves and bars with error bars, as SVG and PDF.
 //! - `generator` makes the load, checks every answer, and reads everything back at the end.
 //! - `target` speaks the protocols of the systems under test, and `peers` starts those that are not
 //!   Varve.
@@ -32,6 +33,7 @@ mod load;
 mod new_engine;
 mod paper;
 mod peers;
+pub mod plot;
 pub mod random;
 mod report;
 mod session;
