@@ -157,7 +157,12 @@ fn the_console_tells_a_new_user_the_next_step() {
     put(member, "-long", &"v".repeat(200_001));
     browser.click("#entries a", "-long");
     browser.wait_for("#key p", "Only the first 200,000 characters");
-    browser.wait_for("#key code", "get --print-value-only --rev=2 -- -long");
+    browser.wait_for("#key code", "get --print-value-only -- -long");
+    put(member, "other", "v");
+    put(member, "-long", "short");
+    browser.wait_for(".version", "Version 2");
+    browser.click(".version", "Version 1");
+    browser.wait_for("#key code", "get --print-value-only --rev=3 -- -long");
     browser.press("Escape", 27);
 
     cluster.members[2].kill();

@@ -174,6 +174,8 @@ function showKey(versions) {
     h('span.soft', null, `revision ${whole(version.mod_revision)}`));
   const lives = newest && newest.type !== 'DELETE';
   const shown = versions[at];
+  // The revision that wrote a version may be compacted, so this names its last one.
+  const when = at ? [`--rev=${versions[at - 1].mod_revision - 1}`] : [];
   show('key',
     keyTitle(key,
       lives && changeButton('Edit…', () => editor(key, atob(newest.value ?? ''))),
@@ -189,7 +191,7 @@ function showKey(versions) {
         ].filter(Boolean).join(' · ')),
         text.length > MOST_SHOWN && h('div.cut', null,
           h('p', null, `Only the first ${whole(MOST_SHOWN)} characters are shown. This prints the whole value:`),
-          copyable(command('get', '--print-value-only', `--rev=${shown.mod_revision}`, ...operands(key)))),
+          copyable(command('get', '--print-value-only', ...when, ...operands(key)))),
         shown.type === 'DELETE'
           ? h('p.soft', null, 'This revision deleted the key.')
           : h('pre', null, linesOf(text).map((line) => h(`span${isNew(line) ? '.new' : ''}`, null, `${line}\n`))),
