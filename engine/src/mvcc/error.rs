@@ -34,7 +34,7 @@ pub enum MvccError {
     },
     /// A newer version, or one between two releases, wrote the data.
     #[error(
-        "{what} has format {found}, but this version of varve reads formats 1 and 3; nothing was \
+        "{what} has format {found}, which this version of varve does not read; nothing was \
          changed: use the version that wrote it, or a newer one"
     )]
     Format {

@@ -129,6 +129,7 @@ impl Writer<'_> {
         if self.delete_range(what, false, budget)?.deleted > 0 {
             return Ok(true);
         }
+        self.settle(key)?;
         let modified = self.next_revision();
         let Scratch { record, change, .. } = &mut *self.scratch;
         record.clear();

@@ -47,7 +47,7 @@ fn lease_key(id: i64) -> [u8; 8] {
     (id as u64).to_be_bytes()
 }
 
-fn leased_key(id: i64, key: &[u8]) -> Vec<u8> {
+pub(super) fn leased_key(id: i64, key: &[u8]) -> Vec<u8> {
     [&lease_key(id), key].concat()
 }
 

@@ -24,6 +24,9 @@
 //!   in the LOG entry of the change that replaced it.
 //! - The state hash is the sum of the hashes of all records in LATEST.
 //!
+//! A large deletion takes effect at once, but its entries are written later. Until then the store
+//! reads its trees through a mask, and the invariants hold for the masked trees.
+//!
 //! A compaction takes effect at once for readers. The history below it is removed later, in
 //! small steps, so members may store different amounts of it but answer alike. A member keeps
 //! history as long as one of its readers needs it ([`Store::keep_from`]).
@@ -31,6 +34,7 @@
 mod budget;
 mod check;
 mod compaction;
+mod deletion;
 mod error;
 mod events;
 mod hash;
@@ -63,6 +67,7 @@ mod tests;
 use crate::backend::TreeId;
 
 pub use check::MvccReport;
+pub use deletion::{DeletionLimits, announcement};
 pub use error::{MvccError, Result};
 pub use events::{EventBatch, LiveEvents};
 pub use keys::Revision;

@@ -83,6 +83,16 @@ impl CompactBudget {
         self.displaced() >= MAX_STEP_ENTRIES / 4
     }
 
+    /// Returns a budget that writes deleted keys out twice as fast as changes of this number and
+    /// size can put new ones.
+    pub(super) fn of_sweep(changes: usize, put_bytes: u64) -> Self {
+        let usual = Self::default();
+        Self {
+            entries: (2 * changes).clamp(usual.entries, MAX_STEP_ENTRIES),
+            bytes: (2 * put_bytes).clamp(usual.bytes as u64, 1 << 28) as usize,
+        }
+    }
+
     /// Returns a budget that removes twice as much as this, but at least the default, and
     /// not so much that commands would have to wait long.
     pub(super) fn doubled(self) -> Self {

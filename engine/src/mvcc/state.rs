@@ -10,6 +10,8 @@ use super::usage::Usage;
 use crate::backend::{Batch, Read};
 
 const FORMAT: u8 = 3;
+/// The format of a store with pieces of a deletion. Versions that do not know them refuse it.
+const FORMAT_WITH_PIECES: u8 = 4;
 const STATE_BYTES: usize = 1 + 8 + 8 + 16 + 16 + 3 * 8;
 
 /// Revisions, hashes and size of the store.
@@ -31,6 +33,8 @@ pub(super) struct MvccState {
     /// The time of the newest mark in TIMES. It differs between members and is not part of the
     /// record.
     pub(super) last_mark: i64,
+    /// Whether there may be pieces of a [`super::deletion`]. It differs between members.
+    pub(super) has_pieces: bool,
 }
 
 impl Default for MvccState {
@@ -43,7 +47,16 @@ impl Default for MvccState {
             usage: Usage::default(),
             pruned: Revision::default(),
             last_mark: 0,
+            has_pieces: false,
         }
+    }
+}
+
+/// Returns a stored record as it will be once all pieces are written out.
+pub(super) fn without_pieces(record: &[u8]) -> Vec<u8> {
+    match record {
+        [FORMAT_WITH_PIECES, fields @ ..] => [&[FORMAT], fields].concat(),
+        _ => record.to_vec(),
     }
 }
 
@@ -61,7 +74,8 @@ impl MvccState {
         let Some(bytes) = read.get(META, STATE)? else {
             return Ok(Self::default());
         };
-        let mut state = Self::decode(&bytes)?;
+        let mut state = Self::decode(&without_pieces(&bytes))?;
+        state.has_pieces = bytes.first() == Some(&FORMAT_WITH_PIECES);
         if let Some(bytes) = read.get(META, PRUNED)? {
             state.pruned = Revision::from_log_key(&bytes)
                 .ok_or_else(|| MvccError::damaged(META, PRUNED, "not a revision"))?;
@@ -116,8 +130,12 @@ impl MvccState {
 
     /// Writes the parts that differ from `before`.
     pub(super) fn store(&self, before: &Self, batch: &mut dyn Batch) -> Result<()> {
-        if self.encode() != before.encode() {
-            batch.put(META, STATE, &self.encode())?;
+        let mut record = self.encode();
+        if record != before.encode() || self.has_pieces != before.has_pieces {
+            if self.has_pieces {
+                record[0] = FORMAT_WITH_PIECES;
+            }
+            batch.put(META, STATE, &record)?;
         }
         if self.pruned != before.pruned {
             batch.put(META, PRUNED, &self.pruned.log_key())?;

@@ -11,6 +11,7 @@ use varve_types::{
 
 use super::check::MvccReport;
 use super::compaction;
+use super::deletion::{DeletionLimits, MaskedBatch, Survey};
 use super::error::{MvccError, Result};
 use super::events::{EventCollector, LiveEvents};
 use super::keys::{MEMBER, RESERVED, Revision, numbered};
@@ -85,8 +86,12 @@ pub struct Store {
     state: MvccState,
     newest: Arc<ArcSwap<View>>,
     scratch: Scratch,
+    survey: Survey,
+    limits: DeletionLimits,
     /// History added since the last [`Store::tidy`].
     added: CompactBudget,
+    /// Bytes of the keys and values that were put since then.
+    put_bytes: u64,
     /// The oldest revision that a reader needs.
     needed: i64,
     /// Changes that compaction has removed.
@@ -107,7 +112,10 @@ impl Store {
             state,
             newest: Arc::new(ArcSwap::from_pointee(view)),
             scratch: Scratch::default(),
+            survey: Survey::default(),
+            limits: DeletionLimits::default(),
             added: CompactBudget::NONE,
+            put_bytes: 0,
             needed: i64::MAX,
             removed: 0,
         })
@@ -130,8 +138,22 @@ impl Store {
         self.newest.load_full()
     }
 
+    /// Sets how the work of later deletions is divided.
+    pub fn limit_deletions(&mut self, limits: DeletionLimits) {
+        self.limits = limits;
+    }
+
+    /// Whether [`Store::tidy`] has yet to read the keys of a deletion with an
+    /// [`announcement`](super::announcement). Afterwards the deletion takes little time.
+    pub fn survey_pending(&self) -> bool {
+        self.survey.is_pending()
+    }
+
     /// Whether [`WriteTxn::compact_step`] has work to do.
     pub fn compaction_pending(&self) -> bool {
+        if self.state.has_pieces {
+            return true;
+        }
         let is_kept = || {
             let oldest = compaction::oldest_change(self.view().read());
             // After an error the step reports it.
@@ -157,15 +179,26 @@ impl Store {
         self.added.is_large() && self.state.compaction_pending()
     }
 
-    /// Does one step of background work in a batch of its own: it removes compacted
-    /// history, or gives free space back to the file system. Returns whether there may be
-    /// more to do.
+    /// Does one step of background work in a batch of its own: it prepares or completes a
+    /// large deletion, removes compacted history, or gives free space back to the file system.
+    /// Returns whether there may be more to do.
     ///
     /// The caller calls it after every few batches of commands. A step removes more
     /// history than these batches added, so history stays bounded under load. `idle` says
     /// that no command came for a while.
     pub fn tidy(&mut self, upkeep: &mut Upkeep, now: Instant, idle: bool) -> Result<bool> {
-        let budget = std::mem::replace(&mut self.added, CompactBudget::NONE).doubled();
+        let added = std::mem::replace(&mut self.added, CompactBudget::NONE);
+        let put_bytes = std::mem::take(&mut self.put_bytes);
+        self.survey.expire(now);
+        if self.survey.is_pending() {
+            let stored = self.backend.snapshot()?;
+            self.survey.step(&*stored, self.limits, now)?;
+            return Ok(true);
+        }
+        let budget = match self.state.has_pieces {
+            true => CompactBudget::of_sweep(added.entries, put_bytes),
+            false => added.doubled(),
+        };
         let is_compacting = self.compaction_pending();
         if !is_compacting && !upkeep.is_vacuum_on(&*self.backend, now, idle) {
             return Ok(false);
@@ -186,12 +219,14 @@ impl Store {
     /// changes.
     pub fn begin(&mut self, options: BatchOptions) -> Result<WriteTxn<'_>> {
         let writer = Writer {
-            batch: self.backend.begin()?,
+            batch: MaskedBatch::new(self.backend.begin()?, self.state.has_pieces),
             state: self.state,
             scratch: &mut self.scratch,
             collector: options
                 .collect_events
                 .then(|| EventCollector::new(options.max_event_bytes)),
+            survey: std::mem::take(&mut self.survey),
+            limits: self.limits,
             changes: 0,
             added: CompactBudget::NONE,
             leases: Vec::new(),
@@ -201,9 +236,11 @@ impl Store {
         Ok(WriteTxn {
             writer,
             published: &mut self.state,
+            survey: &mut self.survey,
             backend: &*self.backend,
             newest: &self.newest,
             added: &mut self.added,
+            put_bytes: &mut self.put_bytes,
             needed: self.needed,
             removed: &mut self.removed,
             time: options.time,
@@ -225,9 +262,12 @@ impl Store {
 pub struct WriteTxn<'s> {
     pub(super) writer: Writer<'s>,
     published: &'s mut MvccState,
+    /// Gets the survey back if the batch is published.
+    survey: &'s mut Survey,
     backend: &'s dyn Backend,
     newest: &'s ArcSwap<View>,
     added: &'s mut CompactBudget,
+    put_bytes: &'s mut u64,
     needed: i64,
     removed: &'s mut u64,
     time: Option<i64>,
@@ -352,7 +392,10 @@ impl WriteTxn<'_> {
                     writer.delete_range((delete.range(), delete.action), delete.prev_kv, budget)?;
                 CommandResponse::DeleteRange(response)
             }
-            Command::Txn(request) => CommandResponse::Txn(txn::apply(writer, request, budget)?),
+            Command::Txn(request) => {
+                writer.survey.note(request);
+                CommandResponse::Txn(txn::apply(writer, request, budget)?)
+            }
             Command::Compaction(request) => {
                 compaction::compact(&*writer.batch, &mut writer.state, request.revision)?;
                 CommandResponse::Compaction
@@ -400,8 +443,13 @@ impl WriteTxn<'_> {
         lease::key_from(&*self.writer.batch, id, from)
     }
 
-    /// Removes some compacted history. Returns whether there is more.
+    /// Removes some compacted history, or first writes some entries that a large deletion has left
+    /// for later. Returns whether there is more to do.
     pub fn compact_step(&mut self, budget: CompactBudget) -> Result<bool> {
+        if self.writer.batch.is_on {
+            self.writer.sweep(budget.into())?;
+            return Ok(self.writer.batch.is_on || self.writer.state.compaction_pending());
+        }
         let Writer { batch, state, .. } = &mut self.writer;
         let step = compaction::step(&mut **batch, state, self.needed, budget)?;
         *self.removed += step.removed;
@@ -420,6 +468,7 @@ impl WriteTxn<'_> {
             mut batch,
             mut state,
             collector,
+            survey,
             added,
             leases,
             put_bytes,
@@ -433,11 +482,14 @@ impl WriteTxn<'_> {
             Mark { revision, time }.store(&mut *batch)?;
             state.last_mark = time;
         }
+        state.has_pieces = batch.is_on;
         state.store(self.published, &mut *batch)?;
         batch.publish(applied)?;
+        *self.survey = survey;
         let before = std::mem::replace(self.published, state);
         self.added.entries += added.entries;
         self.added.bytes += added.bytes;
+        *self.put_bytes += put_bytes;
         let view = Arc::new(View::new(self.backend.snapshot()?, state));
         self.newest.store(Arc::clone(&view));
         let events = collector.map(EventCollector::finish);

@@ -10,6 +10,7 @@ use varve_types::{
 use super::budget::StepBudget;
 use super::check::{self, MvccReport};
 use super::compaction::oldest_change;
+use super::deletion::Mask;
 use super::error::Result;
 use super::events::{self, Replay};
 use super::history::{decode, key_value, newest_change, range_sums, version_at};
@@ -41,6 +42,10 @@ pub struct View {
 
 impl View {
     pub(super) fn new(snapshot: Arc<dyn Snapshot>, state: MvccState) -> Self {
+        let snapshot = match state.has_pieces {
+            true => Arc::new(Mask(snapshot)),
+            false => snapshot,
+        };
         Self { snapshot, state }
     }
 

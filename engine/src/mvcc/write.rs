@@ -1,4 +1,4 @@
-//! The two changes that every write consists of: one key is put, one key is deleted.
+//! The writer, and how it puts a key. [`super::deletion`] has the other kind of change.
 //!
 //! A put reads the record of the key, copies it to the new LOG entry, and writes the new
 //! record in its place. This costs one descent in LATEST and one append to LOG, and short
@@ -6,14 +6,13 @@
 //! value is neither read nor copied: LOG takes over its pages. A put reads DEAD only if
 //! the key is not live.
 
-use std::ops::{Bound, ControlFlow};
+use varve_types::{Action, ApiError, KeyValue, NodePut, PutRequest};
 
-use varve_types::{Action, ApiError, DeleteRangeResponse, KeyRange, KeyValue, NodePut, PutRequest};
-
+use super::deletion::{DeletionBuffer, DeletionLimits, MaskedBatch, Recount, Survey};
 use super::error::{MvccError, Result};
 use super::events::{EventCollector, event_of};
 use super::hash::{known_hash, record_hash, stores_hash};
-use super::history::{bounds_after, decode, has_metadata, scan, whole_unless};
+use super::history::{decode, has_metadata, whole_unless};
 use super::keys::Revision;
 use super::lease::LeaseChange;
 use super::options::CompactBudget;
@@ -22,57 +21,14 @@ use super::reply::ReplyBudget;
 use super::state::MvccState;
 use super::usage::{Usage, growth_of_put};
 use super::{DEAD, LATEST, LOG};
-use crate::backend::{Batch, Bounds, Direction, Keep, Peek};
+use crate::backend::{Batch, Keep, Peek};
 
 /// Buffers that are reused for every write.
 #[derive(Default)]
 pub(super) struct Scratch {
     pub(super) record: Vec<u8>,
     pub(super) change: Vec<u8>,
-    deletions: DeletionBuffer,
-}
-
-/// Keys to be deleted with their records, copied from a scan.
-#[derive(Default)]
-struct DeletionBuffer {
-    bytes: Vec<u8>,
-    /// For each entry, where its key and its record end.
-    ends: Vec<(usize, usize)>,
-}
-
-/// Most keys of a large deletion that are held at a time.
-const MAX_DELETION_KEYS: usize = 512;
-/// Most bytes of keys and records that are held at a time.
-const MAX_DELETION_BYTES: usize = 1 << 20;
-
-impl DeletionBuffer {
-    fn clear(&mut self) {
-        self.bytes.clear();
-        self.ends.clear();
-    }
-
-    fn push(&mut self, key: &[u8], record: &[u8]) {
-        self.bytes.extend_from_slice(key);
-        let key_end = self.bytes.len();
-        self.bytes.extend_from_slice(record);
-        self.ends.push((key_end, self.bytes.len()));
-    }
-
-    fn is_full(&self) -> bool {
-        self.ends.len() >= MAX_DELETION_KEYS || self.bytes.len() >= MAX_DELETION_BYTES
-    }
-
-    fn iter(&self) -> impl DoubleEndedIterator<Item = (&[u8], &[u8])> {
-        self.ends
-            .iter()
-            .enumerate()
-            .map(|(number, (key_end, end))| {
-                let start = number
-                    .checked_sub(1)
-                    .map_or(0, |before| self.ends[before].1);
-                (&self.bytes[start..*key_end], &self.bytes[*key_end..*end])
-            })
-    }
+    pub(super) deletions: DeletionBuffer,
 }
 
 /// The version of a key that a put replaces.
@@ -141,10 +97,12 @@ pub(super) struct Special {
 
 /// The writing side of an open batch.
 pub(super) struct Writer<'b> {
-    pub(super) batch: Box<dyn Batch + 'b>,
+    pub(super) batch: MaskedBatch<'b>,
     pub(super) state: MvccState,
     pub(super) scratch: &'b mut Scratch,
     pub(super) collector: Option<EventCollector>,
+    pub(super) survey: Survey,
+    pub(super) limits: DeletionLimits,
     /// Number of changes that the current command has made.
     pub(super) changes: u32,
     /// History that the batch has added.
@@ -218,6 +176,22 @@ impl Writer<'_> {
 
     /// Writes a version of a key.
     pub(super) fn put_version(
+        &mut self,
+        put: &PutRequest<'_>,
+        special: Special,
+        budget: &mut ReplyBudget,
+    ) -> Result<Option<KeyValue>> {
+        if !self.batch.is_on && !self.survey.has_tallies() {
+            return self.write_version(put, special, budget);
+        }
+        self.settle(put.key)?;
+        self.recount(put.key, Recount::Remove)?;
+        let prev_kv = self.write_version(put, special, budget)?;
+        self.recount(put.key, Recount::Add)?;
+        Ok(prev_kv)
+    }
+
+    fn write_version(
         &mut self,
         put: &PutRequest<'_>,
         special: Special,
@@ -306,112 +280,5 @@ impl Writer<'_> {
         self.state.hash = hash;
         self.state.usage = usage;
         self.changes += 1;
-    }
-
-    /// Deletes the live keys of `range`.
-    pub(super) fn delete_range(
-        &mut self,
-        (range, action): (KeyRange<'_>, Action),
-        prev_kv: bool,
-        budget: &mut ReplyBudget,
-    ) -> Result<DeleteRangeResponse> {
-        let mut response = DeleteRangeResponse::default();
-        if range.is_empty() {
-            return Ok(response);
-        }
-        let mut deletions = std::mem::take(&mut self.scratch.deletions);
-        let mut done: Option<Vec<u8>> = None;
-        loop {
-            // Starts after the keys that are deleted already. Some engines would visit them.
-            let rest = bounds_after(range.bounds(), Direction::Forward, done.as_deref());
-            self.collect(rest, &mut deletions)?;
-            let (Some((first, _)), Some((last, _))) =
-                (deletions.iter().next(), deletions.iter().next_back())
-            else {
-                break;
-            };
-            for (key, record) in deletions.iter() {
-                response.deleted += 1;
-                let kv = self.log_deletion((key, record), action, prev_kv, budget)?;
-                response.prev_kvs.extend(kv);
-            }
-            let removed = if deletions.ends.len() == 1 {
-                u64::from(self.batch.delete(LATEST, first)?)
-            } else {
-                let bounds = (Bound::Included(first), Bound::Included(last));
-                self.batch.delete_range(LATEST, bounds)?
-            };
-            debug_assert_eq!(removed, deletions.ends.len() as u64, "each has a tombstone");
-            if !deletions.is_full() {
-                break;
-            }
-            done = Some(last.to_vec());
-        }
-        deletions.clear();
-        self.scratch.deletions = deletions;
-        Ok(response)
-    }
-
-    fn collect(&self, bounds: Bounds<'_>, deletions: &mut DeletionBuffer) -> Result<()> {
-        deletions.clear();
-        scan(
-            &*self.batch,
-            LATEST,
-            bounds,
-            Direction::Forward,
-            &mut |key, record| {
-                deletions.push(key, record);
-                Ok(if deletions.is_full() {
-                    ControlFlow::Break(())
-                } else {
-                    ControlFlow::Continue(())
-                })
-            },
-        )
-    }
-
-    /// Writes the tombstone and the LOG entry of a deletion. The caller removes the key
-    /// from LATEST.
-    fn log_deletion(
-        &mut self,
-        (key, old): (&[u8], &[u8]),
-        action: Action,
-        prev_kv: bool,
-        budget: &mut ReplyBudget,
-    ) -> Result<Option<KeyValue>> {
-        let modified = self.next_revision();
-        let Scratch { record, change, .. } = &mut *self.scratch;
-        let replaced = decode(LATEST, key, old)?;
-        record.clear();
-        let tombstone = NewVersion {
-            modified,
-            live: None,
-        };
-        tombstone
-            .encode(Some(&replaced), record)
-            .ok_or_else(|| MvccError::damaged(LATEST, key, "invalid anchors"))?;
-        let hash = self.state.hash.wrapping_sub(known_hash(key, &replaced));
-        let mut usage = self.state.usage;
-        usage.delete(key.len(), replaced.value.len());
-        let what = (ChangeKind::Delete, action);
-        LogEntry::start(what, hash, usage.history, key, change);
-        change.extend_from_slice(old);
-        if let Some(collector) = &mut self.collector {
-            let event = event_of(
-                (ChangeKind::Delete, action),
-                key,
-                modified,
-                None,
-                Some(&replaced),
-            );
-            collector.push(modified.sub, &event);
-        }
-        self.batch.put(DEAD, key, record)?;
-        let log_key = modified.log_key();
-        self.batch.put(LOG, &log_key, change)?;
-        let logged = log_key.len() + change.len();
-        self.count_change(logged, hash, usage);
-        self.move_key(key, replaced.lease, 0)?;
-        Ok(budget.keep(prev_kv, key, Some(&replaced)))
     }
 }

@@ -10,7 +10,7 @@ use varve_engine::backend::memory::Memory;
 use varve_engine::backend::{Applied, Backend};
 use varve_engine::btree::{Btree, Options};
 use varve_engine::disk::{Disk, SimDisk};
-use varve_engine::mvcc::{BatchOptions, CompactBudget, Store, View};
+use varve_engine::mvcc::{BatchOptions, CompactBudget, DeletionLimits, Store, View};
 use varve_engine::wal::{Group, Identity, Lsn, Wal, WalConfig};
 use varve_types::{
     Command, CompactionRequest, Compare, CompareResult, CompareTarget, DeleteRangeRequest,
@@ -185,7 +185,12 @@ impl System {
     pub(crate) fn open(disk: &SimDisk) -> Result<(Self, Arc<View>), Failed> {
         let options = Options { map_bytes: 1 << 24 };
         let backend: Arc<dyn Backend> = Arc::new(Btree::open(disk, Path::new(STORE), options)?);
-        let store = Store::open(backend.clone())?;
+        let mut store = Store::open(backend.clone())?;
+        // Unlike the model, it writes most of a range's deletion out later.
+        store.limit_deletions(DeletionLimits {
+            piece_keys: 3,
+            pieces_at_once: 1,
+        });
         let config = WalConfig {
             segment_bytes: 16 * 4096,
             spare_segments: 1,

@@ -146,6 +146,8 @@ pub(crate) enum ApplyJob {
     Compare { from: u64, mark: Mark },
     /// Answers when compacted history is physically removed.
     AwaitCompaction(Responder<()>),
+    /// Answers when the keys of all announced deletions are read.
+    AwaitSurvey(Responder<()>),
     /// Returns free space to the file system, then answers.
     Vacuum(Responder<()>),
     /// Refuses callers that wait for a vacuum, because it cannot continue.

@@ -25,6 +25,8 @@ const READER_TIME: Duration = Duration::from_secs(1);
 pub(crate) struct Member {
     pub(crate) state_machine: StateMachine,
     shared: Arc<Shared>,
+    /// Callers waiting to propose a large deletion.
+    surveys: Vec<Responder<()>>,
     /// Callers waiting for physical compaction.
     compactions: Vec<Responder<()>>,
     /// Since when compacted history is only kept for readers.
@@ -43,6 +45,7 @@ impl Member {
         Self {
             state_machine,
             shared,
+            surveys: Vec::new(),
             compactions: Vec::new(),
             kept_since: None,
             vacuum: Vec::new(),
@@ -144,6 +147,7 @@ impl Machine for Member {
                 }
                 Some(ApplyJob::Compare { from, mark }) => self.state_machine.compare(from, mark),
                 Some(ApplyJob::AwaitCompaction(responder)) => self.compactions.push(responder),
+                Some(ApplyJob::AwaitSurvey(responder)) => self.surveys.push(responder),
                 Some(ApplyJob::Vacuum(responder)) => self.next_vacuum.push(responder),
                 Some(ApplyJob::RefuseVacuums(error)) => self.refuse_vacuums(error),
                 Some(ApplyJob::Entry(_)) | None => {}
@@ -154,6 +158,11 @@ impl Machine for Member {
     }
 
     fn tidy(&mut self, now: Instant, is_idle: bool) -> Result<bool, RaftError> {
+        if !self.state_machine.survey_pending() {
+            for responder in self.surveys.drain(..) {
+                responder.respond(Ok(()));
+            }
+        }
         let more = match self.state_machine.tidy(now, is_idle) {
             Err(error) if error.is_no_space() => {
                 self.refuse_vacuums(ApiError::NoSpace);

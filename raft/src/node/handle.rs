@@ -98,6 +98,13 @@ impl NodeHandle {
         self.shared.input(Input::ForApplier(job));
     }
 
+    /// Answers once this member is ready for the deletions whose
+    /// [`announcement`](varve_engine::mvcc::announcement) it has applied.
+    pub fn await_survey(&self, responder: Responder<()>) {
+        let job = ApplyJob::AwaitSurvey(responder);
+        self.shared.input(Input::ForApplier(job));
+    }
+
     /// Returns the free space of this member's store to the file system, while reads and writes
     /// continue. Answers when this is done. Space that open views need is not returned.
     pub fn defragment(&self, responder: Responder<()>) {

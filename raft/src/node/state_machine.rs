@@ -437,6 +437,17 @@ impl StateMachine {
         self.store.is_tidy_due()
     }
 
+    /// Returns whether the keys of an announced deletion are still to be read.
+    pub(crate) fn survey_pending(&self) -> bool {
+        self.store.survey_pending()
+    }
+
+    /// Sets how the store divides the work of deletions, until another one replaces it.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn limit_deletions(&mut self, limits: varve_engine::mvcc::DeletionLimits) {
+        self.store.limit_deletions(limits);
+    }
+
     /// Starts to return all free space to the file system.
     pub(crate) fn start_vacuum(&self) {
         self.store.backend().start_vacuum(VacuumExtent::All);
@@ -450,7 +461,8 @@ impl StateMachine {
     /// Makes one step of compaction or vacuum, as [`Store::tidy`].
     pub(crate) fn tidy(&mut self, now: Instant, is_idle: bool) -> Result<bool, RaftError> {
         let view = self.store.view();
-        if view.compaction_pending() {
+        let is_compacted = view.compaction_pending();
+        if is_compacted {
             let mut needed = self.watchers.oldest_needed(view.compacted(), now);
             if needed < view.compacted() {
                 let bytes = self.membership.quota_bytes().max(LEAST_READER_BYTES);
@@ -460,7 +472,7 @@ impl StateMachine {
         }
         drop(view);
         let (is_compacting, removed) = (
-            self.store.compaction_pending(),
+            is_compacted && self.store.compaction_pending(),
             self.store.removed_changes(),
         );
         let started = Instant::now();

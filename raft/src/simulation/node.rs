@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use bytes::Bytes;
-use varve_engine::mvcc::{LiveEvents, View};
+use varve_engine::mvcc::{DeletionLimits, LiveEvents, View};
 use varve_engine::pipeline::{Applier, Next, Task};
 use varve_engine::wal::{LogWriter, WalConfig};
 
@@ -164,7 +164,13 @@ impl Node {
             clock: Box::new(move || clock.load(Ordering::Relaxed)),
             now,
         };
-        let (parts, handle) = Parts::open(config, settings, surroundings)?;
+        let (mut parts, handle) = Parts::open(config, settings, surroundings)?;
+        // Members must agree whether they write a deletion out at once or later.
+        let machine = &mut parts.applier.machine.state_machine;
+        machine.limit_deletions(DeletionLimits {
+            piece_keys: 1,
+            pieces_at_once: u32::from(handle.member_id().is_multiple_of(3)),
+        });
         Ok(Self {
             id: handle.member_id(),
             life,

@@ -162,6 +162,8 @@ fn with_command<T>(action: &Action, encode: impl FnOnce(&Command<'_>) -> T) -> T
         Action::Put { key, value } => encode(&Command::Put(put(key, value))),
         Action::Delete { key } => encode(&Command::DeleteRange(DeleteRangeRequest {
             key,
+            // Only the deletion of a range is written out later.
+            range_end: &[&key[..], &[0]].concat(),
             prev_kv: true,
             ..DeleteRangeRequest::default()
         })),

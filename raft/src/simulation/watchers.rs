@@ -6,6 +6,7 @@
 //! one once, in order.
 
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use varve_engine::mvcc::{EventLimits, LiveEvents, Revision, View};
 use varve_types::{ApiError, KeyRange};
@@ -36,6 +37,21 @@ impl Watcher {
     }
 }
 
+/// Returns all events from revision `first` on, unless they or their previous values are gone.
+fn stored_events(view: &Arc<View>, first: i64) -> Option<Vec<Change>> {
+    let view = Some(view.resumed(first - 1)).filter(|view| view.compacted() < first)?;
+    let (mut events, mut next) = (Vec::new(), Revision::first_of(first));
+    while next.main <= view.revision() {
+        let (all, limits) = (KeyRange::From(&[0]), EventLimits::default());
+        let end = view.events(all, next, limits, true, &mut |event| {
+            events.push(Change::of(&event));
+            ControlFlow::Continue(())
+        });
+        next = end.ok()?.next;
+    }
+    Some(events)
+}
+
 impl World {
     pub(super) fn add_watcher(&mut self, number: usize) {
         let key = (number > 0).then(|| format!("k{:02}", self.rng.below(self.plan.keys)));
@@ -52,7 +68,6 @@ impl World {
 
     /// Adds the events of applied batches to the ledger and delivers them to idle watchers.
     pub(super) fn notify_watchers(&mut self, id: u64) {
-        let now = self.schedule.now();
         let Some(node) = self.hosts.get_mut(&id).and_then(|host| host.node.as_mut()) else {
             return;
         };
@@ -60,19 +75,15 @@ impl World {
         for (events, view) in node.take_notifications() {
             let (first, last, batch) = match events {
                 LiveEvents::None => continue,
-                LiveEvents::ReadFromStore { first, last } => (first, last, None),
+                LiveEvents::ReadFromStore { first, last } => {
+                    if let Some(events) = stored_events(&view, first) {
+                        self.record(id, &events);
+                    }
+                    (first, last, None)
+                }
                 LiveEvents::Batch(batch) => {
                     let events: Vec<Change> = batch.iter().map(|e| Change::of(&e)).collect();
-                    let known = self.ledger.last();
-                    let mut checked = self.ledger.take(&events);
-                    for event in events.iter().filter(|event| event.revision > known) {
-                        checked = checked.and_then(|()| self.sessions.promises.changed(now, event));
-                    }
-                    if let Err(what) = checked
-                        && !self.skips_state_check
-                    {
-                        self.violation(&format!("member {id:x}: {what}"));
-                    }
+                    self.record(id, &events);
                     (batch.first_revision(), batch.last_revision(), Some(events))
                 }
             };
@@ -96,6 +107,20 @@ impl World {
                     _ => watcher.is_idle = watcher.next > last,
                 }
             }
+        }
+    }
+
+    /// Adds the events that a member has applied to the ledger, or compares them with it.
+    fn record(&mut self, id: u64, events: &[Change]) {
+        let (now, known) = (self.schedule.now(), self.ledger.last());
+        let mut checked = self.ledger.take(events);
+        for event in events.iter().filter(|event| event.revision > known) {
+            checked = checked.and_then(|()| self.sessions.promises.changed(now, event));
+        }
+        if let Err(what) = checked
+            && !self.skips_state_check
+        {
+            self.violation(&format!("member {id:x}: {what}"));
         }
     }
 

@@ -1,7 +1,8 @@
 //! Decodes received requests and collects them into batches, one per read of the socket.
 
+use std::pin::Pin;
 use std::sync::Arc;
-use std::task::Context;
+use std::task::{Context, Poll};
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -20,6 +21,7 @@ use super::slow::ReadTimes;
 use super::work::Work;
 use crate::memory::Turn;
 use crate::metrics::{Kind, Kinds, add};
+use crate::service::Announcements;
 
 /// A batch is proposed once it has this size, which is far below the log's limit.
 const PROPOSAL_BYTES: usize = 1 << 20;
@@ -56,10 +58,14 @@ impl Spares {
     }
 }
 
-/// A proposal that waits until the node has room for its replies.
+type Preparation = Pin<Box<dyn Future<Output = Result<(), ApiError>> + Send>>;
+
+/// A proposal that waits until the node is prepared for its large deletions, and has room for its
+/// replies.
 #[derive(Default)]
 pub(super) struct Queued {
     proposal: Option<(Bytes, Writes)>,
+    preparation: Option<Preparation>,
     turn: Turn,
 }
 
@@ -75,6 +81,7 @@ pub(super) struct Batch {
     /// `[u32 length][u8 opcode][body]` for each write.
     commands: Vec<u8>,
     writes: Writes,
+    announced: Announcements,
     /// Reads that must see every write that was acknowledged before.
     linearizable: Reads,
     /// Reads from the newest local state.
@@ -293,6 +300,7 @@ impl Connection {
         if batch.writes.requests.is_empty() {
             batch.writes.subject.set_command(command);
         }
+        self.service.announce(command, &mut batch.announced);
         let sender = self.service.sender().unwrap_or_default();
         batch.push_write(sender, (header, kind), body, replies);
         Ok(())
@@ -466,6 +474,7 @@ impl Connection {
         let Batch {
             commands,
             mut writes,
+            announced,
             linearizable,
             mut local,
             renewals,
@@ -481,7 +490,12 @@ impl Connection {
                 bytes: writes.bytes,
                 reply_bytes: writes.reply_bytes,
             }));
-            self.propose(Bytes::from(commands), writes);
+            if announced.is_empty() {
+                self.propose(Bytes::from(commands), writes);
+            } else {
+                self.queued.preparation = Some(Box::pin(service.prepare(announced)));
+                self.queued.proposal = Some((Bytes::from(commands), writes));
+            }
         } else {
             self.spares.keep_writes(writes);
         }
@@ -549,25 +563,33 @@ impl Connection {
         });
     }
 
-    /// Continues with the commands that waited for room, or refuses them if there was none
-    /// for too long. Returns whether it did either.
+    /// Continues with the commands that waited, or refuses them if the preparation failed or there
+    /// was no room for too long. Returns whether it did either.
     pub(super) fn poll_queued(&mut self, context: &mut Context<'_>) -> bool {
-        if !self.queued.turn.poll(context) {
+        let outcome = if let Some(preparation) = &mut self.queued.preparation {
+            let Poll::Ready(outcome) = preparation.as_mut().poll(context) else {
+                return false;
+            };
+            self.queued.preparation = None;
+            outcome
+        } else if !self.queued.turn.poll(context) {
             return false;
-        }
-        match self.queued.proposal.take() {
-            Some((commands, writes)) if self.queued.turn.is_reached() => {
-                self.propose(commands, writes);
-            }
-            Some((_, writes)) => {
-                add(&self.service.metrics.memory_refusals, 1);
+        } else if self.queued.turn.is_reached() {
+            Ok(())
+        } else {
+            add(&self.service.metrics.memory_refusals, 1);
+            Err(ApiError::TooManyRequests)
+        };
+        match (self.queued.proposal.take(), outcome) {
+            (Some((commands, writes)), Ok(())) => self.propose(commands, writes),
+            (Some((_, writes)), Err(error)) => {
                 self.inbox.deliver(Delivery::Writes(WritesDone {
                     writes,
                     started: Instant::now(),
-                    outcome: Err(ApiError::TooManyRequests),
+                    outcome: Err(error),
                 }));
             }
-            None => {}
+            (None, _) => {}
         }
         true
     }

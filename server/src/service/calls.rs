@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use varve_engine::mvcc::{CommandResponse, View, always_grows, reply_bytes, validate};
+use varve_engine::mvcc::{
+    CommandResponse, View, always_grows, announcement, reply_bytes, validate,
+};
 use varve_protocol::{ErrorCode, WireError, opcode};
 use varve_raft::{LeaseTime, Proposal, ReadView};
 use varve_types::{
@@ -24,6 +26,19 @@ pub(crate) struct Written {
     pub(crate) response: CommandResponse,
     /// Room for the reply until it is encoded.
     pub(crate) room: Option<Place>,
+}
+
+/// The announcements of large deletions, encoded as a proposal.
+#[derive(Default)]
+pub(crate) struct Announcements {
+    commands: Vec<u8>,
+    count: u32,
+}
+
+impl Announcements {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.count == 0
+    }
 }
 
 fn kind_of(command: &Command<'_>) -> Kind {
@@ -161,6 +176,41 @@ impl Guarded {
         written
     }
 
+    /// Adds the announcement of `command`, if it may delete many keys.
+    pub(crate) fn announce(&self, command: &Command<'_>, announced: &mut Announcements) {
+        let Some(announcement) = announcement(command, || self.node.view()) else {
+            return;
+        };
+        if let (true, Some(sender)) = (announced.is_empty(), self.sender()) {
+            announced.commands.extend_from_slice(sender);
+            announced.count += 1;
+        }
+        let mut body = Vec::new();
+        announcement.encode_body(&mut body);
+        push_command(&mut announced.commands, announcement.opcode(), &body);
+        announced.count += 1;
+    }
+
+    /// Proposes announcements, and waits until their deletions will delay no other write here. The
+    /// other members prepare at the same time.
+    pub(crate) fn prepare(
+        &self,
+        Announcements { commands, count }: Announcements,
+    ) -> impl Future<Output = Result<(), ApiError>> + Send + use<> {
+        let node = self.node.clone();
+        let proposal = move |responder| Proposal {
+            commands: Bytes::from(commands),
+            count,
+            reply_bytes: 0,
+            responder,
+        };
+        async move {
+            // If the members refuse an announcement, they give the reason with the deletion.
+            ask(|responder| node.propose(proposal(responder))).await?;
+            ask(|responder| node.await_survey(responder)).await
+        }
+    }
+
     async fn propose(&self, command: &Command<'_>) -> Result<Written, WireError> {
         let (mut body, opcode) = (Vec::new(), command.opcode());
         command.encode_body(&mut body);
@@ -168,6 +218,11 @@ impl Guarded {
             return Err(refusal);
         }
         let reply_bytes = self.check_write(command, &body)?;
+        let mut announced = Announcements::default();
+        self.announce(command, &mut announced);
+        if !announced.is_empty() {
+            self.prepare(announced).await?;
+        }
         let room = match reply_bytes {
             0 => None,
             MAX_REPLY_BYTES.. => Some(&self.memory.large_replies),

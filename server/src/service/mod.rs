@@ -41,7 +41,7 @@ use crate::slow_log::SlowLog;
 use crate::tls::Dialer;
 use crate::watch::Hub;
 
-pub(crate) use calls::{Written, random_id};
+pub(crate) use calls::{Announcements, Written, random_id};
 pub use coordination::GivesUp;
 pub(crate) use coordination::{Queues, first_in};
 pub use gate::Gate;

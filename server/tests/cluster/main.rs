@@ -5,6 +5,7 @@ mod auto_compaction;
 mod common;
 mod corruption;
 mod dashboards;
+mod deletion;
 mod discovery;
 mod force_new_cluster;
 mod founders;

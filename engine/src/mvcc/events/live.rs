@@ -220,15 +220,22 @@ impl EventCollector {
     pub(in crate::mvcc) fn push(&mut self, sub: u32, event: &EventRef<'_>) {
         let revision = event.kv.mod_revision;
         if !self.is_open() {
-            let (_, last) = self.over.get_or_insert((revision, revision));
-            *last = revision;
-            return;
+            return self.skip(revision);
         }
         self.batch.push(sub, event);
         if self.batch.bytes() > self.max_bytes {
-            self.over = Some((self.batch.first_revision(), revision));
-            self.batch = EventBatch::default();
+            self.skip(revision);
         }
+    }
+
+    /// Drops all events, so that watchers read those up to `revision` from the store.
+    pub(in crate::mvcc) fn skip(&mut self, revision: i64) {
+        let (_, last) = self.over.get_or_insert_with(|| {
+            let dropped = std::mem::take(&mut self.batch);
+            let first = dropped.revision(0).map_or(revision, |first| first.main);
+            (first, revision)
+        });
+        *last = revision;
     }
 
     pub(in crate::mvcc) fn finish(mut self) -> LiveEvents {

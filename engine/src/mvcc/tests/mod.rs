@@ -2,6 +2,7 @@
 
 mod commands;
 mod compaction;
+mod deletions;
 mod engines;
 mod history;
 mod import;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 use varve_types::{Command, CompactionRequest, Event, KeyRange, RangeRequest};
 
-use super::super::{BatchOptions, CompactBudget, EventLimits, LiveEvents};
+use super::super::{BatchOptions, CompactBudget, DeletionLimits, EventLimits, LiveEvents};
 use super::commands::{Step, queries, steps};
 use super::engines::Engine;
 use super::model::Model;
@@ -31,6 +31,11 @@ fn run(engine: Engine, steps: &[Step], model: &mut Model) -> (Engine, Bench, Vec
             max_event_bytes: if is_watched { usual.max_event_bytes } else { 0 },
             ..usual
         };
+        // The events of a deletion that is written out later are not collected.
+        bench.store.limit_deletions(DeletionLimits {
+            piece_keys: 2,
+            pieces_at_once: if is_watched { u32::MAX } else { 0 },
+        });
         let mut txn = bench.store.begin(options).unwrap();
         for step in steps.by_ref() {
             match step {

@@ -140,7 +140,7 @@ fn an_upgraded_store_is_the_same_on_every_engine() {
 
 #[test]
 fn other_formats_are_refused_and_left_alone() {
-    for format in [2, 4, 200] {
+    for format in [2, 5, 200] {
         let disk = SimDisk::new();
         let backend = open(&disk);
         let mut batch = backend.begin().unwrap();

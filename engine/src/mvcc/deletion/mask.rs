@@ -1,0 +1,421 @@
+//! Shows the trees as if all pieces were written out.
+//!
+//! | tree | within a piece |
+//! |---|---|
+//! | LATEST, LEASED | the stored entries are hidden |
+//! | DEAD, LOG | entries are computed from the records in LATEST |
+//!
+//! The state record in META shows its usual format. The one thing that differs is the number of
+//! bytes in the sums of DEAD and LOG, which leaves the computed entries out.
+//!
+//! A store without pieces is read directly.
+
+use std::borrow::Cow;
+use std::ops::{Bound, ControlFlow, Deref, DerefMut};
+use std::sync::Arc;
+
+use super::piece::{Flow, Order, Piece, beyond, covering, parts};
+use crate::backend::{
+    self, Applied, BackendError, Batch, Bounds, Direction, Keep, Peek, PeekVisitor, Read, Snapshot,
+    Sums, TreeId, Visitor, is_empty,
+};
+use crate::mvcc::error::{MvccError, Result};
+use crate::mvcc::history::{peek_scan, scan};
+use crate::mvcc::keys::STATE;
+use crate::mvcc::lease::split_entry;
+use crate::mvcc::state::without_pieces;
+use crate::mvcc::{DEAD, LATEST, LEASED, LOG, META};
+
+/// A snapshot or a batch behind the mask.
+pub(in crate::mvcc) struct Mask<S>(pub(in crate::mvcc) S);
+
+/// The stored trees behind a [`Mask`].
+pub(in crate::mvcc) trait Stored {
+    fn trees(&self) -> &dyn Read;
+}
+
+impl Stored for Arc<dyn Snapshot> {
+    fn trees(&self) -> &dyn Read {
+        &**self
+    }
+}
+
+impl Stored for Box<dyn Batch + '_> {
+    fn trees(&self) -> &dyn Read {
+        &**self
+    }
+}
+
+/// The value of a key.
+enum Value {
+    /// It is the stored one, if there is one.
+    Stored,
+    Hidden,
+    Computed(Vec<u8>),
+}
+
+fn order_of(tree: TreeId) -> Order {
+    match tree {
+        LOG => Order::Revision,
+        _ => Order::Key,
+    }
+}
+
+fn backend_error(error: MvccError) -> BackendError {
+    match error {
+        MvccError::Backend(error) => error,
+        error => BackendError::Other {
+            engine: "deletion",
+            message: error.to_string(),
+        },
+    }
+}
+
+/// Returns the entries of DEAD or LOG that `piece` has within `bounds`, in order.
+fn computed(
+    stored: &dyn Read,
+    piece: &Piece,
+    tree: TreeId,
+    bounds: Bounds<'_>,
+) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
+    let mut entries = Vec::new();
+    piece.walk(stored, &mut |deletion| {
+        let log_key = deletion.revision.log_key();
+        let key = match tree {
+            LOG => &log_key[..],
+            _ => deletion.key,
+        };
+        if is_empty((Bound::Included(key), bounds.1)) {
+            return Ok(ControlFlow::Break(()));
+        }
+        if !is_empty((bounds.0, Bound::Included(key))) {
+            let mut value = Vec::new();
+            match tree {
+                LOG => deletion.change(&mut value),
+                _ => deletion.tombstone(&mut value)?,
+            }
+            entries.push((key.to_vec(), value));
+        }
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok(entries)
+}
+
+fn value_of(stored: &dyn Read, tree: TreeId, key: &[u8]) -> Result<Value> {
+    let place = match tree {
+        LATEST | DEAD | LOG => key,
+        LEASED => split_entry(key)?.1,
+        META if key == STATE => {
+            let state = stored.get(tree, key)?;
+            return Ok(state.map_or(Value::Stored, |state| {
+                Value::Computed(without_pieces(&state))
+            }));
+        }
+        _ => return Ok(Value::Stored),
+    };
+    let Some(piece) = covering(stored, order_of(tree), place)? else {
+        return Ok(Value::Stored);
+    };
+    if matches!(tree, LATEST | LEASED) {
+        return Ok(Value::Hidden);
+    }
+    let one = (Bound::Included(key), Bound::Included(key));
+    let entry = computed(stored, &piece, tree, one)?.pop();
+    Ok(entry.map_or(Value::Stored, |(_, value)| Value::Computed(value)))
+}
+
+type EntryVisitor<'v> = dyn FnMut(&[u8], Peek<'_>) -> Flow + 'v;
+
+/// A scan behind the mask.
+struct Scan<'s> {
+    stored: &'s dyn Read,
+    tree: TreeId,
+    direction: Direction,
+    /// Whether the visitor needs whole values.
+    is_whole: bool,
+}
+
+impl Scan<'_> {
+    fn run(&self, bounds: Bounds<'_>, visit: &mut EntryVisitor<'_>) -> Result<()> {
+        let order = (order_of(self.tree), self.direction);
+        match self.tree {
+            LATEST | DEAD | LOG => {
+                parts(self.stored, order, bounds, &mut |part, piece| match piece {
+                    None => self.plain(part, visit),
+                    Some(_) if self.tree == LATEST => Ok(ControlFlow::Continue(())),
+                    Some(piece) => self.merged(part, piece, visit),
+                })
+            }
+            LEASED => self.leased(bounds, visit),
+            tree => {
+                let visit = &mut |key: &[u8], value: Peek<'_>| match tree == META && key == STATE {
+                    true => visit(key, Peek::whole(without_pieces(&value.bytes))),
+                    false => visit(key, value),
+                };
+                self.plain(bounds, visit).map(|_| ())
+            }
+        }
+    }
+
+    /// Visits the stored entries.
+    fn plain(&self, bounds: Bounds<'_>, visit: &mut EntryVisitor<'_>) -> Flow {
+        let mut flow = ControlFlow::Continue(());
+        let mut pass = |key: &[u8], value: Peek<'_>| {
+            flow = visit(key, value)?;
+            Ok(flow)
+        };
+        if self.is_whole {
+            let pass = &mut |key: &[u8], value: &[u8]| pass(key, Peek::whole(value));
+            scan(self.stored, self.tree, bounds, self.direction, pass)?;
+        } else {
+            peek_scan(self.stored, self.tree, bounds, self.direction, &mut pass)?;
+        }
+        Ok(flow)
+    }
+
+    /// Visits the computed entries of `piece`, and the tombstones of older deletions between them.
+    fn merged(&self, bounds: Bounds<'_>, piece: &Piece, visit: &mut EntryVisitor<'_>) -> Flow {
+        let mut entries = computed(self.stored, piece, self.tree, bounds)?;
+        let is_forward = self.direction == Direction::Forward;
+        if !is_forward {
+            entries.reverse();
+        }
+        let mut entries = entries.into_iter().peekable();
+        let flow = self.plain(bounds, &mut |next, stored| {
+            let is_before = |(key, _): &(Vec<u8>, Vec<u8>)| (&key[..] < next) == is_forward;
+            while let Some((key, value)) = entries.next_if(is_before) {
+                if visit(&key, Peek::whole(value))?.is_break() {
+                    return Ok(ControlFlow::Break(()));
+                }
+            }
+            visit(next, stored)
+        })?;
+        for (key, value) in entries {
+            if flow.is_break() || visit(&key, Peek::whole(value))?.is_break() {
+                return Ok(ControlFlow::Break(()));
+            }
+        }
+        Ok(flow)
+    }
+
+    /// Visits the entries of LEASED. It skips the keys that a lease has in a piece with one seek.
+    fn leased(&self, bounds: Bounds<'_>, visit: &mut EntryVisitor<'_>) -> Result<()> {
+        let mut edge: Option<Vec<u8>> = None;
+        loop {
+            let (rest, mut next) = (beyond(bounds, self.direction, edge.as_deref()), None);
+            if is_empty(rest) {
+                return Ok(());
+            }
+            let _ = self.plain(rest, &mut |entry, value| {
+                let (_, key) = split_entry(entry)?;
+                let Some(piece) = covering(self.stored, Order::Key, key)? else {
+                    return visit(entry, value);
+                };
+                let passed = match self.direction {
+                    Direction::Forward => piece.until,
+                    Direction::Backward => piece.first,
+                };
+                next = Some([&entry[..entry.len() - key.len()], &passed].concat());
+                Ok(ControlFlow::Break(()))
+            })?;
+            if next.is_none() {
+                return Ok(());
+            }
+            edge = next;
+        }
+    }
+}
+
+fn sums_of(stored: &dyn Read, tree: TreeId, bounds: Bounds<'_>) -> Result<Sums> {
+    let (order, forward) = (order_of(tree), Direction::Forward);
+    let mut sums = match tree {
+        LATEST | LEASED => Sums::default(),
+        _ => stored.sums(tree, bounds)?,
+    };
+    match tree {
+        LATEST => parts(stored, (order, forward), bounds, &mut |part, piece| {
+            if piece.is_none() {
+                let live = stored.sums(tree, part)?;
+                sums.entries += live.entries;
+                sums.bytes += live.bytes;
+            }
+            Ok(ControlFlow::Continue(()))
+        })?,
+        DEAD | LOG => parts(stored, (order, forward), bounds, &mut |part, piece| {
+            sums.entries += match piece {
+                None => 0,
+                Some(piece) if piece.spans(order, part) => u64::from(piece.keys),
+                Some(piece) => computed(stored, piece, tree, part)?.len() as u64,
+            };
+            Ok(ControlFlow::Continue(()))
+        })?,
+        LEASED => {
+            let scan = Scan {
+                stored,
+                tree,
+                direction: forward,
+                is_whole: false,
+            };
+            scan.leased(bounds, &mut |entry, _| {
+                sums.entries += 1;
+                sums.bytes += entry.len() as u64;
+                Ok(ControlFlow::Continue(()))
+            })?;
+        }
+        _ => {}
+    }
+    Ok(sums)
+}
+
+impl<S: Stored> Mask<S> {
+    fn visit(
+        &self,
+        (tree, is_whole): (TreeId, bool),
+        bounds: Bounds<'_>,
+        direction: Direction,
+        visit: &mut PeekVisitor<'_>,
+    ) -> backend::Result<()> {
+        let scan = Scan {
+            stored: self.0.trees(),
+            tree,
+            direction,
+            is_whole,
+        };
+        scan.run(bounds, &mut |key, value| Ok(visit(key, value)))
+            .map_err(backend_error)
+    }
+}
+
+impl<S: Stored> Read for Mask<S> {
+    fn get(&self, tree: TreeId, key: &[u8]) -> backend::Result<Option<Cow<'_, [u8]>>> {
+        match value_of(self.0.trees(), tree, key).map_err(backend_error)? {
+            Value::Stored => self.0.trees().get(tree, key),
+            Value::Hidden => Ok(None),
+            Value::Computed(value) => Ok(Some(Cow::Owned(value))),
+        }
+    }
+
+    fn peek(&self, tree: TreeId, key: &[u8]) -> backend::Result<Option<Peek<'_>>> {
+        match value_of(self.0.trees(), tree, key).map_err(backend_error)? {
+            Value::Stored => self.0.trees().peek(tree, key),
+            Value::Hidden => Ok(None),
+            Value::Computed(value) => Ok(Some(Peek::whole(value))),
+        }
+    }
+
+    fn scan(
+        &self,
+        tree: TreeId,
+        bounds: Bounds<'_>,
+        direction: Direction,
+        visit: &mut Visitor<'_>,
+    ) -> backend::Result<()> {
+        self.visit((tree, true), bounds, direction, &mut |key, value| {
+            visit(key, &value.bytes)
+        })
+    }
+
+    fn peek_scan(
+        &self,
+        tree: TreeId,
+        bounds: Bounds<'_>,
+        direction: Direction,
+        visit: &mut PeekVisitor<'_>,
+    ) -> backend::Result<()> {
+        self.visit((tree, false), bounds, direction, visit)
+    }
+
+    fn sums(&self, tree: TreeId, bounds: Bounds<'_>) -> backend::Result<Sums> {
+        sums_of(self.0.trees(), tree, bounds).map_err(backend_error)
+    }
+}
+
+impl Snapshot for Mask<Arc<dyn Snapshot>> {
+    fn applied(&self) -> Applied {
+        self.0.applied()
+    }
+}
+
+/// Writes pass through. `delete_range` keeps its default, which leaves hidden entries alone.
+impl Batch for Mask<Box<dyn Batch + '_>> {
+    fn put(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> backend::Result<()> {
+        self.0.put(tree, key, value)
+    }
+
+    fn delete(&mut self, tree: TreeId, key: &[u8]) -> backend::Result<bool> {
+        self.0.delete(tree, key)
+    }
+
+    fn publish(self: Box<Self>, applied: Applied) -> backend::Result<()> {
+        self.0.publish(applied)
+    }
+
+    fn put_and_keep(
+        &mut self,
+        tree: TreeId,
+        key: &[u8],
+        value: &[u8],
+        keep: Keep<'_>,
+    ) -> backend::Result<()> {
+        self.0.put_and_keep(tree, key, value, keep)
+    }
+
+    fn prefetch(&self, tree: TreeId, keys: &[&[u8]]) {
+        self.0.prefetch(tree, keys);
+    }
+
+    fn read_ahead(&mut self, tree: TreeId, keys: &[&[u8]], whole: bool) {
+        self.0.read_ahead(tree, keys, whole);
+    }
+
+    fn vacuum_step(&mut self) -> backend::Result<bool> {
+        self.0.vacuum_step()
+    }
+}
+
+/// The writer's batch. It is behind the mask while there may be pieces.
+pub(in crate::mvcc) struct MaskedBatch<'b> {
+    mask: Mask<Box<dyn Batch + 'b>>,
+    pub(in crate::mvcc) is_on: bool,
+}
+
+impl<'b> MaskedBatch<'b> {
+    pub(in crate::mvcc) fn new(batch: Box<dyn Batch + 'b>, is_on: bool) -> Self {
+        Self {
+            mask: Mask(batch),
+            is_on,
+        }
+    }
+
+    pub(super) fn stored(&self) -> &dyn Read {
+        self.mask.0.trees()
+    }
+
+    pub(super) fn stored_mut(&mut self) -> &mut (dyn Batch + 'b) {
+        &mut *self.mask.0
+    }
+
+    pub(in crate::mvcc) fn publish(self, applied: Applied) -> backend::Result<()> {
+        self.mask.0.publish(applied)
+    }
+}
+
+impl<'b> Deref for MaskedBatch<'b> {
+    type Target = dyn Batch + 'b;
+
+    fn deref(&self) -> &Self::Target {
+        match self.is_on {
+            true => &self.mask,
+            false => &*self.mask.0,
+        }
+    }
+}
+
+impl DerefMut for MaskedBatch<'_> {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        match self.is_on {
+            true => &mut self.mask,
+            false => &mut *self.mask.0,
+        }
+    }
+}

@@ -1,0 +1,384 @@
+//! Deletions. A large one takes effect at once, and its entries are written later.
+//!
+//! Deleting a key moves its record from LATEST to LOG and leaves a tombstone in DEAD. For millions
+//! of keys this takes seconds. So the command moves only the first keys. For each few hundred of the
+//! others it stores a [`Piece`], from which their tombstones and changes can be computed.
+//!
+//! | module | does |
+//! |---|---|
+//! | `survey` | adds up hash and size of the coming pieces before the command, if it is announced |
+//! | `piece` | stores and finds pieces, and computes their entries |
+//! | `mask` | shows the trees as if all pieces were written out |
+//! | this one | deletes keys, and writes pieces out in small steps: the *sweep* |
+//!
+//! Invariants:
+//! 1. Seen through the mask, the trees have the same bytes as if the command had moved every key.
+//!    So replies, events, hashes and snapshots do not depend on the limits or on the sweep.
+//! 2. The keys of a piece do not change in LATEST, and no key is added between them. A put first
+//!    splits the piece ([`Writer::settle`]).
+//! 3. History is not removed while there are pieces.
+//!
+//! Pieces are part of each batch, so the sweep continues after a crash.
+
+mod mask;
+mod piece;
+mod survey;
+
+use std::ops::{Bound, ControlFlow};
+
+use varve_types::{Action, DeleteRangeResponse, KeyRange};
+
+use self::piece::{Order, Piece};
+use super::budget::StepBudget;
+use super::error::{MvccError, Result};
+use super::events::event_of;
+use super::hash::known_hash;
+use super::history::{decode, scan};
+use super::keys::Revision;
+use super::lease::leased_key;
+use super::record::{ChangeKind, LogEntry, NewVersion, Record};
+use super::reply::ReplyBudget;
+use super::usage::Usage;
+use super::write::{Scratch, Writer};
+use super::{DEAD, LATEST, LEASED, LOG};
+use crate::backend::{Bounds, Direction, is_empty};
+
+pub(super) use mask::{Mask, MaskedBatch};
+#[cfg(test)]
+pub(super) use survey::KEYS_READ;
+pub use survey::announcement;
+pub(super) use survey::{Recount, Survey};
+
+/// A piece ends after this many bytes of keys and values.
+const PIECE_BYTES: usize = 1 << 20;
+
+/// How a member divides the work of a deletion. It does not affect the state that members share.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DeletionLimits {
+    /// Most keys of a piece.
+    pub piece_keys: u32,
+    /// Number of pieces that the command itself writes out.
+    pub pieces_at_once: u32,
+}
+
+impl Default for DeletionLimits {
+    fn default() -> Self {
+        Self {
+            piece_keys: 256,
+            pieces_at_once: 4,
+        }
+    }
+}
+
+/// Returns the first possible key after `key`.
+fn successor(key: &[u8]) -> Vec<u8> {
+    [key, &[0]].concat()
+}
+
+/// The deletion of one key.
+struct Deletion<'a> {
+    key: &'a [u8],
+    /// The live record, encoded and decoded.
+    old: &'a [u8],
+    replaced: Record<'a>,
+    revision: Revision,
+    action: Action,
+    /// The state hash afterwards.
+    hash: u128,
+    /// The bytes in use afterwards.
+    usage: Usage,
+}
+
+impl<'a> Deletion<'a> {
+    /// Describes the deletion of `key` from a store with this hash and usage.
+    fn new(
+        (key, old): (&'a [u8], &'a [u8]),
+        (revision, action): (Revision, Action),
+        (hash, mut usage): (u128, Usage),
+    ) -> Result<Self> {
+        let replaced = decode(LATEST, key, old)?;
+        usage.delete(key.len(), replaced.value.len());
+        Ok(Self {
+            key,
+            old,
+            replaced,
+            revision,
+            action,
+            hash: hash.wrapping_sub(known_hash(key, &replaced)),
+            usage,
+        })
+    }
+
+    /// Replaces the content of `out` by the entry of DEAD.
+    fn tombstone(&self, out: &mut Vec<u8>) -> Result<()> {
+        out.clear();
+        let tombstone = NewVersion {
+            modified: self.revision,
+            live: None,
+        };
+        tombstone
+            .encode(Some(&self.replaced), out)
+            .ok_or_else(|| MvccError::damaged(LATEST, self.key, "invalid anchors"))
+    }
+
+    /// Replaces the content of `out` by the entry of LOG.
+    fn change(&self, out: &mut Vec<u8>) {
+        let what = (ChangeKind::Delete, self.action);
+        LogEntry::start(what, self.hash, self.usage.history, self.key, out);
+        out.extend_from_slice(self.old);
+    }
+}
+
+/// Keys to be deleted with their records, copied from a scan.
+#[derive(Default)]
+pub(super) struct DeletionBuffer {
+    bytes: Vec<u8>,
+    /// For each entry, where its key and its record end.
+    ends: Vec<(usize, usize)>,
+}
+
+impl DeletionBuffer {
+    fn clear(&mut self) {
+        self.bytes.clear();
+        self.ends.clear();
+    }
+
+    fn push(&mut self, key: &[u8], record: &[u8]) {
+        self.bytes.extend_from_slice(key);
+        let key_end = self.bytes.len();
+        self.bytes.extend_from_slice(record);
+        self.ends.push((key_end, self.bytes.len()));
+    }
+
+    fn is_full(&self, limits: DeletionLimits) -> bool {
+        self.ends.len() >= limits.piece_keys as usize || self.bytes.len() >= PIECE_BYTES
+    }
+
+    fn iter(&self) -> impl DoubleEndedIterator<Item = (&[u8], &[u8])> {
+        self.ends
+            .iter()
+            .enumerate()
+            .map(|(number, (key_end, end))| {
+                let start = number
+                    .checked_sub(1)
+                    .map_or(0, |before| self.ends[before].1);
+                (&self.bytes[start..*key_end], &self.bytes[*key_end..*end])
+            })
+    }
+}
+
+impl Writer<'_> {
+    /// Deletes the live keys of `range`.
+    pub(super) fn delete_range(
+        &mut self,
+        (range, action): (KeyRange<'_>, Action),
+        prev_kv: bool,
+        budget: &mut ReplyBudget,
+    ) -> Result<DeleteRangeResponse> {
+        let prev_kv = prev_kv && budget.wanted;
+        let (first_sub, mut prev_kvs) = (self.changes, Vec::new());
+        let mut keep = |key: &[u8], record: &Record<'_>| {
+            prev_kvs.extend(budget.keep(prev_kv, key, Some(record)));
+        };
+        let (first, end, at_once) = match range {
+            KeyRange::One(key) => (key, None, u32::MAX),
+            KeyRange::From(first) => (first, None, self.limits.pieces_at_once),
+            KeyRange::Between(first, end) => (first, Some(end), self.limits.pieces_at_once),
+        };
+        let mut next: Option<Vec<u8>> = None;
+        for pieces in 0.. {
+            // Starts after the keys that are deleted already. Some engines would visit them.
+            let from = next.as_deref().unwrap_or(first);
+            let rest = (Bound::Included(from), range.bounds().1);
+            if is_empty(rest) {
+                break;
+            }
+            if pieces == at_once {
+                if prev_kv {
+                    let visit = &mut |key: &[u8], old: &[u8]| {
+                        keep(key, &decode(LATEST, key, old)?);
+                        Ok(ControlFlow::Continue(()))
+                    };
+                    scan(&*self.batch, LATEST, rest, Direction::Forward, visit)?;
+                }
+                self.defer(from, end, action)?;
+                break;
+            }
+            next = self.delete_some(rest, action, &mut keep)?;
+            if next.is_none() {
+                break;
+            }
+        }
+        Ok(DeleteRangeResponse {
+            deleted: i64::from(self.changes - first_sub),
+            prev_kvs,
+        })
+    }
+
+    /// Deletes the first keys within `bounds`, as many as a piece has, and passes them to `keep`.
+    /// Returns the key to continue from, if there may be more.
+    fn delete_some(
+        &mut self,
+        bounds: Bounds<'_>,
+        action: Action,
+        keep: &mut dyn FnMut(&[u8], &Record<'_>),
+    ) -> Result<Option<Vec<u8>>> {
+        let (mut buffer, limits) = (std::mem::take(&mut self.scratch.deletions), self.limits);
+        let visit = &mut |key: &[u8], record: &[u8]| {
+            buffer.push(key, record);
+            Ok(match buffer.is_full(limits) {
+                true => ControlFlow::Break(()),
+                false => ControlFlow::Continue(()),
+            })
+        };
+        scan(&*self.batch, LATEST, bounds, Direction::Forward, visit)?;
+        for (key, old) in buffer.iter() {
+            let sums = (self.state.hash, self.state.usage);
+            let deletion = Deletion::new((key, old), (self.next_revision(), action), sums)?;
+            self.log_deletion(&deletion)?;
+            keep(key, &deletion.replaced);
+        }
+        let mut next = None;
+        if let (Some((first, _)), Some((last, _))) =
+            (buffer.iter().next(), buffer.iter().next_back())
+        {
+            let removed = if buffer.ends.len() == 1 {
+                u64::from(self.batch.delete(LATEST, first)?)
+            } else {
+                let bounds = (Bound::Included(first), Bound::Included(last));
+                self.batch.delete_range(LATEST, bounds)?
+            };
+            debug_assert_eq!(removed, buffer.ends.len() as u64, "each has a tombstone");
+            next = buffer.is_full(limits).then(|| successor(last));
+        }
+        buffer.clear();
+        self.scratch.deletions = buffer;
+        Ok(next)
+    }
+
+    /// Writes the tombstone and the LOG entry of a deletion. The caller removes the key
+    /// from LATEST.
+    fn log_deletion(&mut self, deletion: &Deletion<'_>) -> Result<()> {
+        let &Deletion { key, revision, .. } = deletion;
+        self.recount(key, Recount::Remove)?;
+        let Scratch { record, change, .. } = &mut *self.scratch;
+        deletion.tombstone(record)?;
+        deletion.change(change);
+        if let Some(collector) = &mut self.collector {
+            let what = (ChangeKind::Delete, deletion.action);
+            let event = event_of(what, key, revision, None, Some(&deletion.replaced));
+            collector.push(revision.sub, &event);
+        }
+        self.batch.put(DEAD, key, record)?;
+        let log_key = revision.log_key();
+        self.batch.put(LOG, &log_key, change)?;
+        let logged = log_key.len() + change.len();
+        self.count_change(logged, deletion.hash, deletion.usage);
+        self.move_key(key, deletion.replaced.lease, 0)
+    }
+
+    /// Deletes the keys from `from` up to `end` by storing pieces.
+    fn defer(&mut self, from: &[u8], end: Option<&[u8]>, action: Action) -> Result<()> {
+        let (mut from, limits) = (from.to_vec(), self.limits);
+        while let Some(tally) = self.survey.take(self.batch.stored(), &from, end, limits)? {
+            from.clone_from(&tally.until);
+            if tally.has_own_lease {
+                // Such a lease ends with its key, and the layer above must learn it now.
+                let mut next = Some(tally.first);
+                while let Some(first) = next.filter(|first| *first < from) {
+                    let rest = (Bound::Included(&first[..]), Bound::Excluded(&from[..]));
+                    next = self.delete_some(rest, action, &mut |_, _| {})?;
+                }
+                continue;
+            }
+            let piece = Piece {
+                first: tally.first,
+                until: tally.until,
+                keys: tally.share.keys,
+                revision: self.next_revision(),
+                action,
+                hash: self.state.hash,
+                history: self.state.usage.history,
+            };
+            piece.store(self.batch.stored_mut())?;
+            self.batch.is_on = true;
+            if let Some(collector) = &mut self.collector {
+                collector.skip(piece.revision.main);
+            }
+            self.changes += piece.keys;
+            tally.share.delete_from(&mut self.state);
+        }
+        Ok(())
+    }
+
+    /// Takes `key` out of its piece, if it is in one, so that it can be written.
+    pub(super) fn settle(&mut self, key: &[u8]) -> Result<()> {
+        if self.batch.is_on
+            && let Some(piece) = piece::covering(self.batch.stored(), Order::Key, key)?
+        {
+            self.write_out(&piece, (key, &successor(key)), &mut StepBudget::unbounded())?;
+        }
+        Ok(())
+    }
+
+    /// Writes the oldest pieces out.
+    pub(super) fn sweep(&mut self, mut budget: StepBudget) -> Result<()> {
+        while let Some(piece) = piece::oldest(self.batch.stored())? {
+            if budget.is_spent() {
+                return Ok(());
+            }
+            self.write_out(&piece, (&piece.first, &piece.until), &mut budget)?;
+        }
+        self.batch.is_on = false;
+        Ok(())
+    }
+
+    /// Writes the entries of those keys of `piece` that are from `first` up to `until`. The keys
+    /// before and after them become pieces of their own.
+    fn write_out(
+        &mut self,
+        piece: &Piece,
+        (first, until): (&[u8], &[u8]),
+        budget: &mut StepBudget,
+    ) -> Result<()> {
+        let mut before = Piece {
+            until: first.to_vec(),
+            keys: 0,
+            ..piece.clone()
+        };
+        let (mut after, mut rows) = (piece.clone(), Vec::new());
+        piece.walk(self.batch.stored(), &mut |deletion| {
+            let key = deletion.key;
+            if key >= until {
+                after.first = key.to_vec();
+                return Ok(ControlFlow::Break(()));
+            }
+            after.pass(deletion);
+            if key < first {
+                before.keys += 1;
+                return Ok(ControlFlow::Continue(()));
+            }
+            let (mut tombstone, mut change) = (Vec::new(), Vec::new());
+            deletion.tombstone(&mut tombstone)?;
+            deletion.change(&mut change);
+            budget.spend(change.len());
+            let (log_key, lease) = (deletion.revision.log_key(), deletion.replaced.lease);
+            rows.push(((key.to_vec(), tombstone), (log_key, change), lease));
+            Ok(ControlFlow::Continue(()))
+        })?;
+        let batch = self.batch.stored_mut();
+        for ((key, tombstone), (log_key, change), lease) in &rows {
+            batch.put(DEAD, key, tombstone)?;
+            batch.put(LOG, log_key, change)?;
+            if *lease != 0 {
+                batch.delete(LEASED, &leased_key(*lease, key))?;
+            }
+        }
+        batch.delete_range(LATEST, (Bound::Included(first), Bound::Excluded(until)))?;
+        piece.remove(batch)?;
+        for rest in [before, after].iter().filter(|rest| rest.keys > 0) {
+            rest.store(batch)?;
+        }
+        Ok(())
+    }
+}

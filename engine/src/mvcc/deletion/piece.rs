@@ -1,0 +1,322 @@
+//! Pieces: runs of keys that are deleted, but still in LATEST.
+//!
+//! A piece spans an interval of keys and one of revisions. No two pieces overlap in either. Each is
+//! stored twice, under the ends of both intervals, so one seek finds it by key or by revision.
+
+use std::borrow::Cow;
+use std::ops::{Bound, ControlFlow};
+
+use varve_types::Action;
+
+use super::Deletion;
+use crate::backend::{Batch, Bounds, Direction, Read, TreeId, is_empty};
+use crate::mvcc::error::{MvccError, Result};
+use crate::mvcc::history::scan;
+use crate::mvcc::keys::Revision;
+use crate::mvcc::usage::Usage;
+use crate::mvcc::{LATEST, varint};
+
+/// The tree of the pieces. It differs between members, and no snapshot has it. Its only other
+/// entry is the mark of [`crate::backend::compressed`].
+const PIECES: TreeId = TreeId(7);
+
+/// The order in which pieces are searched. It is the first byte of their keys in [`PIECES`].
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Order {
+    /// That of LATEST and DEAD.
+    Key = 0,
+    /// That of LOG.
+    Revision = 1,
+}
+
+impl Order {
+    fn entry(self, key: &[u8]) -> Vec<u8> {
+        [&[self as u8], key].concat()
+    }
+}
+
+/// All keys of LATEST in an interval, which one command has deleted.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Piece {
+    /// The start of the interval, inclusive.
+    pub(super) first: Vec<u8>,
+    /// Its end, exclusive.
+    pub(super) until: Vec<u8>,
+    /// Number of keys.
+    pub(super) keys: u32,
+    /// The change of the first key.
+    pub(super) revision: Revision,
+    pub(super) action: Action,
+    /// The state hash before that change.
+    pub(super) hash: u128,
+    /// The bytes of all history before that change.
+    pub(super) history: u64,
+}
+
+pub(super) type Flow = Result<ControlFlow<()>>;
+
+impl Piece {
+    fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::with_capacity(48 + self.first.len() + self.until.len());
+        out.push(self.action as u8);
+        out.extend_from_slice(&self.hash.to_le_bytes());
+        varint::put(&mut out, self.history);
+        varint::put(&mut out, self.revision.main as u64);
+        varint::put(&mut out, u64::from(self.revision.sub));
+        varint::put(&mut out, u64::from(self.keys));
+        varint::put(&mut out, self.first.len() as u64);
+        out.extend_from_slice(&self.first);
+        out.extend_from_slice(&self.until);
+        out
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let (action, rest) = bytes.split_first()?;
+        let (hash, mut rest) = rest.split_first_chunk()?;
+        let history = varint::take(&mut rest)?;
+        let (main, sub) = (varint::take_i64(&mut rest)?, varint::take_u32(&mut rest)?);
+        let keys = varint::take_u32(&mut rest)?;
+        let length = usize::try_from(varint::take(&mut rest)?).ok()?;
+        let (first, until) = rest.split_at_checked(length)?;
+        let is_valid = first < until && sub.checked_add(keys)? > sub;
+        is_valid.then_some(Self {
+            first: first.to_vec(),
+            until: until.to_vec(),
+            keys,
+            revision: Revision { main, sub },
+            action: Action::from_number(*action)?,
+            hash: u128::from_le_bytes(*hash),
+            history,
+        })
+    }
+
+    /// Returns the start and the exclusive end of its interval.
+    fn span(&self, order: Order) -> (Cow<'_, [u8]>, Cow<'_, [u8]>) {
+        let log_key = |keys| {
+            let mut revision = self.revision;
+            revision.sub += keys;
+            Cow::Owned(revision.log_key().to_vec())
+        };
+        match order {
+            Order::Key => (Cow::from(&self.first), Cow::from(&self.until)),
+            Order::Revision => (log_key(0), log_key(self.keys)),
+        }
+    }
+
+    /// Returns whether `bounds` are exactly its interval.
+    pub(super) fn spans(&self, order: Order, bounds: Bounds<'_>) -> bool {
+        let (first, until) = self.span(order);
+        bounds == (Bound::Included(&*first), Bound::Excluded(&*until))
+    }
+
+    pub(super) fn store(&self, batch: &mut dyn Batch) -> Result<()> {
+        let value = self.encode();
+        for order in [Order::Key, Order::Revision] {
+            batch.put(PIECES, &order.entry(&self.span(order).1), &value)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn remove(&self, batch: &mut dyn Batch) -> Result<()> {
+        for order in [Order::Key, Order::Revision] {
+            batch.delete(PIECES, &order.entry(&self.span(order).1))?;
+        }
+        Ok(())
+    }
+
+    /// Makes it begin after `deletion`, which is that of its first key. The caller sets `first`.
+    pub(super) fn pass(&mut self, deletion: &Deletion<'_>) {
+        self.keys -= 1;
+        self.revision.sub += 1;
+        (self.hash, self.history) = (deletion.hash, deletion.usage.history);
+    }
+
+    /// Calls `visit` for the deletions of its keys in order, until it returns `Break`.
+    pub(super) fn walk(
+        &self,
+        stored: &dyn Read,
+        visit: &mut dyn FnMut(&Deletion<'_>) -> Flow,
+    ) -> Result<()> {
+        let changed = || MvccError::damaged(LATEST, &self.first, "deleted keys have changed");
+        let (mut rest, mut flow) = (self.clone(), ControlFlow::Continue(()));
+        let keys = (
+            Bound::Included(&self.first[..]),
+            Bound::Excluded(&self.until[..]),
+        );
+        scan(stored, LATEST, keys, Direction::Forward, &mut |key, old| {
+            if rest.keys == 0 {
+                return Err(changed());
+            }
+            let usage = Usage {
+                history: rest.history,
+                ..Usage::default()
+            };
+            let change = (rest.revision, rest.action);
+            let deletion = Deletion::new((key, old), change, (rest.hash, usage))?;
+            rest.pass(&deletion);
+            flow = visit(&deletion)?;
+            Ok(flow)
+        })?;
+        match flow.is_continue() && rest.keys > 0 {
+            true => Err(changed()),
+            false => Ok(()),
+        }
+    }
+}
+
+/// Calls `visit` for the pieces that end after the start of `bounds`, until it returns `Break`.
+/// Backward, it begins with the first piece that ends after the end of `bounds`.
+fn each(
+    stored: &dyn Read,
+    (order, direction): (Order, Direction),
+    bounds: Bounds<'_>,
+    visit: &mut dyn FnMut(Piece) -> Flow,
+) -> Result<()> {
+    let start = match bounds.0 {
+        Bound::Included(key) | Bound::Excluded(key) => order.entry(key),
+        Bound::Unbounded => order.entry(&[]),
+    };
+    let mut end = vec![order as u8 + 1];
+    if let (Direction::Backward, Bound::Included(key) | Bound::Excluded(key)) =
+        (direction, bounds.1)
+        && let Some(last) = first_after(stored, order, key)?
+    {
+        end = order.entry(&last.span(order).1);
+    }
+    let entries = (Bound::Excluded(&start[..]), Bound::Included(&end[..]));
+    scan(stored, PIECES, entries, direction, &mut |entry, value| {
+        let damaged = || MvccError::damaged(PIECES, entry, "not a piece of a deletion");
+        visit(Piece::decode(value).ok_or_else(damaged)?)
+    })
+}
+
+/// Returns the first piece that ends after `key`.
+fn first_after(stored: &dyn Read, order: Order, key: &[u8]) -> Result<Option<Piece>> {
+    let (mut found, rest) = (None, (Bound::Included(key), Bound::Unbounded));
+    each(stored, (order, Direction::Forward), rest, &mut |piece| {
+        found = Some(piece);
+        Ok(ControlFlow::Break(()))
+    })?;
+    Ok(found)
+}
+
+pub(super) fn oldest(stored: &dyn Read) -> Result<Option<Piece>> {
+    first_after(stored, Order::Revision, &[])
+}
+
+/// Returns the piece whose interval contains `key`.
+pub(super) fn covering(stored: &dyn Read, order: Order, key: &[u8]) -> Result<Option<Piece>> {
+    let piece = first_after(stored, order, key)?;
+    Ok(piece.filter(|piece| &*piece.span(order).0 <= key))
+}
+
+/// Returns the part of `bounds` that a scan has left when it reaches `edge`. A key that equals
+/// `edge` counts as above it.
+pub(super) fn beyond<'a>(
+    bounds: Bounds<'a>,
+    direction: Direction,
+    edge: Option<&'a [u8]>,
+) -> Bounds<'a> {
+    match direction {
+        Direction::Forward => (edge.map_or(bounds.0, Bound::Included), bounds.1),
+        Direction::Backward => (bounds.0, edge.map_or(bounds.1, Bound::Excluded)),
+    }
+}
+
+/// Returns the part of `bounds` from `first` up to `until`.
+fn clip<'a>((start, end): Bounds<'a>, first: &'a [u8], until: &'a [u8]) -> Bounds<'a> {
+    let start = match start {
+        Bound::Included(key) | Bound::Excluded(key) if key >= first => start,
+        _ => Bound::Included(first),
+    };
+    let end = match end {
+        Bound::Included(key) | Bound::Excluded(key) if key < until => end,
+        _ => Bound::Excluded(until),
+    };
+    (start, end)
+}
+
+/// Called for a part of a range, with the piece that it lies in.
+pub(super) type PartVisitor<'v> = dyn FnMut(Bounds<'_>, Option<&Piece>) -> Flow + 'v;
+
+/// Cuts `bounds` at the edges of pieces, and calls `visit` for the parts until it returns `Break`.
+pub(super) fn parts(
+    stored: &dyn Read,
+    (order, direction): (Order, Direction),
+    bounds: Bounds<'_>,
+    visit: &mut PartVisitor<'_>,
+) -> Result<()> {
+    if is_empty(bounds) {
+        return Ok(());
+    }
+    let (mut edge, mut flow): (Option<Vec<u8>>, _) = (None, ControlFlow::Continue(()));
+    each(stored, (order, direction), bounds, &mut |piece| {
+        let (first, until) = piece.span(order);
+        let inside = clip(bounds, &first, &until);
+        let rest = beyond(bounds, direction, edge.as_deref());
+        let (gap, next) = match direction {
+            Direction::Forward if is_empty(inside) => return Ok(ControlFlow::Break(())),
+            Direction::Backward if is_empty(inside) => return Ok(ControlFlow::Continue(())),
+            Direction::Forward => ((rest.0, Bound::Excluded(&*first)), &until),
+            Direction::Backward => ((Bound::Included(&*until), rest.1), &first),
+        };
+        if !is_empty(gap) {
+            flow = visit(gap, None)?;
+        }
+        if flow.is_continue() {
+            flow = visit(inside, Some(&piece))?;
+        }
+        edge = Some(next.to_vec());
+        Ok(flow)
+    })?;
+    let rest = beyond(bounds, direction, edge.as_deref());
+    if flow.is_continue() && !is_empty(rest) {
+        // After the last part there is nothing to break off.
+        let _ = visit(rest, None)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backend::conformance::Random;
+
+    const GOLDEN: &[u8] = b"\x04\x02\x01\0\0\0\0\0\0\0\0\0\0\0\0\0\0\xac\x02\x09\x05\x03\x02abb";
+
+    #[test]
+    fn golden() {
+        let piece = Piece {
+            first: b"ab".to_vec(),
+            until: b"b".to_vec(),
+            keys: 3,
+            revision: Revision { main: 9, sub: 5 },
+            action: Action::Expire,
+            hash: 0x0102,
+            history: 300,
+        };
+        assert_eq!(piece.encode(), GOLDEN);
+        let entry = |order: Order| order.entry(&piece.span(order).1);
+        assert_eq!(entry(Order::Key), b"\0b");
+        assert_eq!(entry(Order::Revision), b"\x01\0\0\0\0\0\0\0\x09\0\0\0\x08");
+        assert_eq!(Piece::decode(GOLDEN), Some(piece));
+    }
+
+    #[test]
+    fn damaged_bytes_give_no_piece_or_a_valid_one() {
+        let mut random = Random::new(1);
+        for _ in 0..10_000 {
+            let mut bytes = GOLDEN.to_vec();
+            for _ in 0..=random.below(4) {
+                bytes[random.below(GOLDEN.len())] = random.number() as u8;
+            }
+            bytes.truncate(random.below(2 * GOLDEN.len()));
+            let Some(piece) = Piece::decode(&bytes) else {
+                continue;
+            };
+            for (first, until) in [piece.span(Order::Key), piece.span(Order::Revision)] {
+                assert!(first < until, "{bytes:?}");
+            }
+        }
+    }
+}

@@ -1,0 +1,346 @@
+//! The survey: hash and size of the keys that a large deletion will remove.
+//!
+//! The next change stores the state hash after the deletion. So the command needs the hash of every
+//! key, and reading them all would still delay other writes. A node therefore *announces* a large
+//! deletion in the log first. Each member then reads the range in small steps, and keeps a [`Tally`]
+//! for each future piece. The node proposes the deletion once its own survey is complete.
+//!
+//! An announcement is a transaction without compares that has deletions only in its failure branch.
+//! It changes nothing in any version.
+//!
+//! Tallies are only a cache: the command makes those that are missing. Invariants:
+//! - Tallies overlap neither each other nor a piece, and none is empty.
+//! - A tally is exact, because each write to its interval corrects it ([`Writer::recount`]). A batch
+//!   that is dropped takes all tallies with it.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::{Bound, ControlFlow};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use varve_types::{Command, DeleteRangeRequest, KeyRange, RequestOp, TxnRequest};
+
+use super::piece::{Order, parts};
+use super::{DeletionLimits, PIECE_BYTES};
+use crate::backend::{Bounds, Direction, Peek, Read};
+use crate::mvcc::LATEST;
+use crate::mvcc::budget::StepBudget;
+use crate::mvcc::error::Result;
+use crate::mvcc::hash::known_hash;
+use crate::mvcc::history::{decode, has_metadata, peek_scan, whole_unless};
+use crate::mvcc::lease::belongs_to_key;
+use crate::mvcc::options::RangeLimits;
+use crate::mvcc::state::MvccState;
+use crate::mvcc::usage::{Usage, leased_bytes};
+use crate::mvcc::view::View;
+use crate::mvcc::write::Writer;
+
+/// A step ends after this many tallies, or after this many bytes of keys and values.
+const STEP_TALLIES: usize = 64;
+const STEP_BYTES: u64 = 4 << 20;
+/// Most ranges that wait for their survey. Further announcements are ignored.
+const MAX_ANNOUNCED: usize = 128;
+/// Tallies are dropped this long after the last step, because the deletion has not come.
+const KEPT_FOR: Duration = Duration::from_secs(60);
+
+#[cfg(test)]
+thread_local! {
+    /// Number of keys that were read for tallies.
+    pub(in crate::mvcc) static KEYS_READ: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
+}
+
+/// Returns the announcement to propose before `command`, if it may delete many keys of `view`. Reads
+/// no more than one step of a range does.
+pub fn announcement<'a>(
+    command: &Command<'a>,
+    view: impl FnOnce() -> Arc<View>,
+) -> Option<Command<'a>> {
+    let mut deletions = Vec::new();
+    match command {
+        Command::DeleteRange(delete) if !delete.range_end.is_empty() => deletions.push(*delete),
+        Command::Txn(txn) => collect_ranges(txn, &mut deletions),
+        _ => {}
+    }
+    if deletions.is_empty() {
+        return None;
+    }
+    let (view, mut budget) = (view(), StepBudget::from(RangeLimits::default()));
+    for range in deletions.iter().map(DeleteRangeRequest::range) {
+        if range.is_empty() || budget.is_spent() {
+            continue;
+        }
+        let visit = &mut |key: &[u8], found: Peek<'_>| {
+            budget.spend(key.len() + found.length);
+            Ok(match budget.is_spent() {
+                true => ControlFlow::Break(()),
+                false => ControlFlow::Continue(()),
+            })
+        };
+        // After an error the command reports it.
+        peek_scan(
+            view.read(),
+            LATEST,
+            range.bounds(),
+            Direction::Forward,
+            visit,
+        )
+        .ok()?;
+    }
+    budget.is_spent().then(|| {
+        Command::Txn(TxnRequest {
+            failure: deletions.into_iter().map(RequestOp::DeleteRange).collect(),
+            ..TxnRequest::default()
+        })
+    })
+}
+
+/// Appends the deletions of ranges in all branches of `txn`.
+fn collect_ranges<'a>(txn: &TxnRequest<'a>, deletions: &mut Vec<DeleteRangeRequest<'a>>) {
+    for op in txn.success.iter().chain(&txn.failure) {
+        match op {
+            RequestOp::DeleteRange(delete) if !delete.range_end.is_empty() => {
+                deletions.push(*delete);
+            }
+            RequestOp::Txn(nested) => collect_ranges(nested, deletions),
+            _ => {}
+        }
+    }
+}
+
+/// The effect of deleting some keys on the state.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Share {
+    pub(super) keys: u32,
+    hash: u128,
+    /// Live bytes that become free.
+    live: u64,
+    /// Bytes of history that are added.
+    history: u64,
+}
+
+impl Share {
+    /// Returns the share of a live key, and its lease.
+    fn of(stored: &dyn Read, key: &[u8], found: Peek<'_>) -> Result<(Self, i64)> {
+        let found = whole_unless(stored, LATEST, key, found, has_metadata)?;
+        let record = decode(LATEST, key, &found.bytes)?;
+        let value_bytes = found.length - found.bytes.len() + record.value.len();
+        let mut usage = Usage::default();
+        usage.delete(key.len(), value_bytes);
+        if record.lease != 0 {
+            usage.remove_live(leased_bytes(key.len()));
+        }
+        let share = Self {
+            keys: 1,
+            hash: known_hash(key, &record),
+            live: usage.live.wrapping_neg(),
+            history: usage.history,
+        };
+        Ok((share, record.lease))
+    }
+
+    fn add(&mut self, other: Self) {
+        self.keys += other.keys;
+        self.hash = self.hash.wrapping_add(other.hash);
+        self.live += other.live;
+        self.history += other.history;
+    }
+
+    fn remove(&mut self, other: Self) {
+        self.keys -= other.keys;
+        self.hash = self.hash.wrapping_sub(other.hash);
+        self.live -= other.live;
+        self.history -= other.history;
+    }
+
+    pub(super) fn delete_from(self, state: &mut MvccState) {
+        state.hash = state.hash.wrapping_sub(self.hash);
+        state.usage.remove_live(self.live);
+        state.usage.history = state.usage.history.wrapping_add(self.history);
+    }
+
+    /// Whether it has as many keys or bytes as `count` pieces may have.
+    fn fills(&self, count: u32, limits: DeletionLimits) -> bool {
+        self.keys / count >= limits.piece_keys || self.live / u64::from(count) >= PIECE_BYTES as u64
+    }
+}
+
+/// The live keys from `first` up to `until`.
+#[derive(Debug, Default)]
+pub(super) struct Tally {
+    pub(super) first: Vec<u8>,
+    pub(super) until: Vec<u8>,
+    pub(super) share: Share,
+    /// Whether one of the keys may have a lease that belongs to it.
+    pub(super) has_own_lease: bool,
+}
+
+impl Tally {
+    /// Reads the first live keys within `bounds`. It stops at a piece.
+    fn read(stored: &dyn Read, bounds: Bounds<'_>, limits: DeletionLimits) -> Result<Option<Self>> {
+        let (mut tally, mut last_lease) = (Self::default(), 0);
+        let forward = Direction::Forward;
+        parts(stored, (Order::Key, forward), bounds, &mut |part, piece| {
+            if piece.is_some() {
+                return Ok(ControlFlow::Continue(()));
+            }
+            peek_scan(stored, LATEST, part, forward, &mut |key, found| {
+                tally.until.clear();
+                tally.until.extend_from_slice(key);
+                if tally.share.keys == 0 {
+                    tally.first = key.to_vec();
+                } else if tally.share.fills(1, limits) {
+                    // It ends at the start of the next one, so that readers skip both at once.
+                    return Ok(ControlFlow::Break(()));
+                }
+                tally.until.push(0);
+                let (share, lease) = Share::of(stored, key, found)?;
+                tally.share.add(share);
+                if lease != 0 && std::mem::replace(&mut last_lease, lease) != lease {
+                    tally.has_own_lease |= belongs_to_key(stored, lease)?;
+                }
+                Ok(ControlFlow::Continue(()))
+            })?;
+            Ok(match tally.share.keys {
+                0 => ControlFlow::Continue(()),
+                _ => ControlFlow::Break(()),
+            })
+        })?;
+        #[cfg(test)]
+        KEYS_READ.set(KEYS_READ.get() + u64::from(tally.share.keys));
+        Ok((tally.share.keys > 0).then_some(tally))
+    }
+}
+
+/// The announced ranges and their tallies.
+#[derive(Debug, Default)]
+pub(in crate::mvcc) struct Survey {
+    /// Start and end of the parts that are still to be read.
+    announced: VecDeque<(Vec<u8>, Option<Vec<u8>>)>,
+    /// By their `until`.
+    tallies: BTreeMap<Vec<u8>, Tally>,
+    last_step: Option<Instant>,
+}
+
+impl Survey {
+    /// Notes the ranges of `txn`, if it is an announcement.
+    pub(in crate::mvcc) fn note(&mut self, txn: &TxnRequest<'_>) {
+        if !txn.compare.is_empty() || !txn.success.is_empty() {
+            return;
+        }
+        let mut deletions = Vec::new();
+        collect_ranges(txn, &mut deletions);
+        for delete in deletions.iter().take(MAX_ANNOUNCED - self.announced.len()) {
+            let end = match delete.range() {
+                KeyRange::Between(_, end) => Some(end.to_vec()),
+                _ => None,
+            };
+            self.announced.push_back((delete.key.to_vec(), end));
+        }
+    }
+
+    pub(in crate::mvcc) fn is_pending(&self) -> bool {
+        !self.announced.is_empty()
+    }
+
+    pub(in crate::mvcc) fn has_tallies(&self) -> bool {
+        !self.tallies.is_empty()
+    }
+
+    /// Drops the tallies of a deletion that has not come.
+    pub(in crate::mvcc) fn expire(&mut self, now: Instant) {
+        if self.last_step.take_if(|at| now - *at >= KEPT_FOR).is_some() {
+            self.tallies.clear();
+        }
+    }
+
+    /// Reads the next part of the oldest announced range. `stored` is the newest state.
+    pub(in crate::mvcc) fn step(
+        &mut self,
+        stored: &dyn Read,
+        limits: DeletionLimits,
+        now: Instant,
+    ) -> Result<()> {
+        let Some((mut from, end)) = self.announced.pop_front() else {
+            return Ok(());
+        };
+        self.last_step = Some(now);
+        let (mut tallies, mut bytes) = (0, 0);
+        while tallies < STEP_TALLIES && bytes < STEP_BYTES {
+            let Some(tally) = self.take(stored, &from, end.as_deref(), limits)? else {
+                return Ok(());
+            };
+            (tallies, bytes) = (tallies + 1, bytes + tally.share.live);
+            from.clone_from(&tally.until);
+            self.tallies.insert(tally.until.clone(), tally);
+        }
+        self.announced.push_front((from, end));
+        Ok(())
+    }
+
+    /// Returns the tally of the first live keys from `from` up to `end`, and forgets it.
+    pub(super) fn take(
+        &mut self,
+        stored: &dyn Read,
+        from: &[u8],
+        end: Option<&[u8]>,
+        limits: DeletionLimits,
+    ) -> Result<Option<Tally>> {
+        let is_inside = |key: &[u8]| end.is_none_or(|end| key < end);
+        while is_inside(from) {
+            let later = (Bound::Excluded(from), Bound::Unbounded);
+            let next = self.tallies.range::<[u8], _>(later).next();
+            let Some((_, next)) = next.filter(|(_, next)| is_inside(&next.first)) else {
+                let end = end.map_or(Bound::Unbounded, Bound::Excluded);
+                return Tally::read(stored, (Bound::Included(from), end), limits);
+            };
+            let gap = (Bound::Included(from), Bound::Excluded(&next.first[..]));
+            if let Some(tally) = Tally::read(stored, gap, limits)? {
+                return Ok(Some(tally));
+            }
+            let fits = from <= &next.first[..] && end.is_none_or(|end| &next.until[..] <= end);
+            let until = next.until.clone();
+            let next = self.tallies.remove(&until);
+            if fits {
+                return Ok(next);
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// The correction of a tally.
+#[derive(Clone, Copy)]
+pub(in crate::mvcc) enum Recount {
+    /// The key is about to be replaced or deleted.
+    Remove,
+    /// The key was put.
+    Add,
+}
+
+impl Writer<'_> {
+    /// Corrects the tally of `key`, if it has one, by its record in LATEST.
+    pub(in crate::mvcc) fn recount(&mut self, key: &[u8], recount: Recount) -> Result<()> {
+        let (stored, tallies) = (self.batch.stored(), &mut self.survey.tallies);
+        let later = (Bound::Excluded(key), Bound::Unbounded);
+        let next = tallies.range_mut::<[u8], _>(later).next();
+        let Some((_, tally)) = next.filter(|(_, tally)| &tally.first[..] <= key) else {
+            return Ok(());
+        };
+        let Some(found) = stored.peek(LATEST, key)? else {
+            return Ok(());
+        };
+        let (share, lease) = Share::of(stored, key, found)?;
+        match recount {
+            Recount::Remove => tally.share.remove(share),
+            Recount::Add => {
+                tally.share.add(share);
+                tally.has_own_lease |= lease != 0 && belongs_to_key(stored, lease)?;
+            }
+        }
+        if tally.share.keys == 0 || tally.share.fills(4, self.limits) {
+            let until = std::mem::take(&mut tally.until);
+            tallies.remove(&until);
+        }
+        Ok(())
+    }
+}
