@@ -26,7 +26,7 @@ struct Claims {
 /// Issues tokens and verifies them.
 pub(crate) struct Jwt {
     method: String,
-    ttl: Duration,
+    pub(super) ttl: Duration,
     keys: Keys,
 }
 
@@ -63,8 +63,8 @@ impl Jwt {
         Ok(token + "." + &URL_SAFE_NO_PAD.encode(signature))
     }
 
-    /// Returns user and revision of a valid token.
-    pub(super) fn open(&self, token: &str, now: i64) -> Option<(String, u64)> {
+    /// Returns user, revision and end of a genuine token.
+    pub(super) fn open(&self, token: &str) -> Option<(String, u64, i64)> {
         let (signed, signature) = token.rsplit_once('.')?;
         let signature = URL_SAFE_NO_PAD.decode(signature).ok()?;
         let (header, claims) = signed.split_once('.')?;
@@ -78,7 +78,7 @@ impl Jwt {
         }
         let claims = URL_SAFE_NO_PAD.decode(claims).ok()?;
         let claims: Claims = serde_json::from_slice(&claims).ok()?;
-        (claims.exp > now).then_some((claims.username, claims.revision))
+        Some((claims.username, claims.revision, claims.exp))
     }
 }
 
@@ -126,16 +126,14 @@ mod tests {
                 jwt(method, None, Some(public)),
                 jwt(method, Some(private), Some(public)),
             ] {
-                assert_eq!(
-                    jwt.open(token, 100),
-                    Some(("joe".to_owned(), 7)),
-                    "{method}"
-                );
-                assert_eq!(jwt.open(&own, 109), Some(("ann".to_owned(), 8)), "{method}");
-                assert_eq!(jwt.open(&own, 110), None, "it has ended");
-                assert_eq!(jwt.open(&own[1..], 100), None);
+                let joe = ("joe".to_owned(), 7, 4_102_444_800);
+                assert_eq!(jwt.open(token), Some(joe), "{method}");
+                assert_eq!(jwt.open(&own), Some(("ann".to_owned(), 8, 110)), "{method}");
+                assert_eq!(jwt.open(&own[1..]), None);
+                let (_, foreign) = token.rsplit_once('.').unwrap();
                 let (signed, _) = own.rsplit_once('.').unwrap();
-                assert_eq!(jwt.open(&format!("{signed}."), 100), None);
+                assert_eq!(jwt.open(&format!("{signed}.")), None);
+                assert_eq!(jwt.open(&format!("{signed}.{foreign}")), None);
             }
         }
     }
@@ -145,7 +143,7 @@ mod tests {
         let verifier = jwt("ES256", None, Some("p256.pub"));
         assert!(verifier.issue("joe", 7, 100).is_err());
         let token = jwt("HS256", Some("secret"), None).issue("joe", 7, 100);
-        assert_eq!(verifier.open(&token.unwrap(), 100), None);
+        assert_eq!(verifier.open(&token.unwrap()), None);
     }
 
     /// The numbers of a signature begin with zeros now and then.
@@ -154,7 +152,7 @@ mod tests {
         let jwt = jwt("ES256", Some("p256.pem"), None);
         for revision in 0..2000 {
             let token = jwt.issue("joe", revision, 100).unwrap();
-            assert_eq!(jwt.open(&token, 100), Some(("joe".to_owned(), revision)));
+            assert_eq!(jwt.open(&token), Some(("joe".to_owned(), revision, 110)));
         }
     }
 }

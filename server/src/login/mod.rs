@@ -13,8 +13,8 @@ use varve_types::Caller;
 
 use self::passwords::Passwords;
 pub(crate) use self::passwords::is_hash;
+pub(crate) use self::tokens::Refusal;
 use self::tokens::Tokens;
-pub(crate) use self::uses::Uses;
 use crate::config::{Config, MAX_USER_BYTES};
 
 /// The passwords and tokens of a node.
@@ -35,15 +35,12 @@ impl Login {
 
     /// Returns for other members which tokens are in use.
     pub(crate) fn uses(&self) -> String {
-        let uses = self.tokens.uses();
-        uses.map_or_else(String::new, |uses| uses.list(boot_clock()))
+        self.tokens.uses.list(boot_clock())
     }
 
     /// Saves which tokens are in use, for the next start.
     pub(crate) fn save(&self) {
-        if let Some(uses) = self.tokens.uses() {
-            uses.write_file();
-        }
+        self.tokens.uses.write_file();
     }
 }
 

@@ -2,6 +2,11 @@
 //!
 //! A simple token is base64 of `[32 bytes HMAC-SHA256 of the rest][u64 since][u64 issued][user]`. Its key
 //! is part of the users and roles, so all members accept it. It ends when it was not used for a while.
+//!
+//! A token that is too old by this member's clock is valid if the members' [`Uses`] say so. They count
+//! from its issue and compare no clocks.
+
+use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -14,84 +19,112 @@ use varve_types::{ApiError, Caller};
 use super::jwt::Jwt;
 use super::uses::Uses;
 use crate::config::{AuthToken, Config};
+use crate::log_limit::LogLimit;
 
 const MAC_BYTES: usize = 32;
+/// At most one log line about ended tokens per interval.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Issues tokens and verifies them.
-pub(crate) enum Tokens {
-    Simple(Uses),
-    Jwt(Box<Jwt>),
+pub(crate) struct Tokens {
+    /// Without it, tokens are simple.
+    jwt: Option<Jwt>,
+    /// The only use of a JSON Web Token that counts is its issue.
+    pub(crate) uses: Uses,
+    /// The time of day in seconds.
+    clock: fn() -> i64,
+    log_limit: LogLimit,
 }
 
 impl Tokens {
     pub(super) fn new(config: &Config) -> Result<Self, String> {
-        Ok(match &config.auth_token {
-            AuthToken::Simple => Self::Simple(Uses::open(config.auth_token_ttl, &config.data_dir)),
-            AuthToken::Jwt(options) => Self::Jwt(Box::new(Jwt::new(options)?)),
+        let jwt = match &config.auth_token {
+            AuthToken::Simple => None,
+            AuthToken::Jwt(options) => Some(Jwt::new(options)?),
+        };
+        // Its end is in whole seconds, so a JSON Web Token may lose one.
+        let certain = |jwt: &Jwt| jwt.ttl.saturating_sub(Duration::from_secs(1));
+        let ttl = jwt.as_ref().map_or(config.auth_token_ttl, certain);
+        Ok(Self {
+            jwt,
+            uses: Uses::open(ttl, &config.data_dir),
+            clock: wall_clock,
+            log_limit: LogLimit::new(LOG_INTERVAL),
         })
-    }
-
-    /// Returns the last uses of tokens. JSON Web Tokens end without regard to them.
-    pub(crate) fn uses(&self) -> Option<&Uses> {
-        match self {
-            Self::Simple(uses) => Some(uses),
-            Self::Jwt(_) => None,
-        }
-    }
-
-    /// Returns the last uses if a genuine token depends on them.
-    pub(crate) fn uses_of(&self, auth: &Auth, token: &str) -> Option<&Uses> {
-        self.uses().filter(|_| open(auth.secret(), token).is_some())
     }
 
     /// Returns a token for a user.
     pub(crate) fn issue(&self, auth: &Auth, caller: &Caller) -> Result<String, WireError> {
-        match self {
-            Self::Simple(_) => Ok(seal(auth.secret(), caller, wall_clock())),
-            // The password may have changed since it was checked, so not the newest revision.
-            Self::Jwt(jwt) => jwt.issue(&caller.name, caller.since, wall_clock()),
-        }
+        let Some(jwt) = &self.jwt else {
+            let (token, mac) = seal(auth.secret(), caller, (self.clock)());
+            self.uses.note_issue(&mac, boot_clock());
+            return Ok(token);
+        };
+        // The password may have changed since it was checked, so not the newest revision.
+        let token = jwt.issue(&caller.name, caller.since, (self.clock)())?;
+        self.uses.note_issue(token.as_bytes(), boot_clock());
+        Ok(token)
     }
 
     /// Returns the user that a token names.
-    pub(crate) fn open(&self, auth: &Auth, token: &str) -> Result<Caller, ApiError> {
-        match self {
-            Self::Simple(uses) => {
-                let (mac, caller, issued) =
-                    open(auth.secret(), token).ok_or(ApiError::InvalidAuthToken)?;
-                let age = wall_clock().saturating_sub(issued);
-                match uses.note(&mac, age, boot_clock()) {
-                    true => Ok(caller),
-                    false => Err(ApiError::InvalidAuthToken),
+    pub(crate) fn open(&self, auth: &Auth, token: &str) -> Result<Caller, Refusal> {
+        let invalid = || Refusal::Invalid(ApiError::InvalidAuthToken);
+        let Some(jwt) = &self.jwt else {
+            let (mac, caller, issued) = open(auth.secret(), token).ok_or_else(invalid)?;
+            let age = (self.clock)().saturating_sub(issued);
+            return match self.uses.note(&mac, age, boot_clock()) {
+                true => Ok(caller),
+                false => Err(Refusal::Ended(caller.name)),
+            };
+        };
+        let (name, revision, end) = jwt.open(token).ok_or_else(invalid)?;
+        if end <= (self.clock)() && !self.uses.has(token.as_bytes(), boot_clock()) {
+            return Err(Refusal::Ended(name));
+        }
+        let since = auth.user(&name).ok_or_else(invalid)?.since;
+        match since <= revision {
+            true => Ok(Caller { name, since }),
+            // The password has changed since.
+            false => Err(Refusal::Invalid(ApiError::AuthRevisionOld)),
+        }
+    }
+
+    /// Returns the error for the client, and logs the reason that it does not tell.
+    pub(crate) fn refuse(&self, refusal: Refusal) -> ApiError {
+        match refusal {
+            Refusal::Invalid(error) => error,
+            Refusal::Ended(user) => {
+                if let Some(suppressed) = self.log_limit.pass() {
+                    tracing::info!(
+                        suppressed,
+                        "refused a token of {user:?}: it is too old by this member's clock, and no \
+                         member that answers knows it as valid"
+                    );
                 }
-            }
-            Self::Jwt(jwt) => {
-                let (name, revision) = jwt
-                    .open(token, wall_clock())
-                    .ok_or(ApiError::InvalidAuthToken)?;
-                let user = auth.user(&name).ok_or(ApiError::InvalidAuthToken)?;
-                match user.since <= revision {
-                    true => Ok(Caller {
-                        since: user.since,
-                        name,
-                    }),
-                    // The password has changed since.
-                    false => Err(ApiError::AuthRevisionOld),
-                }
+                ApiError::InvalidAuthToken
             }
         }
     }
 }
 
-fn seal(secret: &[u8], caller: &Caller, issued: i64) -> String {
+/// Why a token is refused.
+pub(crate) enum Refusal {
+    Invalid(ApiError),
+    /// It is a genuine one of this user, but has ended as far as this member knows.
+    Ended(String),
+}
+
+/// Returns a token and its code.
+fn seal(secret: &[u8], caller: &Caller, issued: i64) -> (String, [u8; MAC_BYTES]) {
     let mut token = vec![0; MAC_BYTES];
     token.extend_from_slice(&caller.since.to_le_bytes());
     token.extend_from_slice(&issued.to_le_bytes());
     token.extend_from_slice(caller.name.as_bytes());
     let key = hmac::Key::new(hmac::HMAC_SHA256, secret);
-    let mac = hmac::sign(&key, &token[MAC_BYTES..]);
-    token[..MAC_BYTES].copy_from_slice(mac.as_ref());
-    URL_SAFE_NO_PAD.encode(token)
+    let mut mac = [0; MAC_BYTES];
+    mac.copy_from_slice(hmac::sign(&key, &token[MAC_BYTES..]).as_ref());
+    token[..MAC_BYTES].copy_from_slice(&mac);
+    (URL_SAFE_NO_PAD.encode(token), mac)
 }
 
 /// Returns the code of a genuine token, its user, and the time of issue.
@@ -111,7 +144,39 @@ fn open(secret: &[u8], token: &str) -> Option<([u8; MAC_BYTES], Caller, i64)> {
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use super::*;
+    use crate::config::JwtOptions;
+
+    #[test]
+    fn a_member_whose_clock_is_ahead_believes_the_issuer() {
+        let jwt = AuthToken::Jwt(JwtOptions {
+            public_key: None,
+            private_key: Some(Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/keys/secret")),
+            method: "HS256".to_owned(),
+            ttl: Duration::from_secs(300),
+        });
+        for kind in [AuthToken::Simple, jwt] {
+            let mut config = Config::default();
+            (config.auth_token, config.auth_token_ttl) = (kind, Duration::from_secs(300));
+            let (auth, name) = (Auth::default(), "joe".to_owned());
+            let caller = Caller { name, since: 7 };
+            let issuer = Tokens::new(&config).unwrap();
+            let token = issuer.issue(&auth, &caller).unwrap();
+            let mut ahead = Tokens::new(&config).unwrap();
+            ahead.clock = || wall_clock() + 600;
+            let has_ended = |at: &Tokens| matches!(at.open(&auth, &token), Err(Refusal::Ended(_)));
+            assert!(has_ended(&ahead) && !has_ended(&issuer));
+            let list = issuer.uses.list(boot_clock());
+            for (age, expected) in [(300, true), (0, false)] {
+                ahead
+                    .uses
+                    .learn(&list, Duration::from_secs(age), boot_clock());
+                assert_eq!(has_ended(&ahead), expected);
+            }
+        }
+    }
 
     #[test]
     fn only_genuine_tokens_are_opened() {
@@ -119,7 +184,7 @@ mod tests {
             name: "joe".to_owned(),
             since: 7,
         };
-        let token = seal(b"secret", &caller, 9);
+        let (token, _) = seal(b"secret", &caller, 9);
         let (_, found, issued) = open(b"secret", &token).unwrap();
         assert_eq!((found, issued), (caller, 9));
         assert_eq!(open(b"other", &token), None);

@@ -23,7 +23,7 @@ use varve_client::boot_clock;
 
 /// Most tokens whose last use a member remembers.
 const MAX_SEEN: usize = 100_000;
-/// Most of them that it learns from others, so that there is room for its own.
+/// Most of them that it issues or learns from others, so that there is room for those in use.
 const MAX_LEARNED: usize = MAX_SEEN / 2;
 /// The file in the data directory. After its first line and the time come the lines of
 /// [`Uses::list`].
@@ -38,7 +38,7 @@ pub(crate) struct Uses {
     file: Mutex<PathBuf>,
     /// When each token ends, unless it is used before.
     ends: Mutex<HashMap<Id, Duration>>,
-    /// When the other members have answered.
+    /// When the last round of questions to the other members began that all have answered or missed.
     pub(crate) asked: tokio::sync::Mutex<Option<Instant>>,
 }
 
@@ -56,6 +56,21 @@ impl Uses {
         };
         uses.restore(&text, clock(), boot_clock());
         uses
+    }
+
+    /// Notes a new token for members whose clocks are ahead.
+    pub(super) fn note_issue(&self, code: &[u8], now: Duration) {
+        let mut ends = self.ends.lock().unwrap_or_else(PoisonError::into_inner);
+        // `learn` makes room now and then.
+        if ends.len() < MAX_LEARNED {
+            ends.insert(id(code), now + self.ttl);
+        }
+    }
+
+    /// Returns whether a token is known to be valid.
+    pub(super) fn has(&self, code: &[u8], now: Duration) -> bool {
+        let ends = self.ends.lock().unwrap_or_else(PoisonError::into_inner);
+        ends.get(&id(code)).is_some_and(|end| *end > now)
     }
 
     /// Notes the use of a token that was issued `age` seconds ago. Returns whether it is still valid.
@@ -204,6 +219,16 @@ mod tests {
             !uses().note(b"a", 17, at(17)),
             "it has not heard of the token"
         );
+    }
+
+    #[test]
+    fn a_new_token_counts_at_a_member_whose_clock_is_ahead() {
+        let [issuer, ahead] = [uses(), uses()];
+        issuer.note_issue(b"a", at(0));
+        assert!(!ahead.note(b"a", 601, at(601)));
+        ahead.learn(&issuer.list(at(1)), Duration::ZERO, at(601));
+        assert!(ahead.has(b"a", at(609)) && !ahead.has(b"a", at(610)));
+        assert!(ahead.note(b"a", 609, at(609)) && !ahead.note(b"b", 609, at(609)));
     }
 
     #[test]

@@ -7,22 +7,26 @@ use tokio::task::JoinSet;
 use varve_client::boot_clock;
 
 use super::Service;
-use crate::login::Uses;
 use crate::members::peer_client;
 
-/// How long the answers of the other members count.
-const FRESH: Duration = Duration::from_millis(500);
-/// Least pause between two questions to the other members.
+/// Least time between two rounds of questions that clients cause in vain.
+const ROUND_INTERVAL: Duration = Duration::from_millis(250);
+/// Least pause between two regular rounds.
 const LEAST_PAUSE: Duration = Duration::from_secs(1);
 
 impl Service {
-    /// Asks the other members which tokens are in use there.
-    pub(super) async fn learn_uses(&self, uses: &Uses) {
+    /// Asks the other members which tokens are in use there, until `is_enough`. A round that began
+    /// before this call may have missed a new token, so it does not count.
+    pub(super) async fn learn_uses(&self, is_enough: impl Fn() -> bool) {
+        let (uses, called) = (&self.login.tokens.uses, Instant::now());
         let mut asked = uses.asked.lock().await;
-        if asked.is_some_and(|time| time.elapsed() < FRESH) {
+        if asked.is_some_and(|began| began > called) || is_enough() {
             return;
         }
-        let now = boot_clock();
+        if let Some(began) = *asked {
+            tokio::time::sleep(ROUND_INTERVAL.saturating_sub(began.elapsed())).await;
+        }
+        let (began, now) = (Instant::now(), boot_clock());
         let mut asking = JoinSet::new();
         for member in self.node.members().members() {
             if member.id == self.member_id {
@@ -37,20 +41,23 @@ impl Service {
         }
         while let Some(list) = asking.join_next().await {
             uses.learn(&list.unwrap_or_default(), Duration::ZERO, now);
+            if is_enough() {
+                return;
+            }
         }
-        *asked = Some(Instant::now());
+        // Forgets the ended tokens, also without other members.
+        uses.learn("", Duration::ZERO, now);
+        *asked = Some(began);
     }
 }
 
 /// Learns from the other members now and then, in case one of them fails, and writes the file.
 pub(crate) async fn share_tokens(service: Arc<Service>) {
-    let Some(uses) = service.login.tokens.uses() else {
-        return;
-    };
+    let uses = &service.login.tokens.uses;
     loop {
         tokio::time::sleep((uses.ttl / 10).max(LEAST_PAUSE)).await;
         if service.node.auth().is_enabled() {
-            service.learn_uses(uses).await;
+            service.learn_uses(|| false).await;
             let here = Arc::clone(&service);
             // The disk may hang.
             let _ = tokio::task::spawn_blocking(move || here.login.save()).await;

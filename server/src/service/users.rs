@@ -8,7 +8,7 @@ use varve_types::{ApiError, AuthChange, Caller, Command, MAX_KEY_BYTES};
 
 use super::{Answer, Guarded, Service, ask};
 use crate::config::MAX_USER_BYTES;
-use crate::login::random_bytes;
+use crate::login::{Refusal, random_bytes};
 
 /// Length of the key that signs tokens.
 const SECRET_BYTES: usize = 32;
@@ -44,20 +44,20 @@ impl Service {
         let find = || {
             let auth = self.node.auth();
             let caller = self.login.tokens.open(&auth, token)?;
-            auth.identify(&caller)?;
-            Ok::<_, ApiError>(caller)
+            auth.identify(&caller).map_err(Refusal::Invalid)?;
+            Ok::<_, Refusal>(caller)
         };
         if let Ok(caller) = find() {
             return Ok(caller);
         }
         // This member may lag behind the one that issued the token.
         self.confirm_rights().await?;
-        match self.login.tokens.uses_of(&self.node.auth(), token) {
-            // Another one may have seen it later.
-            Some(uses) if find().is_err() => self.learn_uses(uses).await,
-            _ => {}
+        let has_ended = || matches!(find(), Err(Refusal::Ended(_)));
+        if has_ended() {
+            // Another member may have seen it later, or have issued it by a clock that is behind.
+            self.learn_uses(|| !has_ended()).await;
         }
-        Ok(find()?)
+        Ok(find().map_err(|refusal| self.login.tokens.refuse(refusal))?)
     }
 
     /// Returns the user that a request names, and a token for it.
