@@ -4,8 +4,6 @@
 
 use std::cell::Cell;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use bytes::{Buf, BufMut, Bytes};
 use prost::encoding::{self, DecodeContext, WireType};
 use prost::{DecodeError, Message};
@@ -226,12 +224,7 @@ impl Field for Bytes {
     }
 
     fn of_text(text: &str) -> Option<Self> {
-        let decoded = STANDARD.decode(text).ok().or_else(|| {
-            // Many encoders break long lines.
-            let joined = text.replace(['\r', '\n'], "");
-            (joined.len() < text.len()).then(|| STANDARD.decode(joined).ok())?
-        });
-        decoded.map(Self::from)
+        json::from_base64(text).map(Self::from)
     }
 
     /// etcd also takes a list of numbers.

@@ -11,7 +11,7 @@ use std::io::Write;
 use std::marker::PhantomData;
 
 use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use base64::engine::general_purpose::{GeneralPurpose, PAD, STANDARD};
 use serde::de::{
     Deserialize, DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Unexpected, Visitor,
 };
@@ -157,6 +157,18 @@ impl Formatter for GoFormatter {
         }
         writer.write_all(rest.as_bytes())
     }
+}
+
+/// Decodes base64 as Go does, which ignores line breaks and the unused bits of the last character.
+pub fn from_base64(text: &str) -> Option<Vec<u8>> {
+    const LENIENT: GeneralPurpose = GeneralPurpose::new(
+        &base64::alphabet::STANDARD,
+        PAD.with_decode_allow_trailing_bits(true),
+    );
+    LENIENT.decode(text).ok().or_else(|| {
+        let joined = text.replace(['\r', '\n'], "");
+        (joined.len() < text.len()).then(|| LENIENT.decode(joined).ok())?
+    })
 }
 
 /// Appends bytes in base64.

@@ -1,7 +1,6 @@
 //! Users and roles, and logins.
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use varve_etcd_api::json::from_base64;
 use varve_etcd_api::{
     AuthStatusResponse, AuthenticateRequest, AuthenticateResponse, EmptyRequest, EmptyResponse,
     NameRequest, RoleGetResponse, RoleGrantPermissionRequest, RoleListResponse, RoleRequest,
@@ -108,7 +107,7 @@ async fn change_password(
     if hash.is_empty() || !password.is_empty() {
         return change(gate, with(password)).await;
     }
-    let hash = STANDARD.decode(hash).ok();
+    let hash = from_base64(hash);
     let hash = hash.and_then(|hash| String::from_utf8(hash).ok());
     let hash = hash.filter(|hash| crate::login::is_hash(hash));
     let invalid = "hashedPassword is not the base64 of a hash that bcrypt computes in some seconds";

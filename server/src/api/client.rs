@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use varve_etcd_api::json::from_base64;
 use varve_protocol::{AuthenticateRequest, Request, WireError};
 use varve_types::{ApiError, Caller};
 
@@ -39,7 +38,7 @@ impl Credentials {
                 Self::Token(token.trim().to_owned())
             }
             Some((kind, login)) if kind.eq_ignore_ascii_case("basic") => {
-                let login = STANDARD.decode(login.trim()).ok();
+                let login = from_base64(login.trim());
                 let login = login.and_then(|login| String::from_utf8(login).ok());
                 match login.as_deref().and_then(|login| login.split_once(':')) {
                     Some((name, password)) => Self::Password(name.to_owned(), password.to_owned()),

@@ -6,6 +6,7 @@ mod body;
 mod client;
 mod console;
 mod cors;
+mod departure;
 mod health;
 mod hosts;
 mod join;
@@ -37,9 +38,10 @@ use varve_protocol::ETCD_VERSION;
 use varve_raft::Membership;
 
 use self::body::Body;
+use self::departure::Observed;
 use crate::VERSION;
 use crate::api::{Peer, own_load};
-use crate::config::Port;
+use crate::config::{Called, Port};
 use crate::members::StandbyNotice;
 use crate::members::peer_client::{Certainty, DAMAGED_HEADER, EARLY_COMPACTION, MemberJson};
 use crate::metrics::text;
@@ -159,18 +161,24 @@ async fn serve_with<F: Future<Output = Reply>>(
     idle: Duration,
     answer: impl Fn(Request<Incoming>) -> F,
 ) {
-    let answer = service_fn(|request| {
+    let stream = Observed::new(stream);
+    let answer = service_fn(|request: Request<Incoming>| {
+        stream.begin(v3::waits(request.uri()) || v2::waits(request.uri()));
         let answer = answer(request);
         async move { Ok::<_, Infallible>(answer.await) }
     });
-    let ended = http1::Builder::new()
+    let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(idle)
         .max_buf_size(HEAD_BYTES)
-        .serve_connection(TokioIo::new(stream), answer)
-        .await;
-    if let Err(error) = ended {
-        tracing::debug!("HTTP connection: {error}");
+        .half_close(true)
+        .serve_connection(TokioIo::new(stream.clone()), answer);
+    tokio::select! {
+        biased;
+        ended = connection => if let Err(error) = ended {
+            tracing::debug!("HTTP connection: {error}");
+        },
+        () = stream.departure() => {}
     }
 }
 
@@ -310,14 +318,15 @@ fn not_found() -> Reply {
     reply(StatusCode::NOT_FOUND, PLAIN, "404 page not found\n")
 }
 
-/// Returns the version of etcd that clients expect behind this API, and this node's own.
+/// Returns the version of etcd that clients expect behind this API. A program that is not called `etcd`
+/// adds its own: strict clients of etcd fail on a third field.
 fn version() -> Reply {
-    let body = serde_json::json!({
-        "etcdserver": ETCD_VERSION,
-        "etcdcluster": ETCD_CLUSTER_VERSION,
-        "varve": VERSION,
-    });
-    reply(StatusCode::OK, JSON, body.to_string())
+    let own = match Called::by(std::env::args_os().next().as_deref()) {
+        Called::Etcd => String::new(),
+        Called::Varve => format!(r#","varve":"{VERSION}""#),
+    };
+    let etcd = format!(r#""etcdserver":"{ETCD_VERSION}","etcdcluster":"{ETCD_CLUSTER_VERSION}""#);
+    reply(StatusCode::OK, JSON, format!("{{{etcd}{own}}}"))
 }
 
 /// Returns how reliable this member's list of members is.

@@ -84,6 +84,7 @@ fn a_node_called_etcd_behaves_like_it() {
     for signal in ["TERM", "INT"] {
         let mut node = installed.start();
         assert!(installed.directory.path().join("default.etcd").is_dir());
+        let (_, version) = http_get(installed.client, "/version");
         let id = node.id().to_string();
         let sent = Command::new("kill")
             .args([format!("-{signal}"), id])
@@ -91,6 +92,12 @@ fn a_node_called_etcd_behaves_like_it() {
         assert!(sent.unwrap().success());
         let expected = if signal == "TERM" { 15 } else { 2 };
         assert_eq!(node.wait().unwrap().signal(), Some(expected));
+        // Strict clients fail on a third field.
+        assert!(version.starts_with(r#"{"etcdserver":"3.5."#), "{version}");
+        assert!(
+            version.ends_with(r#"","etcdcluster":"3.5.0"}"#),
+            "{version}"
+        );
     }
 }
 

@@ -41,6 +41,12 @@ pub(super) fn has(path: &str) -> bool {
     path.starts_with("/v2/")
 }
 
+/// Returns whether a request could wait forever for a change.
+pub(super) fn waits(uri: &hyper::Uri) -> bool {
+    let (mut form, query) = (form::Form::default(), uri.query().unwrap_or_default());
+    has(uri.path()) && form.add(query.as_bytes()).is_ok() && form.flag("wait") == Some(true)
+}
+
 /// Answers a request whose path starts with `/v2/`.
 pub(super) async fn answer(
     service: &Arc<Service>,

@@ -244,6 +244,14 @@ pub(super) fn path(path: &str) -> Option<&str> {
     PREFIXES.iter().find_map(|prefix| path.strip_prefix(prefix))
 }
 
+/// Returns whether a request could wait forever for other clients.
+pub(super) fn waits(uri: &hyper::Uri) -> bool {
+    matches!(
+        path(uri.path()),
+        Some("watch" | "lock/lock" | "election/campaign" | "election/observe")
+    )
+}
+
 /// Answers a request to `path`.
 pub(super) async fn answer(
     service: &Arc<Service>,

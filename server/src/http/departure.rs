@@ -1,0 +1,122 @@
+//! Notices that a client is gone while its request waits.
+//!
+//! A client that has closed only its sending side, as `nc` does, looks like one that has left. So the
+//! end of the input ends only requests that could wait forever. All others are answered.
+
+use std::future::poll_fn;
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
+
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use varve_client::tls::Stream;
+
+/// If the input ends this soon after a request, the client may still want the reply.
+const AT_ONCE: Duration = Duration::from_millis(100);
+/// How long such a request may wait.
+const GRACE: Duration = Duration::from_secs(2);
+
+/// A connection that is observed while hyper does not read it. One task uses all its clones.
+#[derive(Clone)]
+pub(super) struct Observed(Arc<Mutex<Input>>);
+
+struct Input {
+    stream: Stream,
+    /// A byte that was read in search of the end.
+    ahead: Option<u8>,
+    /// When the last request arrived, if it could wait forever.
+    waits_since: Option<Instant>,
+}
+
+impl Observed {
+    pub(super) fn new(stream: Stream) -> Self {
+        Self(Arc::new(Mutex::new(Input {
+            stream,
+            ahead: None,
+            waits_since: None,
+        })))
+    }
+
+    fn input(&self) -> MutexGuard<'_, Input> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Notes a new request.
+    pub(super) fn begin(&self, could_wait_forever: bool) {
+        self.input().waits_since = could_wait_forever.then(Instant::now);
+    }
+
+    /// Returns once the client has given up a request. Poll it after the connection each time.
+    pub(super) async fn departure(&self) {
+        while poll_fn(|context| self.poll_end(context)).await < AT_ONCE {
+            tokio::time::sleep(GRACE).await;
+        }
+    }
+
+    /// Returns how long the request has waited, if its input has ended.
+    fn poll_end(&self, context: &mut Context<'_>) -> Poll<Duration> {
+        let mut input = self.input();
+        let (Some(since), None) = (input.waits_since, input.ahead) else {
+            return Poll::Pending;
+        };
+        let mut byte = [0];
+        let mut byte = ReadBuf::new(&mut byte);
+        if ready!(Pin::new(&mut input.stream).poll_read(context, &mut byte)).is_err() {
+            return Poll::Ready(Duration::MAX);
+        }
+        input.ahead = byte.filled().first().copied();
+        if input.ahead.is_none() {
+            return Poll::Ready(since.elapsed());
+        }
+        // hyper may wait for this byte.
+        context.waker().wake_by_ref();
+        Poll::Pending
+    }
+}
+
+impl AsyncRead for Observed {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let mut input = self.input();
+        if let Some(byte) = input.ahead.take_if(|_| buffer.remaining() > 0) {
+            buffer.put_slice(&[byte]);
+            return Poll::Ready(Ok(()));
+        }
+        Pin::new(&mut input.stream).poll_read(context, buffer)
+    }
+}
+
+impl AsyncWrite for Observed {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.input().stream).poll_write(context, bytes)
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffers: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.input().stream).poll_write_vectored(context, buffers)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.input().stream.is_write_vectored()
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.input().stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.input().stream).poll_shutdown(context)
+    }
+}
