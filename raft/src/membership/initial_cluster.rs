@@ -36,6 +36,12 @@ pub enum InitialClusterError {
     /// The list has a URL for this member that it does not advertise.
     #[error("--initial-cluster has {0} but missing from --initial-advertise-peer-urls={1}")]
     NotAdvertised(String, String),
+    /// The list has the URLs that this member advertises, and others under its name.
+    #[error(
+        "--initial-cluster has {0} but missing from --initial-advertise-peer-urls={1}; if that is \
+         another member with the same name, give each its own --name"
+    )]
+    SameName(String, String),
     /// This member advertises a URL that the list does not have.
     #[error("--initial-advertise-peer-urls has {0} but missing from --initial-cluster={1}")]
     NotListed(String, String),
@@ -170,13 +176,14 @@ impl InitialCluster {
             pairs.join(",")
         };
         let not_advertised = missing(&advertised, listed);
-        if !not_advertised.is_empty() {
-            return Err(InitialClusterError::NotAdvertised(
-                named(&not_advertised),
-                advertised.join(","),
-            ));
-        }
         let not_listed = missing(listed, &advertised);
+        if !not_advertised.is_empty() {
+            let error = match not_listed.is_empty() {
+                true => InitialClusterError::SameName,
+                false => InitialClusterError::NotAdvertised,
+            };
+            return Err(error(named(&not_advertised), advertised.join(",")));
+        }
         if !not_listed.is_empty() {
             return Err(InitialClusterError::NotListed(
                 not_listed.join(","),

@@ -120,9 +120,13 @@ impl Client {
         Ok(client)
     }
 
-    /// Creates a client that connects at its first call.
+    /// Creates a client that connects at its first call. Each text may be a
+    /// [list](crate::url_list::split).
     pub fn new<S: AsRef<str>>(endpoints: &[S], config: ClientConfig) -> Result<Self, ClientError> {
-        let endpoints = endpoints.iter().map(|text| Endpoint::parse(text.as_ref()));
+        let lists = endpoints
+            .iter()
+            .map(|list| crate::url_list::split(list.as_ref()));
+        let endpoints = lists.flatten().map(|text| Endpoint::parse(&text));
         let endpoints = endpoints.collect::<Result<_, _>>()?;
         Ok(Self {
             inner: Arc::new(Inner {

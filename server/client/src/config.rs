@@ -7,7 +7,7 @@ use varve_protocol::DEFAULT_REPLY_LIMIT;
 
 use crate::socket::UnixUrl;
 use crate::tls::{ClientTls, Connector, TlsError};
-use crate::{ClientError, Credentials};
+use crate::{ClientError, Credentials, url_list};
 
 /// Settings of a [`crate::Client`]. The defaults are etcdctl's.
 #[derive(Debug, Clone)]
@@ -70,11 +70,11 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    /// Parses `host:port`, optionally with `http://` or `https://` before it and a slash after it.
-    /// IPv6 addresses need brackets. Without a host, it is this machine. `unix://PATH` and
-    /// `unixs://PATH` name a Unix socket.
+    /// Parses `host:port`, optionally with `http://` or `https://` before it and a path after it.
+    /// Quotes and the case of the scheme do not matter. IPv6 addresses need brackets. Without a host,
+    /// it is this machine. `unix://PATH` and `unixs://PATH` name a Unix socket.
     pub fn parse(text: &str) -> Result<Self, ClientError> {
-        let text = text.trim();
+        let text = &*url_list::tidy(text);
         let invalid = || ClientError::InvalidEndpoint(text.to_owned());
         if let Some(url) = UnixUrl::parse(text) {
             let endpoint = Self {
@@ -91,11 +91,11 @@ impl Endpoint {
             Some(("https", rest)) => (Some(true), rest),
             _ => (None, text),
         };
-        let address = address.strip_suffix('/').unwrap_or(address);
+        let address = address.split(['/', '?', '#']).next().unwrap_or_default();
         let (host, port) = address.rsplit_once(':').ok_or_else(invalid)?;
         let host_fits = match host.strip_prefix('[') {
             Some(rest) => rest.ends_with(']') && rest.len() > 1,
-            None => !host.contains([':', '/', '@', ' ']),
+            None => !host.contains([':', '@', ' ']),
         };
         if !host_fits || port.parse::<u16>().is_err() {
             return Err(invalid());
@@ -108,7 +108,7 @@ impl Endpoint {
         })
     }
 
-    /// Returns the original text.
+    /// Returns the text, without quotes.
     pub fn text(&self) -> &str {
         &self.text
     }
@@ -156,6 +156,8 @@ mod tests {
             ("http://node1:2379", "node1:2379"),
             ("http://node1:2379/", "node1:2379"),
             ("https://node1:2379", "node1:2379"),
+            ("'HTTPS://node1:2379/v3/kv?a=b'", "node1:2379"),
+            ("node1:2379/health", "node1:2379"),
             (":2379", "127.0.0.1:2379"),
             ("http://:2379", "127.0.0.1:2379"),
             (" [::1]:2379 ", "[::1]:2379"),

@@ -32,6 +32,7 @@ pub mod socket;
 #[cfg(feature = "srv")]
 mod srv;
 pub mod tls;
+pub mod url_list;
 #[cfg(feature = "http")]
 mod v2;
 mod watch;

@@ -190,7 +190,9 @@ fn export(args: ExportArgs) -> Result<String, MigrateError> {
             wal_dir: args.wal_dir,
         },
         (None, endpoint) => {
-            let endpoint = endpoint.unwrap_or_default();
+            // Each member has all data.
+            let listed = varve_client::url_list::split(&endpoint.unwrap_or_default());
+            let endpoint = listed.into_iter().next().unwrap_or_default();
             let files = TlsFiles {
                 cert: args.cert,
                 key: args.key,

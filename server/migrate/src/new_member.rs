@@ -6,6 +6,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use varve_client::url_list::plain;
 use varve_engine::backend::{self, Options};
 use varve_engine::disk::psync::PsyncDisk;
 use varve_raft::{Config, InitialCluster, InitialClusterError, Restored, parse_urls};
@@ -143,8 +144,8 @@ impl NewMember {
         };
         Ok(Config {
             name: self.name.clone(),
-            advertise_peer_urls: parse_urls(&self.advertise_peer_urls)?,
-            initial_cluster: InitialCluster::parse(&self.initial_cluster)?,
+            advertise_peer_urls: parse_urls(&plain(&self.advertise_peer_urls))?,
+            initial_cluster: InitialCluster::parse(&plain(&self.initial_cluster))?,
             initial_cluster_token: self.initial_cluster_token.clone(),
             restore_bump: self.bump_revision,
             ..Config::new(directory, disk, Arc::new(open_store))

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use super::values::duration;
+use super::values::{duration, number};
 
 /// How much history the cluster keeps without being told.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -20,7 +20,7 @@ pub enum AutoCompaction {
 impl AutoCompaction {
     /// Interprets both flags as etcd does: a bare number is a number of hours or of revisions.
     pub(super) fn parse(is_periodic: bool, retention: &str) -> Result<Self, String> {
-        let number = retention.parse::<i64>().ok().filter(|number| *number >= 0);
+        let number = number::<i64>(retention).ok().filter(|number| *number >= 0);
         let wrong = |what| {
             format!(
                 "--auto-compaction-retention {retention:?} is not {what}; 0 turns automatic \

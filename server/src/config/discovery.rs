@@ -83,13 +83,6 @@ impl Discovery {
         if self.token.is_empty() != self.endpoints.is_empty() {
             return Err("both --discovery-token and --discovery-endpoints must be set".to_owned());
         }
-        if self
-            .endpoints
-            .iter()
-            .any(|endpoint| endpoint.trim().is_empty())
-        {
-            return Err("--discovery-endpoints must not contain empty endpoints".to_owned());
-        }
         Ok(())
     }
 }
@@ -126,8 +119,8 @@ mod tests {
                 "both --discovery-token and --discovery-endpoints must be set",
             ),
             (
-                "--discovery-endpoints a:1,, --discovery-token x",
-                "--discovery-endpoints must not contain empty endpoints",
+                "--discovery-endpoints ,, --discovery-token x",
+                "both --discovery-token and --discovery-endpoints must be set",
             ),
             (
                 "--discovery-fallback wait",

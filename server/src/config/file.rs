@@ -37,8 +37,13 @@ pub(super) fn read(path: &Path) -> Result<Vec<(&'static str, String)>, ConfigErr
 }
 
 pub(super) fn parse(text: &str) -> Result<Vec<(&'static str, String)>, String> {
-    let document: Option<BTreeMap<String, Value>> =
-        serde_saphyr::from_str(text).map_err(|error| error.to_string())?;
+    let options = serde_saphyr::options! {
+        duplicate_keys: serde_saphyr::DuplicateKeyPolicy::LastWins,
+        // The setting knows whether `off` is a word or a switch.
+        strict_booleans: true,
+    };
+    let document = serde_saphyr::from_str_with_options(text, options);
+    let document: Option<BTreeMap<String, Value>> = document.map_err(|error| error.to_string())?;
     let (mut settings, mut sections) = (document.unwrap_or_default(), Vec::new());
     for (section, prefix) in SECTIONS {
         match settings.remove(section) {
@@ -71,7 +76,8 @@ fn flatten(prefix: &str, entries: Map<String, Value>, flags: &mut Vec<(String, V
 /// Returns the flag of a key in a section.
 fn flag_of(prefix: &str, key: &str) -> String {
     match (prefix, key) {
-        ("", "allowed-hostname") => "client-cert-allowed-hostname".to_owned(),
+        ("", "allowed-cn" | "allowed-hostname") => format!("client-cert-{key}"),
+        ("", "skip-client-san-verification") => format!("peer-{key}"),
         ("peer-", "allowed-cn" | "allowed-hostname") => format!("{prefix}cert-{key}"),
         ("discovery-", "username") => "discovery-user".to_owned(),
         _ => format!("{prefix}{key}"),

@@ -1,7 +1,7 @@
 //! Parses the command line like Go's flag package. `-name x`, `--name x`, `-name=x` and
 //! `--name=x` are equal. A boolean flag needs no value.
 
-use super::{ConfigError, etcd};
+use super::{ConfigError, etcd, values};
 
 /// The parsed command line.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -16,15 +16,10 @@ pub(super) struct Flags {
     pub(super) settings: Vec<(&'static str, String)>,
 }
 
-/// Parses a boolean as Go does.
 fn boolean(name: &str, text: &str) -> Result<bool, ConfigError> {
-    match text {
-        "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
-        "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
-        _ => Err(ConfigError::Flag(format!(
-            "invalid boolean value {text:?} for -{name}: parse error"
-        ))),
-    }
+    values::boolean(text).map_err(|why| {
+        ConfigError::Flag(format!("invalid boolean value {text:?} for -{name}: {why}"))
+    })
 }
 
 /// Parses the arguments after the program's name.

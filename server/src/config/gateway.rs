@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use varve_client::Endpoint;
+use varve_client::{Endpoint, url_list};
 
-use super::values::{boolean, duration, list, path};
+use super::values::{boolean, duration, path};
 use super::{Called, ConfigError, flags};
 
 const FLAGS: &str = "
@@ -83,7 +83,7 @@ impl GatewayConfig {
     fn set(&mut self, name: &str, text: &str) -> Result<(), String> {
         match name {
             "endpoints" => {
-                for endpoint in list(text) {
+                for endpoint in url_list::split(text) {
                     let parsed = Endpoint::parse(&endpoint).map_err(|error| error.to_string())?;
                     self.endpoints.push(parsed);
                 }

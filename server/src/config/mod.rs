@@ -13,6 +13,8 @@ mod etcd;
 mod file;
 mod flags;
 mod formation;
+#[cfg(test)]
+mod forms;
 mod gateway;
 mod help;
 mod http;
@@ -290,11 +292,12 @@ pub fn load_as(
         (setting.set)(&mut config, setting.default()).map_err(ConfigError::Invalid)?;
     }
     let mut apply = |name: &'static str, text: &str| {
-        given.push(name);
-        match options::find(name) {
-            Some(setting) => (setting.set)(&mut config, text),
-            None => Ok(()),
+        given.retain(|earlier| *earlier != name);
+        let setting = options::find(name);
+        if setting.map_or(Ok(true), |setting| setting.take(&mut config, text))? {
+            given.push(name);
         }
+        Ok::<_, String>(())
     };
     for (name, text) in &from_file {
         apply(name, text).map_err(|why| ConfigError::File {
@@ -312,7 +315,8 @@ pub fn load_as(
     for (name, text) in &flags.settings {
         apply(name, text).map_err(|why| flags::invalid(name, text, &why))?;
     }
-    config.warnings = environment.warnings(called, &flags.settings);
+    let about_variables = environment.warnings(called, &flags.settings);
+    config.warnings.extend(about_variables);
     config.warnings.extend(etcd::warnings(&given));
     finish(&mut config, &given, called)?;
     validate::settings(&mut config, &given)?;

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use varve_client::url_list::{self, unquoted};
 use varve_engine::backend::{self, Compression};
 use varve_raft::InitialCluster;
 
@@ -69,6 +70,27 @@ impl Setting {
             text => text,
         }
     }
+
+    /// Takes a value as templates and files of variables write it. If the setting refuses the text,
+    /// quotes around it do not count, and nothing or 0 stands for the default. Returns whether a value
+    /// was given.
+    pub(super) fn take(&self, config: &mut Config, text: &str) -> Result<bool, String> {
+        let Err(why) = (self.set)(config, text) else {
+            return Ok(true);
+        };
+        let (name, text, default) = (self.name, unquoted(text), self.default());
+        if (self.set)(config, text).is_ok() {
+            return Ok(true);
+        }
+        if duration(text) == Ok(Duration::ZERO) && duration(default).is_ok() {
+            let warning = format!("--{name} {text} stands for the default, {default}");
+            config.warnings.push(warning);
+        } else if !text.is_empty() || SWITCHES.contains(&name) {
+            // The default of a switch might leave a port unprotected.
+            return Err(why);
+        }
+        (self.set)(config, default).map(|()| false)
+    }
 }
 
 macro_rules! settings {
@@ -123,16 +145,15 @@ settings! {
     Clustering "initial-cluster" = "default=http://localhost:2380",
         "Members of the initial cluster: name=peer-URL,name=peer-URL.",
         |config, text| {
-            let cluster = InitialCluster::parse(text);
+            let cluster = InitialCluster::parse(&url_list::plain(text));
             config.initial_cluster = cluster.map_err(|error| error.to_string())?;
         };
     Clustering "initial-cluster-state" = "new",
         "'new' to form a cluster, 'existing' to join one.\n\
          Ignored once the data directory is initialized.",
-        |config, text| config.initial_cluster_state = match text {
-            "new" => ClusterState::New,
-            "existing" => ClusterState::Existing,
-            _ => return Err("invalid value".to_owned()),
+        |config, text| {
+            let words = [("new", ClusterState::New), ("existing", ClusterState::Existing)];
+            config.initial_cluster_state = word(text, &words)?;
         };
     Clustering "initial-cluster-token" = "etcd-cluster",
         "Token that distinguishes clusters with the same URLs. All ids depend on it.",
@@ -168,13 +189,7 @@ settings! {
         |config, text| config.discovery.token = text.trim().to_owned();
     Clustering "discovery-endpoints" = "",
         "Client addresses of a running cluster that lists the members of this one.",
-        |config, text| {
-            let list = text.split(',').map(|endpoint| endpoint.trim().to_owned());
-            config.discovery.endpoints = match text {
-                "" => Vec::new(),
-                _ => list.collect(),
-            };
-        };
+        |config, text| config.discovery.endpoints = url_list::split(text);
     Clustering "discovery-dial-timeout" = "2s",
         "Timeout for connecting to --discovery or --discovery-endpoints.",
         |config, text| config.discovery.dial_timeout = duration(text)?;
@@ -325,6 +340,9 @@ settings! {
     Security "client-crl-file" = "",
         "Path to the list of revoked client certificates.",
         |config, text| config.tls.clients.files.crl = path(text);
+    Security "client-cert-allowed-cn" = "",
+        "List of common names. The certificate of a client must have one of them.",
+        |config, text| config.tls.clients.allowed_names = list(text);
     Security "client-cert-allowed-hostname" = "",
         "List of hosts. The certificate of a client must name one of them.",
         |config, text| config.tls.clients.allowed_hosts = list(text);
@@ -378,10 +396,10 @@ settings! {
         |config, text| config.tls.cipher_suites = list(text);
     Security "tls-min-version" = "TLS1.2",
         "Lowest TLS version: TLS1.2 or TLS1.3.",
-        |config, text| config.tls.min_version = text.trim().to_owned();
+        |config, text| config.tls.min_version = unquoted(text).to_ascii_uppercase();
     Security "tls-max-version" = "",
         "Highest TLS version. Empty means the newest one.",
-        |config, text| config.tls.max_version = text.trim().to_owned();
+        |config, text| config.tls.max_version = unquoted(text).to_ascii_uppercase();
     Storage "quota-backend-bytes" = "0",
         "Limit for keys, values and history; see --early-compaction. 0 means 2 GiB,\n\
          a negative number no limit. The leader's setting counts, so give all members the same.",
@@ -404,7 +422,10 @@ settings! {
     Storage "auto-compaction-retention" = "1h",
         "How much history automatic compaction keeps: a period such as 30m, or a number of hours\n\
          or revisions. 0 to disable. The default for mode 'revision' is 0.",
-        |config, text| config.compaction_retention = text.to_owned();
+        |config, text| config.compaction_retention = match unquoted(text) {
+            "" => return Err("expected a period or a number".to_owned()),
+            text => text.to_owned(),
+        };
     Storage "snapshot-count" = "10000",
         "Number of applied entries between two checkpoints of the store.",
         |config, text| config.snapshot_count = positive(text)?;
@@ -456,7 +477,10 @@ settings! {
         |config, text| config.workers = positive::<u16>(text)?;
     Process "watch-progress-notify-interval" = "10m",
         "Interval between progress notifications of an idle watch.",
-        |config, text| config.watch_progress_interval = duration(text)?;
+        |config, text| config.watch_progress_interval = match duration(text)? {
+            Duration::ZERO => return Err("must be greater than 0".to_owned()),
+            interval => interval,
+        };
     Process "log-level" = "info",
         "Lowest level that is logged: debug, info, warn, error, panic, or fatal.",
         |config, text| {
@@ -464,6 +488,7 @@ settings! {
                 ("debug", LogLevel::Debug),
                 ("info", LogLevel::Info),
                 ("warn", LogLevel::Warn),
+                ("warning", LogLevel::Warn),
                 ("error", LogLevel::Error),
                 ("dpanic", LogLevel::Error),
                 ("panic", LogLevel::Error),

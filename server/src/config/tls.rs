@@ -34,7 +34,7 @@ pub struct PortTls {
     pub client_cert_auth: bool,
     /// `--auto-tls`. The files have precedence.
     pub auto_tls: bool,
-    /// `--peer-cert-allowed-cn`.
+    /// `--client-cert-allowed-cn`.
     pub allowed_names: Vec<String>,
     /// `--client-cert-allowed-hostname`.
     pub allowed_hosts: Vec<String>,
@@ -60,8 +60,9 @@ impl PortTls {
             }
         }
         if !self.allowed_names.is_empty() && !self.allowed_hosts.is_empty() {
+            let side = if peer.is_empty() { "client-" } else { peer };
             return Err(format!(
-                "--{peer}cert-allowed-cn and --{peer}cert-allowed-hostname exclude each other"
+                "--{side}cert-allowed-cn and --{side}cert-allowed-hostname exclude each other"
             ));
         }
         let Some(url) = urls.iter().find(|url| url.scheme() == Scheme::Https) else {
@@ -88,18 +89,19 @@ impl PortTls {
 
     /// Returns the flag that admits only clients with some certificates, if there is one.
     fn restriction(&self, peer: &str) -> Option<String> {
-        let (hosts, crl) = match peer {
-            "" => ("client-cert-allowed-hostname", "client-crl-file"),
-            _ => ("cert-allowed-hostname", "crl-file"),
-        };
+        let side = if peer.is_empty() { "client-" } else { peer };
         let flags = [
-            ("client-cert-auth", self.client_cert_auth),
-            ("cert-allowed-cn", !self.allowed_names.is_empty()),
-            (hosts, !self.allowed_hosts.is_empty()),
-            (crl, self.files.crl.is_some()),
+            (peer, "client-cert-auth", self.client_cert_auth),
+            (side, "cert-allowed-cn", !self.allowed_names.is_empty()),
+            (
+                side,
+                "cert-allowed-hostname",
+                !self.allowed_hosts.is_empty(),
+            ),
+            (side, "crl-file", self.files.crl.is_some()),
         ];
-        let set = flags.into_iter().find(|(_, is_set)| *is_set);
-        set.map(|(flag, _)| format!("--{peer}{flag}"))
+        let set = flags.into_iter().find(|(.., is_set)| *is_set);
+        set.map(|(prefix, flag, _)| format!("--{prefix}{flag}"))
     }
 
     /// Returns a flag that asks for TLS, if there is one.
@@ -237,8 +239,8 @@ mod tests {
                 "cipher suites cannot be configured when only TLS1.3 is enabled",
             ),
             (
-                "--self-signed-cert-validity 0".to_owned(),
-                "invalid value \"0\" for flag -self-signed-cert-validity",
+                "--self-signed-cert-validity -1".to_owned(),
+                "invalid value \"-1\" for flag -self-signed-cert-validity",
             ),
         ] {
             let error = run(&line).unwrap_err();

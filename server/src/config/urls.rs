@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 
 use varve_client::socket::UnixUrl;
+use varve_client::url_list::plain;
 
 /// Longest path of a Unix socket on Linux.
 const MAX_SOCKET_PATH: usize = 107;
@@ -91,14 +92,14 @@ impl Url {
         })
     }
 
-    /// Parses a comma-separated list and sorts it as etcd does.
+    /// Parses a list [as scripts build it](plain), and sorts it as etcd does.
     pub fn parse_list(text: &str) -> Result<Vec<Self>, String> {
-        sorted(text.split(',').map(Self::parse))
+        sorted(plain(text).split(',').map(Self::parse))
     }
 
     /// Parses a list of URLs for clients, which may name Unix sockets.
     pub fn parse_client_list(text: &str) -> Result<Vec<Self>, String> {
-        sorted(text.split(',').map(Self::parse_client))
+        sorted(plain(text).split(',').map(Self::parse_client))
     }
 
     /// Returns the file of a Unix socket.

@@ -3,15 +3,24 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+/// Parses a whole number, also as templates print it: `8.589934592e+09`, `1000.0`, `1_000`.
 pub(super) fn number<T: std::str::FromStr>(text: &str) -> Result<T, String> {
-    text.trim().parse().map_err(|_| "parse error".to_owned())
+    let mut text = text.trim().replace('_', "");
+    // `1.000` may mean a thousand.
+    if (text.contains(['e', 'E']) || text.ends_with(".0"))
+        && let Ok(float) = text.parse::<f64>()
+        && float.fract() == 0.0
+    {
+        text = format!("{float:.0}");
+    }
+    text.parse().map_err(|_| "parse error".to_owned())
 }
 
-/// Parses a boolean as Go does.
+/// Parses a boolean as Go or YAML does.
 pub(super) fn boolean(text: &str) -> Result<bool, String> {
-    match text.trim() {
-        "1" | "t" | "T" | "TRUE" | "true" | "True" => Ok(true),
-        "0" | "f" | "F" | "FALSE" | "false" | "False" => Ok(false),
+    match &*text.trim().to_ascii_lowercase() {
+        "1" | "t" | "true" | "y" | "yes" | "on" => Ok(true),
+        "0" | "f" | "false" | "n" | "no" | "off" => Ok(false),
         _ => Err("parse error".to_owned()),
     }
 }
@@ -30,7 +39,7 @@ pub(super) fn positive<T: std::str::FromStr + PartialOrd + From<u8>>(
 /// nanoseconds.
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
     let malformed = || "parse error".to_owned();
-    if let Ok(nanos) = text.parse() {
+    if let Ok(nanos) = number(text) {
         return Ok(Duration::from_nanos(nanos));
     }
     let mut total = Duration::ZERO;
@@ -49,7 +58,7 @@ pub(super) fn duration(text: &str) -> Result<Duration, String> {
             "m" => 60.0,
             "s" => 1.0,
             "ms" => 1e-3,
-            "us" => 1e-6,
+            "us" | "µs" => 1e-6,
             "ns" => 1e-9,
             _ => return Err(malformed()),
         };
@@ -78,11 +87,11 @@ pub(super) fn list(text: &str) -> Vec<String> {
         .collect()
 }
 
-/// Parses one of a few words.
+/// Parses one of a few words, in any case.
 pub(super) fn word<T: Copy>(text: &str, words: &[(&str, T)]) -> Result<T, String> {
     words
         .iter()
-        .find(|(known, _)| *known == text)
+        .find(|(known, _)| known.eq_ignore_ascii_case(text))
         .map(|(_, value)| *value)
         .ok_or_else(|| {
             let known: Vec<_> = words.iter().map(|(word, _)| *word).collect();

@@ -352,8 +352,12 @@ async fn start_existing(config: &Config, dialer: &Dialer) -> Result<FirstStart, 
         let Some(first) = others.running.first() else {
             return Err(format!(
                 "cannot fetch cluster info from peer urls: could not retrieve cluster \
-                 information from the given URLs: {}",
-                others.errors.join("; ")
+                 information from the given URLs: {}{}",
+                match others.errors.is_empty() {
+                    true => "no other member is listed".to_owned(),
+                    false => others.errors.join("; "),
+                },
+                same_name(&config.initial_cluster)
             ));
         };
         if let Some(conflict) = two_clusters(others.running.iter()) {
@@ -368,10 +372,25 @@ async fn start_existing(config: &Config, dialer: &Dialer) -> Result<FirstStart, 
             }
         }
         match is_late {
-            true => return Err(mismatch(&config.initial_cluster, first)),
+            true => {
+                let listed = &config.initial_cluster;
+                return Err(mismatch(listed, first) + &same_name(listed));
+            }
             false => sleep(PAUSE).await,
         }
     }
+}
+
+/// Returns advice if the list has a name with several URLs, which makes them those of one member.
+fn same_name(listed: &InitialCluster) -> String {
+    let found = listed.members().find(|(_, urls)| urls.len() > 1);
+    found.map_or_else(String::new, |(name, urls)| {
+        format!(
+            "; --initial-cluster has the same name {name:?} for {}: if these are different members, \
+             give each its own name, there and in --name",
+            urls.join(" and ")
+        )
+    })
 }
 
 /// Finds this member in the reported membership by its peer URLs.

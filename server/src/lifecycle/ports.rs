@@ -1,6 +1,8 @@
 //! The listeners of a node, and their limits.
 
+use std::cmp::Reverse;
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use tokio::runtime::Handle;
@@ -51,16 +53,13 @@ impl Ports {
         let http = tls(Port::Client, &config.listen_client_http_urls, &[])?;
         let members = tls(Port::Peer, &config.listen_peer_urls, &[])?;
         let metrics = tls(Port::Metrics, &config.listen_metrics_urls, &[])?;
+        let mut bound = Vec::new();
+        let mut listen = |users, urls, tls| listen(users, config, urls, tls, &mut bound);
         Ok(Self {
-            clients: listen("clients", config, &config.listen_client_urls, clients)?,
-            http: listen(
-                "HTTP clients",
-                config,
-                &config.listen_client_http_urls,
-                http,
-            )?,
-            members: listen("members", config, &config.listen_peer_urls, members)?,
-            metrics: listen("metrics", config, &config.listen_metrics_urls, metrics)?,
+            clients: listen("clients", &config.listen_client_urls, clients)?,
+            http: listen("HTTP clients", &config.listen_client_http_urls, http)?,
+            members: listen("members", &config.listen_peer_urls, members)?,
+            metrics: listen("metrics", &config.listen_metrics_urls, metrics)?,
             dialer: Dialer::new(config)?,
         })
     }
@@ -106,14 +105,18 @@ impl Ports {
     }
 }
 
+/// Listens on the URLs of one flag. `bound` has the URLs that this node listens on, with their users.
 fn listen(
     users: &'static str,
     config: &Config,
     urls: &[Url],
     tls: Option<Arc<Acceptor>>,
+    bound: &mut Vec<(&'static str, Url)>,
 ) -> Result<Vec<Listener>, NodeError> {
     let mut listeners = Vec::new();
-    for url in urls {
+    let mut urls = urls.to_vec();
+    urls.sort_by_key(|url| Reverse(width(url)));
+    for url in &urls {
         let socket = match url.socket_file() {
             Some(path) => BoundSocket::unix(path),
             None => {
@@ -121,6 +124,18 @@ fn listen(
                 BoundSocket::tcp(address, config.reuse_port)
             }
         };
+        let is_in_use = |error: &io::Error| error.kind() == io::ErrorKind::AddrInUse;
+        if socket.as_ref().is_err_and(is_in_use)
+            && let Some((other_users, other)) = bound.iter().find(|(_, one)| overlap(one, url))
+        {
+            if *other_users == users && other.scheme() == url.scheme() {
+                tracing::info!("{other} includes {url}");
+                continue;
+            }
+            return Err(NodeError::Url(format!(
+                "{url} for {users} collides with {other} for {other_users}: give each its own port"
+            )));
+        }
         let failed = |source| NodeError::Listen {
             users,
             url: url.to_string(),
@@ -130,10 +145,36 @@ fn listen(
         let is_encrypted = url.scheme() == Scheme::Https;
         let how = if is_encrypted { " with TLS" } else { "" };
         tracing::info!("listening for {users} on {}{how}", socket.name());
+        bound.push((users, url.clone()));
         listeners.push(Listener {
             socket,
             tls: tls.clone().filter(|_| is_encrypted),
         });
     }
     Ok(listeners)
+}
+
+/// Returns 2 for all addresses, 1 for all of IPv4, and 0 for a single one.
+fn width(url: &Url) -> u8 {
+    match url.bind_address().map(|address| address.ip()) {
+        Ok(IpAddr::V6(ip)) if ip.is_unspecified() => 2,
+        Ok(ip) => u8::from(ip.is_unspecified()),
+        Err(_) => 0,
+    }
+}
+
+/// Returns whether the listeners of two URLs would get the same connections.
+fn overlap(one: &Url, other: &Url) -> bool {
+    if one.socket_file().is_some() || other.socket_file().is_some() {
+        return one.socket_file() == other.socket_file();
+    }
+    let (Ok(first), Ok(second)) = (one.bind_address(), other.bind_address()) else {
+        return false;
+    };
+    let least = if first.is_ipv4() && second.is_ipv4() {
+        1
+    } else {
+        2
+    };
+    first == second || one.port() == other.port() && width(one).max(width(other)) >= least
 }

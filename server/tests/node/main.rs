@@ -28,6 +28,7 @@ mod ranges;
 mod replies;
 mod restore;
 mod scans;
+mod scripts;
 mod space;
 mod start;
 mod stderr;

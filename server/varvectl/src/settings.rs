@@ -4,7 +4,7 @@
 use std::cell::OnceCell;
 use std::time::Duration;
 
-use varve_client::{Client, ClientConfig, Credentials, SrvLookup};
+use varve_client::{Client, ClientConfig, ClientError, Credentials, SrvLookup, url_list};
 
 use crate::cli::Global;
 use crate::failure::{EXIT_BAD_FEATURE, EXIT_ERROR, Failure};
@@ -123,17 +123,21 @@ impl Settings {
                 }
                 found
             }
-            None => resolve(global.endpoints, "ENDPOINTS", |list| {
-                Ok(list.split(',').map(str::to_owned).collect::<Vec<_>>())
-            })?
-            .unwrap_or_else(|| vec!["127.0.0.1:2379".to_owned()]),
+            None => {
+                let lists = global.endpoints.map(|lists| lists.join(","));
+                let list = resolve(lists, "ENDPOINTS", text)?;
+                url_list::split(list.as_deref().unwrap_or("127.0.0.1:2379"))
+            }
         };
         if !is_local {
+            if endpoints.is_empty() {
+                return Err(Failure::bad_args(ClientError::NoEndpoints));
+            }
             config.tls = tls.connector(&endpoints)?;
         }
         let write_out = resolve(global.write_out, "WRITE_OUT", text)?;
         Ok(Self {
-            endpoints: endpoints.iter().map(|e| e.trim().to_owned()).collect(),
+            endpoints,
             config,
             given_timeout,
             user: resolve(global.user, "USER", text)?.unwrap_or_default(),

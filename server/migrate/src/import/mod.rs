@@ -116,7 +116,7 @@ impl Import {
             None => None,
         };
         let initial_cluster = &self.member.initial_cluster;
-        let is_single = initial_cluster.split(',').count() == 1;
+        let is_single = varve_client::url_list::split(initial_cluster).len() == 1;
         let auth = auth::read(&database, is_single, &mut notes)?;
         let users = auth.as_ref().map_or(0, |auth| auth.users().count());
         let checked = auth::enabled_at(&database)?;

@@ -2,6 +2,7 @@
 
 use varve_client::http::{HttpClient, HttpReply, Method, url_at};
 use varve_client::socket::UnixUrl;
+use varve_client::url_list;
 
 use crate::failure::{EXIT_ERROR, Failure};
 use crate::settings::Settings;
@@ -22,7 +23,7 @@ pub(super) async fn send(
         true => endpoint.to_owned(),
         false => format!("{scheme}://{endpoint}"),
     };
-    let url = url_at(&base, path);
+    let url = url_at(&url_list::plain(&base), path);
     let mut http = HttpClient::new(config.command_timeout);
     http.tls = config.tls;
     if let Some(user) = &config.credentials {

@@ -1,12 +1,12 @@
 //! `member add`, `member remove`, `member update`, `member promote`, `member list`.
 
-use varve_client::Answer;
+use varve_client::{Answer, url_list};
 
 use super::is_linearizable;
 use crate::cli::{MemberAddArgs, MemberArgs, MemberCommand, MemberIdArgs, MemberUpdateArgs};
 use crate::failure::{EXIT_ERROR, Failure};
 use crate::go_format::parse_hex_id;
-use crate::output::to_stdout;
+use crate::output::{to_stderr, to_stdout};
 use crate::printer::MemberChange;
 use crate::settings::Settings;
 
@@ -51,7 +51,14 @@ async fn add(args: &MemberAddArgs, settings: &Settings) -> Result<(), Failure> {
     printer.check_member_change()?;
     let answer = settings.client()?.member_add(&urls, args.learner).await?;
     let answer = without_revision(answer);
-    to_stdout(&printer.member_added(&answer, name, &args.peer_urls)?)
+    if let Some(other) = answer.body.members.iter().find(|one| one.name == *name) {
+        to_stderr(&format!(
+            "Warning: member {:x} has the same name. Before you start the new one, rename it in its \
+             --name and --initial-cluster.",
+            other.id
+        ));
+    }
+    to_stdout(&printer.member_added(&answer, name, &urls.join(","))?)
 }
 
 async fn update(args: &MemberUpdateArgs, settings: &Settings) -> Result<(), Failure> {
@@ -91,10 +98,11 @@ fn one_id(args: &[String]) -> Result<u64, Failure> {
 
 /// Parses peer URLs and keeps their order. The node sorts them.
 fn peer_urls(list: &str) -> Result<Vec<String>, Failure> {
+    let list = url_list::plain(list);
     if list.is_empty() {
         return Err(Failure::bad_args("member peer urls not provided"));
     }
-    let checked = varve_raft::parse_urls(list);
+    let checked = varve_raft::parse_urls(&list);
     checked.map_err(|error| Failure::new(EXIT_ERROR, error))?;
-    Ok(list.split(',').map(|url| url.trim().to_owned()).collect())
+    Ok(list.split(',').map(str::to_owned).collect())
 }

@@ -118,6 +118,7 @@ async fn update(args: &KeyArgs, session: &Session) -> Result<(), Failure> {
         ));
     };
     let client = session.client().await?;
+    let urls = varve_client::url_list::plain(urls);
     let urls: Vec<_> = urls.split(',').collect();
     client.member_update(id, &urls).await.map_err(failed)?;
     to_stdout(format!("Updated member with ID {id} in cluster\n").as_bytes())

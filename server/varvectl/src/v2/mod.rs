@@ -187,8 +187,9 @@ impl Session {
         let variables = ["ENDPOINTS", "ENDPOINT", "PEERS"];
         let list = text_of(&self.global.endpoints, &variables);
         let list = list.unwrap_or_else(|| "http://127.0.0.1:2379,http://127.0.0.1:4001".to_owned());
-        let urls = list.split(',').map(|one| match one.contains("://") {
-            true => one.to_owned(),
+        let urls = varve_client::url_list::split(&list).into_iter();
+        let urls = urls.map(|one| match one.contains("://") {
+            true => one,
             false => format!("http://{one}"),
         });
         Ok(urls.collect())

@@ -119,7 +119,7 @@ pub(super) async fn run(args: &MirrorArgs, settings: &Settings) -> Result<(), Fa
             "--max-txn-ops must be at least 2: one for a key, one for the mirror's marker",
         ));
     }
-    let destination: Vec<_> = destination.split(',').map(str::to_owned).collect();
+    let destination = varve_client::url_list::split(destination);
     let config = ClientConfig {
         tls: args.dest_tls().connector(&destination)?,
         credentials: credentials(&args.dest_user, args.dest_password.as_deref())?,

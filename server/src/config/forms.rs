@@ -1,0 +1,144 @@
+//! Settings as templates, scripts and files of variables write them.
+
+use std::time::Duration;
+
+use varve_client::{Endpoint, url_list};
+use varve_engine::backend::conformance::Random;
+
+use super::{AutoCompaction, ClusterState, Config, Console, Invocation, LogLevel, join, load};
+use crate::logging::Output;
+
+fn run(arguments: &[&str], variables: &[(&str, &str)]) -> Result<Config, String> {
+    let arguments: Vec<_> = arguments.iter().map(|text| (*text).to_owned()).collect();
+    let variables = variables.iter();
+    let variables = variables.map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+    match load(&arguments, variables).map_err(|error| error.to_string())? {
+        Invocation::Run(config) => Ok(*config),
+        Invocation::Print(text) => Err(text),
+    }
+}
+
+fn from_file(text: &str) -> Result<Config, String> {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, text).unwrap();
+    run(&["--config-file", file.path().to_str().unwrap()], &[])
+}
+
+#[test]
+fn a_file_from_a_template() {
+    let text = "\u{feff}name: a\r\nname: b\r\nlog-level: WARN\r\nlog-outputs: []\r\n\
+        quota-backend-bytes: 8.589934592e+09\r\nmax-request-bytes: '1.048576e+06'\r\n\
+        grpc-keepalive-interval: 7.2e+12\r\nsnapshot-count: 0\r\nconsole: off\r\nproxy: off\r\n\
+        enable-v2: no\r\nauto-compaction-mode: Revision\r\nauto-compaction-retention: 1e+06\r\n\
+        initial-cluster-state: ''\r\nlisten-client-urls: ''\r\n";
+    let config = from_file(text).unwrap();
+    assert_eq!((&*config.name, config.log_level), ("b", LogLevel::Warn));
+    assert_eq!(config.log.outputs, [Output::Stderr]);
+    assert_eq!(config.quota_bytes, 8 << 30);
+    assert_eq!(config.max_request_bytes, 1 << 20);
+    assert_eq!(config.keepalive_interval, Duration::from_secs(7200));
+    assert_eq!((config.console, config.http.v2), (Console::Off, false));
+    assert_eq!(config.auto_compaction, AutoCompaction::Revisions(1_000_000));
+    assert_eq!(join(&config.listen_client_urls), "http://localhost:2379");
+    assert_eq!(config.snapshot_count, 10_000);
+    let warning = "--snapshot-count 0 stands for the default, 10000";
+    assert_eq!(config.warnings, [warning]);
+}
+
+#[test]
+fn nothing_and_zero_stand_for_the_default() {
+    let usual = format!("{:?}", run(&[], &[]).unwrap());
+    for flag in [
+        "--max-txn-ops=0",
+        "--max-request-bytes=0",
+        "--auth-token-ttl=0",
+        "--bcrypt-cost=0",
+        "--self-signed-cert-validity=0",
+        "--watch-progress-notify-interval=0s",
+        "--auth-token=",
+        "--auto-compaction-retention=",
+        "--election-timeout=",
+        "--log-level=",
+        "--log-rotation-config-json=",
+    ] {
+        let mut config = run(&[flag], &[]).unwrap();
+        config.warnings.clear();
+        assert_eq!(format!("{config:?}"), usual, "{flag}");
+    }
+}
+
+#[test]
+fn unclear_values_are_refused() {
+    for flag in [
+        "--client-cert-auth=",
+        "--listen-peer-urls=0",
+        "--listen-peer-urls=,",
+        "--snapshot-count=1.000",
+        "--snapshot-count=1.5e0",
+        "--snapshot-count=1e30",
+        "--snapshot-count=1e999",
+    ] {
+        let error = run(&[flag], &[]).unwrap_err();
+        assert!(error.starts_with("invalid value"), "{flag}: {error}");
+    }
+}
+
+/// `docker run --env-file` keeps the quotes that `member add` prints.
+#[test]
+fn variables_with_quotes_and_lists_from_loops() {
+    let variables = [
+        ("ETCD_NAME", "a"),
+        ("ETCD_INITIAL_CLUSTER_STATE", "\"existing\"\r"),
+        ("ETCD_ELECTION_TIMEOUT", "'2000'"),
+        (
+            "ETCD_INITIAL_CLUSTER",
+            "\",a=HTTP://h:1/, b=http://i:1,a=http://h:1\"",
+        ),
+        ("ETCD_INITIAL_ADVERTISE_PEER_URLS", "\"Http://h:1/\""),
+        ("ETCD_LISTEN_METRICS_URLS", "http://[::]:3/metrics,"),
+    ];
+    let config = run(&[], &variables).unwrap();
+    assert_eq!(config.initial_cluster_state, ClusterState::Existing);
+    assert_eq!(config.election_ms, 2000);
+    let members = config.initial_cluster.to_string();
+    assert_eq!(members, "a=http://h:1,b=http://i:1");
+    assert_eq!(join(&config.advertise_peer_urls), "http://h:1");
+    assert_eq!(join(&config.listen_metrics_urls), "http://[::]:3");
+}
+
+#[test]
+fn the_section_for_clients_takes_allowed_names() {
+    let section =
+        "client-transport-security: {allowed-cn: [a, b], auto-tls: true, trusted-ca-file: c}\n";
+    let urls = "listen-client-urls: https://0.0.0.0:1\nadvertise-client-urls: https://h:1\n";
+    let config = from_file(&format!("{section}{urls}")).unwrap();
+    assert_eq!(config.tls.clients.allowed_names, ["a", "b"]);
+    let error = from_file(section).unwrap_err();
+    assert!(
+        error.contains("in spite of --client-cert-allowed-cn"),
+        "{error}"
+    );
+}
+
+#[test]
+fn a_list_has_the_same_urls_in_every_style() {
+    let urls = ["http://a:1", "https://[::1]:2", "http://10.0.0.1:3"];
+    let mut random = Random::new(1);
+    for _ in 0..2000 {
+        let mut pick = |from: &[&'static str]| from[random.below(from.len())];
+        let items = urls.map(|url| {
+            let (quote, path) = (pick(&["", "\"", "'"]), pick(&["", "/", "/v3/kv?a=b"]));
+            let url = url.replace("http", pick(&["http", "HTTP", "Http"]));
+            format!("{quote}{url}{path}{quote}")
+        });
+        let list = items.join(pick(&[",", ", ", " ", "\n", ",,"]));
+        let list = pick(&["@", ",@", "@,\r\n", "[@]", "\"@\""]).replace('@', &list);
+        assert_eq!(url_list::plain(&list), urls.join(","), "{list}");
+        let address = |item: &String| Endpoint::parse(item).unwrap().address().to_owned();
+        let addresses: Vec<_> = url_list::split(&list).iter().map(address).collect();
+        assert_eq!(addresses, ["a:1", "[::1]:2", "10.0.0.1:3"], "{list}");
+    }
+    for list in ["my node=http://a:1", "unix:///run/a b:1", "[::1]:1,[::2]:1"] {
+        assert_eq!(url_list::plain(list), list);
+    }
+}
