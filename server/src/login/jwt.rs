@@ -116,6 +116,7 @@ mod tests {
             ("ES256", "p256.pem", "p256.pub"),
             ("ES384", "p384.pem", "p384.pub"),
             ("EdDSA", "ed25519.pem", "ed25519.pub"),
+            ("ES512", "p521.pem", "p521.pub"),
         ];
         assert_eq!(tokens.clone().count(), methods.len());
         for (token, (method, private, public)) in tokens.zip(methods) {

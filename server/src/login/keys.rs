@@ -7,18 +7,20 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
 
+use p521::ecdsa::signature::Verifier as _;
+use p521::ecdsa::{Signature, VerifyingKey};
 use ring::hmac;
 use ring::signature::{
     ECDSA_P256_SHA256_FIXED, ECDSA_P384_SHA384_FIXED, ED25519, RSA_PKCS1_2048_8192_SHA256,
     RSA_PKCS1_2048_8192_SHA384, RSA_PKCS1_2048_8192_SHA512, RSA_PSS_2048_8192_SHA256,
-    RSA_PSS_2048_8192_SHA384, RSA_PSS_2048_8192_SHA512, UnparsedPublicKey, VerificationAlgorithm,
+    RSA_PSS_2048_8192_SHA384, RSA_PSS_2048_8192_SHA512, UnparsedPublicKey,
 };
 use tokio_rustls::rustls::SignatureScheme as Scheme;
-use tokio_rustls::rustls::crypto::ring::sign::any_supported_type;
 use tokio_rustls::rustls::pki_types::{
     AlgorithmIdentifier, PrivateKeyDer, SubjectPublicKeyInfoDer, alg_id,
 };
 use tokio_rustls::rustls::sign::{SigningKey, public_key_to_spki};
+use varve_client::tls::TlsPolicy;
 use x509_parser::asn1_rs::Integer;
 use x509_parser::parse_x509_certificate;
 use x509_parser::pem::Pem;
@@ -32,12 +34,31 @@ const LEAST_SECRET: usize = 8;
 /// The sizes of RSA keys that verify tokens.
 const RSA_BITS: RangeInclusive<usize> = 2048..=8192;
 
+/// Returns whether a public key verifies a text with a signature.
+type Verify = fn(&[u8], &[u8], &[u8]) -> bool;
+
+/// Returns the [`Verify`] of one of ring's algorithms.
+macro_rules! by_ring {
+    ($algorithm:ident) => {
+        |key, text, signature| {
+            let key = UnparsedPublicKey::new(&$algorithm, key);
+            key.verify(text, signature).is_ok()
+        }
+    };
+}
+
+fn verify_p521(key: &[u8], text: &[u8], signature: &[u8]) -> bool {
+    let key = VerifyingKey::from_sec1_bytes(key);
+    key.and_then(|key| key.verify(text, &Signature::from_slice(signature)?))
+        .is_ok()
+}
+
 /// The keys of a node.
 pub(super) enum Keys {
     /// A secret that verifies, and whether it signs too.
     Secret(hmac::Key, bool),
     /// Without the private key, others must issue the tokens.
-    Pair(Option<Private>, UnparsedPublicKey<Vec<u8>>),
+    Pair(Option<Private>, Verify, Vec<u8>),
 }
 
 impl Keys {
@@ -53,7 +74,7 @@ impl Keys {
             "HS512" => hmac::HMAC_SHA512,
             name => {
                 let method = Method::named(name).ok_or_else(|| {
-                    let known = "HS, RS, PS, ES256, ES384, EdDSA";
+                    let known = "HS, RS, PS, ES, EdDSA";
                     format!("--auth-token: sign-method {name:?} is none of {known}")
                 })?;
                 return method.keys(private, public)?.ok_or(missing.to_owned());
@@ -75,17 +96,16 @@ impl Keys {
     pub(super) fn sign(&self, text: &[u8]) -> Option<Vec<u8>> {
         match self {
             Self::Secret(key, signs) => signs.then(|| hmac::sign(key, text).as_ref().to_vec()),
-            Self::Pair(private, _) => private.as_ref()?.sign(text),
+            Self::Pair(private, ..) => private.as_ref()?.sign(text),
         }
     }
 
     /// Returns whether a text has this signature.
     pub(super) fn verify(&self, text: &[u8], signature: &[u8]) -> bool {
         match self {
-            Self::Secret(key, _) => hmac::verify(key, text, signature),
-            Self::Pair(_, public) => public.verify(text, signature),
+            Self::Secret(key, _) => hmac::verify(key, text, signature).is_ok(),
+            Self::Pair(_, verify, public) => verify(public, text, signature),
         }
-        .is_ok()
     }
 }
 
@@ -129,7 +149,7 @@ fn check_secret(secret: &[u8], hash_bytes: usize) -> Result<Option<String>, Stri
 /// A method that signs with a private key.
 struct Method {
     scheme: Scheme,
-    verifies: &'static dyn VerificationAlgorithm,
+    verifies: Verify,
     kind: AlgorithmIdentifier,
     /// The kind of its keys for messages.
     needs: &'static str,
@@ -137,21 +157,38 @@ struct Method {
 
 impl Method {
     fn named(name: &str) -> Option<Self> {
-        let (scheme, verifies): (_, &'static dyn VerificationAlgorithm) = match name {
-            "RS256" => (Scheme::RSA_PKCS1_SHA256, &RSA_PKCS1_2048_8192_SHA256),
-            "RS384" => (Scheme::RSA_PKCS1_SHA384, &RSA_PKCS1_2048_8192_SHA384),
-            "RS512" => (Scheme::RSA_PKCS1_SHA512, &RSA_PKCS1_2048_8192_SHA512),
-            "PS256" => (Scheme::RSA_PSS_SHA256, &RSA_PSS_2048_8192_SHA256),
-            "PS384" => (Scheme::RSA_PSS_SHA384, &RSA_PSS_2048_8192_SHA384),
-            "PS512" => (Scheme::RSA_PSS_SHA512, &RSA_PSS_2048_8192_SHA512),
-            "ES256" => (Scheme::ECDSA_NISTP256_SHA256, &ECDSA_P256_SHA256_FIXED),
-            "ES384" => (Scheme::ECDSA_NISTP384_SHA384, &ECDSA_P384_SHA384_FIXED),
-            "EdDSA" => (Scheme::ED25519, &ED25519),
+        let (scheme, verifies): (_, Verify) = match name {
+            "RS256" => (
+                Scheme::RSA_PKCS1_SHA256,
+                by_ring!(RSA_PKCS1_2048_8192_SHA256),
+            ),
+            "RS384" => (
+                Scheme::RSA_PKCS1_SHA384,
+                by_ring!(RSA_PKCS1_2048_8192_SHA384),
+            ),
+            "RS512" => (
+                Scheme::RSA_PKCS1_SHA512,
+                by_ring!(RSA_PKCS1_2048_8192_SHA512),
+            ),
+            "PS256" => (Scheme::RSA_PSS_SHA256, by_ring!(RSA_PSS_2048_8192_SHA256)),
+            "PS384" => (Scheme::RSA_PSS_SHA384, by_ring!(RSA_PSS_2048_8192_SHA384)),
+            "PS512" => (Scheme::RSA_PSS_SHA512, by_ring!(RSA_PSS_2048_8192_SHA512)),
+            "ES256" => (
+                Scheme::ECDSA_NISTP256_SHA256,
+                by_ring!(ECDSA_P256_SHA256_FIXED),
+            ),
+            "ES384" => (
+                Scheme::ECDSA_NISTP384_SHA384,
+                by_ring!(ECDSA_P384_SHA384_FIXED),
+            ),
+            "ES512" => (Scheme::ECDSA_NISTP521_SHA512, verify_p521),
+            "EdDSA" => (Scheme::ED25519, by_ring!(ED25519)),
             _ => return None,
         };
         let (kind, needs) = match name {
             "ES256" => (alg_id::ECDSA_P256, "an EC key on the curve P-256"),
             "ES384" => (alg_id::ECDSA_P384, "an EC key on the curve P-384"),
+            "ES512" => (alg_id::ECDSA_P521, "an EC key on the curve P-521"),
             "EdDSA" => (alg_id::ED25519, "an Ed25519 key"),
             _ => (alg_id::RSA_ENCRYPTION, "an RSA key with 2048 to 4096 bits"),
         };
@@ -171,22 +208,21 @@ impl Method {
             self.public_key_of(&info)
         });
         let Some(file) = public else {
-            let key = own.map(|own| UnparsedPublicKey::new(self.verifies, own));
-            return Ok(key.map(|key| Keys::Pair(private, key)));
+            return Ok(own.map(|own| Keys::Pair(private, self.verifies, own)));
         };
         let given = self.public_key(file)?;
         if own.is_some_and(|own| own != given) {
             return Err(problem(file, "it does not belong to the key in priv-key"));
         }
-        let key = UnparsedPublicKey::new(self.verifies, given);
-        Ok(Some(Keys::Pair(private, key)))
+        Ok(Some(Keys::Pair(private, self.verifies, given)))
     }
 
     fn private_key(&self, file: &Path) -> Result<Private, String> {
         let bytes = read(file)?;
+        let provider = TlsPolicy::default().provider();
         let mut keys = Pem::iter_from_buffer(&bytes).flatten().filter_map(|part| {
             let key = PrivateKeyDer::try_from(part.contents).ok()?;
-            any_supported_type(&key).ok()
+            provider.key_provider.load_private_key(key).ok()
         });
         let key = keys.find(|key| key.choose_scheme(&[self.scheme]).is_some());
         let why = || {
@@ -243,6 +279,7 @@ impl Private {
         let width = match self.scheme {
             Scheme::ECDSA_NISTP256_SHA256 => 32,
             Scheme::ECDSA_NISTP384_SHA384 => 48,
+            Scheme::ECDSA_NISTP521_SHA512 => 66,
             _ => return Some(signature),
         };
         // TLS has the two numbers in DER. Tokens have them one after the other in a fixed width.
@@ -301,6 +338,8 @@ mod tests {
             "p256.pub",
             "p384.pem",
             "p384.pub",
+            "p521.pem",
+            "p521.pub",
             "k256.pem",
             "k256.pub",
             "ed25519.pem",
@@ -312,6 +351,7 @@ mod tests {
             ("PS512", "rsa."),
             ("ES256", "p256."),
             ("ES384", "p384."),
+            ("ES512", "p521."),
             ("EdDSA", "ed25519."),
         ] {
             let pairs = files

@@ -10,14 +10,14 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::crypto::CryptoProvider;
+use tokio_rustls::rustls::server::NoServerSessionStorage;
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
-use tokio_rustls::rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio_rustls::rustls::{CertificateError, Error, ServerConfig};
 use varve_client::tls::files::ReloadCell;
-use varve_client::tls::{Stream, TlsError, TlsPolicy, explain};
+use varve_client::tls::{Stream, TlsError, TlsPolicy, Trust, explain};
 
-use super::identity::{AllowedNames, NameVerifier, common_name};
+use super::identity::{AllowedNames, ClientVerifier, common_name};
 use super::self_signed;
 use crate::config::{Config, Port, PortTls, Url};
 use crate::log_limit::LogLimit;
@@ -196,7 +196,7 @@ fn server_config(
         None => settings.files.identity(&provider)?,
     };
     let own = own.ok_or_else(|| Error::General("no certificate is set".to_owned()))?;
-    let clients = client_verifier(settings, Arc::clone(&provider))?;
+    let clients = client_verifier(settings, &provider)?;
     let builder =
         ServerConfig::builder_with_provider(provider).with_protocol_versions(policy.versions())?;
     let builder = match clients {
@@ -214,28 +214,16 @@ fn server_config(
 /// Returns the check of the clients' certificates. Without a CA, clients need none.
 fn client_verifier(
     settings: &PortTls,
-    provider: Arc<CryptoProvider>,
+    provider: &CryptoProvider,
 ) -> Result<Option<Arc<dyn ClientCertVerifier>>, TlsError> {
-    let files = &settings.files;
-    let Some(roots) = files.roots()? else {
+    if settings.files.ca.is_none() {
         return Ok(None);
-    };
-    // As in etcd, a certificate is fine if no list speaks about its authority.
-    let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
-        .with_crls(files.revocation_lists()?)
-        .allow_unknown_revocation_status();
-    let signatures = builder.build().map_err(|error| TlsError::Content {
-        path: files
-            .crl
-            .as_ref()
-            .or(files.ca.as_ref())
-            .cloned()
-            .unwrap_or_default(),
-        why: error.to_string(),
-    })?;
-    Ok(Some(Arc::new(NameVerifier {
-        signatures,
-        authorities: files.authorities()?,
+    }
+    let trust = Trust::read(&settings.files, provider)?;
+    Ok(Some(Arc::new(ClientVerifier {
+        subjects: trust.subjects(),
+        trust,
+        algorithms: provider.signature_verification_algorithms,
         names: AllowedNames::new(settings),
     })))
 }

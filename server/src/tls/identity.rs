@@ -5,12 +5,14 @@ use std::sync::Arc;
 use tokio_rustls::rustls::CertificateError::ApplicationVerificationFailure;
 use tokio_rustls::rustls::client::danger::HandshakeSignatureValid;
 use tokio_rustls::rustls::client::verify_server_name;
+use tokio_rustls::rustls::crypto::{
+    WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
+};
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::ParsedCertificate;
 use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use tokio_rustls::rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
-use varve_client::tls::Stream;
-use varve_client::tls::files::Authorities;
+use varve_client::tls::{Stream, Trust, readable};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::config::{PortTls, Url};
@@ -89,18 +91,19 @@ impl AllowedNames {
     }
 }
 
-/// Accepts the certificates of another verifier and those of its authorities, if they have an allowed
-/// name.
+/// Accepts trusted certificates with an allowed name, from clients that have their key.
 #[derive(Debug)]
-pub(super) struct NameVerifier {
-    pub(super) signatures: Arc<dyn ClientCertVerifier>,
-    pub(super) authorities: Authorities,
+pub(super) struct ClientVerifier {
+    pub(super) trust: Trust,
+    /// The names of the trusted authorities.
+    pub(super) subjects: Vec<DistinguishedName>,
+    pub(super) algorithms: WebPkiSupportedAlgorithms,
     pub(super) names: AllowedNames,
 }
 
-impl ClientCertVerifier for NameVerifier {
+impl ClientCertVerifier for ClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.signatures.root_hint_subjects()
+        &self.subjects
     }
 
     fn verify_client_cert(
@@ -109,12 +112,7 @@ impl ClientCertVerifier for NameVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let signatures = &self.signatures;
-        if let Err(refusal) = signatures.verify_client_cert(end_entity, intermediates, now)
-            && !self.authorities.excuse(end_entity, &refusal)
-        {
-            return Err(refusal);
-        }
+        self.trust.verify_client(end_entity, intermediates, now)?;
         match self.names.allow(end_entity) {
             true => Ok(ClientCertVerified::assertion()),
             false => Err(Error::InvalidCertificate(ApplicationVerificationFailure)),
@@ -127,8 +125,7 @@ impl ClientCertVerifier for NameVerifier {
         cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.signatures
-            .verify_tls12_signature(message, cert, signature)
+        verify_tls12_signature(message, &readable(cert), signature, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -137,12 +134,11 @@ impl ClientCertVerifier for NameVerifier {
         cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.signatures
-            .verify_tls13_signature(message, cert, signature)
+        verify_tls13_signature(message, &readable(cert), signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.signatures.supported_verify_schemes()
+        self.algorithms.supported_schemes()
     }
 }
 

@@ -8,6 +8,8 @@
 
 mod acceptor;
 mod dialer;
+#[cfg(test)]
+mod forms;
 mod identity;
 mod self_signed;
 #[cfg(test)]

@@ -9,20 +9,18 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::client::danger::{
     HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
 };
-use tokio_rustls::rustls::client::{
-    VerifierBuilderError, WebPkiServerVerifier, verify_server_name,
-};
+use tokio_rustls::rustls::client::verify_server_name;
 use tokio_rustls::rustls::crypto::{
-    CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
+    WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
 };
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::sign::SingleCertAndKey;
 use tokio_rustls::rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+    CertificateError, ClientConfig, DigitallySignedStruct, Error, SignatureScheme,
 };
 
-use super::files::{Authorities, ReloadCell, unusable};
-use super::{Stream, TlsError, TlsFiles, TlsPolicy, explain};
+use super::files::ReloadCell;
+use super::{Stream, TlsError, TlsFiles, TlsPolicy, Trust, explain, readable};
 
 /// How a client connects with TLS.
 #[derive(Debug, Clone, Default)]
@@ -48,10 +46,7 @@ impl ClientTls {
             algorithms: provider.signature_verification_algorithms,
             trust: match self.skip_verify {
                 true => None,
-                false => Some((
-                    self.verifier(Arc::clone(&provider))?,
-                    self.files.authorities()?,
-                )),
+                false => Some(Trust::read(&self.files, &provider)?),
             },
         });
         let builder = ClientConfig::builder_with_provider(provider)
@@ -67,30 +62,6 @@ impl ClientTls {
         config.alpn_protocols.clone_from(&self.protocols);
         Ok(config)
     }
-
-    fn verifier(
-        &self,
-        provider: Arc<CryptoProvider>,
-    ) -> Result<Arc<WebPkiServerVerifier>, TlsError> {
-        let roots = self.files.roots()?.unwrap_or_else(system_roots);
-        // As in etcd, a certificate is fine if no list speaks about its authority.
-        let builder = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider)
-            .with_crls(self.files.revocation_lists()?)
-            .allow_unknown_revocation_status();
-        builder.build().map_err(|error| match &self.files.crl {
-            Some(path) if matches!(error, VerifierBuilderError::InvalidCrl(_)) => {
-                unusable(path, error)
-            }
-            _ => TlsError::NoRoots,
-        })
-    }
-}
-
-/// Returns the authorities that the system trusts.
-fn system_roots() -> RootCertStore {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    roots
 }
 
 /// Opens TLS connections. It reads its files again when they change.
@@ -175,7 +146,7 @@ fn parse_name(host: &str) -> Result<ServerName<'static>, TlsError> {
 struct ServerVerifier {
     algorithms: WebPkiSupportedAlgorithms,
     /// Without it, any certificate is accepted.
-    trust: Option<(Arc<WebPkiServerVerifier>, Authorities)>,
+    trust: Option<Trust>,
 }
 
 impl ServerCertVerifier for ServerVerifier {
@@ -184,16 +155,12 @@ impl ServerCertVerifier for ServerVerifier {
         own: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
-        ocsp: &[u8],
+        _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if let Some((chains, authorities)) = &self.trust
-            && let Err(refusal) = chains.verify_server_cert(own, intermediates, name, ocsp, now)
-        {
-            if !authorities.excuse(own, &refusal) {
-                return Err(refusal);
-            }
-            verify_server_name(&own.try_into()?, name)?;
+        if let Some(trust) = &self.trust {
+            trust.verify_server(own, intermediates, now)?;
+            verify_server_name(&(&readable(own)).try_into()?, name)?;
         }
         Ok(ServerCertVerified::assertion())
     }
@@ -204,7 +171,7 @@ impl ServerCertVerifier for ServerVerifier {
         cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, cert, signature, &self.algorithms)
+        verify_tls12_signature(message, &readable(cert), signature, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -213,7 +180,7 @@ impl ServerCertVerifier for ServerVerifier {
         cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, cert, signature, &self.algorithms)
+        verify_tls13_signature(message, &readable(cert), signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

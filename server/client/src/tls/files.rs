@@ -14,16 +14,18 @@ use tokio_rustls::rustls::pki_types::pem::{Error as PemError, PemObject};
 use tokio_rustls::rustls::pki_types::{
     CertificateDer, CertificateRevocationListDer, PrivateKeyDer,
 };
+use tokio_rustls::rustls::server::ParsedCertificate;
 use tokio_rustls::rustls::sign::CertifiedKey;
-use tokio_rustls::rustls::{CertificateError, Error, InconsistentKeys, RootCertStore};
+use tokio_rustls::rustls::{Error, RootCertStore};
 
 use super::TlsError;
 use super::error::fault_of;
+use super::restated::{SEQUENCE, readable};
 
 /// The files are not looked at more often than this.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The first byte of a list in DER, which is not a letter or dash as in PEM.
-const DER_SEQUENCE: u8 = 0x30;
+const SUPPORTED_KEYS: &str = "the key is damaged or of an unsupported kind: use RSA with 2048 to 4096 \
+    bits, ECDSA on the curve P-256, P-384 or P-521, or Ed25519";
 
 /// The files that say who this side is and whom it trusts. All are in PEM.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -58,19 +60,23 @@ impl TlsFiles {
             (None, Some(key)) => return Err(TlsError::NoCertificate(key.clone())),
         };
         let chain = certificates(cert)?;
-        let identity = CertifiedKey::from_der(chain, private_key(key)?, provider);
-        identity
-            .map(|identity| Some(Arc::new(identity)))
-            .map_err(|error| match error {
-                Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => TlsError::KeyMismatch {
-                    cert: cert.clone(),
-                    key: key.clone(),
-                },
-                Error::InvalidCertificate(fault) => {
-                    unusable(cert, format!("the certificate {}", fault_of(&fault)))
-                }
-                other => unusable(key, other),
-            })
+        let signer = provider.key_provider.load_private_key(private_key(key)?);
+        let signer = signer.map_err(|_| unusable(key, SUPPORTED_KEYS))?;
+        let own = readable(&chain[0]);
+        let own = ParsedCertificate::try_from(&own).map_err(|error| match error {
+            Error::InvalidCertificate(fault) => {
+                unusable(cert, format!("the certificate {}", fault_of(&fault)))
+            }
+            other => unusable(cert, other),
+        })?;
+        let certified = own.subject_public_key_info();
+        if signer.public_key().is_some_and(|key| key != certified) {
+            return Err(TlsError::KeyMismatch {
+                cert: cert.clone(),
+                key: key.clone(),
+            });
+        }
+        Ok(Some(Arc::new(CertifiedKey::new(chain, signer))))
     }
 
     /// Reads the certificates of the trusted authorities. Returns `None` if no file is set.
@@ -94,32 +100,9 @@ impl TlsFiles {
         };
         let bytes = read(path)?;
         match bytes.first() {
-            Some(&DER_SEQUENCE) => Ok(vec![CertificateRevocationListDer::from(bytes)]),
+            Some(&SEQUENCE) => Ok(vec![CertificateRevocationListDer::from(bytes)]),
             _ => sections(path, &bytes, "X509 CRL"),
         }
-    }
-
-    /// Reads the certificates of the trusted authorities. There are none if no file is set.
-    pub fn authorities(&self) -> Result<Authorities, TlsError> {
-        let read = self.ca.as_deref().map(certificates).transpose()?;
-        Ok(Authorities(read.unwrap_or_default()))
-    }
-}
-
-/// The certificates of the trusted authorities. As in etcd, the other side may show one of them as its
-/// own: `openssl req -x509` makes such certificates. Their keys could sign any other one.
-#[derive(Debug)]
-pub struct Authorities(Vec<CertificateDer<'static>>);
-
-impl Authorities {
-    /// Returns whether `certificate` is one of them, and was refused for being an authority. `webpki` has
-    /// checked its dates by then.
-    pub fn excuse(&self, certificate: &CertificateDer<'_>, refusal: &Error) -> bool {
-        let Error::InvalidCertificate(CertificateError::Other(reason)) = refusal else {
-            return false;
-        };
-        reason.0.downcast_ref() == Some(&webpki::Error::CaUsedAsEndEntity)
-            && self.0.contains(certificate)
     }
 }
 
@@ -137,8 +120,9 @@ pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
         let advice = "the key is encrypted: decrypt it, for example with `openssl pkey`";
         return Err(unusable(path, advice));
     }
-    let mut keys = sections(path, &bytes, "PRIVATE KEY")?;
-    Ok(keys.swap_remove(0))
+    let key: PrivateKeyDer<'_> = sections(path, &bytes, "PRIVATE KEY")?.swap_remove(0);
+    // As in etcd, the content counts and not the label.
+    Ok(PrivateKeyDer::try_from(key.secret_der().to_vec()).unwrap_or(key))
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
@@ -150,7 +134,11 @@ fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
 
 /// Returns all sections of a type. There is at least one.
 fn sections<T: PemObject>(path: &Path, pem: &[u8], name: &str) -> Result<Vec<T>, TlsError> {
-    let found = T::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
+    // Editors add byte order marks and indentation, and `cat` joins a last line to the next file.
+    let text = String::from_utf8_lossy(pem).replace('\u{feff}', "");
+    let text = text.replace("----------BEGIN", "-----\n-----BEGIN");
+    let text = text.lines().map(str::trim).collect::<Vec<_>>().join("\n");
+    let found = T::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>();
     let found = found.map_err(|error| match error {
         PemError::MissingSectionEnd { .. } => unusable(path, "the last END line is missing"),
         PemError::IllegalSectionStart { .. } => unusable(path, "a BEGIN line is malformed"),

@@ -2,16 +2,21 @@
 //!
 //! A [`Stream`] is a connection of either kind. A [`Connector`] makes one with TLS, from
 //! [`ClientTls`]: the [`TlsFiles`] that say who this side is and whom it trusts, and a
-//! [`TlsPolicy`]. The accepting side uses the same files through [`files`].
+//! [`TlsPolicy`]. The accepting side uses the same files through [`files`] and [`Trust`].
 
 mod connector;
+mod curve_p521;
 mod error;
 pub mod files;
 mod policy;
+mod restated;
 mod stream;
+mod trust;
 
 pub use connector::{ClientTls, Connector};
 pub use error::{TlsError, explain};
 pub use files::TlsFiles;
 pub use policy::TlsPolicy;
+pub use restated::readable;
 pub use stream::Stream;
+pub use trust::Trust;

@@ -6,7 +6,7 @@ use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::version::{TLS12, TLS13};
 use tokio_rustls::rustls::{CipherSuite, SupportedCipherSuite, SupportedProtocolVersion};
 
-use super::TlsError;
+use super::{TlsError, curve_p521};
 
 /// The versions from old to new.
 static VERSIONS: [(&str, &SupportedProtocolVersion); 2] = [("TLS1.2", &TLS12), ("TLS1.3", &TLS13)];
@@ -88,6 +88,7 @@ fn provider() -> CryptoProvider {
     ];
     let is_slower = |suite: &SupportedCipherSuite| go_name(suite).contains("AES_256");
     provider.cipher_suites.sort_by_key(is_slower);
+    curve_p521::add_to(&mut provider);
     provider
 }
 
