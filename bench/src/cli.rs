@@ -15,6 +15,7 @@ use crate::interference::InterferenceArgs;
 use crate::kubernetes::KubernetesArgs;
 use crate::leases::args::LeasesArgs;
 use crate::new_engine::NewEngineArgs;
+use crate::origin::RepeatArgs;
 use crate::paper::PaperArgs;
 use crate::suite::ReportArgs;
 use crate::watch::args::WatchArgs;
@@ -57,10 +58,14 @@ pub(crate) enum Command {
     /// Repeat the measurements of a page in papers/, and compare old and new figures.
     #[command(after_help = "Example: varve-bench paper sync-cost")]
     Paper(PaperArgs),
+    /// Run the command again that wrote a file of results, and say how build and machine differ.
+    #[command(after_help = "Example: varve-bench repeat old.json --json new.json")]
+    Repeat(RepeatArgs),
     /// Measure storage engines in this process: loads, updates, gets, scans, deletes, file sizes.
     ///
-    /// Varve's engines run behind their log. LMDB, redb and fjall take part if built with
-    /// --features engines.
+    /// All get the same work, threads and batches in flight, and sync each batch. Varve's engines run
+    /// behind their log. RocksDB takes part if its library is installed (or ROCKSDB_LIBRARY names it);
+    /// LMDB, redb, fjall and SQLite if built with --features engines.
     #[command(
         after_help = "Example: varve-bench engines --keys 1000000 --only btree,varve --dir /data"
     )]

@@ -11,6 +11,7 @@
 //! - `interference` measures a small, steady load beside big jobs. `ballast` has their keys.
 //! - `paper` runs the commands of a page in `papers/`, and compares old and new figures.
 //! - [`plot`] draws curves and bars with error bars, as SVG and PDF.
+//! - `origin` describes the build and the command behind each result, and `repeat` runs it again.
 //! - `generator` makes the load, checks every answer, and reads everything back at the end.
 //! - `target` speaks the protocols of the systems under test, and `peers` starts those that are not
 //!   Varve.
@@ -31,6 +32,7 @@ mod kubernetes;
 mod leases;
 mod load;
 mod new_engine;
+mod origin;
 mod paper;
 mod peers;
 pub mod plot;
@@ -55,6 +57,7 @@ pub use report::{grouped, print_table};
 /// misses a goal, and 130 after Ctrl-C.
 pub fn main() -> ExitCode {
     let cli = cli::Cli::parse();
+    varve_harness::machine::set_origin(origin::describe());
     let runtime = match tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -72,7 +75,8 @@ pub fn main() -> ExitCode {
             Command::CompareBuilds(args) => builds::run(args).await,
             Command::Report(args) => suite::run(&args),
             Command::Paper(args) => paper::run(&args),
-            Command::Engines(args) => engines::run(&args),
+            Command::Repeat(args) => origin::repeat(&args),
+            Command::Engines(args) => engines::run(&args).await,
             Command::NewEngine(args) => new_engine::run(&args),
             Command::Big(args) => engines::big::run(&args),
             Command::Upkeep(args) => upkeep::run(args).await,

@@ -6,6 +6,7 @@ use serde::Serialize;
 use tempfile::TempDir;
 
 use crate::error::{Error, Result};
+use crate::machine::origin;
 
 /// Makes a folder that is removed when dropped, in `dir` or in the system's temporary folder.
 pub fn temporary_folder(prefix: &str, dir: Option<&Path>) -> Result<TempDir> {
@@ -14,11 +15,14 @@ pub fn temporary_folder(prefix: &str, dir: Option<&Path>) -> Result<TempDir> {
         .map_err(Error::io("make a temporary folder in", &parent))
 }
 
-/// Writes `document` to `path` as indented JSON.
+/// Writes `document` to `path` as indented JSON. An object gets the field [`origin`].
 pub fn write_json(path: &Path, document: &impl Serialize) -> Result<()> {
     let failed = Error::io("write", path);
-    let text = serde_json::to_string_pretty(document).map_err(|error| failed(error.into()))?;
-    std::fs::write(path, text + "\n").map_err(failed)
+    let mut document = serde_json::to_value(document).map_err(|error| failed(error.into()))?;
+    if let (Some(fields), Some(origin)) = (document.as_object_mut(), origin()) {
+        fields.insert("origin".into(), origin.clone());
+    }
+    std::fs::write(path, format!("{document:#}\n")).map_err(failed)
 }
 
 /// Returns the folder in which cargo builds the repository at `root`.

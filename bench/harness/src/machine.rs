@@ -3,9 +3,25 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::Command;
+use std::sync::OnceLock;
 
 use rustix::fs::{major, minor};
 use serde::Serialize;
+use serde_json::Value;
+
+/// The build and the command line of this process.
+static ORIGIN: OnceLock<Value> = OnceLock::new();
+
+/// Sets the description of this build and its command line, which every result file then has as its
+/// field `origin`. The field `commit` becomes the answer of [`commit`].
+pub fn set_origin(origin: Value) {
+    let _ = ORIGIN.set(origin);
+}
+
+/// Returns the value of [`set_origin`].
+pub fn origin() -> Option<&'static Value> {
+    ORIGIN.get()
+}
 
 /// The parts of the machine that influence a measurement.
 #[derive(Debug, Clone, Serialize)]
@@ -66,11 +82,24 @@ pub fn proc_bytes(path: &str, name: &str) -> Option<u64> {
 pub fn device_bytes_written(path: &Path) -> Option<u64> {
     /// Linux counts sectors of this size on every device.
     const SECTOR_BYTES: u64 = 512;
+    Some(device_counter(path, 6)? * SECTOR_BYTES)
+}
+
+/// Returns how often the disk under `path` has flushed its cache so far, for all processes. Each sync
+/// that has something to write causes a flush, unless the disk has no volatile cache.
+pub fn device_flushes(path: &Path) -> Option<u64> {
+    device_counter(path, 15)
+}
+
+/// Returns a column of the statistics of the whole disk: those of a partition have no flushes.
+fn device_counter(path: &Path, column: usize) -> Option<u64> {
     let device = std::fs::metadata(path).ok()?.dev();
-    let counters = format!("/sys/dev/block/{}:{}/stat", major(device), minor(device));
-    let counters = std::fs::read_to_string(counters).ok()?;
-    let sectors: u64 = counters.split_whitespace().nth(6)?.parse().ok()?;
-    Some(sectors * SECTOR_BYTES)
+    let mut folder = format!("/sys/dev/block/{}:{}", major(device), minor(device));
+    if Path::new(&folder).join("partition").exists() {
+        folder += "/..";
+    }
+    let counters = std::fs::read_to_string(folder + "/stat").ok()?;
+    counters.split_whitespace().nth(column)?.parse().ok()
 }
 
 /// Returns the value of the first line `name: value`.
@@ -97,9 +126,15 @@ fn file_system(path: &Path) -> String {
         .map_or_else(|| "unknown".into(), |(_, kind)| kind.to_owned())
 }
 
+/// Returns the commit that this program was built from if it knows it, or else [`work_tree_commit`].
+pub fn commit() -> String {
+    let built = origin().and_then(|origin| origin["commit"].as_str());
+    built.map_or_else(work_tree_commit, str::to_owned)
+}
+
 /// Returns the commit of the work tree that contains this program, or else of the current
 /// folder. Uncommitted changes add `-dirty`, except those of `papers/`, which is not compiled.
-pub fn commit() -> String {
+pub fn work_tree_commit() -> String {
     let program = std::env::current_exe().ok();
     let folders = [
         program.as_deref().and_then(Path::parent),

@@ -6,7 +6,7 @@
 //! lifetime. So each round starts new processes, and counts as one observation.
 
 mod binary;
-mod statistics;
+pub(crate) mod statistics;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

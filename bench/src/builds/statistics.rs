@@ -1,4 +1,4 @@
-//! Whether two series of paired observations differ.
+//! The median of a series with its interval, and whether two series of paired observations differ.
 
 use serde::Serialize;
 
@@ -69,16 +69,53 @@ impl Ratio {
     }
 }
 
-fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values[values.len() / 2]
+/// A median with a confidence interval that assumes no distribution: its ends are observations.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize)]
+pub(crate) struct Estimate {
+    pub(crate) median: f64,
+    pub(crate) low: f64,
+    pub(crate) high: f64,
+    /// The probability that such an interval contains the true median. It is at least 95 % from six
+    /// observations on. With fewer, the interval is their whole range.
+    pub(crate) confidence: f64,
+}
+
+impl Estimate {
+    /// Takes at most a thousand values. Returns `None` if there are none.
+    pub(crate) fn of(values: impl IntoIterator<Item = f64>) -> Option<Self> {
+        let mut values: Vec<f64> = values.into_iter().collect();
+        values.sort_by(f64::total_cmp);
+        let last = values.len().checked_sub(1)?;
+        // The number of values below the true median is binomial.
+        let mut exactly = 0.5_f64.powi(values.len() as i32);
+        let (mut outside, mut at_most) = (0, exactly);
+        loop {
+            exactly *= (values.len() - outside) as f64 / (outside + 1) as f64;
+            if at_most + exactly > 0.025 {
+                break;
+            }
+            at_most += exactly;
+            outside += 1;
+        }
+        Some(Self {
+            median: values[last / 2].midpoint(values[last.div_ceil(2)]),
+            low: values[outside],
+            high: values[last - outside],
+            confidence: 1.0 - 2.0 * at_most,
+        })
+    }
+}
+
+/// Returns the median, or 0 of no values.
+pub(crate) fn median(values: impl IntoIterator<Item = f64>) -> f64 {
+    Estimate::of(values).map_or(0.0, |estimate| estimate.median)
 }
 
 /// Returns the index of the value that is farthest from the median, if it is an outlier.
 fn outlier(values: &[f64]) -> Option<usize> {
-    let middle = median(values.to_vec());
+    let middle = median(values.iter().copied());
     let distances: Vec<f64> = values.iter().map(|value| (value - middle).abs()).collect();
-    let usual = median(distances.clone()).max(SMALLEST);
+    let usual = median(distances.iter().copied()).max(SMALLEST);
     let farthest = distances
         .iter()
         .enumerate()
@@ -120,6 +157,23 @@ mod tests {
         assert!(count(1.0, Verdict::Same) > 990);
         assert!(count(0.95, Verdict::Lower) > 850);
         assert!(count(1.08, Verdict::Higher) > 990);
+    }
+
+    #[test]
+    fn intervals_of_medians_are_those_of_the_sign_test() {
+        for (count, low, high, percent) in [
+            (1, 1.0, 1.0, 0.0),
+            (3, 1.0, 3.0, 75.0),
+            (6, 1.0, 6.0, 97.0),
+            (10, 2.0, 9.0, 98.0),
+            (100, 40.0, 61.0, 96.0),
+        ] {
+            let found = Estimate::of((1..=count).rev().map(f64::from)).unwrap();
+            assert_eq!(found.median, f64::from(count + 1) / 2.0);
+            let confidence = (found.confidence * 100.0).round();
+            assert_eq!((found.low, found.high, confidence), (low, high, percent));
+        }
+        assert_eq!(Estimate::of([]), None);
     }
 
     #[test]

@@ -1,11 +1,15 @@
 //! The command lines of `engines` and `big`.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, value_parser};
+use varve_harness::Error;
+use varve_harness::duration::parse_duration;
 
 use super::data::MIN_VALUE_SIZE;
-use super::stores::StoreArgs;
+use super::results::Case;
+use super::stores::{self, MAX_THREADS, StoreArgs};
 
 /// Options for the data, the same for every engine.
 #[derive(Debug, Clone, Args)]
@@ -47,16 +51,35 @@ impl DataArgs {
 /// Arguments of `engines`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct EnginesArgs {
-    /// Number of keys. They are random and have 19 bytes each.
-    #[arg(long, default_value_t = 1_000_000)]
-    pub(crate) keys: u32,
+    /// Number of keys, or several numbers. The keys are random and have 19 bytes each.
+    #[arg(long, value_delimiter = ',', default_value = "1000000")]
+    pub(crate) keys: Vec<u32>,
+    /// Number of threads that write and read, or several numbers. Each has one batch in flight.
+    #[arg(long, value_delimiter = ',', default_value = "1")]
+    pub(crate) threads: Vec<usize>,
+    /// Measurements of each row, taken in turns. Six give intervals of more than 95 % confidence.
+    #[arg(long, default_value_t = 6, value_parser = value_parser!(u16).range(1..=1000))]
+    pub(crate) repeats: u16,
+    /// End updates, gets, scans and deletes after this time each, such as 2s.
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    pub(crate) step_time: Option<Duration>,
+    /// Fill the store with the engine's bulk load only, which is much faster for large sizes.
+    #[arg(long)]
+    pub(crate) bulk: bool,
+    /// Limit each engine to this much memory with its page cache, and its own cache to a quarter of
+    /// that. Needs root.
+    #[arg(long, value_name = "MIB", value_parser = value_parser!(u32).range(16..))]
+    pub(crate) memory_mib: Option<u32>,
+    /// The engine that ratios refer to [default: the first].
+    #[arg(long, value_name = "NAME")]
+    pub(crate) baseline: Option<String>,
     /// Number of times that every key is updated, each time in another random order.
     #[arg(long, default_value_t = 2)]
-    pub(crate) rounds: u32,
+    pub(crate) rounds: u16,
     /// Number of scans, of 100 entries each.
     #[arg(long, default_value_t = 100_000)]
     pub(crate) scans: u32,
-    /// Memory to touch before each load and update, in MiB, but at most half of what is available.
+    /// Memory to touch before each step that writes, in MiB, but at most half of what is available.
     /// A virtual machine may have returned free pages to its host, and would otherwise get them
     /// back at the cost of the engine.
     #[arg(long, default_value_t = 3072)]
@@ -72,19 +95,86 @@ pub(crate) struct EnginesArgs {
     pub(crate) engine: Vec<String>,
     #[command(flatten)]
     pub(crate) data: DataArgs,
-    /// Write the results to this file.
+    /// Write the results to this file, after each trial.
     #[arg(long, value_name = "FILE")]
     pub(crate) json: Option<PathBuf>,
+    /// Keep the trials in the file of --json, and make only those that are missing.
+    #[arg(long, requires = "json")]
+    pub(crate) resume: bool,
+    /// Set by the program itself: the trial that this process makes.
+    #[arg(long, hide = true)]
+    pub(crate) trial: Option<String>,
 }
 
 impl EnginesArgs {
-    /// Refuses values that cannot run.
-    pub(crate) fn check(&self) -> Result<(), String> {
-        if self.keys < 1000 {
-            return Err("--keys must be at least 1,000".into());
+    /// Refuses values that cannot run, and engines that this program does not have.
+    pub(crate) fn check(&self) -> Result<(), Error> {
+        if self.keys.iter().any(|keys| *keys < 1000) {
+            return Err(Error::Usage("--keys must be at least 1,000".into()));
         }
-        self.data.check()
+        let mut threads = self.threads.iter().chain([&self.data.store.in_flight]);
+        if !threads.all(|count| (1..=MAX_THREADS as usize).contains(count)) {
+            return Err(Error::Usage(format!(
+                "--threads and --in-flight must be from 1 to {MAX_THREADS}"
+            )));
+        }
+        self.data.check().map_err(Error::Usage)?;
+        self.names()
+            .iter()
+            .try_for_each(|name| stores::check_name(name))
     }
+
+    /// Returns the engines to measure. The baseline is always one of them.
+    pub(super) fn names(&self) -> Vec<String> {
+        let mut names = match self.only.is_empty() {
+            true => stores::names(),
+            false => self.only.clone(),
+        };
+        names.extend(self.engine.iter().map(|engine| format!("varve-{engine}")));
+        names.extend(self.baseline.clone());
+        distinct(names)
+    }
+
+    pub(super) fn baseline(&self) -> String {
+        self.baseline
+            .clone()
+            .unwrap_or_else(|| self.names().remove(0))
+    }
+
+    /// Returns the rows of the tables. Those that are compared are neighbours.
+    pub(super) fn cases(&self) -> Vec<Case> {
+        let plain = self.threads.iter().map(|threads| (*threads, false));
+        let pipelined = Some((self.data.store.in_flight, true)).filter(|(count, _)| *count > 1);
+        let mut cases = Vec::new();
+        for keys in self.keys.iter().copied() {
+            for (in_flight, pipelined) in plain.clone().chain(pipelined) {
+                let case = |row| Case {
+                    row,
+                    keys,
+                    in_flight,
+                    pipelined,
+                };
+                cases.extend(self.names().into_iter().map(case));
+            }
+        }
+        distinct(cases)
+    }
+
+    /// Returns the size of an engine's own cache.
+    pub(super) fn cache_mib(&self) -> u64 {
+        let most = self.memory_mib.map_or(u64::MAX, |mib| u64::from(mib / 4));
+        self.data.store.cache_mib.min(most)
+    }
+}
+
+fn distinct<T: PartialEq>(all: Vec<T>) -> Vec<T> {
+    let mut kept = Vec::new();
+    for one in all {
+        if !kept.contains(&one) {
+            kept.push(one);
+        }
+    }
+    kept
 }
 
 /// Arguments of `big`.
@@ -103,7 +193,7 @@ pub(crate) struct BigArgs {
     #[arg(long, default_value_t = 20)]
     pub(crate) seconds: u64,
     /// Send every second get to one key in this many, and print how often gets read the disk.
-    #[arg(long, value_name = "KEYS", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "KEYS", value_parser = value_parser!(u32).range(1..))]
     pub(crate) popular: Option<u32>,
     /// Load sorted keys with the engine's bulk load, which is much faster and fills pages entirely.
     #[arg(long)]

@@ -44,11 +44,15 @@ pub fn sorted(count: u32) -> impl Iterator<Item = u32> {
 /// Returns the numbers below `count` in a random order.
 pub fn shuffled(count: u32, seed: u64) -> Vec<u32> {
     let mut order: Vec<u32> = (0..count).collect();
-    let mut random = Random::new(seed);
-    for at in (1..count).rev() {
-        order.swap(at as usize, random.below(at + 1) as usize);
-    }
+    shuffle(&mut order, seed);
     order
+}
+
+pub(super) fn shuffle(order: &mut [u32], seed: u64) {
+    let mut random = Random::new(seed);
+    for at in (1..order.len()).rev() {
+        order.swap(at, random.below(at as u32 + 1) as usize);
+    }
 }
 
 /// Makes and checks values.

@@ -1,119 +1,119 @@
-//! The measurement of one engine, step by step. Every value that is read is checked.
+//! One trial of one engine, step by step. Every value that is read is checked.
 
+use std::collections::VecDeque;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use serde::Serialize;
-use varve_harness::Result;
 use varve_harness::machine::proc_bytes;
+use varve_harness::{Error, Result};
 
 use super::args::EnginesArgs;
-use super::data::{self, Key, Values, key, shuffled};
+use super::counters::{Disk, Neighbours};
+use super::data::{self, Key, Values, key, shuffle};
+use super::results::{Case, Outcome, Rate};
 use super::size::Size;
-use super::stores::{Change, Reads, Snapshot, Store};
+use super::stores::{self, Change, Engine, Reads, Snapshot};
+use super::workers::{Latencies, Queue};
 use super::wrong_answer;
-use crate::random::Random;
+use crate::random::hash;
 
 /// Entries of a scan.
-pub(crate) const SCAN: u32 = 100;
-
+pub(super) const SCAN: usize = 100;
+/// One get in this many is timed, because a look at the clock costs a tenth of a fast get.
+pub(super) const GETS_PER_SAMPLE: usize = 16;
 /// Scans of the whole store start here, because LMDB allows no empty key.
 const FIRST: &[u8] = b"\0";
 
-/// The speed of one step.
-#[derive(Debug, Clone, Copy, Serialize)]
-pub(crate) struct Rate {
-    /// Keys or entries.
-    pub(crate) count: u64,
-    pub(crate) seconds: f64,
-    pub(crate) per_second: f64,
-    /// Bytes written to disk per byte of keys and values.
-    pub(crate) write_amplification: f64,
-}
-
-/// The results of one engine. The field names are those of the JSON.
-#[derive(Debug, Clone, Serialize)]
-pub(crate) struct Outcome {
-    pub(crate) row: String,
-    pub(crate) durability: &'static str,
-    pub(crate) load: Rate,
-    pub(crate) update: Rate,
-    pub(crate) get: Rate,
-    pub(crate) scan: Rate,
-    /// Gets at the revision after the load, if the engine has revisions.
-    pub(crate) old_get: Option<Rate>,
-    pub(crate) delete: Rate,
-    /// The engine's bulk load of sorted keys into an empty store.
-    pub(crate) bulk: Rate,
-    pub(crate) size_loaded: Size,
-    /// After a pause of `--rest-seconds`.
-    pub(crate) size_rested: Size,
-    pub(crate) size_updated: Size,
-    pub(crate) size_compacted: Option<Size>,
-    /// The name of the compaction method.
-    pub(crate) compaction: Option<&'static str>,
-    pub(crate) compaction_seconds: f64,
-    pub(crate) size_bulk: Size,
-}
-
-/// The keys, and the orders in which they are used: the same for all engines.
-pub(crate) struct Plan<'a> {
-    pub(crate) args: &'a EnginesArgs,
+/// A trial in progress. Keys, values and orders are the same for all engines.
+pub(super) struct Plan<'a> {
+    args: &'a EnginesArgs,
+    case: &'a Case,
+    folder: &'a Path,
     values: Values,
-    keys: Vec<Key>,
-    sorted: Vec<Key>,
-    gets: Vec<u32>,
+    /// The numbers of the keys, in the order of the keys.
+    sorted: Vec<u32>,
+    /// The same numbers, in the order of the current step.
+    order: Vec<u32>,
+    /// For each number, the round of updates that wrote its value. `None` means deleted.
+    rounds: Vec<Option<u16>>,
+    outcome: Outcome,
 }
 
 impl<'a> Plan<'a> {
-    pub(crate) fn new(args: &'a EnginesArgs) -> Self {
-        let keys: Vec<Key> = (0..args.keys).map(key).collect();
-        let mut sorted = keys.clone();
-        sorted.sort_unstable();
+    /// Prepares a trial in `folder`. Takes its memory now, so that a later limit does not count it.
+    pub(super) fn new(args: &'a EnginesArgs, case: &'a Case, folder: &'a Path) -> Self {
         Self {
             args,
+            case,
+            folder,
             values: Values::new(args.data.value_size, args.data.compressible),
-            keys,
-            sorted,
-            gets: shuffled(args.keys, 1000),
+            sorted: data::sorted(case.keys).collect(),
+            order: (0..case.keys).collect(),
+            rounds: vec![Some(0); case.keys as usize],
+            outcome: Outcome::default(),
         }
     }
 
-    /// Measures work on `count` keys or entries.
-    fn time(&self, count: u64, work: impl FnOnce() -> Result<()>) -> Result<Rate> {
-        let written = || proc_bytes("/proc/self/io", "write_bytes").unwrap_or(0);
-        let (start, written_before) = (Instant::now(), written());
-        work()?;
-        let seconds = start.elapsed().as_secs_f64();
-        let written = written().saturating_sub(written_before);
-        let payload = count * (data::KEY_BYTES + self.values.size()) as u64;
-        Ok(Rate {
-            count,
-            seconds,
-            per_second: count as f64 / seconds,
-            write_amplification: written as f64 / payload.max(1) as f64,
-        })
+    /// Measures all steps. Fails at the first wrong answer.
+    pub(super) fn measure(mut self) -> Result<Outcome> {
+        let (neighbours, args) = (Neighbours::watch(), self.args);
+        let is_full = !self.case.pipelined;
+        if is_full && !args.bulk {
+            let mut store = self.open()?;
+            self.bulk_load(&mut *store)?;
+            store.close()?;
+            std::fs::remove_dir_all(self.folder).map_err(Error::io("remove", self.folder))?;
+        }
+        let mut store = self.open()?;
+        match args.bulk {
+            true => self.bulk_load(&mut *store)?,
+            false => self.write("load", &mut *store, [Some(0)], None)?,
+        }
+        self.outcome.size_loaded = self.size()?;
+        let has_revisions = store.mark_revision();
+        if is_full {
+            std::thread::sleep(Duration::from_secs(args.rest_seconds));
+            self.outcome.size_rested = self.size()?;
+        }
+        self.write(
+            "update",
+            &mut *store,
+            (1..=args.rounds).map(Some),
+            args.step_time,
+        )?;
+        self.outcome.size_updated = self.size()?;
+        if is_full {
+            self.read(&*store, has_revisions)?;
+            self.compact(&mut *store)?;
+        }
+        self.write("delete", &mut *store, [None], args.step_time)?;
+        self.outcome.durability = store.durability().into();
+        self.outcome.library = store.library();
+        store.close()?;
+        self.outcome.foreign_cores = neighbours.cores();
+        Ok(self.outcome)
     }
 
-    /// Measures `work` on a snapshot. `read` opens the snapshot.
-    fn time_reads(
-        &self,
-        count: u64,
-        read: impl FnOnce(&mut Reads<'_>) -> Result<()>,
-        work: impl Fn(&dyn Snapshot) -> Result<()>,
-    ) -> Result<Rate> {
-        let mut rate = None;
-        read(&mut |snapshot| {
-            rate = Some(self.time(count, || work(snapshot))?);
-            Ok(())
-        })?;
-        rate.ok_or_else(|| wrong_answer("the engine opened no snapshot"))
+    fn open(&self) -> Result<Box<dyn Engine>> {
+        let mut settings = self.args.data.store.clone();
+        settings.cache_mib = self.args.cache_mib();
+        if !self.case.pipelined {
+            settings.in_flight = 1;
+        }
+        stores::open_engine(&self.case.row, self.folder, &settings)
+    }
+
+    fn size(&self) -> Result<Option<Size>> {
+        Size::of(self.folder).map(Some)
     }
 
     /// Uses memory and frees it again. A virtual machine may have returned free pages to its host,
     /// and the first use of each is many times slower then. No engine should pay for that.
     fn touch_memory(&self) {
         const PAGE: usize = 4096;
+        if self.args.memory_mib.is_some() {
+            return;
+        }
         let available = proc_bytes("/proc/meminfo", "MemAvailable").unwrap_or(0) as usize;
         let mut memory = vec![0u8; (self.args.touch_mib << 20).min(available / 2)];
         for page in memory.chunks_mut(PAGE) {
@@ -121,227 +121,278 @@ impl<'a> Plan<'a> {
         }
         std::hint::black_box(&memory);
     }
-}
 
-/// Measures an open, empty store with its files in `folder`. `bulk` is the result of
-/// [`bulk_load`].
-pub(crate) fn measure(
-    name: &str,
-    mut store: Box<dyn Store>,
-    folder: &Path,
-    plan: &Plan<'_>,
-    (bulk, size_bulk): (Rate, Size),
-    progress: &dyn Fn(&str),
-) -> Result<Outcome> {
-    let (keys, rounds) = (plan.args.keys, plan.args.rounds);
-    let count = u64::from(keys);
+    fn record(&mut self, step: &str, rate: Rate) {
+        if rate.count > 0 {
+            self.outcome.steps.insert(step.into(), rate);
+        }
+    }
 
-    progress("load");
-    plan.touch_memory();
-    let load = plan.time(count, || write(&mut *store, plan, 0..keys, Some(0)))?;
-    verify(&*store, plan, 0)?;
-    let has_revisions = store.mark_revision();
-    store.checkpoint()?;
-    let size_loaded = Size::of(folder)?;
-    std::thread::sleep(Duration::from_secs(plan.args.rest_seconds));
-    let size_rested = Size::of(folder)?;
+    /// Measures a step that writes, then the work that the engine has left for later, and checks the
+    /// store. `work` returns the number of keys and their time.
+    fn measure_writes(
+        &mut self,
+        step: &str,
+        store: &mut dyn Engine,
+        work: impl FnOnce(&mut Self, &mut dyn Engine, &mut Latencies) -> Result<(usize, Duration)>,
+    ) -> Result<()> {
+        let (before, mut latencies) = (Disk::settled(self.folder)?, Latencies::new());
+        let (count, time) = work(self, store, &mut latencies)?;
+        let flushes = Disk::now(self.folder).since(before).flushes;
+        let start = Instant::now();
+        store.checkpoint()?;
+        let bytes = Disk::settled(self.folder)?.since(before).bytes;
+        let payload = count * (data::KEY_BYTES + self.values.size());
+        let batches = latencies.count();
+        let flushes = flushes.filter(|_| batches > 0);
+        let rate = Rate {
+            settled_per_second: Some(count as f64 / (time + start.elapsed()).as_secs_f64()),
+            write_amplification: bytes.map(|bytes| bytes as f64 / payload as f64),
+            syncs_per_batch: flushes.map(|flushes| flushes as f64 / batches as f64),
+            ..rate(count, time, &latencies)
+        };
+        self.record(step, rate);
+        self.verify(step, store)
+    }
 
-    progress("update");
-    plan.touch_memory();
-    let orders = (1..=rounds).map(|round| (round, shuffled(keys, round.into())));
-    let orders: Vec<_> = orders.collect();
-    let update = plan.time(count * u64::from(rounds), || {
-        orders.iter().try_for_each(|(round, order)| {
-            write(&mut *store, plan, order.iter().copied(), Some(*round))
+    fn bulk_load(&mut self, store: &mut dyn Engine) -> Result<()> {
+        self.touch_memory();
+        self.measure_writes("bulk", store, |plan, store, _| {
+            let start = Instant::now();
+            store.load_sorted(&mut plan.sorted.iter().map(|number| {
+                let mut value = Vec::with_capacity(plan.values.size());
+                plan.values.push(*number, 0, &mut value);
+                (key(*number), value)
+            }))?;
+            Ok((plan.sorted.len(), start.elapsed()))
+        })?;
+        self.outcome.size_bulk = self.size()?;
+        store.check()
+    }
+
+    /// Writes every key once per round, in a new order each time, until `limit` is over. The round
+    /// `None` deletes.
+    fn write(
+        &mut self,
+        step: &str,
+        store: &mut dyn Engine,
+        rounds: impl IntoIterator<Item = Option<u16>>,
+        limit: Option<Duration>,
+    ) -> Result<()> {
+        self.touch_memory();
+        self.measure_writes(step, store, |plan, store, latencies| {
+            let (mut count, mut time) = (0, Duration::ZERO);
+            for round in rounds {
+                shuffle(&mut plan.order, round.map_or(u64::MAX, u64::from));
+                let left = limit.map(|limit| limit.saturating_sub(time));
+                let queue = Queue::new(plan.order.len(), plan.args.data.batch, left);
+                let start = Instant::now();
+                plan.outcome.threads = plan.write_round(store, &queue, round, latencies)?;
+                time += start.elapsed();
+                count += queue.taken();
+                for number in &plan.order[..queue.taken()] {
+                    plan.rounds[*number as usize] = round;
+                }
+                if limit.is_some_and(|limit| time >= limit) {
+                    break;
+                }
+            }
+            Ok((count, time))
         })
-    })?;
-    verify(&*store, plan, rounds)?;
-    store.checkpoint()?;
-    let size_updated = Size::of(folder)?;
-
-    progress("get");
-    let newest = |reads: &mut Reads<'_>| store.read(reads);
-    let get = plan.time_reads(count, newest, |snapshot| gets(snapshot, plan, rounds))?;
-    progress("scan");
-    let entries = u64::from(plan.args.scans) * u64::from(SCAN);
-    let scan = plan.time_reads(entries, newest, |snapshot| scans(snapshot, plan))?;
-    let mut old_get = None;
-    if has_revisions {
-        progress("old get");
-        let marked = |reads: &mut Reads<'_>| store.read_marked(reads);
-        old_get = Some(plan.time_reads(count, marked, |snapshot| gets(snapshot, plan, 0))?);
     }
 
-    progress("compact");
-    let start = Instant::now();
-    let compaction = store.compact()?;
-    let compaction_seconds = start.elapsed().as_secs_f64();
-    let size_compacted = match compaction {
-        Some(_) => Some(Size::of(folder)?),
-        None => None,
-    };
-    verify(&*store, plan, rounds)?;
-    store.check()?;
-
-    progress("delete");
-    let order = shuffled(keys, 2000);
-    let delete = plan.time(count, || {
-        write(&mut *store, plan, order.iter().copied(), None)
-    })?;
-    verify_empty(&*store)?;
-    let durability = store.durability();
-    store.close()?;
-    Ok(Outcome {
-        row: name.to_owned(),
-        durability,
-        load,
-        update,
-        get,
-        scan,
-        old_get,
-        delete,
-        bulk,
-        size_loaded,
-        size_rested,
-        size_updated,
-        size_compacted,
-        compaction,
-        compaction_seconds,
-        size_bulk,
-    })
-}
-
-/// Measures a bulk load into an open, empty store with its files in `folder`.
-pub(crate) fn bulk_load(
-    mut store: Box<dyn Store>,
-    folder: &Path,
-    plan: &Plan<'_>,
-) -> Result<(Rate, Size)> {
-    // Sorting is not part of the measurement.
-    let numbers: Vec<u32> = data::sorted(plan.args.keys).collect();
-    plan.touch_memory();
-    let rate = plan.time(numbers.len() as u64, || {
-        store.load_sorted(&mut numbers.iter().map(|number| {
-            let mut value = Vec::with_capacity(plan.values.size());
-            plan.values.push(*number, 0, &mut value);
-            (plan.keys[*number as usize], value)
-        }))
-    })?;
-    verify(&*store, plan, 0)?;
-    store.checkpoint()?;
-    store.check()?;
-    let size = Size::of(folder)?;
-    store.close()?;
-    Ok((rate, size))
-}
-
-/// Writes the keys with these numbers in batches. `None` as the round deletes them.
-fn write(
-    store: &mut dyn Store,
-    plan: &Plan<'_>,
-    mut numbers: impl Iterator<Item = u32>,
-    round: Option<u32>,
-) -> Result<()> {
-    let (batch, size) = (plan.args.data.batch, plan.values.size());
-    let mut chosen = Vec::with_capacity(batch);
-    let mut bytes = Vec::with_capacity(batch * size);
-    loop {
-        chosen.clear();
-        chosen.extend(numbers.by_ref().take(batch));
-        if chosen.is_empty() {
-            return store.finish();
+    /// Writes the batches of `queue` with as many in flight as the case says. Returns the number of
+    /// threads that this took.
+    fn write_round(
+        &self,
+        store: &mut dyn Engine,
+        queue: &Queue,
+        round: Option<u16>,
+        latencies: &mut Latencies,
+    ) -> Result<usize> {
+        let in_flight = self.case.in_flight;
+        if !(self.case.pipelined && store.pipelines()) {
+            let store = &*store;
+            latencies.collect(in_flight, |latencies| {
+                self.each_batch(queue, round, |changes| {
+                    let start = Instant::now();
+                    store.commit(changes).map(|()| latencies.record(start))
+                })
+            })?;
+            return Ok(in_flight);
         }
-        bytes.clear();
-        if let Some(round) = round {
-            for number in &chosen {
-                plan.values.push(*number, round, &mut bytes);
+        let mut starts = VecDeque::new();
+        self.each_batch(queue, round, |changes| {
+            starts.push_back(Instant::now());
+            store.write(changes)?;
+            // A full pipeline has waited for its oldest batch.
+            let done = (starts.len() + 1).saturating_sub(in_flight);
+            starts
+                .drain(..done)
+                .for_each(|start| latencies.record(start));
+            Ok(())
+        })?;
+        store.finish()?;
+        starts.into_iter().for_each(|start| latencies.record(start));
+        Ok(1)
+    }
+
+    fn each_batch(
+        &self,
+        queue: &Queue,
+        round: Option<u16>,
+        mut write: impl FnMut(&[Change<'_>]) -> Result<()>,
+    ) -> Result<()> {
+        let (size, mut bytes) = (self.values.size(), Vec::new());
+        while let Some(piece) = queue.take() {
+            let numbers = &self.order[piece];
+            let keys: Vec<Key> = numbers.iter().copied().map(key).collect();
+            bytes.clear();
+            if let Some(round) = round {
+                for number in numbers {
+                    self.values.push(*number, round.into(), &mut bytes);
+                }
             }
+            let mut values = bytes.chunks(size);
+            let changes = keys.iter().map(|key| Change {
+                key,
+                value: values.next(),
+            });
+            write(&changes.collect::<Vec<_>>())?;
         }
-        let changes: Vec<_> = chosen
-            .iter()
-            .enumerate()
-            .map(|(at, number)| Change {
-                key: &plan.keys[*number as usize],
-                value: round.map(|_| &bytes[at * size..(at + 1) * size]),
+        Ok(())
+    }
+
+    /// Measures gets and scans. The check after the updates has warmed the caches.
+    fn read(&mut self, store: &dyn Engine, has_revisions: bool) -> Result<()> {
+        shuffle(&mut self.order, u64::MAX - 1);
+        let keys = self.order.len();
+        // If time ended the updates, the keys have values of two rounds.
+        let newest = self.rounds.iter().flatten().max().map_or(0, |it| *it);
+        let oldest = self.rounds.iter().flatten().min().map_or(0, |it| *it);
+        let current = |reads: &mut Reads<'_>| store.read(reads);
+        let get = self.measure_reads(keys, GETS_PER_SAMPLE, 1, current, |snapshot, at| {
+            self.get(snapshot, self.order[at], [oldest, newest])
+        })?;
+        self.record("get", get);
+        let scans = self.args.scans as usize;
+        let scan = |snapshot: &dyn Snapshot, at| self.scan(snapshot, at);
+        let scan = self.measure_reads(scans, 1, SCAN, current, scan)?;
+        self.record("scan", scan);
+        if has_revisions {
+            let marked = |reads: &mut Reads<'_>| store.read_marked(reads);
+            let get = self.measure_reads(keys, GETS_PER_SAMPLE, 1, marked, |snapshot, at| {
+                self.get(snapshot, self.order[at], [0, 0])
+            })?;
+            self.record("old_get", get);
+        }
+        Ok(())
+    }
+
+    /// Measures `total` operations of `entries` each, and times one in `sample`. Each thread has a
+    /// snapshot of its own from `open`.
+    fn measure_reads(
+        &self,
+        total: usize,
+        sample: usize,
+        entries: usize,
+        open: impl Fn(&mut Reads<'_>) -> Result<()> + Sync,
+        operation: impl Fn(&dyn Snapshot, usize) -> Result<()> + Sync,
+    ) -> Result<Rate> {
+        let queue = Queue::new(total, sample * 16, self.args.step_time);
+        let mut latencies = Latencies::new();
+        let start = Instant::now();
+        latencies.collect(self.case.in_flight, |latencies| {
+            open(&mut |snapshot| {
+                while let Some(piece) = queue.take() {
+                    for at in piece.clone().step_by(sample) {
+                        let start = Instant::now();
+                        operation(snapshot, at)?;
+                        latencies.record(start);
+                        let mut untimed = at + 1..piece.end.min(at + sample);
+                        untimed.try_for_each(|at| operation(snapshot, at))?;
+                    }
+                }
+                Ok(())
             })
-            .collect();
-        store.write(&changes)?;
+        })?;
+        Ok(rate(queue.taken() * entries, start.elapsed(), &latencies))
     }
-}
 
-/// Gets every key and checks its value of `round`.
-fn gets(snapshot: &dyn Snapshot, plan: &Plan<'_>, round: u32) -> Result<()> {
-    for number in &plan.gets {
+    /// Gets a key. Fails unless it has its value of one of the `rounds`.
+    fn get(&self, snapshot: &dyn Snapshot, number: u32, rounds: [u16; 2]) -> Result<()> {
         let mut is_right = false;
-        snapshot.get(&plan.keys[*number as usize], &mut |value| {
-            is_right = plan.values.is(*number, round, value);
+        snapshot.get(&key(number), &mut |value| {
+            let is_of = |round: u16| self.values.is(number, round.into(), value);
+            is_right = rounds.into_iter().any(is_of);
         })?;
-        if !is_right {
-            return Err(wrong_answer(format!(
-                "key {number} does not have its value of round {round}"
-            )));
-        }
-    }
-    Ok(())
-}
-
-/// Scans [`SCAN`] entries from random keys.
-fn scans(snapshot: &dyn Snapshot, plan: &Plan<'_>) -> Result<()> {
-    let mut random = Random::new(3000);
-    let starts = plan.args.keys - SCAN;
-    let value_bytes = plan.values.size();
-    for _ in 0..plan.args.scans {
-        let start = random.below(starts) as usize;
-        let (mut seen, mut is_right) = (0, true);
-        let mut last: Key = [0; data::KEY_BYTES];
-        snapshot.scan(&plan.sorted[start], SCAN as usize, &mut |key, value| {
-            seen += 1;
-            is_right &= value.len() == value_bytes;
-            if let Ok(key) = key.try_into() {
-                last = key;
-            }
-        })?;
-        // If the last key is right, so are those before it.
-        if !is_right || seen != SCAN || last != plan.sorted[start + SCAN as usize - 1] {
-            return Err(wrong_answer(format!(
-                "a scan from sorted key {start} returned {seen} entries, or wrong ones"
-            )));
-        }
-    }
-    Ok(())
-}
-
-/// Fails unless a full scan returns every key in order, with its value of `round`.
-fn verify(store: &dyn Store, plan: &Plan<'_>, round: u32) -> Result<()> {
-    store.read(&mut |snapshot| {
-        let mut expected = plan.sorted.iter();
-        let mut wrong = None;
-        snapshot.scan(FIRST, usize::MAX, &mut |key, value| {
-            let is_next = expected.next().is_some_and(|expected| expected == key);
-            let number = Values::parse(value).map_or(u32::MAX, |(number, _)| number);
-            let is_own = plan.keys.get(number as usize).is_some_and(|own| own == key);
-            if !(is_next && is_own && plan.values.is(number, round, value)) {
-                wrong.get_or_insert_with(|| key.to_vec());
-            }
-        })?;
-        match (wrong, expected.len()) {
-            (None, 0) => Ok(()),
-            (wrong, missing) => Err(wrong_answer(format!(
-                "after round {round}: {missing} keys are missing, the first wrong key is {:?}",
-                wrong.map(|key| key.escape_ascii().to_string())
+        match is_right {
+            true => Ok(()),
+            false => Err(wrong_answer(format!(
+                "key {number} has a wrong value, or none"
             ))),
         }
-    })
+    }
+
+    /// Scans [`SCAN`] entries from a random key.
+    fn scan(&self, snapshot: &dyn Snapshot, seed: usize) -> Result<()> {
+        let start = hash(seed as u64) as usize % (self.sorted.len() - SCAN);
+        let last = key(self.sorted[start + SCAN - 1]);
+        let (mut seen, mut is_right) = (0, true);
+        snapshot.scan(&key(self.sorted[start]), SCAN, &mut |key, value| {
+            seen += 1;
+            // If the last key is right, so are those before it.
+            is_right &= value.len() == self.values.size() && (seen < SCAN || key == last);
+        })?;
+        match is_right && seen == SCAN {
+            true => Ok(()),
+            false => Err(wrong_answer(format!(
+                "a scan from sorted key {start} returned {seen} entries, or wrong ones"
+            ))),
+        }
+    }
+
+    fn compact(&mut self, store: &mut dyn Engine) -> Result<()> {
+        let start = Instant::now();
+        if let Some(method) = store.compact()? {
+            self.outcome.compaction_seconds = start.elapsed().as_secs_f64();
+            self.outcome.compaction = Some(method.into());
+            self.outcome.size_compacted = self.size()?;
+            self.verify("compaction", store)?;
+        }
+        store.check()
+    }
+
+    /// Fails unless a full scan returns exactly the expected keys and values, in order.
+    fn verify(&self, step: &str, store: &dyn Engine) -> Result<()> {
+        store.read(&mut |snapshot| {
+            let with_round = |number: &u32| Some((*number, self.rounds[*number as usize]?));
+            let mut expected = self.sorted.iter().filter_map(with_round);
+            let mut wrong = None;
+            snapshot.scan(FIRST, usize::MAX, &mut |found, value| {
+                let is_right = expected.next().is_some_and(|(number, round)| {
+                    found == key(number) && self.values.is(number, round.into(), value)
+                });
+                if !is_right {
+                    wrong.get_or_insert_with(|| found.escape_ascii().to_string());
+                }
+            })?;
+            match (wrong, expected.count()) {
+                (None, 0) => Ok(()),
+                (wrong, missing) => Err(wrong_answer(format!(
+                    "after the {step}: {missing} keys are missing, the first wrong key is {wrong:?}"
+                ))),
+            }
+        })
+    }
 }
 
-/// Fails if the store has an entry.
-fn verify_empty(store: &dyn Store) -> Result<()> {
-    store.read(&mut |snapshot| {
-        let mut left = 0u64;
-        snapshot.scan(FIRST, usize::MAX, &mut |_, _| left += 1)?;
-        match left {
-            0 => Ok(()),
-            left => Err(wrong_answer(format!("{left} deleted keys still exist"))),
-        }
-    })
+fn rate(count: usize, time: Duration, latencies: &Latencies) -> Rate {
+    Rate {
+        count: count as u64,
+        seconds: time.as_secs_f64(),
+        per_second: count as f64 / time.as_secs_f64(),
+        latency_us: latencies.percentiles_us(),
+        ..Rate::default()
+    }
 }

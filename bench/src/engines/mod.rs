@@ -1,26 +1,44 @@
-//! Storage engines in this process, without a node: the commands `engines` and `big`.
+//! Storage engines without a node: the commands `engines` and `big`.
 //!
-//! [`stores`] has the engines behind one trait, [`data`] their keys and values, and `measure` the
-//! steps of `engines`. `goals` compares the results.
+//! [`stores`] has the engines behind one trait, and [`data`] their keys and values. `engines` runs a
+//! series of trials, which `measure` makes and `results` sums up. These rules keep it fair:
+//!
+//! - A case gives every engine the same work and the same number of batches in flight.
+//! - Each trial has a new process and a new store, so that none inherits memory or threads.
+//! - A repeat measures each case once, and starts with another one than the repeat before.
+//! - The disk's own `counters` say how much an engine writes, and whether it syncs.
 
 pub(crate) mod args;
 pub(crate) mod big;
+mod cgroup;
+mod counters;
 pub mod data;
-mod goals;
 mod measure;
+mod results;
 mod size;
 pub mod stores;
 mod table;
+mod workers;
 
-use std::path::Path;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
+use std::time::Duration;
 
-use serde_json::json;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 use varve_harness::files::{temporary_folder, write_json};
+use varve_harness::interrupt::unless_interrupted;
 use varve_harness::machine::{Machine, commit};
 use varve_harness::{Error, Result};
 
 use self::args::EnginesArgs;
-use self::measure::{Outcome, Plan, SCAN, measure};
+use self::cgroup::Cgroup;
+use self::counters::Calibration;
+use self::measure::{GETS_PER_SAMPLE, Plan, SCAN};
+use self::results::{Case, Outcome, Row, Trial};
+use crate::builds::statistics::Estimate;
+use crate::origin;
 use crate::report::grouped;
 
 /// Fails if the disk under `path` has fewer free bytes than `bytes`.
@@ -42,117 +60,310 @@ fn wrong_answer(what: impl std::fmt::Display) -> Error {
     Error::failed("wrong answer", what)
 }
 
-/// Returns the names of the engines to measure.
-fn names(args: &EnginesArgs) -> Vec<String> {
-    let mut names = match args.only.is_empty() {
-        true => stores::names(),
-        false => args.only.clone(),
-    };
-    names.extend(args.engine.iter().map(|engine| format!("varve-{engine}")));
-    names
-}
-
-/// Measures the engines one after the other and prints the results. Returns true even if a goal
-/// is missed. Fails at the first wrong answer, after printing the results so far.
-pub(crate) fn run(args: &EnginesArgs) -> Result<bool> {
-    args.check().map_err(Error::Usage)?;
+/// Measures all trials and prints the results. At a wrong answer or Ctrl-C, prints the results so far
+/// and fails.
+pub(crate) async fn run(args: &EnginesArgs) -> Result<bool> {
+    if let Some(order) = &args.trial {
+        let order = serde_json::from_str(order).map_err(|error| Error::failed("--trial", error))?;
+        return obey(args, &order).map(|()| true);
+    }
+    args.check()?;
     let base = temporary_folder("varve-engines-", args.data.dir.as_deref())?;
-    let payload = u64::from(args.keys) * (data::KEY_BYTES + args.data.value_size) as u64;
-    // Enough for history, logs, and an LSM tree before its compaction.
-    need_space(base.path(), payload * 12 + (4 << 30))?;
-    let machine = Machine::describe(Some(base.path()));
-    let commit = commit();
-    print_head(args, &machine, &commit);
+    let most_keys = args.keys.iter().max().map_or(0, |keys| u64::from(*keys));
+    let payload = most_keys * (data::KEY_BYTES + args.data.value_size) as u64;
+    // Enough for history, logs, and an LSM tree before its compaction. Short steps add little.
+    let factor = if args.step_time.is_some() { 4 } else { 12 };
+    need_space(base.path(), payload * factor + (4 << 30))?;
+    let mut series = Series {
+        args,
+        cases: args.cases(),
+        trials: resumed(args, base.path())?,
+        machine: Machine::describe(Some(base.path())),
+        calibration: Calibration::measure(base.path())?,
+    };
+    println!("{}; commit {}", series.machine, commit());
+    println!("{}", settings(args));
+    let measured = unless_interrupted(series.measure(base.path())).await;
+    series.print();
+    if measured.is_err() {
+        let advice = match &args.json {
+            Some(file) => format!("{} has them, and --resume goes on", file.display()),
+            None => "with --json FILE, --resume can go on after an interruption".into(),
+        };
+        let (done, total) = (series.trials.len(), series.total());
+        println!("INCOMPLETE: {done} of {total} trials; {advice}");
+    }
+    measured.map(|()| true)
+}
 
-    let plan = Plan::new(args);
-    let mut outcomes: Vec<Outcome> = Vec::new();
-    let measured = names(args).iter().try_for_each(|name| {
-        let outcome = measure_engine(name, base.path(), &plan)?;
-        eprintln!("{}", table::line(&outcome));
-        outcomes.push(outcome);
+/// The trials of one run.
+struct Series<'a> {
+    args: &'a EnginesArgs,
+    cases: Vec<Case>,
+    trials: Vec<Trial>,
+    machine: Machine,
+    calibration: Calibration,
+}
+
+impl Series<'_> {
+    fn total(&self) -> usize {
+        self.cases.len() * usize::from(self.args.repeats)
+    }
+
+    /// Makes the trials that are missing, and saves the results after each.
+    async fn measure(&mut self, base: &Path) -> Result<()> {
+        self.save()?;
+        let (count, repeats) = (self.cases.len(), usize::from(self.args.repeats));
+        for position in 0..self.total() {
+            let repeat = position / count;
+            let first = repeat * count.div_ceil(repeats);
+            let case = self.cases[(first + position) % count].clone();
+            let is_done = |trial: &Trial| trial.repeat == repeat && trial.case == case;
+            if self.trials.iter().any(is_done) {
+                continue;
+            }
+            let mut outcome = run_trial(self.args, &case, base).await?;
+            // A counter that missed the known write says nothing.
+            for rate in outcome.steps.values_mut() {
+                rate.write_amplification
+                    .take_if(|_| self.calibration.bytes < 1.0);
+                rate.syncs_per_batch
+                    .take_if(|_| self.calibration.syncs < 1.0);
+            }
+            let line = table::line(&outcome);
+            let progress = format!("{}/{} {case}: {line}", position + 1, self.total());
+            self.trials.push(Trial {
+                case,
+                repeat,
+                outcome,
+            });
+            self.save()?;
+            eprintln!("{progress}");
+        }
         Ok(())
-    });
-
-    table::print(&outcomes);
-    let verdicts = goals::verdicts(&outcomes, args.keys, args.data.value_size);
-    println!();
-    for verdict in &verdicts {
-        println!("{}", verdict.line());
     }
-    measured?;
-    if let Some(file) = &args.json {
-        let all = json!({
-            "machine": machine,
-            "commit": commit,
-            "keys": args.keys,
-            "key_bytes": data::KEY_BYTES,
-            "value_size": args.data.value_size,
-            "compressible": args.data.compressible,
-            "batch": args.data.batch,
-            "rounds": args.rounds,
-            "scans": args.scans,
-            "scan_entries": SCAN,
-            "touch_mib": args.touch_mib,
-            "rest_seconds": args.rest_seconds,
-            "in_flight": args.data.store.in_flight,
-            "cache_mib": args.data.store.cache_mib,
-            "checkpoint_log_mib": args.data.store.checkpoint_log_mib,
-            "rows": outcomes,
-            "targets": verdicts,
+
+    fn warnings(&self, rows: &[Row<'_>]) -> Vec<String> {
+        let mut warnings: Vec<_> = self.calibration.warnings().collect();
+        if cfg!(debug_assertions) {
+            warnings.push("this is a debug build: use --release".into());
+        }
+        warnings.extend(results::warnings(rows));
+        warnings
+    }
+
+    fn print(&self) {
+        let rows = results::rows(&self.cases, &self.trials);
+        for name in self.args.names() {
+            let row = rows.iter().find(|row| row.case.row == name);
+            if let Some(library) = row.and_then(|row| row.first().library.as_ref()) {
+                println!("{name}: {library}");
+            }
+        }
+        let Calibration { bytes, syncs } = self.calibration;
+        println!(
+            "for a known write, the disk counted {bytes:.2} x the bytes and {syncs:.2} x the syncs"
+        );
+        table::print(&rows, &self.args.baseline());
+        for warning in self.warnings(&rows) {
+            println!("warning: {warning}");
+        }
+    }
+
+    fn save(&self) -> Result<()> {
+        let Some(file) = &self.args.json else {
+            return Ok(());
+        };
+        let rows = results::rows(&self.cases, &self.trials);
+        let baseline = self.args.baseline();
+        let summaries = |pipelined: bool| {
+            let chosen = rows.iter().filter(|row| row.case.pipelined == pipelined);
+            chosen
+                .map(|row| summary(row, &baseline, &rows))
+                .collect::<Value>()
+        };
+        let document = json!({
+            "machine": self.machine,
+            "commit": commit(),
+            "parameters": parameters(self.args),
+            "calibration": self.calibration,
+            "baseline": baseline,
+            "complete": self.trials.len() == self.total(),
+            "warnings": self.warnings(&rows),
+            "rows": summaries(false),
+            "pipelined": summaries(true),
+            "trials": self.trials,
         });
-        write_json(file, &all)?;
+        write_json(file, &document)
     }
-    Ok(true)
 }
 
-/// Measures one engine in a folder of its own, and removes the folder.
-fn measure_engine(name: &str, base: &Path, plan: &Plan<'_>) -> Result<Outcome> {
-    let path = base.join(name);
-    let progress = |step: &str| eprintln!("{name}: {step}");
-    progress("bulk load");
-    let bulk = measure::bulk_load(
-        stores::open(name, &path, &plan.args.data.store)?,
-        &path,
-        plan,
-    )?;
-    remove(&path)?;
-    let store = stores::open(name, &path, &plan.args.data.store)?;
-    let outcome = measure(name, store, &path, plan, bulk, &progress)?;
-    remove(&path)?;
-    Ok(outcome)
+/// Returns a case with the median and the interval of each rate, and its ratio to the baseline.
+fn summary(row: &Row<'_>, baseline: &str, rows: &[Row<'_>]) -> Value {
+    let mut summary = json!(row.case);
+    for (step, _) in table::STEPS {
+        summary[step] = json!(row.rate(step).map(|rate| json!({
+            "per_second": rate.median,
+            "low": rate.low,
+            "high": rate.high,
+            "confidence": rate.confidence,
+            "ratio": row.ratio(step, baseline, rows),
+        })));
+    }
+    summary
 }
 
-fn remove(path: &Path) -> Result<()> {
-    std::fs::remove_dir_all(path).map_err(Error::io("remove", path))?;
-    // The kernel's remaining writes must not slow down the next engine.
-    rustix::fs::sync();
-    Ok(())
+/// Returns the settings that all trials of a file of results share.
+fn parameters(args: &EnginesArgs) -> Value {
+    json!({
+        "key_bytes": data::KEY_BYTES,
+        "value_size": args.data.value_size,
+        "compressible": args.data.compressible,
+        "batch": args.data.batch,
+        "bulk": args.bulk,
+        "rounds": args.rounds,
+        "scans": args.scans,
+        "scan_entries": SCAN,
+        "step_us": args.step_time.map(|time| time.as_micros() as u64),
+        "touch_mib": args.touch_mib,
+        "rest_seconds": args.rest_seconds,
+        "memory_mib": args.memory_mib,
+        "cache_mib": args.cache_mib(),
+        "checkpoint_log_mib": args.data.store.checkpoint_log_mib,
+    })
 }
 
-fn print_head(args: &EnginesArgs, machine: &Machine, commit: &str) {
-    println!("{machine}; commit {commit}");
-    println!(
-        "{} random keys of 19 bytes, {} values of {} bytes, {} per batch, one thread; \
-         {} rounds of updates; then gets and scans on one snapshot; every value checked",
-        grouped(f64::from(args.keys)),
-        match args.data.compressible {
-            true => "compressible",
-            false => "random",
-        },
+/// Describes the load and the intervals.
+fn settings(args: &EnginesArgs) -> String {
+    let kind = if args.data.compressible {
+        "compressible"
+    } else {
+        "random"
+    };
+    let time = args
+        .step_time
+        .map(|time| format!(" Steps after the load end after {time:?}."));
+    let memory = args
+        .memory_mib
+        .map(|mib| format!(" {mib} MiB of memory, page cache included."));
+    let interval = Estimate::of((0..args.repeats).map(f64::from));
+    format!(
+        "Random keys of {} bytes, {kind} values of {} bytes, {} per synced batch{}.{}{} \
+         Caches of {} MiB; Varve makes a checkpoint after {} MiB of log. Medians of {} repeats \
+         with {:.0} % confidence intervals; one get in {GETS_PER_SAMPLE} is timed.",
+        data::KEY_BYTES,
         args.data.value_size,
         grouped(args.data.batch as f64),
-        args.rounds,
-    );
-    println!(
-        "btree, memory, varve: up to {} batches in flight, a checkpoint every {} MiB of log, \
-         own threads for log, apply and checkpoints; redb, fjall: {} MiB of cache, \
-         fjall with own threads; {} MiB of memory touched before each load and update; \
-         rested: {} s after the load",
-        args.data.store.in_flight,
+        if args.bulk { ", after a bulk load" } else { "" },
+        time.unwrap_or_default(),
+        memory.unwrap_or_default(),
+        args.cache_mib(),
         args.data.store.checkpoint_log_mib,
-        args.data.store.cache_mib,
-        args.touch_mib,
-        args.rest_seconds
-    );
-    println!();
+        args.repeats,
+        interval.map_or(0.0, |it| it.confidence * 100.0),
+    )
+}
+
+/// Returns the trials that `--resume` takes over. Fails if they do not belong to this run.
+fn resumed(args: &EnginesArgs, folder: &Path) -> Result<Vec<Trial>> {
+    let Some(file) = args.json.as_ref().filter(|it| args.resume && it.exists()) else {
+        return Ok(Vec::new());
+    };
+    let mut old = origin::read(file)?;
+    let trials: Vec<Trial> =
+        serde_json::from_value(old["trials"].take()).map_err(Error::io("resume", file))?;
+    let mut differences = origin::differences(&old, folder);
+    if old["parameters"] != parameters(args) {
+        differences.push(format!("the settings were {}", old["parameters"]));
+    }
+    let cases = args.cases();
+    let is_wanted = |it: &Trial| cases.contains(&it.case) && it.repeat < args.repeats.into();
+    if let Some(other) = trials.iter().find(|trial| !is_wanted(trial)) {
+        differences.push(format!(
+            "it also has repeat {} of {}",
+            other.repeat + 1,
+            other.case
+        ));
+    }
+    match differences.is_empty() {
+        true => Ok(trials),
+        false => Err(Error::Usage(format!(
+            "cannot resume {}: {}. Use the same command and build, or another file",
+            file.display(),
+            differences.join("; ")
+        ))),
+    }
+}
+
+/// The task of a trial's process.
+#[derive(Serialize, Deserialize)]
+struct Order {
+    case: Case,
+    /// An empty folder for the store and for [`OUTCOME`].
+    folder: PathBuf,
+    cgroup: Option<PathBuf>,
+}
+
+const OUTCOME: &str = "outcome.json";
+
+/// A process that ends when this is dropped.
+struct Running(Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+/// Makes a trial in a process of its own. Leaves neither the process nor its files behind.
+async fn run_trial(args: &EnginesArgs, case: &Case, base: &Path) -> Result<Outcome> {
+    let folder = temporary_folder("trial-", Some(base))?;
+    let cgroup = args
+        .memory_mib
+        .map(|mib| Cgroup::make(u64::from(mib) << 20))
+        .transpose()?;
+    let order = Order {
+        case: case.clone(),
+        folder: folder.path().to_owned(),
+        cgroup: cgroup.as_ref().map(|cgroup| cgroup.path().to_owned()),
+    };
+    let order = serde_json::to_string(&order).map_err(Error::io("use", base))?;
+    let program = std::env::current_exe().map_err(Error::io("find", Path::new("this program")))?;
+    let mut command = Command::new(&program);
+    command.args(std::env::args_os().skip(1));
+    // Ctrl-C reaches only this process, so that it does not look like a failure of the engine.
+    command.args(["--trial", &order]).process_group(0);
+    let mut child = Running(command.spawn().map_err(Error::io("run", &program))?);
+    let status = loop {
+        match child
+            .0
+            .try_wait()
+            .map_err(Error::io("wait for", &program))?
+        {
+            Some(status) => break status,
+            None => tokio::time::sleep(Duration::from_millis(20)).await,
+        }
+    };
+    if !status.success() {
+        let is_killed = cgroup.is_some() && status.code().is_none();
+        let advice = if is_killed {
+            "; it may need more --memory-mib"
+        } else {
+            ""
+        };
+        return Err(Error::failed(case.to_string(), format!("{status}{advice}")));
+    }
+    let file = folder.path().join(OUTCOME);
+    serde_json::from_value(origin::read(&file)?["outcome"].take()).map_err(Error::io("read", &file))
+}
+
+/// Makes a trial in this process.
+fn obey(args: &EnginesArgs, order: &Order) -> Result<()> {
+    let store = order.folder.join("store");
+    let plan = Plan::new(args, &order.case, &store);
+    if let Some(path) = &order.cgroup {
+        cgroup::join(path)?;
+    }
+    let outcome = json!({ "outcome": plan.measure()? });
+    write_json(&order.folder.join(OUTCOME), &outcome)
 }

@@ -1,102 +1,210 @@
-//! The tables of `engines`.
+//! The tables of `engines`. Each figure is the median of the repeats.
 
-use super::measure::{Outcome, Rate};
+use super::results::{Outcome, Rate, Row};
 use super::size::Size;
+use crate::builds::statistics::Estimate;
 use crate::report::{grouped, print_table};
 
-fn rate(rate: &Rate) -> String {
-    grouped(rate.per_second.round())
+/// The steps, by their names in the JSON and in the tables.
+pub(super) const STEPS: [(&str, &str); 7] = [
+    ("load", "load"),
+    ("update", "update"),
+    ("get", "get"),
+    ("scan", "scan"),
+    ("old_get", "old get"),
+    ("delete", "delete"),
+    ("bulk", "bulk load"),
+];
+
+/// A header, and the cell of a row if it has one.
+type Column<'c> = (String, Box<dyn Fn(&Row<'_>) -> Option<String> + 'c>);
+
+fn column<'c>(
+    name: impl Into<String>,
+    cell: impl Fn(&Row<'_>) -> Option<String> + 'c,
+) -> Column<'c> {
+    (name.into(), Box::new(cell))
 }
 
-fn megabytes(bytes: u64) -> String {
-    grouped((bytes as f64 / 1e6).round())
+/// Prints a table without its empty columns, or nothing if all are empty.
+fn print_columns(title: &str, rows: &[&Row<'_>], mut columns: Vec<Column<'_>>) {
+    columns.retain(|(_, cell)| rows.iter().any(|row| cell(row).is_some()));
+    if columns.is_empty() {
+        return;
+    }
+    let names = [
+        column("engine", |row| Some(row.case.row.clone())),
+        column("keys", |row| Some(grouped(row.case.keys.into()))),
+        column("in flight", |row| Some(row.case.in_flight.to_string())),
+        column("threads", |row| Some(row.first().threads.to_string())),
+    ];
+    let all = || names.iter().chain(&columns);
+    let mut lines: Vec<Vec<String>> = vec![all().map(|(name, _)| name.clone()).collect()];
+    for row in rows {
+        let cells = all().map(|(_, cell)| cell(row).unwrap_or_else(|| "-".into()));
+        lines.push(cells.collect());
+    }
+    println!("\n{title}\n");
+    print_table(&lines, names.len());
 }
 
-/// Formats the size of the data, and that of Varve's log.
-fn size(size: &Size) -> String {
-    match size.log {
-        0 => megabytes(size.data()),
-        log => format!("{} + {}", megabytes(size.data()), megabytes(log)),
+/// Formats a rate with the ends of its interval in percent.
+fn with_margins(rate: Estimate) -> String {
+    let median = grouped(rate.median.round());
+    let percent = |end: f64| (end / rate.median - 1.0).abs() * 100.0;
+    match rate.confidence > 0.0 {
+        true => format!(
+            "{median} (-{:.0} +{:.0} %)",
+            percent(rate.low),
+            percent(rate.high)
+        ),
+        false => median,
     }
 }
 
-/// Returns the most important results of one engine in a line.
+fn with_interval(ratio: Estimate) -> String {
+    let Estimate {
+        median, low, high, ..
+    } = ratio;
+    match ratio.confidence > 0.0 {
+        true => format!("{median:.2} ({low:.2}-{high:.2})"),
+        false => format!("{median:.2}"),
+    }
+}
+
+/// Returns the rates of one trial in a line.
 pub(super) fn line(outcome: &Outcome) -> String {
-    format!(
-        "{}: load {}/s, update {}/s, get {}/s, scan {}/s, delete {}/s; MB {}, updated {}",
-        outcome.row,
-        rate(&outcome.load),
-        rate(&outcome.update),
-        rate(&outcome.get),
-        rate(&outcome.scan),
-        rate(&outcome.delete),
-        size(&outcome.size_loaded),
-        size(&outcome.size_updated),
-    )
+    let rates = STEPS.iter().filter_map(|(step, name)| {
+        let rate = outcome.steps.get(*step)?.per_second.round();
+        Some(format!("{name} {}/s", grouped(rate)))
+    });
+    rates.collect::<Vec<_>>().join(", ")
 }
 
-/// Prints all results: rates per second, and sizes in MB of allocated blocks, as data + log.
-pub(super) fn print(outcomes: &[Outcome]) {
-    let none = || "-".to_owned();
-    let header = [
-        "engine",
-        "batch done when",
-        "load/s",
-        "update/s",
-        "get/s",
-        "scan/s",
-        "old get/s",
-        "delete/s",
-        "bulk load/s",
-    ];
-    let rows = outcomes.iter().map(|outcome| {
-        vec![
-            outcome.row.clone(),
-            outcome.durability.to_owned(),
-            rate(&outcome.load),
-            rate(&outcome.update),
-            rate(&outcome.get),
-            rate(&outcome.scan),
-            outcome.old_get.as_ref().map_or_else(none, rate),
-            rate(&outcome.delete),
-            rate(&outcome.bulk),
-        ]
-    });
-    print_with_header(&header, rows);
+/// Prints all tables, and the steps in which another engine beats the baseline.
+pub(super) fn print(rows: &[Row<'_>], baseline: &str) {
+    let all: Vec<_> = rows.iter().collect();
+    let (pipelined, plain): (Vec<_>, Vec<_>) = rows.iter().partition(|row| row.case.pipelined);
+    let rates = || {
+        let rates = STEPS.map(|(step, name)| {
+            column(format!("{name}/s"), move |row| {
+                row.rate(step).map(with_margins)
+            })
+        });
+        Vec::from(rates)
+    };
+    print_columns(
+        "Keys per second. Each thread waits for its batch:",
+        &plain,
+        rates(),
+    );
+    print_columns(
+        "Keys per second, with pipelining or else more threads:",
+        &pipelined,
+        rates(),
+    );
+    if rows.iter().any(|row| row.case.row != baseline) {
+        let others: Vec<_> = rows.iter().filter(|it| it.case.row != baseline).collect();
+        let ratio = |row: &Row<'_>, step| row.ratio(step, baseline, rows);
+        let ratios = STEPS.map(|(step, name)| {
+            column(format!("{name} ratio"), move |row| {
+                ratio(row, step).map(with_interval)
+            })
+        });
+        print_columns(
+            &format!("Rates as multiples of {baseline}'s:"),
+            &others,
+            ratios.into(),
+        );
+    }
+    let title = "Latency of a batch, a get or a scan, as p50 / p99 / p99.9 / maximum:";
+    print_columns(title, &all, latencies());
+    let title = "The disk. Bytes and settled rates include the checkpoint or flush after the step:";
+    print_columns(title, &all, disk());
+    print_columns(
+        "Allocated space, with Varve's log behind the +:",
+        &plain,
+        sizes(),
+    );
     println!();
-    let header = [
-        "engine",
-        "MB loaded",
-        "rested",
-        "MB updated",
-        "MB compacted",
-        "by",
-        "in s",
-        "MB bulk loaded",
-        "lengths, MB",
-        "written/byte: load",
-        "update",
-    ];
-    let rows = outcomes.iter().map(|outcome| {
-        vec![
-            outcome.row.clone(),
-            size(&outcome.size_loaded),
-            size(&outcome.size_rested),
-            size(&outcome.size_updated),
-            outcome.size_compacted.as_ref().map_or_else(none, size),
-            outcome.compaction.unwrap_or("-").to_owned(),
-            format!("{:.1}", outcome.compaction_seconds),
-            size(&outcome.size_bulk),
-            megabytes(outcome.size_updated.length),
-            format!("{:.1}", outcome.load.write_amplification),
-            format!("{:.1}", outcome.update.write_amplification),
-        ]
-    });
-    print_with_header(&header, rows);
+    for row in rows {
+        let wins = STEPS.iter().filter_map(|(step, name)| {
+            let ratio = row.ratio(step, baseline, rows)?;
+            let is_clear = ratio.low > 1.0 && ratio.confidence > 0.0;
+            is_clear.then(|| format!("{name} {:.2} x", ratio.median))
+        });
+        let wins = wins.collect::<Vec<_>>().join(", ");
+        if !wins.is_empty() {
+            println!("{baseline} loses to {}: {wins}", row.case);
+        }
+    }
 }
 
-fn print_with_header(header: &[&str], rows: impl Iterator<Item = Vec<String>>) {
-    let header = header.iter().map(|cell| (*cell).to_owned()).collect();
-    let all: Vec<Vec<String>> = std::iter::once(header).chain(rows).collect();
-    print_table(&all, 2);
+fn latencies() -> Vec<Column<'static>> {
+    let steps = STEPS.into_iter().filter(|(step, _)| *step != "bulk");
+    let columns = steps.map(|(step, name)| {
+        column(format!("{name} us"), move |row| {
+            let cell =
+                |at: usize| Some(grouped(row.of(step, |it| Some(it.latency_us[at]))?.median));
+            Some((0..4).map(cell).collect::<Option<Vec<_>>>()?.join(" / "))
+        })
+    });
+    columns.collect()
+}
+
+fn disk() -> Vec<Column<'static>> {
+    let decimal = |name: &str, step: &'static str, figure: fn(&Rate) -> Option<f64>| {
+        column(name, move |row| {
+            Some(format!("{:.2}", row.of(step, figure)?.median))
+        })
+    };
+    let settled = |step: &'static str| {
+        column(format!("settled {step}/s"), move |row| {
+            row.of(step, |it| it.settled_per_second).map(with_margins)
+        })
+    };
+    vec![
+        column("batch done when", |row| {
+            Some(row.first().durability.clone())
+        }),
+        decimal("syncs/batch", "update", |it| it.syncs_per_batch),
+        column("enough syncs", |row| {
+            Some(if row.has_synced()? { "yes" } else { "NO" }.into())
+        }),
+        decimal("written/byte: load", "load", |it| it.write_amplification),
+        decimal("written/byte: update", "update", |it| {
+            it.write_amplification
+        }),
+        settled("load"),
+        settled("update"),
+    ]
+}
+
+fn sizes() -> Vec<Column<'static>> {
+    let size = |name: &str, size: fn(&Outcome) -> Option<Size>| {
+        column(name, move |row| {
+            let megabytes = |part: fn(&Size) -> u64| {
+                let bytes = row.estimate(|outcome| Some(part(&size(outcome)?) as f64))?;
+                Some(grouped((bytes.median / 1e6).round()))
+            };
+            let (data, log) = (megabytes(Size::data)?, megabytes(|size| size.log)?);
+            Some(if log == "0" {
+                data
+            } else {
+                format!("{data} + {log}")
+            })
+        })
+    };
+    vec![
+        size("MB loaded", |it| it.size_loaded),
+        size("rested", |it| it.size_rested),
+        size("MB updated", |it| it.size_updated),
+        size("MB compacted", |it| it.size_compacted),
+        column("by", |row| row.first().compaction.clone()),
+        column("in s", |row| {
+            let seconds = row.estimate(|it| it.size_compacted.map(|_| it.compaction_seconds))?;
+            Some(format!("{:.1}", seconds.median))
+        }),
+        size("MB bulk loaded", |it| it.size_bulk),
+    ]
 }

@@ -13,7 +13,7 @@ use std::process::{Command, Stdio};
 
 use clap::Args;
 use varve_harness::files::target_folder;
-use varve_harness::machine::commit;
+use varve_harness::machine::work_tree_commit;
 use varve_harness::{Error, Result};
 
 use self::page::Page;
@@ -55,7 +55,7 @@ pub(crate) fn run(args: &PaperArgs) -> Result<bool> {
         page.steps.len(),
         page.effort()
     );
-    if args.write && commit().ends_with("-dirty") {
+    if args.write && work_tree_commit().ends_with("-dirty") {
         return Err(Error::Usage(
             "--write names the commit of the figures: commit your changes first".into(),
         ));
@@ -82,7 +82,7 @@ pub(crate) fn run(args: &PaperArgs) -> Result<bool> {
     }
     println!("all commands succeeded");
     if args.write {
-        let text = page.rewritten(&measured, &commit());
+        let text = page.rewritten(&measured, &work_tree_commit());
         let text = text.map_err(|error| Error::failed(name, error))?;
         let path = file(&root, name);
         std::fs::write(&path, text).map_err(Error::io("write", &path))?;

@@ -4,7 +4,6 @@
 //! under a memory limit, then the same without a limit. So each part opens the store cold, and the
 //! limit covers everything the part does, including its page cache.
 
-mod cgroup;
 mod disk_reads;
 mod part;
 
@@ -20,9 +19,9 @@ use varve_harness::files::{temporary_folder, write_json};
 use varve_harness::machine::{Machine, commit};
 use varve_harness::{Error, Result};
 
-use self::cgroup::Cgroup;
 use self::part::{Loaded, Worked};
 use super::args::BigArgs;
+use super::cgroup::{self, Cgroup};
 use super::data::KEY_BYTES;
 use super::need_space;
 use super::size::Size;
@@ -31,6 +30,7 @@ use crate::report::{grouped, print_table};
 /// Measures and prints everything, or only the part that this process was started for.
 pub(crate) fn run(args: &BigArgs) -> Result<bool> {
     args.data.check().map_err(Error::Usage)?;
+    super::stores::check_name(&args.row)?;
     match (&args.part, &args.store) {
         (None, _) => measure(args)?,
         (Some(part), Some(store)) => {

@@ -5,14 +5,14 @@ use std::path::Path;
 use ::fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode, Readable};
 use varve_harness::Result;
 
-use super::{Change, Reads, Snapshot, Store, StoreArgs, failed};
+use super::{Change, Engine, Reads, Snapshot, Sorted, Store, StoreArgs, failed, wait_while};
 
 struct Fjall {
     keyspace: Keyspace,
     database: Database,
 }
 
-pub(super) fn open(path: &Path, args: &StoreArgs) -> Result<Box<dyn Store>> {
+pub(super) fn open(path: &Path, args: &StoreArgs) -> Result<Box<dyn Engine>> {
     let builder = Database::builder(path).cache_size(args.cache_mib << 20);
     let database = builder.open().map_err(failed("fjall"))?;
     let keyspace = database.keyspace("keyspace", KeyspaceCreateOptions::default);
@@ -20,12 +20,8 @@ pub(super) fn open(path: &Path, args: &StoreArgs) -> Result<Box<dyn Store>> {
     Ok(Box::new(Fjall { keyspace, database }))
 }
 
-impl Store for Fjall {
-    fn durability(&self) -> &'static str {
-        "journal synced"
-    }
-
-    fn write(&mut self, changes: &[Change<'_>]) -> Result<()> {
+impl Engine for Fjall {
+    fn commit(&self, changes: &[Change<'_>]) -> Result<()> {
         let batch = self.database.batch();
         let mut batch = batch.durability(Some(PersistMode::SyncData));
         for change in changes {
@@ -36,6 +32,16 @@ impl Store for Fjall {
         }
         batch.commit().map_err(failed("fjall"))
     }
+}
+
+impl Store for Fjall {
+    fn durability(&self) -> &'static str {
+        "journal synced"
+    }
+
+    fn write(&mut self, changes: &[Change<'_>]) -> Result<()> {
+        self.commit(changes)
+    }
 
     fn read(&self, reads: &mut Reads<'_>) -> Result<()> {
         let snapshot = self.database.snapshot();
@@ -45,9 +51,23 @@ impl Store for Fjall {
         })
     }
 
-    fn compact(&mut self) -> Result<Option<&'static str>> {
+    fn load_sorted(&mut self, entries: &mut Sorted<'_>) -> Result<()> {
+        let mut ingestion = self.keyspace.start_ingestion().map_err(failed("fjall"))?;
+        for (key, value) in entries {
+            ingestion.write(&key[..], value).map_err(failed("fjall"))?;
+        }
+        ingestion.finish().map_err(failed("fjall"))
+    }
+
+    fn checkpoint(&mut self) -> Result<()> {
         let rotated = self.keyspace.rotate_memtable_and_wait();
         rotated.map_err(failed("fjall"))?;
+        wait_while(|| self.database.active_compactions() > 0);
+        Ok(())
+    }
+
+    fn compact(&mut self) -> Result<Option<&'static str>> {
+        self.checkpoint()?;
         self.keyspace.major_compact().map_err(failed("fjall"))?;
         Ok(Some("major compaction"))
     }

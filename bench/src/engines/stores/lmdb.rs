@@ -10,7 +10,10 @@ use heed::types::Bytes;
 use heed::{CommitOrAbort, Database, EnvFlags, EnvOpenOptions, PutFlags, RoTxn, WithoutTls};
 use varve_harness::Result;
 
-use super::{Change, Reads, Snapshot, Sorted, Store, failed, write_in_batches};
+use super::{
+    Change, Engine, MAX_THREADS, NOT_DURABLE, Reads, Snapshot, Sorted, Store, failed,
+    write_in_batches,
+};
 
 type Env = heed::Env<WithoutTls>;
 
@@ -33,11 +36,11 @@ struct Lmdb {
     mode: Mode,
 }
 
-pub(super) fn open(path: &Path, mode: Mode) -> Result<Box<dyn Store>> {
+pub(super) fn open(path: &Path, mode: Mode) -> Result<Box<dyn Engine>> {
     let io = failed("lmdb");
     std::fs::create_dir_all(path).map_err(&io)?;
     let mut options = EnvOpenOptions::new().read_txn_without_tls();
-    options.map_size(MAP_BYTES);
+    options.map_size(MAP_BYTES).max_readers(MAX_THREADS + 1);
     let flags = match mode {
         Mode::Synced => EnvFlags::empty(),
         Mode::NoSync => EnvFlags::NO_SYNC | EnvFlags::WRITE_MAP,
@@ -63,15 +66,8 @@ pub(super) fn open(path: &Path, mode: Mode) -> Result<Box<dyn Store>> {
     }))
 }
 
-impl Store for Lmdb {
-    fn durability(&self) -> &'static str {
-        match self.mode {
-            Mode::Synced => "commit synced",
-            Mode::NoSync => "none",
-        }
-    }
-
-    fn write(&mut self, changes: &[Change<'_>]) -> Result<()> {
+impl Engine for Lmdb {
+    fn commit(&self, changes: &[Change<'_>]) -> Result<()> {
         let mut txn = self.env.write_txn().map_err(failed("lmdb"))?;
         for change in changes {
             match change.value {
@@ -87,6 +83,19 @@ impl Store for Lmdb {
             }
         }
         txn.commit().map_err(failed("lmdb"))
+    }
+}
+
+impl Store for Lmdb {
+    fn durability(&self) -> &'static str {
+        match self.mode {
+            Mode::Synced => "commit synced",
+            Mode::NoSync => NOT_DURABLE,
+        }
+    }
+
+    fn write(&mut self, changes: &[Change<'_>]) -> Result<()> {
+        self.commit(changes)
     }
 
     fn load_sorted(&mut self, entries: &mut Sorted<'_>) -> Result<()> {

@@ -6,9 +6,13 @@ mod fjall;
 mod lmdb;
 #[cfg(feature = "engines")]
 mod redb;
+mod rocksdb;
+#[cfg(feature = "engines")]
+mod sqlite;
 mod varve;
 
 use std::path::Path;
+use std::time::Duration;
 
 use clap::Args;
 use varve_engine::backend;
@@ -16,14 +20,19 @@ use varve_harness::{Error, Result};
 
 use super::data::Key;
 
+/// The durability of an engine that does not sync.
+pub(crate) const NOT_DURABLE: &str = "none";
+/// The most threads that use a store at a time.
+pub(crate) const MAX_THREADS: u32 = 1024;
+
 /// Settings of the engines.
 #[derive(Debug, Clone, Args)]
 pub struct StoreArgs {
-    /// Batches that Varve's engines may have in flight at a time. With 1, each batch waits for the
-    /// one before, as it always does in the other engines.
+    /// Batches in flight at a time. `engines` measures this in rows of their own, in which engines
+    /// without a pipeline get as many writing threads; 1 leaves these rows out.
     #[arg(long, default_value_t = 16)]
     pub in_flight: usize,
-    /// Cache of redb and fjall, in MiB. Varve and LMDB read from the page cache.
+    /// Cache of redb, fjall, SQLite and RocksDB, in MiB. Varve and LMDB read from the page cache.
     #[arg(long, default_value_t = 1024)]
     pub cache_mib: u64,
     /// Varve's engines make a checkpoint after this much log, in MiB.
@@ -98,7 +107,7 @@ pub trait Store {
         Ok(())
     }
 
-    /// Writes a checkpoint, if the engine has a log.
+    /// Does the work that writes have left for later: a checkpoint, or a flush and its compactions.
     fn checkpoint(&mut self) -> Result<()> {
         Ok(())
     }
@@ -117,6 +126,22 @@ pub trait Store {
     /// Shuts the store down cleanly.
     fn close(self: Box<Self>) -> Result<()> {
         Ok(())
+    }
+}
+
+/// A store that several threads use at a time.
+pub(crate) trait Engine: Store + Sync {
+    /// Writes a batch and waits until it is durable.
+    fn commit(&self, changes: &[Change<'_>]) -> Result<()>;
+
+    /// Returns whether [`Store::write`] keeps `--in-flight` batches in flight.
+    fn pipelines(&self) -> bool {
+        false
+    }
+
+    /// Describes the library and its settings, if `Cargo.lock` does not.
+    fn library(&self) -> Option<String> {
+        None
     }
 }
 
@@ -139,7 +164,7 @@ fn write_in_batches(
 }
 
 /// Opens a store in a folder.
-type Opener = fn(&Path, &StoreArgs) -> Result<Box<dyn Store>>;
+type Opener = fn(&Path, &StoreArgs) -> Result<Box<dyn Engine>>;
 
 /// The engines that are measured as their own users would use them, in the order of the table.
 const ENGINES: &[(&str, Opener)] = &[
@@ -158,11 +183,15 @@ const ENGINES: &[(&str, Opener)] = &[
     ("redb", redb::open),
     #[cfg(feature = "engines")]
     ("fjall", fjall::open),
+    #[cfg(feature = "engines")]
+    ("sqlite", sqlite::open),
+    (rocksdb::NAME, rocksdb::open),
 ];
 
-/// Returns the names of all engines of this program.
+/// Returns the names of all engines of this program. RocksDB is one if its library is installed.
 pub fn names() -> Vec<String> {
     let own = ENGINES.iter().map(|(name, _)| *name);
+    let own = own.filter(|name| *name != rocksdb::NAME || rocksdb::library().is_ok());
     own.chain(behind_the_trait()).map(str::to_owned).collect()
 }
 
@@ -172,27 +201,51 @@ fn behind_the_trait() -> impl Iterator<Item = &'static str> {
     names.filter(|name| ENGINES.iter().all(|(own, _)| own != name))
 }
 
+/// Fails unless [`open`] knows the engine `name`.
+pub(crate) fn check_name(name: &str) -> Result<()> {
+    if name == rocksdb::NAME {
+        return rocksdb::library().map(drop);
+    }
+    let is_known = match name.strip_prefix("varve-") {
+        Some(engine) => backend::names().contains(&engine),
+        None => ENGINES.iter().any(|(own, _)| *own == name) || backend::names().contains(&name),
+    };
+    if is_known {
+        return Ok(());
+    }
+    let hint = match cfg!(feature = "engines") {
+        true => "",
+        false => "; build with --features engines for LMDB, redb, fjall and SQLite",
+    };
+    Err(Error::Usage(format!(
+        "there is no engine {name:?}: the engines are {}, and varve-NAME for {}{hint}",
+        names().join(", "),
+        backend::names().join(", ")
+    )))
+}
+
 /// Opens a store of the engine `name`. `varve-ENGINE` is the revisioned store on another engine.
 /// Fails if there is no such engine.
 pub fn open(name: &str, path: &Path, args: &StoreArgs) -> Result<Box<dyn Store>> {
+    Ok(open_engine(name, path, args)?)
+}
+
+/// Opens a store as [`open`] does, for several threads.
+pub(crate) fn open_engine(name: &str, path: &Path, args: &StoreArgs) -> Result<Box<dyn Engine>> {
+    check_name(name)?;
     if let Some((_, open)) = ENGINES.iter().find(|(known, _)| *known == name) {
         return open(path, args);
     }
-    if behind_the_trait().any(|known| known == name) {
-        return varve::open_map(name, path, args);
-    }
     match name.strip_prefix("varve-") {
         Some(engine) => varve::open_revisioned(engine, path, args),
-        None => {
-            let hint = match cfg!(feature = "engines") {
-                true => "",
-                false => "; build with --features engines for LMDB, redb and fjall",
-            };
-            let names = names().join(", ");
-            Err(Error::Usage(format!(
-                "there is no engine {name:?}: the engines are {names}{hint}"
-            )))
-        }
+        None => varve::open_map(name, path, args),
+    }
+}
+
+/// Waits for an engine's own threads.
+fn wait_while(is_busy: impl Fn() -> bool) {
+    while is_busy() {
+        std::thread::sleep(Duration::from_millis(2));
     }
 }
 

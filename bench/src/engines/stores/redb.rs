@@ -5,7 +5,7 @@ use std::path::Path;
 use ::redb::{Database, ReadOnlyTable, ReadableDatabase, TableDefinition};
 use varve_harness::Result;
 
-use super::{Change, Reads, Snapshot, Store, StoreArgs, failed};
+use super::{Change, Engine, Reads, Snapshot, Store, StoreArgs, failed};
 
 const TABLE: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("table");
 
@@ -13,7 +13,7 @@ struct Redb {
     database: Database,
 }
 
-pub(super) fn open(path: &Path, args: &StoreArgs) -> Result<Box<dyn Store>> {
+pub(super) fn open(path: &Path, args: &StoreArgs) -> Result<Box<dyn Engine>> {
     std::fs::create_dir_all(path).map_err(failed("redb"))?;
     let mut builder = Database::builder();
     builder.set_cache_size((args.cache_mib << 20) as usize);
@@ -25,12 +25,8 @@ pub(super) fn open(path: &Path, args: &StoreArgs) -> Result<Box<dyn Store>> {
     Ok(Box::new(Redb { database }))
 }
 
-impl Store for Redb {
-    fn durability(&self) -> &'static str {
-        "commit synced"
-    }
-
-    fn write(&mut self, changes: &[Change<'_>]) -> Result<()> {
+impl Engine for Redb {
+    fn commit(&self, changes: &[Change<'_>]) -> Result<()> {
         let txn = self.database.begin_write().map_err(failed("redb"))?;
         {
             let mut table = txn.open_table(TABLE).map_err(failed("redb"))?;
@@ -42,6 +38,16 @@ impl Store for Redb {
             }
         }
         txn.commit().map_err(failed("redb"))
+    }
+}
+
+impl Store for Redb {
+    fn durability(&self) -> &'static str {
+        "commit synced"
+    }
+
+    fn write(&mut self, changes: &[Change<'_>]) -> Result<()> {
+        self.commit(changes)
     }
 
     fn read(&self, reads: &mut Reads<'_>) -> Result<()> {

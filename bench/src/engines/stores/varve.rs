@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use varve_engine::backend::Direction;
 use varve_engine::db::{Db, DbError, Kv, KvSnapshot, Options, Pending, WriteBatch};
@@ -12,7 +11,9 @@ use varve_engine::mvcc::View;
 use varve_harness::Result;
 use varve_types::KeyRange;
 
-use super::{Change, Reads, Snapshot, Sorted, Store, StoreArgs, failed, write_in_batches};
+use super::{
+    Change, Engine, Reads, Snapshot, Sorted, Store, StoreArgs, failed, wait_while, write_in_batches,
+};
 
 const DURABILITY: &str = "log synced";
 
@@ -28,11 +29,21 @@ fn options(engine: &str, args: &StoreArgs) -> Options {
     }
 }
 
+fn batch(changes: &[Change<'_>]) -> std::result::Result<WriteBatch, DbError> {
+    let mut batch = WriteBatch::new();
+    for change in changes {
+        match change.value {
+            Some(value) => batch.put(change.key, value)?,
+            None => batch.delete(change.key)?,
+        }
+    }
+    Ok(batch)
+}
+
 /// The batches in flight, at most `--in-flight`.
 struct Window<T> {
     pending: VecDeque<Pending<T>>,
     limit: usize,
-    batch: WriteBatch,
 }
 
 impl<T> Window<T> {
@@ -40,7 +51,6 @@ impl<T> Window<T> {
         Self {
             pending: VecDeque::new(),
             limit: args.in_flight,
-            batch: WriteBatch::new(),
         }
     }
 
@@ -49,14 +59,7 @@ impl<T> Window<T> {
         changes: &[Change<'_>],
         submit: impl FnOnce(&WriteBatch) -> std::result::Result<Pending<T>, DbError>,
     ) -> std::result::Result<(), DbError> {
-        self.batch.clear();
-        for change in changes {
-            match change.value {
-                Some(value) => self.batch.put(change.key, value)?,
-                None => self.batch.delete(change.key)?,
-            }
-        }
-        self.pending.push_back(submit(&self.batch)?);
+        self.pending.push_back(submit(&batch(changes)?)?);
         while self.pending.len() >= self.limit
             && let Some(oldest) = self.pending.pop_front()
         {
@@ -79,12 +82,23 @@ struct MapStore {
 }
 
 /// Opens the plain map on an engine.
-pub(super) fn open_map(engine: &str, path: &Path, args: &StoreArgs) -> Result<Box<dyn Store>> {
+pub(super) fn open_map(engine: &str, path: &Path, args: &StoreArgs) -> Result<Box<dyn Engine>> {
     let kv = Kv::open(path, options(engine, args)).map_err(failed("btree"))?;
     Ok(Box::new(MapStore {
         kv,
         window: Window::new(args),
     }))
+}
+
+impl Engine for MapStore {
+    fn commit(&self, changes: &[Change<'_>]) -> Result<()> {
+        let written = batch(changes).and_then(|batch| self.kv.write(&batch));
+        written.map_err(failed("btree"))
+    }
+
+    fn pipelines(&self) -> bool {
+        true
+    }
 }
 
 impl Store for MapStore {
@@ -175,13 +189,24 @@ pub(super) fn open_revisioned(
     engine: &str,
     path: &Path,
     args: &StoreArgs,
-) -> Result<Box<dyn Store>> {
+) -> Result<Box<dyn Engine>> {
     let db = Db::open(path, options(engine, args)).map_err(failed("varve"))?;
     Ok(Box::new(RevisionedStore {
         db,
         window: Window::new(args),
         marked: 0,
     }))
+}
+
+impl Engine for RevisionedStore {
+    fn commit(&self, changes: &[Change<'_>]) -> Result<()> {
+        let written = batch(changes).and_then(|batch| self.db.write(&batch));
+        written.map(drop).map_err(failed("varve"))
+    }
+
+    fn pipelines(&self) -> bool {
+        true
+    }
 }
 
 impl Store for RevisionedStore {
@@ -232,9 +257,7 @@ impl Store for RevisionedStore {
         self.db
             .compact(self.db.revision())
             .map_err(failed("varve"))?;
-        while self.db.view().compaction_pending() {
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        wait_while(|| self.db.view().compaction_pending());
         self.db.vacuum().map_err(failed("varve"))?;
         self.checkpoint()?;
         Ok(Some("compaction, vacuum, online"))

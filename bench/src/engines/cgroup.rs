@@ -54,7 +54,7 @@ impl Cgroup {
     pub(super) fn make(limit_bytes: u64) -> Result<Self> {
         let Some(hierarchy) = hierarchy() else {
             return Err(Error::Usage(
-                "`big` needs memory cgroups, and this system has none".into(),
+                "a memory limit needs memory cgroups, and this system has none".into(),
             ));
         };
         let name = format!("varve-bench-{}", std::process::id());

@@ -1,0 +1,127 @@
+//! The kernel's counters of the disk and the processors. They count for all processes, so a
+//! measurement checks them against a known write, and watches the load of other programs.
+
+use std::fs::File;
+use std::io::Write as _;
+use std::path::Path;
+use std::time::Instant;
+
+use serde::Serialize;
+use varve_harness::machine::{device_bytes_written, device_flushes};
+use varve_harness::{Error, Result};
+
+/// The known write: this many pieces, each with a sync.
+const PIECES: u64 = 8;
+const PIECE_BYTES: u64 = 1 << 20;
+
+/// The counters of the disk under a folder. `/proc/self/io` is no substitute: it counts a whole folio
+/// of the page cache when one of its blocks is written.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Disk {
+    pub(super) bytes: Option<u64>,
+    pub(super) flushes: Option<u64>,
+}
+
+impl Disk {
+    pub(super) fn now(folder: &Path) -> Self {
+        Self {
+            bytes: device_bytes_written(folder),
+            flushes: device_flushes(folder),
+        }
+    }
+
+    /// Reads the counters after the file system has written all that it holds back.
+    pub(super) fn settled(folder: &Path) -> Result<Self> {
+        let synced = File::open(folder).and_then(|file| Ok(rustix::fs::syncfs(file)?));
+        synced.map_err(Error::io("sync the file system of", folder))?;
+        Ok(Self::now(folder))
+    }
+
+    pub(super) fn since(self, before: Self) -> Self {
+        let since = |now: Option<u64>, before: Option<u64>| now?.checked_sub(before?);
+        Self {
+            bytes: since(self.bytes, before.bytes),
+            flushes: since(self.flushes, before.flushes),
+        }
+    }
+}
+
+/// The counts for a known write, as multiples of the truth. 0 means that there is no counter.
+#[derive(Debug, Clone, Copy, Serialize)]
+pub(super) struct Calibration {
+    pub(super) bytes: f64,
+    pub(super) syncs: f64,
+}
+
+impl Calibration {
+    pub(super) fn measure(folder: &Path) -> Result<Self> {
+        let failed = Error::io("write a file in", folder);
+        let mut file = tempfile::tempfile_in(folder).map_err(&failed)?;
+        let piece = vec![1; PIECE_BYTES as usize];
+        let before = Disk::settled(folder)?;
+        for _ in 0..PIECES {
+            let written = file.write_all(&piece).and_then(|()| file.sync_data());
+            written.map_err(&failed)?;
+        }
+        let counted = Disk::now(folder).since(before);
+        Ok(Self {
+            bytes: counted.bytes.unwrap_or(0) as f64 / (PIECES * PIECE_BYTES) as f64,
+            syncs: counted.flushes.unwrap_or(0) as f64 / PIECES as f64,
+        })
+    }
+
+    pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
+        let checks = [
+            (
+                self.bytes < 1.0,
+                "the disk does not count its bytes: choose a --dir on ext4 or XFS",
+            ),
+            (
+                self.bytes > 1.25,
+                "other programs write to this disk: bytes and syncs are too high",
+            ),
+            (
+                self.syncs < 1.0,
+                "syncs do not flush this disk: durability is not proven",
+            ),
+        ];
+        let failed = checks.into_iter().filter(|(has_failed, _)| *has_failed);
+        failed.map(|(_, text)| text.to_owned())
+    }
+}
+
+/// Watches the processor time of other programs.
+pub(super) struct Neighbours {
+    start: Instant,
+    ticks: f64,
+}
+
+impl Neighbours {
+    pub(super) fn watch() -> Self {
+        Self {
+            start: Instant::now(),
+            ticks: foreign_ticks(),
+        }
+    }
+
+    /// Returns the cores that they have used on average.
+    pub(super) fn cores(&self) -> f64 {
+        const TICKS_PER_SECOND: f64 = 100.0;
+        let seconds = (foreign_ticks() - self.ticks).max(0.0) / TICKS_PER_SECOND;
+        // In a shorter time, a single tick would look like load.
+        seconds / self.start.elapsed().as_secs_f64().max(1.0)
+    }
+}
+
+/// Returns the user time of other processes, plus the time that the host has taken from this machine.
+/// Time in the kernel is left out, because its threads also work for this process.
+fn foreign_ticks() -> f64 {
+    let sum = |text: &str, columns: &[usize]| -> f64 {
+        let column = |at: &usize| text.split_whitespace().nth(*at)?.parse::<f64>().ok();
+        columns.iter().filter_map(column).sum()
+    };
+    let read = |path| std::fs::read_to_string(path).unwrap_or_default();
+    let own = read("/proc/self/stat");
+    let own = own.rsplit_once(") ").map_or("", |(_, fields)| fields);
+    sum(&read("/proc/stat"), &[1, 2, 8]) - sum(own, &[11])
+}

@@ -1,0 +1,248 @@
+//! The results of `engines`: single trials, their medians, and reasons to doubt them.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::size::Size;
+use super::stores::NOT_DURABLE;
+use crate::builds::statistics::{Estimate, median};
+
+/// Other programs disturb a trial if they use more cores than this.
+const BUSY_CORES: f64 = 0.15;
+/// The repeats drift if the last one differs from the first by more than this factor.
+const DRIFT: f64 = 1.1;
+
+/// An engine under one load: a row of the tables.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct Case {
+    pub(super) row: String,
+    pub(super) keys: u32,
+    /// Batches in flight. Without pipelining, each has a thread, and as many threads read.
+    pub(super) in_flight: usize,
+    /// Only writes are measured, and one thread makes them if the engine has a pipeline.
+    pub(super) pipelined: bool,
+}
+
+impl Case {
+    pub(super) fn has_load_of(&self, other: &Self) -> bool {
+        let load = |case: &Self| (case.keys, case.in_flight, case.pipelined);
+        load(self) == load(other)
+    }
+}
+
+impl std::fmt::Display for Case {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let (row, keys, in_flight) = (&self.row, self.keys, self.in_flight);
+        write!(f, "{row}, {keys} keys, {in_flight} in flight")
+    }
+}
+
+/// The speed of one step.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub(super) struct Rate {
+    /// Keys or entries.
+    pub(super) count: u64,
+    pub(super) seconds: f64,
+    pub(super) per_second: f64,
+    /// The 50th, 99th and 99.9th percentile and the maximum, for a batch, a get or a scan.
+    pub(super) latency_us: [f64; 4],
+    /// The rate if the work that the engine has left for later counts too.
+    pub(super) settled_per_second: Option<f64>,
+    /// Bytes that the disk wrote per byte of keys and values, including that work.
+    pub(super) write_amplification: Option<f64>,
+    /// Flushes of the disk per batch, without that work.
+    pub(super) syncs_per_batch: Option<f64>,
+}
+
+/// One measurement of a case, on a new store. The field names are those of the JSON.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(super) struct Outcome {
+    pub(super) durability: String,
+    pub(super) library: Option<String>,
+    /// The threads that wrote.
+    pub(super) threads: usize,
+    pub(super) size_loaded: Option<Size>,
+    /// After a pause of `--rest-seconds`.
+    pub(super) size_rested: Option<Size>,
+    pub(super) size_updated: Option<Size>,
+    pub(super) size_compacted: Option<Size>,
+    pub(super) size_bulk: Option<Size>,
+    /// The name of the compaction method.
+    pub(super) compaction: Option<String>,
+    pub(super) compaction_seconds: f64,
+    /// The cores that other programs used meanwhile.
+    pub(super) foreign_cores: f64,
+    #[serde(flatten)]
+    pub(super) steps: BTreeMap<String, Rate>,
+}
+
+/// An outcome with its place in the run.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Trial {
+    pub(super) case: Case,
+    pub(super) repeat: usize,
+    pub(super) outcome: Outcome,
+}
+
+/// All trials of a case. There is at least one.
+pub(super) struct Row<'t> {
+    pub(super) case: &'t Case,
+    pub(super) trials: Vec<&'t Trial>,
+}
+
+/// Returns the rows of those `cases` that have a trial.
+pub(super) fn rows<'t>(cases: &'t [Case], trials: &'t [Trial]) -> Vec<Row<'t>> {
+    let rows = cases.iter().map(|case| {
+        let trials = trials.iter().filter(|it| it.case == *case).collect();
+        Row { case, trials }
+    });
+    rows.filter(|row| !row.trials.is_empty()).collect()
+}
+
+impl Trial {
+    fn rate(&self, step: &str) -> Option<f64> {
+        Some(self.outcome.steps.get(step)?.per_second)
+    }
+}
+
+impl Row<'_> {
+    pub(super) fn first(&self) -> &Outcome {
+        &self.trials[0].outcome
+    }
+
+    /// Returns the median of a figure of the trials.
+    pub(super) fn estimate(&self, figure: impl Fn(&Outcome) -> Option<f64>) -> Option<Estimate> {
+        Estimate::of(self.trials.iter().filter_map(|it| figure(&it.outcome)))
+    }
+
+    /// Returns the median of a figure of one step.
+    pub(super) fn of(&self, step: &str, figure: impl Fn(&Rate) -> Option<f64>) -> Option<Estimate> {
+        self.estimate(|outcome| figure(outcome.steps.get(step)?))
+    }
+
+    pub(super) fn rate(&self, step: &str) -> Option<Estimate> {
+        self.of(step, |rate| Some(rate.per_second))
+    }
+
+    /// Returns the rate as a multiple of the baseline's. Only trials of the same repeat are compared,
+    /// so that a slow spell of the machine cancels out.
+    pub(super) fn ratio(&self, step: &str, baseline: &str, rows: &[Self]) -> Option<Estimate> {
+        let is_baseline = |it: &&Self| it.case.row == baseline && it.case.has_load_of(self.case);
+        let baseline = rows.iter().find(is_baseline)?;
+        Estimate::of(self.trials.iter().filter_map(|own| {
+            let other = baseline.trials.iter().find(|it| it.repeat == own.repeat)?;
+            Some(own.rate(step)? / other.rate(step)?)
+        }))
+    }
+
+    /// Returns whether the disk was flushed often enough for every batch of every trial to be
+    /// durable. Batches that are in flight together may share a flush. Returns `None` without a count.
+    pub(super) fn has_synced(&self) -> Option<bool> {
+        let rates = self.trials.iter().flat_map(|it| it.outcome.steps.values());
+        let fewest = rates.filter_map(|it| it.syncs_per_batch).reduce(f64::min)?;
+        Some(fewest >= 1.0 / self.case.in_flight as f64)
+    }
+}
+
+/// Returns the reasons to doubt these results.
+pub(super) fn warnings(rows: &[Row<'_>]) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for row in rows {
+        if row.has_synced() == Some(false) && row.first().durability != NOT_DURABLE {
+            warnings.push(format!(
+                "{}: too few flushes of the disk, so it does not sync each batch, or it writes \
+                 with FUA",
+                row.case
+            ));
+        }
+    }
+    let trials = rows.iter().flat_map(|row| &row.trials);
+    let cores = trials.clone().map(|trial| trial.outcome.foreign_cores);
+    let busy: Vec<f64> = cores.filter(|cores| *cores > BUSY_CORES).collect();
+    if !busy.is_empty() {
+        warnings.push(format!(
+            "the machine was busy: other programs used {:.1} cores in {} of {} trials",
+            median(busy.iter().copied()),
+            busy.len(),
+            trials.count()
+        ));
+    }
+    let changes = rows.iter().filter_map(|row| match row.trials[..] {
+        [first, .., last] => Some((first, last)),
+        _ => None,
+    });
+    let changes = changes.flat_map(|(first, last)| {
+        let steps = first.outcome.steps.keys();
+        steps.filter_map(|step| Some(last.rate(step)? / first.rate(step)?))
+    });
+    match Estimate::of(changes).map(|change| change.median) {
+        None => warnings.push("a single repeat has no intervals: raise --repeats".into()),
+        Some(change) if !(1.0 / DRIFT..=DRIFT).contains(&change) => warnings.push(format!(
+            "the repeats drift: the last was {change:.2} times as fast as the first"
+        )),
+        Some(_) => {}
+    }
+    warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn trials(row: &str, in_flight: usize, syncs: f64, rates: &[f64]) -> Vec<Trial> {
+        let trial = |(repeat, per_second): (usize, &f64)| {
+            let rate = Rate {
+                per_second: *per_second,
+                syncs_per_batch: Some(syncs),
+                ..Rate::default()
+            };
+            Trial {
+                case: Case {
+                    row: row.into(),
+                    keys: 1000,
+                    in_flight,
+                    pipelined: in_flight > 1,
+                },
+                repeat,
+                outcome: Outcome {
+                    steps: [("load".into(), rate)].into(),
+                    ..Outcome::default()
+                },
+            }
+        };
+        rates.iter().enumerate().map(trial).collect()
+    }
+
+    fn warnings_of(trials: &[Trial]) -> String {
+        warnings(&rows(&[trials[0].case.clone()], trials)).join("\n")
+    }
+
+    #[test]
+    fn ratios_compare_the_same_repeat_of_the_same_load() {
+        let all = [
+            trials("a", 16, 1.0, &[7.0, 7.0, 7.0]),
+            trials("a", 1, 1.0, &[10.0, 5.0, 20.0]),
+            trials("b", 1, 1.0, &[20.0, 10.0, 60.0]),
+        ];
+        let cases: Vec<_> = all.iter().map(|trials| trials[0].case.clone()).collect();
+        let all = all.concat();
+        let rows = rows(&cases, &all);
+        let ratio = rows[2].ratio("load", "a", &rows).unwrap();
+        assert_eq!((ratio.low, ratio.median, ratio.high), (2.0, 2.0, 3.0));
+        assert_eq!(rows[0].ratio("load", "b", &rows), None);
+    }
+
+    #[test]
+    fn missing_syncs_drift_and_neighbours_are_reported() {
+        let steady = [100.0, 90.0, 103.0];
+        assert_eq!(warnings_of(&trials("a", 1, 1.0, &steady)), "");
+        assert_eq!(warnings_of(&trials("a", 16, 0.1, &steady)), "");
+        assert!(warnings_of(&trials("a", 1, 0.9, &steady)).contains("too few flushes"));
+        assert!(warnings_of(&trials("a", 1, 1.0, &[100.0, 90.0, 80.0])).contains("0.80 times"));
+        assert!(warnings_of(&trials("a", 1, 1.0, &[100.0])).contains("single repeat"));
+        let mut disturbed = trials("a", 1, 1.0, &steady);
+        disturbed[1].outcome.foreign_cores = 0.8;
+        assert!(warnings_of(&disturbed).contains("0.8 cores in 1 of 3 trials"));
+    }
+}

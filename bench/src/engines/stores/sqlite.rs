@@ -1,0 +1,126 @@
+//! SQLite, in WAL mode with a sync for each transaction.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use rusqlite::{Connection, OptionalExtension};
+use varve_harness::Result;
+
+use super::{Change, Engine, Reads, Snapshot, Store, StoreArgs, failed};
+
+const SETTINGS: &str = "PRAGMA journal_mode = wal; PRAGMA synchronous = full";
+
+struct Sqlite {
+    file: PathBuf,
+    cache_mib: u64,
+    writer: Mutex<Connection>,
+    /// Idle connections for reading. They keep their caches.
+    readers: Mutex<Vec<Connection>>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn connect(file: &Path, cache_mib: u64) -> rusqlite::Result<Connection> {
+    let connection = Connection::open(file)?;
+    let kib = cache_mib << 10;
+    connection.execute_batch(&format!("{SETTINGS}; PRAGMA cache_size = -{kib}"))?;
+    Ok(connection)
+}
+
+pub(super) fn open(path: &Path, args: &StoreArgs) -> Result<Box<dyn Engine>> {
+    std::fs::create_dir_all(path).map_err(failed("sqlite"))?;
+    let file = path.join("data.sqlite");
+    let writer = connect(&file, args.cache_mib).map_err(failed("sqlite"))?;
+    let table =
+        "CREATE TABLE IF NOT EXISTS entries (key BLOB PRIMARY KEY, value BLOB) WITHOUT ROWID";
+    writer.execute_batch(table).map_err(failed("sqlite"))?;
+    Ok(Box::new(Sqlite {
+        file,
+        cache_mib: args.cache_mib,
+        writer: Mutex::new(writer),
+        readers: Mutex::default(),
+    }))
+}
+
+impl Engine for Sqlite {
+    fn commit(&self, changes: &[Change<'_>]) -> Result<()> {
+        let commit = |writer: &mut Connection| {
+            let transaction = writer.transaction()?;
+            let mut put = transaction.prepare_cached("REPLACE INTO entries VALUES (?1, ?2)")?;
+            let mut delete = transaction.prepare_cached("DELETE FROM entries WHERE key = ?1")?;
+            for change in changes {
+                match change.value {
+                    Some(value) => put.execute((change.key, value))?,
+                    None => delete.execute([change.key])?,
+                };
+            }
+            drop((put, delete));
+            transaction.commit()
+        };
+        commit(&mut lock(&self.writer)).map_err(failed("sqlite"))
+    }
+
+    fn library(&self) -> Option<String> {
+        Some(format!("SQLite {}; {SETTINGS}", rusqlite::version()))
+    }
+}
+
+impl Store for Sqlite {
+    fn durability(&self) -> &'static str {
+        "log synced"
+    }
+
+    fn write(&mut self, changes: &[Change<'_>]) -> Result<()> {
+        self.commit(changes)
+    }
+
+    fn read(&self, reads: &mut Reads<'_>) -> Result<()> {
+        let idle = lock(&self.readers).pop();
+        let reader = idle.map_or_else(|| connect(&self.file, self.cache_mib), Ok);
+        let reader = reader.map_err(failed("sqlite"))?;
+        reader.execute_batch("BEGIN").map_err(failed("sqlite"))?;
+        reads(&reader)?;
+        reader.execute_batch("COMMIT").map_err(failed("sqlite"))?;
+        lock(&self.readers).push(reader);
+        Ok(())
+    }
+
+    fn checkpoint(&mut self) -> Result<()> {
+        let moved = lock(&self.writer).execute_batch("PRAGMA wal_checkpoint(TRUNCATE)");
+        moved.map_err(failed("sqlite"))
+    }
+
+    fn compact(&mut self) -> Result<Option<&'static str>> {
+        let rebuilt = lock(&self.writer).execute_batch("VACUUM");
+        rebuilt.map_err(failed("sqlite"))?;
+        self.checkpoint()?;
+        Ok(Some("VACUUM, offline"))
+    }
+}
+
+impl Snapshot for Connection {
+    fn get(&self, key: &[u8], found: &mut dyn FnMut(&[u8])) -> Result<bool> {
+        let select = self.prepare_cached("SELECT value FROM entries WHERE key = ?1");
+        let row = select.map_err(failed("sqlite"))?.query_row([key], |row| {
+            found(row.get_ref(0)?.as_blob()?);
+            Ok(())
+        });
+        Ok(row.optional().map_err(failed("sqlite"))?.is_some())
+    }
+
+    fn scan(&self, from: &[u8], limit: usize, visit: &mut dyn FnMut(&[u8], &[u8])) -> Result<()> {
+        let mut scan = || -> rusqlite::Result<()> {
+            let select = "SELECT key, value FROM entries WHERE key >= ?1 ORDER BY key";
+            let mut select = self.prepare_cached(select)?;
+            let mut rows = select.query([from])?;
+            for _ in 0..limit {
+                let Some(row) = rows.next()? else { break };
+                visit(row.get_ref(0)?.as_blob()?, row.get_ref(1)?.as_blob()?);
+            }
+            Ok(())
+        };
+        scan().map_err(failed("sqlite"))
+    }
+}

@@ -1,0 +1,144 @@
+//! `varve-bench engines` and `repeat`, run as a user runs them.
+
+use std::io::{BufRead, BufReader};
+use std::path::Path;
+use std::process::{Command, Output, Stdio};
+
+use serde_json::Value;
+
+const SMALL: &str =
+    "engines --keys 2000 --batch 100 --scans 20 --touch-mib 0 --rest-seconds 0 --dir .";
+
+fn bench(folder: &Path, arguments: &str) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_varve-bench"));
+    command.args(arguments.split(' ')).current_dir(folder);
+    command
+}
+
+fn text(output: &Output) -> String {
+    String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into()
+}
+
+fn succeed(folder: &Path, arguments: &str) -> String {
+    let output = bench(folder, arguments).output().unwrap();
+    assert!(output.status.success(), "{}", text(&output));
+    text(&output)
+}
+
+fn read(file: &Path) -> Value {
+    serde_json::from_slice(&std::fs::read(file).unwrap()).unwrap()
+}
+
+#[test]
+fn all_engines_get_the_same_work() {
+    let folder = tempfile::tempdir().unwrap();
+    let flags = "--repeats 1 --threads 2 --in-flight 4 --baseline varve --json all.json";
+    let printed = succeed(folder.path(), &format!("{SMALL} {flags}"));
+    assert!(printed.contains("multiples of varve's"), "{printed}");
+    let result = read(&folder.path().join("all.json"));
+    let trials = result["trials"].as_array().unwrap();
+    assert_eq!(
+        trials.len(),
+        2 * varve_bench::engines::stores::names().len()
+    );
+    for trial in trials {
+        let (case, outcome) = (&trial["case"], &trial["outcome"]);
+        let has_pipeline = ["btree", "memory", "varve"]
+            .iter()
+            .any(|it| case["row"] == *it);
+        let threads = match case["pipelined"] == true {
+            true if has_pipeline => 1,
+            true => 4,
+            false => 2,
+        };
+        assert_eq!(outcome["threads"], threads, "{case}");
+        for (step, count) in [("load", 2000), ("update", 4000), ("delete", 2000)] {
+            assert_eq!(outcome[step]["count"], count, "{case}");
+            assert!(outcome[step]["latency_us"][0].as_f64() > Some(0.0));
+        }
+    }
+    assert!(!printed.contains("too few flushes"), "{printed}");
+}
+
+#[test]
+fn an_interrupted_run_is_resumed_and_repeated_from_its_file() {
+    let folder = tempfile::tempdir().unwrap();
+    let (folder, file) = (folder.path(), folder.path().join("old.json"));
+    let command = format!("{SMALL} --only btree --in-flight 1 --step-time 0s --json old.json");
+    let mut endless = bench(folder, &format!("{command} --repeats 1000"));
+    let mut child = endless
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut progress = BufReader::new(child.stderr.take().unwrap()).lines();
+    assert!(
+        progress
+            .next()
+            .unwrap()
+            .unwrap()
+            .starts_with("1/1000 btree")
+    );
+    let pid = rustix::process::Pid::from_child(&child);
+    rustix::process::kill_process(pid, rustix::process::Signal::INT).unwrap();
+    let output = child.wait_with_output().unwrap();
+    assert_eq!(output.status.code(), Some(130));
+    assert!(text(&output).contains("--resume goes on"));
+    assert_eq!(
+        std::fs::read_dir(folder).unwrap().count(),
+        1,
+        "only the results stay"
+    );
+
+    let before = read(&file);
+    assert_eq!(
+        before["trials"][0]["outcome"]["update"]["count"], 100,
+        "time ends a step"
+    );
+    let repeats = before["trials"].as_array().unwrap().len() + 1;
+    let command = format!("{command} --resume --repeats {repeats}");
+    let other = bench(folder, &format!("{command} --value-size 99"))
+        .output()
+        .unwrap();
+    assert!(
+        text(&other).contains("cannot resume old.json"),
+        "{}",
+        text(&other)
+    );
+    let printed = succeed(folder, &command);
+    assert_eq!(printed.matches("1 in flight: load").count(), 1, "{printed}");
+
+    let printed = succeed(folder, "repeat old.json --json new.json");
+    assert!(!printed.contains(" and is "), "{printed}");
+    let (old, new) = (read(&file), read(&folder.join("new.json")));
+    assert_eq!(
+        (&old["complete"], &new["complete"]),
+        (&true.into(), &true.into())
+    );
+    assert_eq!(new["parameters"], old["parameters"]);
+    assert_eq!(new["origin"]["flags"]["value-size"], "256");
+    assert_eq!(new["commit"], env!("VARVE_BUILT_COMMIT"));
+}
+
+#[test]
+fn bad_input_is_refused_before_any_measurement() {
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::write(folder.path().join("other.json"), "[]").unwrap();
+    for (arguments, message) in [
+        ("engines --only btree,lmbd", "no engine \"lmbd\""),
+        ("engines --engine lmbd", "no engine \"varve-lmbd\""),
+        ("engines --baseline lmbd", "no engine \"lmbd\""),
+        ("engines --only btree,rocksdb", "Install librocksdb-dev"),
+        ("engines --threads 1,0", "--threads"),
+        ("big --row lmbd", "no engine \"lmbd\""),
+        ("repeat other.json", "names no command"),
+    ] {
+        let mut command = bench(folder.path(), arguments);
+        let output = command
+            .env("ROCKSDB_LIBRARY", "./none.so")
+            .output()
+            .unwrap();
+        assert!(!output.status.success() && output.stdout.is_empty());
+        assert!(text(&output).contains(message), "{}", text(&output));
+    }
+}
