@@ -187,7 +187,7 @@ fn every_file_is_used() {
         let declaration = format!("mod {module};");
         let parent = format!("{folder}.rs");
         is_root
-            || ["lib", "src"].contains(&module)
+            || ["lib", "src", "build"].contains(&module)
             || paths.iter().any(|line| line.contains(name))
             || others
                 .filter(|other| other.folder() == folder || other.path == parent)

@@ -193,7 +193,7 @@ impl<'a> Plan<'a> {
                 for number in &plan.order[..queue.taken()] {
                     plan.rounds[*number as usize] = round;
                 }
-                if limit.is_some_and(|limit| time >= limit) {
+                if queue.taken() < plan.order.len() || limit.is_some_and(|limit| time >= limit) {
                     break;
                 }
             }

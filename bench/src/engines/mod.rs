@@ -91,7 +91,7 @@ pub(crate) async fn run(args: &EnginesArgs) -> Result<bool> {
             None => "with --json FILE, --resume can go on after an interruption".into(),
         };
         let (done, total) = (series.trials.len(), series.total());
-        println!("INCOMPLETE: {done} of {total} trials; {advice}");
+        println!("INCOMPLETE: {done} of {total} trials, so the intervals are less sure; {advice}");
     }
     measured.map(|()| true)
 }
