@@ -144,11 +144,12 @@ fn steps(quick: bool) -> Vec<Step> {
     };
     let each = f64::from(keys) / 30_000.0 + f64::from(rest) + 2.0;
     let arguments = format!(
-        "engines --keys {keys} --scans {} --rounds 1 --rest-seconds {rest} --touch-mib 256",
+        "engines --keys {keys} --scans {} --rounds 1 --rest-seconds {rest} --touch-mib 256 \
+         --repeats 3 --in-flight 1 --step-time 2s",
         keys / 10
     );
     let engines = engines::stores::names().len() as f64;
-    steps.push(Step::new("engines", each * engines, &arguments));
+    steps.push(Step::new("engines", each * engines * 2.0, &arguments));
     steps
 }
 
