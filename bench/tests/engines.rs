@@ -142,3 +142,33 @@ fn bad_input_is_refused_before_any_measurement() {
         assert!(text(&output).contains(message), "{}", text(&output));
     }
 }
+
+#[test]
+fn rates_are_plotted_over_the_size() {
+    let folder = tempfile::tempdir().unwrap();
+    let flags =
+        "--keys 1000 --only btree --bulk --in-flight 1 --repeats 2 --json all.json --plots plots";
+    succeed(folder.path(), &format!("{SMALL} {flags}"));
+    let result = read(&folder.path().join("all.json"));
+    let csv = std::fs::read_to_string(folder.path().join("plots/update-1.csv")).unwrap();
+    let points: Vec<Vec<_>> = csv
+        .lines()
+        .skip(1)
+        .map(|it| it.split(',').collect())
+        .collect();
+    assert_eq!(points.len(), 2);
+    // The plot is sorted by size, and the rows are in the order of the flags.
+    for (point, row) in points
+        .iter()
+        .zip(result["rows"].as_array().unwrap().iter().rev())
+    {
+        assert_eq!(point[1], row["keys"].to_string());
+        for (cell, field) in point[2..].iter().zip(["per_second", "low", "high"]) {
+            let figure = row["update"][field].as_f64().unwrap();
+            assert!(
+                (cell.parse::<f64>().unwrap() - figure).abs() < 0.01,
+                "{csv}"
+            );
+        }
+    }
+}

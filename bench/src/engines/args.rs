@@ -98,6 +98,9 @@ pub(crate) struct EnginesArgs {
     /// Write the results to this file, after each trial.
     #[arg(long, value_name = "FILE")]
     pub(crate) json: Option<PathBuf>,
+    /// Write a plot of each step into this folder, as SVG, PDF and CSV. Several --keys give curves.
+    #[arg(long, value_name = "PATH")]
+    pub(crate) plots: Option<PathBuf>,
     /// Keep the trials in the file of --json, and make only those that are missing.
     #[arg(long, requires = "json")]
     pub(crate) resume: bool,

@@ -11,6 +11,7 @@
 pub(crate) mod args;
 pub(crate) mod big;
 mod cgroup;
+mod charts;
 mod counters;
 pub mod data;
 mod measure;
@@ -74,6 +75,9 @@ pub(crate) async fn run(args: &EnginesArgs) -> Result<bool> {
     // Enough for history, logs, and an LSM tree before its compaction. Short steps add little.
     let factor = if args.step_time.is_some() { 4 } else { 12 };
     need_space(base.path(), payload * factor + (4 << 30))?;
+    if let Some(folder) = &args.plots {
+        std::fs::create_dir_all(folder).map_err(Error::io("create", folder))?;
+    }
     let mut series = Series {
         args,
         cases: args.cases(),
@@ -92,6 +96,19 @@ pub(crate) async fn run(args: &EnginesArgs) -> Result<bool> {
         };
         let (done, total) = (series.trials.len(), series.total());
         println!("INCOMPLETE: {done} of {total} trials, so the intervals are less sure; {advice}");
+    }
+    if let Some(folder) = &args.plots {
+        let rows = results::rows(&series.cases, &series.trials);
+        let mut caption = format!(
+            "{} {}; commit {}.",
+            settings(args),
+            series.machine,
+            commit()
+        );
+        if measured.is_err() {
+            caption += " The run is incomplete.";
+        }
+        charts::save(folder, args, &rows, &caption)?;
     }
     measured.map(|()| true)
 }
@@ -249,7 +266,7 @@ fn settings(args: &EnginesArgs) -> String {
     let interval = Estimate::of((0..args.repeats).map(f64::from));
     format!(
         "Random keys of {} bytes, {kind} values of {} bytes, {} per synced batch{}.{}{} \
-         Caches of {} MiB; Varve makes a checkpoint after {} MiB of log. Medians of {} repeats \
+         Caches of {} MiB; Varve makes a checkpoint after {} MiB of log. Medians of {} repeat(s) \
          with {:.0} % confidence intervals; one get in {GETS_PER_SAMPLE} is timed.",
         data::KEY_BYTES,
         args.data.value_size,

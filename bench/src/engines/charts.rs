@@ -1,0 +1,63 @@
+//! The plots of `engines`: one for each step, with all engines.
+
+use std::path::Path;
+
+use varve_harness::Result;
+
+use super::args::EnginesArgs;
+use super::results::Row;
+use super::table::STEPS;
+use crate::plot::{Axis, Estimate, Plot};
+
+/// Saves the rates as curves over the size if there are several sizes, or else as bars.
+pub(super) fn save(
+    folder: &Path,
+    args: &EnginesArgs,
+    rows: &[Row<'_>],
+    caption: &str,
+) -> Result<()> {
+    let load = |row: &Row<'_>| (row.case.pipelined, row.case.in_flight);
+    let mut rows: Vec<_> = rows.iter().collect();
+    rows.sort_by_key(|row| (load(row), row.case.keys));
+    let has_sizes = args.keys.len() > 1;
+    for rows in rows.chunk_by(|a, b| load(a) == load(b)) {
+        let (kind, count) = match load(rows[0]) {
+            (true, count) => ("in flight", count),
+            (false, count) => ("thread(s)", count),
+        };
+        for (step, name) in STEPS {
+            let title = format!("{name}, {count} {kind}");
+            let unit = "keys per second";
+            let mut plot = match has_sizes {
+                true => Plot::curves(
+                    &title,
+                    caption,
+                    Axis::log("keys in the store"),
+                    Axis::log(unit),
+                ),
+                false => Plot::bars(
+                    &title,
+                    &format!("{} keys. {caption}", args.keys[0]),
+                    Axis::linear(unit),
+                ),
+            };
+            for row in rows {
+                let Some(rate) = row.rate(step) else { continue };
+                let rate = Estimate::new(rate.median, rate.low, rate.high);
+                match has_sizes {
+                    true => plot.add(&row.case.row, row.case.keys.into(), rate),
+                    false => plot.add_bar(&row.case.row, "", rate),
+                }
+            }
+            if !plot.is_empty() {
+                let suffix = if rows[0].case.pipelined {
+                    "-pipelined"
+                } else {
+                    ""
+                };
+                plot.save(folder, &format!("{step}-{count}{suffix}"))?;
+            }
+        }
+    }
+    Ok(())
+}
