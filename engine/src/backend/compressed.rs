@@ -343,6 +343,14 @@ impl Backend for Compressed {
         self.inner.durable()
     }
 
+    fn mark_restart_point(&self) -> Result<()> {
+        self.inner.mark_restart_point()
+    }
+
+    fn hurry(&self) {
+        self.inner.hurry();
+    }
+
     fn wants_checkpoint(&self, has_time: bool) -> bool {
         self.inner.wants_checkpoint(has_time)
     }

@@ -88,6 +88,18 @@ pub trait Backend: Send + Sync {
     /// Returns the log position of the last checkpoint.
     fn durable(&self) -> Applied;
 
+    // ---- Optional: a quick end and a quick start. ----
+
+    /// Lets the store open at the newest published state if only the process ends. Syncs nothing, so
+    /// the log is still needed from the last checkpoint on.
+    fn mark_restart_point(&self) -> Result<()> {
+        Ok(())
+    }
+
+    /// Announces that the store is about to be closed. From now on, a long checkpoint may settle for
+    /// a restart point, and return the position of the checkpoint before.
+    fn hurry(&self) {}
+
     // ---- Optional: statistics and checks. ----
 
     /// Returns sizes and the number of readers.

@@ -14,6 +14,17 @@ pub(super) const CHUNK_PAGES: u64 = CHUNK_WORDS as u64 * 64;
 
 pub(super) type ChunkWords = [u64; CHUNK_WORDS];
 
+/// Returns the positions of all set bits.
+pub(super) fn bits_of(words: &[u64]) -> impl Iterator<Item = u64> {
+    let words = words.iter().enumerate().filter(|(_, word)| **word != 0);
+    words.flat_map(|(index, word)| {
+        let base = index as u64 * 64;
+        (0..64)
+            .filter(move |bit| word >> bit & 1 == 1)
+            .map(move |bit| base + bit)
+    })
+}
+
 /// A set of free pages.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Bitmap {

@@ -37,6 +37,9 @@ pub(super) fn check(store: &Store) -> Result<CheckReport> {
         walk.page(page, last.meta.state.number)?;
         walk.mark(Extent::one(page))?;
     }
+    if let Some(point) = &last.restart_point {
+        walk.mark(point.pages.record)?;
+    }
     walk.space(&space)?;
     Ok(walk.report)
 }

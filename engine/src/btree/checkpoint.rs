@@ -8,13 +8,22 @@
 //!   could not be written for lack of space are written by the next checkpoint.
 //! - After a failed write or sync the store is read-only. The same data is never synced again.
 
+use std::time::{Duration, Instant};
+
+use super::bitmap::bits_of;
 use super::meta::{META_PAGES, Meta, SECTOR_BYTES};
 use super::page::PAGE_BYTES;
 use super::page_file::{PageFile, View, disk_error};
+use super::restart_point;
 use super::space::{Extent, NewPages, STRETCH_PAGES};
 use super::store::{LastCheckpoint, Store};
 use super::truncation;
 use crate::backend::{Applied, BackendError, Result};
+
+/// The time between two restart points while a checkpoint writes its pages.
+const RESTART_POINT_INTERVAL: Duration = Duration::from_millis(300);
+/// A checkpoint with no more stretches left is finished even in a hurry: 32 MiB.
+const FEW_STRETCHES: usize = 32;
 
 /// If a checkpoint panics, the pages that it took over are never written. So the store becomes
 /// read-only.
@@ -31,7 +40,8 @@ impl Drop for StopWritesOnPanic<'_> {
     }
 }
 
-/// Makes the newest published state durable. Returns the last log entry applied in it.
+/// Makes the newest published state durable. Returns the last log entry applied in the durable
+/// state, which is still the older one if a store in a hurry gave up.
 pub(super) fn checkpoint(store: &Store) -> Result<Applied> {
     let mut last = store.last_checkpoint();
     store.check_writable()?;
@@ -59,6 +69,9 @@ pub(super) fn checkpoint(store: &Store) -> Result<Applied> {
 
     let page_file = store.page_file();
     let view = page_file.pinned(&pin);
+    if let Some(point) = &last.restart_point {
+        restart_point::clear(&mut new_pages.without_checksum, &point.pages.live);
+    }
     fill_checksums(page_file, view, &new_pages.without_checksum, is_cold)
         .map_err(|error| store.stop_writes(error))?;
 
@@ -85,17 +98,19 @@ pub(super) fn checkpoint(store: &Store) -> Result<Applied> {
     for page in &map_pages {
         new_pages.add_unwritten(Extent::one(*page));
     }
-    if let Err(error) = make_durable(store, &meta, &new_pages) {
+    let is_durable = make_durable(store, &mut last, &meta, &new_pages);
+    if !matches!(is_durable, Ok(true)) {
         // If the file may refer to these pages already, they are not reused, because the store
         // is read-only now.
         release(store, &map_pages);
         store.space().add_unwritten(&new_pages);
-        return Err(error);
+        return is_durable.map(|_| last.meta.state.applied);
     }
 
+    restart_point::forget(store, &mut last);
     let replaced = last.free_map.replaced_by(&free_map);
     let map_pages = free_map.pages().count() as u64;
-    *last = LastCheckpoint { meta, free_map };
+    (last.meta, last.free_map) = (meta, free_map);
     store.set_durable(state.number, state.applied);
     release(store, &replaced);
     drop(pin);
@@ -135,22 +150,46 @@ fn fill_checksums(
 }
 
 /// Writes back the new pages in stretches. So writes of the log wait for one stretch at most,
-/// and the sync after it has little to do.
-fn write_back(page_file: &PageFile, new_pages: &NewPages) -> Result<()> {
-    bits_of(&new_pages.stretches)
-        .try_for_each(|stretch| page_file.write_back(stretch * STRETCH_PAGES, STRETCH_PAGES))
+/// and the sync after it has little to do. Keeps a restart point fresh meanwhile. Returns false if
+/// the store is in a hurry, and a restart point has to do.
+fn write_back(store: &Store, last: &mut LastCheckpoint, new_pages: &NewPages) -> Result<bool> {
+    let stretches: Vec<u64> = bits_of(&new_pages.stretches).collect();
+    let mut marked = Instant::now();
+    for (done, stretch) in stretches.iter().enumerate() {
+        let gives_up = store.is_out_of_time() && stretches.len() - done > FEW_STRETCHES;
+        if gives_up || last.restart_point.is_some() && marked.elapsed() > RESTART_POINT_INTERVAL {
+            match restart_point::mark(store, last) {
+                Err(error) if !error.is_no_space() => return Err(error),
+                _ if gives_up => return Ok(false),
+                _ => marked = Instant::now(),
+            }
+        }
+        let page_file = store.page_file();
+        let written = page_file.write_back(stretch * STRETCH_PAGES, STRETCH_PAGES);
+        written.map_err(|error| store.stop_writes(error))?;
+    }
+    Ok(true)
 }
 
-/// Syncs `new_pages` and everything else that `meta` leads to, then writes and syncs `meta`.
-fn make_durable(store: &Store, meta: &Meta, new_pages: &NewPages) -> Result<()> {
+/// Syncs `new_pages` and everything else that `meta` leads to, then writes and syncs `meta`. Returns
+/// false if it gave up before.
+fn make_durable(
+    store: &Store,
+    last: &mut LastCheckpoint,
+    meta: &Meta,
+    new_pages: &NewPages,
+) -> Result<bool> {
+    if !write_back(store, last, new_pages)? {
+        return Ok(false);
+    }
     let page_file = store.page_file();
     let stop = |error| store.stop_writes(error);
-    write_back(page_file, new_pages).map_err(stop)?;
     page_file.sync_written_back().map_err(stop)?;
     let written = write_meta(page_file, meta);
     written.map_err(|error| store.stop_writes_unless_full(error))?;
     page_file.write_back(meta.page(), 1).map_err(stop)?;
-    page_file.sync_written_back().map_err(stop)
+    page_file.sync_written_back().map_err(stop)?;
+    Ok(true)
 }
 
 /// Writes a meta page. If the disk is full, the page stays as it was: its fields are written
@@ -169,15 +208,4 @@ fn release(store: &Store, pages: &[u64]) {
     for page in pages {
         space.release(Extent::one(*page));
     }
-}
-
-/// Returns the positions of all set bits.
-fn bits_of(words: &[u64]) -> impl Iterator<Item = u64> {
-    let words = words.iter().enumerate().filter(|(_, word)| **word != 0);
-    words.flat_map(|(index, word)| {
-        let base = index as u64 * 64;
-        (0..64)
-            .filter(move |bit| word >> bit & 1 == 1)
-            .map(move |bit| base + bit)
-    })
 }

@@ -2,7 +2,8 @@
 //!
 //! Each checkpoint writes one of the pages 0 and 1 in turn. The valid one with the higher
 //! sequence number counts. All fields lie in the first 512 bytes: a sector, which disks write
-//! completely or not at all.
+//! completely or not at all. The second sector of the older page may hold a restart point, with the
+//! same fields.
 //!
 //! | offset | bytes | field |
 //! |---|---|---|
@@ -48,7 +49,7 @@ pub(super) struct Meta {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Found {
     Valid(Box<Meta>),
-    /// Only zeroes: never written.
+    /// Never written by a checkpoint.
     Blank,
     /// Damaged. Says what is wrong.
     Invalid(String),
@@ -61,11 +62,15 @@ pub(super) enum Found {
 impl Found {
     /// Returns the meta page that counts: the valid one with the higher sequence number.
     pub(super) fn newest(found: &[Self; 2]) -> Option<Meta> {
-        let valid = found.iter().filter_map(|found| match found {
+        let valid = found.iter().filter_map(Self::valid);
+        valid.max_by_key(|meta| meta.sequence)
+    }
+
+    pub(super) fn valid(&self) -> Option<Meta> {
+        match self {
             Self::Valid(meta) => Some(**meta),
             _ => None,
-        });
-        valid.max_by_key(|meta| meta.sequence)
+        }
     }
 }
 
@@ -107,7 +112,13 @@ impl Meta {
     }
 
     pub(super) fn decode(bytes: &[u8; PAGE_BYTES], page: u64) -> Found {
-        if bytes.iter().all(|byte| *byte == 0) {
+        let has_restart_point = bytes[SECTOR_BYTES..].starts_with(&MAGIC);
+        let own = if has_restart_point {
+            SECTOR_BYTES
+        } else {
+            PAGE_BYTES
+        };
+        if bytes[..own].iter().all(|byte| *byte == 0) {
             return Found::Blank;
         }
         let u32_at = |at: usize| {

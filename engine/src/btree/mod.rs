@@ -6,7 +6,8 @@
 //! - A *state* is the whole store as one published batch left it: the roots of its trees. Its
 //!   number counts published batches. A page's *birth* is the number of the state that made it.
 //! - A *pin* keeps a state readable. Every snapshot holds one.
-//! - A *checkpoint* makes the newest published state durable.
+//! - A *checkpoint* makes the newest published state durable. A *restart point* names a newer state
+//!   without a sync, for the case that only the process ends.
 //!
 //! The invariants:
 //! - A published page never changes. A batch copies each page that it changes, and publishing
@@ -24,7 +25,7 @@
 //! | free space | `bitmap`, `pending_free`, `space`, `free_map` |
 //! | reading a tree | `read`, `sums`, `path`, `prefetch`, `page_use` |
 //! | changing a tree | `batch_pages`, `write`, `bulk`, `cells`, `split`, `spill`, `merge`, `delete_range`, `vacuum` |
-//! | operations on a store | `open`, `batch`, `snapshot`, `checkpoint`, `truncation`, `check`, `scrub`, `inspect` |
+//! | operations on a store | `open`, `batch`, `snapshot`, `checkpoint`, `restart_point`, `truncation`, `check`, `scrub`, `inspect` |
 //!
 //! `engine/FORMAT.md` describes every byte.
 
@@ -62,6 +63,7 @@ mod pending_free;
 mod prefetch;
 mod published_states;
 mod read;
+mod restart_point;
 mod scrub;
 mod search;
 mod slotted;
@@ -99,7 +101,7 @@ pub struct Btree {
 
 impl Btree {
     /// Opens the store in the file `path`, or creates it. The store is as the last checkpoint
-    /// left it.
+    /// left it, or a restart point after it.
     ///
     /// # Errors
     ///
@@ -142,6 +144,14 @@ impl Backend for Btree {
 
     fn durable(&self) -> Applied {
         self.store.durable().1
+    }
+
+    fn mark_restart_point(&self) -> Result<()> {
+        restart_point::mark(&self.store, &mut self.store.last_checkpoint())
+    }
+
+    fn hurry(&self) {
+        self.store.hurry();
     }
 
     fn wants_checkpoint(&self, has_time: bool) -> bool {

@@ -11,6 +11,8 @@
 //!
 //! If the newer meta page is damaged, the older one counts. Pages of that older checkpoint may
 //! have been reused since. Their birth shows it.
+//!
+//! If the file has all pages of a restart point after the checkpoint, the store resumes from there.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -19,6 +21,7 @@ use super::free_map::FreeMap;
 use super::meta::{Found, META_PAGES, Meta};
 use super::page::PAGE_BYTES;
 use super::page_file::{BatchToken, PageFile, damaged, disk_error};
+use super::restart_point::{self, RestartPoint};
 use super::space::Space;
 use super::store::{LastCheckpoint, Store};
 use crate::backend::{BackendError, Result};
@@ -48,24 +51,19 @@ impl Default for Options {
 pub(super) fn open(disk: &dyn Disk, path: &Path, options: Options) -> Result<Store> {
     let file = disk.open(path, OpenMode::Create).map_err(disk_error)?;
     let found = [read_meta(&*file, 0)?, read_meta(&*file, 1)?];
-    let meta = match choose(&*file, &found)? {
-        Some(meta) => {
-            // After a failed sync, the kernel may show a page that the disk does not have.
-            // Writing it again makes sure that the store builds on what is durable.
-            let mut page = AlignedBuf::new();
-            page.extend_from_slice(&meta.encode());
-            disk::write_again(&*file, &page, meta.page() * PAGE_BYTES as u64)
-                .and_then(|()| file.sync())
-                .map_err(disk_error)?;
-            meta
-        }
+    let chosen = choose(&*file, &found)?;
+    let meta = match chosen {
+        Some(meta) => write_meta_again(&*file, meta).map_err(disk_error)?,
         None => create(disk, &*file)?,
     };
     let bytes = file.len().map_err(disk_error)?;
     let end = bytes / PAGE_BYTES as u64;
     let map_bytes = options.map_bytes.max(2 * bytes as usize);
     let map = reserve(&*file, map_bytes, bytes as usize)?;
-    let page_file = PageFile::new(file, map, meta.state.number)?;
+    let mut page_file = PageFile::new(file, map, meta.state.number)?;
+    if chosen.is_some() {
+        page_file.sync_written_back()?;
+    }
     let token = BatchToken::new(meta.state.number);
     let missing = |page| {
         let what = format!(
@@ -83,15 +81,38 @@ pub(super) fn open(disk: &dyn Disk, path: &Path, options: Options) -> Result<Sto
     if let Some(page) = (end..meta.end).find(|page| free_map.is_used(*page)) {
         return Err(missing(page));
     }
-    // Pages added to the file after the checkpoint are in no bitmap. They are free.
-    let space = Space::new(page_file.end(), META_PAGES, free_map.live(), |page| {
-        free_map.is_used(page)
-    });
-    Ok(Store::new(
-        page_file,
-        space,
-        LastCheckpoint { meta, free_map },
-    ))
+    let last = LastCheckpoint {
+        meta,
+        free_map,
+        restart_point: None,
+    };
+    // A process that still runs would reuse the pages of its restart point within a moment.
+    let point = (!disk.is_frozen()).then(|| restart_point::find(&page_file, &last));
+    let Some((state, pages)) = point.flatten() else {
+        // Pages added to the file after the checkpoint are in no bitmap. They are free.
+        let is_used = |page| last.free_map.is_used(page);
+        let space = Space::new(page_file.end(), META_PAGES, last.free_map.live(), is_used);
+        return Ok(Store::new(page_file, space, last, meta.state));
+    };
+    page_file.resume(state.number);
+    let space = pages.space(page_file.end(), state.number, &last);
+    let store = Store::new(page_file, space, last, state);
+    let pin = store.published().pin();
+    store.last_checkpoint().restart_point = Some(RestartPoint { pin, pages });
+    Ok(store)
+}
+
+/// Writes `meta` back once more: after a failed sync, the kernel may show a page that the disk does
+/// not have. Leaves the other pages of a killed process alone, since they can be gigabytes.
+fn write_meta_again(file: &dyn File, meta: Meta) -> disk::Result<Meta> {
+    let (mut page, offset) = (AlignedBuf::new(), meta.page() * PAGE_BYTES as u64);
+    page.extend_from_slice(&meta.encode());
+    let written = file.write_at(&page, offset);
+    match written.and_then(|()| file.write_back(offset, PAGE_BYTES as u64)) {
+        Err(error) if error.is_no_space() => disk::write_again(file, &page, offset)?,
+        written => written?,
+    }
+    Ok(meta)
 }
 
 /// Maps `file` and reserves `wanted` bytes of addresses. If the system refuses that, reserves

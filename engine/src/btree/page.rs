@@ -318,6 +318,15 @@ pub(super) fn checksum(bytes: &[u8]) -> u32 {
     crc32c::crc32c(&bytes[CRC_BYTES..])
 }
 
+/// Returns how many bytes the checksum in `header` belongs to: those of a page, or of a run.
+pub(super) fn checked_bytes(header: &[u8]) -> usize {
+    if header[KIND] != Kind::Overflow as u8 {
+        return PAGE_BYTES;
+    }
+    let length = [0, 1, 2, 3].map(|byte| header[HEAP + byte]);
+    HEADER_BYTES + u32::from_le_bytes(length) as usize
+}
+
 pub(super) fn stored_checksum(bytes: &[u8]) -> u32 {
     u32::from_le_bytes([bytes[0], bytes[1], bytes[2], bytes[3]])
 }
@@ -334,12 +343,7 @@ pub fn decode(bytes: &[u8], number: u64) -> Result<(), String> {
         return Err(format!("has {} bytes only", bytes.len()));
     }
     let page = Page::parse(bytes);
-    let run = page.kind() == Some(Kind::Overflow);
-    let length = if run {
-        HEADER_BYTES + page.run_length()
-    } else {
-        PAGE_BYTES
-    };
+    let length = checked_bytes(bytes);
     let Some(checked) = bytes.get(..length) else {
         return Err(format!(
             "starts a run of {length} bytes, {} are there",

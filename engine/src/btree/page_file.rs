@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::leaf::{LongValue, OverflowRef};
-use super::page::{self, HEADER_BYTES, Kind, PAGE_BYTES, Page};
+use super::page::{self, CRC_BYTES, HEADER_BYTES, Kind, PAGE_BYTES, Page};
 use super::published_states::Pin;
 use super::store::lock;
 use crate::backend::{BackendError, DamageLog, Result};
@@ -114,6 +114,11 @@ impl PageFile {
             condemned: Mutex::default(),
             damage: DamageLog::default(),
         })
+    }
+
+    /// Accepts pages up to state `opened`, that of a restart point.
+    pub(super) fn resume(&mut self, opened: u64) {
+        self.opened = opened;
     }
 
     pub(super) fn file(&self) -> &dyn File {
@@ -449,6 +454,20 @@ impl<'v> View<'v> {
         // SAFETY: verified pages are inside the file, and the pages of the viewed state do not
         // change while `'v` holds its pin or its token.
         Ok(unsafe { &*self.page_file.address(number) })
+    }
+
+    /// Returns the header of a page or run of a pinned state, without verifying it.
+    pub(super) fn header(&self, number: u64) -> [u8; HEADER_BYTES] {
+        assert!(
+            number < self.page_file.end(),
+            "page {number} is beyond the file"
+        );
+        // SAFETY: the page is inside the file, and does not change while its state is pinned.
+        let page = unsafe { &*self.page_file.address(number) };
+        let mut header = [0; HEADER_BYTES];
+        header[..CRC_BYTES].copy_from_slice(&page.stored_checksum().to_le_bytes());
+        header[CRC_BYTES..].copy_from_slice(page.span(CRC_BYTES..HEADER_BYTES));
+        header
     }
 
     /// Returns the first page of an overflow run. Fails if the run is damaged.

@@ -5,7 +5,7 @@
 //! - allocated by the open batch,
 //! - live: part of the newest published state,
 //! - freed, but perhaps still needed (`pending_free`),
-//! - part of a free map in the file.
+//! - part of a free map in the file, or of the record of a restart point.
 
 use std::sync::Arc;
 
@@ -166,6 +166,25 @@ impl Space {
             space.free.insert(page);
         }
         space
+    }
+
+    /// Records how state `number` of a restart point differs from the last checkpoint: by `new` pages,
+    /// which have their checksums, and by `replaced` ones.
+    pub(super) fn resume(
+        &mut self,
+        number: u64,
+        new: impl Iterator<Item = u64>,
+        replaced: impl Iterator<Item = u64>,
+    ) {
+        for page in new {
+            self.new_pages.add_unwritten(Extent::one(page));
+            self.new_pages.count += 1;
+        }
+        let freed = replaced.map(|page| Freed {
+            extent: Extent::one(page),
+            birth: 0,
+        });
+        self.pending.add(number, freed.collect());
     }
 
     fn resize_maps(&mut self, end: u64) {
@@ -449,8 +468,7 @@ impl Space {
     }
 
     pub(super) fn is_live(&self, page: u64) -> bool {
-        let chunk = self.live.get((page / CHUNK_PAGES) as usize);
-        chunk.is_some_and(|chunk| has(chunk, page))
+        is_in(&self.live, page)
     }
 
     pub(super) fn is_free(&self, page: u64) -> bool {
@@ -491,6 +509,12 @@ impl Space {
 
 fn set(words: &mut [u64], bit: u64) {
     words[(bit / 64) as usize] |= 1 << (bit % 64);
+}
+
+/// Whether one of `chunks` has the bit of a page.
+pub(super) fn is_in(chunks: &[Arc<ChunkWords>], page: u64) -> bool {
+    let chunk = chunks.get((page / CHUNK_PAGES) as usize);
+    chunk.is_some_and(|chunk| has(chunk, page))
 }
 
 /// Whether a chunk has the bit of a page.

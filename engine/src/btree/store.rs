@@ -2,16 +2,22 @@
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
 
 use super::free_map::FreeMap;
 use super::meta::Meta;
 use super::page_file::PageFile;
 use super::pending_free::Horizon;
 use super::published_states::PublishedStates;
+use super::restart_point::RestartPoint;
 use super::scrub::ScrubPosition;
 use super::space::Space;
+use super::state::StoreState;
 use crate::backend::{Applied, BackendError, Result, Stats};
 use crate::sync::AtomicU64;
+
+/// The time that a store in a hurry still gives to checkpoints.
+const HURRY: Duration = Duration::from_millis(200);
 
 /// An open store.
 ///
@@ -34,6 +40,8 @@ pub(super) struct Store {
     /// The newest state whose batch needed pages that were not in memory.
     cold: AtomicU64,
     error: OnceLock<String>,
+    /// Since when the store is about to be closed.
+    hurried: OnceLock<Instant>,
 }
 
 /// The last durable checkpoint. A running checkpoint holds the lock on it.
@@ -41,6 +49,8 @@ pub(super) struct Store {
 pub(super) struct LastCheckpoint {
     pub(super) meta: Meta,
     pub(super) free_map: FreeMap,
+    /// The restart point after it.
+    pub(super) restart_point: Option<RestartPoint>,
 }
 
 /// Locks `mutex`, also after a panic. The data is still consistent then: a batch changes only
@@ -50,11 +60,17 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Store {
-    pub(super) fn new(page_file: PageFile, space: Space, last_checkpoint: LastCheckpoint) -> Self {
+    /// `newest` is the state of the checkpoint, or of a restart point after it.
+    pub(super) fn new(
+        page_file: PageFile,
+        space: Space,
+        last_checkpoint: LastCheckpoint,
+        newest: StoreState,
+    ) -> Self {
         let state = last_checkpoint.meta.state;
         Self {
             page_file,
-            readers: PublishedStates::new(state),
+            readers: PublishedStates::new(newest),
             writer: Mutex::new(()),
             last_checkpoint: Mutex::new(last_checkpoint),
             space: Mutex::new(space),
@@ -64,6 +80,7 @@ impl Store {
             durable_applied: Mutex::new(state.applied),
             cold: AtomicU64::new(0),
             error: OnceLock::new(),
+            hurried: OnceLock::new(),
         }
     }
 
@@ -126,6 +143,16 @@ impl Store {
         debug_assert!(self.durable.load(SeqCst) < state && state <= self.checkpoint_begun());
         self.durable.store(state, SeqCst);
         *durable_applied = applied;
+    }
+
+    pub(super) fn hurry(&self) {
+        self.hurried.get_or_init(Instant::now);
+    }
+
+    pub(super) fn is_out_of_time(&self) -> bool {
+        self.hurried
+            .get()
+            .is_some_and(|since| since.elapsed() > HURRY)
     }
 
     /// Frees pages that nothing needs any more.

@@ -61,6 +61,10 @@ impl Disk for FrozenDisk {
     fn sync_dir(&self, _dir: &Path) -> Result<()> {
         Ok(())
     }
+
+    fn is_frozen(&self) -> bool {
+        true
+    }
 }
 
 fn refuse(action: &'static str, path: &Path) -> Result<()> {

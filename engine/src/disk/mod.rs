@@ -87,6 +87,11 @@ pub trait Disk: Send + Sync + std::fmt::Debug {
 
     /// Makes all creations, renames and removals in `dir` durable.
     fn sync_dir(&self, dir: &Path) -> Result<()>;
+
+    /// Whether writes are ignored, because the files may belong to a running process.
+    fn is_frozen(&self) -> bool {
+        false
+    }
 }
 
 /// An open file. All methods may be called from any thread.

@@ -2,7 +2,8 @@
 //!
 //! A checkpoint writes each changed page once, however many puts have changed it. Random puts to a large
 //! store change a page each. So the log may grow until it is as long as the pages that the checkpoint
-//! would write again (`papers/write-amplification.md`).
+//! would write again (`papers/write-amplification.md`). Restart points between the checkpoints keep the start
+//! after a kill short.
 
 use std::time::{Duration, Instant};
 
@@ -13,6 +14,9 @@ use crate::wal::Lsn;
 const ENGINE_INTERVAL: Duration = Duration::from_secs(1);
 /// The least time between two checkpoints that are due to the number of entries.
 const ENTRIES_INTERVAL: Duration = Duration::from_secs(10);
+
+/// A restart point is due after this part of [`CheckpointPolicy::log_bytes`].
+const RESTART_POINT_PART: u64 = 8;
 
 /// The limits since the last checkpoint. When one is reached, the next checkpoint is due,
 /// unless nothing was applied.
@@ -44,6 +48,8 @@ pub struct Checkpointer {
     pace: CheckpointPace,
     /// The position of the last checkpoint.
     covered: Position,
+    /// The end of the log at the last restart point or checkpoint.
+    marked: Lsn,
 }
 
 impl Checkpointer {
@@ -54,6 +60,7 @@ impl Checkpointer {
             max_log_bytes: policy.log_bytes,
             pace: CheckpointPace::new(now),
             covered,
+            marked: covered.log_end,
         }
     }
 
@@ -77,10 +84,11 @@ impl Checkpointer {
         let since = self.pace.since(now);
         let entries = position.applied.saturating_sub(self.covered.applied);
         let log_bytes = position.log_end.saturating_sub(self.covered.log_end);
-        let is_old = log_bytes >= self.max_log_bytes
-            || log_bytes >= self.policy.log_bytes && log_bytes >= backend.stats().checkpoint_bytes
-            || since >= self.policy.interval
+        let is_long = log_bytes >= self.policy.log_bytes
             || entries >= self.policy.entries && since >= ENTRIES_INTERVAL;
+        let is_old = log_bytes >= self.max_log_bytes
+            || since >= self.policy.interval
+            || is_long && log_bytes >= backend.stats().checkpoint_bytes;
         entries > 0 && is_old
             || (since >= ENGINE_INTERVAL || is_awaited)
                 && backend.wants_checkpoint(entries == 0 || self.pace.has_time(now))
@@ -89,7 +97,17 @@ impl Checkpointer {
     /// Notes a checkpoint at `covered` that took from `started` to `now`.
     pub fn made(&mut self, started: Instant, now: Instant, covered: Position) {
         self.pace.note(started, now);
-        self.covered = covered;
+        (self.covered, self.marked) = (covered, covered.log_end);
+    }
+
+    /// Returns whether a restart point is due, and counts it as made.
+    pub fn take_restart_point(&mut self, position: Position) -> bool {
+        let log_bytes = position.log_end.saturating_sub(self.marked);
+        let is_due = log_bytes >= self.policy.log_bytes / RESTART_POINT_PART;
+        if is_due {
+            self.marked = position.log_end;
+        }
+        is_due
     }
 }
 

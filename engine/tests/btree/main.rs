@@ -19,6 +19,7 @@ mod hooked;
 mod inline;
 mod inspect;
 mod readers;
+mod restart_points;
 mod scrub;
 mod vacuum;
 

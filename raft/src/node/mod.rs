@@ -169,7 +169,7 @@ impl Node {
     }
 
     /// Transfers leadership as [`Node::hand_over`] does, stops the threads, and makes a
-    /// checkpoint. Fails if the checkpoint does, or if an error had stopped the node before.
+    /// checkpoint, or a restart point if that would take long. Fails if the checkpoint does, or if an error had stopped the node before.
     pub fn shutdown(mut self) -> Result<(), RaftError> {
         self.hand_over();
         self.stop()
@@ -212,6 +212,7 @@ impl Node {
             return Ok(());
         };
         let shared = &self.handle.shared;
+        shared.current.load().backend.hurry();
         shared.input(Input::Stop);
         drop(threads.stop_scrub);
         // The core drops the senders of the other threads' queues, which ends these threads.

@@ -1,5 +1,6 @@
-//! The upkeep task: makes checkpoints, truncates the store after a vacuum, and removes stores that
-//! are not needed. It truncates one step per turn, so neither a stop nor a checkpoint waits for more.
+//! The upkeep task: makes checkpoints and restart points, truncates the store after a vacuum, and
+//! removes stores that are not needed. It truncates one step per turn, so neither a stop nor a
+//! checkpoint waits for more.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -101,7 +102,11 @@ impl Upkeep {
             .checkpointer
             .is_due(now, position, &*backend, is_awaited)
         {
-            return Ok(());
+            let is_due = self.checkpointer.take_restart_point(position);
+            return match is_due.then(|| backend.mark_restart_point()) {
+                Some(Err(error)) if !error.is_no_space() => Err(error.into()),
+                _ => Ok(()),
+            };
         }
         let started = Instant::now();
         match checkpoint(shared) {

@@ -292,6 +292,20 @@ impl Node {
         self.upkeep.turn(now).map(drop)
     }
 
+    pub(super) fn mark_restart_point(&self) -> Result<(), RaftError> {
+        match self
+            .handle
+            .shared
+            .current
+            .load()
+            .backend
+            .mark_restart_point()
+        {
+            Err(error) if !error.is_no_space() => Err(error.into()),
+            _ => Ok(()),
+        }
+    }
+
     pub(super) fn fetch(&mut self, now: Instant) -> Result<(), RaftError> {
         self.planned.fetch = false;
         self.log_reader.turn(now).map(drop)

@@ -170,7 +170,13 @@ impl World {
         let delay = self.random_delay(300_000);
         self.schedule.after(delay, Event::IdleTurn(id, life));
         let (now, mut done) = (self.now(), Ok(()));
-        self.with_node(id, |node| done = node.idle_turn(now));
+        let marks = self.rng.chance(50);
+        self.with_node(id, |node| {
+            done = node.idle_turn(now);
+            if marks && done.is_ok() {
+                done = node.mark_restart_point();
+            }
+        });
         self.publish_member(id);
         if let Err(error) = done {
             self.failed(id, &error);
