@@ -359,7 +359,11 @@ impl<'s> LogWalk<'s> {
         }
         self.prev_crc = header_crc;
         self.last_kind = 0;
-        let mut window = Window::new(segment);
+        // Sealed segments can be a gigabyte that is never read again.
+        let mut window = match next {
+            Some(_) => Window::direct(segment),
+            None => Window::new(segment),
+        };
         let mut sealed = false;
         while !sealed && self.lsn < segment.limit_lsn() {
             let (whole, group) = match window.group(self.lsn, Some(self.prev_crc))? {

@@ -10,11 +10,11 @@ use crate::disk::{AlignedBuf, BLOCK_BYTES, DiskError};
 
 type Result<T> = std::result::Result<T, DiskError>;
 
-/// Bytes read at a time. Opening a log reads the whole last segment, which is usually not in
-/// the page cache, and large reads are faster.
+/// Bytes read at a time. Opening a log reads all segments, which are usually not in the page
+/// cache, and large reads are faster.
 const WINDOW_BYTES: usize = 4 << 20;
-/// The same for direct reads, which run beside other work.
-const DIRECT_WINDOW_BYTES: usize = 256 << 10;
+/// The same for the scrub, which runs beside other work.
+const SCRUB_WINDOW_BYTES: usize = 256 << 10;
 
 /// A part of a segment in memory.
 pub(super) struct Window<'s> {
@@ -24,6 +24,8 @@ pub(super) struct Window<'s> {
     bytes: AlignedBuf,
     /// Whether to bypass the page cache.
     direct: bool,
+    /// Bytes to read at a time.
+    at_once: usize,
 }
 
 impl<'s> Window<'s> {
@@ -33,6 +35,7 @@ impl<'s> Window<'s> {
             start: 0,
             bytes: AlignedBuf::new(),
             direct: false,
+            at_once: WINDOW_BYTES,
         }
     }
 
@@ -44,18 +47,22 @@ impl<'s> Window<'s> {
         }
     }
 
+    /// Creates a window that reads from the device in small steps.
+    pub(super) fn for_scrub(segment: &'s Segment) -> Self {
+        Self {
+            at_once: SCRUB_WINDOW_BYTES,
+            ..Self::direct(segment)
+        }
+    }
+
     /// Returns `length` bytes from `offset` on, or fewer at the end of the file.
     fn at(&mut self, offset: u64, length: usize) -> Result<&[u8]> {
         let have_from = offset >= self.start;
         let end = self.start + self.bytes.len() as u64;
         let wanted_end = (offset + length as u64).min(self.segment.file_bytes);
         if !have_from || wanted_end > end {
-            let at_once = match self.direct {
-                true => DIRECT_WINDOW_BYTES,
-                false => WINDOW_BYTES,
-            };
             let left = self.segment.file_bytes.saturating_sub(offset) as usize;
-            let count = length.max(at_once.min(left.next_multiple_of(BLOCK_BYTES)));
+            let count = length.max(self.at_once.min(left.next_multiple_of(BLOCK_BYTES)));
             self.bytes.resize(count);
             let read = match self.direct {
                 true => self.segment.file.read_direct_at(&mut self.bytes, offset)?,

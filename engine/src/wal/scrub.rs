@@ -82,7 +82,7 @@ impl LogScrub {
                 header(segment)?.prev_crc
             }
         };
-        let mut window = Window::direct(segment);
+        let mut window = Window::for_scrub(segment);
         // Each step reads at least one group, whatever the budget. So a pass ends.
         loop {
             let group = window.group(self.lsn, Some(prev_crc));
