@@ -347,7 +347,7 @@ fn write(disk: &dyn Disk, data_dir: &Path, healing: &Healing) -> Result<(), Raft
 
 fn read(disk: &dyn Disk, path: &Path) -> Result<Healing, RaftError> {
     let text = whole_file::read(disk, path)?;
-    whole_file::check_format(path, &text, "varve healing ")?;
+    whole_file::check_format(path, &text, "varve healing ", 1)?;
     let field = |name: &str| {
         let mut lines = text.lines();
         lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))

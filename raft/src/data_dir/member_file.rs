@@ -4,7 +4,7 @@
 //!
 //! | line | present | meaning |
 //! |---|---|---|
-//! | `varve 1` | always | format version |
+//! | `varve 2` | always | format version of the directory |
 //! | `cluster <hex>` | always | cluster id |
 //! | `member <hex>` | always | member id |
 //! | `joined <hex>` | if it joined a running cluster | the encoded membership of that cluster |
@@ -18,6 +18,9 @@
 //!
 //! A restore writes `begun` without `engine`. Files of early versions have no `check` line. Each
 //! change replaces the whole file.
+//!
+//! Format 1 has the same lines. In format 2, log and store may say that history gives way. Earlier
+//! releases would take that for damage, so the first start raises the number.
 
 use std::path::{Path, PathBuf};
 
@@ -33,6 +36,8 @@ use crate::membership::identity;
 
 /// Name of the member file.
 pub const MEMBER_FILE: &str = "member";
+/// The format that this version writes.
+pub(crate) const FORMAT: u32 = 2;
 const JOINED: &str = "joined ";
 const FOUNDED: &str = "founded ";
 const HEALED: &str = "healed ";
@@ -45,6 +50,8 @@ const CHECK: &str = "check ";
 /// The content of the member file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Owner {
+    /// The format that the file had when it was read.
+    pub(crate) format: u32,
     pub(crate) identity: Identity,
     /// The membership of the cluster when it joined. The log starts with it, even if the first
     /// start crashed before it created the log.
@@ -66,6 +73,7 @@ pub(crate) struct Owner {
 impl Owner {
     pub(crate) fn new(identity: Identity) -> Self {
         Self {
+            format: FORMAT,
             identity,
             joined: None,
             founded: None,
@@ -86,7 +94,7 @@ impl Owner {
 /// Replaces the member file durably.
 pub(crate) fn write(disk: &dyn Disk, data_dir: &Path, owner: &Owner) -> Result<(), RaftError> {
     let mut text = format!(
-        "varve 1\ncluster {:016x}\nmember {:016x}\n",
+        "varve {FORMAT}\ncluster {:016x}\nmember {:016x}\n",
         owner.identity.cluster_id, owner.identity.member_id,
     );
     for (name, members) in [(JOINED, &owner.joined), (FOUNDED, &owner.founded)] {
@@ -128,13 +136,9 @@ pub(crate) fn read(disk: &dyn Disk, path: &Path) -> Result<Owner, RaftError> {
             path.display()
         )));
     }
-    whole_file::check_format(path, &text, "varve ")?;
-    match (
-        text.starts_with("varve 1\n"),
-        field("cluster "),
-        field("member "),
-    ) {
-        (true, Some(cluster_id), Some(member_id)) => {
+    let format = whole_file::check_format(path, &text, "varve ", FORMAT)?;
+    match (format, field("cluster "), field("member ")) {
+        (Some(format), Some(cluster_id), Some(member_id)) => {
             let members = |name: &str| {
                 let members = rest_of(name).map(|digits| {
                     decode_members(digits).ok_or_else(|| {
@@ -146,6 +150,7 @@ pub(crate) fn read(disk: &dyn Disk, path: &Path) -> Result<Owner, RaftError> {
                 members.transpose()
             };
             Ok(Owner {
+                format,
                 identity: Identity {
                     cluster_id,
                     member_id,
@@ -198,6 +203,7 @@ pub(crate) mod tests {
             ..Member::default()
         });
         Owner {
+            format: FORMAT,
             identity: Identity {
                 cluster_id: 5,
                 member_id: 7,
@@ -239,11 +245,11 @@ pub(crate) mod tests {
     fn a_member_file_of_another_version_is_no_damage() {
         let (disk, dir) = (SimDisk::new(), Path::new("/data"));
         disk.create_dir(dir).unwrap();
-        let text = "varve 2\nmember 7 of cluster 5\n";
+        let text = "varve 3\nmember 7 of cluster 5\n";
         let text = format!("{text}{CHECK}{:016x}\n", check_of(text));
         whole_file::replace(&disk, dir, MEMBER_FILE, &text).unwrap();
         let error = read(&disk, &dir.join(MEMBER_FILE)).unwrap_err();
         assert!(matches!(error, RaftError::Version(_)), "{error}");
-        assert!(error.to_string().contains("has format 2"), "{error}");
+        assert!(error.to_string().contains("has format 3"), "{error}");
     }
 }

@@ -87,7 +87,12 @@ pub(crate) fn open(config: &Config, wal_config: WalConfig) -> Result<Started, Ra
         owner::check_restored(config, identity, &replayed.marker.membership)?;
     }
     let log_dir = log_dir::recorded(config);
-    if !owner.has_begun || owner.engine != engine || owner.wal_dir != log_dir {
+    let is_older = owner.format < member_file::FORMAT;
+    if is_older {
+        let (from, to) = (owner.format, member_file::FORMAT);
+        tracing::info!("upgrading the data directory from format {from} to {to}");
+    }
+    if is_older || !owner.has_begun || owner.engine != engine || owner.wal_dir != log_dir {
         (owner.has_begun, owner.engine, owner.wal_dir) = (true, engine, log_dir);
         member_file::write(&**disk, &config.data_dir, &owner)?;
     }

@@ -39,15 +39,20 @@ pub(crate) fn read(disk: &dyn Disk, path: &Path) -> Result<String, RaftError> {
     Ok(String::from_utf8_lossy(&bytes[..read]).into_owned())
 }
 
-/// Fails if the first line of `text` says that the file has another format than 1. The line has the
-/// format after `name`.
-pub(crate) fn check_format(path: &Path, text: &str, name: &str) -> Result<(), RaftError> {
+/// Returns the format that the first line of `text` has after `name`. Fails if it is not between 1
+/// and `newest`.
+pub(crate) fn check_format(
+    path: &Path,
+    text: &str,
+    name: &str,
+    newest: u32,
+) -> Result<Option<u32>, RaftError> {
     let line = text.lines().next().unwrap_or_default();
-    match line.strip_prefix(name).map(str::parse::<u32>) {
-        Some(Ok(format)) if format != 1 => Err(RaftError::Version(format!(
-            "{} has format {format}, this version reads format 1",
+    match line.strip_prefix(name).and_then(|rest| rest.parse().ok()) {
+        Some(format) if !(1..=newest).contains(&format) => Err(RaftError::Version(format!(
+            "{} has format {format}, this version reads formats up to {newest}",
             path.display()
         ))),
-        _ => Ok(()),
+        format => Ok(format),
     }
 }

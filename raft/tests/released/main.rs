@@ -120,6 +120,8 @@ fn data_directories_and_snapshots_of_earlier_releases_open_whole() {
                 compare(&view);
                 node.shutdown().unwrap();
             }
+            let member = std::fs::read_to_string(path(name).join("member")).unwrap();
+            assert!(member.starts_with("varve 2\n"), "{member}");
         }
         let mut file = Vec::new();
         release.file("snapshot").read_to_end(&mut file).unwrap();
