@@ -121,6 +121,24 @@ mod tests {
     use crate::disk::SimDisk;
 
     #[test]
+    fn a_restart_point_is_due_after_an_eighth_of_the_log() {
+        let policy = CheckpointPolicy {
+            log_bytes: 800,
+            entries: u64::MAX,
+            interval: Duration::MAX,
+        };
+        let (now, at) = (Instant::now(), |log_end| Position {
+            applied: 1,
+            log_end,
+        });
+        let mut schedule = Checkpointer::new(policy, now, at(0));
+        let due = [99, 100, 199, 200].map(|end| schedule.take_restart_point(at(end)));
+        assert_eq!(due, [false, true, false, true]);
+        schedule.made(now, now, at(250));
+        assert!(!schedule.take_restart_point(at(349)));
+    }
+
+    #[test]
     fn the_log_grows_until_it_is_as_long_as_the_pages_to_rewrite() {
         let options = Options { map_bytes: 1 << 26 };
         let store = Btree::open(&SimDisk::new(), Path::new("/store"), options).unwrap();
