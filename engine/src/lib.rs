@@ -1,8 +1,48 @@
 //! Varve's storage engine: a revisioned key-value store on a write-ahead log.
 //!
-//! To use it in a program of your own, start with [`Db`]. It keeps every revision of every
-//! key until you compact them. [`Kv`] is a plain ordered map without revisions.
-//! `examples/embedded.rs` shows the whole API.
+//! To use it in a program of your own, start with [`Kv`], an ordered map of byte strings:
+//!
+//! ```
+//! use varve_engine::db::{Kv, Options};
+//!
+//! fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let dir = tempfile::tempdir()?;
+//!     let kv = Kv::open(dir.path().join("store"), Options::default())?;
+//!
+//!     let mut transaction = kv.begin_write()?;
+//!     let mut born = transaction.open_table("born")?;
+//!     born.put(b"ada", b"1815")?;
+//!     born.put(b"grace", b"1906")?;
+//!     assert_eq!(born.get(b"ada")?.unwrap(), b"1815");
+//!     transaction.commit()?; // durable from here on
+//!
+//!     for entry in kv.snapshot()?.open_table("born")?.iter() {
+//!         let (name, year) = entry?;
+//!         println!("{}: {}", name.escape_ascii(), year.escape_ascii());
+//!     }
+//!     kv.backup(dir.path().join("backup"))?;
+//!     Ok(kv.close()?)
+//! }
+//! ```
+//!
+//! [`Db`] keeps every revision of every key until you compact them, as a node does. [`db`] has an
+//! example of it.
+//!
+//! # Limits
+//!
+//! | | [`Kv`] | [`Db`] |
+//! |---|---|---|
+//! | key | 1 to 1,920 bytes, the name of its table included | 1 to 1,920 bytes |
+//! | value | 1 GiB | 4 MiB, less its key and some bytes |
+//! | [`WriteBatch`](db::WriteBatch) | 4 MiB, for the unnamed table | 4 MiB |
+//! | transaction | any size, one at a time; above 4 MiB its commit is a checkpoint | one request with comparisons and two branches ([`Db::txn`]) |
+//! | named tables | any number | none: use prefixes |
+//!
+//! Neither has typed keys, other orders than that of bytes, several values for a key, savepoints,
+//! nested transactions, commits without a sync, or encryption. Only one process can open a store,
+//! also for reading. The crate runs on Linux only.
+//!
+//! # Layers
 //!
 //! Each layer uses only those below it:
 //!

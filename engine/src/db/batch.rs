@@ -2,6 +2,9 @@
 //!
 //! A record of kind [`KIND_BATCH`] is `[u8 format = 1]`, followed by commands as
 //! [`push_command`] writes them. Clients of a node send the same bytes.
+//!
+//! A transaction that changes named tables has `[u8 format = 2][u32 length]`, that many bytes of
+//! commands for the unnamed table, and then the commands for the named ones.
 
 use varve_types::{
     ApiError, Command, Commands, DecodeError, DeleteRangeRequest, KeyRange, MAX_KEY_BYTES,
@@ -10,6 +13,8 @@ use varve_types::{
 
 use super::batch_store::Logged;
 use super::error::{DbError, Result};
+use super::table::{NAMED, UNNAMED};
+use crate::backend::TreeId;
 use crate::wal::{Group, MAX_PAYLOAD_BYTES};
 
 /// The kind of a batch's record.
@@ -17,6 +22,8 @@ pub(super) const KIND_BATCH: u8 = 1;
 
 /// The version of the record.
 const FORMAT: u8 = 1;
+/// The version of a record with named tables.
+const FORMAT_TABLES: u8 = 2;
 
 /// The most bytes of commands in a batch.
 const MAX_BYTES: usize = MAX_PAYLOAD_BYTES - 1;
@@ -31,6 +38,8 @@ const PUT_BYTES: usize = 5 + 9 + 4 + 4;
 #[derive(Debug, Default, Clone)]
 pub struct WriteBatch {
     bytes: Vec<u8>,
+    /// The commands for named tables. Only a transaction has any.
+    tables: Vec<u8>,
     count: usize,
     body: Vec<u8>,
 }
@@ -76,13 +85,23 @@ impl WriteBatch {
 
     /// Adds a valid command. Fails if the batch would become too long.
     pub(super) fn push(&mut self, command: &Command<'_>) -> Result<()> {
+        self.push_for(UNNAMED, command)
+    }
+
+    /// Adds a command like [`WriteBatch::push`], but for either tree of a [`super::Kv`].
+    pub(super) fn push_for(&mut self, tree: TreeId, command: &Command<'_>) -> Result<()> {
         self.body.clear();
         command.encode_body(&mut self.body);
-        let before = self.bytes.len();
-        push_command(&mut self.bytes, command.opcode(), &self.body);
-        let bytes = self.bytes.len();
+        let before = (self.bytes.len(), self.tables.len());
+        let commands = match tree {
+            NAMED => &mut self.tables,
+            _ => &mut self.bytes,
+        };
+        push_command(commands, command.opcode(), &self.body);
+        let bytes = self.bytes();
         if bytes > MAX_BYTES {
-            self.bytes.truncate(before);
+            self.bytes.truncate(before.0);
+            self.tables.truncate(before.1);
             return Err(DbError::BatchTooLarge {
                 bytes,
                 limit: MAX_BYTES,
@@ -104,18 +123,27 @@ impl WriteBatch {
 
     /// Returns the number of bytes that the changes take in the log.
     pub fn bytes(&self) -> usize {
-        self.bytes.len()
+        match self.tables.len() {
+            0 => self.bytes.len(),
+            tables => size_of::<u32>() + self.bytes.len() + tables,
+        }
     }
 
     /// Removes all changes. The memory is kept for the next ones.
     pub fn clear(&mut self) {
         self.bytes.clear();
+        self.tables.clear();
         self.count = 0;
     }
 
     /// Adds the record to `group`.
     pub(super) fn log(&self, group: &mut Group) -> Result<()> {
-        group.push(KIND_BATCH, &[&[FORMAT], &self.bytes])?;
+        let length = (self.bytes.len() as u32).to_le_bytes();
+        let parts: &[&[u8]] = match self.tables.is_empty() {
+            true => &[&[FORMAT], &self.bytes],
+            false => &[&[FORMAT_TABLES], &length, &self.bytes, &self.tables],
+        };
+        group.push(KIND_BATCH, parts)?;
         Ok(())
     }
 }
@@ -160,33 +188,42 @@ pub(super) fn check_key(key: &[u8]) -> Result<()> {
     Ok(())
 }
 
-/// Returns the commands in a batch's record, or `None` if the record has another format.
-fn commands(payload: &[u8]) -> Option<Commands<'_>> {
-    match payload.split_first() {
-        Some((&FORMAT, commands)) => Some(Commands::new(commands)),
-        _ => None,
-    }
+/// Returns the commands for each tree in a batch's record, or `None` if it has another format.
+fn commands(payload: &[u8]) -> Option<[(TreeId, Commands<'_>); 2]> {
+    let (unnamed, named) = match payload.split_first()? {
+        (&FORMAT, commands) => (commands, &[][..]),
+        (&FORMAT_TABLES, rest) => {
+            let (length, commands) = rest.split_first_chunk()?;
+            commands.split_at_checked(u32::from_le_bytes(*length) as usize)?
+        }
+        _ => return None,
+    };
+    Some([
+        (UNNAMED, Commands::new(unnamed)),
+        (NAMED, Commands::new(named)),
+    ])
 }
 
 /// Returns opcode and body of each command in `batches`, for a [`Lookahead`].
 ///
 /// [`Lookahead`]: crate::backend::Lookahead
 pub(super) fn raw_commands<'a>(batches: &'a [Logged<'a>]) -> impl Iterator<Item = (u8, &'a [u8])> {
-    let batches = batches.iter();
-    batches.flat_map(|batch| commands(batch.payload).into_iter().flat_map(Commands::raw))
+    let records = batches.iter().filter_map(|batch| commands(batch.payload));
+    records.flatten().flat_map(|(_, commands)| commands.raw())
 }
 
-/// Calls `apply` with each command of `batch`. Fails with [`DbError::Record`] if the record is
+/// Calls `apply` with each command of `batch` and its tree. Fails with [`DbError::Record`] if the record is
 /// malformed, and with the error of `apply`.
 pub(super) fn decode<'a>(
     batch: &Logged<'a>,
-    mut apply: impl FnMut(Command<'a>) -> Result<()>,
+    mut apply: impl FnMut(TreeId, Command<'a>) -> Result<()>,
 ) -> Result<()> {
     let malformed = |error: DecodeError| batch.invalid(error.to_string());
-    let commands = commands(batch.payload);
-    let mut commands = commands.ok_or_else(|| batch.invalid("not a batch of this format"))?;
-    while let Some((opcode, body)) = commands.next_command().map_err(malformed)? {
-        apply(Command::decode_body(opcode, body).map_err(malformed)?)?;
+    let trees = commands(batch.payload);
+    for (tree, mut commands) in trees.ok_or_else(|| batch.invalid("not a batch of this format"))? {
+        while let Some((opcode, body)) = commands.next_command().map_err(malformed)? {
+            apply(tree, Command::decode_body(opcode, body).map_err(malformed)?)?;
+        }
     }
     Ok(())
 }
@@ -215,6 +252,52 @@ mod tests {
                 0, 1, 0, 0, 0, b'k', 0, 0, 0, 0, // flags, key, no range end
             ]
         );
+    }
+
+    #[test]
+    fn record_with_tables_is_golden() {
+        let mut batch = WriteBatch::new();
+        let in_table = DeleteRangeRequest {
+            key: b"\x01tk",
+            ..DeleteRangeRequest::default()
+        };
+        batch
+            .push_for(NAMED, &Command::DeleteRange(in_table))
+            .unwrap();
+        batch.delete(b"k").unwrap();
+        let mut group = Group::new();
+        batch.log(&mut group).unwrap();
+        let (_, kind, payload) = group.iter().next().unwrap();
+        assert_eq!((kind, batch.bytes()), (1, payload.len() - 1));
+        assert_eq!(
+            payload,
+            [
+                2, 15, 0, 0, 0, // format, bytes for the unnamed table
+                11, 0, 0, 0, 3, // length, delete
+                0, 1, 0, 0, 0, b'k', 0, 0, 0, 0, // flags, key, no range end
+                13, 0, 0, 0, 3, // length, delete
+                0, 3, 0, 0, 0, 1, b't', b'k', 0, 0, 0,
+                0, // flags, table and key, no range end
+            ]
+        );
+        // A record that is cut or changed anywhere is decoded or refused, without a panic.
+        let mut seed = 1;
+        for _ in 0..10_000 {
+            let mut below = |limit: usize| crate::random::next(&mut seed) as usize % limit;
+            let mut payload = payload[..=below(payload.len())].to_vec();
+            let position = below(payload.len());
+            payload[position] = below(256) as u8;
+            let batch = Logged {
+                lsn: 7,
+                payload: &payload,
+                wants_replies: false,
+            };
+            let decoded = decode(&batch, |_, _| Ok(()));
+            assert!(matches!(
+                decoded,
+                Ok(()) | Err(DbError::Record { lsn: 7, .. })
+            ));
+        }
     }
 
     #[test]
@@ -272,9 +355,16 @@ mod tests {
                 payload,
                 wants_replies: false,
             };
-            decode(&batch, |_| Ok(()))
+            decode(&batch, |_, _| Ok(()))
         };
-        for payload in [&[][..], &[2], &[1, 9], &[1, 1, 0, 0, 0, 200]] {
+        for payload in [
+            &[][..],
+            &[2],
+            &[3],
+            &[1, 9],
+            &[1, 1, 0, 0, 0, 200],
+            &[2, 1, 0, 0, 0],
+        ] {
             let error = decode(payload).unwrap_err();
             assert!(matches!(error, DbError::Record { lsn: 7, .. }), "{error}");
         }

@@ -4,8 +4,9 @@ use std::io;
 use std::path::PathBuf;
 
 use thiserror::Error;
-use varve_types::ApiError;
+use varve_types::{ApiError, MAX_KEY_BYTES};
 
+use super::table::MAX_NAME_BYTES;
 use crate::backend::BackendError;
 use crate::disk::DiskError;
 use crate::mvcc::MvccError;
@@ -19,7 +20,7 @@ pub type Result<T> = std::result::Result<T, DbError>;
 #[non_exhaustive]
 pub enum DbError {
     /// The request is invalid, or the store's state does not allow it. Nothing changed.
-    #[error(transparent)]
+    #[error("{}", refusal(*.0))]
     Api(ApiError),
     /// The log failed.
     #[error(transparent)]
@@ -33,7 +34,7 @@ pub enum DbError {
     /// The disk failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// The directory could not be locked, or a thread could not be started.
+    /// The directory could not be locked or copied, or a thread could not be started.
     #[error("cannot {action} {}: {source}", path.display())]
     Io {
         /// The operation that failed.
@@ -84,6 +85,26 @@ pub enum DbError {
     /// An earlier error stopped the store, or it was closed.
     #[error("store is read-only after an error: {0}; fix the cause and reopen it")]
     Stopped(String),
+    /// The name of a table is too long.
+    #[error("table name of {bytes} bytes is over the limit of {MAX_NAME_BYTES}")]
+    NameTooLong {
+        /// The length of the name.
+        bytes: usize,
+    },
+}
+
+/// Returns the text of `error` for a program that has no server.
+fn refusal(error: ApiError) -> String {
+    match error {
+        ApiError::KeyNotProvided => "key is empty; a key needs at least one byte".to_owned(),
+        ApiError::RequestTooLarge => format!(
+            "key is over the limit of {MAX_KEY_BYTES} bytes, or a range is too large to sort"
+        ),
+        error => error
+            .to_string()
+            .replace("etcdserver: ", "")
+            .replace("mvcc: ", ""),
+    }
 }
 
 impl From<ApiError> for DbError {

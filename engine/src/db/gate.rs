@@ -111,6 +111,13 @@ impl<T> Gate<T> {
         Ok(pending)
     }
 
+    /// Waits until no batch is in flight. Fails if the store has stopped.
+    pub(super) fn drain(&self) -> Result<()> {
+        let is_busy = |flow: &mut Flow<T>| flow.in_flight_bytes > 0 && flow.stopped.is_none();
+        drop(self.room.wait_while(self.lock(), is_busy));
+        self.stopped().map(DbError::Stopped).map_or(Ok(()), Err)
+    }
+
     fn has_room(&self, flow: &Flow<T>, bytes: usize) -> Result<bool> {
         if let Some(why) = &flow.stopped {
             return Err(DbError::Stopped(why.clone()));

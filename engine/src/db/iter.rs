@@ -11,9 +11,9 @@ use crate::backend::Direction;
 use crate::mvcc::View;
 
 /// The most keys that are read ahead.
-const CHUNK_KEYS: usize = 256;
+pub(super) const CHUNK_KEYS: usize = 256;
 /// The bytes of keys and values after which no more are read ahead.
-const CHUNK_BYTES: usize = 64 << 10;
+pub(super) const CHUNK_BYTES: usize = 64 << 10;
 
 /// The keys of a range at one revision, in order.
 ///
@@ -89,7 +89,7 @@ impl Iter {
 }
 
 /// Returns the next possible key after `key`.
-fn successor(key: &[u8]) -> Vec<u8> {
+pub(super) fn successor(key: &[u8]) -> Vec<u8> {
     let mut next = Vec::with_capacity(key.len() + 1);
     next.extend_from_slice(key);
     next.push(0);

@@ -2,56 +2,87 @@
 
 use std::borrow::Cow;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Instant;
 
+use arc_swap::ArcSwapOption;
 use varve_types::{Command, KeyRange};
 
-use super::batch::{WriteBatch, decode, raw_commands};
+use super::backup;
+use super::batch::{WriteBatch, check_value, decode, raw_commands};
 use super::batch_store::{BatchStore, Logged, applied};
 use super::error::Result;
 use super::load;
 use super::open_store::{self, OpenStore};
 use super::options::Options;
 use super::pending::Pending;
+use super::table::{self, OwnedEntry, Prefix, UNNAMED};
+use super::transaction::Transaction;
 use crate::backend::{
-    Backend, CheckReport, Direction, Lookahead, Snapshot, Stats, Sums, TreeId, Upkeep, Visitor,
+    Backend, CheckReport, Direction, Lookahead, Snapshot, Stats, Sums, Upkeep, Visitor,
 };
 use crate::disk::Disk;
 use crate::wal::{Identity, WalStats};
 
 /// Marks the log, so that neither a [`super::Db`] nor a node opens it.
-const IDENTITY: Identity = Identity {
+pub(super) const IDENTITY: Identity = Identity {
     cluster_id: u64::from_le_bytes(*b"varve-kv"),
     member_id: 1,
 };
 
-/// The tree with all entries.
-const TREE: TreeId = TreeId(0);
-
 /// An embedded, ordered map of byte strings in one directory, like LMDB or redb.
 ///
 /// It works as a [`super::Db`] without revisions: a write replaces the old value for good.
+///
+/// Its own methods use the unnamed table. [`Kv::begin_write`] and [`Kv::snapshot`] lead to the
+/// named ones.
 pub struct Kv {
-    store: OpenStore<()>,
+    /// The state that readers get while a large transaction is published but not yet durable.
+    pub(super) before_commit: ArcSwapOption<Arc<dyn Snapshot>>,
+    pub(super) store: OpenStore<()>,
+    /// Held exclusively by a transaction, and shared by all other writers.
+    pub(super) turn: RwLock<()>,
+    options: Options,
 }
 
 impl Kv {
     /// Opens the map in `dir`, or creates one. Fails as [`super::Db::open`].
     pub fn open(dir: impl AsRef<Path>, options: Options) -> Result<Self> {
         let store = open_store::open(dir.as_ref(), &options, IDENTITY, Map::new)?;
-        Ok(Self { store })
+        Ok(Self::new(store, options))
     }
 
     /// Opens a map like [`Kv::open`], but on the given disk and without a lock on the
     /// directory. Meant for tests on the simulated disk.
     pub fn open_on(disk: &Arc<dyn Disk>, dir: impl AsRef<Path>, options: Options) -> Result<Self> {
         let store = open_store::open_on(disk, dir.as_ref(), &options, IDENTITY, Map::new)?;
-        Ok(Self { store })
+        Ok(Self::new(store, options))
     }
 
-    /// Sets `key` to `value`.
+    fn new(store: OpenStore<()>, options: Options) -> Self {
+        Self {
+            before_commit: ArcSwapOption::empty(),
+            store,
+            turn: RwLock::new(()),
+            options,
+        }
+    }
+
+    /// Begins a transaction, which reads its own writes and commits them together.
+    ///
+    /// It waits for all earlier writes, and all later ones wait for its end. So a thread that
+    /// holds a transaction must write only through it. Readers never wait.
+    pub fn begin_write(&self) -> Result<Transaction<'_>> {
+        Transaction::begin(self)
+    }
+
+    /// Sets `key` to `value`. A value of 4 MiB or more is written by a transaction of its own.
     pub fn put(&self, key: &[u8], value: &[u8]) -> Result<()> {
+        if check_value(key, value).is_err() {
+            let mut transaction = self.begin_write()?;
+            transaction.open_table("")?.put(key, value)?;
+            return transaction.commit();
+        }
         let mut batch = WriteBatch::new();
         batch.put(key, value)?;
         self.write(&batch)
@@ -78,6 +109,7 @@ impl Kv {
 
     /// Queues a batch without waiting for the disk, as [`super::Db::submit`].
     pub fn submit(&self, batch: &WriteBatch) -> Result<Pending<()>> {
+        let _turn = self.turn.read().unwrap_or_else(PoisonError::into_inner);
         self.store.gate().submit(batch, false)
     }
 
@@ -99,7 +131,8 @@ impl Kv {
         K: AsRef<[u8]>,
         V: AsRef<[u8]>,
     {
-        load::load(self.store.gate(), TREE, entries)
+        let _turn = self.turn.read().unwrap_or_else(PoisonError::into_inner);
+        load::load(self.store.gate(), UNNAMED, entries)
     }
 
     /// Returns the value of `key`.
@@ -109,7 +142,33 @@ impl Kv {
 
     /// Returns the newest state. Later writes do not change it.
     pub fn snapshot(&self) -> Result<KvSnapshot> {
-        Ok(KvSnapshot(self.store.gate().backend().snapshot()?))
+        // In this order, because a commit sets `before_commit` before it publishes.
+        let newest = self.store.gate().backend().snapshot()?;
+        let before_commit = self.before_commit.load();
+        Ok(KvSnapshot {
+            state: before_commit.as_deref().map_or(newest, Arc::clone),
+            prefix: Prefix::default(),
+        })
+    }
+
+    /// Returns all keys and values of the newest state, as [`KvSnapshot::iter`].
+    pub fn iter(&self) -> Result<impl DoubleEndedIterator<Item = Result<OwnedEntry>> + use<>> {
+        self.range(KeyRange::From(b""))
+    }
+
+    /// Returns the keys and values of `range` in the newest state, as [`KvSnapshot::range`].
+    pub fn range(
+        &self,
+        range: KeyRange<'_>,
+    ) -> Result<impl DoubleEndedIterator<Item = Result<OwnedEntry>> + use<>> {
+        Ok(self.snapshot()?.range(range))
+    }
+
+    /// Copies the newest state of all tables into the new directory `to`, as
+    /// [`super::Db::backup`].
+    pub fn backup(&self, to: impl AsRef<Path>) -> Result<()> {
+        let state = self.snapshot()?.state;
+        backup::write(&*state, to.as_ref(), &self.options, IDENTITY)
     }
 
     /// Makes a checkpoint, as [`super::Db::checkpoint`].
@@ -148,13 +207,43 @@ impl Kv {
     }
 }
 
-/// A state of a [`Kv`]. Later writes do not change it.
-pub struct KvSnapshot(Arc<dyn Snapshot>);
+/// A table in a state of a [`Kv`]. Later writes do not change it.
+pub struct KvSnapshot {
+    state: Arc<dyn Snapshot>,
+    prefix: Prefix,
+}
 
 impl KvSnapshot {
+    /// Returns the table `name` in the same state, as [`Transaction::open_table`].
+    pub fn open_table(&self, name: &str) -> Result<Self> {
+        Ok(Self {
+            state: Arc::clone(&self.state),
+            prefix: Prefix::of(name)?,
+        })
+    }
+
+    /// Returns the sorted names of all named tables. A table exists as long as it has keys.
+    pub fn list_tables(&self) -> Result<Vec<String>> {
+        table::names(&*self.state)
+    }
+
+    /// Returns all keys and values in order, as [`KvSnapshot::range`].
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = Result<OwnedEntry>> + use<> {
+        self.range(KeyRange::From(b""))
+    }
+
+    /// Returns the keys and values of `range` in order. The iterator copies them, up to 256 at a
+    /// time; [`KvSnapshot::scan`] does not.
+    pub fn range(
+        &self,
+        range: KeyRange<'_>,
+    ) -> impl DoubleEndedIterator<Item = Result<OwnedEntry>> + use<> {
+        self.prefix.span(range).entries(Arc::clone(&self.state))
+    }
+
     /// Returns the value of `key`. It borrows from the store if the engine can do that.
     pub fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>> {
-        Ok(self.0.get(TREE, key)?)
+        Ok(self.state.get(self.prefix.tree(), &self.prefix.key(key))?)
     }
 
     /// Calls `visit` with the entries of `range` in order, until it returns `Break`.
@@ -164,23 +253,20 @@ impl KvSnapshot {
         direction: Direction,
         visit: &mut Visitor<'_>,
     ) -> Result<()> {
-        if range.is_empty() {
-            return Ok(());
-        }
-        Ok(self.0.scan(TREE, range.bounds(), direction, visit)?)
+        self.prefix.span(range).scan(&*self.state, direction, visit)
     }
 
     /// Returns the number of entries in `range`, and their bytes. The B+tree needs O(log n) for
     /// it.
     pub fn sums(&self, range: KeyRange<'_>) -> Result<Sums> {
-        if range.is_empty() {
-            return Ok(Sums::default());
-        }
-        Ok(self.0.sums(TREE, range.bounds())?)
+        let span = self.prefix.span(range);
+        let mut sums = self.state.sums(span.tree, span.range().bounds())?;
+        sums.bytes -= sums.entries * span.prefix_bytes as u64;
+        Ok(sums)
     }
 }
 
-/// A tree of a storage engine that batches are applied to.
+/// The trees of a storage engine that batches are applied to.
 struct Map {
     backend: Arc<dyn Backend>,
     upkeep: Upkeep,
@@ -207,14 +293,14 @@ impl BatchStore for Map {
         let mut changes = self.backend.begin()?;
         let mut ahead = Lookahead::new(raw_commands(batches));
         for batch in batches {
-            decode(batch, |command| {
-                ahead.step(&mut *changes, TREE, false);
+            decode(batch, |tree, command| {
+                ahead.step(&mut *changes, tree, false);
                 match command {
-                    Command::Put(put) => changes.put(TREE, put.key, put.value)?,
+                    Command::Put(put) => changes.put(tree, put.key, put.value)?,
                     Command::DeleteRange(delete) => match delete.range() {
-                        KeyRange::One(key) => drop(changes.delete(TREE, key)?),
+                        KeyRange::One(key) => drop(changes.delete(tree, key)?),
                         range if range.is_empty() => {}
-                        range => drop(changes.delete_range(TREE, range.bounds())?),
+                        range => drop(changes.delete_range(tree, range.bounds())?),
                     },
                     _ => return Err(batch.invalid("a command that needs revisions")),
                 }

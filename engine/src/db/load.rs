@@ -12,9 +12,9 @@ use super::gate::Gate;
 use crate::backend::{Backend, TreeId, memory};
 
 /// The most bytes of entries that are published together.
-const PART_BYTES: usize = 4 << 20;
+pub(super) const PART_BYTES: usize = 4 << 20;
 /// The bytes of entries between two checkpoints. This bounds the memory for changed pages.
-const CHECKPOINT_BYTES: usize = 64 << 20;
+pub(super) const CHECKPOINT_BYTES: usize = 64 << 20;
 
 /// Puts `entries` with ascending keys into `tree`, as
 /// [`Kv::load_sorted`](super::Kv::load_sorted).
@@ -59,7 +59,7 @@ where
 
 /// Entries that are published together.
 #[derive(Debug, Default)]
-struct Part {
+pub(super) struct Part {
     /// All keys and values, concatenated.
     bytes: Vec<u8>,
     /// The ends of each key and its value in `bytes`.
@@ -67,14 +67,18 @@ struct Part {
 }
 
 impl Part {
-    fn push(&mut self, key: &[u8], value: &[u8]) {
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
+    pub(super) fn push(&mut self, key: &[u8], value: &[u8]) {
         self.bytes.extend_from_slice(key);
         let key_end = self.bytes.len();
         self.bytes.extend_from_slice(value);
         self.ends.push((key_end, self.bytes.len()));
     }
 
-    fn entries(&self) -> Vec<(&[u8], &[u8])> {
+    pub(super) fn entries(&self) -> Vec<(&[u8], &[u8])> {
         let mut start = 0;
         let entry = |&(key_end, end): &(usize, usize)| {
             let entry = (&self.bytes[start..key_end], &self.bytes[key_end..end]);

@@ -1,7 +1,8 @@
 //! Embedded databases: the storage engine for one process, without Raft.
 //!
 //! - [`Db`] is a key-value store with revisions, like a node's.
-//! - [`Kv`] is an ordered map without revisions.
+//! - [`Kv`] is an ordered map without revisions. It has named tables, and a [`Transaction`]
+//!   that reads its own writes.
 //! - A [`WriteBatch`] holds changes that become durable and visible together.
 //! - [`Options`] choose the storage engine and the limits.
 //!
@@ -88,6 +89,7 @@
 //!    continue. The next open recovers every acknowledged write.
 
 mod applier;
+mod backup;
 mod batch;
 mod batch_store;
 mod error;
@@ -100,6 +102,8 @@ mod options;
 mod pending;
 mod recovery;
 mod revisioned;
+mod table;
+mod transaction;
 mod upkeep;
 
 pub use batch::WriteBatch;
@@ -109,3 +113,4 @@ pub use kv::{Kv, KvSnapshot};
 pub use options::Options;
 pub use pending::Pending;
 pub use revisioned::{Db, Written};
+pub use transaction::{Table, Transaction};

@@ -18,9 +18,10 @@ use super::batch::KIND_BATCH;
 use super::batch_store::{BatchStore, Logged};
 use super::error::{DbError, Result};
 use super::options::Options;
+use super::{kv, revisioned};
 use crate::backend::{self, Backend};
 use crate::disk::Disk;
-use crate::wal::{Identity, Lsn, Wal};
+use crate::wal::{Case, Identity, Lsn, Wal, WalError, inspect};
 
 /// The opened log and store of a directory.
 pub(super) struct Opened<S> {
@@ -43,6 +44,7 @@ pub(super) fn open<S: BatchStore>(
     };
     make_dir(&**disk, dir)?;
     make_dir(&**disk, &wal_dir)?;
+    check_kind(&**disk, &wal_dir, identity)?;
     let is_whole = Wal::holds_its_start(&**disk, &wal_dir)?;
     let backend = backend::open(&options.engine, &**disk, dir, &options.backend)?;
     let applied = backend.snapshot()?.applied().index;
@@ -80,6 +82,25 @@ pub(super) fn open<S: BatchStore>(
         recovered.truncated_bytes
     );
     Ok(Opened { store, wal })
+}
+
+/// Fails if the log belongs to another kind of store.
+fn check_kind(disk: &dyn Disk, wal_dir: &Path, identity: Identity) -> Result<()> {
+    let message = match inspect::identity(disk, wal_dir)? {
+        None => return Ok(()),
+        Some(found) if found == identity => return Ok(()),
+        Some(kv::IDENTITY) => "this store is a `Kv`; open it with `Kv::open`",
+        Some(revisioned::IDENTITY) => "this store is a `Db`; open it with `Db::open`",
+        Some(_) => {
+            "this is the data of a Varve node; start `varve` on it, or use another directory"
+        }
+    };
+    Err(DbError::Wal(WalError::Unrecoverable {
+        case: Case::ForeignCluster,
+        path: wal_dir.to_owned(),
+        message: message.to_owned(),
+        lsn: None,
+    }))
 }
 
 /// Creates `dir` durably, if it does not exist.

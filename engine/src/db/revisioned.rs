@@ -9,6 +9,7 @@ use varve_types::{
     KeyValueRef, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
 };
 
+use super::backup;
 use super::batch::{WriteBatch, decode, ends, raw_commands};
 use super::batch_store::{BatchStore, Logged, applied};
 use super::error::{DbError, Result};
@@ -16,16 +17,17 @@ use super::iter::Iter;
 use super::open_store::{self, OpenStore};
 use super::options::Options;
 use super::pending::Pending;
+use super::table::NAMED;
 use crate::backend::{Backend, Damage, Direction, Lookahead, ScrubStats, Stats, Upkeep};
 use crate::disk::Disk;
 use crate::mvcc::{
-    BatchOptions, CommandResponse, Limits, MvccReport, Reader, Reply, Store, View, validate,
+    BatchOptions, CommandResponse, MvccReport, Reader, Reply, Store, View, validate,
     validate_range, validate_read_txn,
 };
 use crate::wal::{Identity, WalStats};
 
 /// Marks the log, so that neither a [`super::Kv`] nor a node opens it.
-const IDENTITY: Identity = Identity {
+pub(super) const IDENTITY: Identity = Identity {
     cluster_id: u64::from_le_bytes(*b"varve-db"),
     member_id: 1,
 };
@@ -51,7 +53,7 @@ pub struct Written {
 pub struct Db {
     store: OpenStore<Written>,
     reader: Reader,
-    limits: Limits,
+    options: Options,
 }
 
 impl Db {
@@ -64,7 +66,7 @@ impl Db {
         let mut reader = None;
         let make = |backend| Revisioned::new(backend, &mut reader);
         let store = open_store::open(dir.as_ref(), &options, IDENTITY, make)?;
-        Self::new(store, reader, &options)
+        Self::new(store, reader, options)
     }
 
     /// Opens a store like [`Db::open`], but on the given disk and without a lock on the
@@ -73,15 +75,15 @@ impl Db {
         let mut reader = None;
         let make = |backend| Revisioned::new(backend, &mut reader);
         let store = open_store::open_on(disk, dir.as_ref(), &options, IDENTITY, make)?;
-        Self::new(store, reader, &options)
+        Self::new(store, reader, options)
     }
 
-    fn new(store: OpenStore<Written>, reader: Option<Reader>, options: &Options) -> Result<Self> {
+    fn new(store: OpenStore<Written>, reader: Option<Reader>, options: Options) -> Result<Self> {
         let reader = reader.ok_or_else(|| DbError::Stopped("it was never made".to_owned()))?;
         Ok(Self {
             store,
             reader,
-            limits: options.limits,
+            options,
         })
     }
 
@@ -115,7 +117,7 @@ impl Db {
     /// revision. A transaction that only reads does not use the log.
     pub fn txn(&self, request: &TxnRequest<'_>) -> Result<TxnResponse> {
         if request.is_read_only() {
-            validate_read_txn(request, &self.limits)?;
+            validate_read_txn(request, &self.options.limits)?;
             return Ok(self.view().read_txn(request)?);
         }
         match self.apply(&Command::Txn(request.clone()))?.1 {
@@ -135,7 +137,7 @@ impl Db {
 
     /// Runs any command. Returns the revision after it, and its response.
     pub fn apply(&self, command: &Command<'_>) -> Result<(i64, CommandResponse)> {
-        validate(command, &self.limits)?;
+        validate(command, &self.options.limits)?;
         let mut batch = WriteBatch::new();
         batch.push(command)?;
         let written = self.store.gate().submit(&batch, true)?.wait()?;
@@ -198,6 +200,17 @@ impl Db {
     /// are durable without it.
     pub fn checkpoint(&self) -> Result<()> {
         self.store.gate().checkpoint().map(drop)
+    }
+
+    /// Copies the newest state with its history into the new directory `to`, while reads and
+    /// writes continue. The copy opens like any store of the same engine.
+    ///
+    /// It is written as `to` with the ending `.partial`, and renamed when it is durable. Remove
+    /// that directory if a crash leaves it behind. Fails if either exists, and for the engine
+    /// `memory`.
+    pub fn backup(&self, to: impl AsRef<Path>) -> Result<()> {
+        let state = self.store.gate().backend().snapshot()?;
+        backup::write(&*state, to.as_ref(), &self.options, IDENTITY)
     }
 
     /// Returns all free space to the file system, and waits until that is done. Reads and
@@ -285,10 +298,10 @@ impl BatchStore for Revisioned {
         let mut ahead = Lookahead::new(raw_commands(batches));
         for batch in batches {
             let mut replies = Vec::new();
-            decode(batch, |command| {
+            decode(batch, |tree, command| {
                 txn.look_ahead(&mut ahead);
-                if let Command::MemberAttributes(_) = command {
-                    return Err(batch.invalid("a command of a cluster member"));
+                if tree == NAMED || matches!(command, Command::MemberAttributes(_)) {
+                    return Err(batch.invalid("a command of a table or of a cluster member"));
                 }
                 match batch.wants_replies {
                     true => replies.push(txn.apply(&command)?),

@@ -10,6 +10,7 @@ use varve_engine::disk::{Disk, SimDisk};
 use varve_engine::wal::WalConfig;
 use varve_engine::{backend, btree};
 
+mod backup;
 mod bounds;
 mod crash;
 #[path = "../hooked/mod.rs"]
@@ -19,6 +20,7 @@ mod reads;
 mod refusals;
 mod reopen;
 mod slow;
+mod transactions;
 mod writers;
 
 fn dir() -> &'static Path {

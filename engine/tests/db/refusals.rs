@@ -6,6 +6,7 @@ use std::sync::Arc;
 use varve_engine::db::{Db, DbError, Options};
 use varve_engine::disk::{Disk, SimDisk};
 use varve_engine::wal::{Case, Committed, Group, Identity, Wal, WalError};
+use varve_types::ApiError;
 
 use crate::{db_on, dir, kv_on, options, wal_dir};
 
@@ -79,7 +80,41 @@ fn a_map_is_no_revisioned_store() {
         other => panic!("{other}"),
     };
     assert_eq!(case, Case::ForeignCluster);
+    assert!(
+        error.to_string().ends_with("open it with `Db::open`"),
+        "{error}"
+    );
     db_on(&disk).unwrap().check().unwrap();
+
+    let disk = SimDisk::new();
+    let kv = kv_on(&disk).unwrap();
+    kv.put(b"a", b"1").unwrap();
+    kv.close().unwrap();
+    let error = db_on(&disk).err().unwrap().to_string();
+    assert_eq!(
+        error,
+        "log: /data/wal: this store is a `Kv`; open it with `Kv::open`"
+    );
+    assert_eq!(kv_on(&disk).unwrap().check().unwrap().entries, 1);
+}
+
+#[test]
+fn errors_speak_of_no_server() {
+    let db = db_on(&SimDisk::new()).unwrap();
+    let long = db.put(&[7; 1921], b"").unwrap_err();
+    assert_eq!(long.api(), Some(ApiError::RequestTooLarge));
+    assert!(
+        long.to_string()
+            .starts_with("key is over the limit of 1920 bytes")
+    );
+    let future = db.compact(7).unwrap_err().to_string();
+    assert_eq!(future, "required revision is a future revision");
+    for error in ApiError::ALL {
+        assert!(
+            !DbError::Api(*error).to_string().contains("etcd"),
+            "{error}"
+        );
+    }
 }
 
 #[test]

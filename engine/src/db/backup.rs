@@ -1,0 +1,92 @@
+//! Hot backups: a copy of one state, as a new store with an empty log.
+//!
+//! Invariant: the copy gets its name only when all of it is durable.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
+use std::sync::Arc;
+
+use super::error::{DbError, Result};
+use super::load::{CHECKPOINT_BYTES, PART_BYTES, Part};
+use super::options::Options;
+use super::table::Span;
+use crate::backend::{self, Applied, Backend, MAX_TREES, Snapshot, TreeId, memory};
+use crate::disk::psync::PsyncDisk;
+use crate::wal::{Identity, Wal, WalConfig};
+
+/// The size of the copy's first segment. The default would add 64 MiB to each backup.
+const SEGMENT_BYTES: u64 = 64 << 10;
+
+/// Copies `state` into the new directory `to`, as [`super::Db::backup`].
+pub(super) fn write(
+    state: &dyn Snapshot,
+    to: &Path,
+    options: &Options,
+    identity: Identity,
+) -> Result<()> {
+    let failed = |action, path: &Path, source| DbError::Io {
+        action,
+        path: path.to_owned(),
+        source,
+    };
+    let refused = |kind, why| Err(failed("back up to", to, io::Error::new(kind, why)));
+    if options.engine == memory::NAME {
+        return refused(ErrorKind::Unsupported, "the engine memory has no files");
+    }
+    if to.symlink_metadata().is_ok() {
+        return refused(ErrorKind::AlreadyExists, "it exists; name a new directory");
+    }
+    let partial = to.with_added_extension("partial");
+    let made = fs::DirBuilder::new().mode(0o700).create(&partial);
+    made.map_err(|source| failed("create", &partial, source))?;
+    let finished = fill(state, &partial, options, identity).and_then(|()| {
+        let renamed = File::open(&partial).and_then(|dir| {
+            dir.sync_all()?;
+            fs::rename(&partial, to)?;
+            File::open(to.join(".."))?.sync_all()
+        });
+        renamed.map_err(|source| failed("back up to", to, source))
+    });
+    finished.inspect_err(|_| drop(fs::remove_dir_all(&partial)))
+}
+
+/// Creates the store and the log in `dir`.
+fn fill(state: &dyn Snapshot, dir: &Path, options: &Options, identity: Identity) -> Result<()> {
+    let disk = Arc::new(PsyncDisk::new());
+    let copy = backend::open(&options.engine, &*disk, dir, &options.backend)?;
+    for tree in 0..MAX_TREES as u8 {
+        copy_tree(state, TreeId(tree), &*copy)?;
+    }
+    copy.checkpoint()?;
+    let config = WalConfig {
+        segment_bytes: SEGMENT_BYTES,
+        spare_segments: 0,
+        prepare_in_background: false,
+    };
+    Wal::open(disk, &dir.join("wal"), config, identity, &mut |_, _, _| {})?;
+    Ok(())
+}
+
+fn copy_tree(state: &dyn Snapshot, tree: TreeId, copy: &dyn Backend) -> Result<()> {
+    let mut entries = Span::whole(tree).entries(state).peekable();
+    let mut new_bytes = 0;
+    while entries.peek().is_some() {
+        let mut part = Part::default();
+        while part.bytes() < PART_BYTES
+            && let Some((key, value)) = entries.next().transpose()?
+        {
+            part.push(&key, &value);
+        }
+        let mut batch = copy.begin()?;
+        batch.append(tree, &part.entries())?;
+        batch.publish(Applied::default())?;
+        new_bytes += part.bytes();
+        if new_bytes >= CHECKPOINT_BYTES {
+            copy.checkpoint()?;
+            new_bytes = 0;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,216 @@
+//! The tables of a [`super::Kv`]: the places of their keys in the store, and their iterator.
+//!
+//! The unnamed table is a tree of its own. The named ones share a second tree, in which each key
+//! begins with the length of the name and the name. So a table needs no catalog: it exists as long
+//! as it has keys.
+
+use std::borrow::Cow;
+use std::collections::VecDeque;
+use std::ops::{ControlFlow, Deref};
+
+use varve_types::{KeyRange, MAX_KEY_BYTES};
+
+use super::batch::check_key;
+use super::error::{DbError, Result};
+use super::iter::{CHUNK_BYTES, CHUNK_KEYS, successor};
+use crate::backend::{BackendError, Direction, Read, TreeId, Visitor};
+
+/// The tree of the unnamed table.
+pub(super) const UNNAMED: TreeId = TreeId(0);
+/// The tree of the named tables. Values may begin with any byte only here and in tree 0: see
+/// [`crate::backend::compressed`].
+pub(super) const NAMED: TreeId = TreeId(7);
+
+/// The longest name. It keeps all keys of tables below the mark of compression in [`NAMED`].
+pub(super) const MAX_NAME_BYTES: u8 = 64;
+
+/// A key and its value.
+pub(super) type OwnedEntry = (Vec<u8>, Vec<u8>);
+
+/// The bytes in front of each key of a table. The unnamed table has none.
+#[derive(Debug, Default)]
+pub(super) struct Prefix(Vec<u8>);
+
+impl Prefix {
+    /// Returns the prefix of the table `name`. Fails if the name is too long.
+    pub(super) fn of(name: &str) -> Result<Self> {
+        match u8::try_from(name.len()) {
+            Ok(0) => Ok(Self::default()),
+            Ok(length @ ..=MAX_NAME_BYTES) => Ok(Self([&[length], name.as_bytes()].concat())),
+            _ => Err(DbError::NameTooLong { bytes: name.len() }),
+        }
+    }
+
+    pub(super) fn tree(&self) -> TreeId {
+        if self.0.is_empty() { UNNAMED } else { NAMED }
+    }
+
+    /// Returns `key` as it is stored.
+    pub(super) fn key<'k>(&self, key: &'k [u8]) -> Cow<'k, [u8]> {
+        match self.0.is_empty() {
+            true => key.into(),
+            false => [&self.0, key].concat().into(),
+        }
+    }
+
+    /// Fails if `key` cannot be written to this table.
+    pub(super) fn check(&self, key: &[u8]) -> Result<()> {
+        let name_bytes = self.0.len().saturating_sub(1);
+        let (length, limit) = (key.len(), MAX_KEY_BYTES - name_bytes);
+        match length > limit {
+            true => Err(BackendError::KeyTooLong { length, limit }.into()),
+            false => check_key(key),
+        }
+    }
+
+    /// Returns `range` as it is stored.
+    pub(super) fn span(&self, range: KeyRange<'_>) -> Span {
+        let (start, end) = match range {
+            KeyRange::One(key) => (key, Some(successor(&self.key(key)))),
+            KeyRange::Between(key, end) => (key, Some(self.key(end).into_owned())),
+            KeyRange::From(key) if self.0.is_empty() => (key, None),
+            KeyRange::From(key) => (key, Some(KeyRange::prefix_end(&self.0))),
+        };
+        Span {
+            tree: self.tree(),
+            prefix_bytes: self.0.len(),
+            start: self.key(start).into_owned(),
+            end,
+        }
+    }
+}
+
+/// Returns the names of all named tables in `state`, sorted. Reads one key of each.
+pub(super) fn names(state: &dyn Read) -> Result<Vec<String>> {
+    let mut rest = Span::whole(NAMED);
+    rest.end = Some(vec![MAX_NAME_BYTES + 1]);
+    let mut names = Vec::new();
+    loop {
+        let mut first = None;
+        rest.scan(state, Direction::Forward, &mut |key, _| {
+            let prefix = key.first().and_then(|&length| key.get(..=length.into()));
+            first = prefix.map(<[u8]>::to_vec);
+            ControlFlow::Break(())
+        })?;
+        let Some(prefix) = first else {
+            names.sort();
+            return Ok(names);
+        };
+        names.push(String::from_utf8_lossy(&prefix[1..]).into_owned());
+        rest.start = KeyRange::prefix_end(&prefix);
+    }
+}
+
+/// A range of stored keys.
+#[derive(Debug)]
+pub(super) struct Span {
+    pub(super) tree: TreeId,
+    pub(super) prefix_bytes: usize,
+    start: Vec<u8>,
+    /// The key after the last one.
+    end: Option<Vec<u8>>,
+}
+
+impl Span {
+    /// Returns all keys of `tree`.
+    pub(super) fn whole(tree: TreeId) -> Self {
+        Self {
+            tree,
+            prefix_bytes: 0,
+            start: Vec::new(),
+            end: None,
+        }
+    }
+
+    pub(super) fn range(&self) -> KeyRange<'_> {
+        match &self.end {
+            Some(end) => KeyRange::Between(&self.start, end),
+            None => KeyRange::From(&self.start),
+        }
+    }
+
+    /// Visits the entries in `state`, with the prefix removed from their keys.
+    pub(super) fn scan(
+        &self,
+        state: &(impl Read + ?Sized),
+        direction: Direction,
+        visit: &mut Visitor<'_>,
+    ) -> Result<()> {
+        let visit: &mut Visitor<'_> = match self.prefix_bytes {
+            0 => visit,
+            bytes => &mut move |key, value| visit(&key[bytes..], value),
+        };
+        Ok(state.scan(self.tree, self.range().bounds(), direction, visit)?)
+    }
+
+    /// Returns an iterator over the entries in `state`.
+    pub(super) fn entries<S>(self, state: S) -> Entries<S> {
+        Entries {
+            state,
+            rest: Some(self),
+            front: VecDeque::new(),
+            back: VecDeque::new(),
+        }
+    }
+}
+
+/// The entries of a [`Span`], from either end. It ends after an error.
+pub(super) struct Entries<S> {
+    state: S,
+    /// The keys between `front` and `back`, unless all are read.
+    rest: Option<Span>,
+    /// Entries that were read ahead at each end, the outermost first.
+    front: VecDeque<OwnedEntry>,
+    back: VecDeque<OwnedEntry>,
+}
+
+impl<S: Deref<Target: Read>> Entries<S> {
+    fn step(&mut self, direction: Direction) -> Result<Option<OwnedEntry>> {
+        let (near, far) = match direction {
+            Direction::Forward => (&mut self.front, &mut self.back),
+            Direction::Backward => (&mut self.back, &mut self.front),
+        };
+        if near.is_empty()
+            && let Some(mut rest) = self.rest.take()
+        {
+            let (mut bytes, mut last) = (0, None);
+            let bounds = rest.range().bounds();
+            let visit = &mut |key: &[u8], value: &[u8]| {
+                bytes += key.len() + value.len();
+                near.push_back((key[rest.prefix_bytes..].to_vec(), value.to_vec()));
+                if near.len() < CHUNK_KEYS && bytes < CHUNK_BYTES {
+                    return ControlFlow::Continue(());
+                }
+                last = Some(key.to_vec());
+                ControlFlow::Break(())
+            };
+            if let Err(error) = self.state.scan(rest.tree, bounds, direction, visit) {
+                near.clear();
+                far.clear();
+                return Err(error.into());
+            }
+            if let Some(last) = last {
+                match direction {
+                    Direction::Forward => rest.start = successor(&last),
+                    Direction::Backward => rest.end = Some(last),
+                }
+                self.rest = Some(rest);
+            }
+        }
+        Ok(near.pop_front().or_else(|| far.pop_back()))
+    }
+}
+
+impl<S: Deref<Target: Read>> Iterator for Entries<S> {
+    type Item = Result<OwnedEntry>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.step(Direction::Forward).transpose()
+    }
+}
+
+impl<S: Deref<Target: Read>> DoubleEndedIterator for Entries<S> {
+    fn next_back(&mut self) -> Option<Self::Item> {
+        self.step(Direction::Backward).transpose()
+    }
+}

@@ -1,0 +1,236 @@
+//! Transactions of a `Kv` read their own writes, and are serializable and atomic at any size.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::ControlFlow;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use varve_engine::backend::Direction;
+use varve_engine::backend::conformance::Random;
+use varve_engine::db::{DbError, Kv, WriteBatch};
+use varve_engine::disk::SimDisk;
+use varve_engine::disk::sim::{Fault, FaultOn};
+use varve_types::KeyRange;
+
+use crate::kv_on;
+
+type Entry = (Vec<u8>, Vec<u8>);
+type Model = BTreeMap<Vec<u8>, Vec<u8>>;
+
+/// Sorted, and some begin with another.
+const TABLES: [&str; 4] = ["", "a", "ab", "b"];
+
+fn within(model: &Model, range: KeyRange<'_>) -> VecDeque<Entry> {
+    let entries = model.iter().filter(|(key, _)| range.contains(key));
+    entries
+        .map(|(key, value)| (key.clone(), value.clone()))
+        .collect()
+}
+
+/// Takes all entries from random ends.
+fn compare(
+    mut entries: impl DoubleEndedIterator<Item = Result<Entry, DbError>>,
+    mut expected: VecDeque<Entry>,
+    random: &mut Random,
+) {
+    for _ in 0..expected.len() + 2 {
+        let (entry, expected) = match random.below(2) {
+            0 => (entries.next(), expected.pop_front()),
+            _ => (entries.next_back(), expected.pop_back()),
+        };
+        assert_eq!(entry.transpose().unwrap(), expected);
+    }
+}
+
+fn compare_all(kv: &Kv, models: &[Model; 4], random: &mut Random) {
+    let (snapshot, all) = (kv.snapshot().unwrap(), KeyRange::From(b""));
+    let mut names = Vec::new();
+    for (name, model) in TABLES.into_iter().zip(models) {
+        let table = snapshot.open_table(name).unwrap();
+        compare(table.iter(), within(model, all), random);
+        let mut scanned = Model::new();
+        let visit = &mut |key: &[u8], value: &[u8]| {
+            scanned.insert(key.to_vec(), value.to_vec());
+            ControlFlow::Continue(())
+        };
+        table.scan(all, Direction::Backward, visit).unwrap();
+        assert_eq!(&scanned, model);
+        let bytes = model
+            .iter()
+            .map(|(key, value)| (key.len() + value.len()) as u64);
+        assert_eq!(table.sums(all).unwrap().bytes, bytes.sum());
+        names.extend((!name.is_empty() && !model.is_empty()).then_some(name));
+    }
+    assert_eq!(snapshot.list_tables().unwrap(), names);
+}
+
+#[test]
+fn tables_agree_with_a_model_through_aborts_and_power_losses() {
+    let random = &mut Random::new(1);
+    let key = |random: &mut Random| -> Vec<u8> {
+        let bytes = (0..random.below(5)).map(|_| [0, b'a', b'b', 255][random.below(4)]);
+        bytes.collect()
+    };
+    let mut disk = SimDisk::new();
+    let mut kv = kv_on(&disk).unwrap();
+    let mut committed = <[Model; 4]>::default();
+    for round in 0..60 {
+        let mut models = committed.clone();
+        let mut transaction = kv.begin_write().unwrap();
+        for _ in 0..random.below(100) {
+            let which = random.below(4);
+            let model = &mut models[which];
+            let mut table = transaction.open_table(TABLES[which]).unwrap();
+            let (key, end) = (key(random), key(random));
+            let ranges = [
+                KeyRange::One(&key),
+                KeyRange::From(&key),
+                KeyRange::Between(&key, &end),
+            ];
+            let range = ranges[random.below(3)];
+            match random.below(30) {
+                0 => {
+                    let count = table.delete_range(range).unwrap();
+                    assert_eq!(count as usize, within(model, range).len());
+                    model.retain(|key, _| !range.contains(key));
+                }
+                1..4 => assert_eq!(table.delete(&key).unwrap(), model.remove(&key).is_some()),
+                4..8 => compare(table.range(range), within(model, range), random),
+                _ if key.is_empty() => assert!(table.put(&key, b"").is_err()),
+                _ => {
+                    // Long enough that an iterator reads a table in several steps.
+                    let value = vec![random.number() as u8; random.below(4) * 4000];
+                    table.put(&key, &value).unwrap();
+                    model.insert(key.clone(), value);
+                }
+            }
+            assert_eq!(table.get(&key).unwrap().as_ref(), model.get(&key));
+        }
+        compare_all(&kv, &committed, random);
+        if round % 4 == 0 {
+            drop(transaction);
+        } else {
+            transaction.commit().unwrap();
+            committed = models;
+        }
+        if round % 10 == 9 {
+            disk = disk.crash_now(round);
+            kv = kv_on(&disk).unwrap();
+        }
+    }
+    compare_all(&kv, &committed, random);
+    kv.check().unwrap();
+}
+
+#[test]
+fn no_update_is_lost_and_submitted_batches_come_first() {
+    let kv = kv_on(&SimDisk::new()).unwrap();
+    let count = |thread: u8| {
+        for number in 0..50 {
+            let mut batch = WriteBatch::new();
+            batch.put(&[thread], &[number]).unwrap();
+            let _pending = kv.submit(&batch).unwrap();
+            let mut transaction = kv.begin_write().unwrap();
+            let mut table = transaction.open_table("").unwrap();
+            assert_eq!(table.get(&[thread]).unwrap().unwrap(), [number]);
+            let count = table.get(b"count").unwrap().map_or(0, |count| count[0]);
+            table.put(b"count", &[count + 1]).unwrap();
+            transaction.commit().unwrap();
+        }
+    };
+    std::thread::scope(|scope| {
+        for thread in 0..4 {
+            scope.spawn(move || count(thread));
+        }
+    });
+    assert_eq!(kv.get(b"count").unwrap().unwrap(), [200]);
+}
+
+#[test]
+fn a_value_above_a_record_of_the_log_is_durable_in_its_order() {
+    let disk = SimDisk::new();
+    let kv = kv_on(&disk).unwrap();
+    let large = vec![7; 9 << 20];
+    kv.put(b"a", b"before").unwrap();
+    kv.put(b"a", &large).unwrap();
+    kv.put(b"b", &large[..4 << 20]).unwrap();
+    kv.put(b"b", b"after").unwrap();
+    for kv in [kv_on(&disk.crash_now(1)).unwrap(), kv] {
+        assert!(kv.get(b"a").unwrap().unwrap() == large);
+        assert_eq!(kv.get(b"b").unwrap().unwrap(), b"after");
+    }
+}
+
+#[test]
+fn a_large_transaction_is_whole_or_missing_after_any_power_loss() {
+    let disk = SimDisk::recording();
+    let kv = kv_on(&disk).unwrap();
+    kv.put(b"a", b"old").unwrap();
+    let before = disk.op_count();
+    let mut transaction = kv.begin_write().unwrap();
+    for name in TABLES {
+        transaction
+            .open_table(name)
+            .unwrap()
+            .put(b"a", &vec![7; 1 << 20])
+            .unwrap();
+    }
+    transaction.commit().unwrap();
+    let after = disk.op_count();
+    for operations in (before..=after)
+        .rev()
+        .step_by((after - before).div_ceil(12))
+    {
+        let kv = kv_on(&disk.crash(operations, operations as u64)).unwrap();
+        let is_new = kv.get(b"a").unwrap().unwrap() != b"old";
+        assert_eq!(kv.check().unwrap().entries, if is_new { 4 } else { 1 });
+        assert!(is_new || operations < after);
+    }
+}
+
+#[test]
+fn a_large_value_that_is_not_durable_is_not_seen() {
+    let disk = SimDisk::new();
+    let kv = kv_on(&disk).unwrap();
+    kv.put(b"a", b"old").unwrap();
+    disk.inject(Fault {
+        on: FaultOn::Sync,
+        after: 0,
+        forever: true,
+        path_contains: "tree.btree".to_owned(),
+        errno: libc::EIO,
+    });
+    kv.put(b"a", &vec![7; 5 << 20]).unwrap_err();
+    assert_eq!(kv.get(b"a").unwrap().unwrap(), b"old");
+    assert!(matches!(kv.put(b"b", b""), Err(DbError::Stopped(_))));
+}
+
+#[test]
+fn refusals_and_panics_leave_the_map_usable() {
+    let kv = kv_on(&SimDisk::new()).unwrap();
+    let panicked = catch_unwind(AssertUnwindSafe(|| {
+        let mut transaction = kv.begin_write().unwrap();
+        transaction
+            .open_table("")
+            .unwrap()
+            .put(b"lost", b"")
+            .unwrap();
+        panic!("a bug of the caller");
+    }));
+    assert!(panicked.is_err());
+    let mut transaction = kv.begin_write().unwrap();
+    let error = transaction.open_table(&"n".repeat(65)).err().unwrap();
+    assert_eq!(
+        error.to_string(),
+        "table name of 65 bytes is over the limit of 64"
+    );
+    let mut table = transaction.open_table(&"n".repeat(64)).unwrap();
+    let error = table.put(&[1; 1857], b"").unwrap_err();
+    assert_eq!(
+        error.to_string(),
+        "key of 1857 bytes is over the limit of 1856"
+    );
+    assert!(!table.delete(&[1; 5000]).unwrap());
+    table.put(&[1; 1856], b"").unwrap();
+    transaction.commit().unwrap();
+    assert_eq!(kv.check().unwrap().entries, 1);
+}
