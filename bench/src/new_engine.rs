@@ -84,10 +84,11 @@ pub(crate) fn run(args: &NewEngineArgs) -> Result<bool> {
     println!(
         "created {folder}: a map in memory that a checkpoint writes to a file. Next:\n\n\
          cd {folder}\n\
-         cargo test --release       # the conformance suite: keep it passing\n\
-         $EDITOR src/lib.rs         # replace the map by your database\n\
-         cargo run --release        # a node on your engine\n\
-         cargo build --release\n\
+         cargo test                            # the conformance suite: keep it passing\n\
+         $EDITOR src/lib.rs                    # replace the map by your database\n\
+         cargo test --features power-loss      # as root: with power losses\n\
+         cargo run --release --features node   # a node on your engine\n\
+         cargo build --release --features bench\n\
          target/release/varve-{name}-bench engines --only {name},btree\n\
          target/release/varve-{name}-bench report --quick",
         folder = folder.display()
@@ -136,13 +137,21 @@ mod tests {
             folder: Some(folder.clone()),
         };
         assert!(run(&args).unwrap());
-        let output = Command::new(env!("CARGO"))
-            .args(["tree", "--offline", "--depth=1"])
-            .current_dir(&folder)
-            .output()
-            .unwrap();
-        let errors = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{errors}");
+        let parts = |features: &str| {
+            let output = Command::new(env!("CARGO"))
+                .args(["tree", "--offline", "--prefix=none", "--format={lib}"])
+                .args(["--features", features])
+                .current_dir(&folder)
+                .output()
+                .unwrap();
+            let errors = String::from_utf8_lossy(&output.stderr);
+            assert!(output.status.success(), "{errors}");
+            let tree = String::from_utf8(output.stdout).unwrap();
+            let parts = tree.lines().filter(|line| line.starts_with("varve"));
+            parts.collect::<Vec<_>>().join(" ")
+        };
+        assert_eq!(parts(""), "varve_mine varve_engine varve_types");
+        assert!(parts("bench").contains("varve_raft"));
         let engine = std::fs::read_to_string(folder.join("src/lib.rs")).unwrap();
         assert!(engine.contains("const NAME: &'static str = \"mine\";"));
         assert!(run(&args).is_err(), "the folder exists");

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 use varve_engine::backend::conformance::{
-    KeyShape, Operation, Session, Traits, operations, run_cases,
+    Crashes, KeyShape, Operation, Session, Traits, check_readers, operations, run_cases,
 };
 use varve_engine::backend::{self, Backend, Options, names};
 use varve_engine::btree;
@@ -81,6 +81,26 @@ fn named_cases_hold_on_every_engine() {
             open(name, &SimDisk::new(), &dir)
         };
         run_cases(&mut opener, traits(name)).unwrap_or_else(|what| panic!("{name}: {what}"));
+    }
+}
+
+#[test]
+fn parallel_readers_agree_with_the_model_on_every_engine() {
+    for name in names() {
+        let temp = tempfile::tempdir().expect("a temporary directory");
+        let backend = open(name, &PsyncDisk::new(), temp.path()).expect("a new store");
+        check_readers(&*backend).unwrap_or_else(|what| panic!("{name}: {what}"));
+    }
+}
+
+#[test]
+fn every_durable_engine_survives_kills_and_needs_its_syncs() {
+    for name in names().into_iter().filter(|name| traits(name).durable) {
+        if let Some(crashes) = Crashes::of(name, |dir| open(name, &PsyncDisk::new(), dir)) {
+            let temp = tempfile::tempdir().expect("a temporary directory");
+            let outcome = crashes.check(temp.path());
+            outcome.unwrap_or_else(|what| panic!("{name}: {what}"));
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Reopening, crashes and power losses of the engines from other crates.
+//! Reopening and power losses of the engines from other crates.
 //!
 //! The changes of each log entry follow from its index alone. So any state that comes
 //! back can be compared with the expected one. The seed is printed, and `VARVE_SEED`
@@ -13,13 +13,11 @@
 use std::collections::BTreeMap;
 use std::env;
 use std::fs;
-use std::io::{BufRead, BufReader};
 use std::ops::{Bound, ControlFlow};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use varve_engine::backend::conformance::Random;
 use varve_engine::backend::{
@@ -64,22 +62,6 @@ const ENGINES: &[(&str, Open)] = &[
     #[cfg(feature = "sqlite")]
     ("sqlite", open_sqlite),
 ];
-
-/// Opens a store that was just closed. If another test starts a process at this moment,
-/// the process briefly holds a copy of the lock.
-fn reopen(open: Open, path: &Path) -> Result<Box<dyn Backend>> {
-    let deadline = Instant::now() + Duration::from_secs(10);
-    loop {
-        match open(path) {
-            Err(error)
-                if error.to_string().contains("open already") && Instant::now() < deadline =>
-            {
-                std::thread::sleep(Duration::from_millis(5));
-            }
-            result => return result,
-        }
-    }
-}
 
 fn seed() -> u64 {
     let seed = env::var("VARVE_SEED")
@@ -188,7 +170,7 @@ fn reopens_at_or_after_its_checkpoint() -> Result<()> {
         for (published, checkpointed) in
             [(0, false), (10, true), (25, false), (40, true), (40, false)]
         {
-            let backend = reopen(*open, &path)?;
+            let backend = open(&path)?;
             assert_eq!(backend.name(), *name);
             assert_eq!(backend.durable(), backend.snapshot()?.applied());
             let from = verify(&*backend)?;
@@ -206,7 +188,7 @@ fn reopens_at_or_after_its_checkpoint() -> Result<()> {
             // An open store cannot be opened again.
             assert!(open(&path).is_err());
         }
-        let backend = reopen(*open, &path)?;
+        let backend = open(&path)?;
         assert!(verify(&*backend)? >= 40);
     }
     Ok(())
@@ -226,7 +208,7 @@ fn a_batch_of_the_same_log_entry_counts() -> Result<()> {
             assert_eq!(backend.checkpoint()?, applied(5));
         }
         drop(backend);
-        let backend = reopen(*open, temp.path())?;
+        let backend = open(temp.path())?;
         let snapshot = backend.snapshot()?;
         assert_eq!(
             snapshot.get(TreeId(1), b"key")?.as_deref(),
@@ -359,7 +341,7 @@ fn strange_directories_are_refused() -> Result<()> {
         backend.checkpoint()?;
         drop(backend);
         for (other, open_other) in ENGINES {
-            let opened = reopen(*open_other, &path);
+            let opened = open_other(&path);
             assert_eq!(opened.is_ok(), other == name);
         }
         for (file, _) in files(&path) {
@@ -448,7 +430,7 @@ fn a_power_loss_leaves_a_published_state_at_or_after_the_checkpoint() -> Result<
             for cut in 0..4 {
                 fs::create_dir_all(&lost).expect("directory");
                 power_loss(&synced, &written, &lost, &mut random);
-                let recovered = reopen(*open, &lost)?;
+                let recovered = open(&lost)?;
                 let index = verify(&*recovered)?;
                 println!("{name} {round}.{cut}: {checkpoint} <= {index} <= {last}");
                 assert!((checkpoint..=last).contains(&index));
@@ -458,72 +440,9 @@ fn a_power_loss_leaves_a_published_state_at_or_after_the_checkpoint() -> Result<
                 recovered.checkpoint()?;
                 assert_eq!(verify(&*recovered)?, index + 1);
                 drop(recovered);
-                assert_eq!(verify(&*reopen(*open, &lost)?)?, index + 1);
+                assert_eq!(verify(&*open(&lost)?)?, index + 1);
                 fs::remove_dir_all(&lost).expect("remove");
             }
-        }
-    }
-    Ok(())
-}
-
-const CHILD_ENGINE: &str = "VARVE_TEST_CHILD_ENGINE";
-const CHILD_PATH: &str = "VARVE_TEST_CHILD_PATH";
-
-/// Not a test: `kill_9_...` starts it as a process and kills it.
-#[test]
-fn child() -> Result<()> {
-    let (Ok(engine), Ok(path)) = (env::var(CHILD_ENGINE), env::var(CHILD_PATH)) else {
-        return Ok(());
-    };
-    let (_, open) = ENGINES
-        .iter()
-        .find(|(name, _)| *name == engine)
-        .expect("engine");
-    let backend = open(Path::new(&path))?;
-    for index in verify(&*backend)? + 1.. {
-        publish(&*backend, index)?;
-        if index % 7 == 0 {
-            println!("durable {}", backend.checkpoint()?.index);
-        }
-    }
-    Ok(())
-}
-
-#[test]
-fn kill_9_leaves_a_published_state_at_or_after_the_checkpoint() -> Result<()> {
-    let mut random = Random::new(seed());
-    for (name, open) in ENGINES {
-        let temp = tempfile::tempdir().expect("temporary directory");
-        let path = temp.path().join("store");
-        let mut last = 0;
-        for _ in 0..4 {
-            let mut child = Command::new(env::current_exe().expect("own path"))
-                .args(["--exact", "child", "--nocapture", "--test-threads", "1"])
-                .env(CHILD_ENGINE, name)
-                .env(CHILD_PATH, &path)
-                .stdout(Stdio::piped())
-                .spawn()
-                .expect("start");
-            let lines = BufReader::new(child.stdout.take().expect("output")).lines();
-            let mut checkpoints = 1 + random.below(15);
-            for line in lines {
-                let line = line.expect("line");
-                if let Some((_, index)) = line.split_once("durable ") {
-                    last = index.parse().expect("index");
-                    checkpoints -= 1;
-                }
-                if checkpoints == 0 {
-                    break;
-                }
-            }
-            child.kill().expect("kill");
-            child.wait().expect("wait");
-            let index = verify(&*reopen(*open, &path)?)?;
-            println!("{name}: {last} <= {index}");
-            assert!(
-                index >= last,
-                "{name}: checkpoint at {last}, but came back at {index}"
-            );
         }
     }
     Ok(())

@@ -10,11 +10,11 @@ use varve_client::{Client, ClientConfig};
 use varve_harness::files::temporary_folder;
 use varve_harness::http::{self, Metrics};
 use varve_harness::process::{NodeFlags, Signal, log_tail, send_signal};
+use varve_power::{Lost, PowerDisk};
 
 use crate::args::TortureArgs;
 use crate::disks::SmallDisk;
 use crate::network::{Network, Place};
-use crate::power::{Lost, PowerDisk};
 use crate::slow_writes::SlowWrites;
 
 /// How long all members may take to serve once every fault is repaired.

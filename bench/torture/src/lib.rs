@@ -7,7 +7,7 @@
 //!
 //! A run has four parts:
 //! - `cluster` owns the members: their processes, `network`, small `disks`, and a file
-//!   system that loses unsynced data at a `power` loss.
+//!   system that loses unsynced data at a power loss (`varve-power`).
 //! - `nemesis` inflicts one `fault` after another.
 //! - `clients` and `watchers` use the cluster meanwhile and write into one `record`.
 //! - `verdict` judges the record at the end, with the judges of `varve-sim`, and `report`
@@ -21,7 +21,6 @@ mod fault;
 mod lock;
 mod nemesis;
 mod network;
-mod power;
 mod record;
 mod report;
 mod run;

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use varve_power::Lost;
 use varve_raft::simulation::history::{Action, Ledger, Operation, Outcome};
 
 use crate::lock::lock;
-use crate::power::Lost;
 
 /// The record, shared by all tasks of a run.
 #[derive(Default)]

@@ -1,4 +1,5 @@
-//! The benchmarks with this engine: `cargo run --release --bin varve-template-bench -- engines`
+//! The benchmarks with this engine: `cargo build --release --features bench`, then
+//! `target/release/varve-template-bench engines`
 
 use std::process::ExitCode;
 

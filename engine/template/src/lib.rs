@@ -76,6 +76,8 @@ impl Database for Engine {
         writer.flush()?;
         writer.get_ref().sync_all()?;
         fs::rename(new, &self.file)?;
+        // The new name is durable only after a sync of its directory.
+        File::open(self.file.with_file_name("."))?.sync_all()?;
         Ok(())
     }
 }

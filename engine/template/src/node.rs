@@ -1,4 +1,4 @@
-//! The node on this engine: `cargo run --release`
+//! The node on this engine: `cargo run --release --features node`
 
 use std::process::ExitCode;
 

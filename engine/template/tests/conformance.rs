@@ -1,4 +1,4 @@
-//! Compares the engine with a model, through thousands of operations, restarts included.
+//! Compares the engine with a model: thousands of operations, parallel readers, and crashes.
 
 use varve_engine::backend::conformance::check_database;
 use varve_template::Engine;
@@ -7,4 +7,17 @@ use varve_template::Engine;
 fn passes_the_conformance_suite() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     check_database::<Engine>(folder.path()).expect("a correct engine");
+}
+
+#[test]
+#[cfg_attr(
+    not(feature = "power-loss"),
+    ignore = "NOT TESTED: run `cargo test --features power-loss` as root"
+)]
+fn survives_power_losses() {
+    #[cfg(feature = "power-loss")]
+    {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        varve_power::check_database::<Engine>(folder.path()).expect("a durable engine");
+    }
 }

@@ -23,7 +23,7 @@ use crate::disk::psync::create_dirs;
 
 const LOCK: &str = "LOCK";
 const CHECKPOINT: &str = "CHECKPOINT";
-const NEW_CHECKPOINT: &str = "CHECKPOINT.new";
+pub(in crate::backend) const NEW_CHECKPOINT: &str = "CHECKPOINT.new";
 
 const MAGIC: &[u8; 8] = b"VARVECKP";
 const VERSION: u32 = 1;
@@ -47,7 +47,14 @@ pub(in crate::backend) struct Checkpoint {
 pub(in crate::backend) struct StoreDir {
     engine: &'static str,
     path: PathBuf,
-    _lock: File,
+    lock: File,
+}
+
+impl Drop for StoreDir {
+    fn drop(&mut self) {
+        // Closing is not enough: a child process that is just starting has a copy of the file.
+        let _ = self.lock.unlock();
+    }
 }
 
 impl StoreDir {
@@ -79,7 +86,7 @@ impl StoreDir {
         let dir = Self {
             engine,
             path: path.to_owned(),
-            _lock: lock,
+            lock,
         };
         let checkpoint = match dir.read()? {
             Some((true, checkpoint)) => Some(checkpoint),

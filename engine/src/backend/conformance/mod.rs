@@ -2,9 +2,10 @@
 //!
 //! Operations run on the engine and on a model, a sorted map per tree, and every answer
 //! is compared. Snapshots are held and compared again later. A run ends with the engine's
-//! own integrity check. The module is public so that other crates can test their engines:
-//! start with [`check_database`] or
-//! [`check_engine`].
+//! own integrity check. [`check_readers`] adds threads, and [`Crashes`] kills processes.
+//!
+//! The module is public so that other crates can test their engines: start with
+//! [`check_database`] or [`check_engine`].
 
 use std::path::Path;
 use std::sync::Arc;
@@ -12,16 +13,23 @@ use std::sync::Arc;
 use super::{Backend, Database, Direction, Result, Wrapped};
 
 mod cases;
+mod crash;
 mod generate;
+mod history;
 mod model;
+mod no_sync;
+mod readers;
 mod session;
 
 pub use cases::run_cases;
+pub use crash::{Crash, Crashes, skipped};
 pub use generate::{KeyShape, Random, operations};
 pub use model::Model;
+pub use readers::check_readers;
 pub use session::{Session, compare_all};
 
-/// Runs the whole suite on an engine: the named cases, then random operations.
+/// Runs the named cases, random operations and parallel readers on an engine. A durable engine
+/// also needs [`Crashes::check`].
 ///
 /// `open` gets the number of a store. It opens the store, or creates it if it is new.
 ///
@@ -41,10 +49,13 @@ pub fn check_engine(
             .run(&operations)
             .map_err(|what| format!("random operations of seed {seed}: {what}"))?;
     }
-    Ok(())
+    check_readers(&*open(2000).map_err(session::failed("open"))?)
 }
 
 /// Runs the whole suite on a [`Database`], with stores in `folder`, which must be empty.
+///
+/// It starts the calling test again in child processes: see [`Crashes::of`]. Power losses need
+/// root and the crate `varve-power`, and are not part of it.
 ///
 /// # Errors
 ///
@@ -54,12 +65,12 @@ pub fn check_database<D: Database>(folder: &Path) -> std::result::Result<(), Str
         durable: true,
         max_key_bytes: Wrapped::<D>::MAX_KEY_BYTES,
     };
-    let open = |store: u64| -> Result<Arc<dyn Backend>> {
-        Ok(Arc::new(Wrapped::<D>::open(
-            &folder.join(store.to_string()),
-        )?))
+    let open = |path: &Path| Ok(Arc::new(Wrapped::<D>::open(path)?) as _);
+    let Some(crashes) = Crashes::of(std::any::type_name::<D>(), open) else {
+        return Ok(());
     };
-    check_engine(open, traits)
+    check_engine(|store| open(&folder.join(store.to_string())), traits)?;
+    crashes.check(folder)
 }
 
 /// One step of a run.

@@ -31,7 +31,7 @@ pub struct Session<'s> {
     observer: Option<Observer<'s>>,
 }
 
-fn failed(what: &str) -> impl Fn(BackendError) -> Failure + '_ {
+pub(super) fn failed(what: &str) -> impl Fn(BackendError) -> Failure + '_ {
     move |error| format!("{what}: {error}")
 }
 
@@ -340,7 +340,7 @@ fn read<R: Read + ?Sized>(engine: &R, model: &Model, operation: &Operation) -> O
     }
 }
 
-fn get<R: Read + ?Sized>(engine: &R, model: &Model, tree: u8, key: &[u8]) -> Outcome {
+pub(super) fn get<R: Read + ?Sized>(engine: &R, model: &Model, tree: u8, key: &[u8]) -> Outcome {
     let value = engine.get(TreeId(tree), key).map_err(failed("get"))?;
     let expected = model.trees[usize::from(tree)].get(key);
     same("get", value.as_deref(), expected.map(Vec::as_slice))?;

@@ -18,7 +18,7 @@ use rustix::fs::{FallocateFlags, SeekFrom};
 use varve_engine::disk::sim::Rng;
 
 use super::Keeps;
-use crate::lock::lock;
+use crate::lock;
 
 /// A disk writes a sector entirely or not at all.
 const SECTOR_BYTES: u64 = 512;

@@ -13,7 +13,7 @@ use varve_engine::disk::sim::Rng;
 use super::content::{Content, Mark};
 use super::names::Names;
 use super::{Keeps, Lost};
-use crate::lock::lock;
+use crate::lock;
 
 /// Decides whether syncs succeed.
 #[derive(Debug, Default)]

@@ -13,7 +13,10 @@
 //!    from some change on, names in order or each by itself.
 //!
 //! `engine/FORMAT.md` expects all of this from a disk that loses power, and nothing worse.
+//!
+//! `varve-bench torture` runs nodes on a [`PowerDisk`], and [`check_database`] any storage engine.
 
+mod conformance;
 mod content;
 mod fuse;
 mod image;
@@ -22,18 +25,23 @@ mod names;
 mod tests;
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use fuser::BackgroundSession;
 use rustix::mount::{UnmountFlags, unmount};
 use varve_engine::disk::sim::Rng;
 
-use crate::lock::lock;
+pub use conformance::{check_database, check_engine};
 use image::Image;
 
 /// Threads that serve one mount. Each operation on a disk that hangs blocks one: up to 12 of
 /// the kernel's own, and a few of the node's.
 const THREADS: usize = 24;
+
+/// Locks a mutex, even if a thread panicked while it held the lock.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 /// The share of unsynced changes that survives a power loss.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,16 +73,16 @@ impl Keeps {
 
 /// The data that a power loss took.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Lost {
+pub struct Lost {
     /// Bytes that changed back.
-    pub(super) bytes: u64,
+    pub bytes: u64,
     /// Creations, renames and removals that were undone.
-    pub(super) names: u64,
+    pub names: u64,
 }
 
 /// The file system of one member. Unmounted when dropped.
 #[derive(Debug)]
-pub(super) struct PowerDisk {
+pub struct PowerDisk {
     mount_point: PathBuf,
     image: Arc<Image>,
     session: Mutex<Option<BackgroundSession>>,
@@ -82,7 +90,7 @@ pub(super) struct PowerDisk {
 
 impl PowerDisk {
     /// Makes the folder `below` for the files, and mounts an empty file system in `folder`.
-    pub(crate) fn new(folder: &Path, name: &str, below: &Path) -> Result<Self, String> {
+    pub fn new(folder: &Path, name: &str, below: &Path) -> Result<Self, String> {
         let mount_point = folder.join(format!("{name}.power"));
         for folder in [below, &mount_point] {
             std::fs::create_dir(folder).map_err(|e| format!("{}: {e}", folder.display()))?;
@@ -97,23 +105,23 @@ impl PowerDisk {
     }
 
     /// Returns the path of the member's data directory.
-    pub(super) fn data_dir(&self) -> PathBuf {
+    pub fn data_dir(&self) -> PathBuf {
         self.mount_point.join("data")
     }
 
     /// Cuts the power: nothing becomes durable any more, and syncs hang.
-    pub(super) fn cut(&self) {
+    pub fn cut(&self) {
         self.image.power().cut();
     }
 
     /// Makes the syncs that hang fail, so that the killed process can exit.
-    pub(super) fn release(&self) {
+    pub fn release(&self) {
         self.image.power().release();
     }
 
     /// Undoes unsynced changes, as the seed decides, and restores the power. The member's process
     /// must have exited.
-    pub(super) fn lose(&self, seed: u64) -> Result<Lost, String> {
+    pub fn lose(&self, seed: u64) -> Result<Lost, String> {
         let mut rng = Rng::new(seed);
         self.unmount()?;
         let keeps = Keeps::random(&mut rng);
@@ -152,7 +160,7 @@ impl Drop for PowerDisk {
     fn drop(&mut self) {
         self.release();
         if let Err(what) = self.unmount() {
-            eprintln!("varve-bench: {what}");
+            eprintln!("{what}");
         }
     }
 }

@@ -16,7 +16,7 @@ use fuser::{
 use rustix::fs::{FallocateFlags, OFlags, SeekFrom};
 
 use super::image::{Attributes, Image};
-use crate::lock::lock;
+use crate::lock;
 
 /// The kernel may cache names for long, because only it changes them.
 const NAME_TTL: Duration = Duration::from_secs(3600);

@@ -1,0 +1,56 @@
+//! The part of the engines' conformance suite that cuts the power.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use varve_engine::backend::conformance::{Crashes, skipped};
+use varve_engine::backend::{self, Backend, Database, Wrapped};
+
+use crate::PowerDisk;
+
+/// Tests a [`Database`], as [`check_engine`].
+pub fn check_database<D: Database>(folder: &Path) -> Result<bool, String> {
+    let open = |path: &Path| Ok(Arc::new(Wrapped::<D>::open(path)?) as _);
+    check_engine(std::any::type_name::<D>(), folder, open)
+}
+
+/// Cuts the power at random moments while a child process writes to the store that `open` opens.
+/// The file system is made in the directory `folder`, which must be empty.
+///
+/// Returns false, and says why on standard error, if this machine does not allow the mount. Fails
+/// if a state comes back that was never published, or that is older than the last checkpoint.
+pub fn check_engine(
+    name: &str,
+    folder: &Path,
+    open: impl FnOnce(&Path) -> backend::Result<Arc<dyn Backend>>,
+) -> Result<bool, String> {
+    let Some(crashes) = Crashes::of(name, open) else {
+        return Ok(false);
+    };
+    let disk = match PowerDisk::new(folder, "disk", &folder.join("files")) {
+        Ok(disk) => disk,
+        Err(why) if why.starts_with("cannot mount") => {
+            skipped(
+                name,
+                "power losses",
+                &format!("they need root and /dev/fuse ({why})"),
+            );
+            return Ok(false);
+        }
+        Err(what) => return Err(what),
+    };
+    crashes.repeat(
+        "power loss",
+        &disk.data_dir(),
+        folder,
+        &mut |child, seed| {
+            disk.cut();
+            let killed = child.kill();
+            disk.release();
+            killed.and_then(|()| child.wait())?;
+            disk.lose(seed).map(drop).map_err(io::Error::other)
+        },
+    )?;
+    Ok(true)
+}
