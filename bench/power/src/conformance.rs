@@ -28,17 +28,13 @@ pub fn check_engine(
     let Some(crashes) = Crashes::of(name, open) else {
         return Ok(false);
     };
-    let disk = match PowerDisk::new(folder, "disk", &folder.join("files")) {
-        Ok(disk) => disk,
-        Err(why) if why.starts_with("cannot mount") => {
-            skipped(
-                name,
-                "power losses",
-                &format!("they need root and /dev/fuse ({why})"),
-            );
-            return Ok(false);
-        }
-        Err(what) => return Err(what),
+    // With a helper program a user could mount the file system, but not remove it by force.
+    let disk = match rustix::process::geteuid().is_root() {
+        true => PowerDisk::new(folder, "disk", &folder.join("files")),
+        false => Err("they need root".to_owned()),
+    };
+    let Ok(disk) = disk.inspect_err(|why| skipped(name, "power losses", why)) else {
+        return Ok(false);
     };
     crashes.repeat(
         "power loss",

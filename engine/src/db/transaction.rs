@@ -62,8 +62,9 @@ impl<'k> Transaction<'k> {
 
     /// Makes all changes durable and visible together.
     ///
-    /// After an error of the disk, the next open finds all of them or none. The engine `memory`
-    /// refuses more than 4 MiB with [`super::DbError::BatchTooLarge`].
+    /// After an error of the disk, the next open finds all of them or none. Above 4 MiB of changes,
+    /// a full disk is such an error too, and the engine `memory` refuses the commit with
+    /// [`super::DbError::BatchTooLarge`].
     pub fn commit(self) -> Result<()> {
         let gate = self.kv.store.gate();
         match self.record {

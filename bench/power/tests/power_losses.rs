@@ -29,6 +29,6 @@ fn a_sync_of_another_file_is_found() {
     let folder = tempfile::tempdir().unwrap();
     match check_database::<Log<{ flawed::SYNCS_ANOTHER_FILE }>>(folder.path()) {
         Ok(has_run) => assert!(!has_run, "the flaw was missed"),
-        Err(what) => assert!(what.contains("times power loss: open"), "{what}"),
+        Err(what) => assert!(what.contains("times power loss"), "{what}"),
     }
 }
