@@ -334,7 +334,7 @@ pub(crate) struct LoadShape {
     #[arg(long, default_value_t = 0.0)]
     pub(crate) rate: f64,
     /// Measure at rising rates, each this many times the last, until a tenth of the operations is
-    /// late by a second. Starts with --rate, or with 1,000 a second.
+    /// late by a second in three tries at one rate. Starts with --rate, or with 1,000 a second.
     #[arg(long, value_name = "FACTOR")]
     pub(crate) sweep: Option<f64>,
     /// Compact up to the current revision at this interval during the measurement.
@@ -459,6 +459,10 @@ pub(crate) struct LoadArgs {
     pub(crate) shape: LoadShape,
     #[command(flatten)]
     pub(crate) nodes: SpawnArgs,
+    /// Write HdrHistogram logs of each kind of operation into this folder, and plots as SVG, PDF and
+    /// CSV: throughput and latency over time, or the curve of --sweep.
+    #[arg(long, value_name = "PATH")]
+    pub(crate) plots: Option<PathBuf>,
     /// Write the results to this file.
     #[arg(long, value_name = "FILE")]
     pub(crate) json: Option<PathBuf>,

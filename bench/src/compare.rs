@@ -4,7 +4,6 @@ use std::path::{Path, PathBuf};
 
 use clap::ValueEnum;
 use serde_json::{Value, json};
-use varve_harness::files::write_json;
 use varve_harness::interrupt::unless_interrupted;
 use varve_harness::machine::Machine;
 use varve_harness::{Error, Result};
@@ -14,6 +13,7 @@ use crate::cluster::Cluster;
 use crate::generator::verify::Verdict;
 use crate::peers;
 use crate::report::{self, Run, grouped};
+use crate::results::ResultFile;
 use crate::session::Session;
 use crate::wal_syncs::{LogActivity, LogCounters};
 
@@ -80,11 +80,17 @@ pub(crate) async fn run(args: CompareArgs) -> Result<bool> {
         }
     }
     sides.retain(|side| !side.ops.is_empty());
+    let mut parameters = report::parameters(&args.shape);
+    parameters["nodes"] = json!(args.nodes);
+    let (mut file, mut runs) = (ResultFile::new(args.json.as_deref()), Vec::new());
     for side in &mut sides {
-        measure(side, &args).await?;
+        let keep = |run: &Run| {
+            runs.push(run.clone());
+            file.save(report::document(&machine, parameters.clone(), &runs))
+        };
+        let measured = measure(side, &args, keep).await;
+        measured.inspect_err(|_| report::print_runs(&runs))?;
     }
-
-    let runs: Vec<Run> = sides.iter().flat_map(|side| &side.runs).cloned().collect();
     report::print_runs(&runs);
     let mut comparisons = Vec::new();
     if let Some((subject, others)) = sides.split_last() {
@@ -95,23 +101,19 @@ pub(crate) async fn run(args: CompareArgs) -> Result<bool> {
         side.print_checks();
     }
     let is_right = sides.iter().all(Side::is_right);
-    if let Some(path) = &args.json {
-        let mut parameters = report::parameters(&args.shape);
-        parameters["nodes"] = json!(args.nodes);
-        let systems = sides.iter().map(|side| {
-            json!({
-                "target": side.target.name(),
-                "version": side.version,
-                "settings": peers::settings(side.target),
-                "wal": side.logs.iter().map(LogActivity::json).collect::<Vec<_>>(),
-            })
-        });
-        parameters["systems"] = systems.collect();
-        let mut document = report::document(&machine, parameters, &runs);
-        document["comparison"] = json!(comparisons);
-        document["sound"] = json!(is_right);
-        write_json(path, &document)?;
-    }
+    let systems = sides.iter().map(|side| {
+        json!({
+            "target": side.target.name(),
+            "version": side.version,
+            "settings": peers::settings(side.target),
+            "wal": side.logs.iter().map(LogActivity::json).collect::<Vec<_>>(),
+        })
+    });
+    parameters["systems"] = systems.collect();
+    let mut document = report::document(&machine, parameters, &runs);
+    document["comparison"] = json!(comparisons);
+    document["sound"] = json!(is_right);
+    file.finish(document)?;
     Ok(is_right)
 }
 
@@ -160,8 +162,13 @@ fn program(system: &System, args: &CompareArgs) -> Result<PathBuf> {
     peers::binary(system.target, given)
 }
 
-/// Starts a cluster, measures each operation, reads everything back, and stops the cluster.
-pub(crate) async fn measure(side: &mut Side, args: &CompareArgs) -> Result<()> {
+/// Starts a cluster, measures each operation, reads everything back, and stops the cluster. Passes
+/// each run to `keep` at once.
+pub(crate) async fn measure(
+    side: &mut Side,
+    args: &CompareArgs,
+    mut keep: impl FnMut(&Run) -> Result<()>,
+) -> Result<()> {
     let target = side.target;
     let start = Cluster::start(target, &side.binary, args.nodes, &args.spawn);
     let mut cluster = unless_interrupted(start).await?;
@@ -192,9 +199,9 @@ pub(crate) async fn measure(side: &mut Side, args: &CompareArgs) -> Result<()> {
             true => cluster.endpoints(),
             false => Vec::new(),
         };
-        let before = LogCounters::read_all(&members).await?;
+        let before = unless_interrupted(LogCounters::read_all(&members)).await?;
         let counts = session.measure(op, &shape).await?;
-        let after = LogCounters::read_all(&members).await?;
+        let after = unless_interrupted(LogCounters::read_all(&members)).await?;
         cluster.check_alive()?;
         if is_proven {
             side.logs.push(LogActivity {
@@ -205,8 +212,9 @@ pub(crate) async fn measure(side: &mut Side, args: &CompareArgs) -> Result<()> {
             });
         }
         side.violations += counts.violations;
-        side.runs
-            .push(Run::new(target, args.nodes, op, &shape, &counts));
+        let run = Run::new(target, args.nodes, op, &shape, &counts);
+        keep(&run)?;
+        side.runs.push(run);
     }
     if !args.shape.no_verify {
         side.verdict = Some(unless_interrupted(session.verify(&args.shape)).await?);

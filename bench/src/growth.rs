@@ -6,7 +6,6 @@ use std::time::Duration;
 use clap::Args;
 use serde::Serialize;
 use serde_json::json;
-use varve_harness::files::write_json;
 use varve_harness::interrupt::unless_interrupted;
 use varve_harness::machine::{Machine, device_bytes_written};
 use varve_harness::{Error, Result};
@@ -16,6 +15,7 @@ use crate::cluster::Cluster;
 use crate::generator::value::KEY_SIZE;
 use crate::peers;
 use crate::report::{self, Run, grouped};
+use crate::results::ResultFile;
 use crate::session::Session;
 
 /// Gets have no checkpoints that a measurement must span.
@@ -77,11 +77,14 @@ pub(crate) async fn run(args: &GrowthArgs) -> Result<bool> {
     let folder = args.spawn.dir.clone().unwrap_or_else(std::env::temp_dir);
     let machine = Machine::describe(Some(&folder));
     println!("{machine}; commit {}", varve_harness::machine::commit());
-    let mut points = Vec::new();
+    let mut parameters = report::parameters(&args.shape);
+    parameters["keys"] = json!(args.sizes);
+    let (mut file, mut points) = (ResultFile::new(args.json.as_deref()), Vec::new());
     let measured = async {
         for keys in &args.sizes {
             for store in &stores {
                 points.push(measure(args, store, *keys).await?);
+                file.save(report::document(&machine, parameters.clone(), &points))?;
             }
         }
         Ok(())
@@ -89,12 +92,9 @@ pub(crate) async fn run(args: &GrowthArgs) -> Result<bool> {
     // A store that fails at a large size leaves the smaller ones in the table.
     let measured: Result<()> = measured.await;
     print(&args.label, &points);
-    if let Some(path) = &args.json {
-        let mut parameters = report::parameters(&args.shape);
-        parameters["keys"] = json!(args.sizes);
-        write_json(path, &report::document(&machine, parameters, &points))?;
-    }
-    measured.map(|()| points.iter().all(|point| point.is_right))
+    measured?;
+    file.finish(report::document(&machine, parameters, &points))?;
+    Ok(points.iter().all(|point| point.is_right))
 }
 
 async fn measure(

@@ -5,16 +5,16 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser};
-use serde_json::json;
+use serde_json::{Value, json};
 use varve_harness::Result;
 use varve_harness::duration::parse_duration;
-use varve_harness::files::write_json;
 use varve_harness::interrupt::unless_interrupted;
 use varve_harness::machine::Machine;
 
 use crate::cli::{CompareArgs, SpawnArgs};
 use crate::generator::value::MIN_VALUE_SIZE;
 use crate::report::{self, grouped};
+use crate::results::ResultFile;
 use crate::watch::args::WatchArgs;
 use crate::{compare, watch};
 
@@ -81,10 +81,18 @@ pub(crate) async fn run(args: &KubernetesArgs) -> Result<bool> {
     let header = ["load", "clients", "figure", "etcd", "varve-etcd", "ratio"];
     let mut table = vec![header.map(str::to_owned)];
     let (mut runs, mut is_right) = (Vec::new(), true);
+    let mut file = ResultFile::new(args.json.as_deref());
+    let document =
+        |runs: &[Value]| report::document(&machine, report::parameters(&objects.shape), runs);
     for part in [&objects, &args.compare(LISTS)] {
         let mut sides = compare::find(part)?;
+        let mut so_far = runs.clone();
         for side in &mut sides {
-            compare::measure(side, part).await?;
+            let keep = |run: &report::Run| {
+                so_far.push(json!(run));
+                file.save(document(&so_far))
+            };
+            compare::measure(side, part, keep).await?;
             side.print_checks();
         }
         // A single etcd before 3.5.5 answers during the sync. This only makes it faster.
@@ -98,7 +106,10 @@ pub(crate) async fn run(args: &KubernetesArgs) -> Result<bool> {
     for (load, keys) in [("watch, same key", 1), ("watch, own keys", 100)] {
         let (part, mut both) = (args.watch(keys), Vec::new());
         for side in &systems {
-            let measured = watch::measure(&part, side.target, &side.binary);
+            let measured = watch::measure(&part, side.target, &side.binary, |run| {
+                runs.push(json!(run));
+                file.save(document(&runs))
+            });
             both.extend(unless_interrupted(measured).await?);
         }
         is_right &= both.iter().all(|run| run.violations == 0);
@@ -106,18 +117,15 @@ pub(crate) async fn run(args: &KubernetesArgs) -> Result<bool> {
         table.push(row(load, part.watchers, "events/s", rates));
         let delays = [0, 1].map(|side| both[side].p99_us / 1e3);
         table.push(row(load, part.watchers, "p99 ms", delays));
-        runs.extend(both.iter().map(|run| json!(run)));
     }
 
     println!("\nA ratio above 1 means that varve-etcd is better.");
     report::print_table(&table, 3);
-    if let Some(path) = &args.json {
-        let mut document = report::document(&machine, report::parameters(&objects.shape), &runs);
-        document["versions"] = json!(versions);
-        document["table"] = json!(table);
-        document["sound"] = json!(is_right);
-        write_json(path, &document)?;
-    }
+    let mut document = document(&runs);
+    document["versions"] = json!(versions);
+    document["table"] = json!(table);
+    document["sound"] = json!(is_right);
+    file.finish(document)?;
     Ok(is_right)
 }
 

@@ -10,8 +10,9 @@
 //! - `growth` measures stores of several sizes, and the bytes that their disk writes.
 //! - `interference` measures a small, steady load beside big jobs. `ballast` has their keys.
 //! - `paper` runs the commands of a page in `papers/`, and compares old and new figures.
-//! - [`plot`] draws curves and bars with error bars, as SVG and PDF.
 //! - `origin` describes the build and the command behind each result, and `repeat` runs it again.
+//! - [`plot`] draws curves and bars with error bars, as SVG and PDF. `figures` has those of a load.
+//! - `results` keeps the rows of an unfinished command, and `sweep` chooses rising rates.
 //! - `generator` makes the load, checks every answer, and reads everything back at the end.
 //! - `target` speaks the protocols of the systems under test, and `peers` starts those that are not
 //!   Varve.
@@ -25,6 +26,7 @@ mod cli;
 mod cluster;
 mod compare;
 pub mod engines;
+mod figures;
 mod generator;
 mod growth;
 mod interference;
@@ -38,8 +40,10 @@ mod peers;
 pub mod plot;
 pub mod random;
 mod report;
+mod results;
 mod session;
 mod suite;
+mod sweep;
 mod target;
 mod upkeep;
 mod wal_syncs;
@@ -73,7 +77,7 @@ pub fn main() -> ExitCode {
             Command::Load(args) => load::run(args).await,
             Command::Compare(args) => compare::run(args).await,
             Command::CompareBuilds(args) => builds::run(args).await,
-            Command::Report(args) => suite::run(&args),
+            Command::Report(args) => suite::run(&args).await,
             Command::Paper(args) => paper::run(&args),
             Command::Repeat(args) => origin::repeat(&args),
             Command::Engines(args) => engines::run(&args).await,

@@ -1,22 +1,22 @@
 //! The command `load`.
 
-use serde_json::json;
-use varve_harness::files::write_json;
+use std::path::Path;
+
+use serde_json::{Value, json};
 use varve_harness::interrupt::unless_interrupted;
 use varve_harness::machine::Machine;
 use varve_harness::{Error, Result};
 
 use crate::cli::{LoadArgs, LoadShape};
 use crate::cluster::Cluster;
-use crate::peers;
+use crate::generator::timeline::Timeline;
 use crate::report::{self, Run};
+use crate::results::ResultFile;
 use crate::session::Session;
+use crate::{figures, peers, sweep};
 
 /// The first rate of `--sweep`, if there is no `--rate`.
 const FIRST_RATE: f64 = 1_000.0;
-/// A system has fallen behind if fewer operations were answered, or a tenth of them this late.
-pub(crate) const KEEPS_UP: f64 = 0.9;
-pub(crate) const LATE_MICROS: f64 = 1e6;
 
 /// Returns the first load of an operation. Without `--sweep` it is the only one.
 fn first_load(shape: &LoadShape) -> LoadShape {
@@ -27,13 +27,26 @@ fn first_load(shape: &LoadShape) -> LoadShape {
     first
 }
 
-/// Returns the next load of `--sweep` after one with this result, unless the system fell behind.
-fn next_load(shape: LoadShape, run: &Run) -> Option<LoadShape> {
-    let mut shares = run.percentiles_us.iter();
-    let is_late = shares.any(|(share, micros)| *share <= KEEPS_UP && *micros > LATE_MICROS);
-    let keeps_up = run.ops_per_sec >= run.rate * KEEPS_UP && !is_late;
-    let rate = shape.rate * shape.sweep.filter(|_| keeps_up)?;
-    Some(LoadShape { rate, ..shape })
+/// Writes an HdrHistogram log for each kind of operation.
+fn save_logs(folder: &Path, name: &str, timeline: &Timeline) -> Result<()> {
+    for class in timeline.classes() {
+        let path = folder.join(format!("{name}-{}.hlog", class.name()));
+        std::fs::write(&path, timeline.log(class)).map_err(Error::io("write", &path))?;
+    }
+    Ok(())
+}
+
+/// Plots the runs of one operation: a single one over time, or a sweep.
+fn save_plots(folder: &Path, name: &str, runs: &[Run], machine: &Machine) -> Result<()> {
+    let (runs, machine) = (json!(runs), figures::machine(&json!(machine)));
+    let runs: Vec<&Value> = figures::list(&runs).iter().collect();
+    let plots = match runs[..] {
+        [run] => figures::over_time(run, &machine).to_vec(),
+        _ => vec![("sweep", figures::sweep(&runs, &machine))],
+    };
+    plots
+        .iter()
+        .try_for_each(|(what, plot)| plot.save(folder, &format!("{name}-{what}")))
 }
 
 /// Measures each operation in turn and prints the results. Returns whether every answer was
@@ -41,6 +54,9 @@ fn next_load(shape: LoadShape, run: &Run) -> Option<LoadShape> {
 pub(crate) async fn run(args: LoadArgs) -> Result<bool> {
     let checked = args.shape.check(&args.op, args.target);
     checked.map_err(Error::Usage)?;
+    if let Some(folder) = &args.plots {
+        std::fs::create_dir_all(folder).map_err(Error::io("create", folder))?;
+    }
     let mut cluster = match args.spawn {
         None => None,
         Some(count) => {
@@ -59,41 +75,66 @@ pub(crate) async fn run(args: LoadArgs) -> Result<bool> {
     let is_only_writer = cluster.is_some();
     let open = Session::open(args.target, members, &args.shape, is_only_writer);
     let mut session = unless_interrupted(open).await?;
-    let mut runs = Vec::new();
-    let mut violations = 0;
-    for (position, op) in args.op.iter().enumerate() {
-        if position > 0 {
-            session.settle().await?;
+    let mut parameters = report::parameters(&args.shape);
+    parameters["target"] = json!(args.target.name());
+    parameters["spawned"] = json!(cluster.is_some());
+    let document = |runs: &[Run]| report::document(&machine, parameters.clone(), runs);
+    let mut file = ResultFile::new(args.json.as_deref());
+    let (mut runs, mut violations) = (Vec::<Run>::new(), 0);
+    let measured = async {
+        for op in &args.op {
+            let (first, mut shape) = (runs.len(), first_load(&args.shape));
+            loop {
+                // The backlog of a miss must not spoil the next try.
+                if runs
+                    .last()
+                    .is_some_and(|run| runs.len() == first || !run.keeps_up)
+                {
+                    session.settle().await?;
+                }
+                let counts = session.measure(*op, &shape).await?;
+                violations += counts.violations;
+                runs.push(Run::new(args.target, nodes, *op, &shape, &counts));
+                file.save(document(&runs))?;
+                if let Some(folder) = &args.plots {
+                    let number = shape.sweep.map(|_| format!("-{}", runs.len() - first));
+                    let name = op.name().to_owned() + &number.unwrap_or_default();
+                    save_logs(folder, &name, &counts.timeline)?;
+                }
+                if let Some(cluster) = &mut cluster {
+                    cluster.check_alive()?;
+                }
+                let tried = runs[first..].iter().map(|run| (run.rate, run.keeps_up));
+                match sweep::next_rate(shape.sweep, tried) {
+                    Some(rate) => shape.rate = rate,
+                    None => break,
+                }
+            }
+            if let Some(folder) = &args.plots {
+                save_plots(folder, op.name(), &runs[first..], &machine)?;
+            }
         }
-        let mut next = Some(first_load(&args.shape));
-        while let Some(shape) = next {
-            let counts = session.measure(*op, &shape).await?;
-            violations += counts.violations;
-            let run = Run::new(args.target, nodes, *op, &shape, &counts);
-            next = next_load(shape, &run);
-            runs.push(run);
-        }
-        if let Some(cluster) = &mut cluster {
-            cluster.check_alive()?;
-        }
-    }
+        Ok(())
+    };
+    let measured: Result<()> = measured.await;
     report::print_runs(&runs);
+    measured?;
     for run in &runs {
         if let Some(share) = run.against_goal() {
             println!("{}: {share}", run.op);
         }
     }
-    let mut is_right = violations == 0 && runs.iter().all(|run| run.ops > 0);
+    // A hiccup may take all of one try of a sweep.
+    let is_swept = args.shape.sweep.is_some();
+    let has_answers = |run: &Run| {
+        run.ops > 0 || is_swept && runs.iter().any(|other| other.op == run.op && other.ops > 0)
+    };
+    let mut is_right = violations == 0 && runs.iter().all(has_answers);
     if !args.shape.no_verify {
         let verdict = unless_interrupted(session.verify(&args.shape)).await?;
         report::print_verdict(args.target.name(), &verdict);
         is_right &= verdict.is_clean();
     }
-    if let Some(path) = &args.json {
-        let mut parameters = report::parameters(&args.shape);
-        parameters["target"] = json!(args.target.name());
-        parameters["spawned"] = json!(cluster.is_some());
-        write_json(path, &report::document(&machine, parameters, &runs))?;
-    }
+    file.finish(document(&runs))?;
     Ok(is_right)
 }

@@ -3,14 +3,17 @@
 use std::time::Duration;
 
 use clap::ValueEnum;
+use hdrhistogram::Histogram;
 use serde::Serialize;
 use serde_json::{Value, json};
 use varve_harness::machine::{Machine, commit};
 
 use crate::cli::{LoadShape, OpMix, TargetKind};
-use crate::generator::counts::Counts;
+use crate::generator::counts::{Counts, latency_histogram};
+use crate::generator::timeline::{Class, Timeline};
 use crate::generator::value::ValueSize;
 use crate::generator::verify::Verdict;
+use crate::sweep::{KEEPS_UP, LATE_MICROS};
 
 /// The rate that etcd's documentation promises: the least that a run should reach.
 pub(crate) const FLOOR_OPS_PER_SEC: f64 = 10_000.0;
@@ -37,10 +40,95 @@ pub(crate) struct Run {
     pub(crate) p99_us: f64,
     pub(crate) p999_us: f64,
     pub(crate) errors: u64,
-    /// See [`Counts::margin_percent`].
+    /// See [`margin_percent`].
     pub(crate) margin_percent: f64,
     /// Shares of the answers, and the time in which they arrived.
     pub(crate) percentiles_us: Vec<(f64, f64)>,
+    /// Whether the system answered at the requested rate.
+    pub(crate) keeps_up: bool,
+    operations: Vec<Operation>,
+}
+
+/// The answers to one kind of operation in a run. The field names are those of the JSON.
+#[derive(Debug, Clone, Serialize)]
+struct Operation {
+    name: &'static str,
+    ops: u64,
+    ops_per_sec: f64,
+    margin_percent: f64,
+    mean_us: f64,
+    p50_us: f64,
+    p95_us: f64,
+    p99_us: f64,
+    p999_us: f64,
+    max_us: f64,
+    timeline: Vec<Moment>,
+}
+
+/// One interval. It has no latencies if it has no answer.
+#[derive(Debug, Clone, Serialize)]
+struct Moment {
+    /// Its end.
+    second: f64,
+    ops_per_sec: f64,
+    p50_us: Option<f64>,
+    p99_us: Option<f64>,
+    max_us: Option<f64>,
+}
+
+fn tenths(value: f64) -> f64 {
+    (value * 10.0).round() / 10.0
+}
+
+fn micros(latency: &Histogram<u64>, quantile: f64) -> f64 {
+    tenths(latency.value_at_quantile(quantile) as f64 / 1e3)
+}
+
+/// Returns the 95 % margin of the sum of rates in percent, judging from the tenths of the run. It does
+/// not cover what stays the same for the whole run, such as the machine's speed that day.
+fn margin_percent<'a>(timelines: impl IntoIterator<Item = &'a Vec<Moment>>) -> f64 {
+    /// Quantile of Student's t distribution for nine degrees of freedom.
+    const STUDENT_95: f64 = 2.262;
+    let mut sums = [0.0; 10];
+    for timeline in timelines {
+        for (index, moment) in timeline.iter().enumerate() {
+            sums[index * 10 / timeline.len()] += moment.ops_per_sec;
+        }
+    }
+    let mean = sums.iter().sum::<f64>() / 10.0;
+    let squares: f64 = sums.iter().map(|sum| (sum - mean).powi(2)).sum();
+    let error = (squares / 9.0 / 10.0).sqrt();
+    tenths(STUDENT_95 * error / mean.max(f64::MIN_POSITIVE) * 100.0)
+}
+
+impl Operation {
+    fn new(source: &Timeline, class: Class, seconds: f64) -> Self {
+        let (mut all, mut timeline) = (latency_histogram(), Vec::new());
+        for (number, latency) in (1..).zip(source.histograms(class)) {
+            let at = |quantile| (!latency.is_empty()).then(|| micros(&latency, quantile));
+            timeline.push(Moment {
+                second: (source.step * number).as_secs_f64(),
+                ops_per_sec: tenths(latency.len() as f64 / source.step.as_secs_f64()),
+                p50_us: at(0.5),
+                p99_us: at(0.99),
+                max_us: at(1.0),
+            });
+            all += latency;
+        }
+        Self {
+            name: class.name(),
+            ops: all.len(),
+            ops_per_sec: tenths(all.len() as f64 / seconds),
+            margin_percent: margin_percent([&timeline]),
+            mean_us: tenths(all.mean() / 1e3),
+            p50_us: micros(&all, 0.5),
+            p95_us: micros(&all, 0.95),
+            p99_us: micros(&all, 0.99),
+            p999_us: micros(&all, 0.999),
+            max_us: micros(&all, 1.0),
+            timeline,
+        }
+    }
 }
 
 /// The shares in [`Run::percentiles_us`].
@@ -55,10 +143,10 @@ impl Run {
         counts: &Counts,
     ) -> Self {
         let seconds = shape.duration.as_secs_f64();
-        let quantile = |q: f64| {
-            let nanos = counts.latency.value_at_quantile(q);
-            (nanos as f64 / 100.0).round() / 10.0
-        };
+        let quantile = |quantile| micros(&counts.latency, quantile);
+        let ops_per_sec = counts.measured as f64 / seconds;
+        let operation = |class| Operation::new(&counts.timeline, class, seconds);
+        let operations: Vec<_> = counts.timeline.classes().map(operation).collect();
         Self {
             target: target.name(),
             nodes,
@@ -70,13 +158,15 @@ impl Run {
             rate: shape.rate,
             seconds,
             ops: counts.measured,
-            ops_per_sec: (counts.measured as f64 / seconds * 10.0).round() / 10.0,
+            ops_per_sec: tenths(ops_per_sec),
             p50_us: quantile(0.5),
             p99_us: quantile(0.99),
             p999_us: quantile(0.999),
             errors: counts.errors + counts.violations,
-            margin_percent: (counts.margin_percent() * 10.0).round() / 10.0,
+            margin_percent: margin_percent(operations.iter().map(|it| &it.timeline)),
             percentiles_us: SHARES.map(|share| (share, quantile(share))).to_vec(),
+            keeps_up: ops_per_sec >= shape.rate * KEEPS_UP && quantile(KEEPS_UP) <= LATE_MICROS,
+            operations,
         }
     }
 
@@ -190,6 +280,25 @@ pub(crate) fn print_runs(runs: &[Run]) {
         ]
     }));
     print_table(&rows, 6);
+    print_operations(runs);
+}
+
+/// Prints a line for each kind of operation in the runs that have several.
+fn print_operations(runs: &[Run]) {
+    let header = "target,load,operation,ops/s,+- %,mean us,p50 us,p95 us,p99 us,p99.9 us,max us";
+    let mut rows: Vec<Vec<String>> = vec![header.split(',').map(str::to_owned).collect()];
+    for run in runs.iter().filter(|run| run.operations.len() > 1) {
+        for it in &run.operations {
+            let mut row = [run.target, run.op, it.name].map(str::to_owned).to_vec();
+            row.extend([it.ops_per_sec, it.margin_percent, it.mean_us].map(grouped));
+            row.extend([it.p50_us, it.p95_us, it.p99_us, it.p999_us, it.max_us].map(grouped));
+            rows.push(row);
+        }
+    }
+    if rows.len() > 1 {
+        println!();
+        print_table(&rows, 3);
+    }
 }
 
 /// Prints `rows` as a Markdown table, the header first. The first `left` columns name the rows.
@@ -304,6 +413,22 @@ mod tests {
     }
 
     #[test]
+    fn a_steady_rate_has_no_margin() {
+        let moment = |ops_per_sec| Moment {
+            second: 0.0,
+            ops_per_sec,
+            p50_us: None,
+            p99_us: None,
+            max_us: None,
+        };
+        let mut timeline = vec![moment(100.0); 20];
+        assert_eq!(margin_percent([&timeline]), 0.0);
+        timeline[..10].fill(moment(110.0));
+        // Half of the time 10 % faster.
+        assert_eq!(margin_percent([&timeline]), 3.6);
+    }
+
+    #[test]
     fn json_has_the_promised_shape() {
         let run = Run {
             target: "varve",
@@ -323,6 +448,8 @@ mod tests {
             errors: 0,
             margin_percent: 0.0,
             percentiles_us: Vec::new(),
+            keeps_up: true,
+            operations: Vec::new(),
         };
         let document = document(&Machine::describe(None), json!({}), &[run]);
         let mut top: Vec<_> = document.as_object().unwrap().keys().collect();
@@ -348,6 +475,8 @@ mod tests {
             "errors",
             "margin_percent",
             "percentiles_us",
+            "keeps_up",
+            "operations",
         ];
         promised.sort();
         assert_eq!(fields, promised);

@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 
+use super::timeline::Timeline;
+
 /// Only this many different messages and examples are kept.
 const EXAMPLES: usize = 16;
 
@@ -24,8 +26,8 @@ pub(crate) struct Counts {
     pub(crate) latency: Histogram<u64>,
     /// Successful answers in the measured time.
     pub(crate) measured: u64,
-    /// The same for each tenth of the measured time.
-    pub(crate) tenths: [u64; 10],
+    /// Their latencies over time.
+    pub(crate) timeline: Timeline,
     /// All successful answers, including warm-up and end.
     pub(crate) completed: u64,
     /// Refused, lost and unanswered operations.
@@ -42,14 +44,18 @@ pub(crate) struct Counts {
     pub(crate) trace: Option<Vec<Sample>>,
 }
 
+/// Returns an empty histogram of nanoseconds.
+pub(crate) fn latency_histogram() -> Histogram<u64> {
+    const LONGEST: Duration = Duration::from_secs(600);
+    Histogram::new_with_bounds(1, LONGEST.as_nanos() as u64, 3).expect("constant bounds are valid")
+}
+
 impl Counts {
     pub(crate) fn new() -> Self {
-        const LONGEST: Duration = Duration::from_secs(600);
         Self {
-            latency: Histogram::new_with_bounds(1, LONGEST.as_nanos() as u64, 3)
-                .expect("constant bounds are valid"),
+            latency: latency_histogram(),
             measured: 0,
-            tenths: [0; 10],
+            timeline: Timeline::default(),
             completed: 0,
             errors: 0,
             violations: 0,
@@ -66,9 +72,7 @@ impl Counts {
             .add(other.latency)
             .expect("all histograms have the same bounds");
         self.measured += other.measured;
-        for (mine, theirs) in self.tenths.iter_mut().zip(other.tenths) {
-            *mine += theirs;
-        }
+        self.timeline.merge(other.timeline);
         self.completed += other.completed;
         self.errors += other.errors;
         self.violations += other.violations;
@@ -82,18 +86,6 @@ impl Counts {
         if let Some(trace) = &mut self.trace {
             trace.extend(other.trace.into_iter().flatten());
         }
-    }
-
-    /// Returns the 95 % margin of the rate in percent, judging from its changes during the run. It
-    /// does not cover what stays the same for the whole run, such as the machine's speed that day.
-    pub(crate) fn margin_percent(&self) -> f64 {
-        /// Quantile of Student's t distribution for nine degrees of freedom.
-        const STUDENT_95: f64 = 2.262;
-        let tenths = self.tenths.map(|count| count as f64);
-        let mean = tenths.iter().sum::<f64>() / 10.0;
-        let squares: f64 = tenths.iter().map(|count| (count - mean).powi(2)).sum();
-        let error = (squares / 9.0 / 10.0).sqrt();
-        STUDENT_95 * error / mean.max(1.0) * 100.0
     }
 
     /// Counts failed operations with the same message.
@@ -114,20 +106,5 @@ impl Counts {
         if self.examples.len() < EXAMPLES {
             self.examples.push(format!("key {key}: {what}"));
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_steady_rate_has_no_margin() {
-        let mut counts = Counts::new();
-        counts.tenths = [100; 10];
-        assert_eq!(counts.margin_percent(), 0.0);
-        counts.tenths[..5].fill(110);
-        // Half of the time 10 % faster.
-        assert!((3.0..4.0).contains(&counts.margin_percent()));
     }
 }

@@ -5,7 +5,7 @@
 //! merged at the end.
 //!
 //! - [`slots`] has the clients of a thread, [`workload`] chooses their operations, and [`pace`] the
-//!   times of these.
+//!   times of these. [`timeline`] keeps their latencies.
 //! - [`value`] makes values that prove which write they belong to, and [`ledger`] keeps the newest
 //!   known write of each key. Every answer is checked against both ([`range`] checks the keys of a
 //!   long one), and [`verify`] reads every key back at the end.
@@ -17,6 +17,7 @@ pub(crate) mod pace;
 pub(crate) mod progress;
 mod range;
 pub(crate) mod slots;
+pub(crate) mod timeline;
 pub(crate) mod value;
 pub(crate) mod verify;
 pub(crate) mod workload;

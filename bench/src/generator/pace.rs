@@ -23,18 +23,6 @@ pub(crate) struct Window {
     pub(crate) stop_at: Instant,
 }
 
-impl Window {
-    /// Returns the tenth of the measured time that contains `now`.
-    pub(super) fn tenth(&self, now: Instant) -> usize {
-        let total = (self.stop_at - self.measure_from).as_secs_f64();
-        let part = now
-            .saturating_duration_since(self.measure_from)
-            .as_secs_f64()
-            / total;
-        ((part * 10.0) as usize).min(9)
-    }
-}
-
 /// The due times of the operations of one connection.
 pub(crate) enum Pace {
     /// Each operation is due as soon as a client is free.

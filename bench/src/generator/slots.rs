@@ -11,6 +11,7 @@ use super::ledger::Ledger;
 use super::operation::{Entry, NO_REVISION, Op, OpKind, Reply};
 use super::pace::Window;
 use super::range::Rest;
+use super::timeline::{Class, Recorder};
 use super::value::{self, KEY_SIZE, ValueSize};
 use super::workload::Workload;
 use crate::random::Random;
@@ -19,6 +20,7 @@ use crate::random::Random;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Slot {
     kind: OpKind,
+    class: Class,
     key: u32,
     sequence: u64,
     /// The newest revision that was known at the start of a linearizable read: of the key, or of any
@@ -39,6 +41,7 @@ impl Slot {
     pub(crate) fn idle() -> Self {
         Self {
             kind: OpKind::Put { is_new: false },
+            class: Class::Update,
             key: 0,
             sequence: 0,
             floor: 0,
@@ -83,7 +86,7 @@ pub(crate) struct Worker {
     value_size: ValueSize,
     sequence: u64,
     sequence_step: u64,
-    window: Option<Window>,
+    recorder: Option<Recorder>,
     is_stopped: bool,
     last_success: Option<Instant>,
     outstanding: u64,
@@ -110,7 +113,7 @@ impl Worker {
             value_size,
             sequence,
             sequence_step,
-            window: None,
+            recorder: None,
             is_stopped: false,
             last_success: None,
             outstanding: 0,
@@ -123,7 +126,7 @@ impl Worker {
 
     /// Sets the measured time. A fill has none.
     pub(crate) fn open_window(&mut self, window: Window) {
-        self.window = Some(window);
+        self.recorder = Some(Recorder::new(window));
     }
 
     /// Ends the phase early: no more operations start.
@@ -133,7 +136,7 @@ impl Worker {
 
     /// Returns whether no more operations start.
     pub(crate) fn is_over(&self, now: Instant) -> bool {
-        self.is_stopped || self.window.is_some_and(|window| now >= window.stop_at)
+        self.is_stopped || matches!(&self.recorder, Some(it) if now >= it.window.stop_at)
     }
 
     /// Returns a sequence number above all used ones.
@@ -163,6 +166,13 @@ impl Worker {
                     let (action, key) = workload.choose(&mut self.random, &self.ledger);
                     (action.kind, key, action.then_writes)
                 }
+            };
+            slot.class = match slot.kind {
+                _ if slot.then_writes => Class::ReadModifyWrite,
+                OpKind::Get { .. } => Class::Read,
+                OpKind::Put { is_new: true } => Class::Insert,
+                OpKind::Put { .. } | OpKind::Update { .. } => Class::Update,
+                OpKind::Range { .. } => Class::Scan,
             };
             slot.is_busy = true;
             slot.issued_at = since;
@@ -265,19 +275,18 @@ impl Worker {
             return;
         }
         self.counts.completed += 1;
-        if let Some(window) = self.window
-            && now >= window.measure_from
-            && now < window.stop_at
+        if let Some(recorder) = &mut self.recorder
+            && now >= recorder.window.measure_from
+            && now < recorder.window.stop_at
         {
             self.counts.measured += 1;
-            self.counts.tenths[window.tenth(now)] += 1;
+            let nanos = now.duration_since(slot.issued_at).as_nanos() as u64;
+            recorder.record(slot.class, nanos, now);
             let since = self
                 .last_success
                 .replace(now)
-                .unwrap_or(window.measure_from);
+                .unwrap_or(recorder.window.measure_from);
             self.note_pause(since, now);
-            let nanos = now.duration_since(slot.issued_at).as_nanos() as u64;
-            self.counts.latency.saturating_record(nanos);
         }
     }
 
@@ -365,13 +374,20 @@ impl Worker {
         }
     }
 
-    /// Finishes the counts: adds a pause that lasted to the end, and operations without an answer.
+    /// Finishes the counts: adds the latencies, a pause that lasted to the end, and operations without
+    /// an answer.
     pub(crate) fn finish(&mut self) {
-        if let Some(window) = self.window
-            && !self.is_stopped
-        {
-            let since = self.last_success.unwrap_or(window.measure_from);
-            self.note_pause(since, window.stop_at);
+        if let Some(recorder) = self.recorder.take() {
+            let window = recorder.window;
+            if !self.is_stopped {
+                let since = self.last_success.unwrap_or(window.measure_from);
+                self.note_pause(since, window.stop_at);
+            }
+            let timeline = recorder.finish();
+            for latency in timeline.classes().flat_map(|it| timeline.histograms(it)) {
+                self.counts.latency += latency;
+            }
+            self.counts.timeline = timeline;
         }
         if self.outstanding > 0 {
             self.counts
@@ -550,8 +566,11 @@ mod tests {
         assert_eq!(write.kind, OpKind::Put { is_new: false });
         worker.complete(&mut slot, Reply::Put { revision: 2 }, at(40));
         assert_eq!(worker.counts.completed, before + 1);
-        assert_eq!(worker.counts.latency.max() / 1_000_000, 40);
         assert_eq!((worker.outstanding, worker.counts.violations), (0, 0));
+        worker.finish();
+        let intervals = worker.counts.timeline.histograms(Class::ReadModifyWrite);
+        let millis: Vec<u64> = intervals.map(|it| it.max() / 1_000_000).collect();
+        assert_eq!(millis, [0, 0, 0, 0, 40, 0, 0, 0, 0, 0]);
     }
 
     #[test]
@@ -576,6 +595,7 @@ mod tests {
         }
         assert!(worker.issue(&mut slot, at(19), at(20)).is_none());
         assert_eq!((worker.counts.measured, worker.counts.completed), (2, 4));
+        worker.finish();
         let latency = [0.5, 1.0].map(|q| worker.counts.latency.value_at_quantile(q) / 100_000);
         assert_eq!(
             latency,

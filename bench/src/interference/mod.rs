@@ -11,9 +11,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use serde_json::json;
+use serde_json::{Value, json};
 use varve_harness::duration::parse_duration;
-use varve_harness::files::write_json;
 use varve_harness::interrupt::unless_interrupted;
 use varve_harness::machine::{Machine, commit};
 use varve_harness::{Error, Result};
@@ -24,6 +23,7 @@ use crate::cli::{SpawnArgs, System, TargetKind};
 use crate::generator::value::MIN_VALUE_SIZE;
 use crate::peers;
 use crate::report::{self, grouped};
+use crate::results::ResultFile;
 
 /// Arguments of `interference`.
 #[derive(Debug, Clone, Args)]
@@ -119,7 +119,8 @@ pub(crate) async fn run(args: &InterferenceArgs) -> Result<bool> {
     let mut jobs = Job::value_variants().to_vec();
     jobs.retain(|job| args.jobs.is_empty() || args.jobs.contains(job));
     let (mut outcomes, mut is_right) = (Vec::new(), true);
-    for subject in &subjects {
+    let mut is_interrupted = false;
+    'all: for subject in &subjects {
         let (name, keys) = (&subject.name, grouped(subject.keys.into()));
         let (size, rate) = (args.value_size, grouped(args.rate.into()));
         println!("{name}: {keys} keys of {size} bytes, beside {rate} operations a second");
@@ -127,7 +128,10 @@ pub(crate) async fn run(args: &InterferenceArgs) -> Result<bool> {
             // A store that fails leaves the results so far, and those of the others.
             match unless_interrupted(measure(args, subject, jobs, &mut outcomes)).await {
                 Ok(is_clean) => is_right &= is_clean,
-                Err(Error::Interrupted) => return Err(Error::Interrupted),
+                Err(Error::Interrupted) => {
+                    is_interrupted = true;
+                    break 'all;
+                }
                 Err(error) => {
                     eprintln!("varve-bench: {name}: {error}");
                     is_right = false;
@@ -136,8 +140,12 @@ pub(crate) async fn run(args: &InterferenceArgs) -> Result<bool> {
         }
     }
     outcomes.sort_by_key(|outcome| outcome.job);
-    publish(args, &machine, &outcomes)?;
-    Ok(is_right)
+    let document = publish(args, &machine, &outcomes)?;
+    let mut file = ResultFile::new(args.json.as_deref());
+    match is_interrupted {
+        true => file.save(document).and(Err(Error::Interrupted)),
+        false => file.finish(document).map(|()| is_right),
+    }
 }
 
 /// Runs jobs on one cluster. Returns whether all of them ran and all answers were right.
@@ -168,8 +176,8 @@ async fn measure(
     Ok(store.verify().await? && is_right)
 }
 
-/// Prints the tables, and writes the files that were asked for.
-fn publish(args: &InterferenceArgs, machine: &Machine, outcomes: &[Outcome]) -> Result<()> {
+/// Prints the tables, writes the plots, and returns the document of `--json`.
+fn publish(args: &InterferenceArgs, machine: &Machine, outcomes: &[Outcome]) -> Result<Value> {
     let tables = [outcome::latencies(outcomes), outcome::figures(outcomes)];
     println!("\nEach pair of times is without / with the job.\n");
     report::print_table(&tables[0], 2);
@@ -185,9 +193,6 @@ fn publish(args: &InterferenceArgs, machine: &Machine, outcomes: &[Outcome]) -> 
             write(&folder.join(format!("{job}.csv")), plot::csv(outcomes))?;
         }
     }
-    let Some(path) = &args.json else {
-        return Ok(());
-    };
     let parameters = json!({
         "keys": args.keys,
         "etcd_keys": args.etcd_keys,
@@ -197,5 +202,5 @@ fn publish(args: &InterferenceArgs, machine: &Machine, outcomes: &[Outcome]) -> 
     });
     let mut document = report::document(machine, parameters, outcomes);
     (document["tables"], document["plots"]) = (json!(tables), json!(plots));
-    write_json(path, &document)
+    Ok(document)
 }

@@ -13,7 +13,6 @@ mod lock_queue;
 mod requests;
 
 use serde_json::{Value, json};
-use varve_harness::files::write_json;
 use varve_harness::interrupt::unless_interrupted;
 use varve_harness::machine::{Machine, commit};
 use varve_harness::process::varve_binary;
@@ -22,6 +21,7 @@ use varve_harness::{Error, Result};
 use crate::cli::TargetKind;
 use crate::cluster::Cluster;
 use crate::report;
+use crate::results::ResultFile;
 use args::{LeaseKind, LeasesArgs};
 
 /// The results of one cluster.
@@ -38,6 +38,7 @@ pub(crate) async fn run(args: LeasesArgs) -> Result<bool> {
     args.check().map_err(Error::Usage)?;
     let binary = varve_binary(args.spawn.varve.as_deref())?;
     let (mut all, mut machine) = (Vec::new(), None);
+    let mut file = ResultFile::new(args.json.as_deref());
     for nodes in args.clusters() {
         let start = Cluster::start(TargetKind::Varve, &binary, nodes, &args.spawn);
         let mut cluster = unless_interrupted(start).await?;
@@ -56,21 +57,23 @@ pub(crate) async fn run(args: LeasesArgs) -> Result<bool> {
             }
         };
         all.push((nodes, findings));
+        file.save(document(&args, machine.as_ref(), &all))?;
     }
     print(&all);
-    if let Some(path) = &args.json {
-        let results = all
-            .iter()
-            .map(|(nodes, findings)| json!({ "nodes": nodes, "results": findings.json }));
-        let document = json!({
-            "machine": machine,
-            "commit": commit(),
-            "kind": args.kind.name(),
-            "clusters": results.collect::<Vec<_>>(),
-        });
-        write_json(path, &document)?;
-    }
+    file.finish(document(&args, machine.as_ref(), &all))?;
     Ok(all.iter().all(|(_, findings)| findings.is_right))
+}
+
+fn document(args: &LeasesArgs, machine: Option<&Machine>, all: &[(usize, Findings)]) -> Value {
+    let results = all
+        .iter()
+        .map(|(nodes, findings)| json!({ "nodes": nodes, "results": findings.json }));
+    json!({
+        "machine": machine,
+        "commit": commit(),
+        "kind": args.kind.name(),
+        "clusters": results.collect::<Vec<_>>(),
+    })
 }
 
 /// Prints a table with one column for each cluster.

@@ -1,10 +1,13 @@
 //! The command `report`: runs the standard suite and writes one page with plots.
 //!
-//! Each step is a command of this program that a reader can repeat. The page has the results of all
-//! steps as JSON, and draws its plots from them.
+//! Each step is a command of this program that a reader can repeat. The results are saved after each
+//! step, and [`page`] draws them.
+
+mod page;
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::pin::pin;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
@@ -12,16 +15,19 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
 use varve_engine::backend;
 use varve_harness::files::temporary_folder;
+use varve_harness::interrupt::interrupted;
 use varve_harness::machine::{Machine, commit};
+use varve_harness::process::{Signal, ended, log_tail, send_signal, start_logged};
 use varve_harness::{Error, Result};
 
 use crate::cli::TargetKind;
 use crate::engines;
+use crate::figures::{list, number};
 use crate::peers;
+use crate::results::ResultFile;
 
-/// The page. Its marker is replaced by the results.
-const PAGE: &str = include_str!("page.html");
-const MARKER: &str = "__RESULTS__";
+/// How long an interrupted step may take to stop its nodes.
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Arguments of `report`.
 #[derive(Debug, Clone, Args)]
@@ -29,7 +35,13 @@ pub(crate) struct ReportArgs {
     /// Measure for four minutes instead of twenty-five, with fewer keys and wider margins.
     #[arg(long)]
     pub(crate) quick: bool,
-    /// The page to write.
+    /// Measure each throughput of a node this many times, in turns. Error bars then span the rounds.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..))]
+    pub(crate) rounds: u8,
+    /// Keep the steps that an earlier run with the same --output has finished.
+    #[arg(long)]
+    pub(crate) resume: bool,
+    /// The page to write. Its plots and results go into the folder NAME-files beside it.
     #[arg(long, value_name = "FILE", default_value = "varve-report.html")]
     pub(crate) output: PathBuf,
     /// Folder for temporary files, on the disk to measure [default: the system's].
@@ -38,6 +50,7 @@ pub(crate) struct ReportArgs {
 }
 
 /// A command of this program, and how long it takes.
+#[derive(Clone)]
 struct Step {
     /// The section of the page that shows its results.
     section: &'static str,
@@ -53,6 +66,10 @@ impl Step {
             arguments,
             seconds,
         }
+    }
+
+    fn command(&self) -> String {
+        format!("varve-bench {}", self.arguments.join(" "))
     }
 }
 
@@ -72,7 +89,7 @@ fn node_engines() -> Vec<&'static str> {
 }
 
 /// Returns the steps of the suite. Peers take part if they are installed.
-fn steps(quick: bool) -> Vec<Step> {
+fn steps(quick: bool, rounds: u8) -> Vec<Step> {
     let (seconds, keys, factor) = match quick {
         true => (1.5, 20_000, 2.0),
         false => (10.0, 100_000, 1.4),
@@ -93,7 +110,7 @@ fn steps(quick: bool) -> Vec<Step> {
             }
             let name = system.name();
             let common = format!("load --target {name} --spawn {nodes} --keys {keys} --no-verify");
-            let (most, rates) = (seconds * 2.0 + 4.0, seconds * 8.0 + 4.0);
+            let (most, rates) = (seconds * 2.0 + 4.0, seconds * 10.0 + 6.0);
             let op = "--op put,get";
             steps.push(Step::new(
                 "systems",
@@ -137,6 +154,9 @@ fn steps(quick: bool) -> Vec<Step> {
         );
         steps.push(Step::new("sizes", seconds * 2.0 + 4.0 + fill, &arguments));
     }
+    let is_repeated = |step: &&Step| !["kubernetes", "rates"].contains(&step.section);
+    let round: Vec<Step> = steps.iter().filter(is_repeated).cloned().collect();
+    steps.extend((1..rounds).flat_map(|_| round.clone()));
     steps.push(interference(quick, is_there(&TargetKind::Etcd)));
     let (keys, rest) = match quick {
         true => (50_000, 0),
@@ -169,10 +189,68 @@ fn interference(quick: bool, has_etcd: bool) -> Step {
     )
 }
 
+/// Returns the results of an earlier run without its failed steps. `new` has no steps yet.
+fn resume(path: &Path, new: &Value) -> Result<Value> {
+    let refuse = |why: String| {
+        let path = path.display();
+        Error::Usage(format!(
+            "cannot resume from {path}: {why}. Start without --resume"
+        ))
+    };
+    let text = std::fs::read(path).map_err(|error| refuse(error.to_string()))?;
+    let old: Value = serde_json::from_slice(&text).map_err(|error| refuse(error.to_string()))?;
+    for field in ["machine", "commit", "quick"] {
+        if old[field] != new[field] {
+            return Err(refuse(format!(
+                "its {field} is {}, not {}",
+                old[field], new[field]
+            )));
+        }
+    }
+    let finished = list(&old["steps"])
+        .iter()
+        .filter(|it| it["result"].is_object());
+    let mut all = new.clone();
+    (all["steps"], all["minutes"]) = (finished.cloned().collect(), old["minutes"].clone());
+    Ok(all)
+}
+
+/// Removes one step for each of the results.
+fn skip_finished(steps: &mut Vec<Step>, results: &[Value]) {
+    for result in results {
+        if let Some(index) = steps
+            .iter()
+            .position(|it| result["command"] == it.command())
+        {
+            steps.remove(index);
+        }
+    }
+}
+
 /// Runs the suite and writes the page. Returns whether all steps succeeded.
-pub(crate) fn run(args: &ReportArgs) -> Result<bool> {
-    let folder = temporary_folder("varve-report-", args.dir.as_deref())?;
-    let steps = steps(args.quick);
+pub(crate) async fn run(args: &ReportArgs) -> Result<bool> {
+    if peers::binary(TargetKind::Varve, None).is_err() {
+        let what = "no `varve` beside this program: build it with `cargo build --release`";
+        return Err(Error::Usage(what.into()));
+    }
+    let mut interrupt = pin!(interrupted());
+    let name = args.output.file_stem().unwrap_or_default().display();
+    let files = args.output.with_file_name(format!("{name}-files"));
+    let (path, dir) = (files.join("results.json"), args.dir.clone());
+    let mut all = json!({
+        "machine": Machine::describe(Some(&dir.unwrap_or_else(std::env::temp_dir))),
+        "commit": commit(),
+        "quick": args.quick,
+        "minutes": 0.0,
+        "steps": [],
+    });
+    if args.resume {
+        all = resume(&path, &all)?;
+    }
+    std::fs::create_dir_all(&files).map_err(Error::io("create", &files))?;
+    let mut file = ResultFile::with_advice(Some(&path), "Add --resume to go on");
+    let (mut steps, mut results) = (steps(args.quick, args.rounds), list(&all["steps"]).to_vec());
+    skip_finished(&mut steps, &results);
     let total: f64 = steps.iter().map(|step| step.seconds).sum();
     eprintln!(
         "{} steps, about {:.0} min",
@@ -182,67 +260,77 @@ pub(crate) fn run(args: &ReportArgs) -> Result<bool> {
     let bar = ProgressBar::new(total as u64);
     let style = ProgressStyle::with_template("{wide_bar} {msg}");
     bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
-    let started = Instant::now();
-    let (mut results, mut done, mut is_right) = (Vec::new(), 0.0, true);
+    let (started, earlier, mut done) = (Instant::now(), number(&all["minutes"]), 0.0);
     for (index, step) in steps.iter().enumerate() {
         // The estimate learns from the steps so far.
         let pace = match done > 0.0 {
             true => started.elapsed().as_secs_f64() / done,
             false => 1.0,
         };
-        let left = Duration::from_secs_f64((total - done) * pace);
-        let command = step.arguments.join(" ");
-        let progress = format!("{}/{}, {} s left", index + 1, steps.len(), left.as_secs());
+        let (left, command) = ((total - done) * pace, step.command());
+        let progress = format!("{}/{}, {left:.0} s left", index + 1, steps.len());
         match bar.is_hidden() {
             true => eprintln!("{progress}: {command}"),
             false => bar.set_message(progress),
         }
-        let (outcome, error) = match measure(step, folder.path()) {
+        let folder = temporary_folder("varve-report-", args.dir.as_deref())?;
+        let (outcome, error) = match measure(step, folder.path(), &mut interrupt).await {
             Ok(outcome) => (outcome, None),
+            Err(Error::Interrupted) => return Err(Error::Interrupted),
             Err(error) => {
-                bar.suspend(|| eprintln!("varve-bench {command}: {error}"));
-                is_right = false;
+                bar.suspend(|| eprintln!("{command}: {error}"));
                 (Value::Null, Some(error.to_string()))
             }
         };
         results.push(json!({
             "section": step.section,
-            "command": format!("varve-bench {command}"),
+            "command": command,
             "result": outcome,
             "error": error,
         }));
+        all["steps"] = json!(results);
+        all["minutes"] = json!(earlier + started.elapsed().as_secs_f64() / 60.0);
+        file.save(all.clone())?;
         done += step.seconds;
         bar.set_position(done as u64);
     }
     bar.finish_and_clear();
-    let all = json!({
-        "machine": Machine::describe(Some(folder.path())),
-        "commit": commit(),
-        "quick": args.quick,
-        "minutes": started.elapsed().as_secs_f64() / 60.0,
-        "steps": results,
-    });
-    // A script's text ends at the first `</script`, and `<!--` has a meaning too.
-    let text = all.to_string().replace('<', "\\u003c");
-    let page = PAGE.replace(MARKER, &text);
-    std::fs::write(&args.output, page).map_err(Error::io("write", &args.output))?;
+    page::write(&all, &args.output, &files)?;
     println!("{}", args.output.display());
+    let is_right = results.iter().all(|step| step["error"].is_null());
+    if is_right {
+        file.finish(all)?;
+    }
     Ok(is_right)
 }
 
-/// Runs a step and returns the document that it writes.
-fn measure(step: &Step, folder: &Path) -> Result<Value> {
+/// Runs a step and returns the document that it writes. At `interrupt` it stops the step.
+async fn measure(step: &Step, folder: &Path, interrupt: impl Future<Output = ()>) -> Result<Value> {
     let program = std::env::current_exe().map_err(Error::io("find", Path::new("this program")))?;
-    let file = folder.join("result.json");
+    let (file, log) = (folder.join("result.json"), folder.join("step.log"));
     let mut command = Command::new(&program);
     command.args(&step.arguments);
     command.arg("--json").arg(&file).arg("--dir").arg(folder);
-    let output = command.stdin(Stdio::null()).output();
-    let output = output.map_err(Error::io("start", &program))?;
-    if !output.status.success() {
-        let errors = String::from_utf8_lossy(&output.stderr);
-        let last = errors.lines().last().unwrap_or("no message").to_owned();
-        return Err(Error::failed(step.section, last));
+    let (mut child, mut interrupt) = (start_logged(command, &log)?, pin!(interrupt));
+    let status = loop {
+        if tokio::time::timeout(Duration::from_millis(50), &mut interrupt)
+            .await
+            .is_ok()
+        {
+            send_signal(&child, Signal::TERM);
+            ended(&mut child, STOP_TIMEOUT).await;
+            return Err(Error::Interrupted);
+        }
+        if let Some(status) = child.try_wait().map_err(Error::io("wait for", &program))? {
+            break status;
+        }
+    };
+    if !status.success() {
+        let tail = log_tail(&log);
+        return Err(Error::failed(
+            step.section,
+            tail.lines().last().unwrap_or("no message"),
+        ));
     }
     let text = std::fs::read_to_string(&file).map_err(Error::io("read", &file))?;
     serde_json::from_str(&text).map_err(|error| Error::failed(step.section, error))
@@ -258,12 +346,29 @@ mod tests {
     #[test]
     fn every_step_is_a_valid_command() {
         for quick in [true, false] {
-            for step in steps(quick) {
-                let arguments = std::iter::once("varve-bench".to_owned()).chain(step.arguments);
-                let parsed = Cli::try_parse_from(arguments);
+            for step in steps(quick, 1) {
+                let parsed = Cli::try_parse_from(step.command().split(' '));
                 assert!(parsed.is_ok(), "{}", parsed.unwrap_err());
             }
         }
-        assert_eq!(PAGE.matches(MARKER).count(), 1);
+    }
+
+    #[test]
+    fn a_resumed_report_repeats_only_failed_and_missing_steps() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let done = json!({"command": "varve-bench a", "result": {}});
+        let failed = json!({"command": "varve-bench b", "result": null});
+        let old = json!({"commit": "1", "steps": [done, failed]});
+        std::fs::write(&file, old.to_string()).unwrap();
+        let all = resume(file.path(), &json!({"commit": "1"})).unwrap();
+        let mut steps = ["a", "b", "a"].map(|it| Step::new("", 0.0, it)).to_vec();
+        skip_finished(&mut steps, list(&all["steps"]));
+        assert!(steps.iter().map(|step| &step.arguments[0]).eq(["b", "a"]));
+        let refused = resume(file.path(), &json!({"commit": "2"})).unwrap_err();
+        assert!(
+            refused
+                .to_string()
+                .contains("its commit is \"1\", not \"2\"")
+        );
     }
 }

@@ -38,6 +38,7 @@ pub(super) async fn measure<L: Link>(
     args: &WatchArgs,
     target: TargetKind,
     cluster: &mut Cluster,
+    mut keep: impl FnMut(&Run) -> Result<()>,
 ) -> Result<Vec<Run>> {
     let name = target.name();
     let failed = |what| Error::failed(name, what);
@@ -84,8 +85,9 @@ pub(super) async fn measure<L: Link>(
             bytes_per_watcher,
             ..Run::new(args, target, rate, start, cpu, &tally)
         };
-        next = next_rate(args, &run);
+        keep(&run)?;
         runs.push(run);
+        next = next_rate(args, &runs);
     }
     Ok(runs)
 }

@@ -17,16 +17,16 @@ use std::time::{Duration, Instant};
 use hdrhistogram::Histogram;
 use serde::Serialize;
 use serde_json::json;
-use varve_harness::files::write_json;
 use varve_harness::interrupt::unless_interrupted;
 use varve_harness::machine::{Machine, commit};
 use varve_harness::{Error, Result};
 
 use crate::cli::TargetKind;
 use crate::cluster::Cluster;
-use crate::load::{KEEPS_UP, LATE_MICROS};
 use crate::peers;
 use crate::report::{self, grouped};
+use crate::results::ResultFile;
+use crate::sweep::{self, KEEPS_UP, LATE_MICROS};
 use args::WatchArgs;
 use deliveries::Tally;
 
@@ -95,12 +95,14 @@ impl Run {
     }
 }
 
-/// Returns the next rate of `--sweep`, unless events were wrong, late, or slower than the puts.
-fn next_rate(args: &WatchArgs, run: &Run) -> Option<f64> {
-    let wanted = run.rate * args.watchers as f64 / args.keys as f64;
-    let keeps_up = run.events_per_sec >= wanted * KEEPS_UP && run.p99_us <= LATE_MICROS;
-    let factor = args.sweep.filter(|_| keeps_up && run.violations == 0)?;
-    Some(run.rate * factor)
+/// Returns the next rate of `--sweep`, unless events were wrong, or late or slow in all tries.
+fn next_rate(args: &WatchArgs, runs: &[Run]) -> Option<f64> {
+    let tried = runs.iter().map(|run| {
+        let wanted = run.rate * args.watchers as f64 / args.keys as f64;
+        let keeps_up = run.events_per_sec >= wanted * KEEPS_UP && run.p99_us <= LATE_MICROS;
+        (run.rate, keeps_up)
+    });
+    sweep::next_rate(args.sweep, tried).filter(|_| runs.iter().all(|run| run.violations == 0))
 }
 
 /// Measures each system in turn and prints the results. Returns whether every watcher got every
@@ -123,34 +125,40 @@ pub(crate) async fn run(args: WatchArgs) -> Result<bool> {
         args.value_size,
         args.duration.as_secs_f64(),
     );
-    let mut runs = Vec::new();
+    let parameters = json!({
+        "watchers": args.watchers,
+        "conns": args.conns,
+        "keys": args.keys,
+        "value_size": args.value_size,
+        "seconds": args.duration.as_secs_f64(),
+    });
+    let (mut file, mut runs) = (ResultFile::new(args.json.as_deref()), Vec::new());
     for (target, binary) in args.target.iter().zip(&binaries) {
-        runs.extend(unless_interrupted(measure(&args, *target, binary)).await?);
+        let keep = |run: &Run| {
+            runs.push(run.clone());
+            file.save(report::document(&machine, parameters.clone(), &runs))
+        };
+        let measured = unless_interrupted(measure(&args, *target, binary, keep)).await;
+        measured.inspect_err(|_| print(&runs))?;
     }
     print(&runs);
-    if let Some(path) = &args.json {
-        let parameters = json!({
-            "watchers": args.watchers,
-            "conns": args.conns,
-            "keys": args.keys,
-            "value_size": args.value_size,
-            "seconds": args.duration.as_secs_f64(),
-        });
-        write_json(path, &report::document(&machine, parameters, &runs))?;
-    }
+    file.finish(report::document(&machine, parameters, &runs))?;
     Ok(runs.iter().all(|run| run.violations == 0))
 }
 
-/// Starts a cluster, measures it at each rate, and stops it.
+/// Starts a cluster, measures it at each rate, and stops it. Passes each run to `keep` at once.
 pub(crate) async fn measure(
     args: &WatchArgs,
     target: TargetKind,
     binary: &Path,
+    keep: impl FnMut(&Run) -> Result<()>,
 ) -> Result<Vec<Run>> {
     let mut cluster = Cluster::start(target, binary, args.nodes, &args.spawn).await?;
     match target {
-        TargetKind::Varve => fanout::measure::<varve::VarveLink>(args, target, &mut cluster).await,
-        _ => fanout::measure::<etcd::EtcdLink>(args, target, &mut cluster).await,
+        TargetKind::Varve => {
+            fanout::measure::<varve::VarveLink>(args, target, &mut cluster, keep).await
+        }
+        _ => fanout::measure::<etcd::EtcdLink>(args, target, &mut cluster, keep).await,
     }
 }
 
@@ -203,7 +211,8 @@ fn against_goal(runs: &[Run]) -> String {
     let target = runs.first().map_or("", |run| run.target);
     let micros = GOAL.as_micros();
     let is_good = |run: &&Run| run.violations == 0 && run.events > 0 && run.p99_us <= micros as f64;
-    let good = runs.iter().take_while(is_good).last();
+    let rates = runs.chunk_by(|one, next| one.rate == next.rate);
+    let good = rates.map_while(|tries| tries.iter().find(is_good)).last();
     let goal = format!("{target}: p99 within {} ms", micros / 1000);
     match good {
         Some(run) => {
@@ -240,7 +249,7 @@ mod tests {
             p99_us: 1e3,
             ..Run::default()
         };
-        assert_eq!(next_rate(&args, &good), Some(20.0));
+        assert_eq!(next_rate(&args, std::slice::from_ref(&good)), Some(20.0));
         let late = Run {
             p99_us: 2e6,
             ..good.clone()
@@ -253,13 +262,16 @@ mod tests {
             violations: 1,
             ..good.clone()
         };
-        for run in [late, slow, wrong] {
-            assert_eq!(next_rate(&args, &run), None);
+        assert_eq!(next_rate(&args, &[wrong]), None);
+        for run in [late, slow] {
+            let tries = vec![run; 3];
+            assert_eq!(next_rate(&args, &tries[1..]), Some(10.0));
+            assert_eq!(next_rate(&args, &tries), None);
         }
         let once = WatchArgs {
             sweep: None,
             ..args
         };
-        assert_eq!(next_rate(&once, &good), None);
+        assert_eq!(next_rate(&once, &[good]), None);
     }
 }

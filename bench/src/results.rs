@@ -1,0 +1,97 @@
+//! The file of `--json`, written after each row, so that an interrupt or an error loses no result.
+
+use std::path::{Path, PathBuf};
+
+use serde_json::Value;
+use varve_harness::files::write_json;
+use varve_harness::{Error, Result};
+
+/// A file of results. If it is dropped before [`Self::finish`], it tells the user how to go on.
+pub(crate) struct ResultFile {
+    path: Option<PathBuf>,
+    advice: &'static str,
+    is_partial: bool,
+}
+
+impl ResultFile {
+    /// Returns a file of a command that cannot resume. Without a path nothing is written.
+    pub(crate) fn new(path: Option<&Path>) -> Self {
+        let advice = "This command cannot resume: measure the rest with another file for --json";
+        Self::with_advice(path, advice)
+    }
+
+    pub(crate) fn with_advice(path: Option<&Path>, advice: &'static str) -> Self {
+        Self {
+            path: path.map(Path::to_owned),
+            advice,
+            is_partial: false,
+        }
+    }
+
+    /// Replaces the file by the results so far.
+    pub(crate) fn save(&mut self, document: Value) -> Result<()> {
+        self.write(document, false)
+    }
+
+    /// Replaces the file by all results.
+    pub(crate) fn finish(mut self, document: Value) -> Result<()> {
+        self.write(document, true)
+    }
+
+    fn write(&mut self, mut document: Value, is_complete: bool) -> Result<()> {
+        let Some(path) = &self.path else {
+            return Ok(());
+        };
+        document["complete"] = is_complete.into();
+        // A pipe or a link such as /dev/stdout must not be replaced, and takes one document.
+        if path.symlink_metadata().is_ok_and(|it| !it.is_file()) {
+            return if is_complete {
+                write_json(path, &document)
+            } else {
+                Ok(())
+            };
+        }
+        let mut new = path.clone().into_os_string();
+        new.push(".new");
+        write_json(new.as_ref(), &document)?;
+        std::fs::rename(new, path).map_err(Error::io("write", path))?;
+        self.is_partial = !is_complete;
+        Ok(())
+    }
+}
+
+impl Drop for ResultFile {
+    fn drop(&mut self) {
+        if let Some(path) = self.path.as_ref().filter(|_| self.is_partial) {
+            let (path, advice) = (path.display(), self.advice);
+            eprintln!("varve-bench: the results so far are in {path}. {advice}.");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn rows_are_on_disk_before_the_end_and_a_link_stays_a_link() {
+        let folder = tempfile::tempdir().unwrap();
+        let (path, link) = (folder.path().join("a.json"), folder.path().join("link"));
+        let read = || {
+            let all: Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
+            json!([all["runs"], all["complete"]])
+        };
+        ResultFile::new(Some(&path))
+            .save(json!({"runs": 1}))
+            .unwrap();
+        assert_eq!(read(), json!([1, false]));
+        std::os::unix::fs::symlink(&path, &link).unwrap();
+        ResultFile::new(Some(&link))
+            .finish(json!({"runs": 2}))
+            .unwrap();
+        assert_eq!(read(), json!([2, true]));
+        assert_eq!(folder.path().read_dir().unwrap().count(), 2);
+    }
+}

@@ -1,0 +1,338 @@
+//! The page of the report, and its plots as files. Both are made from the JSON of the steps alone.
+
+use std::path::Path;
+
+use serde_json::Value;
+use varve_harness::{Error, Result};
+
+use crate::figures::{self, list, number, settings, system, text};
+use crate::plot::{Axis, Estimate, Plot};
+use crate::report::grouped;
+
+const HEAD: &str = include_str!("page.html");
+const RATE: &str = "operations per second";
+
+/// A run, and the names of its bar: series and group.
+type Bar<'a> = (String, String, &'a Value);
+
+struct Report<'a> {
+    steps: &'a [Value],
+    machine: String,
+}
+
+impl<'a> Report<'a> {
+    fn steps(&self, section: &str) -> impl Iterator<Item = &'a Value> {
+        self.steps.iter().filter(move |it| it["section"] == section)
+    }
+
+    /// Returns the runs of a section whose operation begins with `op`.
+    fn runs(&self, section: &str, op: &str) -> Vec<&'a Value> {
+        let runs = self
+            .steps(section)
+            .flat_map(|it| list(&it["result"]["runs"]));
+        runs.filter(|run| text(&run["op"]).starts_with(op))
+            .collect()
+    }
+
+    /// Returns all plots that have points, with the names of their files.
+    fn plots(&self) -> Vec<(String, Plot)> {
+        let mut plots = Vec::new();
+        for (op, title, about) in [
+            ("put", "Writes", "Each write is synced before its answer."),
+            ("get", "Reads", "Each read returns the newest write."),
+        ] {
+            let bar = |run: &'a Value| {
+                let nodes = if run["nodes"] == 1 {
+                    "1 node"
+                } else {
+                    "3 nodes"
+                };
+                (text(&run["target"]).to_owned(), nodes.to_owned(), run)
+            };
+            let bars: Vec<Bar<'_>> = self.runs("systems", op).into_iter().map(bar).collect();
+            plots.push((format!("systems-{op}"), self.bars(title, about, &bars)));
+            let mut bars = Vec::new();
+            for step in self.steps("nodes") {
+                let mut words = text(&step["command"]).split(' ');
+                let engine = words.find_map(|it| it.strip_prefix("--varve-arg=--engine="));
+                let runs = list(&step["result"]["runs"])
+                    .iter()
+                    .filter(|it| it["op"] == op);
+                bars.extend(runs.map(|run| (engine.unwrap_or("").into(), String::new(), run)));
+            }
+            let title = format!("{title} of a node on each engine");
+            plots.push((format!("nodes-{op}"), self.bars(&title, about, &bars)));
+        }
+        let sweep = figures::sweep(&self.runs("rates", "put"), &self.machine);
+        plots.push(("sweep".into(), sweep));
+        plots.push(("percentiles".into(), self.percentiles()));
+        plots.push(("sizes".into(), self.sizes()));
+        plots.extend(self.ycsb());
+        plots.extend(self.engines());
+        plots.retain(|(_, plot)| !plot.is_empty());
+        plots
+    }
+
+    fn bars(&self, title: &str, about: &str, bars: &[Bar<'_>]) -> Plot {
+        let first = bars.first().map_or(&Value::Null, |bar| bar.2);
+        let (rates, margins) = rates(bars);
+        let caption = format!("{about} {margins} {} {}", settings(first), self.machine);
+        let mut plot = Plot::bars(title, &caption, Axis::linear(RATE));
+        for ((series, group, _), rate) in rates {
+            plot.add_bar(series, group, rate);
+        }
+        plot
+    }
+
+    fn percentiles(&self) -> Plot {
+        let runs = self.runs("systems", "put");
+        let load = settings(runs.first().copied().unwrap_or(&Value::Null));
+        let caption = format!(
+            "One run of each system at its highest rate. {load} {}",
+            self.machine
+        );
+        let ticks = [
+            (1.0, "0"),
+            (1e1, "90"),
+            (1e2, "99"),
+            (1e3, "99.9"),
+            (1e4, "99.99"),
+        ];
+        let x = Axis::log("percentile p, at 100 / (100 - p)").with_ticks(&ticks);
+        let mut plot = Plot::curves("Latency of writes", &caption, x, Axis::log("latency (ms)"));
+        let mut drawn = Vec::new();
+        for run in runs {
+            if drawn.contains(&system(run)) {
+                continue;
+            }
+            for pair in list(&run["percentiles_us"])
+                .iter()
+                .filter(|it| number(&it[0]) < 1.0)
+            {
+                plot.add(
+                    &system(run),
+                    1.0 / (1.0 - number(&pair[0])),
+                    number(&pair[1]) / 1e3,
+                );
+            }
+            drawn.push(system(run));
+        }
+        plot
+    }
+
+    fn sizes(&self) -> Plot {
+        let point = |run: &'a Value| (text(&run["op"]).to_owned(), run["keys"].to_string(), run);
+        let points: Vec<Bar<'_>> = self.runs("sizes", "").into_iter().map(point).collect();
+        let mut load = points.first().map_or(Value::Null, |it| it.2.clone());
+        load["keys"] = Value::Null;
+        let (rates, margins) = rates(&points);
+        let caption = format!(
+            "One node of Varve. {margins} {} {}",
+            settings(&load),
+            self.machine
+        );
+        let (x, y) = (Axis::log("keys"), Axis::linear(RATE));
+        let mut plot = Plot::curves("Throughput and the size of the store", &caption, x, y);
+        for ((op, _, run), rate) in rates {
+            plot.add(op, number(&run["keys"]), rate);
+        }
+        plot
+    }
+
+    fn ycsb(&self) -> Vec<(String, Plot)> {
+        let runs = self.runs("ycsb", "ycsb-");
+        let bar = |run: &&'a Value| (system(run), text(&run["op"])[5..].to_uppercase(), *run);
+        let bars: Vec<Bar<'_>> = runs.iter().map(bar).collect();
+        let about = "One node. A: 50 % updates. B: 5 % updates. C: reads. D: reads of the newest \
+                     keys. E: scans. F: 50 % read-modify-write.";
+        let mut plots = vec![("ycsb".to_owned(), self.bars("YCSB", about, &bars))];
+        for run in runs.iter().filter(|run| run["op"] == "ycsb-a") {
+            for (what, plot) in figures::over_time(run, &self.machine) {
+                let name = format!("ycsb-a-{}-{what}", system(run));
+                if plots.iter().all(|(other, _)| *other != name) {
+                    plots.push((name, plot));
+                }
+            }
+        }
+        plots
+    }
+
+    fn engines(&self) -> Vec<(String, Plot)> {
+        let mut plots = Vec::new();
+        for step in self.steps("engines") {
+            for (key, title, unit) in [
+                ("load", "Engines: durable load", "keys per second"),
+                ("get", "Engines: gets", "gets per second"),
+                ("scan", "Engines: scans", "entries per second"),
+            ] {
+                let rows = &step["result"]["rows"];
+                let caption = format!(
+                    "In one process, without a node. Medians with {:.0} % intervals, from `{}`. {}",
+                    number(&rows[0][key]["confidence"]) * 100.0,
+                    text(&step["command"]),
+                    self.machine
+                );
+                let mut plot = Plot::bars(title, &caption, Axis::linear(unit));
+                for row in list(rows) {
+                    let [rate, low, high] =
+                        ["per_second", "low", "high"].map(|it| number(&row[key][it]));
+                    plot.add_bar(text(&row["row"]), "", Estimate::new(rate, low, high));
+                }
+                plots.push((format!("engines-{key}"), plot));
+            }
+        }
+        plots
+    }
+
+    fn tables(&self) -> String {
+        let cells = |row: &Value| list(row).iter().map(|it| text(it).to_owned()).collect();
+        let rows = |all: &Value| -> Vec<Vec<String>> { list(all).iter().map(cells).collect() };
+        let mut html = String::new();
+        for step in self.steps("kubernetes") {
+            let about = "Kubernetes on one node, over gRPC. Above 1, varve-etcd is better";
+            html += &table(about, &rows(&step["result"]["table"]));
+        }
+        for result in self.steps("interference").map(|step| &step["result"]) {
+            for one in list(&result["tables"]) {
+                html += &table("A steady load without / with a big job", &rows(one));
+            }
+            for plot in list(&result["plots"]) {
+                html += &format!("<section class=\"wide\">{}</section>\n", text(&plot["svg"]));
+            }
+        }
+        let head = "system,load,operation,ops/s,± %,p50 µs,p99 µs,p99.9 µs,errors of the load";
+        let mut all = vec![head.split(',').map(str::to_owned).collect()];
+        for run in [self.runs("systems", ""), self.runs("ycsb", "")].concat() {
+            for it in list(&run["operations"]) {
+                let mut row = vec![
+                    system(run),
+                    text(&run["op"]).into(),
+                    text(&it["name"]).into(),
+                ];
+                let figures = [
+                    "ops_per_sec",
+                    "margin_percent",
+                    "p50_us",
+                    "p99_us",
+                    "p999_us",
+                ];
+                row.extend(figures.map(|name| grouped(number(&it[name]))));
+                row.push(run["errors"].to_string());
+                all.push(row);
+            }
+        }
+        html + &table("Each operation", &all)
+    }
+}
+
+/// Returns the rate of each bar from all of its rounds, and the meaning of the error bars.
+fn rates<'a, 'b>(bars: &'a [Bar<'b>]) -> (Vec<(&'a Bar<'b>, Estimate)>, String) {
+    let (mut rates, mut most) = (Vec::new(), 1);
+    for (index, bar) in bars.iter().enumerate() {
+        let is_same = |other: &&Bar<'_>| (&other.0, &other.1) == (&bar.0, &bar.1);
+        if bars[..index].iter().any(|other| is_same(&other)) {
+            continue;
+        }
+        let rounds = bars.iter().filter(is_same);
+        let mut all: Vec<f64> = rounds.map(|it| number(&it.2["ops_per_sec"])).collect();
+        all.sort_by(f64::total_cmp);
+        let (count, last) = (all.len(), all.len() - 1);
+        most = most.max(count);
+        let rate = match count {
+            1 => Estimate::within(all[0], number(&bar.2["margin_percent"])),
+            _ => Estimate::new(all[last / 2].midpoint(all[count / 2]), all[0], all[last]),
+        };
+        rates.push((bar, rate));
+    }
+    let margins = match most {
+        1 => "Error bars are 95 % intervals from the tenths of one run.".to_owned(),
+        _ => format!("Median and range of {most} runs on fresh nodes."),
+    };
+    (rates, margins)
+}
+
+fn escape(text: &str) -> String {
+    let text = text.replace('&', "&amp;");
+    text.replace('<', "&lt;").replace('"', "&quot;")
+}
+
+fn table(title: &str, rows: &[Vec<String>]) -> String {
+    if rows.len() < 2 {
+        return String::new();
+    }
+    let mut html = format!("<section class=\"wide\"><h2>{title}</h2><table>\n");
+    for (index, row) in rows.iter().enumerate() {
+        let tag = if index == 0 { "th" } else { "td" };
+        html += "<tr>";
+        html.extend(row.iter().map(|cell| format!("<{tag}>{}", escape(cell))));
+    }
+    html + "</table></section>\n"
+}
+
+/// Writes the page, and each plot into `folder`, which is beside it.
+pub(super) fn write(all: &Value, page: &Path, folder: &Path) -> Result<()> {
+    let report = Report {
+        steps: list(&all["steps"]),
+        machine: figures::machine(&all["machine"]),
+    };
+    let link = escape(&folder.file_name().unwrap_or_default().to_string_lossy());
+    let link = link
+        .replace('%', "%25")
+        .replace('#', "%23")
+        .replace('?', "%3F");
+    let mut html = format!(
+        "{HEAD}<p>{} Commit {}. {:.1} minutes. The load generator shares the processors with the \
+         systems. <a href=\"./{link}/results.json\">All results as JSON</a></p>\n",
+        escape(&report.machine),
+        escape(text(&all["commit"])),
+        number(&all["minutes"]),
+    );
+    let mut commands = vec![vec!["command".to_owned(), "failure".to_owned()]];
+    for step in report.steps {
+        let [command, error] = ["command", "error"].map(|it| text(&step[it]).to_owned());
+        if !error.is_empty() {
+            html += &format!(
+                "<p><b>Missing:</b> {}: {}</p>\n",
+                escape(&command),
+                escape(&error)
+            );
+        }
+        commands.push(vec![command, error]);
+    }
+    html += "<main>\n";
+    for (name, plot) in report.plots() {
+        plot.save(folder, &name)?;
+        let file = |kind| format!("<a href=\"./{link}/{name}.{kind}\">{kind}</a>");
+        let files = ["svg", "pdf", "csv"].map(file).join(" ");
+        html += &format!("<section>{}{files}</section>\n", plot.svg());
+    }
+    html += &(report.tables() + &table("Repeat it", &commands));
+    // A script's text ends at the first `</script`, and `<!--` has a meaning too.
+    let json = all.to_string().replace('<', "\\u003c");
+    html += &format!("</main>\n<script type=\"application/json\" id=\"results\">{json}</script>\n");
+    std::fs::write(page, html).map_err(Error::io("write", page))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn rounds_make_one_bar_and_reads_have_their_own_caption() {
+        let step = |rate: u32| {
+            let run = |op| json!({"target": "varve", "nodes": 1, "op": op, "ops_per_sec": rate});
+            json!({"section": "systems", "result": {"runs": [run("put"), run("get")]}})
+        };
+        let failed = json!({"section": "engines", "command": "engines", "error": "disk full"});
+        let all = json!({"steps": [step(30), step(10), step(11), failed]});
+        let folder = tempfile::tempdir().unwrap();
+        write(&all, &folder.path().join("page"), folder.path()).unwrap();
+        let read = |name| std::fs::read_to_string(folder.path().join(name)).unwrap();
+        assert!(read("systems-get.csv").ends_with("apart\nvarve,1 node,11,10,30,false\n"));
+        assert!(read("systems-put.svg").contains("synced"));
+        assert!(!read("systems-get.svg").contains("synced"));
+        assert!(read("page").contains("Missing:</b> engines: disk full"));
+    }
+}

@@ -1,0 +1,40 @@
+//! Rising rates, until a system falls behind.
+
+/// A system has fallen behind if fewer operations were answered, or a tenth of them this late.
+pub(crate) const KEEPS_UP: f64 = 0.9;
+pub(crate) const LATE_MICROS: f64 = 1e6;
+/// A rate fails after this many tries, because any machine has a hiccup now and then.
+const TRIES: usize = 3;
+
+/// Returns the next rate after these rates, each with whether the system kept up. Without a factor
+/// there is no sweep.
+pub(crate) fn next_rate(
+    factor: Option<f64>,
+    tried: impl DoubleEndedIterator<Item = (f64, bool)>,
+) -> Option<f64> {
+    let mut newest_first = tried.rev();
+    let (factor, (rate, kept_up)) = (factor?, newest_first.next()?);
+    if kept_up {
+        return Some(rate * factor);
+    }
+    let tries = 1 + newest_first.take_while(|earlier| earlier.0 == rate).count();
+    (tries < TRIES).then_some(rate)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rate_fails_only_at_its_third_miss() {
+        let (mut tried, mut next) = (Vec::new(), Some(1.0));
+        for kept_up in [true, false, false, true, false, true, false, false, false] {
+            tried.push((next.unwrap(), kept_up));
+            next = next_rate(Some(2.0), tried.iter().copied());
+        }
+        let rates: Vec<f64> = tried.iter().map(|it| it.0).collect();
+        assert_eq!(rates, [1.0, 2.0, 2.0, 2.0, 4.0, 4.0, 8.0, 8.0, 8.0]);
+        assert_eq!(next, None);
+        assert_eq!(next_rate(None, [(1.0, false)].into_iter()), None);
+    }
+}
