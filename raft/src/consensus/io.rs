@@ -24,7 +24,8 @@ use crate::snapshot::outgoing::Offer;
 
 /// An input of a replica: a request, a message, or a result of earlier output.
 pub(crate) enum Input {
-    Propose(Proposal),
+    /// A proposal of a client, or without one of the member itself.
+    Propose(Option<u64>, Proposal),
     Read(Responder<ReadView>),
     /// A client renews leases, or asks how long they live.
     Leases(LeaseRequest),

@@ -5,6 +5,7 @@
 //! | part | owns |
 //! |---|---|
 //! | [`raft_node`] | raft-rs, settings, time, members: what all parts read |
+//! | [`admission`] | writes of this member's clients that wait for room in the log |
 //! | [`proposals`] | writes of this member's clients until they are committed |
 //! | [`read_index`] | linearizable reads until they may be served |
 //! | [`reconfiguration`], [`promotion`] | changes of the membership and of the leader |
@@ -22,6 +23,7 @@
 //! [`peer_message`] decides which messages reach raft-rs, and [`message_check`] refuses those that
 //! no member sends.
 
+mod admission;
 mod committed;
 mod disk_watch;
 mod elections;

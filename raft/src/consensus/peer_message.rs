@@ -114,6 +114,7 @@ impl Replica {
                     return;
                 }
             }
+            MessageType::MsgAppendResponse => self.raft.pace_appends(message.from),
             _ => {}
         }
         self.raft.ignore(|raw| raw.step(message));

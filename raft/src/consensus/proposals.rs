@@ -30,8 +30,13 @@ pub const MAX_PROPOSAL_BYTES: usize = (4 << 20) - 4096;
 /// With all of them in one entry, the log and the applier would wait for each other in turns.
 const MIN_SHARE: usize = 16;
 
-/// Bytes that count for a waiting proposal beside its commands.
+/// Bytes that count for each command beside its own: its reply, and the work for any key.
 const OVERHEAD_BYTES: usize = 128;
+
+/// Returns the bytes that count for a proposal while it has no answer.
+pub(super) fn weight(proposal: &Proposal) -> usize {
+    proposal.commands.len() + proposal.count.max(1) as usize * OVERHEAD_BYTES
+}
 
 /// The responders of an entry's proposals, in order. `None` stands for a proposal that was
 /// refused already.
@@ -109,7 +114,7 @@ impl Proposals {
         if proposal.commands.len() > MAX_PROPOSAL_BYTES {
             return self.refuse(proposal.responder, ApiError::RequestTooLarge);
         }
-        let bytes = proposal.commands.len() + OVERHEAD_BYTES;
+        let bytes = weight(&proposal);
         let deadline = now + self.timeout_ticks;
         let last = self.waiting.back();
         debug_assert!(last.is_none_or(|last| last.deadline <= deadline));

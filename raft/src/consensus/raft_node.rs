@@ -21,6 +21,11 @@ const MAX_PROMOTION_LAG: u64 = 100;
 /// to reach the last term, after which there could be no election.
 const MAX_TERM_STEP: u64 = 1 << 20;
 
+/// Appends that may be on their way to a follower. Each has up to 1 MiB, or one longer entry.
+const MAX_APPENDS: usize = 512;
+/// The same for a follower that lacks more than as many MiB.
+const MAX_LONG_APPENDS: usize = 8;
+
 /// Settings of a replica, in ticks and bytes.
 #[derive(Debug, Clone)]
 pub(crate) struct Settings {
@@ -88,7 +93,7 @@ impl RaftNode {
             max_election_tick: *election_range.end() as usize + 1,
             applied,
             max_size_per_msg: 1 << 20,
-            max_inflight_msgs: 512,
+            max_inflight_msgs: MAX_APPENDS,
             check_quorum: true,
             pre_vote: true,
             read_only_option: raft::ReadOnlyOption::Safe,
@@ -186,6 +191,22 @@ impl RaftNode {
         };
         message.set_entries(vec![entry].into());
         self.raw.raft.step(message)
+    }
+
+    /// Limits the appends to a follower by how much it lacks. After its acknowledgement raft-rs sends
+    /// all that it may as one message, and a link drops a message that is too long.
+    pub(super) fn pace_appends(&mut self, id: u64) {
+        let Some(next) = self.raw.raft.prs().get(id).map(|it| it.next_idx) else {
+            return;
+        };
+        let log = self.raw.store();
+        let is_near = log.has_at_most(next, (MAX_LONG_APPENDS as u64) << 20);
+        let appends = if is_near {
+            MAX_APPENDS
+        } else {
+            MAX_LONG_APPENDS
+        };
+        self.raw.raft.adjust_max_inflight_msgs(id, appends);
     }
 
     /// Hands leadership to the connected voter with the longest log, if this member leads.

@@ -146,7 +146,7 @@ impl Replica {
         };
         let own_id = self.raft.own_id();
         let (proposals, reconfiguration) = (&mut self.proposals, &mut self.reconfiguration);
-        let stopwatch = &mut self.stopwatch;
+        let (stopwatch, admission) = (&mut self.stopwatch, &mut self.admission);
         let log = self.raft.raw.mut_store();
         self.committed.hand_out(entries, log, |entry| {
             let change = change_in(entry).map(|tagged| ToChange {
@@ -158,7 +158,9 @@ impl Replica {
             let Some((header, _)) = header.flatten() else {
                 return (Responders::new(), change, None);
             };
+            let (_, before) = proposals.pending();
             let responders = proposals.committed(header);
+            admission.committed(entry.index, before - proposals.pending().1);
             let stages = match responders.is_empty() {
                 true => None,
                 false => stopwatch.committed(header.number),

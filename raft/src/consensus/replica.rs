@@ -15,6 +15,7 @@ use raft::eraftpb::Message;
 use varve_engine::mutations::{Mutation, is_on};
 use varve_types::ApiError;
 
+use super::admission::Admission;
 use super::committed::CommittedEntries;
 use super::disk_watch::DiskWatch;
 use super::elections;
@@ -50,6 +51,7 @@ const MAX_ENTRIES_PER_TURN: usize = 4;
 /// One member's part in the consensus.
 pub(crate) struct Replica {
     pub(crate) raft: RaftNode,
+    pub(super) admission: Admission,
     pub(super) proposals: Proposals,
     pub(super) reads: ReadIndex,
     pub(super) lessor: Lessor,
@@ -96,6 +98,7 @@ impl Replica {
         let (id, incarnation) = (settings.member_id, settings.incarnation);
         let timeout = settings.request_timeout_ticks;
         let mut replica = Self {
+            admission: Admission::default(),
             proposals: Proposals::new(id, incarnation, timeout, 3 * settings.heartbeat_ticks),
             lessor: Lessor::new(&settings, leases, log.last()),
             reads: ReadIndex::new(id, incarnation, timeout, settings.read_retry_ticks),
@@ -127,7 +130,7 @@ impl Replica {
     /// Takes an input.
     pub(crate) fn step(&mut self, input: Input) -> Result<(), RaftError> {
         match input {
-            Input::Propose(proposal) => self.propose(proposal),
+            Input::Propose(client, proposal) => self.propose(client, proposal),
             Input::Read(responder) => self.read(responder),
             Input::Leases(request) => match self.refusal() {
                 Some(error) => request.responder.refuse(error),
@@ -208,15 +211,21 @@ impl Replica {
         is_stuck.then_some(ApiError::NoLeader)
     }
 
-    fn propose(&mut self, proposal: Proposal) {
+    fn propose(&mut self, client: Option<u64>, proposal: Proposal) {
         let committed = self.raft.raw.raft.raft_log.committed;
-        let (_, pending_bytes) = self.proposals.pending();
+        let ((_, sent), limit) = (
+            self.proposals.pending(),
+            self.raft.settings.max_pending_bytes,
+        );
         let is_full = committed.saturating_sub(self.raft.applied) > MAX_APPLY_GAP
-            || pending_bytes + proposal.commands.len() > self.raft.settings.max_pending_bytes;
+            || !self.admission.fits(client, &proposal, sent, limit);
         let too_many = is_full.then_some(ApiError::TooManyRequests);
-        match self.refusal().or(too_many) {
-            Some(error) => self.proposals.refuse(proposal.responder, error),
-            None => self.proposals.push(proposal, self.raft.tick),
+        match (self.refusal().or(too_many), client) {
+            (Some(error), _) => self.proposals.refuse(proposal.responder, error),
+            (None, Some(client)) if self.admission.count() > 0 || !self.has_room() => {
+                self.admission.push(client, proposal, self.raft.tick);
+            }
+            (None, _) => self.proposals.push(proposal, self.raft.tick),
         }
     }
 
@@ -230,6 +239,7 @@ impl Replica {
     fn tick(&mut self) {
         self.raft.pass_tick();
         if self.disk.tick(&mut self.raft, self.writes.out()) && !self.raft.is_alone() {
+            self.refuse_unadmitted(u64::MAX, ApiError::NoLeader);
             self.proposals.give_up();
             self.reads.refuse_all(ApiError::NoLeader);
             self.lessor.refuse_all(ApiError::NoLeader);
@@ -251,6 +261,7 @@ impl Replica {
         if let Some(expiry) = self.lessor.tick(&mut self.raft) {
             self.proposals.push(expiry, self.raft.tick);
         }
+        self.expire_unadmitted();
         self.proposals.expire(self.raft.tick);
         self.reads.expire(self.raft.tick);
     }
@@ -272,6 +283,7 @@ impl Replica {
                 self.removed();
             }
         }
+        self.admission.applied(index);
         self.committed.applied(index);
         self.raft.set_applied(index);
     }
@@ -279,6 +291,7 @@ impl Replica {
     /// Refuses everything that waits, once this member was removed.
     pub(super) fn removed(&mut self) {
         if self.reconfiguration.removed(&self.raft) {
+            self.refuse_unadmitted(u64::MAX, ApiError::Stopped);
             self.proposals.refuse_all(ApiError::Stopped);
             self.reads.refuse_all(ApiError::Stopped);
             self.lessor.refuse_all(ApiError::Stopped);
@@ -314,6 +327,11 @@ impl Replica {
 
     /// Sends queued requests on their way, if there is a leader.
     fn send_queued(&mut self) {
+        while self.has_room()
+            && let Some(proposal) = self.admission.pop()
+        {
+            self.proposals.push(proposal, self.raft.tick);
+        }
         if self.raft.leader() == 0 {
             return;
         }
@@ -468,7 +486,7 @@ impl Replica {
             commit_index: raft.raw.raft.raft_log.committed,
             applied_index: raft.applied,
             leader_changes: self.leader_changes,
-            pending_proposals: self.proposals.pending().0,
+            pending_proposals: self.proposals.pending().0 + self.admission.count(),
             pending_reads: self.reads.pending(),
             failed_proposals: self.proposals.failed,
             failed_reads: self.reads.failed,

@@ -362,6 +362,15 @@ impl RaftLog {
         self.fetches.get_mut().done.clear();
     }
 
+    /// Returns whether the entries from `index` on have at most `limit` bytes.
+    pub(crate) fn has_at_most(&self, index: u64, mut limit: u64) -> bool {
+        let mut slots = (index.max(self.first)..).map_while(|index| self.slot(index));
+        slots.all(|slot| {
+            limit = limit.saturating_sub(u64::from(slot.bytes) + ENTRY_OVERHEAD as u64);
+            limit > 0
+        })
+    }
+
     /// Returns the lowest index such that the entries after it, up to `last`, have at most `limit`
     /// bytes.
     pub(crate) fn index_with_bytes(&self, last: u64, limit: u64) -> u64 {

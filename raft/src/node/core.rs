@@ -95,7 +95,7 @@ impl Core {
                 membership: Some(members),
                 ..
             } => self.outlets.transport.members_changed(members),
-            Input::Propose(proposal) => {
+            Input::Propose(_, proposal) => {
                 let bytes = proposal.commands.len();
                 self.shared
                     .proposal_bytes

@@ -44,6 +44,17 @@ impl NodeHandle {
     /// here. It gets the refusal at once if the node has stopped, the disk is full, or too many
     /// proposals wait.
     pub fn propose(&self, proposal: Proposal) {
+        self.submit(None, proposal);
+    }
+
+    /// Proposes commands of a client, which may be any number. If more are offered than the cluster
+    /// can take, the clients take turns. Commands that have had no turn after two seconds are refused
+    /// with [`ApiError::TooManyRequests`], and never take effect.
+    pub fn propose_for(&self, client: u64, proposal: Proposal) {
+        self.submit(Some(client), proposal);
+    }
+
+    fn submit(&self, client: Option<u64>, proposal: Proposal) {
         let shared = &self.shared;
         if shared.is_stopped.load(Ordering::Relaxed) {
             return proposal.responder.refuse(ApiError::Stopped);
@@ -57,7 +68,7 @@ impl NodeHandle {
             shared.proposal_bytes.fetch_sub(bytes, Ordering::Relaxed);
             return proposal.responder.refuse(ApiError::TooManyRequests);
         }
-        shared.input(Input::Propose(proposal));
+        shared.input(Input::Propose(client, proposal));
     }
 
     /// Answers with a view for linearizable reads: it contains every write that any member

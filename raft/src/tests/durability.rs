@@ -18,7 +18,7 @@ use crate::membership::initial_cluster::InitialCluster;
 use crate::node::responder::{Proposal, Responder};
 
 /// Returns one member of three, its id, and the ids of the others. The test plays those.
-fn member_of_three() -> (Member, u64, [u64; 2]) {
+pub(super) fn member_of_three() -> (Member, u64, [u64; 2]) {
     let list = "a=http://10.0.0.1:1,b=http://10.0.0.2:1,c=http://10.0.0.3:1";
     let initial = InitialCluster::parse(list).unwrap();
     let membership = initial.membership("sim").unwrap();
@@ -35,7 +35,7 @@ fn types(output: &Output) -> Vec<MessageType> {
         .collect()
 }
 
-fn message(kind: MessageType, from: u64, to: u64, term: u64) -> Message {
+pub(super) fn message(kind: MessageType, from: u64, to: u64, term: u64) -> Message {
     let mut message = Message {
         from,
         to,
@@ -46,7 +46,7 @@ fn message(kind: MessageType, from: u64, to: u64, term: u64) -> Message {
     message
 }
 
-fn deliver(member: &mut Member, message: &Message) -> Output {
+pub(super) fn deliver(member: &mut Member, message: &Message) -> Output {
     member.step(Input::Peer {
         from: message.from,
         bytes: wire::encode(message),
@@ -54,7 +54,7 @@ fn deliver(member: &mut Member, message: &Message) -> Output {
     member.poll()
 }
 
-fn append(from: u64, to: u64, term: u64) -> Message {
+pub(super) fn append(from: u64, to: u64, term: u64) -> Message {
     let mut append = message(MessageType::MsgAppend, from, to, term);
     (append.index, append.log_term, append.commit) = (1, 1, 1);
     let entry = Entry {
@@ -79,7 +79,7 @@ fn candidate(member: &mut Member, own: u64, others: [u64; 2]) -> Output {
     )
 }
 
-fn leader(member: &mut Member, own: u64, others: [u64; 2]) -> Output {
+pub(super) fn leader(member: &mut Member, own: u64, others: [u64; 2]) -> Output {
     candidate(member, own, others);
     member.complete_write();
     member.poll();
@@ -284,12 +284,15 @@ fn refusal<T>(sender: &Sender<ApiError>) -> Responder<T> {
 fn proposal(sender: &Sender<ApiError>) -> Input {
     let mut commands = Vec::new();
     push_command(&mut commands, 1, b"x");
-    Input::Propose(Proposal {
-        commands: commands.into(),
-        count: 1,
-        reply_bytes: 0,
-        responder: refusal(sender),
-    })
+    Input::Propose(
+        None,
+        Proposal {
+            commands: commands.into(),
+            count: 1,
+            reply_bytes: 0,
+            responder: refusal(sender),
+        },
+    )
 }
 
 #[test]

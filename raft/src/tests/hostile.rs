@@ -315,12 +315,15 @@ impl Scene {
     fn propose(&mut self) {
         let mut commands = Vec::new();
         push_command(&mut commands, 1, b"x");
-        self.member.step(Input::Propose(Proposal {
-            commands: commands.into(),
-            count: 1,
-            reply_bytes: 0,
-            responder: Responder::new(|_| {}),
-        }));
+        self.member.step(Input::Propose(
+            None,
+            Proposal {
+                commands: commands.into(),
+                count: 1,
+                reply_bytes: 0,
+                responder: Responder::new(|_| {}),
+            },
+        ));
     }
 
     /// Fails unless the member follows a leader that has the same log, and then leads itself.

@@ -5,6 +5,7 @@ mod durability;
 mod hostile;
 mod log;
 mod member;
+mod overload;
 mod records;
 mod removal;
 mod replay;

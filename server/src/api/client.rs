@@ -88,7 +88,8 @@ impl Credentials {
         match self.caller(service, user).await {
             Ok(caller) => {
                 origin.user.clone_from(&caller.name);
-                Ok(Gate::new(Guarded::for_client(service, caller), origin))
+                let service = Guarded::for_request(service, caller, &peer.address);
+                Ok(Gate::new(service, origin))
             }
             Err(error) => {
                 let login = Request::Authenticate(AuthenticateRequest {

@@ -548,7 +548,7 @@ impl Connection {
         add(&service.metrics.proposed_commands, count as u64);
         let senders = usize::from(service.sender().is_some());
         let (started, reply_bytes) = (Instant::now(), writes.reply_bytes);
-        service.node.propose(Proposal {
+        service.submit(Proposal {
             commands,
             // One read of the socket holds far fewer requests.
             count: (senders + count) as u32,

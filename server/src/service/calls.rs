@@ -244,7 +244,7 @@ impl Guarded {
             reply_bytes,
             responder,
         };
-        let mut answer = ask(|responder| self.node.propose(proposal(responder))).await?;
+        let mut answer = ask(|responder| self.submit(proposal(responder))).await?;
         self.note_stages(answer.stages);
         let reply = answer.replies.pop();
         let reply = reply.ok_or_else(|| WireError::internal("the replica returned no reply"))?;

@@ -13,6 +13,7 @@
 //!   linearizable read.
 
 use std::fmt::Display;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::ops::Deref;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -21,9 +22,10 @@ use std::time::Duration;
 use tokio::time::timeout;
 use varve_engine::mvcc::View;
 use varve_protocol::{ErrorCode, Request, WireError, opcode};
-use varve_raft::{Auth, Stages};
+use varve_raft::{Auth, Proposal, Stages};
 use varve_types::{ApiError, Caller, Check, Command, push_command};
 
+use super::calls::random_id;
 use super::{GivesUp, Service, ask};
 use crate::audit::{Origin, Pending};
 use crate::metrics::{Call, Metrics, add};
@@ -233,6 +235,8 @@ struct Client {
     caller: Caller,
     /// The command that begins each of its proposals.
     command: Vec<u8>,
+    /// Names its connection. In an overload, the connections take turns.
+    connection: u64,
     /// The times of its first proposal over HTTP.
     stages: OnceLock<Stages>,
 }
@@ -254,8 +258,18 @@ impl Guarded {
         }
     }
 
-    /// Returns the node for a client.
+    /// Returns the node for a client, for all requests of its connection.
     pub(crate) fn for_client(service: &Arc<Service>, caller: Caller) -> Self {
+        Self::on_connection(service, caller, random_id() as u64)
+    }
+
+    /// Returns the node for one request of the client at `address`.
+    pub(crate) fn for_request(service: &Arc<Service>, caller: Caller, address: &str) -> Self {
+        let hasher = BuildHasherDefault::<DefaultHasher>::default();
+        Self::on_connection(service, caller, hasher.hash_one(address))
+    }
+
+    fn on_connection(service: &Arc<Service>, caller: Caller, connection: u64) -> Self {
         let command = Command::Caller(caller.clone());
         let (mut body, mut encoded) = (Vec::new(), Vec::new());
         command.encode_body(&mut body);
@@ -265,8 +279,17 @@ impl Guarded {
             client: Some(Arc::new(Client {
                 caller,
                 command: encoded,
+                connection,
                 stages: OnceLock::new(),
             })),
+        }
+    }
+
+    /// Proposes commands. Those of a client wait for their turn, and are refused if it comes too late.
+    pub(crate) fn submit(&self, proposal: Proposal) {
+        match &self.client {
+            Some(client) => self.node.propose_for(client.connection, proposal),
+            None => self.node.propose(proposal),
         }
     }
 

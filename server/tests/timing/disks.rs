@@ -12,6 +12,7 @@ use varve::config::{self, Invocation};
 use varve::lifecycle::node::RunningNode;
 use varve::lifecycle::storage::Storage;
 use varve_client::Client;
+use varve_types::LeaseGrantRequest;
 
 /// The members' default election timeout.
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(1000);
@@ -310,4 +311,49 @@ fn a_slow_disk_of_a_follower_does_not_slow_puts() {
     );
     nodes.nodes[slow].gate.delay(Duration::ZERO);
     nodes.assert_same_state();
+}
+
+#[test]
+fn writes_beyond_the_speed_of_the_disks_are_refused_and_others_are_served() {
+    let nodes = Nodes::start();
+    let (follower, term) = ((nodes.leader() + 1) % 3, nodes.term());
+    let light = nodes.client(&[follower]);
+    let grant = LeaseGrantRequest { id: 7, ttl: 600 };
+    nodes.clients.block_on(light.lease_grant(&grant)).unwrap();
+    for node in &nodes.nodes {
+        node.gate.delay(Duration::from_millis(400));
+    }
+    // Two connections offer eleven windows at once.
+    let heavy = [0, 1].map(|_| nodes.client(&[follower]));
+    let write = |number: usize| {
+        let (client, key) = (heavy[number % 2].clone(), format!("heavy/{number:03}"));
+        let written = async move { put(&client, &key, &"v".repeat(100_000)).await.map(|_| key) };
+        nodes.clients.spawn(written)
+    };
+    let writes: Vec<_> = (0..300).map(write).collect();
+    let member = &nodes.nodes[follower];
+    wait_until("writes wait", || {
+        member.metric("etcd_server_proposals_pending") > 100.0
+    });
+    nodes.clients.block_on(async {
+        assert!(light.lease_keep_alive(7).await.is_ok());
+        put(&light, "light", "v").await.unwrap();
+    });
+    let (mut written, mut refused) = (Vec::new(), 0);
+    for write in writes {
+        match nodes.clients.block_on(write).unwrap() {
+            Ok(key) => written.push(key),
+            Err(error) => {
+                assert_eq!(error.to_string(), "etcdserver: too many requests");
+                refused += 1;
+            }
+        }
+    }
+    for node in &nodes.nodes {
+        node.gate.delay(Duration::ZERO);
+    }
+    assert!(refused > 0 && !written.is_empty(), "{refused} refused");
+    let stored = nodes.clients.block_on(common::all(&light, "heavy/"));
+    assert!(stored.into_iter().map(|(key, _)| key).eq(written));
+    assert_eq!(nodes.term(), term);
 }

@@ -1,0 +1,184 @@
+//! Writes of this member's clients that wait for room in the log.
+//!
+//! A proposal that has left a member cannot be refused any more, and every later one waits behind it,
+//! on the links, in the logs and at the appliers. So a member has only a window of its proposals on
+//! their way. The others wait here, in one queue for each client.
+//!
+//! Invariants:
+//! 1. A proposal that is refused here has reached no log.
+//! 2. The proposals of one client leave in their order.
+//! 3. The clients take turns by bytes, so one that sends little hardly waits for the others
+//!    (self-clocked fair queueing: S. J. Golestani, 1994).
+//!
+//! A proposal is refused after its wait, not when the wait is foreseen. Clients that repeat a refused
+//! write at once would otherwise keep the member busy with refusals.
+
+use std::collections::{BTreeSet, HashMap, VecDeque};
+
+use varve_types::ApiError;
+
+use super::proposals::weight;
+use super::replica::Replica;
+use crate::node::responder::Proposal;
+
+/// The windows of all members together are this part of the bytes that may wait in one: 8 MiB. That
+/// keeps logs and appliers busy, and is far less than a link holds.
+const WINDOW_SHARE: usize = 8;
+
+/// How long a proposal may wait for room in the window. Clients wait 5 s for its answer.
+const ADMISSION_MICROS: u64 = 2_000_000;
+
+/// A proposal that is larger counts as this for its turn. Else it would never get one beside many
+/// busy clients.
+const TURN_BYTES: usize = 16 << 10;
+
+/// A client is light while no more than this waits for it.
+const LIGHT_BYTES: usize = 64 << 10;
+
+/// The waiting proposals of one client, each with the tick of its arrival.
+#[derive(Default)]
+struct Queue {
+    proposals: VecDeque<(u64, Proposal)>,
+    bytes: usize,
+}
+
+/// The proposals that wait, and the committed ones that still take room in the window.
+#[derive(Default)]
+pub(super) struct Admission {
+    /// None of them is empty.
+    queues: HashMap<u64, Queue>,
+    /// The next turn of each client that has a queue, and the client.
+    turns: BTreeSet<(u64, u64)>,
+    /// The last turn that was taken. Turns count the bytes that a busy client has sent.
+    turn: u64,
+    count: usize,
+    bytes: usize,
+    /// Index and bytes of this member's entries that are committed, but not applied.
+    applying: VecDeque<(u64, usize)>,
+    applying_bytes: usize,
+}
+
+impl Admission {
+    /// Returns the number of waiting proposals.
+    pub(super) fn count(&self) -> usize {
+        self.count
+    }
+
+    /// Returns whether a proposal of `client` may wait, beside `sent` bytes that are not committed. The
+    /// last quarter of `limit` is kept for light clients.
+    pub(super) fn fits(
+        &self,
+        client: Option<u64>,
+        proposal: &Proposal,
+        sent: usize,
+        limit: usize,
+    ) -> bool {
+        let is_heavy = |client| {
+            self.queues
+                .get(&client)
+                .is_some_and(|it| it.bytes > LIGHT_BYTES)
+        };
+        let total = sent + self.bytes + weight(proposal);
+        total <= limit / 4 * 3 || total <= limit && !client.is_some_and(is_heavy)
+    }
+
+    pub(super) fn push(&mut self, client: u64, proposal: Proposal, now: u64) {
+        let (queue, bytes) = (self.queues.entry(client).or_default(), weight(&proposal));
+        if queue.proposals.is_empty() {
+            self.turns.insert((self.turn + steps(&proposal), client));
+        }
+        queue.proposals.push_back((now, proposal));
+        queue.bytes += bytes;
+        self.bytes += bytes;
+        self.count += 1;
+    }
+
+    /// Takes the proposal that has the next turn.
+    pub(super) fn pop(&mut self) -> Option<Proposal> {
+        let (turn, client) = self.turns.pop_first()?;
+        let proposal = self.take(client, u64::MAX);
+        self.turn = turn;
+        if let Some(queue) = self.queues.get(&client) {
+            let (_, next) = &queue.proposals[0];
+            self.turns.insert((turn + steps(next), client));
+        }
+        proposal
+    }
+
+    /// Takes all proposals that arrived at `tick` or earlier.
+    fn take_until(&mut self, tick: u64) -> Vec<Proposal> {
+        let (mut taken, mut turns) = (Vec::new(), std::mem::take(&mut self.turns));
+        turns.retain(|(_, client)| {
+            taken.extend(std::iter::from_fn(|| self.take(*client, tick)));
+            self.queues.contains_key(client)
+        });
+        self.turns = turns;
+        debug_assert_eq!(self.turns.len(), self.queues.len());
+        debug_assert!(!self.turns.is_empty() || (self.count, self.bytes) == (0, 0));
+        taken
+    }
+
+    /// Takes the first proposal of a client, if it arrived at `tick` or earlier.
+    fn take(&mut self, client: u64, tick: u64) -> Option<Proposal> {
+        let queue = self.queues.get_mut(&client)?;
+        let is_due = |(arrival, _): &mut (u64, Proposal)| *arrival <= tick;
+        let (_, proposal) = queue.proposals.pop_front_if(is_due)?;
+        queue.bytes -= weight(&proposal);
+        self.bytes -= weight(&proposal);
+        self.count -= 1;
+        if queue.proposals.is_empty() {
+            self.queues.remove(&client);
+        }
+        Some(proposal)
+    }
+
+    /// Notes that the entry at `index` is committed, with `bytes` of this member's proposals.
+    pub(super) fn committed(&mut self, index: u64, bytes: usize) {
+        if bytes > 0 {
+            self.applying.push_back((index, bytes));
+            self.applying_bytes += bytes;
+        }
+    }
+
+    /// Notes that entries up to `index` are applied.
+    pub(super) fn applied(&mut self, index: u64) {
+        while let Some((_, bytes)) = self.applying.pop_front_if(|(at, _)| *at <= index) {
+            self.applying_bytes -= bytes;
+        }
+    }
+}
+
+impl Replica {
+    /// Returns whether this member's window has room for another proposal of a client.
+    pub(super) fn has_room(&self) -> bool {
+        let voters = self.raft.membership.members().filter(|it| !it.is_learner);
+        let window = self.raft.settings.max_pending_bytes / WINDOW_SHARE / voters.count().max(1);
+        self.proposals.pending().1 + self.admission.applying_bytes <= window
+    }
+
+    /// Refuses proposals that have waited too long for room. This visits every client that waits, so it
+    /// happens once in a heartbeat interval.
+    pub(super) fn expire_unadmitted(&mut self) {
+        let (now, settings) = (self.raft.tick, &self.raft.settings);
+        if now.is_multiple_of(settings.heartbeat_ticks)
+            && let Some(tick) = now.checked_sub(ADMISSION_MICROS.div_ceil(settings.tick_micros))
+        {
+            let error = match self.raft.leader() {
+                0 => ApiError::NoLeader,
+                _ => ApiError::TooManyRequests,
+            };
+            self.refuse_unadmitted(tick, error);
+        }
+    }
+
+    /// Refuses the proposals that wait for room since `tick` or earlier.
+    pub(super) fn refuse_unadmitted(&mut self, tick: u64, error: ApiError) {
+        for proposal in self.admission.take_until(tick) {
+            self.proposals.refuse(proposal.responder, error);
+        }
+    }
+}
+
+fn steps(proposal: &Proposal) -> u64 {
+    weight(proposal).min(TURN_BYTES) as u64
+}

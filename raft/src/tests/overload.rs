@@ -1,0 +1,250 @@
+//! A member that is offered more than it can take.
+
+use std::sync::mpsc::{Receiver, Sender, channel};
+
+use bytes::Bytes;
+use raft::eraftpb::{Entry, Message, MessageType};
+use varve_types::{ApiError, Command, PutRequest};
+
+use super::durability::{append, deliver, leader, member_of_three, message};
+use super::member::Member;
+use crate::consensus::io::{Input, Output};
+use crate::consensus::wire;
+use crate::log::entry::{self, push_command};
+use crate::node::responder::{Proposal, Responder};
+
+/// The member holds 1 MiB, so the window of one in three has 43 KiB: five such values.
+const VALUE_BYTES: usize = 9_000;
+const WINDOW: usize = 5;
+
+type Answer = (String, Result<(), ApiError>);
+
+fn put(key: &str, value_bytes: usize) -> Vec<u8> {
+    let command = Command::Put(PutRequest {
+        key: key.as_bytes(),
+        value: &vec![0; value_bytes],
+        ..PutRequest::default()
+    });
+    let (mut body, mut commands) = (Vec::new(), Vec::new());
+    command.encode_body(&mut body);
+    push_command(&mut commands, command.opcode(), &body);
+    commands
+}
+
+/// Returns the entries in the messages of this type to one member.
+fn entries(output: &Output, kind: MessageType, to: u64) -> Vec<Entry> {
+    let to_it = output.messages.iter().filter(|(id, _)| *id == to);
+    let messages = to_it.flat_map(|(_, messages)| messages);
+    let messages = messages.filter_map(|bytes| wire::decode(bytes).ok());
+    let of_kind = messages.filter(|message| message.get_msg_type() == kind);
+    of_kind
+        .flat_map(|message| message.entries.into_vec())
+        .collect()
+}
+
+/// A follower. The test plays its leader and its clients.
+struct Follower {
+    member: Member,
+    own: u64,
+    leader: u64,
+    /// The entries that it has forwarded, and the index of the last one that is committed.
+    forwarded: Vec<Entry>,
+    last: u64,
+    answers: (Sender<Answer>, Receiver<Answer>),
+}
+
+impl Follower {
+    fn new() -> Self {
+        let (mut member, own, [leader, _]) = member_of_three();
+        deliver(&mut member, &append(leader, own, 2));
+        member.settle();
+        Self {
+            member,
+            own,
+            leader,
+            forwarded: Vec::new(),
+            last: 2,
+            answers: channel(),
+        }
+    }
+
+    fn note(&mut self, output: &Output) {
+        let forwarded = entries(output, MessageType::MsgPropose, self.leader);
+        self.forwarded.extend(forwarded);
+    }
+
+    fn step(&mut self, input: Input) {
+        self.member.step(input);
+        let output = self.member.poll();
+        self.note(&output);
+    }
+
+    fn propose(&mut self, client: Option<u64>, key: &str, value_bytes: usize) {
+        let (sender, name) = (self.answers.0.clone(), key.to_owned());
+        let proposal = Proposal {
+            commands: put(key, value_bytes).into(),
+            count: 1,
+            reply_bytes: 0,
+            // At the end of the test there is no receiver.
+            responder: Responder::new(move |answer| drop(sender.send((name, answer.map(drop))))),
+        };
+        self.step(Input::Propose(client, proposal));
+    }
+
+    fn flood(&mut self, client: u64, count: usize) {
+        for number in 0..count {
+            self.propose(Some(client), &format!("{client}/{number:03}"), VALUE_BYTES);
+        }
+    }
+
+    /// Returns the number of forwarded proposals that are not committed.
+    fn on_their_way(&self) -> usize {
+        let count = |entry: &Entry| entry::decode(&entry.data).unwrap().0.count as usize;
+        self.forwarded.iter().map(count).sum()
+    }
+
+    fn commit(&mut self) {
+        let mut append = message(MessageType::MsgAppend, self.leader, self.own, 2);
+        (append.index, append.log_term) = (self.last, 2);
+        for mut entry in self.forwarded.drain(..) {
+            self.last += 1;
+            (entry.index, entry.term) = (self.last, 2);
+            append.entries.push(entry);
+        }
+        append.commit = self.last;
+        let output = deliver(&mut self.member, &append);
+        self.note(&output);
+        self.member.complete_write();
+        let output = self.member.poll();
+        self.note(&output);
+    }
+
+    fn apply(&mut self) {
+        self.member.apply();
+        let output = self.member.poll();
+        self.note(&output);
+    }
+
+    /// Lets ticks of 50 ms pass in which the leader commits nothing.
+    fn wait(&mut self, ticks: usize) {
+        for _ in 0..ticks {
+            self.commit_nothing();
+            self.step(Input::Tick);
+        }
+    }
+
+    fn commit_nothing(&mut self) {
+        let heartbeat = message(MessageType::MsgHeartbeat, self.leader, self.own, 2);
+        let output = deliver(&mut self.member, &heartbeat);
+        self.note(&output);
+    }
+
+    fn serve_all(&mut self) -> Vec<Answer> {
+        while !self.forwarded.is_empty() {
+            self.commit();
+            self.apply();
+        }
+        self.answers()
+    }
+
+    fn answers(&self) -> Vec<Answer> {
+        self.answers.1.try_iter().collect()
+    }
+}
+
+#[test]
+fn a_window_of_writes_is_on_its_way_until_it_is_applied() {
+    let mut follower = Follower::new();
+    follower.flood(1, 60);
+    assert_eq!(follower.on_their_way(), WINDOW);
+    assert_eq!(follower.member.replica.status().pending_proposals, 60);
+    follower.commit();
+    assert_eq!(follower.on_their_way(), 0, "the applier is behind");
+    follower.wait(38);
+    follower.apply();
+    assert_eq!(follower.on_their_way(), WINDOW);
+    let in_order = (0..60).map(|number| (format!("1/{number:03}"), Ok(())));
+    assert_eq!(follower.serve_all(), in_order.collect::<Vec<_>>());
+}
+
+#[test]
+fn a_write_that_waits_for_two_seconds_is_refused_and_never_sent() {
+    let mut follower = Follower::new();
+    follower.flood(1, 20);
+    follower.wait(20);
+    follower.flood(2, 3);
+    follower.wait(19);
+    assert_eq!(follower.answers(), []);
+    follower.wait(1);
+    let refused = (WINDOW..20).map(|it| (format!("1/{it:03}"), Err(ApiError::TooManyRequests)));
+    assert_eq!(follower.answers(), refused.collect::<Vec<_>>());
+    assert_eq!(follower.serve_all().len(), WINDOW + 3);
+    assert_eq!(follower.last, 2 + WINDOW as u64 + 1, "no other entries");
+    assert_eq!(follower.member.replica.status().pending_proposals, 0);
+}
+
+#[test]
+fn a_light_client_and_the_member_itself_pass_the_heavy_ones() {
+    let mut follower = Follower::new();
+    for client in 1..=3 {
+        follower.flood(client, 40);
+    }
+    let refused = follower.answers();
+    let is_last = |(key, answer): &Answer| key.starts_with("3/") && answer.is_err();
+    assert!(!refused.is_empty() && refused.iter().all(is_last));
+    for _ in 0..10 {
+        follower.propose(Some(9), "light", 100);
+    }
+    follower.propose(None, "own", 100);
+    assert_eq!(follower.on_their_way(), WINDOW + 1);
+    let answers = follower.serve_all();
+    assert!(answers.iter().all(|(_, answer)| answer.is_ok()));
+    let keys: Vec<&str> = answers.iter().map(|(key, _)| &key[..]).collect();
+    assert_eq!(keys[WINDOW], "own");
+    assert_eq!(keys[WINDOW + 1..][..10], ["light"; 10]);
+    assert_eq!(
+        keys[WINDOW + 11..][..4],
+        ["1/005", "2/000", "3/000", "1/006"]
+    );
+}
+
+#[test]
+fn waiting_writes_learn_that_there_is_no_leader() {
+    let mut follower = Follower::new();
+    follower.flood(1, WINDOW + 1);
+    for _ in 0..41 {
+        follower.step(Input::Tick);
+    }
+    let refused = ("1/005".to_owned(), Err(ApiError::NoLeader));
+    assert_eq!(follower.answers(), [refused]);
+}
+
+#[test]
+fn a_follower_that_is_far_behind_gets_the_log_in_parts() {
+    let (mut member, own, others) = member_of_three();
+    leader(&mut member, own, others);
+    // No two of these entries share a message.
+    let commands = put("k", 600_000);
+    for number in 0..25 {
+        let proposals = std::iter::once((&commands[..], 1));
+        let data: Bytes = entry::encode(others[0], number, proposals, commands.len());
+        let mut forwarded = message(MessageType::MsgPropose, others[0], own, 0);
+        forwarded.entries.push(Entry {
+            data,
+            ..Entry::default()
+        });
+        deliver(&mut member, &forwarded);
+    }
+    let (mut index, mut parts) = (2, Vec::new());
+    while index < 27 && parts.len() < 25 {
+        let acknowledged = Message {
+            index,
+            ..message(MessageType::MsgAppendResponse, others[1], own, 2)
+        };
+        let output = deliver(&mut member, &acknowledged);
+        let sent = entries(&output, MessageType::MsgAppend, others[1]).len();
+        index += sent as u64;
+        parts.push(sent);
+    }
+    assert_eq!(parts, [8, 8, 9]);
+}
