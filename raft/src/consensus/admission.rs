@@ -10,8 +10,8 @@
 //! 3. The clients take turns by bytes, so one that sends little hardly waits for the others
 //!    (self-clocked fair queueing: S. J. Golestani, 1994).
 //!
-//! A proposal is refused after its wait, not when the wait is foreseen. Clients that repeat a refused
-//! write at once would otherwise keep the member busy with refusals.
+//! Every refusal takes a second or two, even if it is foreseen. Clients that repeat a refused write at
+//! once would otherwise keep the member busy with refusals.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
@@ -19,7 +19,7 @@ use varve_types::ApiError;
 
 use super::proposals::weight;
 use super::replica::Replica;
-use crate::node::responder::Proposal;
+use crate::node::responder::{Proposal, Replies, Responder};
 
 /// The windows of all members together are this part of the bytes that may wait in one: 8 MiB. That
 /// keeps logs and appliers busy, and is far less than a link holds.
@@ -27,6 +27,12 @@ const WINDOW_SHARE: usize = 8;
 
 /// How long a proposal may wait for room in the window. Clients wait 5 s for its answer.
 const ADMISSION_MICROS: u64 = 2_000_000;
+
+/// Entries that may be committed but not applied before proposals are refused, as in etcd.
+const MAX_APPLY_GAP: u64 = 5000;
+
+/// The most dropped proposals whose refusal is delayed.
+const MAX_DROPPED: usize = 100_000;
 
 /// A proposal that is larger counts as this for its turn. Else it would never get one beside many
 /// busy clients.
@@ -53,6 +59,8 @@ pub(super) struct Admission {
     turn: u64,
     count: usize,
     bytes: usize,
+    /// The responders of proposals that had no room to wait, with the tick of their arrival.
+    dropped: VecDeque<(u64, Responder<Replies>)>,
     /// Index and bytes of this member's entries that are committed, but not applied.
     applying: VecDeque<(u64, usize)>,
     applying_bytes: usize,
@@ -66,13 +74,7 @@ impl Admission {
 
     /// Returns whether a proposal of `client` may wait, beside `sent` bytes that are not committed. The
     /// last quarter of `limit` is kept for light clients.
-    pub(super) fn fits(
-        &self,
-        client: Option<u64>,
-        proposal: &Proposal,
-        sent: usize,
-        limit: usize,
-    ) -> bool {
+    fn fits(&self, client: Option<u64>, proposal: &Proposal, sent: usize, limit: usize) -> bool {
         let is_heavy = |client| {
             self.queues
                 .get(&client)
@@ -82,7 +84,7 @@ impl Admission {
         total <= limit / 4 * 3 || total <= limit && !client.is_some_and(is_heavy)
     }
 
-    pub(super) fn push(&mut self, client: u64, proposal: Proposal, now: u64) {
+    fn push(&mut self, client: u64, proposal: Proposal, now: u64) {
         let (queue, bytes) = (self.queues.entry(client).or_default(), weight(&proposal));
         if queue.proposals.is_empty() {
             self.turns.insert((self.turn + steps(&proposal), client));
@@ -94,7 +96,7 @@ impl Admission {
     }
 
     /// Takes the proposal that has the next turn.
-    pub(super) fn pop(&mut self) -> Option<Proposal> {
+    fn pop(&mut self) -> Option<Proposal> {
         let (turn, client) = self.turns.pop_first()?;
         let proposal = self.take(client, u64::MAX);
         self.turn = turn;
@@ -149,19 +151,56 @@ impl Admission {
 }
 
 impl Replica {
+    /// Takes a proposal of a client, or one of this member, which needs no turn.
+    pub(super) fn propose(&mut self, client: Option<u64>, proposal: Proposal) {
+        if let Some(error) = self.refusal() {
+            return self.proposals.refuse(proposal.responder, error);
+        }
+        let (raft, (_, sent)) = (&self.raft, self.proposals.pending());
+        let (now, limit) = (raft.tick, raft.settings.max_pending_bytes);
+        let committed = raft.raw.raft.raft_log.committed;
+        let gap = committed.saturating_sub(raft.applied);
+        if gap > MAX_APPLY_GAP || !self.admission.fits(client, &proposal, sent, limit) {
+            let (responder, dropped) = (proposal.responder, &mut self.admission.dropped);
+            return match client.is_some() && dropped.len() < MAX_DROPPED {
+                true => dropped.push_back((now, responder)),
+                false => self.proposals.refuse(responder, ApiError::TooManyRequests),
+            };
+        }
+        match client.filter(|_| self.admission.count > 0 || !self.has_room()) {
+            Some(client) => self.admission.push(client, proposal, now),
+            None => self.proposals.push(proposal, now),
+        }
+    }
+
+    /// Fills the window with the proposals that have their turn.
+    pub(super) fn admit(&mut self) {
+        while self.admission.count > 0
+            && self.has_room()
+            && let Some(proposal) = self.admission.pop()
+        {
+            self.proposals.push(proposal, self.raft.tick);
+        }
+    }
+
     /// Returns whether this member's window has room for another proposal of a client.
-    pub(super) fn has_room(&self) -> bool {
+    fn has_room(&self) -> bool {
         let voters = self.raft.membership.members().filter(|it| !it.is_learner);
         let window = self.raft.settings.max_pending_bytes / WINDOW_SHARE / voters.count().max(1);
         self.proposals.pending().1 + self.admission.applying_bytes <= window
     }
 
-    /// Refuses proposals that have waited too long for room. This visits every client that waits, so it
-    /// happens once in a heartbeat interval.
+    /// Refuses proposals that have waited too long, and dropped ones after half that time. Visiting
+    /// every client that waits is worth it only once in a heartbeat interval.
     pub(super) fn expire_unadmitted(&mut self) {
         let (now, settings) = (self.raft.tick, &self.raft.settings);
+        let patience = ADMISSION_MICROS.div_ceil(settings.tick_micros);
+        let is_due = |(arrival, _): &mut (u64, _)| *arrival + patience / 2 <= now;
+        while let Some((_, responder)) = self.admission.dropped.pop_front_if(is_due) {
+            self.proposals.refuse(responder, ApiError::TooManyRequests);
+        }
         if now.is_multiple_of(settings.heartbeat_ticks)
-            && let Some(tick) = now.checked_sub(ADMISSION_MICROS.div_ceil(settings.tick_micros))
+            && let Some(tick) = now.checked_sub(patience)
         {
             let error = match self.raft.leader() {
                 0 => ApiError::NoLeader,

@@ -35,11 +35,8 @@ use crate::log::entry;
 use crate::log::record::Marker;
 use crate::log::replay::Replayed;
 use crate::membership::Membership;
-use crate::node::responder::{Proposal, ReadView, Responder};
+use crate::node::responder::{ReadView, Responder};
 use crate::node::status::ReplicaStatus;
-
-/// Entries that may be committed but not applied before proposals are refused, as in etcd.
-const MAX_APPLY_GAP: u64 = 5000;
 
 /// Log writes that may be out while further entries are proposed. Proposals that come in
 /// meanwhile share the next entry.
@@ -202,31 +199,13 @@ impl Replica {
     }
 
     /// Returns why this member takes no requests, if it takes none.
-    fn refusal(&self) -> Option<ApiError> {
+    pub(super) fn refusal(&self) -> Option<ApiError> {
         if self.reconfiguration.is_removed() {
             return Some(ApiError::Stopped);
         }
         // A member that votes alone has nobody to send its clients to.
         let is_stuck = self.disk.is_stuck() && !self.raft.is_alone();
         is_stuck.then_some(ApiError::NoLeader)
-    }
-
-    fn propose(&mut self, client: Option<u64>, proposal: Proposal) {
-        let committed = self.raft.raw.raft.raft_log.committed;
-        let ((_, sent), limit) = (
-            self.proposals.pending(),
-            self.raft.settings.max_pending_bytes,
-        );
-        let is_full = committed.saturating_sub(self.raft.applied) > MAX_APPLY_GAP
-            || !self.admission.fits(client, &proposal, sent, limit);
-        let too_many = is_full.then_some(ApiError::TooManyRequests);
-        match (self.refusal().or(too_many), client) {
-            (Some(error), _) => self.proposals.refuse(proposal.responder, error),
-            (None, Some(client)) if self.admission.count() > 0 || !self.has_room() => {
-                self.admission.push(client, proposal, self.raft.tick);
-            }
-            (None, _) => self.proposals.push(proposal, self.raft.tick),
-        }
     }
 
     fn read(&mut self, responder: Responder<ReadView>) {
@@ -327,11 +306,7 @@ impl Replica {
 
     /// Sends queued requests on their way, if there is a leader.
     fn send_queued(&mut self) {
-        while self.has_room()
-            && let Some(proposal) = self.admission.pop()
-        {
-            self.proposals.push(proposal, self.raft.tick);
-        }
+        self.admit();
         if self.raft.leader() == 0 {
             return;
         }

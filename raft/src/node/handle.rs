@@ -47,7 +47,7 @@ impl NodeHandle {
         self.submit(None, proposal);
     }
 
-    /// Proposes commands of a client, which may be any number. If more are offered than the cluster
+    /// Proposes commands of the client that has this number. If more are offered than the cluster
     /// can take, the clients take turns. Commands that have had no turn after two seconds are refused
     /// with [`ApiError::TooManyRequests`], and never take effect.
     pub fn propose_for(&self, client: u64, proposal: Proposal) {

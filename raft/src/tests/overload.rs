@@ -128,15 +128,11 @@ impl Follower {
     /// Lets ticks of 50 ms pass in which the leader commits nothing.
     fn wait(&mut self, ticks: usize) {
         for _ in 0..ticks {
-            self.commit_nothing();
+            let heartbeat = message(MessageType::MsgHeartbeat, self.leader, self.own, 2);
+            let output = deliver(&mut self.member, &heartbeat);
+            self.note(&output);
             self.step(Input::Tick);
         }
-    }
-
-    fn commit_nothing(&mut self) {
-        let heartbeat = message(MessageType::MsgHeartbeat, self.leader, self.own, 2);
-        let output = deliver(&mut self.member, &heartbeat);
-        self.note(&output);
     }
 
     fn serve_all(&mut self) -> Vec<Answer> {
@@ -189,6 +185,9 @@ fn a_light_client_and_the_member_itself_pass_the_heavy_ones() {
     for client in 1..=3 {
         follower.flood(client, 40);
     }
+    follower.wait(19);
+    assert_eq!(follower.answers(), [], "they would be repeated at once");
+    follower.wait(1);
     let refused = follower.answers();
     let is_last = |(key, answer): &Answer| key.starts_with("3/") && answer.is_err();
     assert!(!refused.is_empty() && refused.iter().all(is_last));

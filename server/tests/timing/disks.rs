@@ -12,7 +12,6 @@ use varve::config::{self, Invocation};
 use varve::lifecycle::node::RunningNode;
 use varve::lifecycle::storage::Storage;
 use varve_client::Client;
-use varve_types::LeaseGrantRequest;
 
 /// The members' default election timeout.
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(1000);
@@ -318,8 +317,7 @@ fn writes_beyond_the_speed_of_the_disks_are_refused_and_others_are_served() {
     let nodes = Nodes::start();
     let (follower, term) = ((nodes.leader() + 1) % 3, nodes.term());
     let light = nodes.client(&[follower]);
-    let grant = LeaseGrantRequest { id: 7, ttl: 600 };
-    nodes.clients.block_on(light.lease_grant(&grant)).unwrap();
+    nodes.clients.block_on(light.lease_grant(600, 7)).unwrap();
     for node in &nodes.nodes {
         node.gate.delay(Duration::from_millis(400));
     }
