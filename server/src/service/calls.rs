@@ -197,7 +197,7 @@ impl Guarded {
         &self,
         Announcements { commands, count }: Announcements,
     ) -> impl Future<Output = Result<(), ApiError>> + Send + use<> {
-        let node = self.node.clone();
+        let service = self.clone();
         let proposal = move |responder| Proposal {
             commands: Bytes::from(commands),
             count,
@@ -206,8 +206,8 @@ impl Guarded {
         };
         async move {
             // If the members refuse an announcement, they give the reason with the deletion.
-            ask(|responder| node.propose(proposal(responder))).await?;
-            ask(|responder| node.await_survey(responder)).await
+            ask(|responder| service.submit(proposal(responder))).await?;
+            ask(|responder| service.node.await_survey(responder)).await
         }
     }
 
