@@ -1,13 +1,12 @@
 //! The command `interference`: how long the requests of a small, steady load wait beside big jobs.
 //!
-//! [`jobs`] has the jobs and the state that each needs. [`outcome`] makes figures of the latencies, and
-//! [`plot`] draws them.
+//! [`jobs`] has the jobs and the state that each needs. [`outcome`] makes tables and plots of the
+//! latencies.
 
 mod jobs;
 mod outcome;
-mod plot;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
@@ -59,7 +58,7 @@ pub(crate) struct InterferenceArgs {
     /// Time after which a backup, defrag or stop counts as unfinished.
     #[arg(long, default_value = "60s", value_parser = parse_duration)]
     patience: Duration,
-    /// Write the latency over time into this folder, as JOB.svg and JOB.csv.
+    /// Write the latency over time into this folder, as JOB.svg, JOB.pdf and JOB.csv.
     #[arg(long, value_name = "PATH")]
     plots: Option<PathBuf>,
     #[command(flatten)]
@@ -183,14 +182,12 @@ fn publish(args: &InterferenceArgs, machine: &Machine, outcomes: &[Outcome]) -> 
     report::print_table(&tables[0], 2);
     println!();
     report::print_table(&tables[1], 3);
-    let write = |path: &Path, text| std::fs::write(path, text).map_err(Error::io("write", path));
     let mut plots = Vec::new();
     for outcomes in outcomes.chunk_by(|one, next| one.job == next.job) {
-        let (job, svg) = (outcomes[0].job.name(), plot::svg(outcomes));
-        plots.push(json!({ "job": job, "svg": svg }));
+        let (job, plot) = (outcomes[0].job.name(), outcome::plot(outcomes));
+        plots.push(json!({ "job": job, "svg": plot.svg() }));
         if let Some(folder) = &args.plots {
-            write(&folder.join(format!("{job}.svg")), svg)?;
-            write(&folder.join(format!("{job}.csv")), plot::csv(outcomes))?;
+            plot.save(folder, &job)?;
         }
     }
     let parameters = json!({

@@ -8,6 +8,7 @@ use varve_harness::Result;
 
 use super::jobs::Job;
 use crate::generator::counts::{Counts, Sample};
+use crate::plot::{Axis, Plot};
 use crate::report::grouped;
 
 /// The p99 beside a job covers at least this time, so that it has enough operations.
@@ -46,16 +47,16 @@ impl Done {
 #[derive(Serialize)]
 pub(super) struct Outcome {
     pub(super) job: Job,
-    pub(super) store: String,
+    store: String,
     /// The seconds of `timeline` in which the job ran.
-    pub(super) span: Range<f64>,
+    span: Range<f64>,
     is_finished: bool,
     without: Latencies,
     with: Latencies,
     errors: u64,
     pub(super) is_right: bool,
     figures: Vec<(&'static str, f64)>,
-    pub(super) timeline: Vec<Moment>,
+    timeline: Vec<Moment>,
 }
 
 /// Latencies of the steady load. An operation that failed counts with the time of its error.
@@ -68,11 +69,11 @@ struct Latencies {
 
 /// The longest latencies of the operations that were due in a short time.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize)]
-pub(super) struct Moment {
-    pub(super) second: f64,
-    pub(super) put_ms: Option<f64>,
-    pub(super) get_ms: Option<f64>,
-    pub(super) errors: u64,
+struct Moment {
+    second: f64,
+    put_ms: Option<f64>,
+    get_ms: Option<f64>,
+    errors: u64,
 }
 
 fn millis(sample: &Sample) -> f64 {
@@ -193,9 +194,31 @@ pub(super) fn figures(outcomes: &[Outcome]) -> Vec<Vec<String>> {
     rows
 }
 
+/// Returns the latency over time of all stores beside one job.
+pub(super) fn plot(outcomes: &[Outcome]) -> Plot {
+    let mut caption = "Each point is the slowest put or get that was due at its time. \
+        The strips mark the job."
+        .to_owned();
+    for Outcome { store, span, .. } in outcomes {
+        caption += &format!(" {store}: {:.2} to {:.2} s.", span.start, span.end);
+    }
+    let title = format!("A steady load beside the job {}", outcomes[0].job.name());
+    let (x, y) = (Axis::linear("seconds"), Axis::log("longest wait in ms"));
+    let mut plot = Plot::curves(&title, &caption, x, y);
+    for outcome in outcomes {
+        plot.add_span(&outcome.store, outcome.span.clone());
+        for moment in &outcome.timeline {
+            let times = [moment.put_ms, moment.get_ms].into_iter().flatten();
+            if let Some(longest) = times.reduce(f64::max) {
+                plot.add(&outcome.store, moment.second, longest);
+            }
+        }
+    }
+    plot
+}
+
 #[cfg(test)]
 mod tests {
-    use super::super::plot;
     use super::*;
 
     #[test]
@@ -226,14 +249,10 @@ mod tests {
         )];
         let row = latencies(&outcomes)[1].join(",");
         assert_eq!(row, "delete,a<b,0.50,1 / 492,1 / 1,1 / 700,1");
-        let csv = plot::csv(&outcomes);
-        assert!(csv.contains("\na<b,3.020,true,480,1,0\n"), "{csv}");
-        assert!(csv.contains("\na<b,5.000,false,1,700,1\n"), "{csv}");
-        let svg = plot::svg(&outcomes);
-        assert!(svg.contains("a&lt;b"), "{svg}");
-        assert!(
-            svg.contains(r#"<rect x="360.0" y="44" width="50.0""#),
-            "{svg}"
-        );
+        let (csv, svg) = (plot(&outcomes).csv(), plot(&outcomes).svg());
+        assert!(csv.contains("\na<b,3.02,480,"), "{csv}");
+        assert!(csv.contains("\na<b,5,700,"), "{csv}");
+        assert_eq!(outcomes[0].timeline[250].errors, 1);
+        assert_eq!(svg.matches("stroke-width=\"2.5").count(), 1, "{svg}");
     }
 }

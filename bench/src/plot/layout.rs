@@ -133,6 +133,12 @@ fn curves(page: &mut Drawing, plot: &Plot, x_axis: &super::Axis, ys: &Scale) {
     let xs = x_axis.scale(plot.points.iter().map(|point| point.x));
     let left = MARGIN + 17.0 + widest(ys.ticks.iter().map(|tick| &tick.1));
     let right = WIDTH - MARGIN - widest(xs.ticks.iter().map(|tick| &tick.1)) / 2.0;
+    for (series, span) in &plot.spans {
+        let [from, to] = [span.start, span.end].map(|x| left + xs.share(x) * (right - left));
+        let strip = [from, to.max(from + 1.0)].map(|x| (x, page.height));
+        page.path(strip.into(), Ink::line(color(plot.styles()[*series]), 2.5));
+        page.height += 4.0;
+    }
     let (top, bottom) = (page.height, page.height + FRAME_HEIGHT);
     let y = |value| bottom - ys.share(value) * FRAME_HEIGHT;
     let spot = |x, value| (left + xs.share(x) * (right - left), y(value));

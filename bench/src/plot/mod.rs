@@ -19,6 +19,7 @@ mod layout;
 #[cfg(test)]
 mod tests;
 
+use std::ops::Range;
 use std::path::Path;
 
 use varve_harness::{Error, Result};
@@ -92,6 +93,8 @@ pub struct Plot {
     series: Vec<String>,
     groups: Vec<String>,
     points: Vec<Point>,
+    /// Marked parts of the x axis, with the index of their series.
+    spans: Vec<(usize, Range<f64>)>,
 }
 
 impl Plot {
@@ -114,6 +117,7 @@ impl Plot {
             series: Vec::new(),
             groups: Vec::new(),
             points: Vec::new(),
+            spans: Vec::new(),
         }
     }
 
@@ -126,6 +130,11 @@ impl Plot {
     /// Adds a hollow point that the curve does not pass through.
     pub fn add_apart(&mut self, series: &str, x: f64, y: impl Into<Estimate>) {
         self.push(series, x, y.into(), false);
+    }
+
+    /// Marks a part of the x axis with a strip above the frame, in the colour of a curve.
+    pub fn add_span(&mut self, series: &str, span: Range<f64>) {
+        self.spans.push((index_of(&mut self.series, series), span));
     }
 
     /// Adds a bar. The bars of a group are drawn together. The group may be empty.
