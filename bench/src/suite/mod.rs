@@ -255,7 +255,7 @@ pub(crate) async fn run(args: &ReportArgs) -> Result<bool> {
     eprintln!(
         "{} steps, about {:.0} min",
         steps.len(),
-        (total / 60.0).ceil()
+        (total / 60.0).ceil().abs()
     );
     let bar = ProgressBar::new(total as u64);
     let style = ProgressStyle::with_template("{wide_bar} {msg}");
