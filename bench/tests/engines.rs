@@ -43,9 +43,12 @@ fn all_engines_get_the_same_work() {
     );
     for trial in trials {
         let (case, outcome) = (&trial["case"], &trial["outcome"]);
-        let has_pipeline = ["btree", "memory", "varve"]
-            .iter()
-            .any(|it| case["row"] == *it);
+        // Without the feature, engines from other crates run behind Varve's log.
+        let has_pipeline = match case["row"].as_str().unwrap() {
+            "btree" | "memory" | "varve" => true,
+            "rocksdb" => false,
+            _ => !cfg!(feature = "engines"),
+        };
         let threads = match case["pipelined"] == true {
             true if has_pipeline => 1,
             true => 4,

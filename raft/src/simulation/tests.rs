@@ -66,7 +66,9 @@ fn in_fair_weather_everything_is_answered() {
 #[test]
 fn a_member_alone_survives_everything() {
     let report = runs(Profile::Single, 12);
-    at_least(&report, &[("power loss", 10), ("put done", 300)]);
+    // Puts are refused when the quota is used up. Beside all other faults, few seeds write that much.
+    let least = [("power loss", 10), ("put done", 300), ("put refused", 20)];
+    at_least(&report, &least);
 }
 
 #[test]
@@ -106,8 +108,6 @@ fn everything_at_once() {
         ("lease expired", 20),
         ("lease revoked", 10),
         ("guarded write passed", 50),
-        // The quota is used up.
-        ("put refused", 20),
     ];
     at_least(&report, &least);
     println!("{} steps: {:?}", report.steps, report.operations);

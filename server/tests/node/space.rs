@@ -190,6 +190,6 @@ async fn space_matches_a_count_of_every_key() {
         )),
         "{json}"
     );
-    assert_eq!(varvectl(&[]).0, Some(128));
+    assert_eq!(varvectl(&["/a", "/b"]).0, Some(128));
     assert_eq!(varvectl(&["/", "--depth", "0"]).0, Some(128));
 }

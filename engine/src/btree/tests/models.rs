@@ -85,8 +85,12 @@ impl Store {
         self.recycle();
         let old = *self.readers.pin();
         let number = old.number + 1;
+        let lowest = {
+            let mut space = lock(&self.space);
+            (1..=META_PAGES + PAGES).find_map(|limit| space.allocate_below(1, limit))
+        };
         // The real file would grow instead.
-        let Some(taken) = lock(&self.space).allocate_below(1, u64::MAX) else {
+        let Some(taken) = lowest else {
             return;
         };
         // SAFETY: loom checks it.
