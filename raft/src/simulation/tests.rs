@@ -161,6 +161,8 @@ fn seeds_that_failed_once() {
         (3914, 10_000, Profile::Membership),
         // For a minute, a client asked only removed members that could not learn of their removal.
         (8451, 10_000, Profile::Membership),
+        // A member that led again waited for the expiry that it had proposed in its earlier term.
+        (6458, 10_000, Profile::Membership),
     ] {
         let report = run(Options {
             steps,

@@ -162,6 +162,11 @@ impl Lessor {
     pub(super) fn leader_changed(&mut self, raft: &RaftNode) {
         self.unsent = 0;
         self.questions.clear();
+        if self.inherited.is_some() {
+            // Its decisions end with its term, and it may soon lead again.
+            let again = raft.tick + raft.settings.request_timeout_ticks;
+            self.table.forget_decisions(again);
+        }
         (self.inherited, self.round, self.inquiry) = (None, None, None);
         self.led_since = raft.tick;
     }

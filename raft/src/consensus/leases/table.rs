@@ -198,6 +198,18 @@ impl LeaseTable {
         }
         due
     }
+
+    /// Makes the leases due again that [`LeaseTable::due`] has put off until `next` at the latest.
+    pub(super) fn forget_decisions(&mut self, next: u64) {
+        let timers = self.timers.range(..=(next, i64::MAX));
+        let put_off = timers.filter_map(|&(at, id)| {
+            let deadline = self.leases.get(&id)?.deadline;
+            (deadline < at).then_some((id, deadline))
+        });
+        for (id, deadline) in put_off.collect::<Vec<_>>() {
+            self.look_at(id, deadline);
+        }
+    }
 }
 
 #[cfg(test)]
@@ -217,6 +229,17 @@ mod tests {
             },
             ..LeaseTable::default()
         }
+    }
+
+    #[test]
+    fn a_decision_of_an_earlier_term_is_made_again_at_once() {
+        let mut table = new();
+        table.change(&granted(1, 1), 0, 1);
+        table.change(&granted(2, 5), 0, 1);
+        assert_eq!(table.due(200, 900, 1, 10).over, [1]);
+        assert_eq!(table.due(210, 910, 3, 10).unsure, [0; 0]);
+        table.forget_decisions(910);
+        assert_eq!(table.due(210, 910, 3, 10).unsure, [1]);
     }
 
     #[test]
