@@ -107,7 +107,7 @@ pub(super) fn checkpoint(store: &Store) -> Result<Applied> {
         return is_durable.map(|_| last.meta.state.applied);
     }
 
-    restart_point::forget(store, &mut last);
+    store.set_restart_point(&mut last, None);
     let replaced = last.free_map.replaced_by(&free_map);
     let map_pages = free_map.pages().count() as u64;
     (last.meta, last.free_map) = (meta, free_map);

@@ -98,7 +98,8 @@ pub(super) fn open(disk: &dyn Disk, path: &Path, options: Options) -> Result<Sto
     let space = pages.space(page_file.end(), state.number, &last);
     let store = Store::new(page_file, space, last, state);
     let pin = store.published().pin();
-    store.last_checkpoint().restart_point = Some(RestartPoint { pin, pages });
+    let point = Some(RestartPoint { pin, pages });
+    store.set_restart_point(&mut store.last_checkpoint(), point);
     Ok(store)
 }
 

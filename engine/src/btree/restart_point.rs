@@ -78,22 +78,14 @@ pub(super) fn mark(store: &Store, last: &mut LastCheckpoint) -> Result<()> {
         store.space().release(record);
         store.stop_writes_unless_full(error)
     })?;
-    forget(store, last);
     let pages = PointPages {
         live,
         digest,
         record,
     };
-    last.restart_point = Some(RestartPoint { pin, pages });
+    store.set_restart_point(last, Some(RestartPoint { pin, pages }));
     store.recycle();
     Ok(())
-}
-
-/// Releases the pages of the restart point, once the file no longer names it.
-pub(super) fn forget(store: &Store, last: &mut LastCheckpoint) {
-    if let Some(point) = last.restart_point.take() {
-        store.space().release(point.pages.record);
-    }
 }
 
 /// Fills in the checksums of the pages that are new since the last restart point. Returns the digest

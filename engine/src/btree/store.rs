@@ -1,5 +1,6 @@
 //! An open store, shared by all its handles: pages, locks and the newest states.
 
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
@@ -40,6 +41,8 @@ pub(super) struct Store {
     /// The newest state whose batch needed pages that were not in memory.
     cold: AtomicU64,
     error: OnceLock<String>,
+    /// Whether a restart point holds one of the pins. Statistics cannot wait for `last_checkpoint`.
+    has_restart_point: AtomicBool,
     /// Since when the store is about to be closed.
     hurried: OnceLock<Instant>,
 }
@@ -80,6 +83,7 @@ impl Store {
             durable_applied: Mutex::new(state.applied),
             cold: AtomicU64::new(0),
             error: OnceLock::new(),
+            has_restart_point: AtomicBool::new(false),
             hurried: OnceLock::new(),
         }
     }
@@ -145,6 +149,14 @@ impl Store {
         *durable_applied = applied;
     }
 
+    /// Replaces the restart point, once the file no longer names it, and releases its record.
+    pub(super) fn set_restart_point(&self, last: &mut LastCheckpoint, point: Option<RestartPoint>) {
+        self.has_restart_point.store(point.is_some(), SeqCst);
+        if let Some(old) = std::mem::replace(&mut last.restart_point, point) {
+            self.space().release(old.pages.record);
+        }
+    }
+
     pub(super) fn hurry(&self) {
         self.hurried.get_or_init(Instant::now);
     }
@@ -194,7 +206,8 @@ impl Store {
         let space = self.space();
         let end = self.page_file.end();
         let (pinned, checkpointed) = space.pending_pages();
-        let (readers, oldest_reader_states) = self.readers.stats();
+        let (pins, oldest_reader_states) = self.readers.stats();
+        let readers = pins.saturating_sub(self.has_restart_point.load(SeqCst).into());
         Stats {
             file_bytes: end * page,
             used_bytes: (end - space.free_pages()) * page,

@@ -65,6 +65,7 @@ fn a_killed_store_resumes_and_still_keeps_its_checkpoint() {
         store = open(&disk).unwrap();
         assert_holds(&store, &marked);
         assert_eq!(store.durable(), durable.applied);
+        assert_eq!(store.stats().readers, 0, "a restart point is no reader");
         if life % 2 == 0 {
             change(&store, &mut marked, &mut random);
             store.mark_restart_point().unwrap();
@@ -74,6 +75,7 @@ fn a_killed_store_resumes_and_still_keeps_its_checkpoint() {
     assert_eq!(store.checkpoint().unwrap(), marked.applied);
     assert_holds(&open(&disk.crash_now(0)).unwrap(), &marked);
     assert_eq!(store.stats().readers, 0, "the restart point holds no pages");
+    assert_eq!(store.stats().pinned_bytes, 0);
 }
 
 #[test]
