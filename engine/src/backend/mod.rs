@@ -56,6 +56,7 @@ pub use registry::{
     Options, default_name, named, names, open, open_store, register, register_database,
 };
 pub use scrub::{Damage, DamageLog, ScrubStats, ScrubStep, Scrubber};
+pub(crate) use types::successor;
 pub use types::{
     Applied, Bounds, CheckReport, Direction, Entry, Keep, MAX_TREES, Peek, PeekVisitor, Stats,
     Sums, TreeId, VacuumExtent, Visitor, is_empty,
@@ -91,7 +92,7 @@ pub trait Backend: Send + Sync {
     // ---- Optional: a quick end and a quick start. ----
 
     /// Lets the store open at the newest published state if only the process ends. Syncs nothing, so
-    /// the log is still needed from the last checkpoint on.
+    /// the log is still needed from the last checkpoint on. Does nothing if the disk is full.
     fn mark_restart_point(&self) -> Result<()> {
         Ok(())
     }

@@ -53,6 +53,11 @@ pub fn is_empty(bounds: Bounds<'_>) -> bool {
     }
 }
 
+/// Returns the first possible key after `key`.
+pub(crate) fn successor(key: &[u8]) -> Vec<u8> {
+    [key, &[0]].concat()
+}
+
 /// The order of a scan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Direction {

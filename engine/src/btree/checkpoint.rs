@@ -158,11 +158,11 @@ fn write_back(store: &Store, last: &mut LastCheckpoint, new_pages: &NewPages) ->
     for (done, stretch) in stretches.iter().enumerate() {
         let gives_up = store.is_out_of_time() && stretches.len() - done > FEW_STRETCHES;
         if gives_up || last.restart_point.is_some() && marked.elapsed() > RESTART_POINT_INTERVAL {
-            match restart_point::mark(store, last) {
-                Err(error) if !error.is_no_space() => return Err(error),
-                _ if gives_up => return Ok(false),
-                _ => marked = Instant::now(),
+            restart_point::mark(store, last)?;
+            if gives_up {
+                return Ok(false);
             }
+            marked = Instant::now();
         }
         let page_file = store.page_file();
         let written = page_file.write_back(stretch * STRETCH_PAGES, STRETCH_PAGES);

@@ -48,8 +48,15 @@ pub(super) struct PointPages {
 }
 
 /// Makes the newest published state the restart point. Does nothing during a vacuum, because the
-/// record could keep the file from shrinking.
+/// record could keep the file from shrinking, or if the disk is full.
 pub(super) fn mark(store: &Store, last: &mut LastCheckpoint) -> Result<()> {
+    match try_mark(store, last) {
+        Err(error) if error.is_no_space() => Ok(()),
+        marked => marked,
+    }
+}
+
+fn try_mark(store: &Store, last: &mut LastCheckpoint) -> Result<()> {
     let page_file = store.page_file();
     let before = last.restart_point.as_ref();
     let marked = before.map_or(last.meta.state.number, |point| point.pin.number);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use varve_types::{KeyRange, KeyValue};
 
 use super::error::Result;
-use crate::backend::Direction;
+use crate::backend::{Direction, successor};
 use crate::mvcc::View;
 
 /// The most keys that are read ahead.
@@ -86,14 +86,6 @@ impl Iter {
         }
         Ok(())
     }
-}
-
-/// Returns the next possible key after `key`.
-pub(super) fn successor(key: &[u8]) -> Vec<u8> {
-    let mut next = Vec::with_capacity(key.len() + 1);
-    next.extend_from_slice(key);
-    next.push(0);
-    next
 }
 
 impl Iterator for Iter {

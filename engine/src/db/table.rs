@@ -12,8 +12,8 @@ use varve_types::{KeyRange, MAX_KEY_BYTES};
 
 use super::batch::check_key;
 use super::error::{DbError, Result};
-use super::iter::{CHUNK_BYTES, CHUNK_KEYS, successor};
-use crate::backend::{BackendError, Direction, Read, TreeId, Visitor};
+use super::iter::{CHUNK_BYTES, CHUNK_KEYS};
+use crate::backend::{BackendError, Direction, Read, TreeId, Visitor, successor};
 
 /// The tree of the unnamed table.
 pub(super) const UNNAMED: TreeId = TreeId(0);

@@ -2,8 +2,8 @@
 //!
 //! A checkpoint writes each changed page once, however many puts have changed it. Random puts to a large
 //! store change a page each. So the log may grow until it is as long as the pages that the checkpoint
-//! would write again (`papers/write-amplification.md`). Restart points between the checkpoints keep the start
-//! after a kill short.
+//! would write again (`papers/write-amplification.md`). Restart points between the checkpoints keep
+//! the start after a kill short.
 
 use std::time::{Duration, Instant};
 

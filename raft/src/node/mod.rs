@@ -169,7 +169,8 @@ impl Node {
     }
 
     /// Transfers leadership as [`Node::hand_over`] does, stops the threads, and makes a
-    /// checkpoint, or a restart point if that would take long. Fails if the checkpoint does, or if an error had stopped the node before.
+    /// checkpoint, or a restart point if that would take long. Fails if the checkpoint does, or if an
+    /// error had stopped the node before.
     pub fn shutdown(mut self) -> Result<(), RaftError> {
         self.hand_over();
         self.stop()

@@ -102,11 +102,10 @@ impl Upkeep {
             .checkpointer
             .is_due(now, position, &*backend, is_awaited)
         {
-            let is_due = self.checkpointer.take_restart_point(position);
-            return match is_due.then(|| backend.mark_restart_point()) {
-                Some(Err(error)) if !error.is_no_space() => Err(error.into()),
-                _ => Ok(()),
-            };
+            if self.checkpointer.take_restart_point(position) {
+                backend.mark_restart_point()?;
+            }
+            return Ok(());
         }
         let started = Instant::now();
         match checkpoint(shared) {

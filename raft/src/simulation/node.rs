@@ -293,17 +293,8 @@ impl Node {
     }
 
     pub(super) fn mark_restart_point(&self) -> Result<(), RaftError> {
-        match self
-            .handle
-            .shared
-            .current
-            .load()
-            .backend
-            .mark_restart_point()
-        {
-            Err(error) if !error.is_no_space() => Err(error.into()),
-            _ => Ok(()),
-        }
+        let current = self.handle.shared.current.load();
+        Ok(current.backend.mark_restart_point()?)
     }
 
     pub(super) fn fetch(&mut self, now: Instant) -> Result<(), RaftError> {

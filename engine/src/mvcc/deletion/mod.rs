@@ -41,7 +41,7 @@ use super::reply::ReplyBudget;
 use super::usage::Usage;
 use super::write::{Scratch, Writer};
 use super::{DEAD, LATEST, LEASED, LOG};
-use crate::backend::{Bounds, Direction, is_empty};
+use crate::backend::{Bounds, Direction, is_empty, successor};
 
 pub(super) use mask::{Mask, MaskedBatch};
 #[cfg(test)]
@@ -68,11 +68,6 @@ impl Default for DeletionLimits {
             pieces_at_once: 4,
         }
     }
-}
-
-/// Returns the first possible key after `key`.
-fn successor(key: &[u8]) -> Vec<u8> {
-    [key, &[0]].concat()
 }
 
 /// The deletion of one key.
