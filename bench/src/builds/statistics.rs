@@ -81,16 +81,18 @@ pub(crate) struct Estimate {
 }
 
 impl Estimate {
-    /// Takes at most a thousand values. Returns `None` if there are none.
+    /// Returns `None` if there are no values.
     pub(crate) fn of(values: impl IntoIterator<Item = f64>) -> Option<Self> {
         let mut values: Vec<f64> = values.into_iter().collect();
         values.sort_by(f64::total_cmp);
         let last = values.len().checked_sub(1)?;
-        // The number of values below the true median is binomial.
-        let mut exactly = 0.5_f64.powi(values.len() as i32);
-        let (mut outside, mut at_most) = (0, exactly);
+        // The number of values below the true median is binomial. Its probabilities are kept as
+        // logarithms, because those of long series are too small for a float.
+        let mut log_exactly = -(values.len() as f64);
+        let (mut outside, mut at_most) = (0, log_exactly.exp2());
         loop {
-            exactly *= (values.len() - outside) as f64 / (outside + 1) as f64;
+            log_exactly += ((values.len() - outside) as f64 / (outside + 1) as f64).log2();
+            let exactly = log_exactly.exp2();
             if at_most + exactly > 0.025 {
                 break;
             }
@@ -167,6 +169,7 @@ mod tests {
             (6, 1.0, 6.0, 97.0),
             (10, 2.0, 9.0, 98.0),
             (100, 40.0, 61.0, 96.0),
+            (2000, 956.0, 1045.0, 95.0),
         ] {
             let found = Estimate::of((1..=count).rev().map(f64::from)).unwrap();
             assert_eq!(found.median, f64::from(count + 1) / 2.0);
