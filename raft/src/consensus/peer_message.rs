@@ -114,6 +114,9 @@ impl Replica {
                     return;
                 }
             }
+            MessageType::MsgAppend | MessageType::MsgHeartbeat => {
+                self.leaders_commit = self.leaders_commit.max(message.commit);
+            }
             MessageType::MsgAppendResponse => self.raft.pace_appends(message.from),
             _ => {}
         }

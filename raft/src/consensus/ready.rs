@@ -130,10 +130,11 @@ impl Replica {
     }
 
     /// Hands committed entries to the applier, if other members may learn of them.
-    fn hand_out_settled(&mut self) {
+    pub(super) fn hand_out_settled(&mut self) {
         let log = self.raft.raw.store();
         if let Some(last) = self.committed.last()
             && self.writes.is_settled(log, last)
+            && !self.is_removal_unconfirmed()
         {
             self.hand_out_all();
         }

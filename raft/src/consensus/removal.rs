@@ -3,10 +3,13 @@
 //! Usually its own log says so. A member that is cut off during its removal hears it later: the
 //! others refuse its messages.
 //!
-//! Invariant: no single member can stop another one. A member that was started with
-//! `--force-new-cluster` has removed all others without asking them. So the word of other members
-//! counts only if this member's log holds the removal, or if most of the other voters say it, and
-//! at least two.
+//! # Invariants
+//! 1. No single member can stop another one. A member that was started with `--force-new-cluster`
+//!    has removed all others without asking them. So the word of other members counts only if this
+//!    member's log holds the removal, or if most of the other voters say it, and at least two.
+//! 2. A member applies its own removal only after another member has said that it is committed. A
+//!    new leader can commit its own removal from an earlier term. If it stopped at once, the others
+//!    might never learn of the commit, and would wait for its vote.
 
 use bytes::Bytes;
 use raft::{GetEntriesContext, Storage};
@@ -29,6 +32,7 @@ impl Replica {
         let needed = (others().count() / 2 + 1).max(2);
         if confirming.count() >= needed || self.log_removes_this_member() {
             self.removed();
+            self.hand_out_settled();
         } else if is_news && !self.reconfiguration.is_removed() {
             tracing::warn!("{}", doubt(by));
         }
@@ -48,6 +52,16 @@ impl Replica {
         })
     }
 
+    /// Returns whether this member knows that its removal is committed, but not whether any other
+    /// member knows it: see invariant 2.
+    pub(super) fn is_removal_unconfirmed(&self) -> bool {
+        let change = self.raft.raw.store().newest_change();
+        change > self.committed.handed().max(self.leaders_commit)
+            && change <= self.raft.raw.raft.raft_log.committed
+            && !self.reconfiguration.is_removed()
+            && self.log_removes_this_member()
+    }
+
     /// Returns a member that says that this one was removed, while nothing confirms it.
     pub(super) fn doubted_remover(&self) -> Option<u64> {
         let mut removers = self.removers.iter().copied();
@@ -55,12 +69,13 @@ impl Replica {
         doubted.filter(|_| !self.reconfiguration.is_removed())
     }
 
-    /// Lets a learner that hears from no leader ask all voters whether they still know it. A voter
-    /// asks them for their votes instead.
+    /// Lets a member that hears from no leader, and cannot ask for votes, ask all voters whether
+    /// they still know it.
     pub(super) fn ask_if_removed(&mut self) {
+        let asks_for_votes = self.raft.raw.raft.promotable() && !self.is_removal_unconfirmed();
         let raft = &mut self.raft;
         let is_due = raft.tick.is_multiple_of(raft.settings.election_ticks);
-        if !is_due || raft.raw.raft.promotable() || raft.is_connected(raft.leader()) {
+        if !is_due || asks_for_votes || raft.is_connected(raft.leader()) {
             return;
         }
         // It may have taken a leader's word for it that does not lead. A voter forgets its leader

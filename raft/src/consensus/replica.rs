@@ -61,6 +61,8 @@ pub(crate) struct Replica {
     transfers: Transfers,
     /// Members that say that this one was removed.
     pub(super) removers: BTreeSet<u64>,
+    /// The highest commit index that another member has sent as a leader since this one started.
+    pub(super) leaders_commit: u64,
     /// Messages from other members that this leader cannot serve yet.
     pub(super) held: Vec<Message>,
     /// The tick before which refused messages are not logged.
@@ -107,6 +109,7 @@ impl Replica {
             disk: DiskWatch::new(settings.disk_limit_ticks),
             transfers: Transfers::new(settings.election_ticks),
             removers: BTreeSet::new(),
+            leaders_commit: 0,
             raft: RaftNode::new(settings, log, hard_state, membership, applied)?,
             held: Vec::new(),
             quiet_until: 0,

@@ -163,6 +163,8 @@ fn seeds_that_failed_once() {
         (8451, 10_000, Profile::Membership),
         // A member that led again waited for the expiry that it had proposed in its earlier term.
         (6458, 10_000, Profile::Membership),
+        // A leader of two committed its own removal and stopped before the other one knew it.
+        (8083, 10_000, Profile::Membership),
     ] {
         let report = run(Options {
             steps,

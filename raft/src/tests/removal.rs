@@ -4,6 +4,7 @@ use std::sync::{Arc, mpsc};
 
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
+use super::durability::message;
 use super::member::Member;
 use crate::consensus::io::Input;
 use crate::consensus::wire;
@@ -82,6 +83,42 @@ fn a_member_of_two_goes_only_if_its_log_agrees() {
     assert!(!member.replica.status().is_removed);
     member.step(Input::Removed { by: others[0] });
     assert!(member.replica.status().is_removed);
+}
+
+/// The other member needs this one until it knows of the commit.
+#[test]
+fn a_leader_that_commits_its_own_removal_stays_until_another_member_knows() {
+    let (mut member, own, others) = member_of("a=http://a:1,b=http://b:1");
+    append_removal(&mut member, others[0], own, own);
+    let hear = |member: &mut Member, message: Message| {
+        let (from, bytes) = (message.from, wire::encode(&message));
+        member.step(Input::Peer { from, bytes });
+        member.settle();
+    };
+    let from_other = |kind, term| message(kind, others[0], own, term);
+    hear(&mut member, from_other(MessageType::MsgTimeoutNow, 2));
+    let vote = from_other(MessageType::MsgRequestVoteResponse, 3);
+    hear(&mut member, vote);
+    let mut appended = from_other(MessageType::MsgAppendResponse, 3);
+    appended.index = 3;
+    hear(&mut member, appended);
+    for _life in 0..2 {
+        let status = member.replica.status();
+        assert_eq!((status.commit_index, status.is_removed), (3, false));
+        member.crash(0);
+        member.settle();
+    }
+    // It cannot stand for election, so it asks.
+    let asks = (0..20).any(|_| {
+        member.step(Input::Tick);
+        let sent = member.poll().messages;
+        sent.iter().any(|(_, all)| all[0][..] == [wire::PROBE])
+    });
+    assert!(asks);
+    member.step(Input::Removed { by: others[0] });
+    member.settle();
+    let status = member.replica.status();
+    assert_eq!((status.applied_index, status.is_removed), (3, true));
 }
 
 /// An operator has tried to remove the lost member of two first. That needed its vote.
