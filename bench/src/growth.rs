@@ -23,14 +23,16 @@ const MOST_GET_TIME: Duration = Duration::from_secs(3);
 
 /// Arguments of `growth`.
 #[derive(Debug, Clone, Args)]
-#[command(mut_arg("keys", |keys| keys.hide(true)))]
+// `--keys` belongs to `sizes` here, which overwrite the one number of the shape.
+#[command(mut_arg("keys", |keys| keys.long("one-size").hide(true)))]
 #[command(mut_arg("duration", |duration| duration.default_value("20s")))]
 pub(crate) struct GrowthArgs {
     /// The systems: NAME, or NAME=PATH of its program.
     #[arg(default_values = ["varve"], value_name = "SYSTEM")]
     systems: Vec<System>,
     /// Numbers of keys.
-    #[arg(long, value_delimiter = ',', default_value = "100000,1000000,4000000")]
+    #[arg(long, visible_alias = "keys", value_delimiter = ',')]
+    #[arg(default_value = "100000,1000000,4000000")]
     sizes: Vec<u32>,
     /// Storage engines of Varve. The node must be built with them.
     #[arg(long, value_delimiter = ',', default_value = "btree")]

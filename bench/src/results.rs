@@ -38,26 +38,29 @@ impl ResultFile {
         self.write(document, true)
     }
 
-    fn write(&mut self, mut document: Value, is_complete: bool) -> Result<()> {
-        let Some(path) = &self.path else {
-            return Ok(());
-        };
-        document["complete"] = is_complete.into();
-        // A pipe or a link such as /dev/stdout must not be replaced, and takes one document.
-        if path.symlink_metadata().is_ok_and(|it| !it.is_file()) {
-            return if is_complete {
-                write_json(path, &document)
-            } else {
-                Ok(())
-            };
+    fn write(&mut self, document: Value, is_complete: bool) -> Result<()> {
+        if let Some(path) = &self.path {
+            self.is_partial = replace(path, document, is_complete)? && !is_complete;
         }
-        let mut new = path.clone().into_os_string();
-        new.push(".new");
-        write_json(new.as_ref(), &document)?;
-        std::fs::rename(new, path).map_err(Error::io("write", path))?;
-        self.is_partial = !is_complete;
         Ok(())
     }
+}
+
+/// Replaces the file at `path` in one step, and returns true. A pipe or a link such as /dev/stdout
+/// cannot be replaced, and gets only the complete document.
+pub(crate) fn replace(path: &Path, mut document: Value, is_complete: bool) -> Result<bool> {
+    document["complete"] = is_complete.into();
+    if path.symlink_metadata().is_ok_and(|it| !it.is_file()) {
+        if is_complete {
+            write_json(path, &document)?;
+        }
+        return Ok(false);
+    }
+    let mut new = path.as_os_str().to_owned();
+    new.push(".new");
+    write_json(new.as_ref(), &document)?;
+    std::fs::rename(new, path).map_err(Error::io("write", path))?;
+    Ok(true)
 }
 
 impl Drop for ResultFile {

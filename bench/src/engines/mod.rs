@@ -205,13 +205,12 @@ impl Series<'_> {
             "parameters": parameters(self.args),
             "calibration": self.calibration,
             "baseline": baseline,
-            "complete": self.trials.len() == self.total(),
             "warnings": self.warnings(&rows),
             "rows": summaries(false),
             "pipelined": summaries(true),
             "trials": self.trials,
         });
-        write_json(file, &document)
+        crate::results::replace(file, document, self.trials.len() == self.total()).map(drop)
     }
 }
 
