@@ -351,6 +351,10 @@ impl Backend for Compressed {
         self.inner.hurry();
     }
 
+    fn lock_in_memory(&self) {
+        self.inner.lock_in_memory();
+    }
+
     fn wants_checkpoint(&self, has_time: bool) -> bool {
         self.inner.wants_checkpoint(has_time)
     }

@@ -89,7 +89,7 @@ pub trait Backend: Send + Sync {
     /// Returns the log position of the last checkpoint.
     fn durable(&self) -> Applied;
 
-    // ---- Optional: a quick end and a quick start. ----
+    // ---- Optional: a quick end, a quick start, and no waits for the disk. ----
 
     /// Lets the store open at the newest published state if only the process ends. Syncs nothing, so
     /// the log is still needed from the last checkpoint on. Does nothing if the disk is full.
@@ -100,6 +100,12 @@ pub trait Backend: Send + Sync {
     /// Announces that the store is about to be closed. From now on, a long checkpoint may settle for
     /// a restart point, and return the position of the checkpoint before.
     fn hurry(&self) {}
+
+    /// Reads the store into memory, and keeps the kernel from evicting it while it is open. If the
+    /// engine or the system cannot do that, warns and continues without.
+    fn lock_in_memory(&self) {
+        tracing::warn!("engine {} cannot lock its store in memory", self.name());
+    }
 
     // ---- Optional: statistics and checks. ----
 

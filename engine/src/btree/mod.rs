@@ -21,7 +21,7 @@
 //! | what | files |
 //! |---|---|
 //! | the bytes of a page | [`page`], `slotted`, `search`, `leaf`, `branch` |
-//! | access to pages, with all `unsafe` code | `page_file`, `cache_hints`, `published_states` |
+//! | access to pages, with all `unsafe` code | `page_file`, `cache_hints`, `published_states`, `memory_lock` |
 //! | free space | `bitmap`, `pending_free`, `space`, `free_map` |
 //! | reading a tree | `read`, `sums`, `path`, `prefetch`, `page_use` |
 //! | changing a tree | `batch_pages`, `write`, `bulk`, `cells`, `split`, `spill`, `merge`, `delete_range`, `vacuum` |
@@ -52,6 +52,7 @@ mod free_map;
 pub mod fuzz;
 pub mod inspect;
 mod leaf;
+mod memory_lock;
 mod merge;
 mod meta;
 mod open;
@@ -97,6 +98,7 @@ static MEMORY_BYTES: LazyLock<usize> = LazyLock::new(memory_bytes);
 pub struct Btree {
     store: Arc<store::Store>,
     memory_bytes: u64,
+    memory_lock: Arc<memory_lock::MemoryLock>,
 }
 
 impl Btree {
@@ -110,6 +112,7 @@ impl Btree {
     pub fn open(disk: &dyn Disk, path: &Path, options: Options) -> Result<Self> {
         let store = open::open(disk, path, options)?;
         Ok(Self {
+            memory_lock: Arc::default(),
             store: Arc::new(store),
             memory_bytes: *MEMORY_BYTES as u64,
         })
@@ -139,6 +142,7 @@ impl Backend for Btree {
     }
 
     fn checkpoint(&self) -> Result<Applied> {
+        self.memory_lock.follow(self.store.page_file());
         checkpoint::checkpoint(&self.store)
     }
 
@@ -147,11 +151,16 @@ impl Backend for Btree {
     }
 
     fn mark_restart_point(&self) -> Result<()> {
+        self.memory_lock.follow(self.store.page_file());
         restart_point::mark(&self.store, &mut self.store.last_checkpoint())
     }
 
     fn hurry(&self) {
         self.store.hurry();
+    }
+
+    fn lock_in_memory(&self) {
+        self.memory_lock.begin(self.store.page_file());
     }
 
     fn wants_checkpoint(&self, has_time: bool) -> bool {
@@ -176,7 +185,9 @@ impl Backend for Btree {
     }
 
     fn truncate_step(&self, max_bytes: u64) -> Result<bool> {
-        truncation::step(&self.store, max_bytes)
+        let has_cut = truncation::step(&self.store, max_bytes)?;
+        self.memory_lock.follow(self.store.page_file());
+        Ok(has_cut)
     }
 
     fn stats(&self) -> Stats {

@@ -125,6 +125,12 @@ impl PageFile {
         &*self.file
     }
 
+    /// Returns another map of the file, as long as the first.
+    pub(super) fn map_again(&self) -> Result<Map> {
+        let map = self.file.map(self.map.reserved_bytes());
+        map.inspect(Map::expect_random_access).map_err(disk_error)
+    }
+
     pub(super) fn path(&self) -> &Path {
         self.file.path()
     }

@@ -158,6 +158,19 @@ impl Map {
         self.advise(offset, length, libc::MADV_WILLNEED);
     }
 
+    /// Reads the range into memory, and keeps it there until the map is dropped or the file is cut.
+    ///
+    /// # Panics
+    /// If the range is outside the reservation.
+    pub(crate) fn lock(&self, offset: usize, length: usize) -> io::Result<()> {
+        self.check(offset, length);
+        // SAFETY: the range is inside the reservation, and no byte changes.
+        match unsafe { libc::mlock(self.base().add(offset).cast(), length) } {
+            0 => Ok(()),
+            _ => Err(io::Error::last_os_error()),
+        }
+    }
+
     /// Whether the page at `offset` is in memory, so that reading it does not wait for the
     /// disk.
     ///

@@ -46,6 +46,15 @@ fn applied(index: u64) -> Applied {
     Applied { term: 1, index }
 }
 
+/// Takes a file out of the page cache, as far as the kernel allows.
+fn evict(path: &Path) {
+    let file = File::open(path).unwrap();
+    file.sync_all().unwrap();
+    // SAFETY: this only advises the page cache, about an open file.
+    let done = unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) };
+    assert_eq!(done, 0);
+}
+
 impl Cold {
     /// Creates a checkpointed store without any page in memory.
     fn new() -> Self {
@@ -59,14 +68,8 @@ impl Cold {
         batch.publish(applied(1)).unwrap();
         store.checkpoint().unwrap();
         drop(store);
-        let cold = Self { path, _dir: dir };
-        let file = File::open(&cold.path).unwrap();
-        file.sync_all().unwrap();
-        // SAFETY: this only advises the page cache, about an open file.
-        let done =
-            unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) };
-        assert_eq!(done, 0);
-        cold
+        evict(&path);
+        Self { path, _dir: dir }
     }
 
     /// Returns the number of pages in memory, and of all pages.
@@ -188,4 +191,28 @@ fn a_long_scan_reads_ahead_and_a_short_one_does_not() {
         "{short} pages, then {:?}",
         cold.resident()
     );
+}
+
+#[test]
+fn a_locked_store_stays_in_memory_as_it_grows() {
+    let cold = Cold::new();
+    let store = open(&cold.path);
+    store.lock_in_memory();
+    let (_, before) = cold.resident();
+    let mut batch = store.begin().unwrap();
+    for number in KEYS..KEYS * 3 / 2 {
+        batch.put(TREE, &key(number), &value(number, 0)).unwrap();
+    }
+    batch.publish(applied(2)).unwrap();
+    store.checkpoint().unwrap();
+    store.mark_restart_point().unwrap();
+    evict(&cold.path);
+    let (resident, pages) = cold.resident();
+    assert!(pages > before);
+    let limit = rustix::process::getrlimit(rustix::process::Resource::Memlock).current;
+    if resident < pages && limit.is_some_and(|limit| limit < (pages * PAGE_BYTES) as u64) {
+        return eprintln!("NOT TESTED: `ulimit -l` is too low");
+    }
+    assert_eq!(resident, pages);
+    check(&store);
 }

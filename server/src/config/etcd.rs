@@ -41,7 +41,7 @@ unused! {
         ["max-snapshots", "max-wals"] [];
     "the store is not bbolt":
         ["backend-batch-interval", "backend-batch-limit", "backend-bbolt-freelist-type"]
-        ["memory-mlock", "experimental-txn-mode-write-with-shared-buffer"];
+        ["experimental-txn-mode-write-with-shared-buffer"];
     "free space is reused and returned while the node serves":
         ["bootstrap-defrag-threshold-megabytes"] ["experimental-stop-grpc-service-on-defrag"];
     "compaction works in small steps and keeps up with the writes":

@@ -182,6 +182,7 @@ pub struct Config {
     pub election_ms: u64,
     pub snapshot_count: u64,
     pub checkpoint_max_log_mib: u64,
+    pub memory_mlock: bool,
     /// `--scrub-interval`.
     pub scrub_interval: Duration,
     pub snapshot_catchup_entries: u64,

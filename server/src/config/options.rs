@@ -433,6 +433,10 @@ settings! {
         "Most MiB of log between two checkpoints. More makes heavy writes to a large store faster,\n\
          less makes the start after a crash faster.",
         |config, text| config.checkpoint_max_log_mib = positive(text)?;
+    Storage "memory-mlock" = "false",
+        "Keep the whole store in memory, so that the kernel cannot evict its pages. The store must\n\
+         fit into the memory, and into the limit `ulimit -l`.",
+        |config, text| config.memory_mlock = boolean(text)?;
     Storage "snapshot-catchup-entries" = "5000",
         "Number of log entries kept for slow followers after a checkpoint.",
         |config, text| config.snapshot_catchup_entries = number(text)?;
@@ -542,6 +546,7 @@ settings! {
 /// Settings that can be given without a value.
 pub(super) const SWITCHES: &[&str] = &[
     "early-compaction",
+    "memory-mlock",
     "strict-reconfig-check",
     "auto-heal",
     "force-new-cluster",

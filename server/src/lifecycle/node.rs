@@ -638,6 +638,11 @@ fn raft_config(
     } else {
         InitialCluster::single("", join(&config.advertise_peer_urls))
     };
+    let mut open_store = storage.opener(config.engine, config.value_compression);
+    if config.memory_mlock {
+        let open = open_store;
+        open_store = Arc::new(move |path| open(path).inspect(|store| store.lock_in_memory()));
+    }
     varve_raft::Config {
         name: config.listed_name.clone(),
         wal_dir: config.wal_dir.clone(),
@@ -659,10 +664,6 @@ fn raft_config(
         check_restored: Some(restored::check(dialer.clone())),
         initial_corrupt_check: config.initial_corrupt_check,
         slow_apply: config.slow_apply,
-        ..varve_raft::Config::new(
-            data_dir.path(),
-            Arc::clone(&storage.disk),
-            storage.opener(config.engine, config.value_compression),
-        )
+        ..varve_raft::Config::new(data_dir.path(), Arc::clone(&storage.disk), open_store)
     }
 }

@@ -1,0 +1,54 @@
+//! Keeps the pages of a store in memory, on hosts that would evict them.
+//!
+//! The lock is on a second map of the file, which nothing reads or writes. The store's own map must
+//! stay unlocked, because a checkpoint unmaps pages before it writes them back. Upkeep extends the
+//! lock as the file grows, so the writer never waits for it.
+
+use std::sync::Mutex;
+
+use super::page::PAGE_BYTES;
+use super::page_file::PageFile;
+use super::store::lock;
+use crate::disk::Map;
+
+/// Bytes that are read from the disk with one request, and then locked.
+const STEP_BYTES: usize = 1 << 20;
+
+/// The second map, if there is one, and the number of its bytes that are locked.
+#[derive(Debug, Default)]
+pub(super) struct MemoryLock(Mutex<Option<(Map, usize)>>);
+
+impl MemoryLock {
+    /// Reads the file into memory and locks it.
+    pub(super) fn begin(&self, page_file: &PageFile) {
+        match page_file.map_again() {
+            Ok(map) => *lock(&self.0) = Some((map, 0)),
+            Err(error) => tracing::warn!("cannot lock the store in memory: {error}"),
+        }
+        self.follow(page_file);
+    }
+
+    /// Locks the pages that the file has gained. If the system refuses that, warns and unlocks all.
+    pub(super) fn follow(&self, page_file: &PageFile) {
+        let mut state = lock(&self.0);
+        let Some((map, locked)) = &mut *state else {
+            return;
+        };
+        let end = page_file.end() as usize * PAGE_BYTES;
+        let refusal = (*locked..end).step_by(STEP_BYTES).find_map(|offset| {
+            let length = STEP_BYTES.min(end - offset);
+            map.will_need(offset, length);
+            map.lock(offset, length).err()
+        });
+        *locked = end;
+        if let Some(error) = refusal {
+            tracing::warn!(
+                "{}: cannot lock {} MiB in memory, continuing without the lock: {error}; raise the \
+                 limit of the process (`ulimit -l`, or LimitMEMLOCK of systemd) and restart it",
+                page_file.path().display(),
+                end.div_ceil(1 << 20)
+            );
+            *state = None;
+        }
+    }
+}
