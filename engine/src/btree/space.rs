@@ -319,18 +319,22 @@ impl Space {
         }
     }
 
+    /// Returns how many pages are free, or will be once readers and checkpoints have let go.
+    fn unneeded_pages(&self) -> u64 {
+        self.free.count() + self.pending.held_by_readers() + self.pending.held_by_checkpoint()
+    }
+
+    /// Returns where the file can end without `spare` of its pages.
+    fn cut_without(&self, spare: u64) -> u64 {
+        self.end - spare.saturating_sub(SLACK_PAGES)
+    }
+
     /// Starts a vacuum.
     pub(super) fn start_vacuum(&mut self, extent: VacuumExtent) {
-        let spare = match extent {
-            // Pages that wait for a checkpoint are free after the next one.
-            VacuumExtent::All => {
-                self.free.count()
-                    + self.pending.held_by_readers()
-                    + self.pending.held_by_checkpoint()
-            }
+        let cut = self.cut_without(match extent {
+            VacuumExtent::All => self.unneeded_pages(),
             VacuumExtent::Spare { idle } => self.spare_pages(idle),
-        };
-        let cut = self.end - spare.saturating_sub(SLACK_PAGES);
+        });
         self.vacuum = Some(Vacuum {
             cut,
             pass: Some(VacuumPass::new(cut)),
@@ -399,6 +403,7 @@ impl Space {
     pub(super) fn checkpointed(&mut self) {
         let used = &mut self.use_of_free;
         used.lowest_before = std::mem::replace(&mut used.lowest, self.free.count());
+        let lowest_cut = self.cut_without(self.unneeded_pages());
         let vacuum = self.vacuum.as_mut();
         let Some(vacuum) = vacuum.filter(|vacuum| vacuum.pass.is_none() && !vacuum.is_over) else {
             return;
@@ -409,8 +414,10 @@ impl Space {
         if self.free.last_used(cut, self.end) == cut || vacuum.checkpoints == VACUUM_CHECKPOINTS {
             vacuum.is_over = true;
         } else if vacuum.checkpoints.is_multiple_of(2) {
-            // There may be room now, or readers may have let go of pages.
-            vacuum.pass = Some(VacuumPass::new(cut));
+            // There may be room now, or readers may have let go of pages. If the store has grown
+            // beyond the cut, the new pass leaves room for as much growth again.
+            vacuum.cut = self.end.min(cut + 2 * lowest_cut.saturating_sub(cut));
+            vacuum.pass = Some(VacuumPass::new(vacuum.cut));
         }
     }
 

@@ -257,6 +257,45 @@ fn a_vacuum_leaves_no_more_than_64_mib_to_one_checkpoint() {
     assert!(test.file_bytes() < used + (4 << 20));
 }
 
+/// New keys take the room that the vacuum counted on for the pages at the end of the file.
+#[test]
+fn a_store_that_grows_during_a_vacuum_still_shrinks() {
+    let mut test = Test::new(0, 0, |_| true);
+    let put = |test: &mut Test, keys: std::ops::Range<u32>| {
+        test.batch(|batch, model| {
+            for key in keys.map(u32::to_be_bytes) {
+                batch.put(TREE, &key, &[7; 1000]).expect("put");
+                model.insert(key.to_vec(), vec![7; 1000]);
+            }
+        });
+    };
+    put(&mut test, 100_000..160_000);
+    test.batch(|batch, model| {
+        for key in (100_000..145_000).map(u32::to_be_bytes) {
+            batch.delete(TREE, &key).expect("delete");
+            model.remove(&key[..]);
+        }
+    });
+    test.store.checkpoint().expect("checkpoint");
+    let before = test.file_bytes();
+    test.store.start_vacuum(VacuumExtent::All);
+    for first in (0..).step_by(150) {
+        put(&mut test, first..first + 150);
+        test.batch(|batch, _| {
+            batch.vacuum_step().expect("a step");
+        });
+        if test.store.wants_checkpoint(false) {
+            test.store.checkpoint().expect("checkpoint");
+        }
+        if !test.store.vacuums() {
+            break;
+        }
+    }
+    let after = test.file_bytes();
+    assert!(after < before / 2, "{after} of {before} bytes");
+    test.verify();
+}
+
 #[test]
 fn values_that_shrink_give_their_leaves_back() {
     let mut test = Test::new(3_000, 1000, |_| true);
