@@ -262,11 +262,18 @@ fn settings(args: &EnginesArgs) -> String {
     let memory = args
         .memory_mib
         .map(|mib| format!(" {mib} MiB of memory, page cache included."));
-    let interval = Estimate::of((0..args.repeats).map(f64::from));
+    let figures = match Estimate::of((0..args.repeats).map(f64::from)) {
+        Some(it) if args.repeats > 1 => format!(
+            "Medians of {} repeats with {:.0} % confidence intervals",
+            args.repeats,
+            it.confidence * 100.0
+        ),
+        _ => "One run, without intervals".into(),
+    };
     format!(
         "Random keys of {} bytes, {kind} values of {} bytes, {} per synced batch{}.{}{} \
-         Caches of {} MiB; Varve makes a checkpoint after {} MiB of log. Medians of {} repeat(s) \
-         with {:.0} % confidence intervals; one get in {GETS_PER_SAMPLE} is timed.",
+         Caches of {} MiB; Varve makes a checkpoint after {} MiB of log. {figures}; \
+         one get in {GETS_PER_SAMPLE} is timed.",
         data::KEY_BYTES,
         args.data.value_size,
         grouped(args.data.batch as f64),
@@ -275,8 +282,6 @@ fn settings(args: &EnginesArgs) -> String {
         memory.unwrap_or_default(),
         args.cache_mib(),
         args.data.store.checkpoint_log_mib,
-        args.repeats,
-        interval.map_or(0.0, |it| it.confidence * 100.0),
     )
 }
 

@@ -172,7 +172,8 @@ impl Member {
         self.process_status("Threads:")
     }
 
-    fn process_status(&self, name: &str) -> usize {
+    /// Returns the number in a line of the process's status.
+    pub fn process_status(&self, name: &str) -> usize {
         let id = self.child.as_ref().unwrap().id();
         let status = std::fs::read_to_string(format!("/proc/{id}/status")).unwrap();
         let field = status.lines().find_map(|line| line.strip_prefix(name));

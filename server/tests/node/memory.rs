@@ -325,3 +325,15 @@ async fn clients_that_do_nothing_lose_scarce_memory() {
     let mut events = vec![0; value.len()];
     idle[0].read_exact(&mut events).unwrap();
 }
+
+#[test]
+fn a_node_locks_its_store_in_memory_only_if_it_is_asked_to() {
+    for (flags, is_asked) in [(&[][..], false), (&["--experimental-memory-mlock"], true)] {
+        let node = Cluster::start(1, flags);
+        let member = &node.members[0];
+        // io_uring counts its memory elsewhere.
+        let is_locked = member.process_status("VmLck:") > 0;
+        let is_refused = member.log().contains("continuing without the lock");
+        assert_eq!(is_locked || is_refused, is_asked);
+    }
+}
