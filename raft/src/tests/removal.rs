@@ -4,7 +4,7 @@ use std::sync::{Arc, mpsc};
 
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
-use super::durability::message;
+use super::durability::{deliver, message};
 use super::member::Member;
 use crate::consensus::io::Input;
 use crate::consensus::wire;
@@ -46,11 +46,7 @@ fn append_removal(member: &mut Member, leader: u64, own: u64, removed: u64) {
     };
     append.set_msg_type(MessageType::MsgAppend);
     append.set_entries(vec![entry].into());
-    member.step(Input::Peer {
-        from: leader,
-        bytes: wire::encode(&append),
-    });
-    member.poll();
+    deliver(member, &append);
     while member.replica.writes.out() > 0 {
         member.complete_write();
     }
@@ -91,8 +87,7 @@ fn a_leader_that_commits_its_own_removal_stays_until_another_member_knows() {
     let (mut member, own, others) = member_of("a=http://a:1,b=http://b:1");
     append_removal(&mut member, others[0], own, own);
     let hear = |member: &mut Member, message: Message| {
-        let (from, bytes) = (message.from, wire::encode(&message));
-        member.step(Input::Peer { from, bytes });
+        deliver(member, &message);
         member.settle();
     };
     let from_other = |kind, term| message(kind, others[0], own, term);
