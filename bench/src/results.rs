@@ -6,6 +6,9 @@ use serde_json::Value;
 use varve_harness::files::write_json;
 use varve_harness::{Error, Result};
 
+/// Linux follows no more links in one path.
+const MOST_LINKS: usize = 40;
+
 /// A file of results. If it is dropped before [`Self::finish`], it tells the user how to go on.
 pub(crate) struct ResultFile {
     path: Option<PathBuf>,
@@ -46,21 +49,36 @@ impl ResultFile {
     }
 }
 
-/// Replaces the file at `path` in one step, and returns true. A pipe or a link such as /dev/stdout
-/// cannot be replaced, and gets only the complete document.
+/// Replaces the file at `path` in one step, and returns true. A pipe or /dev/stdout cannot be
+/// replaced, and gets only the complete document.
 pub(crate) fn replace(path: &Path, mut document: Value, is_complete: bool) -> Result<bool> {
     document["complete"] = is_complete.into();
-    if path.symlink_metadata().is_ok_and(|it| !it.is_file()) {
+    let Some(file) = replaceable(path) else {
         if is_complete {
             write_json(path, &document)?;
         }
         return Ok(false);
-    }
-    let mut new = path.as_os_str().to_owned();
+    };
+    let mut new = file.as_os_str().to_owned();
     new.push(".new");
     write_json(new.as_ref(), &document)?;
-    std::fs::rename(new, path).map_err(Error::io("write", path))?;
+    std::fs::rename(new, file).map_err(Error::io("write", path))?;
     Ok(true)
+}
+
+/// Follows the links from `path` to a regular file, which need not exist yet. Returns `None` for
+/// anything else, and for a link in /proc: it stands for an open file, not for its name.
+pub(crate) fn replaceable(path: &Path) -> Option<PathBuf> {
+    let mut path = std::path::absolute(path).ok()?;
+    for _ in 0..MOST_LINKS {
+        let Ok(target) = path.read_link() else {
+            let is_special = path.metadata().is_ok_and(|it| !it.is_file());
+            return (!is_special).then_some(path);
+        };
+        let folder = path.parent()?.canonicalize().ok();
+        path = folder.filter(|it| !it.starts_with("/proc"))?.join(target);
+    }
+    None
 }
 
 impl Drop for ResultFile {
@@ -86,15 +104,27 @@ mod tests {
             let all: Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
             json!([all["runs"], all["complete"]])
         };
-        ResultFile::new(Some(&path))
-            .save(json!({"runs": 1}))
-            .unwrap();
-        assert_eq!(read(), json!([1, false]));
-        std::os::unix::fs::symlink(&path, &link).unwrap();
-        ResultFile::new(Some(&link))
-            .finish(json!({"runs": 2}))
-            .unwrap();
-        assert_eq!(read(), json!([2, true]));
+        std::os::unix::fs::symlink("a.json", &link).unwrap();
+        for (runs, name) in [&link, &path, &link].into_iter().enumerate() {
+            let mut file = ResultFile::new(Some(name));
+            file.save(json!({"runs": runs})).unwrap();
+            assert_eq!(read(), json!([runs, false]));
+            file.finish(json!({"runs": 9})).unwrap();
+            assert_eq!(read(), json!([9, true]));
+        }
+        assert!(link.is_symlink());
         assert_eq!(folder.path().read_dir().unwrap().count(), 2);
+    }
+
+    #[test]
+    fn an_open_file_a_device_and_a_loop_of_links_are_not_replaced() {
+        let folder = tempfile::tempdir().unwrap();
+        let open = std::fs::File::create(folder.path().join("open")).unwrap();
+        let by_number = format!("/dev/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&open));
+        let looped = folder.path().join("loop");
+        std::os::unix::fs::symlink(&looped, &looped).unwrap();
+        for path in [by_number.into(), "/dev/null".into(), looped] {
+            assert_eq!(replaceable(&path), None, "{path:?}");
+        }
     }
 }

@@ -90,7 +90,8 @@ pub(crate) async fn run(args: &EnginesArgs) -> Result<bool> {
     let measured = unless_interrupted(series.measure(base.path())).await;
     series.print();
     if measured.is_err() {
-        let advice = match &args.json {
+        let kept = args.json.as_deref().and_then(crate::results::replaceable);
+        let advice = match kept {
             Some(file) => format!("{} has them, and --resume goes on", file.display()),
             None => "with --json FILE, --resume can go on after an interruption".into(),
         };
