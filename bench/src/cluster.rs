@@ -17,6 +17,8 @@ use crate::target::prepare;
 
 /// How long a cluster may take to elect a leader and serve.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(60);
+/// A slow start after a crash is a result, not a failure.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long a peer may take for the first answer on a connection.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a node may take to shut down before it is killed.
@@ -129,7 +131,7 @@ impl Cluster {
                 child,
             });
         }
-        cluster.wait_healthy().await?;
+        cluster.wait_healthy(HEALTH_TIMEOUT).await?;
         Ok(cluster)
     }
 
@@ -203,7 +205,7 @@ impl Cluster {
         for (index, node) in self.nodes.iter_mut().enumerate() {
             node.child = self.plan.start(index, &node.name, &node.log)?;
         }
-        self.wait_healthy().await?;
+        self.wait_healthy(RECOVERY_TIMEOUT).await?;
         Ok(started.elapsed())
     }
 
@@ -217,9 +219,9 @@ impl Cluster {
         Ok(())
     }
 
-    async fn wait_healthy(&mut self) -> Result<()> {
+    async fn wait_healthy(&mut self, timeout: Duration) -> Result<()> {
         let (target, count) = (self.plan.target, self.nodes.len());
-        let deadline = Instant::now() + HEALTH_TIMEOUT;
+        let deadline = Instant::now() + timeout;
         for index in 0..self.nodes.len() {
             loop {
                 self.check_alive()?;
@@ -239,7 +241,7 @@ impl Cluster {
                     }
                 };
                 if Instant::now() >= deadline {
-                    let seconds = HEALTH_TIMEOUT.as_secs();
+                    let seconds = timeout.as_secs();
                     return Err(node.failed(&format!("is not healthy after {seconds} s ({last})")));
                 }
                 tokio::time::sleep(Duration::from_millis(10)).await;
