@@ -281,6 +281,37 @@ fn snapshots_stay_while_batches_and_checkpoints_pass() -> Result<()> {
     Ok(())
 }
 
+#[cfg(feature = "sqlite")]
+#[test]
+fn checkpoints_beside_a_writer_empty_the_log_of_sqlite() -> Result<()> {
+    let temp = tempfile::tempdir().expect("temporary directory");
+    let (backend, log) = (
+        open_sqlite(temp.path())?,
+        temp.path().join("store.sqlite-wal"),
+    );
+    let log_bytes = || log.metadata().expect("log").len();
+    let (mut last, mut has_shrunk) = (0, false);
+    for _ in 0..10 {
+        while log_bytes() < 4 << 20 {
+            last += 1;
+            publish(&*backend, last)?;
+        }
+        std::thread::scope(|scope| -> Result<()> {
+            let (mut before, checkpoint) = (log_bytes(), scope.spawn(|| backend.checkpoint()));
+            while !checkpoint.is_finished() {
+                last += 1;
+                publish(&*backend, last)?;
+                has_shrunk |= log_bytes() < before;
+                before = log_bytes();
+            }
+            checkpoint.join().expect("checkpoint").map(drop)
+        })?;
+    }
+    assert!(has_shrunk, "the log only grew");
+    assert_eq!(verify(&*backend)?, last);
+    Ok(())
+}
+
 #[test]
 fn keys_over_the_limit_are_refused_and_hurt_nothing() -> Result<()> {
     for (name, open) in ENGINES {

@@ -32,9 +32,12 @@ const LOG: &str = "store.sqlite-wal";
 /// them.
 const LARGEST_CHUNK: usize = 64;
 
-/// How long a checkpoint waits for a moment between two batches.
+/// A checkpoint moves the log this many times beside the writer, so that little is left when it
+/// makes the writer wait.
+const PASSES: usize = 3;
+/// How long a checkpoint waits for readers of older states.
 const MOMENT: Duration = Duration::from_millis(1);
-const MOMENTS: usize = 100;
+const MOMENTS: usize = 20;
 
 /// A database of SQLite.
 pub struct Sqlite {
@@ -63,10 +66,11 @@ fn snapshot(folder: &Path) -> rusqlite::Result<Connection> {
 }
 
 /// Moves the pages of the log to the main file, as far as no snapshot needs the old ones there. The
-/// mode `TRUNCATE` also empties the log, unless a snapshot reads from it.
-fn move_log(connection: &Connection, mode: &str) -> rusqlite::Result<()> {
+/// mode `TRUNCATE` also empties the log, and returns false if a snapshot reads from it.
+fn move_log(connection: &Connection, mode: &str) -> Fallible<bool> {
     let pragma = format!("PRAGMA wal_checkpoint({mode})");
-    connection.query_row(&pragma, [], |_| Ok(()))
+    let is_busy = connection.query_row(&pragma, [], |row| row.get::<_, bool>(0));
+    Ok(!is_busy.map_err(fault)?)
 }
 
 impl Database for Sqlite {
@@ -121,17 +125,20 @@ impl Database for Sqlite {
         File::open(self.folder.join(LOG))?.sync_all()?;
         let connection = Connection::open(self.folder.join(DATA)).map_err(fault)?;
         connection.busy_timeout(Duration::ZERO).map_err(fault)?;
-        move_log(&connection, "PASSIVE").map_err(fault)?;
-        // The view of the newest state reads from the log, which therefore cannot be emptied. So it
-        // gets another connection, which finds the same state in the main file.
+        for _ in 0..PASSES {
+            move_log(&connection, "PASSIVE")?;
+        }
+        let _no_write = lock(&self.writer);
         for _ in 0..MOMENTS {
-            let no_write = lock(&self.writer);
+            // The view of the newest state reads from the log, which therefore cannot be emptied.
+            // So it gets another connection, which finds the same state in the main file.
             if let Some(newest) = lock(&self.newest).upgrade() {
-                move_log(&connection, "PASSIVE").map_err(fault)?;
+                move_log(&connection, "PASSIVE")?;
                 *lock(&newest) = snapshot(&self.folder).map_err(fault)?;
-                return move_log(&connection, "TRUNCATE").map_err(fault);
+                if move_log(&connection, "TRUNCATE")? {
+                    break;
+                }
             }
-            drop(no_write);
             std::thread::sleep(MOMENT);
         }
         Ok(())

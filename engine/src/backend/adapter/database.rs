@@ -272,14 +272,17 @@ impl<D: Database> Backend for Wrapped<D> {
         self.check_latch()?;
         // A batch that is published during the sync may become durable too. The next
         // checkpoint will tell.
-        let state = self.newest();
-        if !lock(&self.durable).1.ptr_eq(&Arc::downgrade(&state)) {
+        let newest = self.newest();
+        let (applied, state) = (newest.applied, Arc::downgrade(&newest));
+        // A view that outlived the next batch would keep the sync from releasing space.
+        drop(newest);
+        if !lock(&self.durable).1.ptr_eq(&state) {
             let synced = self.store.database.sync();
             synced.map_err(|error| self.latch(self.store.fault("syncing")(error)))?;
-            self.store.record(state.applied)?;
-            *lock(&self.durable) = (state.applied, Arc::downgrade(&state));
+            self.store.record(applied)?;
+            *lock(&self.durable) = (applied, state);
         }
-        Ok(state.applied)
+        Ok(applied)
     }
 
     fn durable(&self) -> Applied {
