@@ -243,12 +243,17 @@ impl Batch for WriteBatch<'_> {
         self.check_broken()?;
         self.store.check_writable()?;
         self.state.number = self.pages.birth();
-        self.state.applied = applied;
+        let is_logged = std::mem::replace(&mut self.state.applied, applied) != applied;
         debug_assert!(self.state.roots.iter().all(|root| self.has_sums(root)));
         // A checkpoint reads state and space under the same lock, so that they always match.
         let mut space = self.store.space();
         self.store.published().publish(self.state);
+        let before = space.unwritten_pages();
         space.publish(self.state.number, self.pages.take_leftovers());
+        if !is_logged {
+            let added = space.unwritten_pages().saturating_sub(before);
+            space.add_unlogged(added);
+        }
         Ok(())
     }
 }

@@ -33,6 +33,9 @@ const VACUUM_CHECKPOINTS: u32 = 8;
 /// Pages that a vacuum moves before it waits for a checkpoint: 64 MiB. This keeps checkpoints
 /// short, and a stop waits for them.
 const MOST_MOVED_PAGES: u64 = 16_384;
+/// New pages without a log entry that make a checkpoint due: 128 MiB. No log grows with them, so
+/// gigabytes could pile up, and writes of the log would wait when the kernel flushes them.
+const MOST_UNLOGGED_PAGES: u64 = 32_768;
 
 /// A run of pages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -99,6 +102,8 @@ pub(super) struct NewPages {
     count: u64,
     /// How many pages a vacuum has moved.
     moved: u64,
+    /// How many came from batches without a log entry, such as the steps of a compaction.
+    unlogged: u64,
 }
 
 /// Pages written back at a time: 1 MiB.
@@ -274,6 +279,11 @@ impl Space {
         self.pending.add(number, leftovers.freed);
     }
 
+    /// Records that a batch without a log entry has added `pages` new pages.
+    pub(super) fn add_unlogged(&mut self, pages: u64) {
+        self.new_pages.unlogged += pages;
+    }
+
     fn set_live(&mut self, extent: Extent, live: bool) {
         for page in extent.iter() {
             debug_assert_ne!(self.is_live(page), live, "page {page} has two uses");
@@ -377,8 +387,9 @@ impl Space {
         }
     }
 
-    /// Whether a checkpoint is due: because a vacuum waits for it, or because it would free
-    /// many pages. Up to twice the pages in use may wait for it, or an eighth if it `has_time`.
+    /// Whether a checkpoint is due: because a vacuum waits for it, because upkeep has made most of
+    /// many new pages, or because it would free many pages. Up to twice the pages in use may wait
+    /// for it, or an eighth if it `has_time`.
     pub(super) fn wants_checkpoint(&self, has_time: bool) -> bool {
         let waiting = self.pending.held_by_checkpoint();
         let used = self.end - self.free.count() - waiting;
@@ -391,7 +402,9 @@ impl Space {
             Some(_) => self.has_moved_enough(),
             None => !(vacuum.is_truncating && self.is_cut_in_steps),
         };
-        self.vacuum.as_ref().is_some_and(is_waiting) || waiting > most_waiting
+        self.vacuum.as_ref().is_some_and(is_waiting)
+            || self.new_pages.unlogged >= MOST_UNLOGGED_PAGES.max(self.new_pages.count / 2)
+            || waiting > most_waiting
     }
 
     /// Returns how many pages the next checkpoint has to write.

@@ -139,6 +139,27 @@ mod tests {
     }
 
     #[test]
+    fn pages_of_upkeep_make_a_checkpoint_due_without_any_log() {
+        let options = Options { map_bytes: 1 << 29 };
+        let store = Btree::open(&SimDisk::new(), Path::new("/store"), options).unwrap();
+        let mut keys = 0_u32..;
+        let mut add = |mib, index| {
+            let mut batch = store.begin().unwrap();
+            for key in keys.by_ref().take(mib).map(u32::to_be_bytes) {
+                batch.put(TreeId(0), &key, &vec![0; 1 << 20]).unwrap();
+            }
+            batch.publish(Applied { term: 1, index }).unwrap();
+            store.wants_checkpoint(false)
+        };
+        assert!(!add(140, 1), "the log decides about its own pages");
+        assert!(!add(130, 1), "most new pages are those of the log");
+        assert!(add(20, 1));
+        store.checkpoint().unwrap();
+        assert!(!add(120, 1));
+        assert!(add(10, 1));
+    }
+
+    #[test]
     fn the_log_grows_until_it_is_as_long_as_the_pages_to_rewrite() {
         let options = Options { map_bytes: 1 << 26 };
         let store = Btree::open(&SimDisk::new(), Path::new("/store"), options).unwrap();
