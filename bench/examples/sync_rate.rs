@@ -6,9 +6,8 @@
 //! plain system calls, each past the page cache (O_DIRECT and O_DSYNC) and through it (a write and
 //! an fdatasync).
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use varve_bench::{grouped, print_table};
@@ -16,7 +15,7 @@ use varve_engine::disk::{self, AlignedBuf, Disk, File, OpenMode};
 
 type Outcome<T> = Result<T, Box<dyn std::error::Error>>;
 
-const FILE_BYTES: usize = 64 << 20;
+const FILE_BYTES: usize = 16 << 20;
 /// The KiB of a write, and the writes in flight.
 const SHAPES: [(usize, usize); 3] = [(4, 1), (4, 8), (128, 1)];
 
@@ -48,10 +47,9 @@ fn main() -> Outcome<()> {
         for (method, is_direct) in [("O_DIRECT, O_DSYNC", true), ("write, fdatasync", false)] {
             let log = Log {
                 disk: &*opened.disk,
-                path: folder.path().join("sync_rate.log"),
+                folder: folder.path(),
                 is_direct,
             };
-            log.prepare()?;
             for (kib, in_flight) in SHAPES {
                 eprintln!("{name}, {method}, {kib} KiB, {in_flight} in flight");
                 let took = log.measure(kib << 10, in_flight, duration)?;
@@ -75,37 +73,32 @@ fn main() -> Outcome<()> {
 
 struct Log<'a> {
     disk: &'a dyn Disk,
-    path: PathBuf,
+    folder: &'a Path,
     is_direct: bool,
 }
 
 impl Log<'_> {
-    fn open(&self) -> disk::Result<Arc<dyn File>> {
-        match self.is_direct {
-            true => self.disk.open_log(&self.path, OpenMode::Create),
-            false => self.disk.open(&self.path, OpenMode::Create),
-        }
-    }
-
-    /// Writes the whole file once, so that further writes change no metadata.
-    fn prepare(&self) -> Outcome<()> {
-        let file = self.open()?;
-        let zeroes = AlignedBuf::zeroed(1 << 20);
-        for offset in (0..FILE_BYTES).step_by(zeroes.len()) {
-            file.write_at(&zeroes, offset as u64)?;
-        }
-        Ok(file.sync()?)
+    /// Opens a file and writes all of it once, so that further writes change no metadata.
+    fn prepare(&self, number: usize) -> disk::Result<Arc<dyn File>> {
+        let path = self.folder.join(format!("{number}.log"));
+        let file = match self.is_direct {
+            true => self.disk.open_log(&path, OpenMode::Create)?,
+            false => self.disk.open(&path, OpenMode::Create)?,
+        };
+        file.write_at(&AlignedBuf::zeroed(FILE_BYTES), 0)?;
+        file.sync()?;
+        Ok(file)
     }
 
     /// Writes from `in_flight` threads and returns the times of all writes, the shortest first.
     fn measure(&self, bytes: usize, in_flight: usize, time: Duration) -> Outcome<Vec<Duration>> {
-        let (start, next) = (Instant::now(), AtomicUsize::new(0));
-        let write = || {
-            // An open file has one write at a time under way.
-            let file = self.open()?;
+        // A log is locked while it is open, and has one write in flight. So each thread has a file.
+        let files = (0..in_flight).map(|number| self.prepare(number));
+        let (files, start) = (files.collect::<disk::Result<Vec<_>>>()?, Instant::now());
+        let write = |file: &dyn File| {
             let (mut group, mut took) = (AlignedBuf::zeroed(bytes), Vec::new());
             loop {
-                let offset = next.fetch_add(bytes, Ordering::Relaxed) % FILE_BYTES;
+                let offset = took.len() * bytes % FILE_BYTES;
                 group[..8].copy_from_slice(&offset.to_le_bytes());
                 let begun = Instant::now();
                 file.write_durable(&group, offset as u64)?;
@@ -116,7 +109,8 @@ impl Log<'_> {
             }
         };
         let all = std::thread::scope(|scope| {
-            let threads: Vec<_> = (0..in_flight).map(|_| scope.spawn(write)).collect();
+            let threads = files.iter().map(|file| scope.spawn(|| write(&**file)));
+            let threads: Vec<_> = threads.collect();
             let results = threads.into_iter().map(|thread| thread.join());
             results.collect::<Result<Vec<_>, _>>()
         });
