@@ -1,13 +1,12 @@
 //! The file of `--json`, written after each row, so that an interrupt or an error loses no result.
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 use varve_harness::files::write_json;
 use varve_harness::{Error, Result};
-
-/// Linux follows no more links in one path.
-const MOST_LINKS: usize = 40;
+use varve_migrate::output::Target;
 
 /// A file of results. If it is dropped before [`Self::finish`], it tells the user how to go on.
 pub(crate) struct ResultFile {
@@ -66,19 +65,14 @@ pub(crate) fn replace(path: &Path, mut document: Value, is_complete: bool) -> Re
     Ok(true)
 }
 
-/// Follows the links from `path` to a regular file, which need not exist yet. Returns `None` for
-/// anything else, and for a link in /proc: it stands for an open file, not for its name.
+/// Returns the regular file that `path` leads to, which need not exist yet.
 pub(crate) fn replaceable(path: &Path) -> Option<PathBuf> {
-    let mut path = std::path::absolute(path).ok()?;
-    for _ in 0..MOST_LINKS {
-        let Ok(target) = path.read_link() else {
-            let is_special = path.metadata().is_ok_and(|it| !it.is_file());
-            return (!is_special).then_some(path);
-        };
-        let folder = path.parent()?.canonicalize().ok();
-        path = folder.filter(|it| !it.starts_with("/proc"))?.join(target);
+    match Target::of(path).map_err(|error| error.kind()) {
+        Ok(Target::File(file)) => Some(file),
+        Ok(Target::Stream(_)) | Err(ErrorKind::IsADirectory | ErrorKind::TooManyLinks) => None,
+        // The first write reports a folder that is missing or forbidden.
+        Err(_) => Some(path.to_owned()),
     }
-    None
 }
 
 impl Drop for ResultFile {
