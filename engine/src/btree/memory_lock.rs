@@ -21,10 +21,10 @@ pub(super) struct MemoryLock(Mutex<Option<(Map, usize)>>);
 impl MemoryLock {
     /// Reads the file into memory and locks it.
     pub(super) fn begin(&self, page_file: &PageFile) {
-        match page_file.map_again() {
-            Ok(map) => *lock(&self.0) = Some((map, 0)),
-            Err(error) => tracing::warn!("cannot lock the store in memory: {error}"),
-        }
+        let map = page_file.map_again();
+        let map =
+            map.inspect_err(|error| tracing::warn!("cannot lock the store in memory: {error}"));
+        *lock(&self.0) = map.ok().map(|map| (map, 0));
         self.follow(page_file);
     }
 
@@ -35,6 +35,10 @@ impl MemoryLock {
             return;
         };
         let end = page_file.end() as usize * PAGE_BYTES;
+        if end > map.reserved_bytes() {
+            drop(state);
+            return self.begin(page_file);
+        }
         let refusal = (*locked..end).step_by(STEP_BYTES).find_map(|offset| {
             let length = STEP_BYTES.min(end - offset);
             map.will_need(offset, length);

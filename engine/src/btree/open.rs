@@ -14,7 +14,6 @@
 //!
 //! If the file has all pages of a restart point after the checkpoint, the store resumes from there.
 
-use std::io::ErrorKind;
 use std::path::Path;
 
 use super::free_map::FreeMap;
@@ -25,20 +24,16 @@ use super::restart_point::{self, RestartPoint};
 use super::space::Space;
 use super::store::{LastCheckpoint, Store};
 use crate::backend::{BackendError, Result};
-use crate::disk::{self, AlignedBuf, Disk, File, Map, OpenMode};
+use crate::disk::{self, AlignedBuf, Disk, File, OpenMode};
 
 /// Pages in a new file.
 const NEW_PAGES: u64 = 64;
 
-/// The least address space to reserve for a store.
-const LEAST_MAP_BYTES: usize = 64 << 20;
-
 /// Options for opening a store.
 #[derive(Debug, Clone, Copy)]
 pub struct Options {
-    /// Address space reserved for the file, in bytes. The file can grow up to this size. For a
-    /// large file, twice its size is reserved. Less is reserved if the system limits the address
-    /// space of the process.
+    /// The size in bytes up to which the file can grow, or twice its size at the open if that is
+    /// more. Address space is reserved only as the file grows.
     pub map_bytes: usize,
 }
 
@@ -58,9 +53,8 @@ pub(super) fn open(disk: &dyn Disk, path: &Path, options: Options) -> Result<Sto
     };
     let bytes = file.len().map_err(disk_error)?;
     let end = bytes / PAGE_BYTES as u64;
-    let map_bytes = options.map_bytes.max(2 * bytes as usize);
-    let map = reserve(&*file, map_bytes, bytes as usize)?;
-    let mut page_file = PageFile::new(file, map, meta.state.number)?;
+    let most_bytes = options.map_bytes.max(2 * bytes as usize);
+    let mut page_file = PageFile::new(file, most_bytes, meta.state.number)?;
     if chosen.is_some() {
         page_file.sync_written_back()?;
     }
@@ -114,40 +108,6 @@ fn write_meta_again(file: &dyn File, meta: Meta) -> disk::Result<Meta> {
         written => written?,
     }
     Ok(meta)
-}
-
-/// Maps `file` and reserves `wanted` bytes of addresses. If the system refuses that, reserves
-/// half of what it allows: the rest is for a second store, which a member opens to receive a
-/// snapshot, and for the memory of the process.
-fn reserve(file: &dyn File, wanted: usize, file_bytes: usize) -> Result<Map> {
-    match file.map(wanted) {
-        Err(error) if error.kind() == ErrorKind::OutOfMemory => {}
-        map => return map.map_err(disk_error),
-    }
-    let least = LEAST_MAP_BYTES.max(file_bytes);
-    let mut allowed = wanted / 2;
-    while allowed > least && file.map(allowed).is_err() {
-        allowed /= 2;
-    }
-    let reserved = (allowed / 2).max(least);
-    let advice = "raise the limit of the process on address space (`ulimit -v`) and restart it";
-    let map = file.map(reserved).map_err(|error| {
-        let (action, path, offset, source) = error.into_parts();
-        let text = format!("{source}: a store needs {} MiB; {advice}", reserved >> 20);
-        BackendError::Io {
-            action,
-            path,
-            offset,
-            source: std::io::Error::new(source.kind(), text),
-        }
-    })?;
-    tracing::warn!(
-        "{}: the store can grow to {} MiB only, because the system limits address space; to \
-         allow more, {advice}",
-        file.path().display(),
-        reserved >> 20
-    );
-    Ok(map)
 }
 
 fn read_meta(file: &dyn File, page: u64) -> Result<Found> {

@@ -8,6 +8,8 @@
 //!   number.
 //! - Pages below `end` lie inside the file. `end` drops only past free pages, which nobody
 //!   reads.
+//! - Pages below `end` lie inside the newest map. A file that outgrows its map gets one of twice
+//!   the size. Older maps show the same pages and stay, because readers may point into them.
 //! - A page that was in the file when it was opened is verified before its first use. Its bit
 //!   in `verified` is set after that. New pages get their bit at once. A page that the scrub
 //!   finds damaged loses its bit, so that later reads fail.
@@ -15,9 +17,12 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
+use std::io::{self, ErrorKind};
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::atomic::{AtomicPtr, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+
+use arc_swap::ArcSwap;
 
 use super::leaf::{LongValue, OverflowRef};
 use super::page::{self, CRC_BYTES, HEADER_BYTES, Kind, PAGE_BYTES, Page};
@@ -26,19 +31,29 @@ use super::store::lock;
 use crate::backend::{BackendError, DamageLog, Result};
 use crate::disk::{DiskError, File, Map};
 
+/// The least address space to reserve for a store.
+const LEAST_MAP_BYTES: usize = 16 << 20;
+/// No file grows beyond the address space of a process.
+const MOST_MAP_BYTES: usize = 1 << 47;
+/// Words in a part of [`PageFile::verified`]: enough for 1 GiB of pages.
+const PART_WORDS: usize = 4096;
+
 /// The mapped file.
 #[derive(Debug)]
 pub(super) struct PageFile {
     file: Arc<dyn File>,
-    map: Map,
-    /// The most pages that the map has room for.
+    /// The newest map.
+    map: ArcSwap<Map>,
+    /// The address of its first page.
+    base: AtomicPtr<u8>,
+    /// The most pages that the file may have.
     capacity: u64,
     /// Pages in the file.
     end: AtomicU64,
-    /// Held while the file's length changes.
-    length: Mutex<()>,
-    /// One bit per page that needs no verification any more.
-    verified: Box<[AtomicU64]>,
+    /// Held while the file's length changes. Keeps the older maps.
+    length: Mutex<Vec<Arc<Map>>>,
+    /// One bit per page that needs no verification any more. A part is allocated for its first bit.
+    verified: Box<[OnceLock<Box<[AtomicU64]>>]>,
     /// The state that was opened. Its pages are not younger.
     opened: u64,
     /// Pages that the scrub has found damaged.
@@ -51,7 +66,7 @@ pub(super) struct PageFile {
 #[must_use]
 pub(super) struct FileCut<'p> {
     page_file: &'p PageFile,
-    _length: MutexGuard<'p, ()>,
+    _length: MutexGuard<'p, Vec<Arc<Map>>>,
 }
 
 impl FileCut<'_> {
@@ -98,18 +113,20 @@ pub(super) fn disk_error(error: DiskError) -> BackendError {
 }
 
 impl PageFile {
-    /// Takes over `file` and its map, which must reserve at least the length of the file.
-    pub(super) fn new(file: Arc<dyn File>, map: Map, opened: u64) -> Result<Self> {
-        map.expect_random_access();
-        let capacity = (map.reserved_bytes() / PAGE_BYTES) as u64;
+    /// Takes over `file` and maps it. It may grow to `most_bytes`.
+    pub(super) fn new(file: Arc<dyn File>, most_bytes: usize, opened: u64) -> Result<Self> {
+        let capacity = (most_bytes.min(MOST_MAP_BYTES) / PAGE_BYTES) as u64;
         let end = (file.len().map_err(disk_error)? / PAGE_BYTES as u64).min(capacity);
+        let map = reserve(&*file, end, capacity)?;
+        let parts = capacity.div_ceil(64 * PART_WORDS as u64);
         Ok(Self {
             file,
-            map,
+            base: AtomicPtr::new(map.base()),
+            map: ArcSwap::from_pointee(map),
             capacity,
             end: AtomicU64::new(end),
-            length: Mutex::new(()),
-            verified: zeroed_words(capacity.div_ceil(64) as usize),
+            length: Mutex::default(),
+            verified: (0..parts).map(|_| OnceLock::new()).collect(),
             opened,
             condemned: Mutex::default(),
             damage: DamageLog::default(),
@@ -125,9 +142,9 @@ impl PageFile {
         &*self.file
     }
 
-    /// Returns another map of the file, as long as the first.
+    /// Returns another map of the file, as long as the newest.
     pub(super) fn map_again(&self) -> Result<Map> {
-        let map = self.file.map(self.map.reserved_bytes());
+        let map = self.file.map(self.map.load().reserved_bytes());
         map.inspect(Map::expect_random_access).map_err(disk_error)
     }
 
@@ -145,27 +162,24 @@ impl PageFile {
         self.file.check_room().map_err(disk_error)
     }
 
-    /// Grows the file by `pages` pages. Fails if the disk or the map is full.
+    /// Grows the file by `pages` pages. Fails if the disk, the address space or the file is full.
     pub(super) fn grow(&self, pages: u64) -> Result<()> {
         // A truncation may still be running.
-        let _length = lock(&self.length);
-        let end = self.end();
+        let mut older_maps = lock(&self.length);
+        let (end, bytes) = (self.end(), PAGE_BYTES as u64);
         if pages > self.capacity - end {
-            return Err(BackendError::Io {
-                action: "allocate",
-                path: self.path().to_owned(),
-                offset: end * PAGE_BYTES as u64,
-                source: std::io::Error::new(
-                    std::io::ErrorKind::StorageFull,
-                    format!(
-                        "the store has reached {} MiB, the address space that it reserved when it \
-                         was opened; raise the limit of the process (`ulimit -v`) and restart it",
-                        self.map.reserved_bytes() >> 20
-                    ),
-                ),
-            });
+            let most = (self.capacity * bytes) >> 20;
+            let why = format!("the store has reached {most} MiB, its limit until it is reopened");
+            return Err(no_room(&*self.file, why));
         }
-        let bytes = PAGE_BYTES as u64;
+        if (end + pages) * bytes > self.map.load().reserved_bytes() as u64 {
+            let map = reserve(&*self.file, end + pages, self.capacity)?;
+            self.base.store(map.base(), Ordering::Release);
+            let old = self.map.swap(Arc::new(map));
+            // Otherwise its pages would count twice as memory of the process.
+            old.unmap_for_write_back(0, old.reserved_bytes());
+            older_maps.push(old);
+        }
         self.file
             .allocate(end * bytes, pages * bytes)
             .map_err(disk_error)?;
@@ -194,13 +208,14 @@ impl PageFile {
         }
         let (offset, length) = (first * PAGE_BYTES as u64, pages * PAGE_BYTES as u64);
         self.map
+            .load()
             .unmap_for_write_back(offset as usize, length as usize);
         self.file.write_back(offset, length).map_err(disk_error)
     }
 
     /// Makes everything durable that was written back.
     pub(super) fn sync_written_back(&self) -> Result<()> {
-        let synced = self.file.sync_written_back(&self.map);
+        let synced = self.file.sync_written_back(&self.map.load_full());
         synced.map_err(disk_error)
     }
 
@@ -290,26 +305,34 @@ impl PageFile {
     }
 
     fn is_resident(&self, number: u64) -> bool {
-        number >= self.end() || self.map.is_resident(number as usize * PAGE_BYTES)
+        number >= self.end() || self.map.load().is_resident(number as usize * PAGE_BYTES)
     }
 
     fn address(&self, number: u64) -> *mut Page {
-        // SAFETY: callers check that the page is inside the map.
-        unsafe { self.map.base().cast::<Page>().add(number as usize) }
+        let base = self.base.load(Ordering::Acquire);
+        base.cast::<Page>().wrapping_add(number as usize)
+    }
+
+    /// Returns the word of `verified` with the bit of a page, if its part exists.
+    fn verified_word(&self, number: u64) -> Option<&AtomicU64> {
+        let word = (number / 64) as usize;
+        let part = self.verified.get(word / PART_WORDS)?.get()?;
+        part.get(word % PART_WORDS)
     }
 
     fn is_verified(&self, number: u64) -> bool {
-        let word = self.verified.get((number / 64) as usize);
+        let word = self.verified_word(number);
         word.is_some_and(|word| word.load(Ordering::Acquire) >> (number % 64) & 1 == 1)
     }
 
     fn set_verified(&self, number: u64) {
         // Most pages are reused ones, whose bit is set. Reading it first avoids an atomic
         // write, which would wait for all stores before it.
-        if !self.is_verified(number)
-            && let Some(word) = self.verified.get((number / 64) as usize)
-        {
-            word.fetch_or(1 << (number % 64), Ordering::AcqRel);
+        if !self.is_verified(number) {
+            let word = (number / 64) as usize;
+            let zeroes = || (0..PART_WORDS).map(|_| AtomicU64::new(0)).collect();
+            let part = self.verified[word / PART_WORDS].get_or_init(zeroes);
+            part[word % PART_WORDS].fetch_or(1 << (number % 64), Ordering::AcqRel);
         }
     }
 
@@ -374,7 +397,7 @@ impl PageFile {
     /// memory. Only a batch that writes the page anew ends this.
     pub(super) fn condemn(&self, number: u64) {
         lock(&self.condemned).insert(number);
-        if let Some(word) = self.verified.get((number / 64) as usize) {
+        if let Some(word) = self.verified_word(number) {
             word.fetch_and(!(1 << (number % 64)), Ordering::AcqRel);
         }
     }
@@ -403,6 +426,25 @@ impl PageFile {
     }
 }
 
+/// Maps `file` with room for twice its `pages`, or for an eighth more if the system refuses that.
+fn reserve(file: &dyn File, pages: u64, capacity: u64) -> Result<Map> {
+    let (bytes, most) = (pages as usize * PAGE_BYTES, capacity as usize * PAGE_BYTES);
+    let map = |bytes: usize| file.map(bytes.max(LEAST_MAP_BYTES).min(most));
+    match map(2 * bytes).or_else(|_| map(bytes + bytes / 8)) {
+        Err(error) if error.kind() == ErrorKind::OutOfMemory => {
+            let why = "no address space is left; raise the limit (`ulimit -v`) and restart";
+            Err(no_room(file, why.to_owned()))
+        }
+        map => map.inspect(Map::expect_random_access).map_err(disk_error),
+    }
+}
+
+/// Returns an error that counts as a full disk.
+fn no_room(file: &dyn File, why: String) -> BackendError {
+    let source = io::Error::new(ErrorKind::StorageFull, why);
+    disk_error(DiskError::io("map", file.path(), 0, source))
+}
+
 /// Returns an error that names a page of `file`.
 pub(super) fn damaged(file: &dyn File, page: u64, what: impl Into<String>) -> BackendError {
     BackendError::Damaged {
@@ -424,8 +466,7 @@ impl<'v> View<'v> {
     /// Returns the address of a page, which need not exist, for [`cache_hints`](super::cache_hints).
     #[inline]
     pub(super) fn hint_address(&self, number: u64) -> *const u8 {
-        let offset = number as usize * PAGE_BYTES;
-        self.page_file.map.base().wrapping_add(offset)
+        self.page_file.address(number).cast()
     }
 
     /// Whether the page is in memory, so that reading it does not wait for the disk.
@@ -446,7 +487,7 @@ impl<'v> View<'v> {
     pub(super) fn will_need(&self, number: u64, pages: u64) {
         let pages = pages.min(self.page_file.end().saturating_sub(number));
         if pages > 0 {
-            let map = &self.page_file.map;
+            let map = self.page_file.map.load();
             map.will_need(number as usize * PAGE_BYTES, pages as usize * PAGE_BYTES);
         }
     }
@@ -532,12 +573,4 @@ impl<'v> View<'v> {
     pub(super) fn damaged(&self, page: u64, what: impl Into<String>) -> BackendError {
         self.page_file.damaged(page, what)
     }
-}
-
-/// Allocates `count` zero words. The allocator maps them lazily: the bitmap covers all reserved
-/// pages but takes memory only for pages in the file.
-fn zeroed_words(count: usize) -> Box<[AtomicU64]> {
-    let words = Box::into_raw(vec![0_u64; count].into_boxed_slice());
-    // SAFETY: AtomicU64 has the same layout as u64, and nothing else uses the box.
-    unsafe { Box::from_raw(words as *mut [AtomicU64]) }
 }

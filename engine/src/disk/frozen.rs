@@ -1,13 +1,18 @@
 //! A read-only disk: real files that never change.
 //!
-//! Writes are ignored. Writes through a map go to private memory of this process. So the code
-//! that opens, recovers and checks a store also works on files that must not change: a backup,
-//! a damaged member, or one that is running.
+//! A file that is mapped keeps its writes and its growth in private memory of this process. Writes
+//! to other files are ignored. So the code that opens, recovers, upgrades and checks a store also
+//! works on files that must not change: a backup, a damaged member, or one that is running.
+//!
+//! A map that needs more addresses than the one before is a copy, and the older map no longer
+//! follows the file. So only one thread may write.
+#![allow(unsafe_code)] // reads and writes go to the map
 
 use std::fs;
+use std::io::ErrorKind;
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::map::Region;
 use super::psync::{PsyncDisk, read_all};
@@ -35,6 +40,7 @@ impl Disk for FrozenDisk {
         Ok(Arc::new(FrozenFile {
             path: path.to_owned(),
             file,
+            memory: Mutex::default(),
         }))
     }
 
@@ -68,7 +74,7 @@ impl Disk for FrozenDisk {
 }
 
 fn refuse(action: &'static str, path: &Path) -> Result<()> {
-    let source = std::io::ErrorKind::ReadOnlyFilesystem.into();
+    let source = ErrorKind::ReadOnlyFilesystem.into();
     Err(DiskError::io(action, path, 0, source))
 }
 
@@ -76,6 +82,14 @@ fn refuse(action: &'static str, path: &Path) -> Result<()> {
 struct FrozenFile {
     path: PathBuf,
     file: fs::File,
+    /// The file's bytes and their number, once it is mapped.
+    memory: Mutex<Option<(Map, usize)>>,
+}
+
+impl FrozenFile {
+    fn memory(&self) -> MutexGuard<'_, Option<(Map, usize)>> {
+        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 impl File for FrozenFile {
@@ -84,19 +98,35 @@ impl File for FrozenFile {
     }
 
     fn len(&self) -> Result<u64> {
+        if let Some((_, length)) = *self.memory() {
+            return Ok(length as u64);
+        }
         let metadata = self.file.metadata();
         let metadata = metadata.map_err(|e| DiskError::io("stat", &self.path, 0, e))?;
         Ok(metadata.len())
     }
 
     fn read_at(&self, buf: &mut [u8], offset: u64) -> Result<usize> {
+        if let Some((map, length)) = &*self.memory() {
+            let start = (offset as usize).min(*length);
+            let count = buf.len().min(length - start);
+            // SAFETY: the file has these bytes, and the lock keeps other writes away.
+            buf[..count].copy_from_slice(unsafe { map.slice(start, count) });
+            return Ok(count);
+        }
         read_all(&self.file, buf, offset)
             .map_err(|(at, e)| DiskError::io("read", &self.path, at, e))
     }
 
-    /// Ignores the write. Recovery only writes what is there already, or zeroes over the rest
-    /// of a torn group, and neither matters for reading.
-    fn write_at(&self, _buf: &[u8], _offset: u64) -> Result<()> {
+    /// Ignores the write unless the file is mapped. The log's recovery only writes what is there
+    /// already, or zeroes over the rest of a torn group, and neither matters for reading.
+    fn write_at(&self, buf: &[u8], offset: u64) -> Result<()> {
+        let Some((map, _)) = self.memory().clone() else {
+            return Ok(());
+        };
+        self.allocate(offset, buf.len() as u64)?;
+        // SAFETY: the file has these bytes, and callers write only bytes that nothing reads.
+        unsafe { map.slice_mut(offset as usize, buf.len()) }.copy_from_slice(buf);
         Ok(())
     }
 
@@ -104,14 +134,18 @@ impl File for FrozenFile {
         Ok(())
     }
 
-    fn write_durable(&self, _buf: &[u8], _offset: u64) -> Result<()> {
-        Ok(())
+    fn write_durable(&self, buf: &[u8], offset: u64) -> Result<()> {
+        self.write_at(buf, offset)
     }
 
-    /// Always fails.
-    fn allocate(&self, offset: u64, _length: u64) -> Result<()> {
-        let source = std::io::ErrorKind::ReadOnlyFilesystem.into();
-        Err(DiskError::io("allocate", &self.path, offset, source))
+    /// Fails unless the file's map has room.
+    fn allocate(&self, offset: u64, length: u64) -> Result<()> {
+        let end = offset.saturating_add(length) as usize;
+        match &mut *self.memory() {
+            Some((map, length)) if end <= map.reserved_bytes() => *length = end.max(*length),
+            _ => return refuse("allocate", &self.path),
+        }
+        Ok(())
     }
 
     fn truncate(&self, _length: u64) -> Result<()> {
@@ -120,9 +154,28 @@ impl File for FrozenFile {
 
     /// Maps the file privately. The file never sees what is written to the map.
     fn map(&self, reserve_bytes: usize) -> Result<Map> {
-        let region = Region::private(self.file.as_raw_fd(), reserve_bytes)
-            .map_err(|e| DiskError::io("map", &self.path, 0, e))?
-            .guarded(&self.file, &self.path.to_string_lossy());
-        Ok(Map::new(Arc::new(region), reserve_bytes))
+        let length = self.len()? as usize;
+        let mut memory = self.memory();
+        let old = memory.as_ref().map(|(map, _)| map);
+        if let Some(map) = old.filter(|map| reserve_bytes <= map.reserved_bytes()) {
+            return Ok(map.clone());
+        }
+        let region = Region::private(
+            self.file.as_raw_fd(),
+            old.map_or(length, |_| 0),
+            reserve_bytes,
+        )
+        .map_err(|e| DiskError::io("map", &self.path, 0, e))?
+        .guarded(&self.file, &self.path.to_string_lossy());
+        let map = Map::new(Arc::new(region), reserve_bytes.max(length));
+        if let Some(old) = old {
+            // SAFETY: both maps have these bytes, and the caller is the only thread that writes.
+            unsafe {
+                map.slice_mut(0, length)
+                    .copy_from_slice(old.slice(0, length))
+            };
+        }
+        *memory = Some((map.clone(), length));
+        Ok(map)
     }
 }

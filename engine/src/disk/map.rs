@@ -37,19 +37,19 @@ impl Region {
         })
     }
 
-    /// Maps the file `fd` privately. Writes to the map stay in memory.
-    pub(super) fn private(fd: RawFd, length: usize) -> io::Result<Self> {
-        let mut options = MmapOptions::new();
-        options.len(length).no_reserve_swap();
-        // SAFETY: another process may change the bytes while they are read, as with a shared
-        // map; see `Map`.
-        let map = unsafe { options.map_copy(fd)? }.into();
-        // Not shared with the file: unmapping the pages would lose what was written.
-        Ok(Self {
-            is_file: false,
-            guard: None,
-            map,
-        })
+    /// Maps anonymous memory that begins with the first `file_bytes` of the file `fd`. Writes stay
+    /// in memory.
+    pub(super) fn private(fd: RawFd, file_bytes: usize, length: usize) -> io::Result<Self> {
+        let region = Self::new(None, length.max(file_bytes))?;
+        let access = libc::PROT_READ | libc::PROT_WRITE;
+        let flags = libc::MAP_PRIVATE | libc::MAP_FIXED | libc::MAP_NORESERVE;
+        // SAFETY: replaces only a part of the new region, which nothing refers to yet.
+        let cover =
+            || unsafe { libc::mmap(region.base().cast(), file_bytes, access, flags, fd, 0) };
+        if file_bytes > 0 && cover() == libc::MAP_FAILED {
+            return Err(io::Error::last_os_error());
+        }
+        Ok(region)
     }
 
     /// Registers the region, which maps `file`, for the SIGBUS handler.

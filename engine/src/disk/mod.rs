@@ -88,7 +88,7 @@ pub trait Disk: Send + Sync + std::fmt::Debug {
     /// Makes all creations, renames and removals in `dir` durable.
     fn sync_dir(&self, dir: &Path) -> Result<()>;
 
-    /// Whether writes are ignored, because the files may belong to a running process.
+    /// Whether writes never reach the files, which may belong to a running process.
     fn is_frozen(&self) -> bool {
         false
     }
@@ -182,7 +182,8 @@ pub trait File: Send + Sync + std::fmt::Debug {
     fn truncate(&self, length: u64) -> Result<()>;
 
     /// Maps the file shared and writable. Reserves `reserve_bytes` of addresses, so that the
-    /// file can grow. Accessing bytes beyond the end of the file raises SIGBUS.
+    /// file can grow. Accessing bytes beyond the end of the file raises SIGBUS. A file that outgrows
+    /// its map can be mapped again.
     fn map(&self, reserve_bytes: usize) -> Result<Map>;
 }
 

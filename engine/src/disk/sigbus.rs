@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicI32, AtomicPtr, AtomicUsize, Ordering}
 /// The exit status after such an error.
 pub const EXIT_STATUS: i32 = 74; // EX_IOERR of sysexits.h
 
-const SLOTS: usize = 64;
+const SLOTS: usize = 256;
 const PAGE_BYTES: usize = 4096;
 
 /// One mapped range. `base` is 0 while the slot is free, and is set last.

@@ -1,11 +1,13 @@
-//! A store opens even if the system limits the address space of the process.
+//! Address space follows the size of a store, so the system may limit it.
 
 use std::path::Path;
 use std::process::Command;
 
 use varve_engine::backend::{Applied, Backend, TreeId};
 use varve_engine::btree::{Btree, Options};
+use varve_engine::disk::frozen::FrozenDisk;
 use varve_engine::disk::psync::PsyncDisk;
+use varve_engine::disk::{Disk, SimDisk};
 
 use crate::check;
 
@@ -45,4 +47,48 @@ fn opens_a_store_if_asked() {
     check(&first);
     // A member that receives a snapshot has two stores open.
     check(&open().expect("a second map"));
+}
+
+/// Writes 70 MiB, so that the file outgrows three maps. Values that were borrowed from each stay.
+fn outgrow_maps(disk: &dyn Disk, path: &Path) {
+    let store = Btree::open(disk, path, Options::default()).expect("a store");
+    let value = |round: u8| vec![round; 1 << 20];
+    let snapshots: Vec<_> = (0..70).map(|_| std::cell::OnceCell::new()).collect();
+    let mut borrowed = Vec::new();
+    for (round, snapshot) in (0..).zip(&snapshots) {
+        let mut batch = store.begin().expect("a batch");
+        batch.put(TreeId(0), &[round], &value(round)).expect("put");
+        batch.publish(Applied::default()).expect("publish");
+        let snapshot = snapshot.get_or_init(|| store.snapshot().expect("a snapshot"));
+        borrowed.push(snapshot.get(TreeId(0), &[round]).expect("get"));
+        if round % 16 == 0 {
+            store.checkpoint().expect("checkpoint");
+        }
+    }
+    let newest = store.snapshot().expect("a snapshot");
+    for (round, borrowed) in (0..).zip(borrowed) {
+        assert!(borrowed.expect("a value") == value(round), "{round}");
+        let read = newest.get(TreeId(0), &[round]).expect("get");
+        assert!(read.expect("a value") == value(round), "{round}");
+    }
+    check(&store);
+}
+
+#[test]
+fn readers_keep_their_pages_while_the_file_outgrows_its_map() {
+    let dir = tempfile::tempdir().expect("a directory");
+    outgrow_maps(&PsyncDisk::new(), &dir.path().join("store"));
+    let disk = SimDisk::new();
+    disk.create_dir(dir.path()).expect("a directory");
+    outgrow_maps(&disk, &dir.path().join("store"));
+}
+
+#[test]
+fn a_frozen_store_grows_in_memory_only() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = dir.path().join("store");
+    Btree::open(&PsyncDisk::new(), &path, Options::default()).expect("a new store");
+    let before = std::fs::read(&path).expect("the file");
+    outgrow_maps(&FrozenDisk::new(), &path);
+    assert!(std::fs::read(&path).expect("the file") == before);
 }

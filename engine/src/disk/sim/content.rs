@@ -9,6 +9,9 @@ use super::super::map::{Map, Region};
 use super::bytes::{Bytes, PAGE_BYTES};
 use super::model::SECTOR_BYTES;
 
+/// The least addresses for a mapped file. All its maps share them.
+const REGION_BYTES: usize = 16 << 30;
+
 /// The content of a file.
 #[derive(Debug)]
 pub(super) struct Content {
@@ -88,7 +91,7 @@ impl Content {
         }
     }
 
-    /// Maps the file. A second map must fit into the reservation of the first.
+    /// Maps the file. A second map must fit into the region of the first.
     pub(super) fn map(&mut self, reserve_bytes: usize) -> io::Result<Map> {
         let invalid = |what| Err(io::Error::new(io::ErrorKind::InvalidInput, what));
         if reserve_bytes == 0 || reserve_bytes < self.len() {
@@ -97,7 +100,7 @@ impl Content {
         let region = match &self.region {
             Some(region) => region,
             None => {
-                let region = Region::new(None, reserve_bytes)?;
+                let region = Region::new(None, reserve_bytes.max(REGION_BYTES))?;
                 for (offset, page) in self.bytes.written_pages() {
                     let count = PAGE_BYTES.min(self.bytes.len() - offset);
                     // SAFETY: the new region is at least as long as the file.
