@@ -310,6 +310,10 @@ impl Batch for CompressedBatch<'_> {
         self.inner.delete_range(tree, bounds)
     }
 
+    fn reserve(&mut self, bytes: usize) -> Result<()> {
+        self.inner.reserve(bytes)
+    }
+
     fn vacuum_step(&mut self) -> Result<bool> {
         self.inner.vacuum_step()
     }

@@ -275,6 +275,12 @@ pub trait Batch: Read {
         put_with_copy(self, tree, key, value, keep)
     }
 
+    /// Fails as on a full disk unless about `bytes` more can be stored. Changes no entry, and the
+    /// batch stays usable. Work that can wait calls it first, to leave the last room to commands.
+    fn reserve(&mut self, _bytes: usize) -> Result<()> {
+        Ok(())
+    }
+
     // ---- Optional: hints about coming reads, and the work of a vacuum. ----
 
     /// Loads the leaves of `keys` into the processor's cache. Works best with a few dozen

@@ -225,6 +225,14 @@ impl Batch for WriteBatch<'_> {
         self.write(tree, |writer| writer.delete_range(bounds))
     }
 
+    fn reserve(&mut self, bytes: usize) -> Result<()> {
+        let (file, pages) = (
+            self.store.page_file(),
+            bytes.div_ceil(super::page::PAGE_BYTES),
+        );
+        self.store.space().reserve(file, pages as u64)
+    }
+
     fn vacuum_step(&mut self) -> Result<bool> {
         self.check_broken()?;
         let Some(mut pass) = self.store.space().vacuum_pass() else {

@@ -88,6 +88,8 @@ pub(super) struct Space {
     vacuum: Option<Vacuum>,
     /// Whether checkpoints leave the truncation of the file to another caller.
     is_cut_in_steps: bool,
+    /// Whether the disk was found full since the last checkpoint.
+    is_disk_full: bool,
 }
 
 /// The pages that the next checkpoint has to write.
@@ -238,6 +240,14 @@ impl Space {
         }
     }
 
+    /// Grows the file until `pages` pages are free.
+    pub(super) fn reserve(&mut self, page_file: &PageFile, pages: u64) -> Result<()> {
+        match pages.saturating_sub(self.free.count()) {
+            0 => Ok(()),
+            missing => self.grow(page_file, missing),
+        }
+    }
+
     fn grow(&mut self, page_file: &PageFile, pages: u64) -> Result<()> {
         let end = page_file.end();
         let step = (end / GROWTH_PART)
@@ -248,6 +258,7 @@ impl Space {
             Err(error) if step > pages && error.is_no_space() => page_file.grow(pages),
             grown => grown,
         };
+        self.is_disk_full |= grown.is_err();
         grown?;
         self.resize_maps(page_file.end());
         for page in end..page_file.end() {
@@ -389,11 +400,13 @@ impl Space {
 
     /// Whether a checkpoint is due: because a vacuum waits for it, because upkeep has made most of
     /// many new pages, or because it would free many pages. Up to twice the pages in use may wait
-    /// for it, or an eighth if it `has_time`.
+    /// for it, an eighth if it `has_time`, and none if the disk is full.
     pub(super) fn wants_checkpoint(&self, has_time: bool) -> bool {
         let waiting = self.pending.held_by_checkpoint();
         let used = self.end - self.free.count() - waiting;
-        let most_waiting = if has_time {
+        let most_waiting = if self.is_disk_full {
+            0
+        } else if has_time {
             LEAST_SPARE_PAGES + used / 8
         } else {
             MOST_WAITING_PAGES + 2 * used
@@ -414,6 +427,7 @@ impl Space {
 
     /// Records a checkpoint. After a vacuum's pass, it may have freed the end of the file.
     pub(super) fn checkpointed(&mut self) {
+        self.is_disk_full = false;
         let used = &mut self.use_of_free;
         used.lowest_before = std::mem::replace(&mut used.lowest, self.free.count());
         let lowest_cut = self.cut_without(self.unneeded_pages());

@@ -1,8 +1,12 @@
 //! How much a transaction or one step of a long scan may read.
-
-use varve_types::{MAX_TXN_KEYS, MAX_TXN_VALUE_BYTES};
+//!
+//! The budget of a transaction decides its reply, so it counts only things that are equal on all
+//! members: keys, values and changes. The length of a stored record is not, and neither is the
+//! number of compacted tombstones that are left.
 
 use super::options::{CompactBudget, RangeLimits};
+use super::state::MvccState;
+use crate::mutations::{Mutation, is_on};
 
 /// Cost of looking up an old version of a key, in entries of a scan.
 const LOOKUP_ENTRIES: usize = 8;
@@ -12,33 +16,56 @@ const LOOKUP_ENTRIES: usize = 8;
 pub(super) struct StepBudget {
     entries: usize,
     bytes: usize,
+    /// In a transaction, the compacted revision.
+    compacted: Option<i64>,
+    /// Whether the step has done anything.
+    pub(super) is_used: bool,
 }
 
 impl StepBudget {
-    pub(super) fn unbounded() -> Self {
+    /// Every step may read at least one entry, so that the scan makes progress.
+    fn new(entries: usize, bytes: usize) -> Self {
         Self {
-            entries: usize::MAX,
-            bytes: usize::MAX,
+            entries: entries.max(1),
+            bytes: bytes.max(1),
+            compacted: None,
+            is_used: false,
         }
     }
 
+    pub(super) fn unbounded() -> Self {
+        Self::new(usize::MAX, usize::MAX)
+    }
+
     /// The budget for the compares of a transaction, and again for its ranges.
-    pub(super) fn of_txn() -> Self {
+    pub(super) fn of_txn(state: &MvccState) -> Self {
         Self {
-            entries: MAX_TXN_KEYS,
-            bytes: MAX_TXN_VALUE_BYTES,
+            compacted: Some(state.compacted),
+            ..Self::new(state.limits.keys, state.limits.value_bytes)
         }
+    }
+
+    pub(super) fn is_of_txn(&self) -> bool {
+        self.compacted.is_some()
+    }
+
+    /// Whether a tombstone of this revision counts.
+    pub(super) fn counts_tombstone(&self, revision: i64) -> bool {
+        self.compacted.is_none_or(|compacted| revision > compacted)
     }
 
     /// Counts one entry of `bytes` bytes.
     pub(super) fn spend(&mut self, bytes: usize) {
         self.entries = self.entries.saturating_sub(1);
         self.bytes = self.bytes.saturating_sub(bytes);
+        self.is_used = true;
     }
 
-    /// Counts the lookup of an old version.
+    /// Counts the lookup of an old version. The limit of a transaction is a number of keys.
     pub(super) fn spend_lookup(&mut self) {
-        self.entries = self.entries.saturating_sub(LOOKUP_ENTRIES);
+        if !self.is_of_txn() {
+            self.entries = self.entries.saturating_sub(LOOKUP_ENTRIES);
+        }
     }
 
     /// Whether the step should end.
@@ -46,36 +73,23 @@ impl StepBudget {
         self.entries == 0 || self.bytes == 0
     }
 
-    /// Splits off half of the budget for the first part of a step.
-    pub(super) fn split_half(&mut self) -> Self {
-        let half = Self {
-            entries: (self.entries / 2).max(1),
-            bytes: (self.bytes / 2).max(1),
-        };
-        if self.entries < usize::MAX {
-            self.entries = self.entries.saturating_sub(half.entries).max(1);
-            self.bytes = self.bytes.saturating_sub(half.bytes).max(1);
+    /// Returns half of the entries that are left.
+    pub(super) fn half(&mut self) -> usize {
+        if is_on(Mutation::BudgetHalved) && self.is_of_txn() {
+            self.entries /= 2;
         }
-        half
+        self.entries / 2
     }
 }
 
-// Every step may read at least one entry, so that the scan makes progress.
-
 impl From<RangeLimits> for StepBudget {
     fn from(limits: RangeLimits) -> Self {
-        Self {
-            entries: limits.scanned.max(1),
-            bytes: limits.bytes.max(1),
-        }
+        Self::new(limits.scanned, limits.bytes)
     }
 }
 
 impl From<CompactBudget> for StepBudget {
     fn from(budget: CompactBudget) -> Self {
-        Self {
-            entries: budget.entries.max(1),
-            bytes: budget.bytes.max(1),
-        }
+        Self::new(budget.entries, budget.bytes)
     }
 }

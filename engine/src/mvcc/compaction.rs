@@ -11,6 +11,8 @@
 //!    store that is emptied by one deletion and then compacted would keep everything. META
 //!    holds the progress.
 //!
+//! A large [`super::deletion`] that is not written out yet takes its turn in both parts.
+//!
 //! Removal stops at the oldest revision that a reader of this member still needs, and goes on
 //! once the reader has ended or read further.
 //!
@@ -22,13 +24,14 @@ use std::ops::{Bound, ControlFlow};
 use varve_types::ApiError;
 
 use super::budget::StepBudget;
+use super::deletion::Remains;
 use super::error::{MvccError, Result};
 use super::history::{decode, decode_change, newest_change, peek_scan, scan, whole_unless};
 use super::keys::{LogKey, Revision};
-use super::options::CompactBudget;
 use super::record::{ChangeKind, LogEntry};
 use super::state::MvccState;
 use super::times::drop_marks;
+use super::write::Writer;
 use super::{DEAD, LOG};
 use crate::backend::{Batch, Bounds, Direction, Read};
 
@@ -48,42 +51,53 @@ pub(super) fn compact(read: &dyn Read, state: &mut MvccState, revision: i64) -> 
     Ok(())
 }
 
-/// The progress of one step.
-#[derive(Default)]
-pub(super) struct Step {
-    /// Changes removed from LOG.
-    pub(super) removed: u64,
-    /// Whether there is more to remove.
-    pub(super) more: bool,
-}
-
-/// Removes some compacted history, but none from revision `needed` on.
+/// Removes some compacted history, but none from revision `needed` on. Counts the changes in
+/// `removed`, and returns whether there is more to remove.
 pub(super) fn step(
-    batch: &mut dyn Batch,
-    state: &mut MvccState,
+    writer: &mut Writer<'_>,
     needed: i64,
-    budget: CompactBudget,
-) -> Result<Step> {
-    let mut step = Step::default();
-    if !state.compaction_pending() {
-        return Ok(step);
+    budget: &mut StepBudget,
+    removed: &mut u64,
+) -> Result<bool> {
+    if !writer.state.compaction_pending() {
+        return Ok(false);
     }
-    let mut budget = StepBudget::from(budget);
-    let oldest = state.compacted.min(needed);
+    let compacted = writer.state.compacted;
+    let oldest = compacted.min(needed);
     let kept = Revision::first_of(oldest);
-    let is_done = drop_below(batch, kept, &mut budget, &mut step.removed)?;
-    if !is_done || !drop_marks(batch, oldest, &mut budget)? {
-        step.more = true;
-        return Ok(step);
+    loop {
+        let piece = writer.oldest_piece()?.filter(|piece| piece.revision < kept);
+        let end = piece.as_ref().map_or(kept, |piece| piece.revision);
+        if !drop_below(writer.batch.stored_mut(), end, budget, removed)? {
+            return Ok(true);
+        }
+        let Some(piece) = piece else { break };
+        match writer.replace(&piece, Remains::Nothing, budget)? {
+            Some(next) => *removed += u64::from(next.sub - end.sub),
+            None => return Ok(true),
+        }
     }
-    if oldest < state.compacted {
-        return Ok(step);
+    if !drop_marks(writer.batch.stored_mut(), oldest, budget)? {
+        return Ok(true);
     }
-    let from = state.pruned.max(kept);
-    let next = Revision::first_of(state.compacted + 1);
-    state.pruned = drop_replaced(batch, from, next, &mut budget)?;
-    step.more = state.compaction_pending();
-    Ok(step)
+    if oldest < compacted {
+        return Ok(false);
+    }
+    let next = Revision::first_of(compacted + 1);
+    let mut pruned = writer.state.pruned.max(kept);
+    loop {
+        let piece = writer.oldest_piece()?.filter(|piece| piece.revision < next);
+        let end = piece.as_ref().map_or(next, |piece| piece.revision);
+        pruned = drop_replaced(writer.batch.stored_mut(), pruned, end, budget)?;
+        if let Some(piece) = piece.filter(|_| pruned == end)
+            && let Some(after) = writer.replace(&piece, Remains::Changes, budget)?
+        {
+            pruned = after;
+            continue;
+        }
+        writer.state.pruned = pruned;
+        return Ok(pruned < next);
+    }
 }
 
 /// A deletion whose tombstone may still be the newest version of its key.
@@ -170,6 +184,9 @@ fn drop_replaced(
     end: Revision,
     budget: &mut StepBudget,
 ) -> Result<Revision> {
+    if from >= end {
+        return Ok(end);
+    }
     let (first, last) = (from.log_key(), end.log_key());
     let bounds: Bounds<'_> = (Bound::Included(&first), Bound::Excluded(&last));
     let mut tombstones = Vec::new();

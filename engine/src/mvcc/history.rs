@@ -22,6 +22,7 @@ use std::ops::{Bound, ControlFlow};
 use varve_types::{KeyRange, KeyValueRef};
 
 use super::budget::StepBudget;
+use super::deletion::unswept;
 use super::error::{MvccError, Result};
 use super::keys::Revision;
 use super::record::{LogEntry, Record};
@@ -88,20 +89,38 @@ pub(super) fn version_at<'r>(
     key: &[u8],
     target: Revision,
 ) -> Result<Option<Version<'r>>> {
-    for tree in [LATEST, DEAD] {
-        let Some(bytes) = read.get(tree, key)? else {
-            continue;
-        };
-        let head = decode(tree, key, &bytes)?;
-        if head.modified > target {
-            return older_version(read, key, &head, target);
-        }
-        return Ok(Some(Version {
-            bytes,
-            record_at: 0,
-        }));
+    match read.get(LATEST, key)? {
+        Some(head) => from_head(read, (LATEST, key, head), target),
+        None => version_of_deleted(read, key, target),
     }
-    Ok(None)
+}
+
+/// Does the same for a key that is not live.
+fn version_of_deleted<'r>(
+    read: &'r dyn Read,
+    key: &[u8],
+    target: Revision,
+) -> Result<Option<Version<'r>>> {
+    if let Some(head) = unswept(read, key, target)? {
+        return from_head(read, (LATEST, key, head), target);
+    }
+    let tombstone = read.get(DEAD, key)?;
+    tombstone.map_or(Ok(None), |head| from_head(read, (DEAD, key, head), target))
+}
+
+fn from_head<'r>(
+    read: &'r dyn Read,
+    (tree, key, bytes): (TreeId, &[u8], Cow<'r, [u8]>),
+    target: Revision,
+) -> Result<Option<Version<'r>>> {
+    let head = decode(tree, key, &bytes)?;
+    if head.modified > target {
+        return older_version(read, key, &head, target);
+    }
+    Ok(Some(Version {
+        bytes,
+        record_at: 0,
+    }))
 }
 
 /// Returns the version of `key` that was the newest at `target`. `newer` is a version of
@@ -154,19 +173,8 @@ fn next_step(record: &Record<'_>, target: Revision) -> Option<Revision> {
 /// Called for each key with its record, until it returns `Break`.
 pub(super) type VersionVisitor<'v> = dyn FnMut(&[u8], &Record<'_>) -> Result<ControlFlow<()>> + 'v;
 
-/// Calls `visit` for the live keys of `range` in order.
-pub(super) fn walk_latest(
-    read: &dyn Read,
-    range: KeyRange<'_>,
-    direction: Direction,
-    visit: &mut VersionVisitor<'_>,
-) -> Result<()> {
-    let mut budget = StepBudget::unbounded();
-    walk_latest_from(read, range, None, direction, &mut budget, visit).map(|_| ())
-}
-
-/// Does the same for the keys after `after`, within `budget`. If the budget ran out,
-/// returns the key to continue after.
+/// Calls `visit` for the live keys of `range` after `after`, in order and within `budget`. If the
+/// budget ran out, returns the key to continue after.
 pub(super) fn walk_latest_from(
     read: &dyn Read,
     range: KeyRange<'_>,
@@ -188,8 +196,9 @@ pub(super) fn walk_latest_from(
     let mut paused_at = None;
     let bounds = bounds_after(range.bounds(), direction, after);
     scan(read, LATEST, bounds, direction, &mut |key, bytes| {
-        let flow = visit(key, &decode(LATEST, key, bytes)?)?;
-        budget.spend(key.len() + bytes.len());
+        let record = decode(LATEST, key, bytes)?;
+        let flow = visit(key, &record)?;
+        budget.spend(key.len() + record.value.len());
         if flow.is_continue() && budget.is_spent() {
             paused_at = Some(key.to_vec());
             return Ok(ControlFlow::Break(()));
@@ -288,7 +297,23 @@ pub(super) fn peek_scan(
     failed.map_or(Ok(()), Err)
 }
 
-/// Deleted keys held in memory at a time.
+/// Calls `visit` for the live keys of `range` like [`peek_scan`].
+pub(super) fn peek_range(
+    read: &dyn Read,
+    range: KeyRange<'_>,
+    visit: &mut PeekVisitor<'_>,
+) -> Result<()> {
+    match range {
+        KeyRange::One(key) => {
+            let found = read.peek(LATEST, key)?;
+            found.map_or(Ok(()), |found| visit(key, found).map(drop))
+        }
+        range if range.is_empty() => Ok(()),
+        range => peek_scan(read, LATEST, range.bounds(), Direction::Forward, visit),
+    }
+}
+
+/// Most tombstones that are read at a time.
 const DEAD_CHUNK: usize = 256;
 
 /// Calls `visit` for the keys of `range` after `after` that were live at the end of main
@@ -308,8 +333,9 @@ pub(super) fn walk_at(
     }
     let target = Revision::last_of(revision);
     if let KeyRange::One(key) = range {
-        if let Some(version) = version_at(read, key, target)? {
-            let _ = visit_live(key, &version, visit)?;
+        let version = version_at(read, key, target)?;
+        if let Some(record) = live_record(version.as_ref()) {
+            let _ = visit(key, &record)?;
         }
         return Ok(None);
     }
@@ -317,41 +343,30 @@ pub(super) fn walk_at(
         read,
         target,
         direction,
-        stopped: false,
-        paused_at: None,
+        budget,
+        visit,
+        end: None,
     };
     // Deleted keys are read in chunks. The live keys between those of a chunk then take
     // one scan.
     let mut from: Option<Vec<u8>> = after.map(<[u8]>::to_vec);
     loop {
         let bounds = bounds_after(range.bounds(), direction, from.as_deref());
-        // Half of the budget is left for the live keys between them.
-        let DeadChunk { keys, until } = walk.dead_chunk(bounds, &mut budget.split_half())?;
-        walk.merge(
-            bounds_until(bounds, direction, until.as_deref()),
-            &keys,
-            budget,
-            visit,
-        )?;
-        if walk.stopped || walk.paused_at.is_some() {
-            return Ok(walk.paused_at);
+        let DeadChunk { keys, until } = walk.dead_chunk(bounds)?;
+        walk.merge(bounds_until(bounds, direction, until.as_deref()), &keys)?;
+        if let Some(end) = walk.end {
+            return Ok(end);
         }
-        if until.is_none() || budget.is_spent() {
+        if until.is_none() || walk.budget.is_spent() {
             return Ok(until);
         }
         from = until;
     }
 }
 
-fn visit_live(
-    key: &[u8],
-    version: &Version<'_>,
-    visit: &mut VersionVisitor<'_>,
-) -> Result<ControlFlow<()>> {
-    match version.record() {
-        Some(record) if record.live => visit(key, &record),
-        _ => Ok(ControlFlow::Continue(())),
-    }
+/// Returns the record of a version, unless it is a tombstone.
+pub(super) fn live_record<'v>(version: Option<&'v Version<'_>>) -> Option<Record<'v>> {
+    version?.record().filter(|record| record.live)
 }
 
 /// Returns the part of `bounds` after the key `after`.
@@ -380,14 +395,15 @@ fn bounds_until<'a>(
     }
 }
 
-struct OldWalk<'r> {
+struct OldWalk<'r, 'v> {
     read: &'r dyn Read,
     target: Revision,
     direction: Direction,
-    /// Whether the visitor returned `Break`.
-    stopped: bool,
-    /// The key at which the budget ran out.
-    paused_at: Option<Vec<u8>>,
+    budget: &'r mut StepBudget,
+    visit: &'r mut VersionVisitor<'v>,
+    /// Set when the walk is over: to the key at which the budget ran out, or to no key if the
+    /// visitor returned `Break`.
+    end: Option<Option<Vec<u8>>>,
 }
 
 /// Deleted keys in order.
@@ -397,87 +413,80 @@ struct DeadChunk {
     until: Option<Vec<u8>>,
 }
 
-impl OldWalk<'_> {
-    /// Reads the next keys within `bounds` that were deleted after the target revision.
-    fn dead_chunk(&self, bounds: Bounds<'_>, budget: &mut StepBudget) -> Result<DeadChunk> {
-        let mut keys = Vec::new();
-        let mut until = None;
+impl OldWalk<'_, '_> {
+    /// Reads the next keys within `bounds` that were deleted after the target revision. Leaves at
+    /// least half of the budget for the live keys between them.
+    fn dead_chunk(&mut self, bounds: Bounds<'_>) -> Result<DeadChunk> {
+        let (mut keys, mut until) = (Vec::new(), None);
+        let mut left = self.budget.half().clamp(1, DEAD_CHUNK);
         scan(
             self.read,
             DEAD,
             bounds,
             self.direction,
             &mut |key, bytes| {
-                if decode(DEAD, key, bytes)?.modified > self.target {
+                let deleted = decode(DEAD, key, bytes)?.modified;
+                if deleted > self.target {
                     keys.push(key.to_vec());
+                } else if self.budget.counts_tombstone(deleted.main) {
+                    self.budget.spend(0);
+                } else {
+                    return Ok(ControlFlow::Continue(()));
                 }
-                budget.spend(key.len() + bytes.len());
-                if keys.len() == DEAD_CHUNK || budget.is_spent() {
-                    until = Some(key.to_vec());
-                    return Ok(ControlFlow::Break(()));
+                left -= 1;
+                if left > 0 {
+                    return Ok(ControlFlow::Continue(()));
                 }
-                Ok(ControlFlow::Continue(()))
+                until = Some(key.to_vec());
+                Ok(ControlFlow::Break(()))
             },
         )?;
         Ok(DeadChunk { keys, until })
     }
 
     /// Visits the live keys within `bounds` and the `dead` ones, in order.
-    fn merge(
-        &mut self,
-        bounds: Bounds<'_>,
-        dead: &[Vec<u8>],
-        budget: &mut StepBudget,
-        visit: &mut VersionVisitor<'_>,
-    ) -> Result<()> {
+    fn merge(&mut self, bounds: Bounds<'_>, dead: &[Vec<u8>]) -> Result<()> {
         let mut dead = dead.iter().map(Vec::as_slice).peekable();
         let (read, direction, target) = (self.read, self.direction, self.target);
-        let before = |dead: &[u8], live: &[u8]| match direction {
-            Direction::Forward => dead < live,
-            Direction::Backward => dead > live,
-        };
-        let mut stopped = false;
-        let mut paused_at = None;
+        let is_forward = direction == Direction::Forward;
         scan(read, LATEST, bounds, direction, &mut |key, bytes| {
-            while let Some(deleted) = dead.next_if(|deleted| before(deleted, key)) {
-                budget.spend_lookup();
-                if self.visit_dead(deleted, visit)?.is_break() {
-                    stopped = true;
+            while let Some(deleted) = dead.next_if(|deleted| (*deleted < key) == is_forward) {
+                let version = version_of_deleted(read, deleted, target)?;
+                if self.pass_old(deleted, version)?.is_break() {
                     return Ok(ControlFlow::Break(()));
                 }
             }
             let head = decode(LATEST, key, bytes)?;
-            let flow = if head.modified <= target {
-                visit(key, &head)?
-            } else {
-                budget.spend_lookup();
-                match older_version(read, key, &head, target)? {
-                    Some(version) => visit_live(key, &version, visit)?,
-                    None => ControlFlow::Continue(()),
-                }
-            };
-            stopped = flow.is_break();
-            budget.spend(key.len() + bytes.len());
-            if !stopped && budget.is_spent() {
-                paused_at = Some(key.to_vec());
-                return Ok(ControlFlow::Break(()));
+            match head.modified <= target {
+                true => self.pass(key, Some(head)),
+                false => self.pass_old(key, older_version(read, key, &head, target)?),
             }
-            Ok(flow)
         })?;
-        while !stopped && paused_at.is_none() {
-            // This is at most one chunk, so it ignores the budget.
-            let Some(deleted) = dead.next() else { break };
-            stopped = self.visit_dead(deleted, visit)?.is_break();
+        while let Some(deleted) = dead.next().filter(|_| self.end.is_none()) {
+            let _ = self.pass_old(deleted, version_of_deleted(read, deleted, target)?)?;
         }
-        (self.stopped, self.paused_at) = (stopped, paused_at);
         Ok(())
     }
 
-    fn visit_dead(&self, key: &[u8], visit: &mut VersionVisitor<'_>) -> Result<ControlFlow<()>> {
-        match version_at(self.read, key, self.target)? {
-            Some(version) => visit_live(key, &version, visit),
-            None => Ok(ControlFlow::Continue(())),
+    fn pass_old(&mut self, key: &[u8], version: Option<Version<'_>>) -> Result<ControlFlow<()>> {
+        self.budget.spend_lookup();
+        self.pass(key, live_record(version.as_ref()))
+    }
+
+    /// Counts a key, and visits it if it was live. Returns whether the walk goes on.
+    fn pass(&mut self, key: &[u8], record: Option<Record<'_>>) -> Result<ControlFlow<()>> {
+        let value_bytes = record.map_or(0, |record| record.value.len());
+        self.budget.spend(key.len() + value_bytes);
+        if let Some(record) = record
+            && (self.visit)(key, &record)?.is_break()
+        {
+            self.end = Some(None);
+        } else if self.budget.is_spent() {
+            self.end = Some(Some(key.to_vec()));
+        } else {
+            return Ok(ControlFlow::Continue(()));
         }
+        Ok(ControlFlow::Break(()))
     }
 }
 

@@ -118,13 +118,13 @@ impl Writer<'_> {
             life: Some(life),
             ..Special::default()
         };
-        self.put_version(&put, special, &mut ReplyBudget::new(false, 0))?;
+        self.put_version(&put, special, &mut ReplyBudget::new(&self.state, false, 0))?;
         Ok(life == next.unwrap_or((kv.mod_revision, 1)))
     }
 
     /// Deletes a key. Returns whether it existed. If not, the deletion is still an event.
     fn import_deletion(&mut self, key: &[u8]) -> Result<bool> {
-        let budget = &mut ReplyBudget::new(false, 0);
+        let budget = &mut ReplyBudget::new(&self.state, false, 0);
         let what = (KeyRange::One(key), Action::Plain);
         if self.delete_range(what, false, budget)?.deleted > 0 {
             return Ok(true);

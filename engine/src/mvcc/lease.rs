@@ -237,7 +237,7 @@ impl Writer<'_> {
             ControlFlow::Continue(())
         })?;
         *most -= keys.len();
-        let budget = &mut ReplyBudget::new(false, 0);
+        let budget = &mut ReplyBudget::new(&self.state, false, 0);
         for key in &keys {
             self.delete_range((KeyRange::One(key), Action::Expire), false, budget)?;
         }
@@ -258,7 +258,7 @@ impl Writer<'_> {
         let Some(key) = key_from(&*self.batch, id, b"")? else {
             return self.set_lease(id, None).map(|()| false);
         };
-        let budget = &mut ReplyBudget::new(false, 0);
+        let budget = &mut ReplyBudget::new(&self.state, false, 0);
         let own = (KeyRange::One(&key), Action::Expire);
         let mut deleted = self.delete_range(own, false, budget)?.deleted;
         if key.ends_with(b"/") {

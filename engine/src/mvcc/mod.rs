@@ -23,6 +23,8 @@
 //! - Every value is stored once. While it is the newest, it is in LATEST. Afterwards it is
 //!   in the LOG entry of the change that replaced it.
 //! - The state hash is the sum of the hashes of all records in LATEST.
+//! - The effect and the reply of a command depend only on the commands before it. They never depend
+//!   on stored lengths, or on the progress of upkeep (`tests/agreement.rs`).
 //!
 //! A large deletion takes effect at once, but its entries are written later. Until then the store
 //! reads its trees through a mask, and the invariants hold for the masked trees.
@@ -73,7 +75,8 @@ pub use events::{EventBatch, LiveEvents};
 pub use keys::Revision;
 pub use lease::LeaseChange;
 pub use options::{
-    BatchOptions, CompactBudget, EventLimits, EventsEnd, Limits, RangeEnd, RangeLimits,
+    BatchOptions, CommandLimits, CompactBudget, EventLimits, EventsEnd, Limits, RangeEnd,
+    RangeLimits,
 };
 pub use range::RangeCursor;
 pub use reply::reply_bytes;
@@ -87,7 +90,7 @@ pub use space::{SpaceLine, SpaceQuery};
 pub use store::{CommandResponse, Published, Reader, Reply, Store, WriteTxn};
 pub use upgrade::is_outdated;
 pub use usage::always_grows;
-pub use validate::{MAX_KEY_BYTES, validate, validate_range, validate_read_txn};
+pub use validate::{MAX_KEY_BYTES, least_version, validate, validate_range, validate_read_txn};
 pub use versions::KeyVersionVisitor;
 pub use view::{LiveSums, View};
 

@@ -1,6 +1,6 @@
 //! Limits and options of calls, and the ends of bounded answers.
 
-use varve_types::{DEFAULT_MAX_TXN_OPS, MAX_REPLY_BYTES};
+use varve_types::{DEFAULT_MAX_TXN_OPS, MAX_REPLY_BYTES, MAX_TXN_KEYS, MAX_TXN_VALUE_BYTES};
 
 use super::keys::Revision;
 
@@ -16,6 +16,28 @@ impl Default for Limits {
     fn default() -> Self {
         Self {
             max_txn_ops: DEFAULT_MAX_TXN_OPS,
+        }
+    }
+}
+
+/// The limits by which all members refuse the same commands. Only tests lower them.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CommandLimits {
+    /// See [`MAX_TXN_KEYS`].
+    pub keys: usize,
+    /// See [`MAX_TXN_VALUE_BYTES`].
+    pub value_bytes: usize,
+    /// See [`MAX_REPLY_BYTES`].
+    pub reply_bytes: usize,
+}
+
+impl Default for CommandLimits {
+    fn default() -> Self {
+        Self {
+            keys: MAX_TXN_KEYS,
+            value_bytes: MAX_TXN_VALUE_BYTES,
+            reply_bytes: MAX_REPLY_BYTES,
         }
     }
 }
@@ -67,6 +89,12 @@ impl CompactBudget {
         bytes: 0,
     };
 
+    /// The budget of a step on a full disk.
+    pub(super) const LEAST: Self = Self {
+        entries: 16,
+        bytes: 1 << 20,
+    };
+
     pub(super) fn add_entry(&mut self, bytes: usize) {
         self.entries += 1;
         self.bytes += bytes;
@@ -81,16 +109,6 @@ impl CompactBudget {
     /// Returns whether a step must follow now, so that it can still remove more than was added.
     pub(super) fn is_large(self) -> bool {
         self.displaced() >= MAX_STEP_ENTRIES / 4
-    }
-
-    /// Returns a budget that writes deleted keys out twice as fast as changes of this number and
-    /// size can put new ones.
-    pub(super) fn of_sweep(changes: usize, put_bytes: u64) -> Self {
-        let usual = Self::default();
-        Self {
-            entries: (2 * changes).clamp(usual.entries, MAX_STEP_ENTRIES),
-            bytes: (2 * put_bytes).clamp(usual.bytes as u64, 1 << 28) as usize,
-        }
     }
 
     /// Returns a budget that removes twice as much as this, but at least the default, and

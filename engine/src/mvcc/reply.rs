@@ -16,10 +16,12 @@ use varve_types::{
 use super::LATEST;
 use super::budget::StepBudget;
 use super::error::Result;
-use super::history::{key_value, range_sums, walk_latest};
+use super::history::{decode, has_metadata, key_value, peek_range, range_sums, whole_unless};
 use super::record::Record;
+use super::state::MvccState;
 use super::validate::MAX_KEY_BYTES;
-use crate::backend::{Direction, Read};
+use crate::backend::Read;
+use crate::mutations::{Mutation, is_on};
 
 /// Size of a reply so far, and the room that is left.
 #[derive(Debug)]
@@ -35,11 +37,11 @@ pub(super) struct ReplyBudget {
 }
 
 impl ReplyBudget {
-    pub(super) fn new(wanted: bool, range_bytes: usize) -> Self {
+    pub(super) fn new(state: &MvccState, wanted: bool, range_bytes: usize) -> Self {
         Self {
             wanted,
-            range_bytes,
-            range_reads: StepBudget::of_txn(),
+            range_bytes: range_bytes.min(state.limits.reply_bytes),
+            range_reads: StepBudget::of_txn(state),
             used: 0,
         }
     }
@@ -86,37 +88,35 @@ impl<'a> PreviousValues<'a> {
     }
 
     /// Refuses a command whose previous values are too large for a reply. Otherwise
-    /// returns their approximate size.
+    /// returns their size.
     ///
     /// The decision depends only on the keys and values before the command. So all
     /// members decide alike, whatever engine they run, and whether or not they build the
     /// reply.
-    pub(super) fn check(&self, read: &dyn Read) -> Result<usize> {
-        match self.size(read, MAX_REPLY_BYTES)? {
-            bytes @ ..=MAX_REPLY_BYTES => Ok(bytes),
-            _ => Err(ApiError::PreviousValuesTooLarge.into()),
+    pub(super) fn check(&self, read: &dyn Read, state: &MvccState) -> Result<usize> {
+        let bytes = self.size(read, state.limits.reply_bytes)?;
+        if bytes > state.limits.reply_bytes {
+            return Err(ApiError::PreviousValuesTooLarge.into());
         }
+        Ok(bytes)
     }
 
-    /// Returns the approximate size of the previous values, or a larger number than `max_bytes`.
+    /// Returns the size of the previous values, or a larger number than `max_bytes`. The engine's
+    /// sums would be faster, but they count stored bytes, which differ between members.
     pub(super) fn size(&self, read: &dyn Read, max_bytes: usize) -> Result<usize> {
-        let mut most = 0;
-        for range in &self.ranges {
-            // A record is at least as long as its value, so the sums usually suffice.
-            let sums = range_sums(read, LATEST, *range)?;
-            most += sums.bytes + sums.entries * KeyValue::LEAST_SIZE as u64;
-        }
-        if most <= max_bytes as u64 {
-            return Ok(most as usize);
-        }
         let mut bytes = 0;
         for range in &self.ranges {
-            walk_latest(read, *range, Direction::Forward, &mut |key, record| {
-                bytes += key_value(key, record).encoded_len();
-                Ok(if bytes > max_bytes {
-                    ControlFlow::Break(())
-                } else {
-                    ControlFlow::Continue(())
+            if is_on(Mutation::StoredBytesCounted) {
+                bytes += range_sums(read, LATEST, *range)?.bytes as usize;
+                continue;
+            }
+            peek_range(read, *range, &mut |key, found| {
+                let found = whole_unless(read, LATEST, key, found, has_metadata)?;
+                let record = decode(LATEST, key, &found.bytes)?;
+                bytes += key_value(key, &record).encoded_len() + found.length - found.bytes.len();
+                Ok(match bytes > max_bytes {
+                    true => ControlFlow::Break(()),
+                    false => ControlFlow::Continue(()),
                 })
             })?;
         }

@@ -5,6 +5,7 @@ use varve_types::{DecodeError, Reader};
 use super::META;
 use super::error::{MvccError, Result};
 use super::keys::{LOADING, PRUNED, Revision, STATE};
+use super::options::CommandLimits;
 use super::times::newest_mark;
 use super::usage::Usage;
 use crate::backend::{Batch, Read};
@@ -35,6 +36,8 @@ pub(super) struct MvccState {
     pub(super) last_mark: i64,
     /// Whether there may be pieces of a [`super::deletion`]. It differs between members.
     pub(super) has_pieces: bool,
+    /// They are not part of the record.
+    pub(super) limits: CommandLimits,
 }
 
 impl Default for MvccState {
@@ -48,6 +51,7 @@ impl Default for MvccState {
             pruned: Revision::default(),
             last_mark: 0,
             has_pieces: false,
+            limits: CommandLimits::default(),
         }
     }
 }

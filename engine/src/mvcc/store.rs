@@ -16,7 +16,7 @@ use super::error::{MvccError, Result};
 use super::events::{EventCollector, LiveEvents};
 use super::keys::{MEMBER, RESERVED, Revision, numbered};
 use super::lease::{self, LeaseChange};
-use super::options::{BatchOptions, CompactBudget};
+use super::options::{BatchOptions, CommandLimits, CompactBudget};
 use super::reply::{PreviousValues, ReplyBudget};
 use super::state::MvccState;
 use super::times::Mark;
@@ -88,10 +88,9 @@ pub struct Store {
     scratch: Scratch,
     survey: Survey,
     limits: DeletionLimits,
-    /// History added since the last [`Store::tidy`].
+    /// History added since the last [`Store::tidy`]. While there are pieces, also the keys and
+    /// values that were put, so that the sweep frees space faster than they take it.
     added: CompactBudget,
-    /// Bytes of the keys and values that were put since then.
-    put_bytes: u64,
     /// The oldest revision that a reader needs.
     needed: i64,
     /// Changes that compaction has removed.
@@ -115,7 +114,6 @@ impl Store {
             survey: Survey::default(),
             limits: DeletionLimits::default(),
             added: CompactBudget::NONE,
-            put_bytes: 0,
             needed: i64::MAX,
             removed: 0,
         })
@@ -141,6 +139,12 @@ impl Store {
     /// Sets how the work of later deletions is divided.
     pub fn limit_deletions(&mut self, limits: DeletionLimits) {
         self.limits = limits;
+    }
+
+    /// Lowers the limits for later commands, so that a test reaches them with little data.
+    #[doc(hidden)]
+    pub fn limit_commands(&mut self, limits: CommandLimits) {
+        self.state.limits = limits;
     }
 
     /// Whether [`Store::tidy`] has yet to read the keys of a deletion with an
@@ -188,31 +192,32 @@ impl Store {
     /// that no command came for a while.
     pub fn tidy(&mut self, upkeep: &mut Upkeep, now: Instant, idle: bool) -> Result<bool> {
         let added = std::mem::replace(&mut self.added, CompactBudget::NONE);
-        let put_bytes = std::mem::take(&mut self.put_bytes);
         self.survey.expire(now);
         if self.survey.is_pending() {
             let stored = self.backend.snapshot()?;
             self.survey.step(&*stored, self.limits, now)?;
             return Ok(true);
         }
-        let budget = match self.state.has_pieces {
-            true => CompactBudget::of_sweep(added.entries, put_bytes),
-            false => added.doubled(),
-        };
         let is_compacting = self.compaction_pending();
         if !is_compacting && !upkeep.is_vacuum_on(&*self.backend, now, idle) {
             return Ok(false);
         }
         let as_of = self.view().applied();
-        let mut txn = self.begin(BatchOptions::default())?;
-        let more = if is_compacting {
-            txn.compact_step(budget)?;
-            true // a vacuum may follow
-        } else {
-            txn.vacuum_step()?
+        let mut step = |budget| {
+            let mut txn = self.begin(BatchOptions::default())?;
+            let more = match is_compacting {
+                true => txn.compact_step(budget).map(|_| true)?, // a vacuum may follow
+                false => txn.vacuum_step()?,
+            };
+            txn.publish(as_of).map(|_| more)
         };
-        txn.publish(as_of)?;
-        Ok(more)
+        match step(added.doubled()) {
+            // A step copies the pages that it changes, so a small one may still fit.
+            Err(MvccError::Backend(error)) if is_compacting && error.is_no_space() => {
+                step(CompactBudget::LEAST)
+            }
+            result => result,
+        }
     }
 
     /// Starts a batch of commands. Dropping the batch without publishing it undoes its
@@ -240,7 +245,6 @@ impl Store {
             backend: &*self.backend,
             newest: &self.newest,
             added: &mut self.added,
-            put_bytes: &mut self.put_bytes,
             needed: self.needed,
             removed: &mut self.removed,
             time: options.time,
@@ -267,7 +271,6 @@ pub struct WriteTxn<'s> {
     backend: &'s dyn Backend,
     newest: &'s ArcSwap<View>,
     added: &'s mut CompactBudget,
-    put_bytes: &'s mut u64,
     needed: i64,
     removed: &'s mut u64,
     time: Option<i64>,
@@ -345,13 +348,16 @@ impl WriteTxn<'_> {
     /// The same commands in the same order give the same state, hashes and revisions on
     /// every engine. An `Err` is a failure of the store, never of the command.
     pub fn apply(&mut self, command: &Command<'_>) -> Result<Reply> {
-        self.apply_within(command, ReplyBudget::new(true, self.max_reply_bytes))
+        self.apply_within(
+            command,
+            ReplyBudget::new(&self.writer.state, true, self.max_reply_bytes),
+        )
     }
 
     /// Applies a command and returns an answer without keys, for members that have no client
     /// waiting for it.
     pub fn apply_silent(&mut self, command: &Command<'_>) -> Result<Reply> {
-        self.apply_within(command, ReplyBudget::new(false, 0))
+        self.apply_within(command, ReplyBudget::new(&self.writer.state, false, 0))
     }
 
     fn apply_within(&mut self, command: &Command<'_>, mut budget: ReplyBudget) -> Result<Reply> {
@@ -387,7 +393,7 @@ impl WriteTxn<'_> {
             Command::DeleteRange(delete) => {
                 let mut previous = PreviousValues::default();
                 previous.delete(delete);
-                previous.check(&*writer.batch)?;
+                previous.check(&*writer.batch, &writer.state)?;
                 let response =
                     writer.delete_range((delete.range(), delete.action), delete.prev_kv, budget)?;
                 CommandResponse::DeleteRange(response)
@@ -443,17 +449,15 @@ impl WriteTxn<'_> {
         lease::key_from(&*self.writer.batch, id, from)
     }
 
-    /// Removes some compacted history, or first writes some entries that a large deletion has left
-    /// for later. Returns whether there is more to do.
+    /// Removes some compacted history, then writes some entries that a large deletion has left for
+    /// later. Returns whether there is more to do.
     pub fn compact_step(&mut self, budget: CompactBudget) -> Result<bool> {
-        if self.writer.batch.is_on {
-            self.writer.sweep(budget.into())?;
-            return Ok(self.writer.batch.is_on || self.writer.state.compaction_pending());
+        let (writer, budget) = (&mut self.writer, &mut budget.into());
+        let more = compaction::step(writer, self.needed, budget, self.removed)?;
+        if !more {
+            writer.sweep(budget)?;
         }
-        let Writer { batch, state, .. } = &mut self.writer;
-        let step = compaction::step(&mut **batch, state, self.needed, budget)?;
-        *self.removed += step.removed;
-        Ok(step.more)
+        Ok(more || writer.batch.is_on)
     }
 
     /// Gives some free space back to the file system if a vacuum is running. Returns
@@ -488,8 +492,7 @@ impl WriteTxn<'_> {
         *self.survey = survey;
         let before = std::mem::replace(self.published, state);
         self.added.entries += added.entries;
-        self.added.bytes += added.bytes;
-        *self.put_bytes += put_bytes;
+        self.added.bytes += added.bytes + usize::from(state.has_pieces) * put_bytes as usize;
         let view = Arc::new(View::new(self.backend.snapshot()?, state));
         self.newest.store(Arc::clone(&view));
         let events = collector.map(EventCollector::finish);

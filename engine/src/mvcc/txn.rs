@@ -9,21 +9,20 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use varve_types::{
-    ApiError, Compare, CompareResult, CompareTarget, KeyRange, KeyValueRef, MAX_TXN_KEYS,
-    PutRequest, RangeRequest, RangeResponse, RequestOp, ResponseOp, TxnRequest, TxnResponse,
-    in_order_key,
+    ApiError, Compare, CompareResult, CompareTarget, KeyRange, KeyValueRef, PutRequest,
+    RangeRequest, RangeResponse, RequestOp, ResponseOp, TxnRequest, TxnResponse, in_order_key,
 };
 
 use super::LATEST;
 use super::budget::StepBudget;
 use super::error::{MvccError, Result};
-use super::history::{decode, has_metadata, key_value, peek_scan, range_sums, whole_unless};
+use super::history::{decode, has_metadata, key_value, peek_range, range_sums, whole_unless};
 use super::lease;
 use super::range::{self, ReadAt};
 use super::reply::{PreviousValues, ReplyBudget};
 use super::state::MvccState;
 use super::write::Writer;
-use crate::backend::{Direction, Peek, Read};
+use crate::backend::{Peek, Read};
 
 /// The chosen branch of the transaction, then those of the nested transactions in that
 /// branch, in order.
@@ -36,9 +35,9 @@ impl Path {
     /// A short request can name a large range many times. So the keys that all compares
     /// visit are limited. The limit depends only on the request and the keys, and all
     /// members refuse the same transactions.
-    pub(super) fn choose(read: &dyn Read, txn: &TxnRequest<'_>) -> Result<Self> {
+    pub(super) fn choose(read: &dyn Read, state: &MvccState, txn: &TxnRequest<'_>) -> Result<Self> {
         let mut path = Self(Vec::new());
-        path.extend(read, txn, &mut StepBudget::of_txn())?;
+        path.extend(read, txn, &mut StepBudget::of_txn(state))?;
         Ok(path)
     }
 
@@ -107,15 +106,11 @@ fn holds(read: &dyn Read, compare: &Compare<'_>, budget: &mut StepBudget) -> Res
             ControlFlow::Break(())
         })
     };
-    match KeyRange::new(compare.key, compare.range_end) {
-        KeyRange::One(key) => {
-            if let Some(found) = read.peek(LATEST, key)? {
-                let _ = visit(key, found)?;
-            }
-        }
-        range if range.is_empty() => {}
-        range => peek_scan(read, LATEST, range.bounds(), Direction::Forward, &mut visit)?,
-    }
+    peek_range(
+        read,
+        KeyRange::new(compare.key, compare.range_end),
+        &mut visit,
+    )?;
     Ok(match (seen, needs_value) {
         (true, _) => all,
         (false, true) => false,
@@ -218,7 +213,7 @@ fn check(read: &dyn Read, state: &MvccState, txn: &TxnRequest<'_>, path: &Path) 
             // Sorting takes all keys, so such a range cannot end early.
             sorted_keys += range_sums(read, LATEST, range.range())?.entries;
         }
-        match sorted_keys > MAX_TXN_KEYS as u64 {
+        match sorted_keys > state.limits.keys as u64 {
             true => Err(ApiError::TxnReadsTooMuch.into()),
             false => Ok(()),
         }
@@ -233,8 +228,8 @@ pub(super) fn reply_size(
     txn: &TxnRequest<'_>,
     max_bytes: usize,
 ) -> Result<usize> {
-    let path = Path::choose(read, txn)?;
-    let (mut bytes, mut reads) = (0, StepBudget::of_txn());
+    let path = Path::choose(read, state, txn)?;
+    let (mut bytes, mut reads) = (0, StepBudget::of_txn(state));
     let mut previous = PreviousValues::default();
     check_path(txn, &mut path.steps(), &mut |op| {
         match op {
@@ -257,7 +252,7 @@ pub(super) fn apply(
     txn: &TxnRequest<'_>,
     budget: &mut ReplyBudget,
 ) -> Result<TxnResponse> {
-    let path = Path::choose(&*writer.batch, txn)?;
+    let path = Path::choose(&*writer.batch, &writer.state, txn)?;
     let mut growth = 0;
     check_path(txn, &mut path.steps(), &mut |op| {
         if let RequestOp::Put(put) = op {
@@ -276,7 +271,7 @@ pub(super) fn apply(
         }
         Ok(())
     })?;
-    let reserved = previous.check(&*writer.batch)?;
+    let reserved = previous.check(&*writer.batch, &writer.state)?;
     budget.range_bytes = budget.range_bytes.saturating_sub(reserved);
     execute(writer, txn, &mut path.steps(), budget).map_err(|error| match error {
         // The checks have passed, so a refusal now would leave half a transaction behind.
@@ -369,9 +364,9 @@ pub(super) fn read(
     txn: &TxnRequest<'_>,
     max_bytes: usize,
 ) -> Result<TxnResponse> {
-    let path = Path::choose(read, txn)?;
+    let path = Path::choose(read, state, txn)?;
     check(read, state, txn, &path)?;
-    let mut budget = ReplyBudget::new(true, max_bytes);
+    let mut budget = ReplyBudget::new(state, true, max_bytes);
     read_path(read, state, txn, &mut path.steps(), &mut budget)
 }
 

@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, HashMap};
 
 use varve_types::{
-    ApiError, Command, DeleteRangeRequest, MAX_LEASE_TTL, PutRequest, RangeRequest, RequestOp,
-    TxnRequest, in_order_key,
+    ApiError, ClusterVersion, Command, DeleteRangeRequest, MAX_LEASE_TTL, PutRequest, RangeRequest,
+    RequestOp, TxnRequest, in_order_key,
 };
 
 use super::options::Limits;
@@ -26,6 +26,39 @@ pub fn validate(command: &Command<'_>, limits: &Limits) -> Result<()> {
         check_op_counts(txn, limits.max_txn_ops)?;
     }
     check_shape(command)
+}
+
+/// Returns the lowest cluster version at which all members apply `command` alike. A member must not
+/// propose it before.
+pub fn least_version(command: &Command<'_>) -> ClusterVersion {
+    let Command::Txn(txn) = command else {
+        return ClusterVersion::FIRST;
+    };
+    let is_new = |ops: &[RequestOp<'_>]| {
+        let (mut puts, mut cleared, mut leases) = (None, None::<&[u8]>, Vec::new());
+        let mut left: Vec<_> = ops.iter().collect();
+        while let Some(op) = left.pop() {
+            match op {
+                RequestOp::Put(put) if put.node.ttl > 0 && leases.contains(&put.lease) => {
+                    return true;
+                }
+                RequestOp::Put(put) => {
+                    puts = puts.max(Some(put.key));
+                    leases.extend((put.node.ttl > 0).then_some(put.lease));
+                }
+                RequestOp::DeleteRange(delete) if delete.range_end == b"\0" => {
+                    cleared = Some(delete.key.min(cleared.unwrap_or(delete.key)));
+                }
+                RequestOp::Txn(nested) => left.extend(nested.success.iter().chain(&nested.failure)),
+                _ => {}
+            }
+        }
+        cleared.is_some() && cleared <= puts
+    };
+    match is_new(&txn.success) || is_new(&txn.failure) {
+        true => ClusterVersion::SECOND,
+        false => ClusterVersion::FIRST,
+    }
 }
 
 /// Does the checks of [`validate`] that do not depend on a member's settings.
@@ -320,6 +353,23 @@ mod tests {
         assert_eq!(of(vec![delete(b"a", b"c"), put(b"c")]), Ok(()));
         assert_eq!(of(vec![delete(b"c", b"a"), put(b"b")]), Ok(()));
         assert_eq!(of(vec![delete(b"a", b"c"), delete(b"b", b"d")]), Ok(()));
+    }
+
+    #[test]
+    fn a_put_into_a_deleted_open_range_needs_the_second_version() {
+        let open = || delete(b"b", b"\0");
+        for (success, failure, version) in [
+            (vec![open(), put(b"b")], vec![], 2),
+            (vec![], vec![txn(vec![], vec![put(b"c")]), open()], 2),
+            (vec![open(), put(b"a")], vec![], 1),
+            (vec![open()], vec![put(b"b")], 1),
+            (vec![delete(b"a", b"b"), put(b"b")], vec![], 1),
+        ] {
+            let RequestOp::Txn(txn) = txn(success, failure) else {
+                unreachable!()
+            };
+            assert_eq!(least_version(&Command::Txn(txn)), ClusterVersion(version));
+        }
     }
 
     #[test]

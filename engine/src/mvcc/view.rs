@@ -13,7 +13,7 @@ use super::compaction::oldest_change;
 use super::deletion::Mask;
 use super::error::Result;
 use super::events::{self, Replay};
-use super::history::{decode, key_value, newest_change, range_sums, version_at};
+use super::history::{decode, key_value, live_record, newest_change, range_sums, version_at};
 use super::keys::Revision;
 use super::options::{BatchOptions, EventLimits, EventsEnd, RangeEnd, RangeLimits};
 use super::range::{self, OnBreak, RangeCursor, ReadAt};
@@ -178,8 +178,7 @@ impl View {
             ReadAt::Revision(revision) => Revision::last_of(revision),
         };
         let version = version_at(self.read(), key, revision)?;
-        let record = version.as_ref().and_then(|version| version.record());
-        let live = record.filter(|record| record.live);
+        let live = live_record(version.as_ref());
         Ok(live.map(|record| found(key_value(key, &record))))
     }
 

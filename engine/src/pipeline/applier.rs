@@ -96,6 +96,14 @@ impl<M: Machine> Applier<M> {
             Err(error) => Err(error),
         }
     }
+
+    /// Goes on with upkeep while a job waits for space, because compacted history may hold it.
+    fn make_room(&mut self, now: Instant, pause: Duration) -> Result<Next, M::Error> {
+        Ok(match self.tidy(now, false)? {
+            Next::Yield => Next::Yield,
+            _ => Next::Within(pause),
+        })
+    }
 }
 
 impl<M: Machine> Task for Applier<M> {
@@ -120,7 +128,7 @@ impl<M: Machine> Task for Applier<M> {
             && let Some(at) = self.retry_at
             && now < at
         {
-            return Ok(Next::Within(at - now));
+            return self.make_room(now, at - now);
         }
         match self.machine.apply(&mut self.jobs) {
             Ok(()) => self.retry_at = None,
@@ -129,7 +137,7 @@ impl<M: Machine> Task for Applier<M> {
                     tracing::error!("the disk is full, so the store waits for space: {error}");
                 }
                 self.retry_at = Some(now + SPACE_RETRY);
-                return Ok(Next::Within(SPACE_RETRY));
+                return self.make_room(now, SPACE_RETRY);
             }
             Err(error) => return Err(error),
         }

@@ -3,6 +3,7 @@
 
 mod crash;
 mod faults;
+mod full_disk;
 mod system;
 
 /// Reads a number from the environment.

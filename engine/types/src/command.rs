@@ -21,6 +21,9 @@ pub mod opcode {
     pub const QUOTA: u8 = 8;
     /// Only in the log: the user who sent the following commands of the proposal.
     pub const CALLER: u8 = 9;
+    /// Only in the log: the cluster version rises. The body is its number, and only the replica
+    /// reads it.
+    pub const CLUSTER_VERSION: u8 = 10;
     pub const LEASE_GRANT: u8 = 48;
     pub const LEASE_REVOKE: u8 = 49;
     /// Only in the log: the leader ends leases.

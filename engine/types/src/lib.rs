@@ -12,6 +12,7 @@
 
 mod alarm;
 mod auth;
+mod cluster_version;
 mod codec;
 mod command;
 mod error;
@@ -25,6 +26,7 @@ mod view;
 
 pub use alarm::{Alarm, AlarmAction, AlarmKind, AlarmRequest, AlarmResponse};
 pub use auth::{Access, AuthChange, Caller, Check, Need, Permission};
+pub use cluster_version::ClusterVersion;
 pub use codec::{DecodeError, Reader, flags, put_bytes, put_count, put_i64};
 pub use command::{Command, Commands, MemberAttributes, Quota, opcode, push_command};
 pub use error::ApiError;

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | LATEST, LEASED | the stored entries are hidden |
 //! | DEAD, LOG | entries are computed from the records in LATEST |
+//! | PIECES | has a computed entry for each hidden record: see [`unswept`] |
 //!
 //! The state record in META shows its usual format. The one thing that differs is the number of
 //! bytes in the sums of DEAD and LOG, which leaves the computed entries out.
@@ -14,14 +15,15 @@ use std::borrow::Cow;
 use std::ops::{Bound, ControlFlow, Deref, DerefMut};
 use std::sync::Arc;
 
-use super::piece::{Flow, Order, Piece, beyond, covering, parts};
+use super::DeletionBuffer;
+use super::piece::{Flow, Order, PIECES, Piece, beyond, covering, parts};
 use crate::backend::{
     self, Applied, BackendError, Batch, Bounds, Direction, Keep, Peek, PeekVisitor, Read, Snapshot,
     Sums, TreeId, Visitor, is_empty,
 };
 use crate::mvcc::error::{MvccError, Result};
 use crate::mvcc::history::{peek_scan, scan};
-use crate::mvcc::keys::STATE;
+use crate::mvcc::keys::{LogKey, Revision, STATE};
 use crate::mvcc::lease::split_entry;
 use crate::mvcc::state::without_pieces;
 use crate::mvcc::{DEAD, LATEST, LEASED, LOG, META};
@@ -52,6 +54,8 @@ enum Value {
     Stored,
     Hidden,
     Computed(Vec<u8>),
+    /// It is the stored one in LATEST, of the key that begins at this offset.
+    Latest(usize),
 }
 
 fn order_of(tree: TreeId) -> Order {
@@ -71,14 +75,27 @@ fn backend_error(error: MvccError) -> BackendError {
     }
 }
 
-/// Returns the entries of DEAD or LOG that `piece` has within `bounds`, in order.
+/// The first byte of the computed keys in [`PIECES`]. A revision and a key follow.
+const UNSWEPT: u8 = 2;
+
+/// Returns the last record of `key`, if a piece deletes it after `target`. The same record is in
+/// LOG, but computing that entry means reading the whole piece. Finds nothing without the mask.
+pub(in crate::mvcc) fn unswept<'r>(
+    read: &'r dyn Read,
+    key: &[u8],
+    target: Revision,
+) -> Result<Option<Cow<'r, [u8]>>> {
+    Ok(read.get(PIECES, &[&[UNSWEPT], &target.log_key()[..], key].concat())?)
+}
+
+/// Calls `visit` for the entries of DEAD or LOG that `piece` has within `bounds`, in order.
 fn computed(
     stored: &dyn Read,
-    piece: &Piece,
-    tree: TreeId,
+    (piece, tree): (&Piece, TreeId),
     bounds: Bounds<'_>,
-) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
-    let mut entries = Vec::new();
+    visit: &mut dyn FnMut(&[u8], &[u8]) -> Flow,
+) -> Result<()> {
+    let mut value = Vec::new();
     piece.walk(stored, &mut |deletion| {
         let log_key = deletion.revision.log_key();
         let key = match tree {
@@ -88,14 +105,26 @@ fn computed(
         if is_empty((Bound::Included(key), bounds.1)) {
             return Ok(ControlFlow::Break(()));
         }
-        if !is_empty((bounds.0, Bound::Included(key))) {
-            let mut value = Vec::new();
-            match tree {
-                LOG => deletion.change(&mut value),
-                _ => deletion.tombstone(&mut value)?,
-            }
-            entries.push((key.to_vec(), value));
+        if is_empty((bounds.0, Bound::Included(key))) {
+            return Ok(ControlFlow::Continue(()));
         }
+        match tree {
+            LOG => deletion.change(&mut value),
+            _ => deletion.tombstone(&mut value)?,
+        }
+        visit(key, &value)
+    })
+}
+
+/// Returns the same entries.
+fn collected(
+    stored: &dyn Read,
+    of: (&Piece, TreeId),
+    bounds: Bounds<'_>,
+) -> Result<DeletionBuffer> {
+    let mut entries = DeletionBuffer::default();
+    computed(stored, of, bounds, &mut |key, value| {
+        entries.push(key, value);
         Ok(ControlFlow::Continue(()))
     })?;
     Ok(entries)
@@ -111,6 +140,16 @@ fn value_of(stored: &dyn Read, tree: TreeId, key: &[u8]) -> Result<Value> {
                 Value::Computed(without_pieces(&state))
             }));
         }
+        PIECES if key.first() == Some(&UNSWEPT) => {
+            let at = 1 + size_of::<LogKey>();
+            let piece = covering(stored, Order::Key, &key[at..])?;
+            let is_later = piece.is_some_and(|piece| piece.revision.log_key()[..] > key[1..at]);
+            return Ok(if is_later {
+                Value::Latest(at)
+            } else {
+                Value::Hidden
+            });
+        }
         _ => return Ok(Value::Stored),
     };
     let Some(piece) = covering(stored, order_of(tree), place)? else {
@@ -120,8 +159,9 @@ fn value_of(stored: &dyn Read, tree: TreeId, key: &[u8]) -> Result<Value> {
         return Ok(Value::Hidden);
     }
     let one = (Bound::Included(key), Bound::Included(key));
-    let entry = computed(stored, &piece, tree, one)?.pop();
-    Ok(entry.map_or(Value::Stored, |(_, value)| Value::Computed(value)))
+    let entries = collected(stored, (&piece, tree), one)?;
+    let entry = entries.iter().next();
+    Ok(entry.map_or(Value::Stored, |(_, value)| Value::Computed(value.to_vec())))
 }
 
 type EntryVisitor<'v> = dyn FnMut(&[u8], Peek<'_>) -> Flow + 'v;
@@ -175,23 +215,32 @@ impl Scan<'_> {
 
     /// Visits the computed entries of `piece`, and the tombstones of older deletions between them.
     fn merged(&self, bounds: Bounds<'_>, piece: &Piece, visit: &mut EntryVisitor<'_>) -> Flow {
-        let mut entries = computed(self.stored, piece, self.tree, bounds)?;
         let is_forward = self.direction == Direction::Forward;
+        if is_forward && self.tree == LOG {
+            let mut flow = ControlFlow::Continue(());
+            computed(self.stored, (piece, LOG), bounds, &mut |key, value| {
+                flow = visit(key, Peek::whole(value))?;
+                Ok(flow)
+            })?;
+            return Ok(flow);
+        }
+        let entries = collected(self.stored, (piece, self.tree), bounds)?;
+        let mut entries: Vec<_> = entries.iter().collect();
         if !is_forward {
             entries.reverse();
         }
         let mut entries = entries.into_iter().peekable();
         let flow = self.plain(bounds, &mut |next, stored| {
-            let is_before = |(key, _): &(Vec<u8>, Vec<u8>)| (&key[..] < next) == is_forward;
+            let is_before = |(key, _): &(&[u8], &[u8])| (*key < next) == is_forward;
             while let Some((key, value)) = entries.next_if(is_before) {
-                if visit(&key, Peek::whole(value))?.is_break() {
+                if visit(key, Peek::whole(value))?.is_break() {
                     return Ok(ControlFlow::Break(()));
                 }
             }
             visit(next, stored)
         })?;
         for (key, value) in entries {
-            if flow.is_break() || visit(&key, Peek::whole(value))?.is_break() {
+            if flow.is_break() || visit(key, Peek::whole(value))?.is_break() {
                 return Ok(ControlFlow::Break(()));
             }
         }
@@ -245,7 +294,7 @@ fn sums_of(stored: &dyn Read, tree: TreeId, bounds: Bounds<'_>) -> Result<Sums> 
             sums.entries += match piece {
                 None => 0,
                 Some(piece) if piece.spans(order, part) => u64::from(piece.keys),
-                Some(piece) => computed(stored, piece, tree, part)?.len() as u64,
+                Some(piece) => collected(stored, (piece, tree), part)?.ends.len() as u64,
             };
             Ok(ControlFlow::Continue(()))
         })?,
@@ -290,6 +339,7 @@ impl<S: Stored> Read for Mask<S> {
     fn get(&self, tree: TreeId, key: &[u8]) -> backend::Result<Option<Cow<'_, [u8]>>> {
         match value_of(self.0.trees(), tree, key).map_err(backend_error)? {
             Value::Stored => self.0.trees().get(tree, key),
+            Value::Latest(at) => self.0.trees().get(LATEST, &key[at..]),
             Value::Hidden => Ok(None),
             Value::Computed(value) => Ok(Some(Cow::Owned(value))),
         }
@@ -298,6 +348,7 @@ impl<S: Stored> Read for Mask<S> {
     fn peek(&self, tree: TreeId, key: &[u8]) -> backend::Result<Option<Peek<'_>>> {
         match value_of(self.0.trees(), tree, key).map_err(backend_error)? {
             Value::Stored => self.0.trees().peek(tree, key),
+            Value::Latest(at) => self.0.trees().peek(LATEST, &key[at..]),
             Value::Hidden => Ok(None),
             Value::Computed(value) => Ok(Some(Peek::whole(value))),
         }
@@ -391,7 +442,7 @@ impl<'b> MaskedBatch<'b> {
         self.mask.0.trees()
     }
 
-    pub(super) fn stored_mut(&mut self) -> &mut (dyn Batch + 'b) {
+    pub(in crate::mvcc) fn stored_mut(&mut self) -> &mut (dyn Batch + 'b) {
         &mut *self.mask.0
     }
 

@@ -9,48 +9,56 @@
 //! | `survey` | adds up hash and size of the coming pieces before the command, if it is announced |
 //! | `piece` | stores and finds pieces, and computes their entries |
 //! | `mask` | shows the trees as if all pieces were written out |
-//! | this one | deletes keys, and writes pieces out in small steps: the *sweep* |
+//! | `sweep` | writes pieces out in small steps |
+//! | this one | deletes keys |
 //!
 //! Invariants:
 //! 1. Seen through the mask, the trees have the same bytes as if the command had moved every key.
 //!    So replies, events, hashes and snapshots do not depend on the limits or on the sweep.
 //! 2. The keys of a piece do not change in LATEST, and no key is added between them. A put first
 //!    splits the piece ([`Writer::settle`]).
-//! 3. History is not removed while there are pieces.
+//! 3. Compaction removes a piece when it gets there, and passes none. It writes no more of the piece
+//!    than must stay, so it makes room on a full disk.
+//! 4. Neither the command nor the sweep takes the last room on the disk for entries that can wait.
 //!
 //! Pieces are part of each batch, so the sweep continues after a crash.
 
 mod mask;
 mod piece;
 mod survey;
+mod sweep;
 
 use std::ops::{Bound, ControlFlow};
 
 use varve_types::{Action, DeleteRangeResponse, KeyRange};
 
-use self::piece::{Order, Piece};
-use super::budget::StepBudget;
+use self::piece::Piece;
 use super::error::{MvccError, Result};
 use super::events::event_of;
 use super::hash::known_hash;
 use super::history::{decode, scan};
 use super::keys::Revision;
-use super::lease::leased_key;
 use super::record::{ChangeKind, LogEntry, NewVersion, Record};
 use super::reply::ReplyBudget;
 use super::usage::Usage;
 use super::write::{Scratch, Writer};
-use super::{DEAD, LATEST, LEASED, LOG};
-use crate::backend::{Bounds, Direction, is_empty, successor};
+use super::{DEAD, LATEST, LOG};
+use crate::backend::{self, Bounds, Direction, is_empty, successor};
 
-pub(super) use mask::{Mask, MaskedBatch};
+pub(super) use mask::{Mask, MaskedBatch, unswept};
 #[cfg(test)]
 pub(super) use survey::KEYS_READ;
 pub use survey::announcement;
 pub(super) use survey::{Recount, Survey};
+pub(super) use sweep::Remains;
 
 /// A piece ends after this many bytes of keys and values.
 const PIECE_BYTES: usize = 1 << 20;
+
+/// The room that entries which can wait leave for commands and for compaction.
+const SPARE_BYTES: usize = 512 << 10;
+/// A command writes out this many bytes without asking for room.
+const FEW_BYTES: usize = 16 << 10;
 
 /// How a member divides the work of a deletion. It does not affect the state that members share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -175,10 +183,11 @@ impl Writer<'_> {
         let mut keep = |key: &[u8], record: &Record<'_>| {
             prev_kvs.extend(budget.keep(prev_kv, key, Some(record)));
         };
-        let (first, end, at_once) = match range {
-            KeyRange::One(key) => (key, None, u32::MAX),
-            KeyRange::From(first) => (first, None, self.limits.pieces_at_once),
-            KeyRange::Between(first, end) => (first, Some(end), self.limits.pieces_at_once),
+        let (first, at_once) = match range {
+            KeyRange::One(key) => (key, u32::MAX),
+            KeyRange::From(first) | KeyRange::Between(first, _) => {
+                (first, self.limits.pieces_at_once)
+            }
         };
         let mut next: Option<Vec<u8>> = None;
         for pieces in 0.. {
@@ -188,21 +197,30 @@ impl Writer<'_> {
             if is_empty(rest) {
                 break;
             }
-            if pieces == at_once {
-                if prev_kv {
-                    let visit = &mut |key: &[u8], old: &[u8]| {
-                        keep(key, &decode(LATEST, key, old)?);
-                        Ok(ControlFlow::Continue(()))
-                    };
-                    scan(&*self.batch, LATEST, rest, Direction::Forward, visit)?;
+            if pieces < at_once {
+                self.read_some(rest)?;
+                if self.has_room_for_buffer()? {
+                    next = self.delete_buffer(action, &mut keep)?;
+                    match next {
+                        Some(_) => continue,
+                        None => break,
+                    }
                 }
-                self.defer(from, end, action)?;
-                break;
             }
-            next = self.delete_some(rest, action, &mut keep)?;
-            if next.is_none() {
-                break;
+            if prev_kv {
+                let visit = &mut |key: &[u8], old: &[u8]| {
+                    keep(key, &decode(LATEST, key, old)?);
+                    Ok(ControlFlow::Continue(()))
+                };
+                scan(&*self.batch, LATEST, rest, Direction::Forward, visit)?;
             }
+            let end = match rest.1 {
+                Bound::Included(last) => Some(successor(last)),
+                Bound::Excluded(end) => Some(end.to_vec()),
+                Bound::Unbounded => None,
+            };
+            self.defer(from, end.as_deref(), action)?;
+            break;
         }
         Ok(DeleteRangeResponse {
             deleted: i64::from(self.changes - first_sub),
@@ -210,15 +228,10 @@ impl Writer<'_> {
         })
     }
 
-    /// Deletes the first keys within `bounds`, as many as a piece has, and passes them to `keep`.
-    /// Returns the key to continue from, if there may be more.
-    fn delete_some(
-        &mut self,
-        bounds: Bounds<'_>,
-        action: Action,
-        keep: &mut dyn FnMut(&[u8], &Record<'_>),
-    ) -> Result<Option<Vec<u8>>> {
-        let (mut buffer, limits) = (std::mem::take(&mut self.scratch.deletions), self.limits);
+    /// Reads the first keys within `bounds` into the buffer, as many as a piece has.
+    fn read_some(&mut self, bounds: Bounds<'_>) -> Result<()> {
+        let (buffer, limits) = (&mut self.scratch.deletions, self.limits);
+        buffer.clear();
         let visit = &mut |key: &[u8], record: &[u8]| {
             buffer.push(key, record);
             Ok(match buffer.is_full(limits) {
@@ -226,7 +239,34 @@ impl Writer<'_> {
                 false => ControlFlow::Continue(()),
             })
         };
-        scan(&*self.batch, LATEST, bounds, Direction::Forward, visit)?;
+        scan(&*self.batch, LATEST, bounds, Direction::Forward, visit)
+    }
+
+    fn has_room_for_buffer(&mut self) -> Result<bool> {
+        let buffer = &self.scratch.deletions;
+        if buffer.bytes.len() <= FEW_BYTES && !buffer.is_full(self.limits) {
+            return Ok(true);
+        }
+        let bytes = buffer.bytes.len();
+        match self.reserve(bytes) {
+            Err(error) if error.is_no_space() => Ok(false),
+            reserved => Ok(reserved.map(|()| true)?),
+        }
+    }
+
+    /// Fails as on a full disk unless entries of `bytes` bytes fit, and leave the spare room.
+    fn reserve(&mut self, bytes: usize) -> backend::Result<()> {
+        self.batch.stored_mut().reserve(2 * bytes + SPARE_BYTES)
+    }
+
+    /// Deletes the keys in the buffer, and passes them to `keep`. Returns the key to continue from,
+    /// if there may be more.
+    fn delete_buffer(
+        &mut self,
+        action: Action,
+        keep: &mut dyn FnMut(&[u8], &Record<'_>),
+    ) -> Result<Option<Vec<u8>>> {
+        let (buffer, limits) = (std::mem::take(&mut self.scratch.deletions), self.limits);
         for (key, old) in buffer.iter() {
             let sums = (self.state.hash, self.state.usage);
             let deletion = Deletion::new((key, old), (self.next_revision(), action), sums)?;
@@ -246,7 +286,6 @@ impl Writer<'_> {
             debug_assert_eq!(removed, buffer.ends.len() as u64, "each has a tombstone");
             next = buffer.is_full(limits).then(|| successor(last));
         }
-        buffer.clear();
         self.scratch.deletions = buffer;
         Ok(next)
     }
@@ -282,7 +321,8 @@ impl Writer<'_> {
                 let mut next = Some(tally.first);
                 while let Some(first) = next.filter(|first| *first < from) {
                     let rest = (Bound::Included(&first[..]), Bound::Excluded(&from[..]));
-                    next = self.delete_some(rest, action, &mut |_, _| {})?;
+                    self.read_some(rest)?;
+                    next = self.delete_buffer(action, &mut |_, _| {})?;
                 }
                 continue;
             }
@@ -302,77 +342,6 @@ impl Writer<'_> {
             }
             self.changes += piece.keys;
             tally.share.delete_from(&mut self.state);
-        }
-        Ok(())
-    }
-
-    /// Takes `key` out of its piece, if it is in one, so that it can be written.
-    pub(super) fn settle(&mut self, key: &[u8]) -> Result<()> {
-        if self.batch.is_on
-            && let Some(piece) = piece::covering(self.batch.stored(), Order::Key, key)?
-        {
-            self.write_out(&piece, (key, &successor(key)), &mut StepBudget::unbounded())?;
-        }
-        Ok(())
-    }
-
-    /// Writes the oldest pieces out.
-    pub(super) fn sweep(&mut self, mut budget: StepBudget) -> Result<()> {
-        while let Some(piece) = piece::oldest(self.batch.stored())? {
-            if budget.is_spent() {
-                return Ok(());
-            }
-            self.write_out(&piece, (&piece.first, &piece.until), &mut budget)?;
-        }
-        self.batch.is_on = false;
-        Ok(())
-    }
-
-    /// Writes the entries of those keys of `piece` that are from `first` up to `until`. The keys
-    /// before and after them become pieces of their own.
-    fn write_out(
-        &mut self,
-        piece: &Piece,
-        (first, until): (&[u8], &[u8]),
-        budget: &mut StepBudget,
-    ) -> Result<()> {
-        let mut before = Piece {
-            until: first.to_vec(),
-            keys: 0,
-            ..piece.clone()
-        };
-        let (mut after, mut rows) = (piece.clone(), Vec::new());
-        piece.walk(self.batch.stored(), &mut |deletion| {
-            let key = deletion.key;
-            if key >= until {
-                after.first = key.to_vec();
-                return Ok(ControlFlow::Break(()));
-            }
-            after.pass(deletion);
-            if key < first {
-                before.keys += 1;
-                return Ok(ControlFlow::Continue(()));
-            }
-            let (mut tombstone, mut change) = (Vec::new(), Vec::new());
-            deletion.tombstone(&mut tombstone)?;
-            deletion.change(&mut change);
-            budget.spend(change.len());
-            let (log_key, lease) = (deletion.revision.log_key(), deletion.replaced.lease);
-            rows.push(((key.to_vec(), tombstone), (log_key, change), lease));
-            Ok(ControlFlow::Continue(()))
-        })?;
-        let batch = self.batch.stored_mut();
-        for ((key, tombstone), (log_key, change), lease) in &rows {
-            batch.put(DEAD, key, tombstone)?;
-            batch.put(LOG, log_key, change)?;
-            if *lease != 0 {
-                batch.delete(LEASED, &leased_key(*lease, key))?;
-            }
-        }
-        batch.delete_range(LATEST, (Bound::Included(first), Bound::Excluded(until)))?;
-        piece.remove(batch)?;
-        for rest in [before, after].iter().filter(|rest| rest.keys > 0) {
-            rest.store(batch)?;
         }
         Ok(())
     }

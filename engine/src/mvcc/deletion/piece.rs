@@ -18,7 +18,7 @@ use crate::mvcc::{LATEST, varint};
 
 /// The tree of the pieces. It differs between members, and no snapshot has it. Its only other
 /// entry is the mark of [`crate::backend::compressed`].
-const PIECES: TreeId = TreeId(7);
+pub(super) const PIECES: TreeId = TreeId(7);
 
 /// The order in which pieces are searched. It is the first byte of their keys in [`PIECES`].
 #[derive(Debug, Clone, Copy)]
@@ -37,7 +37,7 @@ impl Order {
 
 /// All keys of LATEST in an interval, which one command has deleted.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Piece {
+pub(in crate::mvcc) struct Piece {
     /// The start of the interval, inclusive.
     pub(super) first: Vec<u8>,
     /// Its end, exclusive.
@@ -45,7 +45,7 @@ pub(super) struct Piece {
     /// Number of keys.
     pub(super) keys: u32,
     /// The change of the first key.
-    pub(super) revision: Revision,
+    pub(in crate::mvcc) revision: Revision,
     pub(super) action: Action,
     /// The state hash before that change.
     pub(super) hash: u128,

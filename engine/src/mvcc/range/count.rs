@@ -21,6 +21,9 @@ use crate::mvcc::keys::Revision;
 use crate::mvcc::record::{ChangeKind, LogEntry, Record};
 use crate::mvcc::{DEAD, LATEST};
 
+/// The number of tombstones differs between members, so a transaction assumes this many.
+const ASSUMED_TOMBSTONES: u64 = 4096;
+
 /// The progress of a count.
 #[derive(Debug, Default)]
 pub(super) enum Count {
@@ -49,7 +52,7 @@ impl Count {
         budget: &mut StepBudget,
     ) -> Result<Option<i64>> {
         if let Self::Start = self {
-            *self = Self::choose(read, range, revision)?;
+            *self = Self::choose(read, range, revision, budget)?;
         }
         match self {
             Self::Start => Ok(Some(0)),
@@ -84,13 +87,21 @@ impl Count {
         }
     }
 
-    fn choose(read: &dyn Read, range: KeyRange<'_>, revision: i64) -> Result<Self> {
+    fn choose(
+        read: &dyn Read,
+        range: KeyRange<'_>,
+        revision: i64,
+        budget: &StepBudget,
+    ) -> Result<Self> {
         let live = range_sums(read, LATEST, range)?.entries;
         let since = Revision::last_of(revision).log_key();
         let newer = (Bound::Excluded(&since[..]), Bound::Unbounded);
         let changes = read.sums(LOG, newer)?.entries;
-        let keys = live + range_sums(read, DEAD, range)?.entries;
-        if changes > keys {
+        let dead = match budget.is_of_txn() {
+            true => ASSUMED_TOMBSTONES,
+            false => range_sums(read, DEAD, range)?.entries,
+        };
+        if changes > live + dead {
             return Ok(Self::Keys {
                 count: 0,
                 after: None,
@@ -135,7 +146,7 @@ fn net_growth(
             let was_live = replaced.is_some_and(|record| record.live);
             net_growth += i64::from(change.kind == ChangeKind::Put) - i64::from(was_live);
         }
-        budget.spend(key.len() + bytes.len());
+        budget.spend(change.key.len());
         if budget.is_spent() {
             paused_at = Some(key.to_vec());
             return Ok(ControlFlow::Break(()));

@@ -15,8 +15,9 @@ use super::max_keys;
 pub(super) const MAX_SORT_BYTES: usize = 256 << 20;
 
 /// Memory that a key takes in addition to its bytes: the struct, and what the allocator adds
-/// to the two buffers.
-const OVERHEAD_BYTES: usize = size_of::<KeyValue>() + 32;
+/// to the two buffers. It decides replies, so it is the same on every machine.
+const OVERHEAD_BYTES: usize = 112;
+const _: () = assert!(size_of::<KeyValue>() + 32 <= OVERHEAD_BYTES);
 
 /// Collects keys and returns the first ones in the requested order.
 pub(super) struct Sorter {

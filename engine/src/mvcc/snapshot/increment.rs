@@ -282,7 +282,7 @@ impl Writer<'_> {
         let at = at.ok_or_else(invalid)?;
         let (put, special) = decode_change(at.main, change).ok_or_else(invalid)?;
         (self.state.revision, self.changes) = (at.main - 1, at.sub);
-        let budget = &mut ReplyBudget::new(false, 0);
+        let budget = &mut ReplyBudget::new(&self.state, false, 0);
         if special.life.is_some() {
             self.put_version(&put, special, budget)?;
         } else {

@@ -1,7 +1,10 @@
 //! Large deletions: a store that writes them out later shows the same bytes as one that does it at
 //! once.
 
+use std::borrow::Cow;
 use std::ops::{Bound, ControlFlow};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use varve_types::{
@@ -14,12 +17,15 @@ use super::super::keys::STATE;
 use super::super::snapshot::ORDER;
 use super::super::state::MvccState;
 use super::super::{
-    BatchOptions, DEAD, DeletionLimits, LATEST, LOG, LiveEvents, META, MvccError, announcement,
+    BatchOptions, DEAD, DeletionLimits, LATEST, LOG, LiveEvents, META, MvccError, View,
+    announcement,
 };
 use super::engines::Engine;
 use super::{Bench, all, copy, put};
 use crate::backend::conformance::Random;
-use crate::backend::{Bounds, Direction, Read, TreeId, Upkeep, memory};
+use crate::backend::{
+    self, Applied, Bounds, Direction, Read, Snapshot, TreeId, Upkeep, Visitor, memory,
+};
 
 const KEYS: usize = 60;
 const EVERYTHING: Bounds<'static> = (Bound::Unbounded, Bound::Unbounded);
@@ -148,6 +154,23 @@ fn tidy(bench: &mut Bench, now: Instant) -> bool {
     bench.store.tidy(upkeep, now, false).unwrap()
 }
 
+/// Writes some pieces out, and removes no history.
+fn sweep(bench: &mut Bench) {
+    bench.store.keep_from(0);
+    bench.compact_step(4);
+    bench.store.keep_from(i64::MAX);
+}
+
+/// Removes all compacted history, and checks the stores after each step.
+fn remove_history(benches: [&mut Bench; 2], random: &mut Random) {
+    for bench in benches {
+        while bench.view().compaction_pending() {
+            bench.compact_step(1 + random.below(30));
+            bench.check();
+        }
+    }
+}
+
 /// Applies some commands to both stores as one batch, which is sometimes dropped.
 fn apply_to_both(plain: &mut Bench, late: &mut Bench, random: &mut Random) {
     let applied = [plain.next(), late.next()][0];
@@ -183,8 +206,8 @@ fn compare(mut engine: Engine, seed: u64) -> usize {
             tidy(&mut late, Instant::now());
         }
         match random.below(20) {
-            0..=3 if has_pieces(&late) => _ = late.compact_step(4),
-            0..=3 => _ = (plain.compact_step(30), late.compact_step(30)),
+            0 | 1 if has_pieces(&late) => sweep(&mut late),
+            0..=3 => remove_history([&mut plain, &mut late], random),
             4 => {
                 drop(late);
                 engine = engine.reopen();
@@ -200,7 +223,7 @@ fn compare(mut engine: Engine, seed: u64) -> usize {
     copy(late.view(), copied.clone(), 700).unwrap();
     assert_same_trees(plain.view().read(), &*copied.snapshot().unwrap(), random);
     while has_pieces(&late) {
-        late.compact_step(4);
+        sweep(&mut late);
     }
     let stored = engine.backend().snapshot().unwrap();
     assert_same_trees(plain.view().read(), &*stored, random);
@@ -288,6 +311,50 @@ fn an_announced_deletion_touches_few_keys_and_the_sweep_takes_small_steps() {
     }
     assert_eq!(stored_tombstones(&bench), MANY);
     assert_eq!(bench.dump(0), "k4500=again");
+}
+
+/// Counts the entries that are read.
+struct Counting(Arc<dyn Snapshot>, Arc<AtomicU64>);
+
+impl Read for Counting {
+    fn get(&self, tree: TreeId, key: &[u8]) -> backend::Result<Option<Cow<'_, [u8]>>> {
+        self.1.fetch_add(1, Ordering::Relaxed);
+        self.0.get(tree, key)
+    }
+
+    fn scan(
+        &self,
+        tree: TreeId,
+        bounds: Bounds<'_>,
+        direction: Direction,
+        visit: &mut Visitor<'_>,
+    ) -> backend::Result<()> {
+        self.0.scan(tree, bounds, direction, &mut |key, value| {
+            self.1.fetch_add(1, Ordering::Relaxed);
+            visit(key, value)
+        })
+    }
+}
+
+impl Snapshot for Counting {
+    fn applied(&self) -> Applied {
+        self.0.applied()
+    }
+}
+
+#[test]
+fn the_revision_before_a_deletion_takes_few_reads_while_it_is_written_out() {
+    let mut bench = filled();
+    let revision = bench.revision();
+    bench.delete_with(deletion("k", "l"));
+    let (stored, reads) = (bench.store.backend().snapshot().unwrap(), Arc::default());
+    let counting = Arc::new(Counting(stored, Arc::clone(&reads)));
+    let view = View::new(counting, *bench.view().state());
+    let found = view.range(&RangeRequest { revision, ..all() }).unwrap();
+    assert_eq!(found.kvs.len() as u64, MANY);
+    assert!(reads.swap(0, Ordering::Relaxed) < 5 * MANY);
+    assert!(view.get_at(b"k4090", revision, |_| ()).unwrap().is_some());
+    assert!(reads.load(Ordering::Relaxed) < 5);
 }
 
 #[test]

@@ -5,6 +5,7 @@ use varve_types::{MAX_REPLY_BYTES, RequestOp, ResponseOp};
 
 use super::super::reply_bytes;
 use super::*;
+use crate::backend::compressed::{self, Compression};
 
 /// Writes keys `k00` to `k63`, whose previous values make a reply of exactly the limit.
 fn full(engine: &'static str, one_more_byte: bool) -> Bench {
@@ -105,6 +106,18 @@ fn too_many_previous_values_are_refused_before_anything_changes() {
         let gone = bench.delete_with(delete_all(false));
         assert_eq!((gone.deleted, gone.prev_kvs.len()), (64, 0));
     }
+}
+
+#[test]
+fn previous_values_count_with_their_length_before_compression() {
+    let backend = Engine::new(crate::btree::NAME).backend();
+    let mut bench = Bench::on(compressed::wrap(backend, Compression::Lz4).unwrap());
+    bench.put("k", &"v".repeat(1 << 20));
+    let txn = TxnRequest {
+        success: vec![RequestOp::DeleteRange(delete_all(true)); 66],
+        ..TxnRequest::default()
+    };
+    assert_eq!(bench.txn(txn), Err(ApiError::PreviousValuesTooLarge));
 }
 
 #[test]

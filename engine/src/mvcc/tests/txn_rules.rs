@@ -336,6 +336,22 @@ fn ranges_of_a_txn_end_early_if_they_visit_too_many_keys() {
 }
 
 #[test]
+fn ranges_at_an_old_revision_are_whole_within_a_txn() {
+    let mut bench = with_many_keys();
+    let revision = bench.revision();
+    bench.delete_with(DeleteRangeRequest {
+        key: b"k",
+        range_end: b"k4000",
+        ..DeleteRangeRequest::default()
+    });
+    let range = RangeRequest { revision, ..all() };
+    let outside = bench.range(&range).unwrap();
+    assert_eq!((outside.kvs.len(), outside.count), (5000, 5000));
+    let answers = bench.txn(of(vec![RequestOp::Range(range); 30])).unwrap();
+    assert!(answers.responses == vec![ResponseOp::Range(outside); 30]);
+}
+
+#[test]
 fn a_key_that_changes_twice_in_a_txn_has_both_events() {
     // In etcd a later nested transaction may delete a key that an earlier one put.
     let mut bench = Bench::new();

@@ -1,0 +1,175 @@
+//! The sweep: replaces pieces by the entries that they stand for.
+
+use std::ops::{Bound, ControlFlow};
+
+use super::piece::{self, Order, Piece};
+use crate::backend::{Batch, Read, successor};
+use crate::mvcc::budget::StepBudget;
+use crate::mvcc::error::Result;
+use crate::mvcc::keys::{LogKey, Revision};
+use crate::mvcc::lease::leased_key;
+use crate::mvcc::write::Writer;
+use crate::mvcc::{DEAD, LATEST, LEASED, LOG};
+
+/// The entries that the keys of a piece leave behind.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::mvcc) enum Remains {
+    /// Tombstones, and changes with the records that they replaced.
+    All,
+    /// Only the changes, because their revision is the compacted one.
+    Changes,
+    /// None, because their revision is below the compacted one.
+    Nothing,
+}
+
+impl Writer<'_> {
+    /// Takes `key` out of its piece, if it is in one, so that it can be written.
+    pub(in crate::mvcc) fn settle(&mut self, key: &[u8]) -> Result<()> {
+        if self.batch.is_on
+            && let Some(piece) = piece::covering(self.batch.stored(), Order::Key, key)?
+        {
+            let part = (key, &successor(key)[..]);
+            let rows = Rows::of(self.batch.stored(), &piece, part, Remains::All)?;
+            rows.write(self.batch.stored_mut())?;
+        }
+        Ok(())
+    }
+
+    /// Returns the oldest piece. Takes the mask off if there is none.
+    pub(in crate::mvcc) fn oldest_piece(&mut self) -> Result<Option<Piece>> {
+        if !self.batch.is_on {
+            return Ok(None);
+        }
+        let piece = piece::oldest(self.batch.stored())?;
+        self.batch.is_on = piece.is_some();
+        Ok(piece)
+    }
+
+    /// Writes the oldest pieces out, as far as the budget and the disk allow.
+    pub(in crate::mvcc) fn sweep(&mut self, budget: &mut StepBudget) -> Result<()> {
+        while let Some(piece) = self.oldest_piece()? {
+            if self.replace(&piece, Remains::All, budget)?.is_none() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Replaces `piece` by its `remains`, and returns the revision after its last change. Returns
+    /// `None` if the step must end before. Fails as on a full disk if there is no room and the step
+    /// has done nothing else.
+    pub(in crate::mvcc) fn replace(
+        &mut self,
+        piece: &Piece,
+        remains: Remains,
+        budget: &mut StepBudget,
+    ) -> Result<Option<Revision>> {
+        if budget.is_spent() {
+            return Ok(None);
+        }
+        let whole = (&piece.first[..], &piece.until[..]);
+        let rows = Rows::of(self.batch.stored(), piece, whole, remains)?;
+        if rows.added_bytes > rows.freed_bytes {
+            match self.reserve(rows.added_bytes) {
+                Err(error) if error.is_no_space() && budget.is_used => return Ok(None),
+                reserved => reserved?,
+            }
+        }
+        let (bytes, next) = (rows.added_bytes.max(rows.freed_bytes), rows.after.revision);
+        (0..piece.keys).for_each(|_| budget.spend(bytes / piece.keys as usize));
+        rows.write(self.batch.stored_mut())?;
+        Ok(Some(next))
+    }
+}
+
+/// The writes that replace a part of a piece.
+struct Rows<'p> {
+    piece: &'p Piece,
+    /// The first key of the part, and its exclusive end.
+    part: (&'p [u8], &'p [u8]),
+    /// The keys before and after the part become pieces of their own.
+    before: Piece,
+    after: Piece,
+    tombstones: Vec<(Vec<u8>, Vec<u8>)>,
+    changes: Vec<(LogKey, Vec<u8>)>,
+    /// The entries to remove from LEASED.
+    leased: Vec<Vec<u8>>,
+    added_bytes: usize,
+    freed_bytes: usize,
+}
+
+impl<'p> Rows<'p> {
+    fn of(
+        stored: &dyn Read,
+        piece: &'p Piece,
+        part: (&'p [u8], &'p [u8]),
+        remains: Remains,
+    ) -> Result<Self> {
+        let mut rows = Self {
+            piece,
+            part,
+            before: Piece {
+                until: part.0.to_vec(),
+                keys: 0,
+                ..piece.clone()
+            },
+            after: piece.clone(),
+            tombstones: Vec::new(),
+            changes: Vec::new(),
+            leased: Vec::new(),
+            added_bytes: 0,
+            freed_bytes: 0,
+        };
+        piece.walk(stored, &mut |deletion| {
+            let (key, replaced) = (deletion.key, deletion.replaced);
+            if key >= part.1 {
+                rows.after.first = key.to_vec();
+                return Ok(ControlFlow::Break(()));
+            }
+            rows.after.pass(deletion);
+            if key < part.0 {
+                rows.before.keys += 1;
+                return Ok(ControlFlow::Continue(()));
+            }
+            rows.freed_bytes += key.len() + deletion.old.len();
+            let leased = (replaced.lease != 0).then(|| leased_key(replaced.lease, key));
+            rows.leased.extend(leased);
+            if remains == Remains::Nothing {
+                return Ok(ControlFlow::Continue(()));
+            }
+            let (mut tombstone, mut change) = (Vec::new(), Vec::new());
+            deletion.change(&mut change);
+            // A compaction keeps a record that was replaced within its own revision.
+            if remains == Remains::All || replaced.modified.main == deletion.revision.main {
+                deletion.tombstone(&mut tombstone)?;
+                rows.added_bytes += key.len() + tombstone.len();
+                rows.tombstones.push((key.to_vec(), tombstone));
+            } else {
+                change.truncate(change.len() - deletion.old.len());
+            }
+            rows.added_bytes += size_of::<LogKey>() + change.len();
+            rows.changes.push((deletion.revision.log_key(), change));
+            Ok(ControlFlow::Continue(()))
+        })?;
+        Ok(rows)
+    }
+
+    fn write(self, batch: &mut dyn Batch) -> Result<()> {
+        for (key, tombstone) in &self.tombstones {
+            batch.put(DEAD, key, tombstone)?;
+        }
+        for (key, change) in &self.changes {
+            batch.put(LOG, key, change)?;
+        }
+        for entry in &self.leased {
+            batch.delete(LEASED, entry)?;
+        }
+        let (first, until) = self.part;
+        batch.delete_range(LATEST, (Bound::Included(first), Bound::Excluded(until)))?;
+        self.piece.remove(batch)?;
+        for rest in [self.before, self.after].iter().filter(|it| it.keys > 0) {
+            rest.store(batch)?;
+        }
+        Ok(())
+    }
+}

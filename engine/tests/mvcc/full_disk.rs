@@ -1,0 +1,98 @@
+//! On a nearly full disk, a deletion and a compaction make room.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Instant;
+
+use varve_engine::backend::{Applied, Upkeep, VacuumExtent};
+use varve_engine::btree::{Btree, Options};
+use varve_engine::disk::SimDisk;
+use varve_engine::mvcc::{BatchOptions, MvccError, Store};
+use varve_types::{Command, CompactionRequest, DeleteRangeRequest, PutRequest};
+
+fn apply<'a>(store: &mut Store, commands: impl IntoIterator<Item = Command<'a>>) -> i64 {
+    let mut txn = store.begin(BatchOptions::default()).unwrap();
+    for command in commands {
+        txn.apply(&command).unwrap().result.unwrap();
+    }
+    txn.publish(Applied::default()).unwrap().view.revision()
+}
+
+fn put<'a>(key: &'a [u8], value: &'a [u8]) -> Command<'a> {
+    Command::Put(PutRequest {
+        key,
+        value,
+        ..PutRequest::default()
+    })
+}
+
+fn compact(store: &mut Store, revision: i64) {
+    let physical = false;
+    let request = CompactionRequest { revision, physical };
+    apply(store, [Command::Compaction(request)]);
+}
+
+/// Does the upkeep of a node until nothing is left that the disk allows.
+fn tidy(store: &mut Store) {
+    loop {
+        let step = store.tidy(&mut Upkeep::default(), Instant::now(), false);
+        let is_full = matches!(&step, Err(MvccError::Backend(error)) if error.is_no_space());
+        let more = !is_full && step.unwrap();
+        if more {
+            continue;
+        }
+        if !store.backend().wants_checkpoint(false) {
+            return;
+        }
+        store.backend().checkpoint().unwrap();
+    }
+}
+
+#[test]
+fn a_deletion_and_a_compaction_make_room() {
+    // Keys, the length of their values, old versions of 1 MiB, and whether a put follows.
+    for case @ (keys, length, history, is_followed) in [
+        (80_000_u32, 1, 8, false),
+        (80_000, 1, 0, true),
+        (20_000, 500, 0, false),
+        (3_000, 4_000, 0, false),
+        (8, 1_400_000, 0, false),
+    ] {
+        println!("{case:?}");
+        let disk = SimDisk::new();
+        let tree = Btree::open(&disk, Path::new("/store"), Options { map_bytes: 1 << 28 });
+        let mut store = Store::open(Arc::new(tree.unwrap())).unwrap();
+        let (names, value): (Vec<_>, _) =
+            ((0..keys).map(u32::to_be_bytes).collect(), vec![7; length]);
+        let filled = apply(&mut store, names.iter().map(|key| put(key, &value)));
+        compact(&mut store, filled);
+        tidy(&mut store);
+        let large = vec![7; 1 << 20];
+        apply(&mut store, (0..history).map(|_| put(b"hot", &large)));
+        let vacuum = |store: &mut Store| {
+            store.backend().checkpoint().unwrap();
+            store.backend().start_vacuum(VacuumExtent::All);
+            tidy(store);
+            disk.used_bytes()
+        };
+        let full = vacuum(&mut store);
+        disk.set_capacity(Some(full + (100 << 10)));
+
+        let delete = DeleteRangeRequest {
+            key: b"\0",
+            range_end: b"a",
+            ..DeleteRangeRequest::default()
+        };
+        let mut revision = apply(&mut store, [Command::DeleteRange(delete)]);
+        tidy(&mut store);
+        if is_followed {
+            revision = apply(&mut store, [put(b"next", b"")]);
+        }
+        compact(&mut store, revision);
+        tidy(&mut store);
+        assert!(!store.compaction_pending());
+        let left = vacuum(&mut store);
+        assert!(left < full * 3 / 4, "{left} of {full} bytes are left");
+        store.check().unwrap();
+    }
+}

@@ -1,0 +1,81 @@
+//! The cluster version, and the texts that carry it.
+
+use std::fmt;
+
+/// Decides which rules and records the members of a cluster use. It is in the log, and rises only
+/// when all members can follow.
+///
+/// | version | first release | adds |
+/// |---|---|---|
+/// | 1 | 6837613 | |
+/// | 2 | a5b6eb5 | history gives way; a transaction may delete an open range and put a key in it |
+/// | 3 | this one | the version is part of the membership; members tell each other their settings |
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ClusterVersion(pub u8);
+
+/// The name of a role that holds the version back. The highest allowed version follows.
+///
+/// A role is the one record that every release replicates, backs up and reserves for root without
+/// looking at it. So the hold works on a cluster that knows nothing of versions yet.
+const HOLD: &str = "varve-holds-cluster-version-";
+/// Comes between the version of a program and a cluster version, as SemVer's build metadata.
+const TAG: &str = "+cluster.";
+
+impl ClusterVersion {
+    /// The version of a cluster whose log says nothing else.
+    pub const FIRST: Self = Self(1);
+    /// The newest version whose releases do not name it in their hello.
+    pub const SECOND: Self = Self(2);
+    /// The highest version that this release can follow.
+    pub const NEWEST: Self = Self(3);
+
+    /// Returns the name of the role that keeps a cluster from rising above this version.
+    pub fn hold_role(self) -> String {
+        format!("{HOLD}{self}")
+    }
+
+    /// Returns the version at which a role of this name holds a cluster.
+    pub fn held_by(role: &str) -> Option<Self> {
+        role.strip_prefix(HOLD)?.parse().ok().map(Self)
+    }
+
+    /// Appends it to the version of a program, as in `0.1.0+cluster.3`.
+    pub fn tag(self, program: &str) -> String {
+        format!("{program}{TAG}{self}")
+    }
+
+    /// Reads the version that [`ClusterVersion::tag`] has appended.
+    pub fn of_tag(text: &str) -> Option<Self> {
+        text.split_once(TAG)?.1.parse().ok().map(Self)
+    }
+}
+
+impl Default for ClusterVersion {
+    fn default() -> Self {
+        Self::FIRST
+    }
+}
+
+impl fmt::Display for ClusterVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_texts_are_golden() {
+        let version = ClusterVersion(3);
+        assert_eq!(version.tag("0.1.0"), "0.1.0+cluster.3");
+        assert_eq!(version.hold_role(), "varve-holds-cluster-version-3");
+        assert_eq!(ClusterVersion::of_tag("0.1.0+cluster.3"), Some(version));
+        assert_eq!(ClusterVersion::held_by(&version.hold_role()), Some(version));
+        for other in ["", "0.1.0", "1+cluster.", "1+cluster.256", HOLD, "root"] {
+            assert_eq!(ClusterVersion::of_tag(other), None);
+            assert_eq!(ClusterVersion::held_by(other), None);
+        }
+    }
+}
