@@ -2,11 +2,12 @@
 //!
 //! A large range is answered in pieces, and many clients also split it into requests with a limit,
 //! all at the revision of the first reply. Such a revision stays readable for its reader when it
-//! is compacted, as long as the reader makes progress.
+//! is compacted, as long as the reader makes progress. Each reader holds it for itself: a reply
+//! with its [`Position`], and a client between two pages with a [`Bookmark`].
 
 use std::collections::HashMap;
 use std::ops::ControlFlow;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use varve_engine::mvcc::{MvccError, RangeCursor, RangeEnd, RangeLimits, View};
@@ -14,102 +15,171 @@ use varve_types::{KeyRange, KeyValueRef, RangeRequest};
 
 /// How long a reader may make no progress before the history that it needs is removed.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
-/// Limit of such ranges. Compaction interrupts further ones.
-const MAX_RANGES: usize = 1024;
-/// Ranges with longer keys are not kept, to bound the memory.
+/// Limit of bookmarks. Compaction interrupts further readers.
+const MAX_BOOKMARKS: usize = 1024;
+/// Ranges with longer keys get none, to bound the memory.
 const MAX_KEY_BYTES: usize = 4096;
 
-/// A range that is read page by page.
+/// The progress of one reply.
+#[derive(Default)]
+pub(crate) struct Position {
+    pub(crate) cursor: RangeCursor,
+    /// The revision that it reads. 0 before the first step.
+    revision: i64,
+    /// The highest key that was sent.
+    reached: Vec<u8>,
+    /// The time of the last step. It holds the revision until it is dropped.
+    read_at: Option<Arc<Mutex<Instant>>>,
+}
+
+/// The place between two pages of a range, with the clients that are there.
 #[derive(Debug)]
-struct Paged {
+struct Bookmark {
     /// The first key of the oldest known page. Later pages begin after it.
     start: Vec<u8>,
-    /// The first key of the newest page. A client that only repeats it makes no progress.
-    last: Vec<u8>,
     /// The highest key that was sent. The next page begins right after it.
     reached: Vec<u8>,
+    readers: usize,
     read_at: Instant,
 }
 
-/// The ranges that clients of this member read page by page, by their revision and end.
+impl Bookmark {
+    /// Returns whether a page that begins at `key` is the next one, or repeats an earlier one. A page
+    /// that skips keys belongs to another reader.
+    fn covers(&self, key: &[u8]) -> bool {
+        key > &self.start[..] && key <= &KeyRange::prefix_end(&self.reached)[..]
+    }
+}
+
+#[derive(Debug, Default)]
+struct Readers {
+    /// By the revision and the end of their range.
+    bookmarks: HashMap<(i64, Vec<u8>), Vec<Bookmark>>,
+    bookmark_count: usize,
+    replies: Vec<(i64, Weak<Mutex<Instant>>)>,
+}
+
+/// The clients of this member that read old revisions page by page.
 #[derive(Debug, Default)]
 pub struct Paging {
-    ranges: Mutex<HashMap<(i64, Vec<u8>), Paged>>,
+    readers: Mutex<Readers>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Readers {
+    /// Forgets readers that have ended, or made no progress for [`PATIENCE`].
+    fn expire(&mut self, now: Instant) {
+        let is_recent = |read_at| now.saturating_duration_since(read_at) < PATIENCE;
+        self.bookmarks.retain(|_, marks| {
+            marks.retain(|mark| is_recent(mark.read_at));
+            !marks.is_empty()
+        });
+        self.bookmark_count = self.bookmarks.values().map(Vec::len).sum();
+        let replies = &mut self.replies;
+        replies.retain(|(_, at)| at.upgrade().is_some_and(|at| is_recent(*lock(&at))));
+    }
 }
 
 impl Paging {
-    fn ranges(&self) -> MutexGuard<'_, HashMap<(i64, Vec<u8>), Paged>> {
-        self.ranges.lock().unwrap_or_else(|e| e.into_inner())
-    }
-
-    /// Notes that the first piece of a page (`is_new`) or another one was read up to the key `reached`,
-    /// and whether there is more.
-    fn turn(&self, request: &RangeRequest<'_>, is_new: bool, reached: Vec<u8>, more: bool) {
-        if request.revision <= 0 || request.key.len() + request.range_end.len() > MAX_KEY_BYTES {
+    /// Moves the bookmark of the client that has read this page up to the key `reached`, or removes
+    /// it if there is no `more`.
+    fn turn(&self, request: &RangeRequest<'_>, reached: Vec<u8>, more: bool, now: Instant) {
+        let (key, end) = (request.key, request.range_end);
+        if request.revision <= 0 || end.is_empty() || key.len() + end.len() > MAX_KEY_BYTES {
             return;
         }
-        let mut ranges = self.ranges();
-        let id = (request.revision, request.range_end.to_vec());
-        if !more {
-            ranges.remove(&id);
-        } else if let Some(range) = ranges.get_mut(&id) {
-            range.reached = reached.max(std::mem::take(&mut range.reached));
-            let is_later = request.key > &range.last[..];
-            if is_later {
-                range.last = request.key.to_vec();
+        let (mut readers, id) = (lock(&self.readers), (request.revision, end.to_vec()));
+        if more && readers.bookmark_count >= MAX_BOOKMARKS {
+            readers.expire(now);
+        }
+        let mut marks = readers.bookmarks.remove(&id).unwrap_or_default();
+        let others = readers.bookmark_count - marks.len();
+        let covering = marks.iter_mut().filter(|mark| mark.covers(key));
+        let (start, read_at) = match covering.min_by(|a, b| a.reached.cmp(&b.reached)) {
+            Some(own) if key > &own.reached[..] => {
+                own.readers -= 1;
+                (own.start.clone(), now)
             }
-            if is_later || !is_new {
-                range.read_at = Instant::now();
+            // Repeating a page is no progress.
+            Some(later) => (later.start.clone(), later.read_at),
+            None => (key.to_vec(), now),
+        };
+        marks.retain(|mark| mark.readers > 0);
+        let has_room = others + marks.len() < MAX_BOOKMARKS;
+        match marks.iter_mut().find(|mark| mark.reached == reached) {
+            Some(same) if more => {
+                same.readers += 1;
+                same.read_at = same.read_at.max(read_at);
+                same.start = start.min(std::mem::take(&mut same.start));
             }
-        } else if ranges.len() < MAX_RANGES {
-            let start = request.key.to_vec();
-            let page = Paged {
-                last: start.clone(),
+            None if more && has_room => marks.push(Bookmark {
                 start,
                 reached,
-                read_at: Instant::now(),
-            };
-            ranges.insert(id, page);
+                readers: 1,
+                read_at,
+            }),
+            _ => {}
+        }
+        readers.bookmark_count = others + marks.len();
+        if !marks.is_empty() {
+            readers.bookmarks.insert(id, marks);
         }
     }
 
-    /// Returns whether `request` continues a range that this member has begun to answer. A request that
-    /// skips keys belongs to another reader.
+    /// Returns whether `request` continues a range that this member has begun to answer.
     fn continues(&self, request: &RangeRequest<'_>) -> bool {
-        let id = (request.revision, request.range_end.to_vec());
-        let ranges = self.ranges();
-        ranges.get(&id).is_some_and(|range| {
-            let latest = KeyRange::prefix_end(&range.reached);
-            request.key > &range.start[..] && request.key <= &latest[..]
-        })
+        let (readers, id) = (
+            lock(&self.readers),
+            (request.revision, request.range_end.to_vec()),
+        );
+        let mut marks = readers.bookmarks.get(&id).into_iter().flatten();
+        marks.any(|mark| mark.covers(request.key))
+    }
+
+    /// Holds the revision of a reply that is not complete.
+    fn hold(&self, position: &mut Position, now: Instant) {
+        match &position.read_at {
+            Some(read_at) if Arc::weak_count(read_at) > 0 => *lock(read_at) = now,
+            _ => {
+                let read_at = position.read_at.insert(Arc::new(Mutex::new(now)));
+                let mut readers = lock(&self.readers);
+                if readers.replies.len() == readers.replies.capacity() {
+                    readers.expire(now);
+                }
+                readers
+                    .replies
+                    .push((position.revision, Arc::downgrade(read_at)));
+            }
+        }
     }
 
     /// Calls `visit` with the next keys of a range until it breaks off or the step has scanned its
     /// share. Returns `None` if there are more. All steps read the same revision, each in the newest
-    /// `view`, even if that is compacted beyond it. The caller keeps `position`, which consists of
-    /// the cursor and the revision, 0 before the first step.
+    /// `view`, even if that is compacted beyond it.
     pub(crate) fn step(
         &self,
         view: &Arc<View>,
         request: &RangeRequest<'_>,
-        position: &mut (RangeCursor, i64),
+        position: &mut Position,
         visit: &mut dyn FnMut(KeyValueRef<'_>) -> ControlFlow<()>,
     ) -> Result<Option<RangeEnd>, MvccError> {
-        let (cursor, revision) = position;
-        let is_new = *revision == 0;
+        let is_new = position.revision == 0;
         let mut request = *request;
         if !is_new {
-            request.revision = *revision;
+            request.revision = position.revision;
         }
         let is_compacted = (1..view.compacted()).contains(&request.revision);
         let resumed = match is_compacted && (!is_new || self.continues(&request)) {
             true => &view.resumed(request.revision),
             false => view,
         };
-        let mut reached = Vec::new();
+        let (cursor, reached) = (&mut position.cursor, &mut position.reached);
         let visit = &mut |kv: KeyValueRef<'_>| {
             if request.limit > 0 && !request.range_end.is_empty() && kv.key > &reached[..] {
-                kv.key.clone_into(&mut reached);
+                kv.key.clone_into(reached);
             }
             visit(kv)
         };
@@ -117,23 +187,27 @@ impl Paging {
         if end.is_none() && request.revision <= 0 {
             request.revision = view.revision();
         }
-        *revision = request.revision;
-        self.turn(
-            &request,
-            is_new,
-            reached,
-            end.as_ref().is_none_or(|end| end.more),
-        );
+        position.revision = request.revision;
+        match end {
+            None => self.hold(position, Instant::now()),
+            Some(end) if request.revision > 0 => {
+                let reached = std::mem::take(&mut position.reached);
+                self.turn(&request, reached, end.more, Instant::now());
+                position.read_at = None;
+            }
+            Some(_) => {}
+        }
         Ok(end)
     }
 
     /// Returns the oldest revision in use, or `i64::MAX`. Forgets readers that made no progress for
     /// [`PATIENCE`].
     pub(crate) fn oldest(&self, now: Instant) -> i64 {
-        let mut ranges = self.ranges();
-        ranges.retain(|_, range| now.saturating_duration_since(range.read_at) < PATIENCE);
-        let revisions = ranges.keys().map(|(revision, _)| *revision);
-        revisions.min().unwrap_or(i64::MAX)
+        let mut readers = lock(&self.readers);
+        readers.expire(now);
+        let paged = readers.bookmarks.keys().map(|(revision, _)| *revision);
+        let replies = readers.replies.iter().map(|(revision, _)| *revision);
+        paged.chain(replies).min().unwrap_or(i64::MAX)
     }
 }
 
@@ -150,18 +224,22 @@ mod tests {
         }
     }
 
+    /// Reads a page with only its first key.
+    fn read(paging: &Paging, key: &'static [u8], revision: i64, more: bool, now: Instant) {
+        paging.turn(&page(key, revision), key.to_vec(), more, now);
+    }
+
     #[test]
     fn only_later_pages_of_a_range_continue_it() {
-        let paging = Paging::default();
-        let now = Instant::now();
-        paging.turn(&page(b"a", 0), true, b"a".to_vec(), true);
+        let (paging, now) = (Paging::default(), Instant::now());
+        read(&paging, b"a", 0, true, now);
         assert_eq!(
             paging.oldest(now),
             i64::MAX,
             "the newest revision needs no care"
         );
-        paging.turn(&page(b"c", 7), true, b"c".to_vec(), true);
-        paging.turn(&page(b"a", 9), true, b"a".to_vec(), true);
+        read(&paging, b"c", 7, true, now);
+        read(&paging, b"a", 9, true, now);
         assert_eq!(paging.oldest(now), 7);
         assert!(paging.continues(&page(b"d", 7)));
         for new in [
@@ -175,39 +253,57 @@ mod tests {
         ] {
             assert!(!paging.continues(&new), "{new:?}");
         }
-        paging.turn(&page(b"d", 7), true, b"d".to_vec(), false);
+        read(&paging, b"d", 7, false, now);
         assert!(!paging.continues(&page(b"e", 7)));
         assert_eq!(paging.oldest(now), 9);
     }
 
     #[test]
     fn readers_that_stop_are_forgotten() {
-        let paging = Paging::default();
-        paging.turn(&page(b"a", 7), true, b"a".to_vec(), true);
-        let later = Instant::now() + PATIENCE;
-        assert_eq!(paging.oldest(later), i64::MAX);
+        let (paging, now) = (Paging::default(), Instant::now());
+        read(&paging, b"a", 7, true, now);
+        assert_eq!(paging.oldest(now + PATIENCE), i64::MAX);
         assert!(!paging.continues(&page(b"b", 7)));
     }
 
     #[test]
     fn only_progress_keeps_a_revision() {
-        let paging = Paging::default();
-        let wait = || {
-            for range in paging.ranges().values_mut() {
-                range.read_at -= PATIENCE;
-            }
-        };
-        paging.turn(&page(b"a", 7), true, b"a".to_vec(), true);
-        for (key, is_new, kept) in [
-            (b"b", true, true),
-            (b"b", false, true),
-            (b"c", true, true),
-            (b"c", true, false),
-        ] {
-            wait();
-            paging.turn(&page(key, 7), is_new, key.to_vec(), true);
-            let oldest = if kept { 7 } else { i64::MAX };
-            assert_eq!(paging.oldest(Instant::now()), oldest, "{key:?}");
+        let (paging, mut now) = (Paging::default(), Instant::now());
+        read(&paging, b"a", 7, true, now);
+        for (key, oldest) in [(b"b", 7), (b"c", 7), (b"c", i64::MAX)] {
+            now += PATIENCE;
+            read(&paging, key, 7, true, now);
+            assert_eq!(paging.oldest(now), oldest, "{key:?}");
         }
+    }
+
+    #[test]
+    fn each_reader_holds_its_own_revision() {
+        let (paging, now) = (Paging::default(), Instant::now());
+        for _ in 0..2 {
+            read(&paging, b"a", 7, true, now);
+        }
+        for is_last in [false, true] {
+            assert!(paging.continues(&page(b"b", 7)));
+            read(&paging, b"b", 7, true, now);
+            read(&paging, b"c", 7, false, now);
+            assert_eq!(paging.oldest(now) == 7, !is_last);
+        }
+
+        let [first, mut second] = [(); 2].map(|()| {
+            let mut reply = Position {
+                revision: 7,
+                ..Position::default()
+            };
+            paging.hold(&mut reply, now);
+            reply
+        });
+        drop(first);
+        assert_eq!(paging.oldest(now), 7);
+        assert_eq!(paging.oldest(now + PATIENCE), i64::MAX);
+        paging.hold(&mut second, now + PATIENCE);
+        assert_eq!(paging.oldest(now + PATIENCE), 7);
+        drop(second);
+        assert_eq!(paging.oldest(now + PATIENCE), i64::MAX);
     }
 }

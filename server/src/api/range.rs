@@ -4,7 +4,7 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use varve_engine::mvcc::{RangeCursor, View, validate_range};
+use varve_engine::mvcc::{View, validate_range};
 use varve_etcd_api::{RangeRequest, RangeResponse, ResponseHeader};
 use varve_protocol::Request;
 use varve_types::{ApiError, Check, KeyValueRef};
@@ -13,6 +13,7 @@ use super::Failure;
 use super::keys::counted;
 use crate::memory::Share;
 use crate::metrics::{Kind, add};
+use crate::paging::Position;
 use crate::service::{Gate, Guarded};
 
 /// A piece gets no further keys once it has this size.
@@ -26,7 +27,7 @@ pub struct RangeReply {
     /// The view for the first step.
     view: Option<Arc<View>>,
     /// The cursor, and the revision of the reply.
-    position: (RangeCursor, i64),
+    position: Position,
     /// Covers the keys that are collected to be sorted.
     share: Share,
 }
@@ -103,7 +104,7 @@ impl RangeReply {
         let paging = &service.paging;
         let end = paging.step(&view, &request, &mut self.position, take);
         let end = end.map_err(|error| service.wire_error(&error, &view))?;
-        if !self.share.cover(self.position.0.held_bytes()) {
+        if !self.share.cover(self.position.cursor.held_bytes()) {
             add(&service.metrics.memory_refusals, 1);
             return Err(ApiError::TooManyRequests.into());
         }

@@ -14,11 +14,12 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use varve_engine::mvcc::{RangeCursor, View};
+use varve_engine::mvcc::View;
 use varve_protocol::{RangeWriter, encode_error, encode_get_reply, opcode};
 use varve_types::{Check, KeyValueRef, RangeRequest, ResponseHeader};
 
 use super::slow::ReadTimes;
+use crate::paging::Position;
 use crate::service::{Guarded, Service};
 
 /// A range pauses after this much output.
@@ -33,7 +34,7 @@ pub(crate) struct PausedRange {
     /// The request without its borrowed parts.
     rest: RangeRequest<'static>,
     /// The cursor, and the revision of the reply.
-    position: (RangeCursor, i64),
+    position: Position,
     pub(super) times: ReadTimes,
     pub(super) reply_bytes: usize,
 }
@@ -106,7 +107,7 @@ impl PausedRange {
 
     /// Returns the memory of the keys that are collected to be sorted.
     pub(crate) fn held_bytes(&self) -> usize {
-        self.position.0.held_bytes()
+        self.position.cursor.held_bytes()
     }
 
     /// Appends the next piece, read from `view`. Returns whether the reply is complete.
@@ -139,7 +140,7 @@ fn piece(
     request_id: u64,
     header: ResponseHeader,
     request: &RangeRequest<'_>,
-    position: &mut (RangeCursor, i64),
+    position: &mut Position,
 ) -> bool {
     let start = out.len();
     let mut writer = RangeWriter::new(out, request_id, header);
