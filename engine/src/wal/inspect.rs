@@ -179,3 +179,22 @@ pub fn check(
 ) -> Result<Recovered> {
     Ok(recovery::recover(disk, dir, identity, visit)?.recovered)
 }
+
+/// Does the same, and returns a reader of the log.
+///
+/// # Errors
+///
+/// As [`check`].
+pub fn reader(
+    disk: &dyn Disk,
+    dir: &Path,
+    identity: Identity,
+    visit: &mut dyn FnMut(Lsn, u8, &[u8]),
+) -> Result<super::WalReader> {
+    let found = recovery::recover(disk, dir, identity, visit)?;
+    let shared = Arc::new(super::reader::SegmentList {
+        segments: found.segments.into(),
+        end_lsn: found.recovered.end_lsn.into(),
+    });
+    Ok(super::WalReader { shared })
+}

@@ -9,7 +9,7 @@ use std::time::Instant;
 use super::reader::SegmentList;
 use super::record::{KIND_MARK, KIND_SEAL, MAX_GROUP_BYTES};
 use super::recovery::{self, Visit};
-use super::segment::{HEADER_BYTES, Segment, SegmentHeader, VERSION, number_of};
+use super::segment::{HEADER_BYTES, NEWEST_VERSION, Segment, SegmentHeader, VERSION, number_of};
 use super::segment_pool::{SegmentFiles, SegmentPool};
 use super::{
     FIRST_LSN, Group, Identity, Lsn, Recovered, Result, WalConfig, WalError, WalReader, WalStats,
@@ -35,6 +35,8 @@ pub struct Committed {
 pub struct Wal {
     dir: PathBuf,
     identity: Identity,
+    /// The format of new segments.
+    version: u32,
     shared: Arc<SegmentList>,
     stats: Arc<WalStats>,
     pool: SegmentPool,
@@ -107,6 +109,7 @@ impl Wal {
         let mut wal = Self {
             dir: dir.to_owned(),
             identity,
+            version: VERSION,
             shared: Arc::new(shared),
             pool: SegmentPool::new(files, stats.clone())?,
             stats,
@@ -120,6 +123,22 @@ impl Wal {
         };
         wal.pool.prepare_ahead(wal.active.number + 1, wal.end);
         Ok((wal, recovered))
+    }
+
+    /// Gives the newest segment and all later ones format 2, so that earlier releases refuse the log
+    /// before they change anything. Call it after each open. Returns whether the format was lower.
+    ///
+    /// # Errors
+    ///
+    /// The disk's. Only the first sector changes, so after a crash the header has either format.
+    pub fn raise_format(&mut self) -> Result<bool> {
+        self.version = NEWEST_VERSION;
+        let header = recovery::read_header(&*self.active.file)?;
+        let Some(header) = header.filter(|header| header.version < self.version) else {
+            return Ok(false);
+        };
+        write_header(&self.active, self.version, self.identity, header.prev_crc)?;
+        Ok(true)
     }
 
     /// Whether nothing was released from the log in `dir`: it still has its first segment, or
@@ -226,7 +245,7 @@ impl Wal {
             file: next.file,
             file_bytes: next.file_bytes,
         };
-        write_header(&segment, self.identity, self.prev_crc).map_err(no_space)?;
+        write_header(&segment, self.version, self.identity, self.prev_crc).map_err(no_space)?;
         self.stats.syncs.fetch_add(1, Ordering::Relaxed);
         self.active = Arc::new(segment);
         self.last_kind = 0;
@@ -380,13 +399,13 @@ fn first_segment(files: &mut SegmentFiles, identity: Identity) -> Result<Segment
         file: made.file,
         file_bytes: made.file_bytes,
     };
-    write_header(&segment, identity, 0)?;
+    write_header(&segment, VERSION, identity, 0)?;
     Ok(segment)
 }
 
-fn write_header(segment: &Segment, identity: Identity, prev_crc: u32) -> Result<()> {
+fn write_header(segment: &Segment, version: u32, identity: Identity, prev_crc: u32) -> Result<()> {
     let header = SegmentHeader {
-        version: VERSION,
+        version,
         number: segment.number,
         base_lsn: segment.base_lsn,
         identity,

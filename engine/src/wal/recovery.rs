@@ -30,7 +30,9 @@ use std::sync::Arc;
 
 use super::record::{self, Flaw, KIND_SEAL, MAX_GROUP_BYTES};
 use super::scan::{self, Window, user_records};
-use super::segment::{HEADER_BYTES, Segment, SegmentHeader, VERSION, number_of, segment_path};
+use super::segment::{
+    HEADER_BYTES, NEWEST_VERSION, Segment, SegmentHeader, VERSION, number_of, segment_path,
+};
 use super::{FIRST_LSN, Identity, Lsn, Result, WalError};
 use crate::disk::{self, AlignedBuf, Disk, File, OpenMode, align};
 
@@ -223,7 +225,7 @@ fn open_all(
 }
 
 /// Returns the header, or `None` if it is missing or damaged.
-fn read_header(file: &dyn File) -> Result<Option<SegmentHeader>> {
+pub(super) fn read_header(file: &dyn File) -> Result<Option<SegmentHeader>> {
     let mut block = [0; HEADER_BYTES as usize];
     let read = file.read_at(&mut block, 0)?;
     Ok(SegmentHeader::decode(&block[..read]))
@@ -236,10 +238,12 @@ fn check_owner(path: &Path, header: Option<SegmentHeader>, identity: Identity) -
     };
     let version = header.version;
     let found = header.identity;
-    let (case, message) = if version > VERSION {
+    let (case, message) = if version > NEWEST_VERSION {
         (
             Case::NewerVersion,
-            format!("format {version} is newer than this program's {VERSION}; run a newer varve"),
+            format!(
+                "format {version} is newer than this program's {NEWEST_VERSION}; run a newer varve"
+            ),
         )
     } else if version < VERSION {
         (

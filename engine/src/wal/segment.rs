@@ -21,8 +21,11 @@ use std::sync::Arc;
 use super::{Identity, Lsn};
 use crate::disk::{AlignedBuf, BLOCK_BYTES, File};
 
-/// The format version that this program reads and writes.
+/// The format version of a new log.
 pub(super) const VERSION: u32 = 1;
+/// The highest version that this program reads. Its bytes are the same: see
+/// [`Wal::raise_format`](super::Wal::raise_format).
+pub(super) const NEWEST_VERSION: u32 = 2;
 
 const MAGIC: [u8; 8] = *b"VARVEWAL";
 

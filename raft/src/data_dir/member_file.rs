@@ -4,7 +4,7 @@
 //!
 //! | line | present | meaning |
 //! |---|---|---|
-//! | `varve 2` | always | format version of the directory |
+//! | `varve 1` | always | format version of this file |
 //! | `cluster <hex>` | always | cluster id |
 //! | `member <hex>` | always | member id |
 //! | `joined <hex>` | if it joined a running cluster | the encoded membership of that cluster |
@@ -19,8 +19,8 @@
 //! A restore writes `begun` without `engine`. Files of early versions have no `check` line. Each
 //! change replaces the whole file.
 //!
-//! Format 1 has the same lines. In format 2, log and store may say that history gives way. Earlier
-//! releases would take that for damage, so the first start raises the number.
+//! Format 2, of release a5b6eb5, has the same lines. Release 6837613 takes every other format than 1
+//! for damage, and heals. So the number stays 1, and the format of the log keeps earlier releases out.
 
 use std::path::{Path, PathBuf};
 
@@ -37,7 +37,9 @@ use crate::membership::identity;
 /// Name of the member file.
 pub const MEMBER_FILE: &str = "member";
 /// The format that this version writes.
-pub(crate) const FORMAT: u32 = 2;
+pub(crate) const FORMAT: u32 = 1;
+/// The highest format that it reads.
+const NEWEST_FORMAT: u32 = 2;
 const JOINED: &str = "joined ";
 const FOUNDED: &str = "founded ";
 const HEALED: &str = "healed ";
@@ -136,7 +138,7 @@ pub(crate) fn read(disk: &dyn Disk, path: &Path) -> Result<Owner, RaftError> {
             path.display()
         )));
     }
-    let format = whole_file::check_format(path, &text, "varve ", FORMAT)?;
+    let format = whole_file::check_format(path, &text, "varve ", NEWEST_FORMAT)?;
     match (format, field("cluster "), field("member ")) {
         (Some(format), Some(cluster_id), Some(member_id)) => {
             let members = |name: &str| {

@@ -16,7 +16,8 @@
 //!
 //! A refused directory counts as damaged, and the member can heal: see [`crate::data_dir::heal`].
 //! Files of an unknown format are refused with [`RaftError::Version`] or the like, and left alone.
-//! [`Store::open`] upgrades the store of an earlier release.
+//! [`Store::open`] upgrades the store of an earlier release. The log gets a format that earlier
+//! releases refuse, because it is the one file whose version all of them check before they write.
 
 pub(crate) mod force_new_cluster;
 pub(crate) mod heal;
@@ -87,16 +88,6 @@ pub(crate) fn open(config: &Config, wal_config: WalConfig) -> Result<Started, Ra
         owner::check_restored(config, identity, &replayed.marker.membership)?;
     }
     let log_dir = log_dir::recorded(config);
-    let is_older = owner.format < member_file::FORMAT;
-    if is_older {
-        let (from, to) = (owner.format, member_file::FORMAT);
-        tracing::info!("upgrading the data directory from format {from} to {to}");
-    }
-    if is_older || !owner.has_begun || owner.engine != engine || owner.wal_dir != log_dir {
-        (owner.has_begun, owner.engine, owner.wal_dir) = (true, engine, log_dir);
-        member_file::write(&**disk, &config.data_dir, &owner)?;
-    }
-
     let membership = membership(&store, &replayed.marker)?;
     if membership.is_removed(identity.member_id) {
         return Err(owner::removed(config, identity));
@@ -105,6 +96,15 @@ pub(crate) fn open(config: &Config, wal_config: WalConfig) -> Result<Started, Ra
         && !mismatch.is_harmless(config, &membership, identity)
     {
         return Err(mismatch.error);
+    }
+    // In this order: with the member file of format 1, only the log keeps earlier releases out.
+    if wal.raise_format()? && owner.has_begun {
+        tracing::info!("upgraded the log to format 2: earlier releases refuse this directory");
+    }
+    let recorded = (owner.format, owner.has_begun, &owner.engine, &owner.wal_dir);
+    if recorded != (member_file::FORMAT, true, &engine, &log_dir) {
+        (owner.has_begun, owner.engine, owner.wal_dir) = (true, engine, log_dir);
+        member_file::write(&**disk, &config.data_dir, &owner)?;
     }
     if config.initial_corrupt_check {
         check_store(&store)?;

@@ -5,14 +5,15 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use varve_engine::mvcc::Store;
-use varve_engine::wal::WalConfig;
+use varve_engine::wal::inspect;
 
 use crate::consensus::io::{ApplyJob, EntryData, ToApply, ToChange};
 use crate::consensus::ready::change_in;
-use crate::data_dir::member_file::MEMBER_FILE;
-use crate::data_dir::{self, Started, meta};
+use crate::data_dir::member_file::{self, MEMBER_FILE};
+use crate::data_dir::store_files::StoreFiles;
+use crate::data_dir::{self, log_dir, meta, owner};
 use crate::error::RaftError;
-use crate::log;
+use crate::log::{self, replay::Replay};
 use crate::node::config::Config;
 use crate::node::state_machine::StateMachine;
 
@@ -20,23 +21,34 @@ use crate::node::state_machine::StateMachine;
 /// checkpoint lacks. If it is the only voter, all entries are committed. Also returns how many later
 /// entries the log has, since they may be committed too.
 ///
-/// The caller holds the lock on the data directory. The next start of the member applies the same
-/// entries again, because nothing here makes a checkpoint.
+/// The caller holds the lock on the data directory. No file changes if `config.disk` and the disk of
+/// the store are a [`FrozenDisk`](varve_engine::disk::frozen::FrozenDisk).
 pub fn open_stopped(config: &Config) -> Result<(Store, u64), RaftError> {
-    if !config.disk.exists(&config.data_dir.join(MEMBER_FILE))? {
+    let (disk, path) = (&config.disk, config.data_dir.join(MEMBER_FILE));
+    if !disk.exists(&path)? {
         return Err(RaftError::Inconsistent(format!(
             "{} is no data directory of varve",
             config.data_dir.display()
         )));
     }
-    let started = data_dir::open(config, WalConfig::default())?;
-    let Started {
-        wal,
-        replayed,
-        store,
-        membership,
-        ..
-    } = started;
+    let owner = member_file::read(&**disk, &path)?;
+    if owner.is_removed {
+        return Err(owner::removed(config, owner.identity));
+    }
+    log_dir::check(config, &owner)?;
+    let mut replay = Replay::new(config.log_cache_bytes);
+    let visit = &mut |lsn, kind, payload: &[u8]| replay.visit(lsn, kind, payload);
+    let reader = inspect::reader(&**disk, &log_dir::wal_dir(config), owner.identity, visit);
+    let reader = reader.map_err(|error| log_dir::explain(config, owner.identity, error))?;
+    let replayed = replay.finish(reader.clone())?;
+    let replayed = replayed.ok_or_else(|| RaftError::Inconsistent("it is empty".to_owned()))?;
+    let files = StoreFiles::new(
+        config.data_dir.clone(),
+        disk.clone(),
+        config.open_store.clone(),
+    );
+    let store = data_dir::open_store(&files, &replayed)?;
+    let membership = data_dir::membership(&store, &replayed.marker)?;
     let view = store.view();
     let auth = Arc::new(ArcSwap::from_pointee(meta::auth(&view)?));
     let committed = match membership.voters().count() {
@@ -50,7 +62,7 @@ pub fn open_stopped(config: &Config) -> Result<(Store, u64), RaftError> {
         ));
     }
     let left_out = replayed.log.last().saturating_sub(committed.max(applied));
-    let (reader, unapplied) = (wal.reader(), applied + 1..=committed);
+    let unapplied = applied + 1..=committed;
     drop(view);
     let metrics = Arc::default();
     let watchers = Box::new(());

@@ -204,6 +204,7 @@ fn finish(
         identity,
         &mut |_, _, _| {},
     )?;
+    wal.raise_format()?;
     data_dir::write_first_marker(&mut wal, &marker)?;
     data_dir::claim(config, identity)?;
     Ok(Restored {

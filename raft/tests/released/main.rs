@@ -18,9 +18,10 @@ use flate2::read::GzDecoder;
 use tar::Archive;
 use varve_engine::backend::memory::Memory;
 use varve_engine::backend::{self, Backend};
+use varve_engine::disk::frozen::FrozenDisk;
 use varve_engine::disk::psync::PsyncDisk;
 use varve_engine::mvcc::{SnapshotFileReader, SnapshotSink, Store, View};
-use varve_raft::{Config, InitialCluster, NoTransport, Node, load_snapshot, restore};
+use varve_raft::{Config, InitialCluster, NoTransport, Node, load_snapshot, open_stopped, restore};
 use varve_types::RangeRequest;
 
 /// The content of the files of a release.
@@ -100,6 +101,19 @@ fn config(data_dir: &Path) -> Config {
     }
 }
 
+/// Returns the highest format of a segment.
+fn log_format(data_dir: &Path) -> u8 {
+    let formats = std::fs::read_dir(data_dir.join("wal"))
+        .unwrap()
+        .map(|entry| {
+            let mut header = [0; 9];
+            let read =
+                File::open(entry.unwrap().path()).and_then(|mut it| it.read_exact(&mut header));
+            read.map_or(0, |()| header[8])
+        });
+    formats.max().unwrap()
+}
+
 #[test]
 fn data_directories_and_snapshots_of_earlier_releases_open_whole() {
     let folder = tempfile::tempdir().unwrap();
@@ -114,6 +128,16 @@ fn data_directories_and_snapshots_of_earlier_releases_open_whole() {
         for (name, newest) in [("stopped", release.stopped), ("killed", release.killed)] {
             let archive = release.file(&format!("{name}.tar"));
             Archive::new(archive).unpack(path(name)).unwrap();
+            let frozen = Config {
+                disk: Arc::new(FrozenDisk),
+                open_store: Arc::new(|path| {
+                    backend::open_store("btree", &FrozenDisk, path, &backend::Options::default())
+                }),
+                ..config(&path(name))
+            };
+            let view = open_stopped(&frozen).unwrap().0.view();
+            assert_eq!((view.revision(), log_format(&path(name))), (newest.0, 1));
+            compare(&view);
             // The second start finds an upgraded store.
             for _ in 0..2 {
                 let (node, view) = release.open(&path(name), newest);
@@ -121,13 +145,19 @@ fn data_directories_and_snapshots_of_earlier_releases_open_whole() {
                 node.shutdown().unwrap();
             }
             let member = std::fs::read_to_string(path(name).join("member")).unwrap();
-            assert!(member.starts_with("varve 2\n"), "{member}");
+            assert!(member.starts_with("varve 1\n"), "{member}");
+            assert_eq!(
+                log_format(&path(name)),
+                2,
+                "earlier releases must refuse it"
+            );
         }
         let mut file = Vec::new();
         release.file("snapshot").read_to_end(&mut file).unwrap();
         let length = file.len() as u64;
         let open = || SnapshotFileReader::new(Cursor::new(&file), length).unwrap();
         let restored = restore(&config(&path("restored")), &mut open()).unwrap();
+        assert_eq!(log_format(&path("restored")), 2);
         assert_eq!(open().outline().unwrap().info(), Some(restored.snapshot));
         let (node, view) = release.open(&path("restored"), release.snapshot);
         compare(&view);

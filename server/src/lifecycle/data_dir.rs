@@ -64,7 +64,14 @@ pub enum DataDirError {
 pub struct DataDir {
     path: PathBuf,
     /// Holds the lock. The kernel releases it when the process ends for any reason.
-    _lock: File,
+    lock: File,
+}
+
+impl Drop for DataDir {
+    /// Closing the file would not release the lock while a child process is between fork and exec.
+    fn drop(&mut self) {
+        let _ = self.lock.unlock();
+    }
 }
 
 impl DataDir {
@@ -99,7 +106,7 @@ impl DataDir {
         match lock.try_lock() {
             Ok(()) => Ok(Self {
                 path: path.to_owned(),
-                _lock: lock,
+                lock,
             }),
             Err(TryLockError::WouldBlock) => Err(DataDirError::Locked {
                 path: path.to_owned(),

@@ -1,6 +1,19 @@
 //! `varve export` and `varve import`.
 
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
 use crate::common::{Cluster, get, put, run_to_end};
+
+/// Returns all files and directories with the time of their last change, and their bytes.
+fn files(path: &Path) -> Vec<(PathBuf, SystemTime, Option<Vec<u8>>)> {
+    let changed = path.metadata().unwrap().modified().unwrap();
+    let mut all = vec![(path.to_owned(), changed, std::fs::read(path).ok())];
+    for entry in std::fs::read_dir(path).into_iter().flatten() {
+        all.extend(files(&entry.unwrap().path()));
+    }
+    all
+}
 
 /// The last writes are only in the log of a killed node.
 #[tokio::test]
@@ -28,9 +41,15 @@ async fn data_leaves_a_killed_or_running_node_and_comes_back() {
     let (status, said) = run_to_end(&["export", "--from", &source, "--to", "x"], &directory);
     assert!(status == Some(1) && said.contains("is in use"), "{said}");
     cluster.members[0].kill();
+    std::fs::remove_file(Path::new(&source).join("lock")).unwrap();
+    let before = files(Path::new(&source));
     run(
         &["export", "--from", &source, "--to", &path("killed")],
         done,
+    );
+    assert!(
+        files(Path::new(&source)) == before,
+        "the export has written"
     );
 
     // The same member starts again from the export.

@@ -358,9 +358,9 @@ fn older_version() {
 
 #[test]
 fn newer_version() {
-    let message = refused(&with_version(2), IDENTITY, Case::NewerVersion);
+    let message = refused(&with_version(3), IDENTITY, Case::NewerVersion);
     assert!(
-        message.contains("format 2 is newer than this program's 1"),
+        message.contains("format 3 is newer than this program's 2"),
         "{message}"
     );
 }

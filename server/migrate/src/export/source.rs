@@ -1,13 +1,14 @@
 //! Opens the data of Varve: a stopped member, a snapshot, or a running node.
 
-use std::fs::{File, OpenOptions, TryLockError};
+use std::fs::{self, File, TryLockError};
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use varve_client::{Client, ClientConfig};
-use varve_engine::backend::{self, Backend, Options};
+use varve_engine::backend::{self, Backend, BackendError, Options};
 use varve_engine::btree;
+use varve_engine::disk::frozen::FrozenDisk;
 use varve_engine::disk::psync::PsyncDisk;
 use varve_engine::mvcc::{SnapshotFileReader, SnapshotSink, Store};
 use varve_raft::{Config, MEMBER_FILE, engine_of, open_stopped};
@@ -50,17 +51,19 @@ pub(super) struct Opened {
 }
 
 impl Source {
-    /// Opens the store. A snapshot is loaded into the directory `scratch` first.
+    /// Opens the store. Nothing is written, except into the directory `scratch`.
     pub(super) fn open(&self, scratch: &Path) -> Result<Opened> {
         match self {
             Self::Node { endpoint, config } => fetch(endpoint, config, scratch),
-            Self::Path { path, wal_dir } if path.is_dir() => stopped(path, wal_dir.as_deref()),
+            Self::Path { path, wal_dir } if path.is_dir() => {
+                stopped(path, wal_dir.as_deref(), scratch)
+            }
             Self::Path { path, .. } => snapshot(path, scratch),
         }
     }
 }
 
-fn stopped(path: &Path, wal_dir: Option<&Path>) -> Result<Opened> {
+fn stopped(path: &Path, wal_dir: Option<&Path>, scratch: &Path) -> Result<Opened> {
     if !path.join(MEMBER_FILE).is_file() {
         return Err(MigrateError::Refused(format!(
             "{} is no data directory of varve",
@@ -68,13 +71,9 @@ fn stopped(path: &Path, wal_dir: Option<&Path>) -> Result<Opened> {
         )));
     }
     let lock_file = path.join(LOCK_FILE);
-    let lock = OpenOptions::new()
-        .create(true)
-        .truncate(false)
-        .write(true)
-        .open(&lock_file)
-        .map_err(io_failed("open", &lock_file))?;
-    match lock.try_lock() {
+    // A copy may have no such file.
+    let lock = File::open(&lock_file).ok();
+    match lock.as_ref().map_or(Ok(()), File::try_lock_shared) {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
             return Err(MigrateError::Refused(format!(
@@ -84,35 +83,50 @@ fn stopped(path: &Path, wal_dir: Option<&Path>) -> Result<Opened> {
         }
         Err(TryLockError::Error(source)) => return Err(io_failed("lock", &lock_file)(source)),
     }
-    let disk = Arc::new(PsyncDisk::new());
-    let opener_disk = Arc::clone(&disk);
-    let config = |engine: String| Config {
-        wal_dir: wal_dir.map(Path::to_owned),
-        // No name: the member file says whose directory it is.
-        name: String::new(),
-        // Each entry is read once.
-        log_cache_bytes: 1 << 20,
-        ..Config::new(
-            path,
-            disk.clone(),
-            Arc::new(move |path: &Path| {
-                backend::open_store(&engine, &*opener_disk, path, &Options::default())
-            }),
-        )
+    let config = |engine: String| {
+        let (copy, options) = (scratch.join("store"), Options::default());
+        let open = move |path: &Path| {
+            if engine == btree::NAME {
+                return backend::open_store(&engine, &FrozenDisk, path, &options);
+            }
+            // Other engines write to their files when they open them.
+            copy_all(path, &copy).map_err(|source| BackendError::Io {
+                action: "copy",
+                path: path.to_owned(),
+                offset: 0,
+                source,
+            })?;
+            backend::open_store(&engine, &PsyncDisk::new(), &copy, &options)
+        };
+        Config {
+            wal_dir: wal_dir.map(Path::to_owned),
+            // Each entry is read once.
+            log_cache_bytes: 1 << 20,
+            ..Config::new(path, Arc::new(FrozenDisk), Arc::new(open))
+        }
     };
-    let engine = engine_of(&Config::new(path, disk.clone(), Arc::new(no_store)));
+    let engine = engine_of(&config(String::new()));
     let engine = engine.unwrap_or_else(|| backend::default_name().to_owned());
     let (store, left_out) = open_stopped(&config(engine))?;
     Ok(Opened {
         store,
         left_out,
-        _lock: Some(lock),
+        _lock: lock,
     })
 }
 
-/// For a configuration that only names the directory.
-fn no_store(_: &Path) -> backend::Result<Arc<dyn Backend>> {
-    Ok(Arc::new(backend::memory::Memory::new()))
+/// Copies a file or a directory, if it exists.
+fn copy_all(from: &Path, to: &Path) -> std::io::Result<()> {
+    if from.is_dir() {
+        fs::create_dir_all(to)?;
+        for entry in fs::read_dir(from)? {
+            let name = entry?.file_name();
+            copy_all(&from.join(&name), &to.join(&name))?;
+        }
+    } else if from.exists() {
+        fs::copy(from, to)?;
+    }
+    Ok(())
 }
 
 /// Loads the chunks of a snapshot into a temporary store.
