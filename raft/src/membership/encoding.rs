@@ -1,8 +1,13 @@
 //! The bytes of a [`Membership`], in the store and in log markers.
 
-use varve_types::{Alarm, DecodeError, Quota, Reader};
+use varve_types::{Alarm, ClusterVersion, DecodeError, Quota, Reader};
 
 use crate::membership::{Member, Membership};
+
+const NO_QUOTA: Quota = Quota {
+    member_id: 0,
+    bytes: 0,
+};
 
 impl Membership {
     /// Appends the encoding:
@@ -13,7 +18,11 @@ impl Membership {
     /// 2. `[u32 count]` and the ids of removed members.
     /// 3. If there are alarms or a quota: `[u32 count]` and the alarms.
     /// 4. If there is one: the quota, and `u8`, which is 1 if it has raised the alarm NOSPACE.
-    /// 5. If history gives way: `u8` 1. Releases that do not know this rule refuse the byte.
+    /// 5. From cluster version 2 on: `u8`, which is 1 if history gives way. Without a quota, zeroes
+    ///    stand in for it.
+    /// 6. From version 3 on: the version as `u8`.
+    ///
+    /// A release that cannot follow the version refuses the last bytes.
     pub fn encode(&self, out: &mut Vec<u8>) {
         put_u32(out, self.members.len());
         for member in self.members.values() {
@@ -31,16 +40,19 @@ impl Membership {
         for id in &self.removed {
             out.extend_from_slice(&id.to_le_bytes());
         }
-        if !self.alarms.is_empty() || self.quota.is_some() {
+        let has_rule = self.version >= ClusterVersion::SECOND;
+        let quota = self.quota.or(has_rule.then_some(NO_QUOTA));
+        if !self.alarms.is_empty() || quota.is_some() {
             put_u32(out, self.alarms.len());
             for alarm in &self.alarms {
                 alarm.encode(out);
             }
         }
-        if let Some(quota) = &self.quota {
+        if let Some(quota) = quota {
             quota.encode(out);
             out.push(u8::from(self.is_full));
-            out.extend(self.gives_way.then_some(1));
+            out.extend(has_rule.then_some(u8::from(self.gives_way)));
+            out.extend((self.version > ClusterVersion::SECOND).then_some(self.version.0));
         }
     }
 
@@ -81,11 +93,18 @@ impl Membership {
                 .collect::<Result<_, _>>()?;
         }
         if reader.remaining() > 0 {
-            membership.quota = Some(Quota::decode(reader)?);
+            membership.quota = Some(Quota::decode(reader)?).filter(|quota| *quota != NO_QUOTA);
             membership.is_full = reader.u8("state of the quota")? != 0;
         }
         if reader.remaining() > 0 {
             membership.gives_way = reader.u8("rule of the quota")? != 0;
+            membership.version = ClusterVersion::SECOND;
+        }
+        if reader.remaining() > 0 {
+            membership.version = ClusterVersion(reader.u8("cluster version")?);
+            if !(ClusterVersion::SECOND..=ClusterVersion::NEWEST).contains(&membership.version) {
+                return Err(reader.error("cluster version"));
+            }
         }
         Ok(membership)
     }

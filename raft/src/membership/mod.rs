@@ -13,6 +13,7 @@
 //! | `identity` | member and cluster ids |
 //! | `limits` | how many members there are, and how long their URLs and names |
 //! | `quota` | the limit for the bytes in use, and the alarm NOSPACE |
+//! | `version` | the cluster version |
 
 pub(crate) mod change;
 mod encoding;
@@ -20,11 +21,14 @@ pub mod identity;
 pub(crate) mod initial_cluster;
 pub(crate) mod limits;
 mod quota;
+mod version;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use raft::eraftpb::ConfState;
-use varve_types::{Alarm, AlarmAction, AlarmKind, AlarmRequest, ApiError, MemberAttributes, Quota};
+use varve_types::{
+    Alarm, AlarmAction, AlarmKind, AlarmRequest, ApiError, ClusterVersion, MemberAttributes, Quota,
+};
 
 use crate::membership::change::Change;
 use crate::membership::limits::{MAX_ALARMS, MAX_MEMBERS};
@@ -57,7 +61,7 @@ impl Member {
 /// from the time, so it does not get a forgotten id again.
 const MAX_REMOVED: usize = 1 << 16;
 
-/// All members, removed members, alarms and the quota of a cluster.
+/// All members, removed members, alarms, the quota and the version of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Membership {
     members: BTreeMap<u64, Member>,
@@ -69,6 +73,7 @@ pub struct Membership {
     is_full: bool,
     /// See [`Quota::GIVES_WAY`]. `quota` is without this bit.
     gives_way: bool,
+    version: ClusterVersion,
 }
 
 impl Membership {

@@ -9,7 +9,7 @@
 //! compacts the same history as part of the write that needs its room. So neither a burst of
 //! writes nor a change of the leader can outrun the compaction.
 
-use varve_types::{AlarmAction, AlarmKind, AlarmRequest, Quota};
+use varve_types::{AlarmAction, AlarmKind, AlarmRequest, ClusterVersion, Quota};
 
 use crate::membership::Membership;
 
@@ -23,6 +23,10 @@ impl Membership {
         let bytes = quota.bytes & !Quota::GIVES_WAY;
         self.quota = Some(Quota { bytes, ..quota });
         self.gives_way = quota.bytes > Quota::GIVES_WAY;
+        if self.gives_way {
+            // A leader of that version proposes this rule instead of the version.
+            self.version = self.version.max(ClusterVersion::SECOND);
+        }
     }
 
     /// Returns whether history is compacted early, so that only live data can use up the quota.

@@ -162,6 +162,7 @@ impl<'a> Batch<'a> {
                     }
                     continue;
                 }
+                Err(_) if opcode == opcode::CLUSTER_VERSION => self.raise_version(body),
                 Err(error) => Err(error),
             };
             self.operations[operation(opcode)][usize::from(result.is_err())] += 1;
@@ -270,6 +271,13 @@ impl<'a> Batch<'a> {
         self.change_members().set_quota(quota);
         self.judge_space(txn, false)?;
         Ok(CommandResponse::Quota)
+    }
+
+    fn raise_version(&mut self, body: &[u8]) -> Result<CommandResponse, ApiError> {
+        let mut members = self.members().clone();
+        members.raise_version(body, self.changed_auth.as_ref().unwrap_or(self.auth))?;
+        self.changed = Some(members);
+        Ok(CommandResponse::MemberAttributes)
     }
 
     /// Changes the membership. The leader proposes only valid changes. If one is invalid

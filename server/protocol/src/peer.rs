@@ -45,7 +45,8 @@ pub struct PeerHello {
     pub to: u64,
     /// The purpose of the connection.
     pub channel: Channel,
-    /// The sender's version, for logs and for the cluster version.
+    /// The sender's version, with the highest cluster version that it follows:
+    /// [`ClusterVersion::tag`](varve_types::ClusterVersion::tag).
     pub server_version: String,
     /// The sender's peer URLs, because the receiver may not know the sender yet.
     pub peer_urls: Vec<String>,

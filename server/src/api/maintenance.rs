@@ -91,7 +91,7 @@ pub async fn move_leader(gate: &Gate, to: MoveLeaderRequest) -> Answer<EmptyResp
     Ok(EmptyResponse::default().into())
 }
 
-/// Answers as etcd in a cluster that cannot be downgraded: no older version reads its files.
+/// Answers as etcd in a cluster that cannot be downgraded: its versions are not Varve's.
 pub async fn downgrade(gate: &Gate, downgrade: DowngradeRequest) -> Answer<EmptyResponse> {
     // It would need the same as all maintenance.
     gate.admit_like(&Request::Defragment(Empty)).await?;
@@ -110,7 +110,10 @@ pub async fn downgrade(gate: &Gate, downgrade: DowngradeRequest) -> Answer<Empty
             code::INVALID_ARGUMENT,
             "etcdserver: invalid downgrade target version",
         ),
-        _ => (code::UNIMPLEMENTED, "varve has no downgrades"),
+        _ => (
+            code::UNIMPLEMENTED,
+            "varve has no versions of etcd to go back to: see `varvectl cluster-version hold`",
+        ),
     };
     Err(Failure::new(code, text))
 }

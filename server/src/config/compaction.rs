@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::values::{duration, number};
 
 /// How much history the cluster keeps without being told.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
 pub enum AutoCompaction {
     /// Everything.
     #[default]
@@ -18,6 +18,15 @@ pub enum AutoCompaction {
 }
 
 impl AutoCompaction {
+    /// Returns whether it is sure to keep all history that `other` keeps.
+    pub(crate) fn covers(self, other: Self) -> bool {
+        match (self, other) {
+            (Self::Periodic(own), Self::Periodic(other)) => own >= other,
+            (Self::Revisions(own), Self::Revisions(other)) => own >= other,
+            _ => self == Self::Off,
+        }
+    }
+
     /// Interprets both flags as etcd does: a bare number is a number of hours or of revisions.
     pub(super) fn parse(is_periodic: bool, retention: &str) -> Result<Self, String> {
         let number = number::<i64>(retention).ok().filter(|number| *number >= 0);

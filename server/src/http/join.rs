@@ -7,7 +7,7 @@
 //! | has been added, now or earlier | 200 and the members, as from `GET /members` |
 //! | has a peer URL that this member's `--join` does not list, or this member has none | 403 |
 //! | shows a certificate that names none of its peer URLs | 403 |
-//! | does not confirm the request at its peer URL | 409 |
+//! | does not confirm the request at its peer URL, or cannot follow the cluster version | 409 |
 //! | cannot be added yet: no leader, too few members answer, or another node is being added | 503 |
 //! | sent an invalid request | 400 |
 
@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use varve_raft::{Change, Member, Membership};
 use varve_types::ApiError;
 
-use super::replace::{MAX_BODY_BYTES, Refusal, answer, is_there, origin};
+use super::replace::{MAX_BODY_BYTES, Refusal, answer, check_release, is_there, origin};
 use super::{Reply, certificate, room};
 use crate::api::Peer;
 use crate::members::peer_client::{self, JoinRequest, PeerAnswer};
@@ -46,6 +46,7 @@ async fn try_join(
     let later = |text: String| (StatusCode::SERVICE_UNAVAILABLE, text);
     let certificate = certificate(&request).cloned();
     let origin = origin(certificate.as_ref(), peer);
+    let release = check_release(service, &request);
     let body = room::read_short(service, request, MAX_BODY_BYTES).await;
     let request: JoinRequest =
         serde_json::from_slice(&body.map_err(bad)?).map_err(|error| bad(error.to_string()))?;
@@ -83,6 +84,7 @@ async fn try_join(
         let text = format!("no new node with the id {:x} answers at {urls}", node.id);
         return Err((StatusCode::CONFLICT, text));
     }
+    release?;
     if service.node.status().leader == 0 {
         return Err(later(format!("{} has no leader", service.name)));
     }

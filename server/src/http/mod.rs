@@ -43,7 +43,7 @@ use crate::VERSION;
 use crate::api::{Peer, own_load};
 use crate::config::{Called, Port};
 use crate::members::StandbyNotice;
-use crate::members::peer_client::{Certainty, DAMAGED_HEADER, EARLY_COMPACTION, MemberJson};
+use crate::members::peer_client::{Certainty, DAMAGED_HEADER, MemberJson};
 use crate::metrics::text;
 use crate::service::Service;
 use crate::tls::MemberCertificate;
@@ -251,7 +251,7 @@ async fn route(
             json::to_vec(&own_load(service), Style::Gateway),
         ),
         "/tokens" => reply(StatusCode::OK, PLAIN, service.login.uses()),
-        "/features" => reply(StatusCode::OK, PLAIN, EARLY_COMPACTION),
+        "/features" => reply(StatusCode::OK, PLAIN, service.wishes.answer()),
         "/members" => members(service, &request).await,
         path => match probes::Probe::of(path) {
             Some(probe) => probe.answer(service, query).await,

@@ -5,6 +5,7 @@
 //! | has been replaced, now or earlier | 200 and the members, as from `GET /members` |
 //! | belongs to another cluster, or its name or URLs do not match | 409 |
 //! | shows a certificate that names none of its peer URLs | 403 |
+//! | cannot follow the cluster version | 409 |
 //! | was removed by an operator | 410 |
 //! | cannot be replaced yet: no leader, too few voters, or it still seems to run | 503 |
 //! | sent an invalid request | 400 |
@@ -14,12 +15,13 @@ use std::sync::Arc;
 use hyper::body::Incoming;
 use hyper::{Request, StatusCode};
 use varve_raft::{Change, Member, Membership};
-use varve_types::ApiError;
+use varve_types::{ApiError, ClusterVersion};
 
 use super::{JSON, Reply, certificate, list_members, reply, room};
 use crate::api::Peer;
 use crate::audit::Origin;
-use crate::members::peer_client::{self, PeerAnswer, ReplaceRequest};
+use crate::members::check_follows;
+use crate::members::peer_client::{self, FOLLOWS_HEADER, PeerAnswer, ReplaceRequest};
 use crate::service::Service;
 use crate::tls::MemberCertificate;
 
@@ -60,6 +62,14 @@ pub(super) fn answer(
     }
 }
 
+/// Refuses a node that could never catch up. Earlier releases do not say what they follow.
+pub(super) fn check_release(service: &Service, request: &Request<Incoming>) -> Result<(), Refusal> {
+    let told = request.headers().get(FOLLOWS_HEADER);
+    let told = told.and_then(|value| value.to_str().ok()?.parse().ok());
+    let follows = told.map_or(ClusterVersion::SECOND, ClusterVersion);
+    check_follows(follows, &service.node.members()).map_err(|text| (StatusCode::CONFLICT, text))
+}
+
 /// Returns who asks, for the audit log.
 pub(super) fn origin(certificate: Option<&MemberCertificate>, peer: &Peer) -> Arc<Origin> {
     let certificate = certificate.and_then(MemberCertificate::common_name);
@@ -78,6 +88,7 @@ async fn try_replace(
     let bad = |error: String| (StatusCode::BAD_REQUEST, error);
     let certificate = certificate(&request).cloned();
     let origin = origin(certificate.as_ref(), peer);
+    let release = check_release(service, &request);
     let body = room::read_short(service, request, MAX_BODY_BYTES).await;
     let body = body.map_err(bad)?;
     let request: ReplaceRequest =
@@ -116,6 +127,7 @@ async fn try_replace(
         );
         return Err((StatusCode::CONFLICT, text));
     }
+    release?;
     let later = |text: String| (StatusCode::SERVICE_UNAVAILABLE, text);
     if service.node.status().leader == 0 {
         return Err(later(format!("{} has no leader", service.name)));

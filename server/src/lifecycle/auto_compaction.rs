@@ -1,4 +1,5 @@
 //! Automatic compaction: the leader removes old history, as `--auto-compaction-retention` says.
+//! It removes none while another member is set to keep more.
 //!
 //! Every member notes which revision was the newest at what time, by its monotonic clock. So a new
 //! leader knows the age of everything that was written since it started, and a wall clock that
@@ -13,6 +14,8 @@ use varve_raft::wall_clock;
 use varve_types::{ApiError, Command, CompactionRequest};
 
 use crate::config::AutoCompaction;
+use crate::lifecycle::agreement::{WARN_INTERVAL, ask_members};
+use crate::log_limit::LogLimit;
 use crate::service::{Guarded, Service};
 
 /// The longest time between two compactions.
@@ -26,7 +29,8 @@ const MANY_REVISIONS: i64 = 100_000;
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(60);
 
 /// Compacts the store whenever this member leads and there is enough history.
-pub(super) async fn run(service: Arc<Service>, retention: AutoCompaction) {
+pub(super) async fn run(service: Arc<Service>) {
+    let (retention, warnings) = (service.wishes.auto_compaction, LogLimit::new(WARN_INTERVAL));
     tracing::info!("{retention}");
     let (pause, mut policy) = match retention {
         AutoCompaction::Off => return,
@@ -53,8 +57,20 @@ pub(super) async fn run(service: Arc<Service>, retention: AutoCompaction) {
         let leads = service.node.metrics().is_leader.load(Ordering::Relaxed);
         // Revision 1 is the empty store.
         let is_useful = |revision: &i64| leads && *revision > compacted.max(1);
-        if let Some(revision) = revision.filter(is_useful) {
-            compact(&Guarded::for_node(&service), revision).await;
+        if let Some(revision) = revision.filter(is_useful)
+            && let Some(answers) = ask_members(&service).await
+        {
+            let mut others = answers
+                .iter()
+                .filter_map(|(id, answer)| Some((id, answer.as_ref()?.wishes?.auto_compaction)));
+            match others.find(|(_, other)| !retention.covers(*other)) {
+                None => compact(&Guarded::for_node(&service), revision).await,
+                Some((id, other)) if warnings.pass().is_some() => tracing::warn!(
+                    "this leader does not compact, because at member {id:x} {other}; give all \
+                     members the same --auto-compaction-mode and --auto-compaction-retention"
+                ),
+                Some(_) => {}
+            }
         }
         tokio::time::sleep(pause).await;
     }

@@ -8,6 +8,7 @@
 //! `auto_compaction` removes old history, and `quota` keeps the cluster's quota and warns before it is
 //! used up. In a container, [`orphans`] removes zombies.
 
+mod agreement;
 mod auto_compaction;
 pub mod data_dir;
 mod force_new_cluster;

@@ -6,16 +6,16 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant, SystemTime};
 
-use bytes::Bytes;
 use tokio::task::JoinSet;
 use varve_client::tls::TlsError;
 use varve_engine::mvcc::Limits;
-use varve_raft::{Healing, InitialCluster, Node, NodeHandle, Proposal, RaftError};
-use varve_types::{ApiError, Command, MemberAttributes, push_command};
+use varve_raft::{Healing, InitialCluster, Node, NodeHandle, RaftError};
+use varve_types::{ApiError, Command, MemberAttributes};
 
 use crate::audit::{AuditLog, AuditOptions};
 use crate::config::{ClusterState, Config, Url, join};
 use crate::discovery;
+use crate::lifecycle::agreement;
 use crate::lifecycle::auto_compaction;
 use crate::lifecycle::data_dir::{DataDir, DataDirError};
 use crate::lifecycle::force_new_cluster;
@@ -29,13 +29,13 @@ use crate::lifecycle::restored;
 use crate::lifecycle::storage::Storage;
 use crate::log_limit::{LogLimit, OncePerText};
 use crate::login::Login;
-use crate::members::Directory;
 use crate::members::leave::{self, Leave};
+use crate::members::{Directory, Wishes};
 use crate::memory::ClientMemory;
 use crate::metrics::Metrics;
 use crate::peer::{CoreThread, Peers, RuntimeThread};
 use crate::service::{
-    Loads, Queues, RequestLimits, Service, ask, learn_rights, recheck_watches, share_tokens,
+    Loads, Queues, RequestLimits, Service, learn_rights, propose_own, recheck_watches, share_tokens,
 };
 use crate::slow_log::SlowLog;
 use crate::tls::Dialer;
@@ -329,6 +329,7 @@ impl RunningNode {
             metrics,
             audit,
             limits: request_limits(config),
+            wishes: Wishes::of(config),
             election_timeout: Duration::from_millis(config.election_ms),
             exports: Arc::new(config.data_dir.clone().into()),
             extensive_metrics: config.extensive_metrics,
@@ -354,7 +355,7 @@ impl RunningNode {
             damaged_sets,
             node: handle,
         });
-        let mut tasks = start_tasks(config, &service);
+        let mut tasks = start_tasks(&service);
         let served = ports.serve(config, &peers, &service, &mut tasks);
         served.map_err(failed("cannot accept connections"))?;
         Ok(Self {
@@ -399,20 +400,11 @@ impl RunningNode {
         let command = Command::MemberAttributes(attributes.clone());
         let mut body = Vec::new();
         command.encode_body(&mut body);
-        let mut commands = Vec::new();
-        push_command(&mut commands, command.opcode(), &body);
-        let commands = Bytes::from(commands);
         // The cluster may know them from before a restart. Then this waits for a leader.
         while !known(&handle) || handle.status().leader == 0 {
             if handle.status().leader != 0 {
-                let proposal = |responder| Proposal {
-                    commands: commands.clone(),
-                    count: 1,
-                    reply_bytes: 0,
-                    responder,
-                };
-                match ask(|responder| handle.propose(proposal(responder))).await {
-                    Ok(_) | Err(ApiError::Stopped) => return,
+                match propose_own(&handle, command.opcode(), &body).await {
+                    Ok(()) | Err(ApiError::Stopped) => return,
                     Err(error) => tracing::debug!("cannot publish this member yet: {error}"),
                 }
             }
@@ -564,17 +556,15 @@ async fn plan(
 }
 
 /// Starts the tasks that serve no connection.
-fn start_tasks(config: &Config, service: &Arc<Service>) -> JoinSet<()> {
+fn start_tasks(service: &Arc<Service>) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
     tasks.spawn(Arc::clone(&service.hub).run());
     tasks.spawn(learn_rights(Arc::clone(service)));
     tasks.spawn(recheck_watches(Arc::clone(service)));
     tasks.spawn(share_tokens(Arc::clone(service)));
-    let (bytes, is_early) = (config.quota_bytes, config.early_compaction);
-    tasks.spawn(quota::set(Arc::clone(service), bytes, is_early));
+    tasks.spawn(agreement::run(Arc::clone(service)));
     tasks.spawn(quota::report(Arc::clone(service)));
-    let retention = config.auto_compaction;
-    tasks.spawn(auto_compaction::run(Arc::clone(service), retention));
+    tasks.spawn(auto_compaction::run(Arc::clone(service)));
     tasks.spawn(formation::remove_the_gone(Arc::clone(service)));
     tasks
 }

@@ -1,5 +1,4 @@
-//! `--quota-backend-bytes`: the leader sets the cluster's quota, and each node warns before it is
-//! used up.
+//! Each node warns before the quota is used up.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -7,76 +6,21 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use varve_engine::mvcc::View;
-use varve_raft::{Membership, wall_clock};
-use varve_types::{Command, Quota};
+use varve_raft::wall_clock;
 
+use crate::lifecycle::agreement::WARN_INTERVAL;
 use crate::log_limit::LogLimit;
-use crate::members::peer_client::{EARLY_COMPACTION, has_feature};
 use crate::metrics::get;
-use crate::service::{Guarded, Service};
+use crate::service::Service;
 
-/// Pause between checks whether the quota is set and how much of it is used.
+/// Pause between checks how much of the quota is used.
 const INTERVAL: Duration = Duration::from_millis(100);
-/// At most one warning per interval.
-const WARN_INTERVAL: Duration = Duration::from_secs(600);
-/// Members that start together answer within this time. Afterwards, the pause between questions.
-const START_TIME: Duration = Duration::from_secs(5);
 /// Early compaction is announced again after this time without one.
 const CALM: Duration = Duration::from_secs(24 * 3600);
 /// Time over which the growth is measured.
 const MEASURED: Duration = Duration::from_secs(300);
 /// Time between two samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
-
-/// Keeps the cluster's quota equal to `bytes` while this member leads. With `is_early`, history
-/// gives way as soon as all members know that rule. The others would refuse different writes.
-pub(super) async fn set(service: Arc<Service>, bytes: u64, is_early: bool) {
-    let warnings = LogLimit::new(WARN_INTERVAL);
-    let node = Guarded::for_node(&service);
-    let mut waits_since = None;
-    loop {
-        let members = service.node.members();
-        let leads = service.node.metrics().is_leader.load(Ordering::Relaxed);
-        let is_wanted = is_early && bytes > 0;
-        let outdated = match leads && is_wanted && !members.history_gives_way() {
-            true => outdated_member(&service, &members).await,
-            false => None,
-        };
-        let gives_way = is_wanted && outdated.is_none();
-        let mut own = Quota {
-            member_id: service.member_id,
-            bytes: bytes.min(Quota::GIVES_WAY - 1),
-        };
-        if leads && (members.quota(), members.history_gives_way()) != (Some(own), gives_way) {
-            own.bytes |= if gives_way { Quota::GIVES_WAY } else { 0 };
-            if let Err(error) = node.write(&Command::Quota(own)).await {
-                tracing::debug!("cannot set the quota yet: {error}");
-            }
-        }
-        waits_since = outdated.map(|_| waits_since.unwrap_or_else(Instant::now));
-        let is_late = waits_since.is_some_and(|since| since.elapsed() > START_TIME);
-        if let Some(id) = outdated.filter(|_| is_late && warnings.pass().is_some()) {
-            tracing::warn!(
-                "history can still use up the quota, because member {id:x} does not answer or runs \
-                 an earlier release: start, upgrade or remove it"
-            );
-        }
-        tokio::time::sleep(if is_late { START_TIME } else { INTERVAL }).await;
-    }
-}
-
-/// Returns a member that may not know how history gives way.
-async fn outdated_member(service: &Service, members: &Membership) -> Option<u64> {
-    let others = members.members().filter(|it| it.id != service.member_id);
-    for member in others.cloned().collect::<Vec<_>>() {
-        let knows = has_feature(&service.dialer, &member.peer_urls, EARLY_COMPACTION).await;
-        // A member that has never run has no release yet.
-        if !knows.unwrap_or(member.client_urls.is_empty()) {
-            return Some(member.id);
-        }
-    }
-    None
-}
 
 /// Estimates when the quota is used up, warns when 80 % of it are used, and says when history begins
 /// to give way.

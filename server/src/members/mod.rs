@@ -2,11 +2,13 @@
 //! and whether one may join, be replaced or leave.
 
 mod directory;
+mod features;
 pub(crate) mod leave;
 mod notice;
 pub(crate) mod peer_client;
 
 pub(crate) use directory::{Directory, Place};
+pub(crate) use features::{Features, Wishes, check_follows};
 pub use leave::Leave;
 pub use notice::StandbyNotice;
 

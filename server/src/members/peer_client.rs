@@ -7,9 +7,10 @@ use tokio::time::timeout;
 use varve_etcd_api::json;
 use varve_etcd_api::own::MemberLoad;
 use varve_raft::{Member, Membership};
+use varve_types::ClusterVersion;
 
 use crate::config::Url;
-use crate::members::Candidate;
+use crate::members::{Candidate, Features};
 use crate::tls::Dialer;
 
 /// Timeout for a list of members.
@@ -35,8 +36,8 @@ pub(crate) struct MemberReport {
 /// The header that carries `is_damaged`.
 pub(crate) const DAMAGED_HEADER: &str = "x-varve-damaged";
 
-/// The line of `/features` that says that a member knows [`varve_types::Quota::GIVES_WAY`].
-pub(crate) const EARLY_COMPACTION: &str = "early-compaction";
+/// The header with the highest cluster version that the asking node follows.
+pub(crate) const FOLLOWS_HEADER: &str = "x-varve-follows";
 
 /// How reliable a member's list of members is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -156,13 +157,12 @@ pub(crate) async fn token_uses(dialer: &Dialer, urls: &[String]) -> Result<Strin
     first_answer(dialer, urls, "GET /tokens", Ok).await
 }
 
-/// Asks whether the member with these URLs has a feature. Returns `None` if it does not answer.
-pub(crate) async fn has_feature(dialer: &Dialer, urls: &[String], feature: &str) -> Option<bool> {
+/// Asks the member with these URLs for its features. Returns `None` if it does not answer.
+pub(crate) async fn features(dialer: &Dialer, urls: &[String]) -> Option<Features> {
     for url in urls {
         let asked = exchange(dialer, url, "GET /features", "");
         if let Ok(Ok(answer)) = timeout(LOAD_TIMEOUT, asked).await {
-            let (status, body) = status_and_body(&answer)?;
-            return Some(status == 200 && body.lines().any(|line| line == feature));
+            return Some(Features::parse(status_and_body(&answer)?.1));
         }
     }
     None
@@ -250,13 +250,13 @@ async fn change(
 async fn exchange(dialer: &Dialer, url: &str, request: &str, body: &str) -> Result<String, String> {
     let url = Url::parse(url)?;
     let authority = url.authority();
-    let length = body.len();
+    let (length, follows) = (body.len(), ClusterVersion::NEWEST);
     let exchange = async {
         let mut stream = dialer.connect(&url).await?;
         // HTTP 1.0, so that the answer is not chunked and ends with the connection.
         let request = format!(
             "{request} HTTP/1.0\r\nHost: {authority}\r\nContent-Length: {length}\r\n\
-             Connection: close\r\n\r\n{body}"
+             {FOLLOWS_HEADER}: {follows}\r\nConnection: close\r\n\r\n{body}"
         );
         stream.write_all(request.as_bytes()).await?;
         stream.flush().await?;

@@ -14,6 +14,7 @@ use tokio::time::{sleep, timeout};
 use varve_client::tls::Stream;
 use varve_protocol::peer::{self, Channel, PeerFrame, Refusal};
 use varve_raft::NodeHandle;
+use varve_types::ClusterVersion;
 
 use super::handshake::{FrameReader, PeerError, prepare, refusal_of, welcome, write};
 use super::thread::adopt;
@@ -122,8 +123,8 @@ impl PeerPort {
             http::serve(Arc::clone(&self.service), stream, Port::Peer, None).await;
             return Ok(());
         }
-        let hello = match welcome(&self.shared, &mut stream).await {
-            Ok(hello) => hello,
+        let (hello, follows) = match welcome(&self.shared, &mut stream).await {
+            Ok(welcomed) => welcomed,
             Err(error) => {
                 refuse(&mut stream, &error).await;
                 return Err(error);
@@ -140,7 +141,7 @@ impl PeerPort {
                 let port = Arc::clone(self);
                 let taking = self.shared.core_thread.spawn(async move {
                     adopt(&mut stream)?;
-                    port.take_messages(from, stream).await
+                    port.take_messages(from, follows, stream).await
                 });
                 // It is cancelled when the node stops.
                 let taken = taking.await.unwrap_or(Ok(()));
@@ -161,7 +162,12 @@ impl PeerPort {
         }
     }
 
-    async fn take_messages(&self, from: u64, stream: Stream) -> Result<(), PeerError> {
+    async fn take_messages(
+        &self,
+        from: u64,
+        follows: ClusterVersion,
+        stream: Stream,
+    ) -> Result<(), PeerError> {
         let number = self.connections.fetch_add(1, Ordering::Relaxed);
         let mut newest = {
             let mut all = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
@@ -197,6 +203,7 @@ impl PeerPort {
             let Some(frame) = frame else {
                 return Ok(());
             };
+            self.shared.check_follows(follows)?;
             add(&counters.received_bytes, frame.body.len() as u64);
             add(&self.shared.metrics.peer_received_frames, 1);
             let messages = match PeerFrame::decode(frame.header.opcode, &frame.body)? {

@@ -1,5 +1,5 @@
-//! The handshake with which two members check that they belong to the same cluster, and with
-//! certificates also who they are.
+//! The handshake with which two members check that they belong to the same cluster and can follow
+//! its version, and with certificates also who they are.
 
 use std::io;
 use std::time::Duration;
@@ -15,6 +15,7 @@ use varve_protocol::peer::{self, Channel, PeerFrame, PeerHello, Refusal};
 use varve_protocol::{DEFAULT_PEER_LIMIT, Decoder, FrameError, OwnedFrame, RequestError};
 use varve_raft::identity::have_same_founders;
 use varve_raft::{MAX_URL_BYTES, Membership};
+use varve_types::ClusterVersion;
 
 use super::{MAX_NEWCOMERS, TIMEOUT, TransportState};
 use crate::VERSION;
@@ -142,16 +143,16 @@ pub(super) async fn write(
     Ok(written.map_err(|_| PeerError::Timeout)??)
 }
 
-/// Connects to a member and exchanges hellos.
+/// Connects to a member and exchanges hellos. Also returns the highest version that it follows.
 pub(super) async fn connect(
     shared: &TransportState,
     to: u64,
     channel: Channel,
-) -> Result<Stream, PeerError> {
+) -> Result<(Stream, ClusterVersion), PeerError> {
     let mut last = PeerError::NoUrl(to);
     for url in shared.urls_of(to) {
         match timeout(TIMEOUT, connect_to(shared, to, channel, &url)).await {
-            Ok(Ok(stream)) => return Ok(stream),
+            Ok(Ok(connected)) => return Ok(connected),
             Ok(Err(error)) => last = error,
             Err(_) => last = PeerError::Timeout,
         }
@@ -164,7 +165,7 @@ async fn connect_to(
     to: u64,
     channel: Channel,
     url: &str,
-) -> Result<Stream, PeerError> {
+) -> Result<(Stream, ClusterVersion), PeerError> {
     let url = Url::parse(url).map_err(PeerError::Other)?;
     let mut stream = shared.dialer.connect(&url).await?;
     prepare(stream.tcp())?;
@@ -176,7 +177,7 @@ async fn connect_to(
             from: shared.member_id(),
             to,
             channel,
-            server_version: VERSION.to_owned(),
+            server_version: ClusterVersion::NEWEST.tag(VERSION),
             peer_urls: shared.own_urls(),
         },
     );
@@ -196,11 +197,30 @@ async fn connect_to(
                     wanted: hello.from,
                 }));
             }
+            Ok((stream, check_release(shared, &hello).await?))
         }
-        PeerFrame::Refused(refusal) => return Err(PeerError::RefusedByPeer(refusal)),
-        _ => return Err(PeerError::Unexpected(frame.header.opcode)),
+        PeerFrame::Refused(refusal) => Err(PeerError::RefusedByPeer(refusal)),
+        _ => Err(PeerError::Unexpected(frame.header.opcode)),
     }
-    Ok(stream)
+}
+
+/// Returns the highest cluster version that the sender of `hello` follows. Fails if that is too low.
+async fn check_release(
+    shared: &TransportState,
+    hello: &PeerHello,
+) -> Result<ClusterVersion, PeerError> {
+    let follows = match ClusterVersion::of_tag(&hello.server_version) {
+        Some(follows) => follows,
+        // The releases of the first two versions have the same hello.
+        None => {
+            shared.check_follows(ClusterVersion::SECOND)?;
+            let answer = peer_client::features(&shared.dialer, &shared.urls_of(hello.from)).await;
+            answer.map_or(ClusterVersion::FIRST, |it| {
+                it.follows().min(ClusterVersion::SECOND)
+            })
+        }
+    };
+    shared.check_follows(follows).map(|()| follows)
 }
 
 /// Sets the options of a connection between members.
@@ -225,11 +245,12 @@ fn check_cluster(shared: &TransportState, hello: &PeerHello) -> Result<(), PeerE
     }))
 }
 
-/// Reads the hello of a connecting member, checks it and replies.
+/// Reads the hello of a connecting member, checks it and replies. Also returns the highest version
+/// that the member follows.
 pub(super) async fn welcome(
     shared: &TransportState,
     stream: &mut Stream,
-) -> Result<PeerHello, PeerError> {
+) -> Result<(PeerHello, ClusterVersion), PeerError> {
     let greeting = async {
         let mut reader = FrameReader::with_limit(&mut *stream, HELLO_LIMIT);
         let frame = reader
@@ -257,6 +278,7 @@ pub(super) async fn welcome(
     }
     let certificate = MemberCertificate::of(stream);
     check_member(shared, &hello, certificate.as_ref()).await?;
+    let follows = check_release(shared, &hello).await?;
     let mut answer = Vec::new();
     peer::encode_hello(
         &mut answer,
@@ -265,12 +287,12 @@ pub(super) async fn welcome(
             from: shared.member_id(),
             to: hello.from,
             channel: hello.channel,
-            server_version: VERSION.to_owned(),
+            server_version: ClusterVersion::NEWEST.tag(VERSION),
             peer_urls: shared.own_urls(),
         },
     );
     write(stream, &answer, TIMEOUT).await?;
-    Ok(hello)
+    Ok((hello, follows))
 }
 
 /// Accepts members of the cluster. Also accepts a limited number of unknown members,

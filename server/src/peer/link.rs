@@ -9,6 +9,7 @@ use tokio::time::sleep;
 use varve_client::tls::Stream;
 use varve_protocol::Empty;
 use varve_protocol::peer::{self, Channel, MessagesWriter, PeerFrame, Refusal};
+use varve_types::ClusterVersion;
 
 use super::handshake::{FrameReader, PeerError, connect, write};
 use super::thread::adopt;
@@ -111,11 +112,11 @@ impl Link {
         }
         loop {
             match connect_elsewhere(shared, to).await {
-                Ok(stream) => {
+                Ok(connected) => {
                     tracing::info!("connected to member {to:x}");
                     (pause, reported) = (FIRST_PAUSE, String::new());
                     let open = Open::new(&self.peer.connections);
-                    let ended = self.serve(shared, to, stream).await;
+                    let ended = self.serve(shared, to, connected).await;
                     drop(open);
                     match ended {
                         Ok(()) => {}
@@ -158,7 +159,7 @@ impl Link {
         &self,
         shared: &TransportState,
         to: u64,
-        stream: Stream,
+        (stream, follows): (Stream, ClusterVersion),
     ) -> Result<(), PeerError> {
         let mut reader = FrameReader::new(stream);
         let (mut out, mut asked) = (Vec::new(), None);
@@ -183,6 +184,7 @@ impl Link {
                     if dropped {
                         shared.unreachable(to);
                     }
+                    shared.check_follows(follows)?;
                     let mut messages = messages.iter();
                     while push_frame(&mut messages, &mut out) {
                         let started = Instant::now();
@@ -229,13 +231,17 @@ impl Link {
 
 /// Connects on the peer port's thread, because a TLS handshake takes time and may read files. The
 /// messages then pass through the current thread.
-async fn connect_elsewhere(shared: &Arc<TransportState>, to: u64) -> Result<Stream, PeerError> {
+async fn connect_elsewhere(
+    shared: &Arc<TransportState>,
+    to: u64,
+) -> Result<(Stream, ClusterVersion), PeerError> {
     let here = Arc::clone(shared);
     let connecting = async move { connect(&here, to, Channel::Messages).await };
     let connected = shared.runtime.spawn(connecting).await;
-    let mut stream = connected.map_err(|error| PeerError::Other(error.to_string()))??;
+    let (mut stream, follows) =
+        connected.map_err(|error| PeerError::Other(error.to_string()))??;
     adopt(&mut stream)?;
-    Ok(stream)
+    Ok((stream, follows))
 }
 
 /// Appends a frame with the next messages to `out`. Returns whether there were any.

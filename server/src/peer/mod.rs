@@ -11,6 +11,8 @@
 //!   the member is reported as unreachable. Raft sends them again.
 //! - With certificates, a connection carries messages only for the member whose peer URLs the
 //!   other side's certificate names.
+//! - Once this member has applied a rise of the cluster version, it exchanges no more messages with
+//!   a member that cannot follow.
 
 mod accept;
 mod handshake;
@@ -29,8 +31,10 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use varve_protocol::peer::Refusal;
 use varve_raft::{Membership, NodeHandle, SnapshotStream, Transport};
+use varve_types::ClusterVersion;
 
 use crate::log_limit::LogLimit;
+use crate::members::check_follows;
 use crate::metrics::Metrics;
 use crate::tls::Dialer;
 use handshake::PeerError;
@@ -90,6 +94,15 @@ impl TransportState {
     /// accepted URLs of any length.
     fn own_urls(&self) -> Vec<String> {
         varve_raft::fitting_urls(&self.urls_of(self.member_id())).to_vec()
+    }
+
+    /// Fails if a member that `follows` up to this version cannot follow the cluster.
+    fn check_follows(&self, follows: ClusterVersion) -> Result<(), PeerError> {
+        let Some(node) = self.node.get().filter(|_| follows < ClusterVersion::NEWEST) else {
+            return Ok(());
+        };
+        let checked = check_follows(follows, &node.members());
+        checked.map_err(|text| PeerError::Refused(Refusal::Other(text)))
     }
 
     fn newcomers(&self) -> MutexGuard<'_, HashMap<u64, Vec<String>>> {

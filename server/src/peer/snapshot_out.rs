@@ -114,7 +114,7 @@ impl<'s> Sender<'s> {
         to: u64,
         stream: &mut dyn SnapshotStream,
     ) -> Result<Self, PeerError> {
-        let connection = connect(shared, to, Channel::Snapshot).await?;
+        let (connection, _) = connect(shared, to, Channel::Snapshot).await?;
         let announcement = stream.announcement();
         let counters = shared.metrics.peers.of(to);
         let mut sender = Self::new(shared, counters, connection, announcement.id);

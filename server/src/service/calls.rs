@@ -3,22 +3,25 @@
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use varve_engine::mvcc::{
-    CommandResponse, View, always_grows, announcement, reply_bytes, validate,
+    CommandResponse, View, always_grows, announcement, least_version, reply_bytes, validate,
 };
 use varve_protocol::{ErrorCode, WireError, opcode};
-use varve_raft::{LeaseTime, Proposal, ReadView};
+use varve_raft::{LeaseTime, NodeHandle, Proposal, ReadView};
 use varve_types::{
-    ApiError, Command, LeaseGrantRequest, MAX_KEY_BYTES, MAX_REPLY_BYTES, ResponseHeader,
-    push_command,
+    ApiError, ClusterVersion, Command, LeaseGrantRequest, MAX_KEY_BYTES, MAX_REPLY_BYTES,
+    ResponseHeader, push_command,
 };
 
 use super::{Guarded, Needs, Service, ask, too_long};
 use crate::memory::Place;
 use crate::metrics::{Kind, Kinds, add};
+
+/// Pause between checks whether the cluster version has risen.
+const VERSION_PAUSE: Duration = Duration::from_millis(10);
 
 /// The reply to a write.
 pub(crate) struct Written {
@@ -28,16 +31,19 @@ pub(crate) struct Written {
     pub(crate) room: Option<Place>,
 }
 
-/// The announcements of large deletions, encoded as a proposal.
+/// The steps that must come before a proposal.
 #[derive(Default)]
 pub(crate) struct Announcements {
+    /// The announcements of large deletions, encoded as a proposal.
     commands: Vec<u8>,
     count: u32,
+    /// The version to which the cluster has to rise.
+    version: Option<ClusterVersion>,
 }
 
 impl Announcements {
     pub(crate) fn is_empty(&self) -> bool {
-        self.count == 0
+        self.count == 0 && self.version.is_none()
     }
 }
 
@@ -176,12 +182,19 @@ impl Guarded {
         written
     }
 
-    /// Adds the announcement of `command`, if it may delete many keys.
+    /// Adds the announcement of `command` if it may delete many keys, and the cluster version that it
+    /// lacks.
     pub(crate) fn announce(&self, command: &Command<'_>, announced: &mut Announcements) {
+        if matches!(command, Command::Txn(_)) {
+            let version = self.node.members().cluster_version();
+            if version < ClusterVersion::NEWEST && version < least_version(command) {
+                announced.version = announced.version.max(Some(least_version(command)));
+            }
+        }
         let Some(announcement) = announcement(command, || self.node.view()) else {
             return;
         };
-        if let (true, Some(sender)) = (announced.is_empty(), self.sender()) {
+        if let (true, Some(sender)) = (announced.count == 0, self.sender()) {
             announced.commands.extend_from_slice(sender);
             announced.count += 1;
         }
@@ -192,10 +205,15 @@ impl Guarded {
     }
 
     /// Proposes announcements, and waits until their deletions will delay no other write here. The
-    /// other members prepare at the same time.
+    /// other members prepare at the same time. Fails if the cluster version does not rise soon, as
+    /// it does in a new cluster.
     pub(crate) fn prepare(
         &self,
-        Announcements { commands, count }: Announcements,
+        Announcements {
+            commands,
+            count,
+            version,
+        }: Announcements,
     ) -> impl Future<Output = Result<(), ApiError>> + Send + use<> {
         let service = self.clone();
         let proposal = move |responder| Proposal {
@@ -205,6 +223,19 @@ impl Guarded {
             responder,
         };
         async move {
+            let mut due = None;
+            while version > Some(service.node.members().cluster_version()) {
+                // Like every write, it first waits for a leader.
+                ask(|responder| service.node.read(responder)).await?;
+                let now = Instant::now();
+                if now >= *due.get_or_insert(now + 2 * service.election_timeout) {
+                    return Err(ApiError::NotCapable);
+                }
+                tokio::time::sleep(VERSION_PAUSE).await;
+            }
+            if count == 0 {
+                return Ok(());
+            }
             // If the members refuse an announcement, they give the reason with the deletion.
             ask(|responder| service.submit(proposal(responder))).await?;
             ask(|responder| service.node.await_survey(responder)).await
@@ -280,6 +311,25 @@ impl Guarded {
         self.check(self.auth().as_deref(), &view, needs)?;
         Ok(view)
     }
+}
+
+/// Proposes a command of the node itself, which needs no checks. Fails unless it is applied.
+pub(crate) async fn propose_own(
+    node: &NodeHandle,
+    opcode: u8,
+    body: &[u8],
+) -> Result<(), ApiError> {
+    let mut commands = Vec::new();
+    push_command(&mut commands, opcode, body);
+    let proposal = |responder| Proposal {
+        commands: Bytes::from(commands),
+        count: 1,
+        reply_bytes: 0,
+        responder,
+    };
+    ask(|responder| node.propose(proposal(responder)))
+        .await
+        .map(drop)
 }
 
 /// Returns an id for a lease: a positive number, as etcd does.

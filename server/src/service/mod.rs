@@ -26,14 +26,14 @@ use varve_protocol::{
     SpaceResponse, StatusResponse, WireError,
 };
 use varve_raft::{NodeHandle, Responder, is_damaged_store};
-use varve_types::{AlarmRequest, AlarmResponse, ApiError, ResponseHeader};
+use varve_types::{AlarmRequest, AlarmResponse, ApiError, ClusterVersion, ResponseHeader};
 
 use crate::VERSION;
 use crate::audit::AuditLog;
 use crate::config::{Console, HttpAccess};
 use crate::log_limit::{LogLimit, OncePerText};
 use crate::login::Login;
-use crate::members::{Directory, Leave};
+use crate::members::{Directory, Leave, Wishes};
 use crate::memory::ClientMemory;
 use crate::metrics::Metrics;
 use crate::paging::Paging;
@@ -41,7 +41,7 @@ use crate::slow_log::SlowLog;
 use crate::tls::Dialer;
 use crate::watch::Hub;
 
-pub(crate) use calls::{Announcements, Written, random_id};
+pub(crate) use calls::{Announcements, Written, propose_own, random_id};
 pub use coordination::GivesUp;
 pub(crate) use coordination::{Queues, first_in};
 pub use gate::Gate;
@@ -108,6 +108,8 @@ pub struct Service {
     pub features: [(&'static str, bool); 3],
     /// Limits for client requests.
     pub limits: RequestLimits,
+    /// This member's flags for the history of the whole cluster.
+    pub(crate) wishes: Wishes,
     /// `--election-timeout`.
     pub(crate) election_timeout: Duration,
     /// The directory for a snapshot in etcd's format, which is locked while it holds one.
@@ -213,8 +215,8 @@ impl Service {
     /// Returns the reply to a hello.
     pub fn hello(&self) -> HelloResponse {
         HelloResponse {
-            server_version: VERSION.to_owned(),
-            cluster_version: VERSION.to_owned(),
+            server_version: ClusterVersion::NEWEST.tag(VERSION),
+            cluster_version: self.node.members().cluster_version().tag(VERSION),
             member_name: self.name.clone(),
             max_request_bytes: self.limits.request_bytes as u64,
         }

@@ -27,6 +27,7 @@ mod snapshot;
 mod tls;
 mod transfer;
 mod v2;
+mod versions;
 
 /// The clusters that run at the same time. They mostly wait for each other's timeouts.
 const CLUSTERS_AT_ONCE: usize = 4;

@@ -3,7 +3,7 @@
 use crate::common::{Cluster, put, wait_until};
 use tokio::task::JoinSet;
 use varve_client::Client;
-use varve_types::CompactionRequest;
+use varve_types::{CompactionRequest, RangeRequest};
 
 const QUOTA: u32 = 4_000_000;
 
@@ -125,4 +125,52 @@ async fn members_agree_on_the_quota_through_restarts_and_elections() {
         put(&member.client(), "k", "v").await.unwrap();
         assert_eq!(member.metric("varve_state_mismatches_total"), 0.0);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_removes_no_history_that_the_others_keep() {
+    let mut cluster = Cluster::prepare(3, &["--auto-compaction-retention=0"]);
+    let little = [
+        "--quota-backend-bytes=1000000",
+        "--auto-compaction-retention=100ms",
+    ];
+    cluster.members[0].extra = little.map(str::to_owned).to_vec();
+    (0..3).for_each(|index| cluster.spawn(index));
+    cluster.wait_healthy();
+    let client = cluster.client();
+    for _ in 0..20 {
+        put(&client, "k", &"v".repeat(100_000)).await.unwrap();
+    }
+    let status = client.status(&cluster.members[0].endpoint()).await.unwrap();
+    let leader = cluster.leader().await;
+    if leader != 0 {
+        let asked = cluster.members[leader].client();
+        asked
+            .move_leader(&cluster.members[leader].endpoint(), status.header.member_id)
+            .await
+            .unwrap();
+    }
+    for warning in [
+        "keeps a quota of 2147483648 bytes",
+        "this leader does not compact",
+    ] {
+        wait_until(warning, || cluster.members[0].log().contains(warning));
+    }
+    let first = RangeRequest {
+        key: b"k",
+        revision: 2,
+        ..RangeRequest::default()
+    };
+    client.range(&first).await.unwrap();
+
+    // The quota falls with the last member that asks for it.
+    for index in 1..3 {
+        cluster.members[index].kill();
+        cluster.members[index].extra = vec![little[0].to_owned()];
+        cluster.spawn(index);
+        cluster.wait_healthy();
+    }
+    wait_until("history has given way", || {
+        cluster.members[1].metric("varve_quota_used_bytes") < 1e6
+    });
 }

@@ -29,7 +29,7 @@ pub(crate) async fn attack(attacker: &mut Attacker) {
         from: attacker.member_id(),
         to: target.id,
         channel: attacker.one_of(&[Channel::Messages, Channel::Messages, Channel::Snapshot]),
-        server_version: "0.1.0".to_owned(),
+        server_version: varve_types::ClusterVersion::NEWEST.tag("0.1.0"),
         peer_urls: vec![attacker.one_of(&["http://127.0.0.1:1", "x"]).to_owned()],
     };
     if attacker.chance(20) {

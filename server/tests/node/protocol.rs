@@ -389,7 +389,7 @@ async fn members_of_other_clusters_are_refused() {
         from,
         to,
         channel: Channel::Messages,
-        server_version: "test".to_owned(),
+        server_version: varve_types::ClusterVersion::NEWEST.tag("test"),
     };
     for (hello, expected) in [
         (
@@ -441,7 +441,7 @@ async fn a_newer_connection_of_a_member_ends_the_older_one() {
         from: members.find(|id| *id != to).unwrap(),
         to,
         channel: Channel::Messages,
-        server_version: "test".to_owned(),
+        server_version: varve_types::ClusterVersion::NEWEST.tag("test"),
     };
     let connect = || {
         let mut raw = Raw::peer(&pair);

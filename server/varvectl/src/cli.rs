@@ -9,6 +9,7 @@ use clap::{ArgAction, Args, Parser, Subcommand};
 use crate::commands::auth::AuthArgs;
 use crate::commands::cert::CertArgs;
 use crate::commands::check::CheckArgs;
+use crate::commands::cluster_version::ClusterVersionArgs;
 use crate::commands::completion::CompletionArgs;
 use crate::commands::history::HistoryArgs;
 use crate::commands::inspect::InspectArgs;
@@ -136,6 +137,8 @@ pub(crate) enum Command {
     /// Membership related commands
     #[command(subcommand_required = true, arg_required_else_help = true)]
     Member(MemberArgs),
+    /// Shows the cluster version, or holds it back so that members can go back after an upgrade
+    ClusterVersion(ClusterVersionArgs),
     /// Transfers leadership to another node in the cluster
     MoveLeader(MoveLeaderArgs),
     /// Enable or disable authentication
@@ -181,7 +184,7 @@ impl Command {
     pub(crate) fn lacks_protobuf(&self) -> bool {
         match self {
             Self::Endpoint(_) | Self::History(_) | Self::Inspect(_) => true,
-            Self::Lease(_) | Self::Space(_) => true,
+            Self::ClusterVersion(_) | Self::Lease(_) | Self::Space(_) => true,
             Self::Snapshot(args) => matches!(args.command, SnapshotCommand::Status(_)),
             _ => false,
         }

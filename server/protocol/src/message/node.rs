@@ -14,9 +14,10 @@ message!(HelloRequest<'a> { client });
 /// The reply to a hello.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct HelloResponse {
-    /// Version of the node.
+    /// Version of the node, with the highest cluster version that it follows:
+    /// [`ClusterVersion::tag`](varve_types::ClusterVersion::tag).
     pub server_version: String,
-    /// The lowest version among the cluster's members.
+    /// The same, with the cluster version.
     pub cluster_version: String,
     /// The member's name.
     pub member_name: String,

@@ -11,6 +11,7 @@ use crate::service::Service;
 
 /// Which member of which version this is.
 pub(super) fn identity(page: &mut Page, service: &Service) {
+    let members = service.node.members();
     let cluster_version = ETCD_CLUSTER_VERSION.rsplit_once('.');
     let cluster_version = cluster_version.map_or(ETCD_CLUSTER_VERSION, |(minor, _)| minor);
     for (name, help, labels) in [
@@ -23,6 +24,11 @@ pub(super) fn identity(page: &mut Page, service: &Service) {
             "varve_server_version",
             "The version of Varve, as the label 'server_version'.",
             format!("server_version=\"{VERSION}\""),
+        ),
+        (
+            "varve_cluster_version",
+            "The cluster version of Varve, as the label 'cluster_version'.",
+            format!("cluster_version=\"{}\"", members.cluster_version()),
         ),
         (
             "etcd_cluster_version",
@@ -46,7 +52,6 @@ pub(super) fn identity(page: &mut Page, service: &Service) {
             (labels, u8::from(*is_on))
         }),
     );
-    let members = service.node.members();
     page.family(
         "etcd_debugging_server_alarms",
         "gauge",

@@ -4,6 +4,7 @@ mod alarm;
 pub(crate) mod auth;
 pub(crate) mod cert;
 pub(crate) mod check;
+pub(crate) mod cluster_version;
 mod compaction;
 pub(crate) mod completion;
 mod defrag;
@@ -78,6 +79,7 @@ async fn dispatch(command: Command, settings: &Settings) -> Result<(), Failure> 
         Command::Defrag(args) => defrag::run(&args, settings).await,
         Command::Space(args) => space::run(&args, settings).await,
         Command::Member(args) => member::run(&args, settings).await,
+        Command::ClusterVersion(args) => cluster_version::run(&args, settings).await,
         Command::MoveLeader(args) => move_leader::run(&args, settings).await,
         Command::Snapshot(args) => snapshot::run(&args, settings).await,
         Command::Inspect(args) => inspect::run(&args, settings),

@@ -1,0 +1,95 @@
+//! The cluster version in the replicated state.
+//!
+//! A member proposes a rise when all members can follow. Whether an operator holds the version back
+//! is decided when the command is applied, so a hold that was acknowledged is never overtaken.
+//!
+//! Releases of versions 1 and 2 skip the command, and their snapshots may lack its effect. So members
+//! can differ between these two versions for a moment. That is harmless: version 2 only decides what
+//! a member proposes and whom it talks to. From version 3 on, all members know the command.
+
+use varve_types::{ApiError, ClusterVersion};
+
+use crate::auth::Auth;
+use crate::membership::Membership;
+
+impl Membership {
+    /// Returns the cluster version.
+    pub fn cluster_version(&self) -> ClusterVersion {
+        self.version
+    }
+
+    /// Applies the command that raises the version. `body` is the new version. It never falls.
+    pub(crate) fn raise_version(&mut self, body: &[u8], auth: &Auth) -> Result<(), ApiError> {
+        let &[version] = body else {
+            return Err(ApiError::NotCapable);
+        };
+        let version = ClusterVersion(version);
+        if version > auth.allowed_version() {
+            return Err(ApiError::NotCapable);
+        }
+        if version > self.version {
+            tracing::info!(
+                "the cluster version rises from {} to {version}",
+                self.version
+            );
+            self.version = version;
+        }
+        Ok(())
+    }
+}
+
+impl Auth {
+    /// Returns the highest cluster version that this release follows and no operator holds back.
+    pub fn allowed_version(&self) -> ClusterVersion {
+        let holds = self.roles().filter_map(ClusterVersion::held_by);
+        holds.fold(ClusterVersion::NEWEST, Ord::min)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use varve_types::{AuthChange, Reader};
+
+    use super::*;
+    use crate::membership::tests::example;
+
+    #[test]
+    fn the_version_rises_up_to_a_hold_and_never_falls() {
+        let (mut members, mut held) = (example(), Auth::default());
+        let name = ClusterVersion(2).hold_role();
+        held.change(&AuthChange::AddRole { name }).unwrap();
+        let free = Auth::default();
+        for (body, auth, is_done, version) in [
+            (&[3][..], &held, false, 1),
+            (&[2], &held, true, 2),
+            (&[], &free, false, 2),
+            (&[4], &free, false, 2),
+            (&[3], &free, true, 3),
+            (&[1], &held, true, 3),
+        ] {
+            assert_eq!(members.raise_version(body, auth).is_ok(), is_done);
+            assert_eq!(members.cluster_version(), ClusterVersion(version));
+            let mut bytes = Vec::new();
+            members.encode(&mut bytes);
+            assert_eq!(
+                Membership::decode(&mut Reader::new(&bytes)).unwrap(),
+                members
+            );
+        }
+    }
+
+    /// Release a5b6eb5 reads up to the rule of the quota, and 6837613 stops before it.
+    #[test]
+    fn only_releases_that_can_follow_read_the_membership() {
+        let encoded = |version| {
+            let (mut members, mut bytes) = (example(), Vec::new());
+            members.raise_version(&[version], &Auth::default()).unwrap();
+            members.encode(&mut bytes);
+            bytes
+        };
+        let no_alarm_and_no_quota = [0; 4 + 16 + 1];
+        let second = [&encoded(1)[..], &no_alarm_and_no_quota, &[0]].concat();
+        assert_eq!(encoded(2), second);
+        assert_eq!(encoded(3), [&second[..], &[3]].concat());
+    }
+}

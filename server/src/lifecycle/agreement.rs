@@ -1,0 +1,156 @@
+//! The members agree on the cluster version and on the quota.
+//!
+//! Each member proposes a rise of the version when all can follow. The leader proposes the quota that
+//! keeps the most history, so the flags of one member never remove history that the others keep.
+//!
+//! A member that has never run does not count unless it answers. If it turns out to be of an earlier
+//! release, the handshake refuses it.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::task::JoinSet;
+use varve_raft::{Member, Membership};
+use varve_types::{ClusterVersion, Command, Quota, opcode};
+
+use crate::log_limit::LogLimit;
+use crate::members::{Features, Wishes, peer_client};
+use crate::service::{Guarded, Service, propose_own};
+
+/// The pause between two rounds doubles from the first to the last value. It starts again with each
+/// change of the leader, of the members or of the hold.
+const FIRST_PAUSE: Duration = Duration::from_millis(50);
+const LAST_PAUSE: Duration = Duration::from_secs(5);
+/// At most one warning per interval.
+pub(super) const WARN_INTERVAL: Duration = Duration::from_secs(600);
+
+/// The other members that count, each with its answer.
+pub(super) type Answers = Vec<(u64, Option<Features>)>;
+
+/// Asks the other members. Returns `None` unless a quorum answers.
+pub(super) async fn ask_members(service: &Service) -> Option<Answers> {
+    let (members, mut asked) = (service.node.members(), JoinSet::new());
+    for member in members.members().filter(|it| it.id != service.member_id) {
+        let (dialer, member) = (service.dialer.clone(), member.clone());
+        asked.spawn(async move {
+            let answer = peer_client::features(&dialer, &member.peer_urls).await;
+            (answer.is_some() || !member.client_urls.is_empty()).then_some((member.id, answer))
+        });
+    }
+    let answers: Answers = asked.join_all().await.into_iter().flatten().collect();
+    let has_answered = |voter: &&Member| {
+        let is_its = |(id, answer): &(u64, Option<_>)| *id == voter.id && answer.is_some();
+        voter.id == service.member_id || answers.iter().any(is_its)
+    };
+    (2 * members.voters().filter(has_answered).count() > members.voters().count())
+        .then_some(answers)
+}
+
+/// Raises the version, and sets the quota while this member leads.
+pub(super) async fn run(service: Arc<Service>) {
+    let warnings = LogLimit::new(WARN_INTERVAL);
+    let (mut seen, mut pause, mut due) = (None, FIRST_PAUSE, Instant::now());
+    loop {
+        let (members, leader) = (service.node.members(), service.node.status().leader);
+        let allowed = service.node.auth().allowed_version();
+        let (leads, may_rise) = (
+            leader == service.member_id,
+            members.cluster_version() < allowed,
+        );
+        let situation = Some((leader, members, allowed));
+        if situation != seen {
+            (seen, pause, due) = (situation, FIRST_PAUSE, Instant::now());
+        }
+        if leader != 0 && (leads || may_rise) && Instant::now() >= due {
+            if let Some(answers) = ask_members(&service).await {
+                let mut obstacle = raise_version(&service, &answers, allowed).await;
+                if leads {
+                    obstacle = obstacle.or(set_quota(&service, &answers).await);
+                }
+                if let Some(text) = obstacle.filter(|_| pause == LAST_PAUSE)
+                    && warnings.pass().is_some()
+                {
+                    tracing::warn!("{text}");
+                }
+            }
+            (due, pause) = (Instant::now() + pause, LAST_PAUSE.min(2 * pause));
+        }
+        tokio::time::sleep(FIRST_PAUSE).await;
+    }
+}
+
+/// Raises the version as far as all members follow. Returns why it stays below `allowed`.
+async fn raise_version(
+    service: &Service,
+    answers: &Answers,
+    allowed: ClusterVersion,
+) -> Option<String> {
+    let current = service.node.members().cluster_version();
+    let follows = |answer: &Option<Features>| answer.map_or(current, |it| it.follows());
+    let lowest = answers.iter().map(|(id, it)| (follows(it), *id)).min();
+    let (version, id) = lowest.unwrap_or((allowed, 0));
+    if version.min(allowed) > current {
+        let body = [version.min(allowed).0];
+        if let Err(error) = propose_own(&service.node, opcode::CLUSTER_VERSION, &body).await {
+            tracing::debug!("cannot raise the cluster version yet: {error}");
+        }
+    }
+    (version.max(current) < allowed).then(|| {
+        format!(
+            "the cluster version stays at {}, because member {id:x} does not answer or runs an \
+             earlier release: start, upgrade or remove it",
+            version.max(current)
+        )
+    })
+}
+
+/// Proposes the quota of all members, unless it is set. Returns why it is not this member's own.
+async fn set_quota(service: &Arc<Service>, answers: &Answers) -> Option<String> {
+    let (members, own) = (service.node.members(), service.wishes);
+    let others = answers
+        .iter()
+        .map(|(_, answer)| answer.and_then(|it| it.wishes));
+    let (bytes, is_early) = common_quota(own, others, &members);
+    let gives_way = is_early && bytes > 0 && members.cluster_version() >= ClusterVersion::SECOND;
+    let mut quota = Quota {
+        member_id: service.member_id,
+        bytes: bytes.min(Quota::GIVES_WAY - 1),
+    };
+    if (members.quota(), members.history_gives_way()) != (Some(quota), gives_way) {
+        quota.bytes |= if gives_way { Quota::GIVES_WAY } else { 0 };
+        if let Err(error) = Guarded::for_node(service)
+            .write(&Command::Quota(quota))
+            .await
+        {
+            tracing::debug!("cannot set the quota yet: {error}");
+        }
+    }
+    (bytes != own.quota_bytes || bytes > 0 && is_early != own.early_compaction).then(|| {
+        format!(
+            "the cluster keeps a quota of {bytes} bytes with --early-compaction={is_early}, because \
+             another member has other flags than this one, or does not tell them: give all members \
+             the same flags"
+        )
+    })
+}
+
+/// Returns the largest quota that a member wants, and whether all want early compaction. A member
+/// that does not tell its wishes wants the quota that is set.
+fn common_quota(
+    own: Wishes,
+    others: impl Iterator<Item = Option<Wishes>>,
+    members: &Membership,
+) -> (u64, bool) {
+    let of = |wishes: Wishes| (wishes.quota_bytes, wishes.early_compaction);
+    let set = members
+        .quota()
+        .map(|it| (it.bytes, members.history_gives_way()));
+    let others = others.filter_map(|wishes| wishes.map(of).or(set));
+    others.fold(of(own), |(most, all), (bytes, is_early)| {
+        let is_unlimited = most == 0 || bytes == 0;
+        (
+            if is_unlimited { 0 } else { most.max(bytes) },
+            all && is_early,
+        )
+    })
+}

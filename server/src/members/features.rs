@@ -1,0 +1,106 @@
+//! `GET /features` on the peer port: the cluster versions that a member can follow, and its
+//! settings for the whole cluster.
+
+use serde::{Deserialize, Serialize};
+use varve_raft::Membership;
+use varve_types::ClusterVersion;
+
+use crate::config::{AutoCompaction, Config};
+
+/// The first line. Releases of cluster version 2 send only this, and look for it.
+const SECOND_VERSION: &str = "early-compaction";
+
+/// The flags by which a leader removes history for all members.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Wishes {
+    /// 0 is no limit.
+    pub(crate) quota_bytes: u64,
+    pub(crate) early_compaction: bool,
+    pub(crate) auto_compaction: AutoCompaction,
+}
+
+/// The answer of a member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Features {
+    follows: u8,
+    /// Earlier releases do not tell them.
+    pub(crate) wishes: Option<Wishes>,
+}
+
+/// Fails with the reason for an operator if a node that `follows` up to some version cannot be a
+/// member of this cluster.
+pub(crate) fn check_follows(follows: ClusterVersion, members: &Membership) -> Result<(), String> {
+    let version = members.cluster_version();
+    if follows >= version {
+        return Ok(());
+    }
+    Err(format!(
+        "the cluster version is {version}, and a node of an earlier release cannot follow it: start \
+         that node with the release of the other members"
+    ))
+}
+
+impl Wishes {
+    pub(crate) fn of(config: &Config) -> Self {
+        Self {
+            quota_bytes: config.quota_bytes,
+            early_compaction: config.early_compaction,
+            auto_compaction: config.auto_compaction,
+        }
+    }
+
+    /// Returns the answer of a member with these wishes.
+    pub(crate) fn answer(self) -> String {
+        let features = Features {
+            follows: ClusterVersion::NEWEST.0,
+            wishes: Some(self),
+        };
+        let json = serde_json::to_string(&features).unwrap_or_default();
+        format!("{SECOND_VERSION}\n{json}\n")
+    }
+}
+
+impl Features {
+    /// Reads an answer. One that says nothing counts as that of the first version.
+    pub(crate) fn parse(body: &str) -> Self {
+        let told = body
+            .lines()
+            .find_map(|line| serde_json::from_str(line).ok());
+        told.unwrap_or(Self {
+            follows: 1 + u8::from(body.lines().any(|line| line == SECOND_VERSION)),
+            wishes: None,
+        })
+    }
+
+    /// Returns the highest version that the member can follow.
+    pub(crate) fn follows(&self) -> ClusterVersion {
+        ClusterVersion(self.follows)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_answers_of_all_releases_are_read() {
+        let wishes = Wishes {
+            quota_bytes: 7,
+            early_compaction: true,
+            auto_compaction: AutoCompaction::Revisions(9),
+        };
+        let golden = "early-compaction\n{\"follows\":3,\"wishes\":{\"quotaBytes\":7,\
+            \"earlyCompaction\":true,\"autoCompaction\":{\"Revisions\":9}}}\n";
+        assert_eq!(wishes.answer(), golden);
+        for (body, follows, wishes) in [
+            (golden, 3, Some(wishes)),
+            ("{\"follows\":4,\"more\":1}", 4, None),
+            ("early-compaction", 2, None),
+            ("404 page not found\n", 1, None),
+            ("{\"message\":\"it heals\"}", 1, None),
+        ] {
+            assert_eq!(Features::parse(body), Features { follows, wishes });
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! The cluster version, beside a stand-in for a member of an earlier release.
+
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::sync::{Arc, Mutex};
+
+use varve_protocol::peer::{Channel, PeerHello, encode_hello};
+use varve_types::{ApiError, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
+
+use crate::common::{Cluster, Member, run_varvectl, wait_until};
+
+const FIRST_RELEASE: &str = "HTTP/1.0 404 Not Found\r\n\r\n404 page not found\n";
+const SECOND_RELEASE: &str = "HTTP/1.0 200 OK\r\n\r\nearly-compaction";
+/// It has never run.
+const ABSENT: &str = "";
+
+/// Listens at a peer port, and gives the present `answer` to the question for features.
+fn stand_in(port: u16, answer: Arc<Mutex<&'static str>>) {
+    std::thread::spawn(move || {
+        let listener = TcpListener::bind(("127.0.0.1", port)).unwrap();
+        for mut stream in listener.incoming().flatten() {
+            let mut request = [0; 4096];
+            let _ = stream.read(&mut request);
+            if request.starts_with(b"GET /features") {
+                let _ = stream.write_all(answer.lock().unwrap().as_bytes());
+            }
+        }
+    });
+}
+
+fn wait_for_version(members: &[Member], version: u8) {
+    let sample = format!("varve_cluster_version{{cluster_version=\"{version}\"}} 1");
+    wait_until(&sample, || {
+        let has_it = |member: &Member| member.get("/metrics").1.contains(&sample);
+        members.iter().all(has_it)
+    });
+}
+
+/// Returns whether the first member takes the hello of an earlier release from the third one.
+async fn welcomes_the_third(cluster: &Cluster) -> bool {
+    let list = cluster.members[0]
+        .client()
+        .member_list(false)
+        .await
+        .unwrap();
+    let third = list.body.members.iter().find(|it| it.name == "n3").unwrap();
+    let hello = PeerHello {
+        cluster_id: list.header.cluster_id,
+        from: third.id,
+        to: list.header.member_id,
+        channel: Channel::Messages,
+        server_version: "0.1.0".to_owned(),
+        peer_urls: Vec::new(),
+    };
+    let (mut bytes, mut answer) = (Vec::new(), [0; 4096]);
+    encode_hello(&mut bytes, &hello);
+    let mut stream = TcpStream::connect(("127.0.0.1", cluster.members[0].peer_port)).unwrap();
+    stream.write_all(&bytes).unwrap();
+    let length = stream.read(&mut answer).unwrap();
+    let answer = String::from_utf8_lossy(&answer[..length]);
+    let is_welcome = answer.contains("0.1.0+cluster.3");
+    assert!(is_welcome || answer.contains("cannot follow"), "{answer}");
+    is_welcome
+}
+
+async fn replace_all(member: &Member) -> Option<ApiError> {
+    let delete = DeleteRangeRequest {
+        key: b"\0",
+        range_end: b"\0",
+        ..DeleteRangeRequest::default()
+    };
+    let put = PutRequest {
+        key: b"k",
+        ..PutRequest::default()
+    };
+    let txn = TxnRequest {
+        success: vec![RequestOp::DeleteRange(delete), RequestOp::Put(put)],
+        ..TxnRequest::default()
+    };
+    let answer = member.client().txn(txn).await;
+    answer.err().map(|error| error.api().unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_version_rises_as_far_as_members_and_operator_allow() {
+    let mut cluster = Cluster::prepare(3, &[]);
+    let third = Arc::new(Mutex::new(FIRST_RELEASE));
+    let becomes = |answer| *third.lock().unwrap() = answer;
+    stand_in(cluster.members[2].peer_port, Arc::clone(&third));
+    cluster.spawn(0);
+    cluster.spawn(1);
+    cluster.wait_healthy();
+    let endpoint = cluster.members[0].endpoint();
+    let ctl = |words: &[&str]| {
+        let start = ["--endpoints", &endpoint, "cluster-version"];
+        let (out, error, _) = run_varvectl(&[&start, words].concat());
+        out + &error
+    };
+    let shown = |state| format!("cluster version {state}\n{endpoint} follows up to version 3\n");
+
+    // That release would refuse the transaction when it applies it.
+    assert_eq!(
+        replace_all(&cluster.members[0]).await,
+        Some(ApiError::NotCapable)
+    );
+    assert!(welcomes_the_third(&cluster).await);
+    assert_eq!(ctl(&["hold"]), shown("1, held at 1"));
+    assert_eq!(ctl(&["hold", "2"]), shown("1, held at 2"));
+
+    becomes(SECOND_RELEASE);
+    wait_for_version(&cluster.members[..2], 2);
+    assert_eq!(replace_all(&cluster.members[1]).await, None);
+    assert!(welcomes_the_third(&cluster).await);
+    becomes(FIRST_RELEASE);
+    assert!(!welcomes_the_third(&cluster).await);
+
+    becomes(ABSENT);
+    for index in 0..2 {
+        cluster.members[index].kill();
+        cluster.spawn(index);
+    }
+    cluster.wait_healthy();
+    assert_eq!(ctl(&[]), shown("2, held at 2"));
+    assert!(ctl(&["release"]).contains(", not held\n"));
+    wait_for_version(&cluster.members[..2], 3);
+    becomes(SECOND_RELEASE);
+    assert!(!welcomes_the_third(&cluster).await, "however late it comes");
+    assert!(ctl(&["hold", "2"]).contains("has risen to 3 already"));
+    assert_eq!(ctl(&[]), shown("3, not held"));
+}
+
+#[tokio::test]
+async fn the_first_request_of_a_new_cluster_may_use_the_newest_rules() {
+    let cluster = Cluster::start(1, &[]);
+    assert_eq!(replace_all(&cluster.members[0]).await, None);
+}

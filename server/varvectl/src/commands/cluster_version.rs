@@ -1,0 +1,111 @@
+//! `cluster-version`, `cluster-version hold`, `cluster-version release`.
+
+use clap::{Args, Subcommand};
+use varve_client::{AuthChange, Client, ClientError};
+use varve_types::ClusterVersion;
+
+use crate::failure::{EXIT_ERROR, Failure};
+use crate::output::to_stdout;
+use crate::settings::Settings;
+
+/// Arguments of `cluster-version`.
+#[derive(Debug, Args)]
+pub(crate) struct ClusterVersionArgs {
+    #[command(subcommand)]
+    command: Option<Action>,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Keeps the version from rising, so that members can go back after an upgrade
+    Hold {
+        /// The highest version to allow; without it, the present one
+        #[arg(value_parser = clap::value_parser!(u8).range(1..))]
+        version: Option<u8>,
+    },
+    /// Lets the version rise as soon as all members can follow; this cannot be undone
+    Release,
+}
+
+pub(super) async fn run(args: &ClusterVersionArgs, settings: &Settings) -> Result<(), Failure> {
+    let client = settings.client()?;
+    let wanted = match args.command {
+        None => return show(&client, settings).await,
+        Some(Action::Release) => None,
+        Some(Action::Hold { version }) => {
+            let (present, _) = ask(&client, settings).await?;
+            let usual = present.unwrap_or(ClusterVersion::SECOND);
+            let version = version.map_or(usual, ClusterVersion);
+            check_hold(present, version)?;
+            Some(version)
+        }
+    };
+    let holds = holds(&client).await?;
+    // The new hold comes first, so that the version is never free in between.
+    if let Some(version) = wanted.filter(|version| !holds.contains(version)) {
+        let name = version.hold_role();
+        client.change_auth(AuthChange::AddRole { name }).await?;
+    }
+    for version in holds.into_iter().filter(|held| Some(*held) != wanted) {
+        let name = version.hold_role();
+        client.change_auth(AuthChange::DeleteRole { name }).await?;
+    }
+    if let Some(version) = wanted {
+        check_hold(ask(&client, settings).await?.0, version)?;
+    }
+    show(&client, settings).await
+}
+
+fn check_hold(present: Option<ClusterVersion>, hold: ClusterVersion) -> Result<(), Failure> {
+    match present.filter(|present| *present > hold) {
+        Some(present) => Err(Failure::new(
+            EXIT_ERROR,
+            format!(
+                "the cluster version has risen to {present} already, and it never falls: only a \
+             restored snapshot leads back to version {hold}"
+            ),
+        )),
+        None => Ok(()),
+    }
+}
+
+async fn holds(client: &Client) -> Result<Vec<ClusterVersion>, ClientError> {
+    let roles = client.roles().await?.body.names;
+    let holds = roles.iter().map(|role| ClusterVersion::held_by(role));
+    Ok(holds.flatten().collect())
+}
+
+/// Returns the cluster version, unless no endpoint names it, and a line about each endpoint.
+async fn ask(
+    client: &Client,
+    settings: &Settings,
+) -> Result<(Option<ClusterVersion>, String), Failure> {
+    // After a linearizable read, an endpoint knows of every rise so far.
+    client.member_list(true).await?;
+    let (mut version, mut lines) = (None, String::new());
+    for endpoint in &settings.endpoints {
+        let told = match client.hello(endpoint).await {
+            Ok(hello) => {
+                version = version.max(ClusterVersion::of_tag(&hello.body.cluster_version));
+                match ClusterVersion::of_tag(&hello.body.server_version) {
+                    Some(newest) => format!("follows up to version {newest}"),
+                    None => "follows up to version 1 or 2".to_owned(),
+                }
+            }
+            Err(error) => format!("does not answer: {error}"),
+        };
+        lines.push_str(&format!("{endpoint} {told}\n"));
+    }
+    Ok((version, lines))
+}
+
+async fn show(client: &Client, settings: &Settings) -> Result<(), Failure> {
+    let (version, endpoints) = ask(client, settings).await?;
+    let version = version.map_or("1 or 2".to_owned(), |version| version.to_string());
+    let hold = match holds(client).await.map(|holds| holds.into_iter().min()) {
+        Ok(Some(hold)) => format!("held at {hold}"),
+        Ok(None) => "not held".to_owned(),
+        Err(error) => format!("cannot tell whether it is held: {error}"),
+    };
+    to_stdout(format!("cluster version {version}, {hold}\n{endpoints}").as_bytes())
+}
