@@ -16,8 +16,8 @@ use support::{BATCH, applied, folder, keys, open, pick, value};
 use varve_bench::engines::data::Key;
 use varve_bench::random::Random;
 use varve_engine::backend;
-use varve_engine::mvcc::{BatchOptions, EventLimits, Revision, Store, View};
-use varve_types::{Command, KeyRange, PutRequest, RangeRequest};
+use varve_engine::mvcc::{BatchOptions, CompactBudget, EventLimits, Revision, Store, View};
+use varve_types::{Command, DeleteRangeRequest, KeyRange, PutRequest, RangeRequest};
 
 /// Writes of each key before the measurement. They make history.
 const VERSIONS: usize = 3;
@@ -72,7 +72,37 @@ fn bench_store(criterion: &mut Criterion) {
             });
         });
         group.finish();
+        bench_deleted(criterion, engine, &mut store, &keys);
         store.check().expect("the store is undamaged");
+    }
+}
+
+/// Reads the revision before the deletion of all keys, before and after it is written out.
+fn bench_deleted(criterion: &mut Criterion, engine: &str, store: &mut Store, keys: &[Key]) {
+    let (old, as_of) = (store.view().revision(), store.view().applied());
+    let mut batch = store.begin(BatchOptions::default()).expect("begin");
+    let delete = DeleteRangeRequest {
+        key: b"\0",
+        range_end: b"\0",
+        ..DeleteRangeRequest::default()
+    };
+    batch.apply(&Command::DeleteRange(delete)).expect("apply");
+    let pieces = batch.publish(as_of).expect("publish").view;
+    let mut batch = store.begin(BatchOptions::default()).expect("begin");
+    while batch.compact_step(CompactBudget::default()).expect("sweep") {}
+    let written = batch.publish(as_of).expect("publish").view;
+    let mut random = Random::new(4);
+    let mut group = criterion.benchmark_group(format!("mvcc/deleted/{engine}"));
+    for (name, view) in [("pieces", pieces), ("written", written)] {
+        group.bench_function(format!("get/{name}"), |bencher| {
+            bencher.iter(|| visit(&view, pick(keys, &mut random), b"", old, 1));
+        });
+        group.bench_function(format!("scan/{name}"), |bencher| {
+            bencher.iter(|| visit(&view, b"\0", b"\0", old, 0));
+        });
+        group.bench_function(format!("count/{name}"), |bencher| {
+            bencher.iter(|| view.count(KeyRange::From(b"\0"), old).expect("count"));
+        });
     }
 }
 

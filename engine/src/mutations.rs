@@ -43,8 +43,6 @@ pub enum Mutation {
     FilesNotSynced,
     /// On real files, directories are never synced.
     NamesNotSynced,
-    /// The limit for previous values counts the bytes that the engine stores.
-    StoredBytesCounted,
     /// A range at an old revision throws away half of its transaction's budget.
     BudgetHalved,
 }
@@ -52,7 +50,7 @@ pub enum Mutation {
 impl Mutation {
     /// The bugs that the simulation finds, with their names on the command line. The
     /// models in `btree/tests/models.rs` find `DurableBeforePins`, and `tests/agreement.rs`
-    /// finds the last two.
+    /// finds `BudgetHalved`.
     pub const ALL: [(&'static str, Self); 15] = [
         ("ack-before-sync", Self::AckBeforeSync),
         ("vote-not-persisted", Self::VoteNotPersisted),

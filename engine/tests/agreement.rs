@@ -15,7 +15,9 @@ use varve_engine::disk::{Disk, SimDisk};
 use varve_engine::mvcc::{
     BatchOptions, CommandLimits, CommandResponse, CompactBudget, DeletionLimits, Reply, Store,
 };
-use varve_types::{Command, CompactionRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest};
+use varve_types::{
+    ClusterVersion, Command, CompactionRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest,
+};
 
 use commands::Step;
 
@@ -24,6 +26,7 @@ struct Member {
     store: Store,
     /// Whether it removes history and writes deletions out only when the test says so.
     is_slow: bool,
+    version: ClusterVersion,
     _dir: TempDir,
 }
 
@@ -46,6 +49,7 @@ impl Member {
             name: format!("{engine}, {compression:?}, slow: {is_slow}"),
             store,
             is_slow,
+            version: ClusterVersion::NEWEST,
             _dir: dir,
         }
     }
@@ -53,6 +57,7 @@ impl Member {
     /// Returns the reply, and all that members compare.
     fn apply(&mut self, command: &Command<'_>, upkeep: usize) -> (Reply, [u128; 4]) {
         let mut txn = self.store.begin(BatchOptions::default()).unwrap();
+        txn.follow(self.version);
         let reply = txn.apply(command).unwrap();
         let entries = if self.is_slow { upkeep } else { usize::MAX };
         if entries > 0 {
@@ -89,8 +94,14 @@ fn limits() -> impl Strategy<Value = CommandLimits> {
 /// A range, its distance from the newest revision, and how often a transaction reads it.
 type Reading = (RangeRequest<'static>, i64, usize);
 
-fn run(limits: CommandLimits, steps: &[Step], readings: &[Reading]) -> Result<(), TestCaseError> {
+fn run(
+    version: ClusterVersion,
+    limits: CommandLimits,
+    steps: &[Step],
+    readings: &[Reading],
+) -> Result<(), TestCaseError> {
     let mut members = members(limits);
+    members.iter_mut().for_each(|it| it.version = version);
     let apply = |members: &mut [Member], command: &Command<'_>, upkeep| {
         let first = members[0].apply(command, upkeep);
         for member in &mut members[1..] {
@@ -142,7 +153,7 @@ fn run(limits: CommandLimits, steps: &[Step], readings: &[Reading]) -> Result<()
 }
 
 /// Runs the random test. Returns the reason of its first failure.
-fn disagreement() -> Option<String> {
+fn disagreement(version: ClusterVersion) -> Option<String> {
     let seed = std::env::var("VARVE_SEED").map_or(0, |seed| seed.parse::<u64>().unwrap());
     println!("VARVE_SEED={seed}");
     let rng = TestRng::from_seed(RngAlgorithm::ChaCha, &seed.to_le_bytes().repeat(4));
@@ -154,7 +165,7 @@ fn disagreement() -> Option<String> {
     let readings = prop::collection::vec((commands::range(), 0..12_i64, 1..40_usize), 1..6);
     let cases = (limits(), commands::steps(), readings);
     let outcome = TestRunner::new_with_rng(config, rng).run(&cases, |(limits, steps, readings)| {
-        run(limits, &steps, &readings)
+        run(version, limits, &steps, &readings)
     });
     outcome.err().map(|error| match error {
         TestError::Fail(reason, (limits, ..)) => format!("{limits:?}: {reason}"),
@@ -164,19 +175,20 @@ fn disagreement() -> Option<String> {
 
 #[test]
 fn all_members_give_the_same_replies_and_hashes_also_at_the_limits() {
-    assert_eq!(disagreement(), None);
+    assert_eq!(disagreement(ClusterVersion::NEWEST), None);
+}
+
+#[test]
+fn the_test_finds_that_version_2_counts_compressed_bytes() {
+    let found = disagreement(ClusterVersion::SECOND).unwrap_or_default();
+    assert!(found.contains("Lz4"), "{found}");
 }
 
 #[cfg(feature = "mutations")]
 #[test]
-fn the_test_finds_deliberate_bugs() {
+fn the_test_finds_a_budget_that_is_thrown_away() {
     use varve_engine::mutations::{Mutation, switch_on};
-    for (bug, reason) in [
-        (Mutation::StoredBytesCounted, "slow: "),
-        (Mutation::BudgetHalved, "a transaction reads other keys"),
-    ] {
-        switch_on(Some(bug));
-        let found = disagreement().unwrap_or_default();
-        assert!(found.contains(reason), "{bug:?}: {found}");
-    }
+    switch_on(Some(Mutation::BudgetHalved));
+    let found = disagreement(ClusterVersion::NEWEST).unwrap_or_default();
+    assert!(found.contains("a transaction reads other keys"), "{found}");
 }

@@ -39,6 +39,8 @@ struct Bookmark {
     start: Vec<u8>,
     /// The highest key that was sent. The next page begins right after it.
     reached: Vec<u8>,
+    /// The size of the pages. A client with another one may just pass by.
+    limit: i64,
     readers: usize,
     read_at: Instant,
 }
@@ -97,10 +99,11 @@ impl Paging {
         }
         let mut marks = readers.bookmarks.remove(&id).unwrap_or_default();
         let others = readers.bookmark_count - marks.len();
+        let rank = |mark: &Bookmark| (key <= &mark.reached[..], mark.limit != request.limit);
         let covering = marks.iter_mut().filter(|mark| mark.covers(key));
-        let (start, read_at) = match covering.min_by(|a, b| a.reached.cmp(&b.reached)) {
+        let (start, read_at) = match covering.min_by_key(|mark| rank(mark)) {
             Some(own) if key > &own.reached[..] => {
-                own.readers -= 1;
+                own.readers -= usize::from(own.limit == request.limit);
                 (own.start.clone(), now)
             }
             // Repeating a page is no progress.
@@ -109,7 +112,10 @@ impl Paging {
         };
         marks.retain(|mark| mark.readers > 0);
         let has_room = others + marks.len() < MAX_BOOKMARKS;
-        match marks.iter_mut().find(|mark| mark.reached == reached) {
+        match marks
+            .iter_mut()
+            .find(|mark| mark.reached == reached && mark.limit == request.limit)
+        {
             Some(same) if more => {
                 same.readers += 1;
                 same.read_at = same.read_at.max(read_at);
@@ -118,6 +124,7 @@ impl Paging {
             None if more && has_room => marks.push(Bookmark {
                 start,
                 reached,
+                limit: request.limit,
                 readers: 1,
                 read_at,
             }),
@@ -190,12 +197,12 @@ impl Paging {
         position.revision = request.revision;
         match end {
             None => self.hold(position, Instant::now()),
-            Some(end) if request.revision > 0 => {
+            Some(end) if request.revision > 0 && !request.count_only => {
                 let reached = std::mem::take(&mut position.reached);
                 self.turn(&request, reached, end.more, Instant::now());
                 position.read_at = None;
             }
-            Some(_) => {}
+            Some(_) => position.read_at = None,
         }
         Ok(end)
     }
@@ -283,6 +290,11 @@ mod tests {
         for _ in 0..2 {
             read(&paging, b"a", 7, true, now);
         }
+        let passes_by = RangeRequest {
+            limit: 9,
+            ..page(b"b", 7)
+        };
+        paging.turn(&passes_by, b"c".to_vec(), false, now);
         for is_last in [false, true] {
             assert!(paging.continues(&page(b"b", 7)));
             read(&paging, b"b", 7, true, now);

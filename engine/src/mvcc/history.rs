@@ -339,6 +339,9 @@ pub(super) fn walk_at(
         }
         return Ok(None);
     }
+    if budget.is_of_txn() && budget.is_spent() {
+        return Ok(Some(Vec::new())); // a transaction does not continue
+    }
     let mut walk = OldWalk {
         read,
         target,

@@ -9,8 +9,8 @@
 use std::ops::ControlFlow;
 
 use varve_types::{
-    ApiError, Command, DeleteRangeRequest, KeyRange, KeyValue, MAX_REPLY_BYTES, PutRequest,
-    RangeRequest, RequestOp, TxnRequest,
+    ApiError, ClusterVersion, Command, DeleteRangeRequest, KeyRange, KeyValue, MAX_REPLY_BYTES,
+    PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 
 use super::LATEST;
@@ -19,9 +19,9 @@ use super::error::Result;
 use super::history::{decode, has_metadata, key_value, peek_range, range_sums, whole_unless};
 use super::record::Record;
 use super::state::MvccState;
+use super::txn::Path;
 use super::validate::MAX_KEY_BYTES;
 use crate::backend::Read;
-use crate::mutations::{Mutation, is_on};
 
 /// Size of a reply so far, and the room that is left.
 #[derive(Debug)]
@@ -75,15 +75,23 @@ pub(super) struct PreviousValues<'a> {
 }
 
 impl<'a> PreviousValues<'a> {
-    pub(super) fn put(&mut self, put: &PutRequest<'a>) {
-        if put.prev_kv {
-            self.ranges.push(KeyRange::One(put.key));
+    /// Returns those of `command` in this state.
+    pub(super) fn of(read: &dyn Read, state: &MvccState, command: &Command<'a>) -> Result<Self> {
+        let mut previous = Self::default();
+        match command {
+            Command::Put(put) => previous.add(&RequestOp::Put(*put)),
+            Command::DeleteRange(delete) => previous.add(&RequestOp::DeleteRange(*delete)),
+            Command::Txn(txn) => previous = Path::choose(read, state, txn)?.previous_values(txn)?,
+            _ => {}
         }
+        Ok(previous)
     }
 
-    pub(super) fn delete(&mut self, delete: &DeleteRangeRequest<'a>) {
-        if delete.prev_kv {
-            self.ranges.push(delete.range());
+    pub(super) fn add(&mut self, op: &RequestOp<'a>) {
+        match op {
+            RequestOp::Put(put) if put.prev_kv => self.ranges.push(KeyRange::One(put.key)),
+            RequestOp::DeleteRange(delete) if delete.prev_kv => self.ranges.push(delete.range()),
+            _ => {}
         }
     }
 
@@ -92,24 +100,34 @@ impl<'a> PreviousValues<'a> {
     ///
     /// The decision depends only on the keys and values before the command. So all
     /// members decide alike, whatever engine they run, and whether or not they build the
-    /// reply.
-    pub(super) fn check(&self, read: &dyn Read, state: &MvccState) -> Result<usize> {
-        let bytes = self.size(read, state.limits.reply_bytes)?;
-        if bytes > state.limits.reply_bytes {
+    /// reply. Up to cluster version 2 it is enough that the stored bytes fit, because those releases
+    /// decide so.
+    pub(super) fn check(
+        &self,
+        read: &dyn Read,
+        state: &MvccState,
+        version: ClusterVersion,
+    ) -> Result<usize> {
+        let limit = state.limits.reply_bytes;
+        let bytes = self.size(read, limit)?;
+        if bytes > limit && (version > ClusterVersion::SECOND || self.stored_size(read)? > limit) {
             return Err(ApiError::PreviousValuesTooLarge.into());
         }
         Ok(bytes)
     }
 
-    /// Returns the size of the previous values, or a larger number than `max_bytes`. The engine's
-    /// sums would be faster, but they count stored bytes, which differ between members.
+    /// Returns their size as this member stores them, which compression makes smaller.
+    fn stored_size(&self, read: &dyn Read) -> Result<usize> {
+        self.ranges.iter().try_fold(0, |bytes, range| {
+            let sums = range_sums(read, LATEST, *range)?;
+            Ok(bytes + sums.bytes as usize + sums.entries as usize * KeyValue::LEAST_SIZE)
+        })
+    }
+
+    /// Returns the size of the previous values, or a larger number than `max_bytes`.
     pub(super) fn size(&self, read: &dyn Read, max_bytes: usize) -> Result<usize> {
         let mut bytes = 0;
         for range in &self.ranges {
-            if is_on(Mutation::StoredBytesCounted) {
-                bytes += range_sums(read, LATEST, *range)?.bytes as usize;
-                continue;
-            }
             peek_range(read, *range, &mut |key, found| {
                 let found = whole_unless(read, LATEST, key, found, has_metadata)?;
                 let record = decode(LATEST, key, &found.bytes)?;

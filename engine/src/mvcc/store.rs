@@ -5,8 +5,8 @@ use std::time::Instant;
 
 use arc_swap::ArcSwap;
 use varve_types::{
-    AlarmResponse, ApiError, Command, DeleteRangeResponse, KeyValue, LeaseGrantResponse,
-    PutResponse, TxnResponse,
+    AlarmResponse, ApiError, ClusterVersion, Command, DeleteRangeResponse, KeyValue,
+    LeaseGrantResponse, PutResponse, TxnResponse,
 };
 
 use super::check::MvccReport;
@@ -236,6 +236,7 @@ impl Store {
             added: CompactBudget::NONE,
             leases: Vec::new(),
             max_bytes: u64::MAX,
+            version: ClusterVersion::NEWEST,
             put_bytes: 0,
         };
         Ok(WriteTxn {
@@ -316,6 +317,11 @@ impl WriteTxn<'_> {
         self.writer.max_bytes = max_bytes;
     }
 
+    /// Applies further commands by the rules of `version` instead of the newest ones.
+    pub fn follow(&mut self, version: ClusterVersion) {
+        self.writer.version = version;
+    }
+
     /// Returns the bytes in use after the last command: see [`View::bytes_in_use`].
     pub fn bytes_in_use(&self) -> u64 {
         self.writer.state.usage.total()
@@ -391,9 +397,8 @@ impl WriteTxn<'_> {
                 CommandResponse::Put(PutResponse { prev_kv })
             }
             Command::DeleteRange(delete) => {
-                let mut previous = PreviousValues::default();
-                previous.delete(delete);
-                previous.check(&*writer.batch, &writer.state)?;
+                let (read, state) = (&*writer.batch, &writer.state);
+                PreviousValues::of(read, state, command)?.check(read, state, writer.version)?;
                 let response =
                     writer.delete_range((delete.range(), delete.action), delete.prev_kv, budget)?;
                 CommandResponse::DeleteRange(response)

@@ -60,6 +60,15 @@ impl Path {
         Ok(())
     }
 
+    pub(super) fn previous_values<'a>(&self, txn: &TxnRequest<'a>) -> Result<PreviousValues<'a>> {
+        let mut previous = PreviousValues::default();
+        check_path(txn, &mut self.steps(), &mut |op| {
+            previous.add(op);
+            Ok(())
+        })?;
+        Ok(previous)
+    }
+
     fn steps(&self) -> Steps<'_> {
         self.0.iter().copied()
     }
@@ -220,9 +229,9 @@ fn check(read: &dyn Read, state: &MvccState, txn: &TxnRequest<'_>, path: &Path) 
     })
 }
 
-/// Returns how much memory the reply to `txn` takes in this state, or a larger number than
+/// Returns how much memory the ranges of `txn` take in this state, or a larger number than
 /// `max_bytes`.
-pub(super) fn reply_size(
+pub(super) fn size_of_ranges(
     read: &dyn Read,
     state: &MvccState,
     txn: &TxnRequest<'_>,
@@ -230,20 +239,14 @@ pub(super) fn reply_size(
 ) -> Result<usize> {
     let path = Path::choose(read, state, txn)?;
     let (mut bytes, mut reads) = (0, StepBudget::of_txn(state));
-    let mut previous = PreviousValues::default();
     check_path(txn, &mut path.steps(), &mut |op| {
-        match op {
-            RequestOp::Put(put) => previous.put(put),
-            RequestOp::DeleteRange(delete) => previous.delete(delete),
-            RequestOp::Range(request) if bytes <= max_bytes => {
-                let at = ReadAt::new(request.revision, state, false)?;
-                bytes += range::size(read, at, request, max_bytes, &mut reads)?;
-            }
-            _ => {}
+        if let (RequestOp::Range(request), true) = (op, bytes <= max_bytes) {
+            let at = ReadAt::new(request.revision, state, false)?;
+            bytes += range::size(read, at, request, max_bytes, &mut reads)?;
         }
         Ok(())
     })?;
-    Ok(bytes + previous.size(read, max_bytes)?)
+    Ok(bytes)
 }
 
 /// Applies a transaction. If it returns an API error, nothing was written.
@@ -262,16 +265,8 @@ pub(super) fn apply(
     })?;
     writer.check_space(growth)?;
     check(&*writer.batch, &writer.state, txn, &path)?;
-    let mut previous = PreviousValues::default();
-    check_path(txn, &mut path.steps(), &mut |op| {
-        match op {
-            RequestOp::Put(put) => previous.put(put),
-            RequestOp::DeleteRange(delete) => previous.delete(delete),
-            _ => {}
-        }
-        Ok(())
-    })?;
-    let reserved = previous.check(&*writer.batch, &writer.state)?;
+    let previous = path.previous_values(txn)?;
+    let reserved = previous.check(&*writer.batch, &writer.state, writer.version)?;
     budget.range_bytes = budget.range_bytes.saturating_sub(reserved);
     execute(writer, txn, &mut path.steps(), budget).map_err(|error| match error {
         // The checks have passed, so a refusal now would leave half a transaction behind.

@@ -235,16 +235,20 @@ impl View {
     /// Returns how much memory the keys and values in the reply to `command` take, if this is the
     /// state that it finds, or a larger number than `max_bytes`.
     pub fn reply_size(&self, command: &Command<'_>, max_bytes: usize) -> Result<usize> {
-        let mut previous = PreviousValues::default();
-        match command {
-            Command::Txn(txn) => {
-                return txn::reply_size(self.read(), &self.state, txn, max_bytes);
-            }
-            Command::Put(put) => previous.put(put),
-            Command::DeleteRange(delete) => previous.delete(delete),
-            _ => {}
-        }
-        previous.size(self.read(), max_bytes)
+        let ranges = match command {
+            Command::Txn(txn) => txn::size_of_ranges(self.read(), &self.state, txn, max_bytes)?,
+            _ => 0,
+        };
+        Ok(ranges + self.previous_size(command, max_bytes)?)
+    }
+
+    /// Returns the part of [`View::reply_size`] that previous values take.
+    ///
+    /// # Errors
+    ///
+    /// The engine's, and `ApiError::TxnReadsTooMuch`.
+    pub fn previous_size(&self, command: &Command<'_>, max_bytes: usize) -> Result<usize> {
+        PreviousValues::of(self.read(), &self.state, command)?.size(self.read(), max_bytes)
     }
 
     /// Answers a transaction without writes ([`TxnRequest::is_read_only`]).

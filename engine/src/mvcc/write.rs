@@ -6,7 +6,7 @@
 //! value is neither read nor copied: LOG takes over its pages. A put reads DEAD only if
 //! the key is not live.
 
-use varve_types::{Action, ApiError, KeyValue, NodePut, PutRequest};
+use varve_types::{Action, ApiError, ClusterVersion, KeyValue, NodePut, PutRequest};
 
 use super::deletion::{DeletionBuffer, DeletionLimits, MaskedBatch, Recount, Survey};
 use super::error::{MvccError, Result};
@@ -111,6 +111,8 @@ pub(super) struct Writer<'b> {
     pub(super) leases: Vec<LeaseChange>,
     /// Most bytes that may be in use after a write that adds some.
     pub(super) max_bytes: u64,
+    /// Decides which rules hold.
+    pub(super) version: ClusterVersion,
     /// Bytes of the keys and values that the batch has put.
     pub(super) put_bytes: u64,
 }

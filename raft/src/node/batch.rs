@@ -206,6 +206,7 @@ impl<'a> Batch<'a> {
     ) -> Result<Reply, RaftError> {
         let spare = txn.bytes_in_use() - self.counted_bytes(txn);
         txn.limit_bytes(self.members().max_bytes().saturating_add(spare));
+        txn.follow(self.members().cluster_version());
         let reply = match is_awaited {
             true => txn.apply(command)?,
             false => txn.apply_silent(command)?,

@@ -15,7 +15,7 @@ use varve_types::{ClusterVersion, Command, Quota, opcode};
 
 use crate::log_limit::LogLimit;
 use crate::members::{Features, Wishes, peer_client};
-use crate::service::{Guarded, Service, propose_own};
+use crate::service::{Guarded, Service, ask, propose_own};
 
 /// The pause between two rounds doubles from the first to the last value. It starts again with each
 /// change of the leader, of the members or of the hold.
@@ -29,6 +29,8 @@ pub(super) type Answers = Vec<(u64, Option<Features>)>;
 
 /// Asks the other members. Returns `None` unless a quorum answers.
 pub(super) async fn ask_members(service: &Service) -> Option<Answers> {
+    // A member that lags may not know all others, or that they have run.
+    ask(|responder| service.node.read(responder)).await.ok()?;
     let (members, mut asked) = (service.node.members(), JoinSet::new());
     for member in members.members().filter(|it| it.id != service.member_id) {
         let (dialer, member) = (service.dialer.clone(), member.clone());

@@ -66,7 +66,32 @@ impl Service {
         body: &[u8],
     ) -> Result<usize, WireError> {
         self.check_command(command, body)?;
-        self.check_reply(command, || self.node.view())
+        let reply_bytes = self.check_reply(command, || self.node.view())?;
+        if reply_bytes >= MAX_REPLY_BYTES || matches!(command, Command::Txn(_)) {
+            self.check_version(command, reply_bytes)?;
+        }
+        Ok(reply_bytes)
+    }
+
+    /// Rejects writes that the members would not apply alike at the present cluster version.
+    fn check_version(&self, command: &Command<'_>, reply_bytes: usize) -> Result<(), ApiError> {
+        let members = self.node.members();
+        let version = members.cluster_version();
+        if version > ClusterVersion::SECOND {
+            return Ok(());
+        }
+        // A new cluster gets its version before its quota. Until then the write waits.
+        if version < least_version(command) && members.quota().is_some() {
+            return Err(ApiError::NotCapable);
+        }
+        // Members with compression might accept it, and the others would not.
+        let size = || self.node.view().previous_size(command, MAX_REPLY_BYTES);
+        if reply_bytes >= MAX_REPLY_BYTES
+            && tokio::task::block_in_place(size).is_ok_and(|size| size > MAX_REPLY_BYTES)
+        {
+            return Err(ApiError::PreviousValuesTooLarge);
+        }
+        Ok(())
     }
 
     /// Rejects commands that no member would carry out.
@@ -205,8 +230,7 @@ impl Guarded {
     }
 
     /// Proposes announcements, and waits until their deletions will delay no other write here. The
-    /// other members prepare at the same time. Fails if the cluster version does not rise soon, as
-    /// it does in a new cluster.
+    /// other members prepare at the same time. In a new cluster, also waits for its version.
     pub(crate) fn prepare(
         &self,
         Announcements {
@@ -223,12 +247,11 @@ impl Guarded {
             responder,
         };
         async move {
-            let mut due = None;
             while version > Some(service.node.members().cluster_version()) {
-                // Like every write, it first waits for a leader.
+                // Like every write, it fails if no leader comes.
                 ask(|responder| service.node.read(responder)).await?;
-                let now = Instant::now();
-                if now >= *due.get_or_insert(now + 2 * service.election_timeout) {
+                let members = service.node.members();
+                if members.quota().is_some() && version > Some(members.cluster_version()) {
                     return Err(ApiError::NotCapable);
                 }
                 tokio::time::sleep(VERSION_PAUSE).await;

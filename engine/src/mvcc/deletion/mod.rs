@@ -18,7 +18,7 @@
 //! 2. The keys of a piece do not change in LATEST, and no key is added between them. A put first
 //!    splits the piece ([`Writer::settle`]).
 //! 3. Compaction removes a piece when it gets there, and passes none. It writes no more of the piece
-//!    than must stay, so it makes room on a full disk.
+//!    than must stay, so it needs no room for values.
 //! 4. Neither the command nor the sweep takes the last room on the disk for entries that can wait.
 //!
 //! Pieces are part of each batch, so the sweep continues after a crash.

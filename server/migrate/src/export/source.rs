@@ -72,7 +72,8 @@ fn stopped(path: &Path, wal_dir: Option<&Path>, scratch: &Path) -> Result<Opened
     }
     let lock_file = path.join(LOCK_FILE);
     // A copy may have no such file.
-    let lock = File::open(&lock_file).ok();
+    let lock = lock_file.exists().then(|| File::open(&lock_file));
+    let lock = lock.transpose().map_err(io_failed("open", &lock_file))?;
     match lock.as_ref().map_or(Ok(()), File::try_lock_shared) {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {

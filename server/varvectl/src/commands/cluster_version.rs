@@ -34,8 +34,12 @@ pub(super) async fn run(args: &ClusterVersionArgs, settings: &Settings) -> Resul
         Some(Action::Release) => None,
         Some(Action::Hold { version }) => {
             let (present, _) = ask(&client, settings).await?;
-            let usual = present.unwrap_or(ClusterVersion::SECOND);
-            let version = version.map_or(usual, ClusterVersion);
+            let version = version.map(ClusterVersion).or(present).ok_or_else(|| {
+                Failure::bad_args(
+                    "the members run a release that does not tell its cluster version: use `hold 2` \
+                     for a5b6eb5, or `hold 1` for 6837613",
+                )
+            })?;
             check_hold(present, version)?;
             Some(version)
         }
