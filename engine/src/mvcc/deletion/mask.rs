@@ -95,7 +95,16 @@ fn computed(
     bounds: Bounds<'_>,
     visit: &mut dyn FnMut(&[u8], &[u8]) -> Flow,
 ) -> Result<()> {
-    let mut value = Vec::new();
+    let (mut value, mut piece) = (Vec::new(), Cow::Borrowed(piece));
+    if let (DEAD, Bound::Included(first) | Bound::Excluded(first)) = (tree, bounds.0)
+        && first > &piece.first[..]
+    {
+        // A tombstone has no sums of the changes before it, so these need only be counted.
+        let passed = (Bound::Included(&piece.first[..]), Bound::Excluded(first));
+        let (passed, rest) = (stored.sums(LATEST, passed)?.entries as u32, piece.to_mut());
+        (rest.first, rest.keys) = (first.to_vec(), rest.keys.saturating_sub(passed));
+        rest.revision.sub += passed;
+    }
     piece.walk(stored, &mut |deletion| {
         let log_key = deletion.revision.log_key();
         let key = match tree {
