@@ -35,7 +35,7 @@ struct Release {
     leases: usize,
 }
 
-const RELEASES: [Release; 2] = [
+const RELEASES: [Release; 3] = [
     Release {
         commit: "9d6d053",
         stopped: (388, 333),
@@ -46,6 +46,15 @@ const RELEASES: [Release; 2] = [
     },
     Release {
         commit: "6837613",
+        stopped: (351, 297),
+        killed: (392, 338),
+        snapshot: (351, 297),
+        users: &["ann", "root"],
+        leases: 2,
+    },
+    // It has upgraded the files of the release before.
+    Release {
+        commit: "a5b6eb5",
         stopped: (351, 297),
         killed: (392, 338),
         snapshot: (351, 297),

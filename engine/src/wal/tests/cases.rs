@@ -334,6 +334,20 @@ fn foreign_member() {
     );
 }
 
+#[test]
+fn a_raised_format_stays_with_the_newest_segment() {
+    let (disk, _) = five_groups();
+    let (mut wal, _, records) = open(&disk).unwrap();
+    assert!(wal.raise_format().unwrap());
+    let disk = disk.crash_now(1);
+    let (mut wal, _, after) = open(&disk).unwrap();
+    assert_eq!(after, records);
+    assert!(!wal.raise_format().unwrap());
+    commit(&mut wal, &[&[7; SEGMENT_BYTES as usize]]);
+    let header = recovery::read_header(&*file(&disk, &segment(2))).unwrap();
+    assert_eq!(header.unwrap().version, 2);
+}
+
 fn with_version(version: u32) -> SimDisk {
     let (disk, _) = five_groups();
     let header = segment::SegmentHeader {
