@@ -10,10 +10,10 @@
 //! | 128 | the length of the value (LEB128), then an LZ4 block of it |
 //! | 129 | the value itself follows; its first byte is 128 or more |
 //!
-//! The revisioned store writes no value that begins with 128 or more, so stores from
-//! before this format are read unchanged. Tree 0 is never compressed. Tree 7 holds a mark
-//! that a store may contain compressed values. Without the mark, and with compression
-//! off, this layer is left out.
+//! A store that was written without this layer is read unchanged: the revisioned store begins no
+//! value with 128 or more, except its numbers in trees 4 and 6, which have 8 bytes. Tree 0 is never
+//! compressed. Tree 7 holds a mark that a store may contain compressed values. Without the mark, and
+//! with compression off, this layer is left out.
 //!
 //! Invariant: no value decompresses to more than [`MAX_PLAIN_BYTES`], whatever its stored
 //! bytes claim. Longer values are stored uncompressed.
@@ -99,6 +99,12 @@ struct CompressedBatch<'b> {
 
 fn is_plain(tree: TreeId) -> bool {
     tree == PLAIN_TREE || tree == MARK_TREE
+}
+
+/// Returns whether this is the time of a revision or the time to live of a lease, as written without
+/// this layer. It may begin with any byte.
+fn is_number(tree: TreeId, stored: &[u8]) -> bool {
+    matches!(tree.0, 4 | 6) && stored.len() == 8
 }
 
 /// Returns the stored form of `value`.
@@ -189,6 +195,7 @@ fn plain<'r>(
     found: Option<Cow<'r, [u8]>>,
 ) -> Result<Option<Cow<'r, [u8]>>> {
     match found {
+        Some(stored) if is_number(tree, &stored) => Ok(Some(stored)),
         Some(stored) if !is_plain(tree) && matches!(stored.first(), Some(LZ4..)) => {
             let mut out = Vec::new();
             let value = decode(&stored, &mut out).map(|value| value.to_vec());
@@ -213,6 +220,7 @@ fn plain_scan(
     let mut out = Vec::new();
     let mut error = None;
     let visit = &mut |key: &[u8], stored: &[u8]| match decode(stored, &mut out) {
+        _ if is_number(tree, stored) => visit(key, stored),
         Some(value) => visit(key, value),
         None => {
             error = Some(damaged(tree, key));
@@ -398,7 +406,10 @@ impl Backend for Compressed {
 
 #[cfg(test)]
 mod tests {
+    use std::ops::Bound;
+
     use super::*;
+    use crate::backend::memory::Memory;
 
     fn stored(value: &[u8]) -> Vec<u8> {
         encode(value, Compression::Lz4).into_owned()
@@ -447,6 +458,30 @@ mod tests {
         assert!(stored(&mixed) == mixed, "saves no page");
         let mixed = [&noise[..3800], &text(1200)].concat();
         assert!(stored(&mixed).len() < 4000);
+    }
+
+    #[test]
+    fn numbers_from_before_the_compression_stay_readable() {
+        use crate::mvcc::{LEASES, TIMES};
+        for (tree, number) in [(LEASES, 129_i64), (LEASES, 200), (TIMES, 1_800_000_128)] {
+            let (number, all) = (number.to_le_bytes(), (Bound::Unbounded, Bound::Unbounded));
+            let put = |backend: &dyn Backend, key: &[u8]| {
+                let mut batch = backend.begin().unwrap();
+                batch.put(tree, key, &number).unwrap();
+                batch.publish(Applied::default()).unwrap();
+            };
+            let engine = Arc::new(Memory::new());
+            put(&*engine, b"before");
+            let backend = wrap(engine, Compression::Lz4).unwrap();
+            put(&*backend, b"after");
+            let read = backend.snapshot().unwrap();
+            let visit = &mut |key: &[u8], value: &[u8]| {
+                assert_eq!(value, number);
+                assert_eq!(*read.get(tree, key).unwrap().unwrap(), number);
+                ControlFlow::Continue(())
+            };
+            read.scan(tree, all, Direction::Forward, visit).unwrap();
+        }
     }
 
     #[test]
