@@ -105,6 +105,11 @@ impl View {
         self.state.compaction_pending()
     }
 
+    /// Whether a large deletion has yet to be written out.
+    pub fn has_pieces(&self) -> bool {
+        self.state.has_pieces
+    }
+
     /// Returns a view for a reader that began at `revision` before it was compacted. If the
     /// history from there on is still stored, it counts as not compacted in that view.
     /// Otherwise returns this one. A reader of events names the revision before the first one.

@@ -1,9 +1,8 @@
 //! `varve-sim` runs the simulation of a cluster, one seed after another.
 //!
-//! Exit codes: 0 if no seed failed, 1 if one did, 2 for wrong flags. With `--mutation` a
-//! run succeeds if the simulation finds the deliberate bug.
+//! Exit codes: 0 if no seed failed, 1 if one did or a long run never reached some mechanism, 2 for
+//! wrong flags. With `--mutation` a run succeeds if the simulation finds the deliberate bug.
 
-use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,13 +16,17 @@ use varve_raft::simulation::{DEFAULT_STEPS, Options, Profile, Report, run};
 /// Time between two progress lines.
 const PROGRESS: Duration = Duration::from_secs(10);
 
+/// A run of this many seeds, each of this many steps, must reach every mechanism.
+const LONG_RUN: (u64, u64) = (1_000, 10_000);
+
 /// The value of `--mutation` that means every deliberate bug.
 const ALL: &str = "all";
 
 /// Runs a simulated cluster with random faults and checks it after every step.
 ///
 /// A seed decides everything, so the same seed repeats the same run. The program stops at the
-/// first seed that fails and prints the command that repeats it.
+/// first seed that fails and prints the command that repeats it. From 1000 seeds of 10000 steps
+/// on, it also fails if a mechanism never ran.
 #[derive(Debug, Clone, Parser)]
 #[command(
     name = "varve-sim",
@@ -75,7 +78,7 @@ fn main() -> ExitCode {
     // A failed run ends with a panic. Its text is in the report, next to the seed.
     std::panic::set_hook(Box::new(|_| ()));
     let is_good = match &arguments.mutation {
-        None => find_violation(&arguments),
+        None => conclude(&arguments, run_seeds(&arguments, None, true)),
         Some(_) if !cfg!(feature = "mutations") => {
             eprintln!("this build has no mutations: build with --features mutations");
             return ExitCode::from(2);
@@ -92,28 +95,15 @@ fn main() -> ExitCode {
 #[derive(Default)]
 struct Totals {
     seeds: u64,
-    steps: u64,
-    simulated_us: u64,
-    faults: BTreeMap<String, u64>,
-    operations: BTreeMap<String, u64>,
+    sums: Report,
     /// The lowest seed that failed, and what it violated.
     failed: Option<(u64, String)>,
 }
 
 impl Totals {
-    fn add(&mut self, seed: u64, report: Report) {
+    fn add(&mut self, seed: u64, mut report: Report) {
         self.seeds += 1;
-        self.steps += report.steps;
-        self.simulated_us += report.simulated_us;
-        for (sums, more) in [
-            (&mut self.faults, report.faults),
-            (&mut self.operations, report.operations),
-        ] {
-            for (name, times) in more {
-                *sums.entry(name).or_default() += times;
-            }
-        }
-        if let Some(violation) = report.violation
+        if let Some(violation) = report.violation.take()
             && self
                 .failed
                 .as_ref()
@@ -121,6 +111,7 @@ impl Totals {
         {
             self.failed = Some((seed, violation));
         }
+        self.sums.add(report);
     }
 }
 
@@ -185,9 +176,8 @@ fn switch_on(mutation: Option<Mutation>) {
 #[cfg(not(feature = "mutations"))]
 fn switch_on(_mutation: Option<Mutation>) {}
 
-/// Runs all seeds and prints the sums. Returns whether none of them failed.
-fn find_violation(arguments: &Arguments) -> bool {
-    let (totals, took) = run_seeds(arguments, None, true);
+/// Prints the sums of a run. Returns whether it has passed.
+fn conclude(arguments: &Arguments, (totals, took): (Totals, Duration)) -> bool {
     let seconds = took.as_secs_f64();
     println!(
         "{} runs of {} steps in {seconds:.1} s on {} threads: {:.1} runs per second, \
@@ -196,19 +186,29 @@ fn find_violation(arguments: &Arguments) -> bool {
         arguments.steps,
         arguments.threads(),
         totals.seeds as f64 / seconds,
-        totals.steps,
-        totals.simulated_us as f64 / 3.6e9,
+        totals.sums.steps,
+        totals.sums.simulated_us as f64 / 3.6e9,
     );
     for (title, counts) in [
-        ("faults", &totals.faults),
-        ("operations", &totals.operations),
+        ("faults", &totals.sums.faults),
+        ("operations", &totals.sums.operations),
+        ("mechanisms", &totals.sums.mechanisms),
     ] {
         println!("{title}:");
         for (name, times) in counts {
             println!("  {times:>10} {name}");
         }
     }
+    let is_long = totals.seeds >= LONG_RUN.0 && arguments.steps >= LONG_RUN.1;
+    let never_ran = totals.sums.never_ran();
     match totals.failed {
+        None if is_long && !never_ran.is_empty() => {
+            println!(
+                "FAILED: no violation, but never ran: {}",
+                never_ran.join(", ")
+            );
+            false
+        }
         None => {
             println!("no violation");
             true
@@ -271,6 +271,19 @@ mod tests {
     use clap::{CommandFactory, error::ErrorKind};
 
     use super::*;
+
+    #[test]
+    fn a_long_run_fails_if_a_mechanism_never_ran() {
+        let passes = |seeds, times| {
+            let mut totals = Totals {
+                seeds,
+                ..Totals::default()
+            };
+            totals.sums.mechanisms.insert("defrag".to_owned(), times);
+            conclude(&Arguments::parse_from(["varve-sim"]), (totals, PROGRESS))
+        };
+        assert!(passes(999, 0) && passes(1000, 1) && !passes(1000, 0));
+    }
 
     #[test]
     fn help_works_and_wrong_flags_end_with_code_2() {

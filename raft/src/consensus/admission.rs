@@ -173,6 +173,12 @@ impl Replica {
         }
     }
 
+    /// Returns the number of proposals that wait for room in the window.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn unadmitted(&self) -> usize {
+        self.admission.count
+    }
+
     /// Fills the window with the proposals that have their turn.
     pub(super) fn admit(&mut self) {
         while self.admission.count > 0

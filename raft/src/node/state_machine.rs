@@ -358,12 +358,6 @@ impl StateMachine {
         self.store
     }
 
-    /// Verifies the whole store, including the engine's files.
-    #[cfg(feature = "simulation")]
-    pub(crate) fn check(&self) -> Result<varve_engine::mvcc::MvccReport, RaftError> {
-        Ok(self.store.check()?)
-    }
-
     /// Replaces the store by one that another member sent, and notifies watchers of the new
     /// revisions. Returns the old store, and a batch that describes the new one.
     pub(crate) fn install(

@@ -1,16 +1,20 @@
 //! The simulated clients. Each runs one operation after another, at any member.
 
-use std::hash::Hasher;
+use std::hash::Hash;
 
-use varve_engine::disk::sim::Rng;
+use varve_types::ApiError;
 
-use super::history::{Action, Operation, Outcome};
+use super::history::{Action, Condition, Operation, Outcome};
 use super::requests;
 use super::schedule::{Micros, SECOND};
+use super::script::Step;
 use super::world::{Event, World};
 
 /// After this time a client gives up on a request.
 const REQUEST_TIMEOUT_US: Micros = 10 * SECOND;
+
+/// The clients share this many connections to a member, so that their writes are pipelined.
+const CONNECTIONS: usize = 3;
 
 impl World {
     /// Plans when the members' answers reach their clients.
@@ -33,6 +37,12 @@ impl World {
             let delay = self.random_delay(100_000);
             return self.schedule.after(delay, Event::Client(client));
         };
+        match self.rng.below(1000) {
+            0..250 => self.read_slowly(member),
+            250..270 => self.back_up(member),
+            270..272 => self.defragment(member),
+            _ => {}
+        }
         let action = self.choose_action();
         let operation = self.operations.len();
         self.operations.push(Operation {
@@ -58,18 +68,36 @@ impl World {
     /// Delivers a request to its member.
     pub(super) fn request(&mut self, number: usize, member: u64, life: u64) {
         if !self.is_alive(member, life) {
-            let refused = Outcome::NotDone(varve_types::ApiError::Stopped);
+            let refused = Outcome::NotDone(ApiError::Stopped);
             return self.response(number, refused);
         }
         let Some(node) = &self.hosts[&member].node else {
             return;
         };
-        let operation = &self.operations[number];
-        if requests::is_serializable(&operation.action) {
-            let outcome = requests::read(&node.view(), &operation.action);
-            return self.response(number, outcome);
+        let action = &self.operations[number].action;
+        let connection = (self.client_of[number] % CONNECTIONS) as u64;
+        let deletes = |step: &Step| matches!(step, Step::Delete { .. });
+        match action {
+            _ if action.is_serializable() => {
+                let outcome = requests::read(&node.view(), action);
+                self.response(number, outcome);
+            }
+            Action::Script { steps, .. } if steps.iter().any(deletes) && self.rng.chance(20) => {
+                let (handle, answers) = (node.handle.clone(), self.answers.clone());
+                let action = action.clone();
+                requests::announce(&node.handle, steps, move |surveyed| match surveyed {
+                    Ok(()) => requests::send(&handle, (connection, number), &action, &answers),
+                    Err(error) => answers.push((number, Outcome::NotDone(error))),
+                });
+            }
+            _ => {
+                requests::send(&node.handle, (connection, number), action, &self.answers);
+                if action.is_write() {
+                    let pipeline = self.pipelines.entry((member, life, connection));
+                    pipeline.or_default().push(number);
+                }
+            }
         }
-        requests::send(&node.handle, number, &operation.action, &self.answers);
     }
 
     /// Delivers an answer to its client and records the outcome.
@@ -88,10 +116,10 @@ impl World {
             }
         }
         self.trace(|_| format!("operation {number}: {outcome:?}"));
-        self.digest.write(format!("{outcome:?}").as_bytes());
+        outcome.hash(&mut self.digest);
         self.clients[client].waits_for = None;
         let is_done = !matches!(outcome, Outcome::Unknown | Outcome::NotDone(_));
-        if is_done && requests::is_write(&self.operations[number].action) {
+        if is_done && self.operations[number].action.is_write() {
             let (now, term) = (self.schedule.now(), self.invariants.terms_led());
             self.sessions.promises.served(now, term);
             self.clients[client].done_since_heal += u64::from(self.is_healing);
@@ -103,59 +131,100 @@ impl World {
     }
 
     fn choose_action(&mut self) -> Action {
-        let keys = self.plan.keys;
-        let number = self.operations.len() as u64;
-        let key = |rng: &mut Rng| format!("k{:02}", rng.below(keys)).into_bytes();
-        let value = |rng: &mut Rng| {
-            let mut value = number.to_be_bytes().to_vec();
-            let long = if rng.below(40) == 0 { 6_000 } else { 60 };
-            value.resize(8 + rng.below(long) as usize, number as u8);
-            value
-        };
-        let last = self.ledger.last();
-        let rng = &mut self.rng;
-        let serializable = rng.chance(40);
-        match rng.below(100) {
-            0..=34 => Action::Put {
-                key: key(rng),
-                value: value(rng),
+        let (key, last) = (self.random_key(), self.ledger.last());
+        let serializable = self.rng.chance(40);
+        match self.rng.below(100) {
+            0..=33 => Action::Put {
+                key,
+                value: self.choose_value(),
             },
-            35..=42 => Action::Delete { key: key(rng) },
-            43..=57 => {
-                let first = key(rng);
-                let condition = self.choose_condition(&first);
-                let mut all = vec![first];
+            34..=37 => Action::Delete { key },
+            38..=50 => {
+                let condition = self.choose_condition(&key);
+                let mut keys = vec![key];
                 if self.rng.chance(30) {
-                    let second = key(&mut self.rng);
-                    if second != all[0] {
-                        all.push(second);
-                    }
+                    keys.push(self.random_key());
+                    keys.dedup();
                 }
+                let value = self.choose_value();
                 Action::Txn {
                     condition,
-                    keys: all,
-                    value: value(&mut self.rng),
+                    keys,
+                    value,
                 }
             }
-            58..=83 => Action::Get {
-                key: key(rng),
+            51..=62 => Action::Script {
+                steps: self.choose_steps(),
+                value: self.choose_value(),
+            },
+            63..=86 => Action::Get {
+                key,
                 serializable,
                 revision: 0,
             },
-            84..=88 => Action::Get {
-                key: key(rng),
+            87..=90 => Action::Get {
+                key,
                 serializable,
-                revision: 1 + rng.below(last as u64 + 1) as i64,
+                revision: 1 + self.rng.below(last as u64 + 1) as i64,
             },
-            89..=97 => Action::Range { serializable },
+            91..=97 => Action::Range { serializable },
             _ => Action::Compact {
-                revision: (last - rng.below(20) as i64).max(1),
+                revision: self.recent_revision(20),
             },
         }
     }
 
-    fn choose_condition(&mut self, key: &[u8]) -> super::history::Condition {
-        use super::history::Condition;
+    /// Returns the value of the next operation. A few are long enough to be compressed.
+    fn choose_value(&mut self) -> Vec<u8> {
+        let number = self.operations.len() as u64;
+        let mut value = number.to_be_bytes().to_vec();
+        let long = if self.rng.below(40) == 0 { 6_000 } else { 60 };
+        value.resize(8 + self.rng.below(long) as usize, number as u8);
+        value
+    }
+
+    fn recent_revision(&mut self, most_behind: u64) -> i64 {
+        (self.ledger.last() - self.rng.below(most_behind) as i64).max(1)
+    }
+
+    /// Returns the steps of a script. A few scripts are long, because their reads share a budget.
+    fn choose_steps(&mut self) -> Vec<Step> {
+        let count = [1, 1, 1, 1, 2, 2, 3, 4, 6, 40][self.rng.below(10) as usize];
+        let (mut steps, old) = (Vec::<Step>::new(), self.recent_revision(8));
+        while steps.len() < count {
+            let (one, other) = (self.random_key(), self.random_key());
+            let (key, end) = match self.rng.chance(25) {
+                true => (one, vec![0]),
+                false => (
+                    one.clone().min(other.clone()),
+                    [one.max(other), vec![0]].concat(),
+                ),
+            };
+            let step = match self.rng.below(if steps.len() < 6 { 10 } else { 4 }) {
+                kind @ 0..4 => Step::Read {
+                    key,
+                    end,
+                    revision: if kind == 0 { 0 } else { old },
+                    limit: self.rng.below(3) as i64,
+                },
+                4..7 => Step::Put { key },
+                kind => Step::Delete {
+                    key,
+                    end,
+                    prev_kv: kind > 7,
+                },
+            };
+            if !steps
+                .iter()
+                .any(|other| step.excludes(other) || other.excludes(&step))
+            {
+                steps.push(step);
+            }
+        }
+        steps
+    }
+
+    fn choose_condition(&mut self, key: &[u8]) -> Condition {
         let version = self.ledger.at(key, self.ledger.last()).cloned();
         match (self.rng.below(4), version) {
             (0, _) => Condition::Exists,

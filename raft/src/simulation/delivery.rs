@@ -73,7 +73,6 @@ impl World {
         let node = |id| self.hosts.get(&id).and_then(|host| host.node.as_ref());
         let ends = node(id).zip(node(to));
         if let Some(stream) = ends.and_then(|(from, to)| Stream::new(from, to, stream)) {
-            self.resumed += u64::from(stream.is_resumed);
             self.next_stream += 1;
             self.streams.insert(self.next_stream, stream);
             let delay = self.random_delay(self.plan.latency_us);

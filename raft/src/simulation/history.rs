@@ -9,12 +9,15 @@
 
 use std::collections::BTreeMap;
 
-use varve_types::{ApiError, CompareResult, CompareTarget, EventKind, EventRef, KeyValue};
+use varve_types::{
+    ApiError, CompareResult, CompareTarget, EventKind, EventRef, KeyRange, KeyValue,
+};
 
 use super::promises;
+use super::script::{self, Found, Step};
 
 /// The value of a key at a revision.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Version {
     pub value: Vec<u8>,
     pub create: i64,
@@ -29,6 +32,16 @@ impl Version {
             create: kv.create_revision,
             modified: kv.mod_revision,
             version: kv.version,
+        }
+    }
+
+    /// Returns the version that a put at `revision` makes of `old`.
+    pub(super) fn after(old: Option<&Self>, value: &[u8], revision: i64) -> Self {
+        Self {
+            value: value.to_vec(),
+            create: old.map_or(revision, |old| old.create),
+            modified: revision,
+            version: old.map_or(0, |old| old.version) + 1,
         }
     }
 }
@@ -119,10 +132,43 @@ pub enum Action {
     Compact {
         revision: i64,
     },
+    /// Always linearizable.
+    Script {
+        steps: Vec<Step>,
+        value: Vec<u8>,
+    },
+}
+
+impl Action {
+    /// Returns whether it goes through the log.
+    pub fn is_write(&self) -> bool {
+        match self {
+            Self::Script { steps, .. } => steps.iter().any(Step::is_write),
+            _ => !matches!(self, Self::Get { .. } | Self::Range { .. }),
+        }
+    }
+
+    /// Returns whether a member answers it without asking the others.
+    pub fn is_serializable(&self) -> bool {
+        matches!(self, Self::Get { serializable, .. } | Self::Range { serializable } if *serializable)
+    }
+
+    /// Returns its name in reports.
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::Put { .. } => "put",
+            Self::Delete { .. } => "delete",
+            Self::Txn { .. } => "txn",
+            Self::Compact { .. } => "compaction",
+            _ if self.is_write() => "script",
+            _ if self.is_serializable() => "serializable read",
+            _ => "linearizable read",
+        }
+    }
 }
 
 /// The result of an operation. The first number is the store's revision.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Hash)]
 pub enum Outcome {
     /// With the replaced value.
     Put(i64, Option<Version>),
@@ -134,12 +180,14 @@ pub enum Outcome {
     Read(i64, Option<Version>),
     Ranged(i64, Vec<(Vec<u8>, Version)>),
     Compacted,
+    /// With the reply to each step of a script.
+    Played(i64, Vec<Found>),
     /// The store refused it and changed nothing.
-    Refused(#[allow(dead_code)] ApiError), // for the trace
+    Refused(ApiError),
     /// A member could not read its store.
     Failed(String),
     /// It was not applied and never will be.
-    NotDone(#[allow(dead_code)] ApiError), // for the trace
+    NotDone(ApiError),
     /// Nobody knows whether it was applied or will be.
     Unknown,
 }
@@ -158,19 +206,36 @@ pub struct Operation {
 impl Operation {
     pub fn value(&self) -> Option<&[u8]> {
         match &self.action {
-            Action::Put { value, .. } | Action::Txn { value, .. } => Some(value),
+            Action::Put { value, .. }
+            | Action::Txn { value, .. }
+            | Action::Script { value, .. } => Some(value),
             _ => None,
         }
     }
 
+    /// Returns the steps of a script that was answered, each with its reply.
+    pub fn steps(&self) -> impl Iterator<Item = (&Step, &Found)> {
+        match (&self.action, &self.outcome) {
+            (Action::Script { steps, .. }, Outcome::Played(_, found)) => steps.iter().zip(found),
+            _ => [].iter().zip(&[]),
+        }
+    }
+
     /// Returns its revision, and whether the operation itself created that revision.
-    fn revision(&self) -> Option<(i64, bool)> {
+    pub fn revision(&self) -> Option<(i64, bool)> {
         Some(match &self.outcome {
             Outcome::Put(revision, _) | Outcome::Swapped(revision, _) => (*revision, true),
             Outcome::Deleted(revision, deleted) => (*revision, !deleted.is_empty()),
             Outcome::NotSwapped(revision, _)
             | Outcome::Read(revision, _)
             | Outcome::Ranged(revision, _) => (*revision, false),
+            Outcome::Played(revision, _) => {
+                let mut steps = self.steps();
+                (
+                    *revision,
+                    steps.any(|(step, found)| step.is_write() && found.count > 0),
+                )
+            }
             _ => return None,
         })
     }
@@ -206,12 +271,8 @@ impl Ledger {
                 if before.map(|v| v.modified) != event.replaced {
                     return Err(format!("{event:?} replaced {before:?}"));
                 }
-                let expected = event.put.as_ref().map(|put| Version {
-                    value: put.value.clone(),
-                    create: before.map_or(revision, |v| v.create),
-                    modified: revision,
-                    version: before.map_or(0, |v| v.version) + 1,
-                });
+                let put = event.put.as_ref();
+                let expected = put.map(|put| Version::after(before, &put.value, revision));
                 if expected != event.put || (event.put.is_none() && before.is_none()) {
                     return Err(format!("{event:?} after {before:?}"));
                 }
@@ -239,11 +300,30 @@ impl Ledger {
         versions[..count].last()?.1.as_ref()
     }
 
+    /// Returns the keys of `range` with their values at a revision.
+    pub(super) fn within<'a>(
+        &'a self,
+        range: KeyRange<'a>,
+        revision: i64,
+    ) -> impl Iterator<Item = (&'a [u8], &'a Version)> {
+        let keys = self.by_key.range::<[u8], _>(range.bounds());
+        keys.filter_map(move |(key, _)| Some((&key[..], self.at(key, revision)?)))
+    }
+
     /// Returns all keys with their values at a revision.
     pub fn all_at(&self, revision: i64) -> Vec<(Vec<u8>, Version)> {
-        let keys = self.by_key.keys();
-        keys.filter_map(|key| Some((key.clone(), self.at(key, revision)?.clone())))
-            .collect()
+        let all = self.within(KeyRange::From(&[]), revision);
+        all.map(|(key, old)| (key.to_vec(), old.clone())).collect()
+    }
+
+    /// Fails unless `found` are all keys with their values at a revision.
+    pub(super) fn expect(&self, revision: i64, found: &[(Vec<u8>, Version)]) -> Result<(), String> {
+        match self.all_at(revision) {
+            expected if expected == found && revision <= self.last() => Ok(()),
+            expected => Err(format!(
+                "revision {revision} has {found:?} instead of {expected:?}"
+            )),
+        }
     }
 }
 
@@ -251,7 +331,7 @@ impl Ledger {
 pub fn judge(ledger: &Ledger, operations: &[Operation]) -> Result<(), String> {
     for (number, operation) in operations.iter().enumerate() {
         judge_one(ledger, operation)
-            .map_err(|what| format!("operation {number} {operation:?}: {what}"))?;
+            .map_err(|what| format!("operation {number}: {what}: {operation:?}"))?;
     }
     judge_values(ledger, operations)?;
     judge_times(operations)
@@ -328,6 +408,13 @@ fn judge_one(ledger: &Ledger, operation: &Operation) -> Result<(), String> {
             Outcome::Read(_, found),
         ) => *at <= revision && found.as_ref() == ledger.at(key, *at),
         (Action::Range { .. }, Outcome::Ranged(_, found)) => *found == ledger.all_at(revision),
+        (Action::Script { steps, value }, Outcome::Played(_, found)) => {
+            let (replies, events) = script::model(ledger, revision - i64::from(own), steps, value);
+            if let Some(at) = (0..steps.len()).find(|at| found.get(*at) != replies.get(*at)) {
+                return Err(format!("step {at} must find {:?}", replies[at]));
+            }
+            events.iter().eq(made.iter().copied())
+        }
         _ => false,
     };
     match fine {
@@ -405,13 +492,7 @@ fn judge_times(operations: &[Operation]) -> Result<(), String> {
         let Some((revision, own)) = operation.revision() else {
             continue;
         };
-        let serializable = matches!(
-            operation.action,
-            Action::Get {
-                serializable: true,
-                ..
-            } | Action::Range { serializable: true }
-        );
+        let serializable = operation.action.is_serializable();
         if !serializable && (revision < floor || (own && revision == floor)) {
             return Err(format!(
                 "operation {number} {operation:?} has revision {revision}, but operation {by} had \

@@ -1,15 +1,18 @@
 //! A simulated machine: a disk, and the process of a member if it runs.
 
-use std::sync::Arc;
+use std::ops::{Bound, ControlFlow};
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use varve_engine::backend::registry;
-use varve_engine::btree;
+use varve_engine::backend::compressed::{self, Compression};
+use varve_engine::backend::{Backend, Direction};
+use varve_engine::btree::{self, Btree};
 use varve_engine::disk::sim::{Fault, FaultOn, Rng};
 use varve_engine::disk::{Disk, SimDisk};
+use varve_engine::mvcc::{LATEST, LOG};
 
-use super::node::Node;
+use super::node::{Inbox, Node};
 use super::plan::Plan;
 use super::schedule::Micros;
 use crate::data_dir::store_files::StoreOpener;
@@ -39,6 +42,8 @@ pub(super) struct Host {
     config: Config,
     pub(super) disk: SimDisk,
     engine: Engine,
+    /// The engines that it has opened, below their compression.
+    opened: Inbox<Weak<dyn Backend>>,
     /// Its wall clock.
     clock: Arc<AtomicI64>,
     seed: u64,
@@ -66,8 +71,6 @@ pub(super) struct Host {
     must_reboot: bool,
     /// Whether bits of its files were flipped.
     pub(super) has_bit_rot: bool,
-    /// Number of snapshots that it installed.
-    pub(super) installed: u64,
 }
 
 impl Host {
@@ -107,6 +110,7 @@ impl Host {
             config,
             disk,
             engine,
+            opened: Inbox::default(),
             clock: Arc::default(),
             seed: seed ^ member.id,
             lives: 0,
@@ -121,22 +125,51 @@ impl Host {
             had_disk_fault: false,
             must_reboot: false,
             has_bit_rot: false,
-            installed: 0,
         }
     }
 
-    /// Starts the member from its disk.
+    /// Starts the member from its disk. Each start decides anew whether it compresses values.
     pub(super) fn start(&mut self, plan: &Plan, now: Instant) -> Result<(), RaftError> {
         self.lives += 1;
         self.had_disk_fault = self.has_disk_fault;
         let life = self.seed ^ self.lives.wrapping_mul(0x9E37_79B9_7F4A_7C15);
         let incarnation = Rng::new(life).next_u64() >> 1;
+        self.config.open_store = self.compressing(match incarnation % 2 {
+            0 => Compression::None,
+            _ => Compression::Lz4,
+        });
         let clock = Arc::clone(&self.clock);
         let node = Node::start(&self.config, plan, self.lives, incarnation, clock, now)?;
         self.node = Some(node);
         self.condition = Condition::Running;
         (self.paused_until, self.missed_ticks) = (0, 0);
         Ok(())
+    }
+
+    fn compressing(&self, compression: Compression) -> StoreOpener {
+        let open = opener(&self.engine, Arc::clone(&self.config.disk));
+        let opened = self.opened.clone();
+        Arc::new(move |path| {
+            let engine = open(path)?;
+            opened.push(Arc::downgrade(&engine));
+            compressed::wrap(engine, compression)
+        })
+    }
+
+    /// Returns how many values its engine holds in compressed form. Only the first call finds any.
+    pub(super) fn compressed_values(&self) -> u64 {
+        let (mut count, all) = (0, (Bound::Unbounded, Bound::Unbounded));
+        let engines = self.opened.take().into_iter().filter_map(|it| it.upgrade());
+        for stored in engines.filter_map(|engine| engine.snapshot().ok()) {
+            for tree in [LATEST, LOG] {
+                // The check of the store reports damage.
+                let _ = stored.scan(tree, all, Direction::Forward, &mut |_, value| {
+                    count += u64::from(value.first() == Some(&LZ4));
+                    ControlFlow::Continue(())
+                });
+            }
+        }
+        count
     }
 
     /// Sets the wall clock. Each member has another time, and it jumps every second, also back.
@@ -177,7 +210,6 @@ impl Host {
         // Copied, so that leftovers of this life cannot change the stores of the next one.
         if let Engine::Memory(stores) = &self.engine {
             self.engine = Engine::Memory(stores.after_power_loss());
-            self.use_disk(self.disk.clone());
         }
     }
 
@@ -207,9 +239,7 @@ impl Host {
     }
 
     fn use_disk(&mut self, disk: SimDisk) {
-        let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-        self.config.open_store = opener(&self.engine, shared.clone());
-        self.config.disk = shared;
+        self.config.disk = Arc::new(disk.clone());
         self.disk = disk;
     }
 
@@ -224,6 +254,9 @@ pub(super) fn drifted(plan: &Plan, rng: &mut Rng) -> Micros {
     let percent = 100 - plan.drift_percent + rng.below(2 * plan.drift_percent + 1);
     plan.tick_us * percent / 100
 }
+
+/// The first byte of a compressed value in an engine.
+const LZ4: u8 = 128;
 
 /// The error number for a failed read or write on Linux.
 pub(super) const EIO: i32 = 5;
@@ -243,13 +276,12 @@ fn opener(engine: &Engine, disk: Arc<dyn Disk>) -> StoreOpener {
     match engine {
         Engine::Memory(stores) => stores.opener(disk),
         Engine::Btree => Arc::new(move |path| {
-            let options = registry::Options {
-                btree: btree::Options {
-                    map_bytes: 64 << 20,
-                },
-                ..registry::Options::default()
-            };
-            registry::open_store(btree::NAME, &*disk, path, &options)
+            let map_bytes = 64 << 20;
+            Ok(Arc::new(Btree::open(
+                &*disk,
+                path,
+                btree::Options { map_bytes },
+            )?))
         }),
     }
 }

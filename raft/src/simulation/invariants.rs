@@ -26,9 +26,9 @@ pub(super) struct Invariants {
     committed: BTreeMap<u64, (u64, u64)>,
     /// The commit index that was checked last, by member and life.
     seen_commit: BTreeMap<(u64, u64), u64>,
-    /// By applied index: revision, hash and size of the store, whether the quota is used up, and the
-    /// hash of users and roles.
-    states: BTreeMap<u64, (i64, u128, u64, bool, u128)>,
+    /// By applied index: the newest and the compacted revision, hash and size of the store, whether
+    /// the quota is used up, and the hash of users and roles.
+    states: BTreeMap<u64, (i64, i64, u128, u64, bool, u128)>,
 }
 
 pub(super) fn hash_of(bytes: &[u8]) -> u64 {
@@ -189,7 +189,8 @@ impl Invariants {
         Ok(())
     }
 
-    /// Checks that members with the same applied index have the same state.
+    /// Checks that members with the same applied index have the same state, and that history has
+    /// given way if it must.
     pub(super) fn after_apply(&mut self, node: &Node) -> Result<(), String> {
         let view = node.view();
         let index = view.applied().index;
@@ -197,12 +198,17 @@ impl Invariants {
             // A joining member knows only what the others told it, until its first snapshot comes.
             return Ok(());
         }
-        let is_full = node.members().is_on(AlarmKind::NoSpace);
+        let (members, in_use) = (node.members(), view.bytes_in_use());
+        if members.history_gives_way() && in_use > members.quota_bytes().max(view.live_bytes()) {
+            return Err(format!("history exceeds the quota at index {index}"));
+        }
+        let is_full = members.is_on(AlarmKind::NoSpace);
         let auth = node.handle.auth().hash();
         let state = (
             view.revision(),
+            view.compacted(),
             view.hash(),
-            view.bytes_in_use(),
+            in_use,
             is_full,
             auth,
         );

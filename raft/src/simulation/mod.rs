@@ -14,10 +14,12 @@
 //! | time | `schedule` |
 //! | machines: disks, clocks, starts, crashes | `host`, `lifecycle` |
 //! | connections between members | `network`, `delivery` |
-//! | clients and their requests | `clients`, `requests` |
+//! | clients and their requests | `clients`, `requests`, `script` |
 //! | clients with leases and a lock | `sessions` |
 //! | watchers | `watchers` |
-//! | an operator who changes the membership | `operator` |
+//! | slow readers that hold history | `readers` |
+//! | an operator who changes the membership and sets quotas | `operator` |
+//! | incremental backups, defragmentation | `maintenance` |
 //! | faults, and the size and speed of everything | `faults`, `nonsense`, `stuck_disks`, `plan` |
 //!
 //! # Checks
@@ -28,16 +30,21 @@
 //! - Two log entries with the same index and term are equal, and so are their predecessors.
 //! - A committed entry stays committed.
 //! - A member applies only entries that are committed and durable in its own log.
-//! - Members with the same applied index have the same state.
+//! - Members with the same applied index have the same state, whatever their engine, compression,
+//!   own quota and pace of deletions. History that gives way never exceeds the quota.
 //! - All members emit the same events, and a watcher gets each of its events once, in order
 //!   (`watchers`).
 //! - A lease lives as long as its holder was told, and not much longer. Only the owner of a lock
 //!   passes with its token (`promises`).
+//! - A slow reader gets the keys of its revision, also after a compaction (`readers`).
+//! - A backup with its increments equals the store, and a defragmented store is whole
+//!   (`maintenance`).
 //! - A leader whose disk hangs stops leading within three election timeouts (`stuck_disks`).
 //!
 //! At the end, `verdict` repairs everything. The cluster must answer again, all members must
 //! agree, and all stores must pass their checks. The clients' history must be linearizable:
 //! `history` judges it by revisions, and `single_key` searches for a valid order without them.
+//! Under one leader, the writes of a connection must have taken effect in their order.
 //!
 //! # Repeat a seed
 //!
@@ -55,6 +62,12 @@
 //!
 //! A new case changes the random choices, and so the run of every seed.
 //!
+//! # Add a mechanism
+//!
+//! Add a line to `GAUGED` in `mechanisms`, with a number of the member that rises when the mechanism
+//! runs. If there is no such number, add the name to `COUNTED` and call `World::count`. A long run of
+//! `varve-sim` fails if one of them never ran.
+//!
 //! # Add an invariant
 //!
 //! 1. Add a method to `Invariants` that returns an error text. Call it from `after_turn` (the
@@ -70,14 +83,18 @@ pub mod history;
 mod host;
 mod invariants;
 mod lifecycle;
+mod maintenance;
+mod mechanisms;
 mod network;
 mod node;
 mod nonsense;
 mod operator;
 mod plan;
 mod promises;
-mod requests;
+mod readers;
+pub mod requests;
 mod schedule;
+pub mod script;
 mod sessions;
 pub mod single_key;
 mod stuck_disks;
@@ -143,8 +160,33 @@ pub struct Report {
     pub faults: BTreeMap<String, u64>,
     /// Number of operations of clients, operators and watchers by name.
     pub operations: BTreeMap<String, u64>,
+    /// How often each mechanism ran. One that this run's profile cannot reach is missing.
+    pub mechanisms: BTreeMap<String, u64>,
     /// The first violated invariant.
     pub violation: Option<String>,
+}
+
+impl Report {
+    /// Adds the steps, the time and the counts of another run.
+    pub fn add(&mut self, other: Self) {
+        self.steps += other.steps;
+        self.simulated_us += other.simulated_us;
+        for (sums, more) in [
+            (&mut self.faults, other.faults),
+            (&mut self.operations, other.operations),
+            (&mut self.mechanisms, other.mechanisms),
+        ] {
+            for (name, times) in more {
+                *sums.entry(name).or_default() += times;
+            }
+        }
+    }
+
+    /// Returns the mechanisms that could have run, but never did.
+    pub fn never_ran(&self) -> Vec<&str> {
+        let idle = self.mechanisms.iter().filter(|(_, times)| **times == 0);
+        idle.map(|(name, _)| &**name).collect()
+    }
 }
 
 /// Runs a seed. A panic anywhere counts as a violation.

@@ -9,9 +9,12 @@ use bytes::Bytes;
 use varve_engine::mvcc::{DeletionLimits, LiveEvents, View};
 use varve_engine::pipeline::{Applier, Next, Task};
 use varve_engine::wal::{LogWriter, WalConfig};
+use varve_types::ApiError;
 
 use super::invariants::Invariants;
+use super::mechanisms;
 use super::plan::Plan;
+use super::readers::Reader;
 use crate::consensus::io::Input;
 use crate::consensus::raft_node::Settings;
 use crate::consensus::replica::Replica;
@@ -23,7 +26,9 @@ use crate::node::config::Config;
 use crate::node::core::Core;
 use crate::node::handle::NodeHandle;
 use crate::node::log_reader::LogReader;
+use crate::node::metrics::Metrics;
 use crate::node::parts::{Parts, Surroundings};
+use crate::node::state_machine::StateMachine;
 use crate::node::transport::{SnapshotOutcome, SnapshotStream, Transport};
 use crate::node::upkeep::Upkeep;
 use crate::snapshot::receiver::SnapshotReceiver;
@@ -61,8 +66,8 @@ impl<T> Clone for Inbox<T> {
 /// A batch of events, and the store after it.
 type Notification = (LiveEvents, Arc<View>);
 
-/// Receives the applier's events.
-struct Feed(Inbox<Notification>);
+/// Receives the applier's events, and tells it the revision that a reader holds.
+struct Feed(Inbox<Notification>, Arc<AtomicI64>);
 
 impl Watchers for Feed {
     fn wanted(&self) -> bool {
@@ -71,6 +76,10 @@ impl Watchers for Feed {
 
     fn notify(&mut self, events: LiveEvents, view: Arc<View>) {
         self.0.push((events, view));
+    }
+
+    fn oldest_needed(&mut self, _compacted: i64, _now: Instant) -> i64 {
+        self.1.load(Ordering::Relaxed)
     }
 }
 
@@ -122,6 +131,13 @@ pub(super) struct Node {
     pub(super) watch_position: i64,
     /// Ticks since a log write last completed, if one is in progress.
     pub(super) stuck_ticks: u64,
+    pub(super) reader: Option<Reader>,
+    /// The revision of the reader, or `i64::MAX`.
+    pub(super) held: Arc<AtomicI64>,
+    pub(super) is_defragmenting: bool,
+    pub(super) defragmented: Inbox<Result<(), ApiError>>,
+    /// The last values of the gauges in `mechanisms`.
+    pub(super) gauges: Vec<u64>,
 }
 
 impl Node {
@@ -142,7 +158,7 @@ impl Node {
             request_timeout_ticks: 70 * heartbeat,
             read_retry_ticks: 5 * heartbeat,
             disk_limit_ticks: 20 * heartbeat,
-            max_pending_bytes: 1 << 20,
+            max_pending_bytes: plan.max_pending_bytes,
             max_apply_bytes: plan.max_apply_bytes,
             catchup_entries: config.snapshot_catchup_entries,
             catchup_bytes: 1 << 20,
@@ -152,6 +168,7 @@ impl Node {
             incarnation,
         };
         let (notifications, sent) = (Inbox::default(), Inbox::default());
+        let held = Arc::new(AtomicI64::new(i64::MAX));
         let surroundings = Surroundings {
             wal: WalConfig {
                 segment_bytes: plan.segment_bytes,
@@ -159,7 +176,7 @@ impl Node {
                 ..WalConfig::default()
             },
             transport: Box::new(Outbox(sent.clone())),
-            watchers: Box::new(Feed(notifications.clone())),
+            watchers: Box::new(Feed(notifications.clone(), Arc::clone(&held))),
             wake_core: Arc::new(|| {}),
             clock: Box::new(move || clock.load(Ordering::Relaxed)),
             now,
@@ -168,10 +185,10 @@ impl Node {
         // Members must agree whether they write a deletion out at once or later.
         let machine = &mut parts.applier.machine.state_machine;
         machine.limit_deletions(DeletionLimits {
-            piece_keys: 1,
+            piece_keys: 1 + (incarnation % 3) as u32,
             pieces_at_once: u32::from(handle.member_id().is_multiple_of(3)),
         });
-        Ok(Self {
+        let mut node = Self {
             id: handle.member_id(),
             life,
             core: parts.core,
@@ -186,7 +203,22 @@ impl Node {
             sent,
             watch_position: 0,
             stuck_ticks: 0,
-        })
+            reader: None,
+            held,
+            is_defragmenting: false,
+            defragmented: Inbox::default(),
+            gauges: Vec::new(),
+        };
+        node.gauges = mechanisms::gauges(&node);
+        Ok(node)
+    }
+
+    pub(super) fn machine(&self) -> &StateMachine {
+        &self.applier.machine.state_machine
+    }
+
+    pub(super) fn metrics(&self) -> &Metrics {
+        self.handle.metrics()
     }
 
     pub(super) fn replica(&self) -> &Replica {
@@ -304,8 +336,7 @@ impl Node {
 
     /// Number of snapshots from other members that it installed.
     pub(super) fn installed(&self) -> u64 {
-        let metrics = self.handle.metrics();
-        metrics.snapshots_received.load(Ordering::Relaxed)
+        self.metrics().snapshots_received.load(Ordering::Relaxed)
     }
 
     pub(super) fn view(&self) -> Arc<View> {
@@ -314,12 +345,6 @@ impl Node {
 
     pub(super) fn members(&self) -> Arc<Membership> {
         self.handle.members()
-    }
-
-    /// Checks the store and its engine.
-    pub(super) fn check(&self) -> Result<(), String> {
-        let checked = self.applier.machine.state_machine.check();
-        checked.map(drop).map_err(|error| error.to_string())
     }
 
     /// Returns the events since the last call.
@@ -357,8 +382,6 @@ pub(super) struct Stream {
     pub(super) to_life: u64,
     /// Sender and receiver. `None` after the transfer ended.
     ends: Option<(Box<dyn SnapshotStream>, SnapshotReceiver)>,
-    /// Whether it continues a broken transfer.
-    pub(super) is_resumed: bool,
 }
 
 impl Stream {
@@ -379,7 +402,6 @@ impl Stream {
             from_life: from.life,
             to: to.id,
             to_life: to.life,
-            is_resumed: receiver.resumed_at() > 0,
             ends: Some((stream, receiver)),
         })
     }

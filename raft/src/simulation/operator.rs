@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use varve_engine::disk::sim::Rng;
 use varve_types::{ApiError, AuthChange, Command, Quota};
 
 use super::host::{Condition, Host};
@@ -23,10 +24,10 @@ const MAX_MEMBERS: usize = 6;
 
 /// In one seed of so many, users and roles change.
 const AUTH_SEEDS: u64 = 7;
-/// One seed in so many has a quota, and another one a quota for which history gives way.
+/// One seed in so many has quotas, and another one quotas for which history mostly gives way.
 const QUOTA_SEEDS: u64 = 5;
-/// Clients reach it between two compactions.
-const QUOTA_BYTES: u64 = 10_000;
+/// Each member has one of these quotas. Clients reach them between two compactions.
+const QUOTA_BYTES: [u64; 3] = [5_000, 10_000, 20_000];
 
 /// Number of changes by outcome. The text of a wrong outcome begins with [`WRONG`].
 pub(super) type Outcomes = Arc<Mutex<BTreeMap<String, u64>>>;
@@ -117,12 +118,13 @@ impl World {
         self.with_node(at, |node| node.handle.change(change, responder));
     }
 
-    /// Lets a member publish its name until the membership has it, and the leader set the quota, as
-    /// the server does.
+    /// Lets a member publish its name until the membership has it, and the leader set its own quota.
     pub(super) fn publish_member(&mut self, id: u64) {
+        let mut flags = Rng::new(self.seed.wrapping_add(id));
+        let own = QUOTA_BYTES[flags.below(3) as usize];
         let bytes = match self.seed % QUOTA_SEEDS {
-            0 => Some(QUOTA_BYTES),
-            1 => Some(QUOTA_BYTES | Quota::GIVES_WAY),
+            1 if flags.chance(80) => Some(own | Quota::GIVES_WAY),
+            0 | 1 => Some(own),
             _ => None,
         };
         let Some(node) = self.hosts.get(&id).and_then(|host| host.node.as_ref()) else {

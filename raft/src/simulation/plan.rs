@@ -84,6 +84,8 @@ pub(super) struct Plan {
     pub(super) segment_bytes: u64,
     /// Probability that a member stores its data in the B+tree engine instead of in memory.
     pub(super) btree_percent: u64,
+    /// Bytes of writes that may wait at a member. Its window is a part of them.
+    pub(super) max_pending_bytes: usize,
 }
 
 impl Plan {
@@ -130,6 +132,7 @@ impl Plan {
             log_cache_bytes: pick(&[4 << 10, 1 << 20]) as usize,
             segment_bytes: pick(&[64 << 10, 256 << 10]),
             btree_percent: pick(&[0, 50, 100]),
+            max_pending_bytes: pick(&[8 << 10, 1 << 20, 1 << 20]) as usize,
         }
     }
 }

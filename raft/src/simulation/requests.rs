@@ -1,7 +1,5 @@
 //! Requests of the simulated clients: encodes them, sends them to a member and decodes the
-//! answers.
-
-use std::ops::ControlFlow;
+//! answers. `varve-bench torture` sends the same commands.
 
 use varve_engine::mvcc::{CommandResponse, MvccError, Reply, View};
 use varve_types::{
@@ -11,6 +9,7 @@ use varve_types::{
 
 use super::history::{Action, Outcome, Version};
 use super::node::Inbox;
+use super::script::{Found, Step};
 use crate::log::entry::push_command;
 use crate::node::handle::NodeHandle;
 use crate::node::responder::{Proposal, ReadView, Replies, Responder};
@@ -18,7 +17,7 @@ use crate::node::responder::{Proposal, ReadView, Replies, Responder};
 /// Answers of members: operation number and outcome.
 pub(super) type Answers = Inbox<(usize, Outcome)>;
 
-fn outcome_of_write(answer: Result<Replies, ApiError>) -> Outcome {
+fn outcome_of_write(action: &Action, answer: Result<Replies, ApiError>) -> Outcome {
     let mut replies = match answer {
         Ok(answer) => answer.replies.into_iter(),
         // After these errors the write may still be applied; see `Responder::respond`.
@@ -31,15 +30,22 @@ fn outcome_of_write(answer: Result<Replies, ApiError>) -> Outcome {
         Err(error) => return Outcome::NotDone(error),
     };
     match (replies.next(), replies.next()) {
-        (Some(reply), None) => outcome_of(reply),
+        (Some(reply), None) => outcome_of(action, reply),
         _ => Outcome::Failed("one command did not get exactly one reply".to_owned()),
     }
 }
 
-fn outcome_of(Reply { revision, result }: Reply) -> Outcome {
+/// Returns the outcome of a write.
+pub fn outcome_of(action: &Action, Reply { revision, result }: Reply) -> Outcome {
     let version = |kv: &Option<varve_types::KeyValue>| kv.as_ref().map(Version::of);
     match result {
         Err(error) => Outcome::Refused(error),
+        Ok(CommandResponse::DeleteRange(deleted)) if matches!(action, Action::Script { .. }) => {
+            played(revision, &[ResponseOp::DeleteRange(deleted)])
+        }
+        Ok(CommandResponse::Txn(txn)) if matches!(action, Action::Script { .. }) => {
+            played(revision, &txn.responses)
+        }
         Ok(CommandResponse::Put(put)) => Outcome::Put(revision, version(&put.prev_kv)),
         Ok(CommandResponse::DeleteRange(deleted)) => {
             let versions = deleted.prev_kvs.iter().map(Version::of).collect();
@@ -63,6 +69,25 @@ fn outcome_of(Reply { revision, result }: Reply) -> Outcome {
     }
 }
 
+fn played(revision: i64, responses: &[ResponseOp]) -> Outcome {
+    Outcome::Played(revision, responses.iter().map(Found::of).collect())
+}
+
+/// Returns a request for all keys. Revision 0 is the newest.
+pub fn all_keys<'a>(revision: i64) -> RangeRequest<'a> {
+    RangeRequest {
+        key: &[0],
+        range_end: &[0],
+        revision,
+        ..RangeRequest::default()
+    }
+}
+
+/// Reads all keys of a view. Revision 0 is the newest.
+pub(super) fn keys_at(view: &View, revision: i64) -> Result<Vec<(Vec<u8>, Version)>, MvccError> {
+    Ok(Found::of(&ResponseOp::Range(view.range(&all_keys(revision))?)).keys)
+}
+
 /// Reads from a view.
 pub(super) fn read(view: &View, action: &Action) -> Outcome {
     let revision = view.revision();
@@ -72,86 +97,120 @@ pub(super) fn read(view: &View, action: &Action) -> Outcome {
         } => view
             .get_at(key, *at, |kv| Version::of(&kv.to_owned()))
             .map(|found| Outcome::Read(revision, found)),
-        _ => {
-            let mut all = Vec::new();
-            let request = RangeRequest {
-                key: &[0],
-                range_end: &[0],
-                ..RangeRequest::default()
+        Action::Script { steps, .. } => {
+            let txn = transaction(steps, &[]);
+            let responses = match &txn.success[..] {
+                [RequestOp::Range(range)] => {
+                    view.range(range).map(|it| vec![ResponseOp::Range(it)])
+                }
+                _ => view.read_txn(&txn).map(|txn| txn.responses),
             };
-            let visit = &mut |kv: varve_types::KeyValueRef<'_>| {
-                all.push((kv.key.to_vec(), Version::of(&kv.to_owned())));
-                ControlFlow::Continue(())
-            };
-            view.range_with(&request, visit)
-                .map(|_| Outcome::Ranged(revision, all))
+            responses.map(|responses| played(revision, &responses))
         }
+        _ => keys_at(view, 0).map(|all| Outcome::Ranged(revision, all)),
     };
-    match (result, action) {
-        (Ok(outcome), _) => outcome,
-        (Err(error), Action::Get { revision: at, .. }) => match error.api() {
-            Some(error @ ApiError::Compacted) if *at < view.compacted() => Outcome::Refused(error),
-            Some(error @ ApiError::FutureRevision) if *at > revision => Outcome::Refused(error),
-            _ => failed(&error),
-        },
-        (Err(error), _) => failed(&error),
-    }
+    let any = |is_missing: &dyn Fn(i64) -> bool| old_revisions(action).into_iter().any(is_missing);
+    result.unwrap_or_else(|error| match error.api() {
+        Some(error @ ApiError::Compacted) if any(&|at| at < view.compacted()) => {
+            Outcome::Refused(error)
+        }
+        Some(error @ ApiError::FutureRevision) if any(&|at| at > revision) => {
+            Outcome::Refused(error)
+        }
+        _ => Outcome::Failed(error.to_string()),
+    })
 }
 
-fn failed(error: &MvccError) -> Outcome {
-    Outcome::Failed(error.to_string())
+/// Returns the revisions that an action names.
+pub(super) fn old_revisions(action: &Action) -> Vec<i64> {
+    let of_step = |step: &Step| match step {
+        Step::Read { revision, .. } => *revision,
+        _ => 0,
+    };
+    let mut revisions = match action {
+        Action::Get { revision, .. } | Action::Compact { revision } => vec![*revision],
+        Action::Script { steps, .. } => steps.iter().map(of_step).collect(),
+        _ => Vec::new(),
+    };
+    revisions.retain(|revision| *revision > 0);
+    revisions
 }
 
-/// Returns whether an action goes through the log.
-pub(super) fn is_write(action: &Action) -> bool {
-    !matches!(action, Action::Get { .. } | Action::Range { .. })
-}
-
-/// Returns whether a member answers an action without asking the others.
-pub(super) fn is_serializable(action: &Action) -> bool {
-    matches!(
-        action,
-        Action::Get {
-            serializable: true,
-            ..
-        } | Action::Range { serializable: true }
-    )
-}
-
-/// Sends a write or a linearizable read to a member.
-pub(super) fn send(node: &NodeHandle, number: usize, action: &Action, answers: &Answers) {
-    let (answers, action) = (answers.clone(), action.clone());
-    if is_write(&action) {
-        let respond = move |answer| answers.push((number, outcome_of_write(answer)));
-        return with_command(&action, |command| propose(node, command, respond));
+/// Sends a write or a linearizable read to a member. Writes take turns by `connection`.
+pub(super) fn send(
+    node: &NodeHandle,
+    (connection, number): (u64, usize),
+    action: &Action,
+    answers: &Answers,
+) {
+    let (answers, sent) = (answers.clone(), action.clone());
+    if action.is_write() {
+        let respond = move |answer| answers.push((number, outcome_of_write(&sent, answer)));
+        let proposal = proposal(&command(action), respond);
+        return node.propose_for(connection, proposal);
     }
     node.read(Responder::new(move |answer| {
         let outcome = match answer {
-            Ok(ReadView { view, .. }) => read(&view, &action),
+            Ok(ReadView { view, .. }) => read(&view, &sent),
             Err(error) => Outcome::NotDone(error),
         };
         answers.push((number, outcome));
     }));
 }
 
-/// Sends a command to a member.
+/// Announces the deletions among `steps` as the server does for large ones. Calls `then` once the
+/// member has surveyed them.
+pub(super) fn announce(
+    node: &NodeHandle,
+    steps: &[Step],
+    then: impl FnOnce(Result<(), ApiError>) + Send + 'static,
+) {
+    let mut failure = transaction(steps, &[]).success;
+    failure.retain(|op| matches!(op, RequestOp::DeleteRange(_)));
+    let announcement = Command::Txn(TxnRequest {
+        failure,
+        ..TxnRequest::default()
+    });
+    let handle = node.clone();
+    propose(node, &announcement, move |answer| match answer {
+        Ok(_) => handle.await_survey(Responder::new(then)),
+        Err(error) => then(Err(error)),
+    });
+}
+
+/// Sends a command that needs no turn to a member.
 pub(super) fn propose(
     node: &NodeHandle,
     command: &Command<'_>,
     respond: impl FnOnce(Result<Replies, ApiError>) + Send + 'static,
 ) {
+    node.propose(proposal(command, respond));
+}
+
+fn proposal(
+    command: &Command<'_>,
+    respond: impl FnOnce(Result<Replies, ApiError>) + Send + 'static,
+) -> Proposal {
     let (mut body, mut commands) = (Vec::new(), Vec::new());
     command.encode_body(&mut body);
     push_command(&mut commands, command.opcode(), &body);
-    node.propose(Proposal {
+    Proposal {
         commands: commands.into(),
         count: 1,
         reply_bytes: 0,
         responder: Responder::new(respond),
-    });
+    }
 }
 
-fn with_command<T>(action: &Action, encode: impl FnOnce(&Command<'_>) -> T) -> T {
+fn transaction<'a>(steps: &'a [Step], value: &'a [u8]) -> TxnRequest<'a> {
+    TxnRequest {
+        success: steps.iter().map(|step| step.request(value)).collect(),
+        ..TxnRequest::default()
+    }
+}
+
+/// Returns the command of a write, or the transaction of a script that only reads.
+pub fn command(action: &Action) -> Command<'_> {
     let put = |key, value| PutRequest {
         key,
         value,
@@ -159,14 +218,12 @@ fn with_command<T>(action: &Action, encode: impl FnOnce(&Command<'_>) -> T) -> T
         ..PutRequest::default()
     };
     match action {
-        Action::Put { key, value } => encode(&Command::Put(put(key, value))),
-        Action::Delete { key } => encode(&Command::DeleteRange(DeleteRangeRequest {
+        Action::Put { key, value } => Command::Put(put(key, value)),
+        Action::Delete { key } => Command::DeleteRange(DeleteRangeRequest {
             key,
-            // Only the deletion of a range is written out later.
-            range_end: &[&key[..], &[0]].concat(),
             prev_kv: true,
             ..DeleteRangeRequest::default()
-        })),
+        }),
         Action::Txn {
             condition,
             keys,
@@ -177,7 +234,7 @@ fn with_command<T>(action: &Action, encode: impl FnOnce(&Command<'_>) -> T) -> T
                 key: &keys[0],
                 ..RangeRequest::default()
             };
-            encode(&Command::Txn(TxnRequest {
+            Command::Txn(TxnRequest {
                 compare: vec![Compare {
                     result,
                     target,
@@ -189,15 +246,19 @@ fn with_command<T>(action: &Action, encode: impl FnOnce(&Command<'_>) -> T) -> T
                     .map(|key| RequestOp::Put(put(key, value)))
                     .collect(),
                 failure: vec![RequestOp::Range(range)],
-            }))
+            })
         }
-        Action::Compact { revision } => encode(&Command::Compaction(CompactionRequest {
+        Action::Compact { revision } => Command::Compaction(CompactionRequest {
             revision: *revision,
             ..CompactionRequest::default()
-        })),
-        // Never called: reads do not go through the log.
-        Action::Get { .. } | Action::Range { .. } => {
-            encode(&Command::Compaction(CompactionRequest::default()))
+        }),
+        Action::Script { steps, value } => {
+            let txn = transaction(steps, value);
+            match txn.success[..] {
+                [RequestOp::DeleteRange(delete)] => Command::DeleteRange(delete),
+                _ => Command::Txn(txn),
+            }
         }
+        Action::Get { .. } | Action::Range { .. } => unreachable!("a read is no command"),
     }
 }

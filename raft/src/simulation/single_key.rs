@@ -6,12 +6,13 @@
 //! value twice.
 //!
 //! An operation with an unknown outcome has no end time, so it can come at any point after its
-//! beginning. An unknown put whose value no client ever saw is left out: every operation that
-//! replaces a value returns it.
+//! beginning. An unknown put whose value no client ever saw is left out: no reply depends on a
+//! value without showing it.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use super::history::{Action, Condition, Operation, Outcome, Version, number_of};
+use super::script::Step;
 
 /// The search gives up after this many states.
 const MAX_STATES: usize = 200_000;
@@ -51,8 +52,13 @@ enum Verdict {
 /// key whose history is not linearizable.
 pub fn judge(operations: &[Operation]) -> Result<u64, String> {
     let mut keys: BTreeMap<&[u8], Vec<Entry>> = BTreeMap::new();
+    let mut known = BTreeSet::new();
     for (number, operation) in operations.iter().enumerate() {
-        for (key, effect) in effects(number, operation) {
+        let effects = effects(number, operation, &BTreeSet::new());
+        known.extend(effects.into_iter().map(|(key, _)| key));
+    }
+    for (number, operation) in operations.iter().enumerate() {
+        for (key, effect) in effects(number, operation, &known) {
             keys.entry(key).or_default().push(Entry {
                 number,
                 invoked: operation.invoked,
@@ -86,8 +92,13 @@ fn writer_of(version: Option<&Version>) -> Writer {
     version.and_then(|version| number_of(&version.value))
 }
 
-/// Returns the effect of an operation on each of its keys.
-fn effects(number: usize, operation: &Operation) -> Vec<(&[u8], Effect)> {
+/// Returns the effect of an operation on each of its keys. A deletion of a range affects the `known`
+/// keys in it.
+fn effects<'a>(
+    number: usize,
+    operation: &'a Operation,
+    known: &BTreeSet<&'a [u8]>,
+) -> Vec<(&'a [u8], Effect)> {
     let own = number as u64;
     match (&operation.action, &operation.outcome) {
         (Action::Put { key, .. }, Outcome::Put(_, old)) => {
@@ -137,6 +148,27 @@ fn effects(number: usize, operation: &Operation) -> Vec<(&[u8], Effect)> {
             },
             Outcome::Read(_, found),
         ) => vec![(key, Effect::Read(writer_of(found.as_ref())))],
+        (Action::Script { steps, .. }, Outcome::Played(..) | Outcome::Unknown) => {
+            let (mut effects, mut replies) = (Vec::new(), operation.steps());
+            for step in steps {
+                let found = replies.next().map(|(_, found)| &found.keys);
+                let old = |key: &[u8]| {
+                    let found = found?;
+                    let at = found.binary_search_by(|(it, _)| it[..].cmp(key));
+                    Some(writer_of(at.ok().map(|at| &found[at].1)))
+                };
+                match step {
+                    Step::Put { key } => effects.push((&key[..], Effect::Put(own, old(key)))),
+                    Step::Delete { prev_kv, .. } => {
+                        let keys = known.range::<[u8], _>(step.range().bounds());
+                        let old = |key| prev_kv.then(|| old(key)).flatten();
+                        effects.extend(keys.map(|key| (*key, Effect::Delete(old(key)))));
+                    }
+                    Step::Read { .. } => {}
+                }
+            }
+            effects
+        }
         _ => Vec::new(),
     }
 }

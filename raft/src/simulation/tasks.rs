@@ -115,7 +115,6 @@ impl World {
         let Some(node) = host.node.as_mut() else {
             return;
         };
-        let installed = node.installed();
         match node.apply(now) {
             // The disk is full: try again later.
             Ok(Next::Within(pause)) if node.has_jobs() => {
@@ -126,12 +125,12 @@ impl World {
             Ok(_) => {}
             Err(error) => return self.failed(id, &error),
         }
-        host.installed += node.installed() - installed;
         self.notify_watchers(id);
         self.check_applied(id);
     }
 
     pub(super) fn fetch(&mut self, id: u64) {
+        self.count("entries read back from the log");
         let (now, mut done) = (self.now(), Ok(()));
         self.with_node(id, |node| done = node.fetch(now));
         if let Err(error) = done {
@@ -156,8 +155,15 @@ impl World {
         }
     }
 
+    /// Returns the time until the next turn of upkeep. As in a node, a defragmentation hurries it.
+    fn upkeep_delay(&mut self, id: u64, mean: Micros) -> Micros {
+        let node = self.hosts[&id].node.as_ref();
+        let is_awaited = node.is_some_and(|node| node.is_defragmenting);
+        self.random_delay(if is_awaited { 50_000 } else { mean })
+    }
+
     pub(super) fn checkpoint(&mut self, id: u64, life: u64) {
-        let delay = self.random_delay(self.plan.checkpoint_us);
+        let delay = self.upkeep_delay(id, self.plan.checkpoint_us);
         self.schedule.after(delay, Event::Checkpoint(id, life));
         let (now, mut done) = (self.now(), Ok(()));
         self.with_node(id, |node| done = node.checkpoint(now));
@@ -167,7 +173,7 @@ impl World {
     }
 
     pub(super) fn idle_turn(&mut self, id: u64, life: u64) {
-        let delay = self.random_delay(300_000);
+        let delay = self.upkeep_delay(id, 300_000);
         self.schedule.after(delay, Event::IdleTurn(id, life));
         let (now, mut done) = (self.now(), Ok(()));
         let marks = self.rng.chance(50);

@@ -33,21 +33,15 @@ fn runs(profile: Profile, count: u64) -> Report {
                  --bin varve-sim -- --seed {seed} --seeds 1 --steps {STEPS} --profile {profile:?} --verbose"
             );
         }
-        sums.steps += report.steps;
-        for (name, times) in report.operations {
-            *sums.operations.entry(name).or_default() += times;
-        }
-        for (name, times) in report.faults {
-            *sums.faults.entry(name).or_default() += times;
-        }
+        sums.add(report);
     }
     sums
 }
 
-/// Fails unless each operation or fault happened at least this often.
+/// Fails unless each operation, fault or mechanism happened at least this often.
 fn at_least(report: &Report, least: &[(&str, u64)]) {
     for (name, least) in least {
-        let counts = [&report.operations, &report.faults];
+        let counts = [&report.operations, &report.faults, &report.mechanisms];
         let times: u64 = counts.iter().filter_map(|counts| counts.get(*name)).sum();
         assert!(times >= *least, "{name} only {times} times: {report:?}");
     }
@@ -96,7 +90,7 @@ fn bad_disks_and_crashes() {
 
 #[test]
 fn everything_at_once() {
-    let report = runs(Profile::Everything, 30);
+    let report = runs(Profile::Everything, 60);
     let least = [
         ("power loss", 10),
         ("partition", 5),
@@ -110,7 +104,7 @@ fn everything_at_once() {
         ("guarded write passed", 50),
     ];
     at_least(&report, &least);
-    println!("{} steps: {:?}", report.steps, report.operations);
+    assert_eq!(report.never_ran(), [""; 0]);
     assert!(report.steps > 100_000, "{} steps", report.steps);
 }
 
@@ -130,7 +124,7 @@ fn rotten_files_are_refused_or_do_not_matter() {
 fn slow_disks_make_no_other_leader() {
     let report = runs(Profile::SlowDisks, 8);
     at_least(&report, &[("sync of 500 ms", 8)]);
-    assert_eq!(report.operations["terms led"], seeds(8).end);
+    assert_eq!(report.mechanisms["terms led"], seeds(8).end);
 }
 
 #[test]

@@ -4,11 +4,15 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::PoisonError;
 
-use super::history::{self, Action, Outcome};
+use varve_engine::mvcc::{MvccError, View};
+use varve_types::{ApiError, KeyRange};
+
+use super::history::{self, Action, Operation, Outcome};
 use super::plan::Profile;
 use super::requests;
 use super::schedule::{Micros, SECOND};
-use super::world::World;
+use super::script::Step;
+use super::world::{Checked, World};
 use super::{Report, single_key};
 
 /// Time within which every client must complete a write.
@@ -74,13 +78,15 @@ impl World {
         self.step();
     }
 
-    /// Returns whether the members agree, all leases have ended, no client waits, and all watchers
-    /// have all events.
+    /// Returns whether the members agree, all leases have ended, no client or defragmentation waits,
+    /// and all watchers have all events.
     fn has_settled(&mut self) -> bool {
         let Some(current) = self.current() else {
             return false;
         };
+        let mut nodes = current.iter().filter_map(|id| self.hosts[id].node.as_ref());
         self.clients.iter().all(|client| client.waits_for.is_none())
+            && !nodes.any(|node| node.is_defragmenting)
             && self.members_agree(&current)
             && self.leases(&current) == 0
             && self.watchers.iter().all(|w| w.next > self.ledger.last())
@@ -144,6 +150,23 @@ impl World {
         text + &format!("\n{waiting} clients wait; watchers at {watchers:?} of {last}")
     }
 
+    /// Checks a store's trees, and compares its keys at `revision` with the ledger.
+    pub(super) fn check_store(&self, view: &View, revision: i64) -> Checked {
+        view.check()?;
+        let found = requests::keys_at(view, revision)?;
+        Ok(self.ledger.expect(revision, &found)?)
+    }
+
+    /// Checks a member's engine and store.
+    pub(super) fn check_member(&self, id: u64) {
+        if let Some(node) = &self.hosts[&id].node {
+            let (view, engine) = (node.view(), node.machine().backend().check());
+            let checked = engine.map_err(|error| MvccError::from(error).into());
+            let checked = checked.and_then(|_| self.check_store(&view, view.revision()));
+            self.require_of_store(id, "the store", checked);
+        }
+    }
+
     /// Checks the stores of all members, then the clients' history.
     fn judge(&mut self) {
         let last = self.ledger.last();
@@ -153,17 +176,12 @@ impl World {
                 continue;
             };
             let has_bit_rot = self.hosts[&id].has_bit_rot;
-            if let Err(what) = node.check()
-                && !has_bit_rot
-            {
-                self.violation(&format!("the store of {id:x}: {what}"));
+            self.check_member(id);
+            if node.view().revision() != last {
+                self.violation(&format!("{id:x} is not at revision {last}"));
             }
-            let found = requests::read(&node.view(), &Action::Range { serializable: true });
-            match found {
-                Outcome::Ranged(revision, found) if revision == last && found == expected => {}
-                Outcome::Failed(_) if has_bit_rot => {}
-                other => self.violation(&format!("{id:x} holds {other:?} instead of {expected:?}")),
-            }
+            let compressed = self.counts.entry("compressed value stored");
+            *compressed.or_default() += self.hosts[&id].compressed_values();
             if node.view().hash() != self.hash_of_others(id) && !has_bit_rot {
                 self.violation(&format!("{id:x} has a different hash"));
             }
@@ -184,10 +202,50 @@ impl World {
         if let Err(what) = history::judge(&self.ledger, &self.operations) {
             self.violation(&what);
         }
+        self.judge_refusals();
+        self.judge_pipelines();
         match single_key::judge(&self.operations) {
             Ok(0) => {}
             Ok(given_up) => *self.faults.entry("(search given up)").or_default() += given_up,
             Err(what) => self.violation(&what),
+        }
+    }
+
+    /// Checks that the store has refused only requests that it had a reason to refuse.
+    fn judge_refusals(&self) {
+        let nodes = || self.hosts.values().filter_map(|host| host.node.as_ref());
+        let compacted = nodes().map(|node| node.view().compacted()).max();
+        for operation in &self.operations {
+            let Outcome::Refused(error) = operation.outcome else {
+                continue;
+            };
+            let has_reason = match error {
+                ApiError::Compacted => {
+                    let oldest = requests::old_revisions(&operation.action).into_iter().min();
+                    oldest.is_some() && oldest <= compacted
+                }
+                ApiError::FutureRevision => matches!(operation.action, Action::Get { .. }),
+                ApiError::NoSpace => nodes().any(|node| node.members().quota().is_some()),
+                _ => false,
+            };
+            if !has_reason {
+                self.violation(&format!("there is no reason to refuse {operation:?}"));
+            }
+        }
+    }
+
+    /// Checks that the writes of a connection took effect in their order, also those that waited
+    /// for the window. A write that a former leader forwards may come late.
+    fn judge_pipelines(&self) {
+        if self.invariants.terms_led() > 1 && self.plan.profile != Profile::Single {
+            return;
+        }
+        for pipeline in self.pipelines.values() {
+            let writes = pipeline.iter().map(|number| &self.operations[*number]);
+            let revisions = writes.filter_map(|write| Some(write.revision()?.0));
+            if !revisions.is_sorted() {
+                self.violation(&format!("one of the writes {pipeline:?} overtook another"));
+            }
         }
     }
 
@@ -203,31 +261,22 @@ impl World {
         let mut operations: BTreeMap<String, u64> = BTreeMap::new();
         let mut count = |name: String, more: u64| *operations.entry(name).or_default() += more;
         for operation in &self.operations {
-            let action = match &operation.action {
-                Action::Put { .. } => "put",
-                Action::Delete { .. } => "delete",
-                Action::Txn { .. } => "txn",
-                Action::Get { serializable, .. } | Action::Range { serializable } => {
-                    match serializable {
-                        true => "serializable read",
-                        false => "linearizable read",
-                    }
-                }
-                Action::Compact { .. } => "compaction",
-            };
             let outcome = match operation.outcome {
                 Outcome::Unknown => "unknown",
                 Outcome::NotDone(_) => "not done",
                 Outcome::Refused(_) => "refused",
                 _ => "done",
             };
-            count(format!("{action} {outcome}"), 1);
+            count(format!("{} {outcome}", operation.action.name()), 1);
+            for name in reached_by(operation) {
+                count(name.to_owned(), 1);
+            }
         }
         let outcomes = self.outcomes.lock().unwrap_or_else(PoisonError::into_inner);
         for (text, times) in outcomes.iter() {
             count(text.clone(), *times);
         }
-        for (name, times) in &self.sessions.promises.counts {
+        for (name, times) in self.sessions.promises.counts.iter().chain(&self.counts) {
             count((*name).to_owned(), *times);
         }
         for watcher in &self.watchers {
@@ -235,12 +284,6 @@ impl World {
             count("watches resumed".to_owned(), watcher.resumed);
         }
         count("terms led".to_owned(), self.invariants.terms_led());
-        let hosts = self.hosts.values();
-        count(
-            "snapshots installed".to_owned(),
-            hosts.map(|h| h.installed).sum(),
-        );
-        count("snapshots resumed".to_owned(), self.resumed);
         count(
             "starts".to_owned(),
             self.hosts.values().map(|h| h.lives).sum(),
@@ -251,13 +294,42 @@ impl World {
         }
         faults.insert("message lost".to_owned(), self.network.lost);
         faults.insert("message sent twice".to_owned(), self.network.duplicated);
-        Report {
+        let mut report = Report {
             digest: self.digest(),
             steps: self.steps,
             simulated_us: self.schedule.now(),
             faults,
             operations,
-            violation: None,
-        }
+            ..Report::default()
+        };
+        report.list_mechanisms(self.plan.profile);
+        report
     }
+}
+
+/// Returns the mechanisms that the answer to an operation shows.
+fn reached_by(operation: &Operation) -> Vec<&'static str> {
+    if let Outcome::NotDone(ApiError::TooManyRequests) = operation.outcome {
+        return vec!["write refused by the window"];
+    }
+    let (is_txn, newest) = (operation.steps().count() > 1, operation.revision());
+    let (mut names, mut deleted) = (Vec::new(), Vec::<KeyRange<'_>>::new());
+    for (step, found) in operation.steps() {
+        names.push(match step {
+            Step::Delete { .. } if found.count > 1 => {
+                deleted.push(step.range());
+                ["range deleted", "range deleted in a transaction"][usize::from(is_txn)]
+            }
+            Step::Put { key } if deleted.iter().any(|range| range.contains(key)) => {
+                "key put into a deleted range"
+            }
+            Step::Read { revision, .. }
+                if newest.is_some_and(|it| (1..it.0).contains(revision)) =>
+            {
+                ["old revision read", "old revision read in a transaction"][usize::from(is_txn)]
+            }
+            _ => continue,
+        });
+    }
+    names
 }

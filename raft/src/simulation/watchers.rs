@@ -54,9 +54,9 @@ fn stored_events(view: &Arc<View>, first: i64) -> Option<Vec<Change>> {
 
 impl World {
     pub(super) fn add_watcher(&mut self, number: usize) {
-        let key = (number > 0).then(|| format!("k{:02}", self.rng.below(self.plan.keys)));
+        let key = (number > 0).then(|| self.random_key());
         self.watchers.push(Watcher {
-            key: key.map(String::into_bytes),
+            key,
             at: None,
             next: 1,
             is_idle: false,

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use varve_engine::disk::sim::Rng;
+use varve_engine::mvcc::{MvccError, Store};
 
 use super::faults::Repair;
 use super::history::{Ledger, Operation, Outcome};
@@ -23,6 +24,9 @@ use super::sessions::Sessions;
 use super::watchers::Watcher;
 use crate::consensus::io::Input;
 use crate::membership::initial_cluster::InitialCluster;
+
+/// The result of a check of a store: the store's own error, or a text about wrong data.
+pub(super) type Checked = Result<(), Box<dyn std::error::Error>>;
 
 /// An event in the schedule. A pair is a member's id and its life: an event of an earlier life
 /// is ignored.
@@ -95,19 +99,22 @@ pub(super) struct World {
     pub(super) overheard: VecDeque<(u64, Bytes)>,
     pub(super) streams: BTreeMap<u64, Stream>,
     pub(super) next_stream: u64,
-    /// Snapshot transfers that continued after a broken connection.
-    pub(super) resumed: u64,
     pub(super) clients: Vec<Client>,
     /// The client of each operation.
     pub(super) client_of: Vec<usize>,
     pub(super) operations: Vec<Operation>,
+    /// The writes of each connection in their order, by member, life and connection.
+    pub(super) pipelines: BTreeMap<(u64, u64, u64), Vec<usize>>,
     pub(super) answers: Answers,
     pub(super) outcomes: Outcomes,
     pub(super) sessions: Sessions,
     pub(super) watchers: Vec<Watcher>,
+    pub(super) backup: Option<Store>,
     pub(super) ledger: Ledger,
     pub(super) invariants: Invariants,
     pub(super) faults: BTreeMap<&'static str, u64>,
+    /// How often mechanisms ran, by name.
+    pub(super) counts: BTreeMap<&'static str, u64>,
     pub(super) is_healing: bool,
     /// Whether clients begin no new operations.
     pub(super) is_closing: bool,
@@ -141,17 +148,19 @@ impl World {
             overheard: VecDeque::new(),
             streams: BTreeMap::new(),
             next_stream: 0,
-            resumed: 0,
             clients: Vec::new(),
             client_of: Vec::new(),
             operations: Vec::new(),
+            pipelines: BTreeMap::new(),
             answers: Answers::default(),
             outcomes: Outcomes::default(),
             sessions: Sessions::default(),
             watchers: Vec::new(),
+            backup: None,
             ledger: Ledger::default(),
             invariants: Invariants::default(),
             faults: BTreeMap::new(),
+            counts: BTreeMap::new(),
             is_healing: false,
             is_closing: false,
             steps: 0,
@@ -217,6 +226,16 @@ impl World {
         }
     }
 
+    /// Ends the run if a check of a member's store failed. A store with flipped bits may return an
+    /// error, but no wrong data.
+    pub(super) fn require_of_store(&self, id: u64, by: &str, check: Checked) {
+        let Err(error) = check else { return };
+        let is_excused = self.hosts[&id].has_bit_rot && error.is::<MvccError>();
+        if !is_excused && !self.skips_state_check {
+            self.violation(&format!("{by} of member {id:x}: {error}"));
+        }
+    }
+
     /// Prints a line if the run is verbose.
     pub(super) fn trace(&self, text: impl FnOnce(&Self) -> String) {
         if self.verbose {
@@ -233,6 +252,11 @@ impl World {
 
     pub(super) fn count_fault(&mut self, name: &'static str) {
         *self.faults.entry(name).or_default() += 1;
+    }
+
+    /// Counts a run of a mechanism that `mechanisms` lists.
+    pub(super) fn count(&mut self, name: &'static str) {
+        *self.counts.entry(name).or_default() += 1;
     }
 
     /// Returns the hash over everything that happened. It is the same for the same seed.
@@ -281,7 +305,7 @@ impl World {
                 self.digest.write_u64(id);
                 let until = self.hosts[&id].paused_until;
                 match event {
-                    Event::Tick(..) => self.tick(id, life),
+                    Event::Tick(..) => return self.tick(id, life),
                     _ if until > now => self.schedule.at(until, event),
                     Event::Turn(..) => self.turn(id),
                     Event::SyncEnd(..) => self.sync_end(id, life),
@@ -290,6 +314,8 @@ impl World {
                     Event::Checkpoint(..) => self.checkpoint(id, life),
                     _ => self.idle_turn(id, life),
                 }
+                self.read_gauges(id);
+                self.check_defragmented(id);
             }
             Event::Arrival(packet) => self.arrival(packet),
             Event::Stream(number) => self.stream(number),
@@ -346,6 +372,11 @@ impl World {
             0 => None,
             count => Some(among[self.rng.below(count as u64) as usize]),
         }
+    }
+
+    /// Returns a key of the clients. These sort last, so that an open range spares the lock.
+    pub(super) fn random_key(&mut self) -> Vec<u8> {
+        format!("x{:02}", self.rng.below(self.plan.keys)).into_bytes()
     }
 
     /// Returns whether these members have the same leader, term and log, have applied all of it,

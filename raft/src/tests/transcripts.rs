@@ -84,6 +84,7 @@ impl Scenario {
             tick_us: 100_000,
             catchup_entries: 100,
             btree_percent: 0,
+            max_pending_bytes: 1 << 20,
             ..Plan::new(Profile::Fair, &mut Rng::new(1))
         };
         let mut host = Host::new(&first_members().0, member, &plan, 1, join);
@@ -125,7 +126,7 @@ impl Scenario {
                 let (key, value) = (key.into(), Vec::new());
                 let answers = self.puts.clone();
                 let node = &self.actor(at).node;
-                requests::send(&node.handle, 0, &Action::Put { key, value }, &answers);
+                requests::send(&node.handle, (0, 0), &Action::Put { key, value }, &answers);
             }
             ["add", name, "at", at] => {
                 let member = Member {

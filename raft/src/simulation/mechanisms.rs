@@ -1,0 +1,107 @@
+//! The mechanisms that a long run must reach. A checker proves nothing about code that never ran.
+//!
+//! Each one has a name, and the profiles in which it can run.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::Report;
+use super::node::Node;
+use super::plan::Profile::{self, *};
+use super::world::World;
+
+type Profiles = &'static [Profile];
+
+#[rustfmt::skip]
+const ANY: Profiles =
+    &[Everything, Membership, Disks, Network, BitRot, Fair, Single, SlowDisks, StuckDisks];
+#[rustfmt::skip]
+const PEERS: Profiles =
+    &[Everything, Membership, Disks, Network, BitRot, Fair, SlowDisks, StuckDisks];
+/// Leaders change, and followers lag.
+const OUTAGES: Profiles = &[Everything, Membership, Disks, Network, BitRot, StuckDisks];
+const CRASHES: Profiles = &[Everything, Membership, Disks, BitRot, Single];
+
+/// Reads a number from a member's metrics or state.
+type Gauge = fn(&Node) -> u64;
+
+/// Mechanisms that have run if a task's turn has raised their gauge. `!` turns a fall into a rise.
+#[rustfmt::skip]
+const GAUGED: &[(&str, Profiles, Gauge)] = &[
+    ("snapshots installed", OUTAGES, Node::installed),
+    ("snapshots resumed", OUTAGES, |node| get(&node.metrics().snapshots_resumed)),
+    ("learner promoted", &[Membership, BitRot], |node| get(&node.metrics().promotions)),
+    ("states compared", PEERS, |node| get(&node.metrics().state_checks)),
+    ("read confirmed by a quorum", PEERS, |node| get(&node.metrics().read_rounds)),
+    ("stuck disk noticed", &[Everything, Disks, StuckDisks], |node| get(&node.metrics().disk_stalls)),
+    ("write waited for the window", ANY, |node| node.replica().unadmitted() as u64),
+    ("checkpoint", ANY, |node| node.machine().backend().durable().index),
+    ("compacted history removed", ANY, |node| get(&node.metrics().compacted_changes)),
+    ("deletion surveyed", ANY, |node| !u64::from(node.machine().survey_pending())),
+    ("deletion left pieces", ANY, |node| node.view().has_pieces().into()),
+    ("pieces swept", ANY, |node| !u64::from(node.view().has_pieces())),
+    ("quota used up", ANY, |node| node.handle.is_quota_used_up().into()),
+    ("quota raised by another leader", OUTAGES, |node| node.members().quota_bytes()),
+    ("history gave way", ANY, |node| get(&node.metrics().early_compactions)),
+    ("vacuum", ANY, |node| node.machine().backend().vacuums().into()),
+];
+
+/// Mechanisms that the simulation counts under this name when it sees their result.
+const COUNTED: &[(&str, Profiles)] = &[
+    ("terms led", ANY),
+    ("leadership moved", &[Membership]),
+    ("members changed", &[Membership, BitRot]),
+    ("damaged member replaced", &[BitRot]),
+    ("start from a restart point", CRASHES),
+    ("entries read back from the log", OUTAGES),
+    ("write refused by the window", OUTAGES),
+    ("lease expired", ANY),
+    ("lease revoked", ANY),
+    ("guarded write passed", ANY),
+    ("watches resumed", ANY),
+    ("range deleted", ANY),
+    ("range deleted in a transaction", ANY),
+    ("key put into a deleted range", ANY),
+    ("old revision read", ANY),
+    ("old revision read in a transaction", ANY),
+    ("held revision read after its compaction", ANY),
+    ("compressed value stored", ANY),
+    ("increment restored", ANY),
+    ("defrag", ANY),
+];
+
+fn get(counter: &AtomicU64) -> u64 {
+    counter.load(Ordering::Relaxed)
+}
+
+/// Returns the values of a member's gauges.
+pub(super) fn gauges(node: &Node) -> Vec<u64> {
+    GAUGED.iter().map(|(.., gauge)| gauge(node)).collect()
+}
+
+impl World {
+    /// Counts the mechanisms that have run at a member since the last call.
+    pub(super) fn read_gauges(&mut self, id: u64) {
+        let Some(node) = self.hosts.get_mut(&id).and_then(|host| host.node.as_mut()) else {
+            return;
+        };
+        for (number, (name, _, gauge)) in GAUGED.iter().enumerate() {
+            let now = gauge(node);
+            if now > std::mem::replace(&mut node.gauges[number], now) {
+                *self.counts.entry(name).or_default() += 1;
+            }
+        }
+    }
+}
+
+impl Report {
+    /// Moves the counts of mechanisms out of the faults and operations.
+    pub(super) fn list_mechanisms(&mut self, profile: Profile) {
+        let gauged = GAUGED.iter().map(|(name, profiles, _)| (*name, *profiles));
+        for (name, profiles) in gauged.chain(COUNTED.iter().copied()) {
+            let times = self.operations.remove(name).or(self.faults.remove(name));
+            if let Some(times) = times.or(profiles.contains(&profile).then_some(0)) {
+                self.mechanisms.insert(name.to_owned(), times);
+            }
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! Slow readers. Each reads all keys at one revision in small steps, and holds that revision like a
+//! long range of the server. It must get the keys in the ledger, whatever is compacted meanwhile.
+
+use std::ops::ControlFlow;
+use std::sync::atomic::Ordering;
+
+use varve_engine::mvcc::{RangeCursor, RangeLimits};
+use varve_types::KeyValueRef;
+
+use super::history::Version;
+use super::requests;
+use super::world::World;
+
+/// A read in progress. A member has at most one, and it ends with the process.
+#[derive(Default)]
+pub(super) struct Reader {
+    revision: i64,
+    /// Snapshots that the member had installed when the read began.
+    installed: u64,
+    cursor: RangeCursor,
+    found: Vec<(Vec<u8>, Version)>,
+}
+
+impl World {
+    /// Lets a member's reader take its next step, or begins a read.
+    pub(super) fn read_slowly(&mut self, id: u64) {
+        let limits = RangeLimits {
+            scanned: 1 + self.rng.below(8) as usize,
+            ..RangeLimits::default()
+        };
+        let Some(node) = self.hosts.get_mut(&id).and_then(|host| host.node.as_mut()) else {
+            return;
+        };
+        let (view, installed) = (node.view(), node.installed());
+        // A snapshot from another member lacks the history that this one has held.
+        let reader = node.reader.take().filter(|it| it.installed == installed);
+        let mut reader = reader.unwrap_or_else(|| Reader {
+            revision: view.revision(),
+            installed,
+            ..Reader::default()
+        });
+        let revision = reader.revision;
+        let visit = &mut |kv: KeyValueRef<'_>| {
+            let version = Version::of(&kv.to_owned());
+            reader.found.push((kv.key.to_vec(), version));
+            ControlFlow::Continue(())
+        };
+        let (held, request) = (view.resumed(revision), requests::all_keys(revision));
+        let Some(end) = held
+            .range_step(&request, &mut reader.cursor, limits, visit)
+            .transpose()
+        else {
+            node.held.store(revision, Ordering::Relaxed);
+            node.reader = Some(reader);
+            return;
+        };
+        node.held.store(i64::MAX, Ordering::Relaxed);
+        let checked = end.map_err(Into::into);
+        let checked = checked.and_then(|_| Ok(self.ledger.expect(revision, &reader.found)?));
+        self.require_of_store(id, "a slow reader", checked);
+        if revision < view.compacted() {
+            self.count("held revision read after its compaction");
+        }
+    }
+}
