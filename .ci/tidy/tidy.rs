@@ -11,10 +11,7 @@ const MAX_LINES: usize = 90;
 const MAX_STORY_LINES: usize = 120;
 
 /// Functions that are longer. Take a function off the list when it is short. Add none.
-const LONG_FUNCTIONS: [&str; 2] = [
-    "/bench/torture/src/clients.rs send",
-    "/server/protocol/src/fuzz.rs corpus",
-];
+const LONG_FUNCTIONS: [&str; 1] = ["/server/protocol/src/fuzz.rs corpus"];
 
 /// The modules of the node, from the program down. Each may import only those after it.
 const LAYERS: [&str; 26] = [

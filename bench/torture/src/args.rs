@@ -18,7 +18,8 @@ pub struct TortureArgs {
     /// Decides the order of the faults and the requests of the clients.
     #[arg(long, default_value_t = 1)]
     pub(crate) seed: u64,
-    /// How long faults go on: 10s, 1m30s, 500ms, or seconds.
+    /// How long faults go on: 10s, 1m30s, 500ms, or seconds. From 5m on, a run without
+    /// --varve-arg also fails if a mechanism of the nodes never ran.
     #[arg(long, default_value = "1m", value_parser = parse_duration)]
     pub(crate) duration: Duration,
     /// Members of the cluster.

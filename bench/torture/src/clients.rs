@@ -7,20 +7,20 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use varve_client::{Client, ClientError};
+use varve_client::{Answer, Client, ClientError};
 use varve_engine::disk::sim::Rng;
+use varve_engine::mvcc::{CommandResponse, Reply};
 use varve_protocol::ErrorCode;
 use varve_raft::simulation::history::{Action, Condition, Outcome, Version};
-use varve_types::{
-    ApiError, CompactionRequest, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp,
-    ResponseOp, TxnRequest,
-};
+use varve_raft::simulation::requests::{self, all_keys};
+use varve_types::{ApiError, Command, RangeRequest};
 
 use crate::args::TortureArgs;
+use crate::bulk;
 use crate::cluster::Cluster;
 use crate::record::Record;
 
-/// The start of all keys.
+/// The start of their keys.
 const PREFIX: &str = "t/";
 /// Keys in use at a time. There are few, so that operations collide.
 const KEYS: u64 = 48;
@@ -30,9 +30,9 @@ const KEYS_LIVE: Duration = Duration::from_secs(30);
 /// Mean time between two requests of a client.
 const MEAN_PAUSE: Duration = Duration::from_millis(8);
 /// Revisions that a compaction leaves: more than a watcher can lag.
-const KEPT_REVISIONS: i64 = 10_000;
-/// Time between two compactions.
-const COMPACTION_INTERVAL: Duration = Duration::from_secs(7);
+const KEPT_REVISIONS: i64 = 2_000;
+/// Time between two compactions. History reaches the quota in less.
+const COMPACTION_INTERVAL: Duration = Duration::from_secs(45);
 
 /// The running clients.
 pub(crate) struct Clients {
@@ -57,6 +57,11 @@ pub(crate) fn start(args: &TortureArgs, cluster: &Cluster, record: &Arc<Record>)
         };
         tasks.spawn(task.run(stopped.clone()));
     }
+    let (client, rng) = (
+        cluster.client(1, Duration::from_secs(6)),
+        Rng::new(!args.seed),
+    );
+    tasks.spawn(bulk::delete_ranges(client, record.clone(), rng, stopped));
     Clients { stop, tasks }
 }
 
@@ -84,11 +89,8 @@ impl Task {
     async fn run(mut self, stopped: watch::Receiver<bool>) {
         while !*stopped.borrow() {
             let choice = self.choose();
-            let (number, action) = self.record.begin(choice);
-            let outcome = send(&self.client, &action).await;
-            let outcome = outcome.unwrap_or_else(|error| outcome_of(&error, &action));
+            let (action, outcome) = perform(&self.client, &self.record, choice).await;
             self.remember(&action, &outcome);
-            self.record.end(number, outcome);
             let pause = MEAN_PAUSE.mul_f64(self.rng.below(2000) as f64 / 1000.0);
             tokio::time::sleep(pause).await;
         }
@@ -144,7 +146,7 @@ impl Task {
                 keys,
                 value: value(number),
             },
-            (None, 650..998) => Action::Get {
+            (None, 650..999) => Action::Get {
                 key,
                 serializable,
                 revision: 0,
@@ -164,76 +166,22 @@ impl Task {
     }
 }
 
-/// Returns a request for all keys of the run.
-pub(crate) fn all_keys<'a>() -> RangeRequest<'a> {
-    RangeRequest {
-        key: b"t/",
-        range_end: b"t0",
-        ..RangeRequest::default()
-    }
+/// Sends the request that `choice` makes of its number, and records it with its outcome.
+pub(crate) async fn perform(
+    client: &Client,
+    record: &Record,
+    choice: impl FnOnce(u64) -> Action,
+) -> (Action, Outcome) {
+    let (number, action) = record.begin(choice);
+    let outcome = send(client, &action).await;
+    let outcome = outcome.unwrap_or_else(|error| outcome_of(&error, &action));
+    record.end(number, outcome.clone());
+    (action, outcome)
 }
 
 /// Sends the request of an action and returns its outcome.
 async fn send(client: &Client, action: &Action) -> Result<Outcome, ClientError> {
-    let put = |key, value| PutRequest {
-        key,
-        value,
-        prev_kv: true,
-        ..PutRequest::default()
-    };
     Ok(match action {
-        Action::Put { key, value } => {
-            let answer = client.put(&put(key, value)).await?;
-            let former = answer.body.prev_kv.as_ref().map(Version::of);
-            Outcome::Put(answer.header.revision, former)
-        }
-        Action::Delete { key } => {
-            let request = DeleteRangeRequest {
-                key,
-                prev_kv: true,
-                ..DeleteRangeRequest::default()
-            };
-            let answer = client.delete_range(&request).await?;
-            let former = answer.body.prev_kvs.iter().map(Version::of).collect();
-            Outcome::Deleted(answer.header.revision, former)
-        }
-        Action::Txn {
-            condition,
-            keys,
-            value,
-        } => {
-            let (result, target) = condition.comparison();
-            let read = RangeRequest {
-                key: &keys[0],
-                ..RangeRequest::default()
-            };
-            let puts = keys.iter().map(|key| RequestOp::Put(put(key, value)));
-            let request = TxnRequest {
-                compare: vec![Compare {
-                    result,
-                    target,
-                    key: &keys[0],
-                    range_end: &[],
-                }],
-                success: puts.collect(),
-                failure: vec![RequestOp::Range(read)],
-            };
-            let answer = client.txn(request).await?;
-            let revision = answer.header.revision;
-            let former = |response: &ResponseOp| match response {
-                ResponseOp::Put(put) => put.prev_kv.as_ref().map(Version::of),
-                _ => None,
-            };
-            match (answer.body.succeeded, &answer.body.responses[..]) {
-                (true, responses) => {
-                    Outcome::Swapped(revision, responses.iter().map(former).collect())
-                }
-                (false, [ResponseOp::Range(range)]) => {
-                    Outcome::NotSwapped(revision, range.kvs.first().map(Version::of))
-                }
-                (false, other) => Outcome::Failed(format!("{other:?}")),
-            }
-        }
         Action::Get {
             key, serializable, ..
         } => {
@@ -249,22 +197,36 @@ async fn send(client: &Client, action: &Action) -> Result<Outcome, ClientError> 
         Action::Range { serializable } => {
             let request = RangeRequest {
                 serializable: *serializable,
-                ..all_keys()
+                ..all_keys(0)
             };
             let answer = client.range(&request).await?;
             let kvs = answer.body.kvs;
             let found = kvs.iter().map(|kv| (kv.key.clone(), Version::of(kv)));
             Outcome::Ranged(answer.header.revision, found.collect())
         }
-        Action::Compact { revision } => {
-            let request = CompactionRequest {
-                revision: *revision,
-                ..CompactionRequest::default()
+        _ => {
+            let reply = match requests::command(action) {
+                Command::Put(put) => reply(client.put(&put).await?, CommandResponse::Put),
+                Command::Txn(txn) => reply(client.txn(txn).await?, CommandResponse::Txn),
+                Command::DeleteRange(it) => reply(
+                    client.delete_range(&it).await?,
+                    CommandResponse::DeleteRange,
+                ),
+                Command::Compaction(it) => {
+                    reply(client.compact(&it).await?, |()| CommandResponse::Compaction)
+                }
+                other => unreachable!("no action has the command {other:?}"),
             };
-            client.compact(&request).await?;
-            Outcome::Compacted
+            requests::outcome_of(action, reply)
         }
     })
+}
+
+fn reply<T>(answer: Answer<T>, response: impl FnOnce(T) -> CommandResponse) -> Reply {
+    Reply {
+        revision: answer.header.revision,
+        result: Ok(response(answer.body)),
+    }
 }
 
 /// Returns the outcome that an error stands for. A write counts as not done only if the node
@@ -285,9 +247,7 @@ fn outcome_of(error: &ClientError, action: &Action) -> Outcome {
         ErrorCode::Api(error @ (ApiError::Compacted | ApiError::FutureRevision)) => {
             Outcome::Refused(error)
         }
-        ErrorCode::Internal if matches!(action, Action::Get { .. } | Action::Range { .. }) => {
-            Outcome::Failed(answer.to_string())
-        }
+        ErrorCode::Internal if !action.is_write() => Outcome::Failed(answer.to_string()),
         _ => Outcome::Unknown,
     }
 }

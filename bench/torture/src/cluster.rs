@@ -14,6 +14,7 @@ use varve_power::{Lost, PowerDisk};
 
 use crate::args::TortureArgs;
 use crate::disks::SmallDisk;
+use crate::mechanisms::{self, Counters};
 use crate::network::{Network, Place};
 use crate::slow_writes::SlowWrites;
 
@@ -22,6 +23,11 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a process may take to exit after a signal.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The members' quota. Half of it holds about half a minute of history: more than a watcher can lag.
+const QUOTA_BYTES: u64 = 4 << 20;
+/// The quota is larger by this for each second of the run, because the clients leave keys behind.
+const QUOTA_BYTES_PER_SECOND: u64 = 256;
+
 /// One member.
 pub(crate) struct Member {
     pub(crate) name: String,
@@ -29,7 +35,9 @@ pub(crate) struct Member {
     pub(crate) data_dir: PathBuf,
     initial_cluster: String,
     initial_cluster_state: &'static str,
-    log: PathBuf,
+    pub(crate) log: PathBuf,
+    /// The counters of each process that it had.
+    pub(crate) counters: Vec<Counters>,
     child: Option<Child>,
 }
 
@@ -103,6 +111,7 @@ impl Cluster {
             initial_cluster: urls.join(","),
             initial_cluster_state: "new",
             log: path.join(format!("{}.log", name(index))),
+            counters: Vec::new(),
             child: None,
         });
         let mut cluster = Self {
@@ -112,7 +121,7 @@ impl Cluster {
             network,
             unavailable,
             binary: binary.to_owned(),
-            extra_args: args.varve_arg.clone(),
+            extra_args: extra_args(args),
             folder,
         };
         (0..count).try_for_each(|index| cluster.spawn(index))?;
@@ -202,6 +211,7 @@ impl Cluster {
         let child = child.map_err(|error| error.to_string())?;
         self.network.note_process(index, Some(child.id()));
         member.child = Some(child);
+        member.counters.push(Counters::new());
         Ok(())
     }
 
@@ -335,6 +345,17 @@ impl Cluster {
         None
     }
 
+    /// Saves the counters of the members that answer.
+    pub(crate) async fn read_counters(&mut self) {
+        for member in &mut self.members {
+            if let Some(counters) = member.counters.last_mut()
+                && let Ok(page) = Metrics::read(&member.place.client).await
+            {
+                *counters = mechanisms::counters(&page);
+            }
+        }
+    }
+
     /// Waits until every member answers linearizable reads.
     pub(crate) async fn wait_ready(&mut self) -> Result<(), String> {
         let deadline = Instant::now() + READY_TIMEOUT;
@@ -408,6 +429,15 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         self.stop();
     }
+}
+
+/// Returns the flags that all members share. Those of the user come last, so they count.
+fn extra_args(args: &TortureArgs) -> Vec<String> {
+    let quota = QUOTA_BYTES + QUOTA_BYTES_PER_SECOND * args.duration.as_secs();
+    let quota = format!("--quota-backend-bytes={quota}");
+    // Few processes live long enough for a checkpoint by the default.
+    let checkpoints = "--snapshot-count=1000".to_owned();
+    [&[quota, checkpoints], &args.varve_arg[..]].concat()
 }
 
 fn name(index: usize) -> String {

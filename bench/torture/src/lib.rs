@@ -9,16 +9,18 @@
 //! - `cluster` owns the members: their processes, `network`, small `disks`, and a file
 //!   system that loses unsynced data at a power loss (`varve-power`).
 //! - `nemesis` inflicts one `fault` after another.
-//! - `clients` and `watchers` use the cluster meanwhile and write into one `record`.
+//! - `clients`, `bulk` and `watchers` use the cluster meanwhile and write into one `record`.
 //! - `verdict` judges the record at the end, with the judges of `varve-sim`, and `report`
-//!   prints the result.
+//!   prints the result, with the `mechanisms` that ran.
 
 mod args;
+mod bulk;
 mod clients;
 mod cluster;
 mod disks;
 mod fault;
 mod lock;
+mod mechanisms;
 mod nemesis;
 mod network;
 mod record;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use tokio::sync::Notify;
 use varve_power::Lost;
 use varve_raft::simulation::history::{Action, Ledger, Operation, Outcome};
 
@@ -15,6 +16,8 @@ pub(crate) struct Record {
     history: Mutex<History>,
     ledger: Mutex<Ledger>,
     progress: Mutex<Progress>,
+    /// Wakes its waiters just before each fault.
+    pub(crate) fault_is_near: Notify,
 }
 
 /// All operations by their number. The clock counts their starts and ends, so that no two have

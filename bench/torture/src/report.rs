@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use serde::Serialize;
 use varve_harness::machine::{Machine, commit};
-use varve_raft::simulation::history::{Action, Operation, Outcome};
+use varve_raft::simulation::history::{Operation, Outcome};
 
 use crate::args::TortureArgs;
 use crate::cluster::Cluster;
+use crate::mechanisms::{self, Counters};
 use crate::record::Record;
 use crate::verdict::Verdict;
 
@@ -47,6 +48,10 @@ pub(crate) struct Report {
     unsynced_bytes_lost: u64,
     unsynced_names_lost: u64,
     operations: BTreeMap<&'static str, Outcomes>,
+    /// How often each mechanism of the nodes ran.
+    mechanisms: Counters,
+    /// Those that a run of this length must have reached.
+    never_ran: Vec<&'static str>,
     events_watched: u64,
     longest_pause_ms: u64,
     longest_pause_during: String,
@@ -78,6 +83,7 @@ impl Report {
                 times: *times,
                 longest_pause_ms: millis(*pause),
             });
+        let mechanisms = mechanisms::count(cluster, &progress, &verdict.operations);
         Self {
             commit: commit(),
             machine: Machine::describe(Some(cluster.path())),
@@ -92,6 +98,8 @@ impl Report {
             unsynced_bytes_lost: progress.lost.bytes,
             unsynced_names_lost: progress.lost.names,
             operations: count(&verdict.operations),
+            never_ran: mechanisms::never_ran(args, &mechanisms),
+            mechanisms,
             events_watched: verdict.events_watched,
             longest_pause_ms: millis(pause),
             longest_pause_during: during.to_owned(),
@@ -106,10 +114,11 @@ impl Report {
         }
     }
 
-    /// Returns whether clients got writes done and no promise was broken.
+    /// Returns whether clients got writes done, no promise was broken, and no mechanism was missed.
     pub(crate) fn is_passed(&self) -> bool {
         self.writes_acknowledged > 0
             && self.violations.is_empty()
+            && self.never_ran.is_empty()
             && self.linearizable
             && self.hashes_equal
             && self.writes_lost == 0
@@ -150,6 +159,13 @@ impl Display for Report {
                 unknown,
             } = o;
             writeln!(out, "{name:<32} {done:>10} {not_done:>10} {unknown:>10}")?;
+        }
+        writeln!(out, "\n{:<32} {:>10}", "mechanism", "times")?;
+        for (name, times) in &self.mechanisms {
+            writeln!(out, "{name:<32} {times:>10}")?;
+        }
+        for name in &self.never_ran {
+            writeln!(out, "NEVER RAN: {name}")?;
         }
         let yes = |is: bool| if is { "yes" } else { "NO" };
         writeln!(out, "\nevents watched: {}", self.events_watched)?;
@@ -206,18 +222,7 @@ fn seconds(millis: u64) -> String {
 fn count(operations: &[Operation]) -> BTreeMap<&'static str, Outcomes> {
     let mut counts: BTreeMap<&'static str, Outcomes> = BTreeMap::new();
     for operation in operations {
-        let name = match &operation.action {
-            Action::Put { .. } => "put",
-            Action::Delete { .. } => "delete",
-            Action::Txn { .. } => "txn",
-            Action::Compact { .. } => "compaction",
-            Action::Get { serializable, .. } | Action::Range { serializable } => match serializable
-            {
-                true => "serializable read",
-                false => "linearizable read",
-            },
-        };
-        let count = counts.entry(name).or_default();
+        let count = counts.entry(operation.action.name()).or_default();
         match operation.outcome {
             Outcome::Unknown => count.unknown += 1,
             Outcome::NotDone(_) | Outcome::Refused(_) => count.not_done += 1,

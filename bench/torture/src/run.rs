@@ -58,6 +58,7 @@ async fn torture(args: &TortureArgs, binary: &Path) -> Result<Report, String> {
     }
     clients.end().await;
     drop(beats);
+    cluster.read_counters().await;
 
     let verdict = verdict::judge(&cluster, &record, watchers, outcome).await;
     let report = Report::new(args, &cluster, &record, &verdict);

@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use varve_raft::simulation::history::{self, Ledger, Operation, Outcome, Version};
+use varve_raft::simulation::requests::all_keys;
 use varve_raft::simulation::single_key;
 
-use crate::clients::all_keys;
 use crate::cluster::Cluster;
 use crate::record::Record;
 use crate::watchers::Watchers;
@@ -112,7 +112,7 @@ async fn check_contents(
         let client = client.map_err(|error| format!("{name}: {error}"))?;
         let request = varve_types::RangeRequest {
             serializable: true,
-            ..all_keys()
+            ..all_keys(0)
         };
         let answer = client.range(&request).await;
         let answer = answer.map_err(|error| format!("{name}: {error}"))?;
@@ -145,6 +145,16 @@ fn count_lost(ledger: &Ledger, operations: &[Operation]) -> (u64, u64) {
                 if !former.is_empty() =>
             {
                 (std::slice::from_ref(key), *revision)
+            }
+            (_, Outcome::Played(revision, _)) => {
+                let writes = operation.steps().filter(|(step, _)| step.is_write());
+                let changes: i64 = writes.map(|(_, found)| found.count).sum();
+                let events = ledger
+                    .from(*revision)
+                    .take_while(|it| it.revision == *revision);
+                acknowledged += u64::from(changes > 0);
+                lost += u64::from(changes > 0 && events.count() as i64 != changes);
+                continue;
             }
             _ => continue,
         };

@@ -166,7 +166,9 @@ pub(super) fn find(
         // If this fails, the next start finds them incomplete again.
         let _ = file.write_at(&[0; SECTOR_BYTES], offset_of(sequence));
     }
-    Some((meta.state, pages?))
+    let (pages, path) = (pages?, file.path().display());
+    tracing::info!("{path}: starting from a restart point");
+    Some((meta.state, pages))
 }
 
 fn read_record(file: &dyn File, meta: &Meta) -> Option<PointPages> {

@@ -1,0 +1,93 @@
+//! Large requests: thousands of keys that are deleted just before a fault, and bursts that make the
+//! members write a restart point.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use varve_client::Client;
+use varve_engine::disk::sim::Rng;
+use varve_raft::simulation::history::Action;
+use varve_raft::simulation::script::Step;
+use varve_types::{DEFAULT_MAX_TXN_OPS, PutRequest, RequestOp, TxnRequest};
+
+use crate::clients::perform;
+use crate::record::Record;
+
+/// A node announces the deletion of more keys than this, and writes most of them out afterwards.
+pub(crate) const LARGE: i64 = 4000;
+/// The keys of a round.
+const KEYS: usize = 5000;
+/// Time between two rounds. The record keeps every event, so more rounds would need much memory.
+const PAUSE: Duration = Duration::from_secs(8);
+/// A node writes a restart point after 16 MiB of log.
+const BURST_MIB: usize = 20;
+
+/// Puts many keys, deletes their range when a fault is near, and reads it at the revision before.
+/// Repeats this until `stopped` changes.
+pub(crate) async fn delete_ranges(
+    client: Client,
+    record: Arc<Record>,
+    mut rng: Rng,
+    mut stopped: watch::Receiver<bool>,
+) {
+    let run = async |steps: Vec<Step>| {
+        let script = |number: u64| Action::Script {
+            steps,
+            value: number.to_be_bytes().to_vec(),
+        };
+        perform(&client, &record, script).await;
+    };
+    let key = |number: usize| format!("u/{number:04}").into_bytes();
+    let puts: Vec<Step> = (0..KEYS).map(|at| Step::Put { key: key(at) }).collect();
+    loop {
+        for some in puts.chunks(DEFAULT_MAX_TXN_OPS) {
+            run(some.to_vec()).await;
+        }
+        tokio::select! {
+            () = record.fault_is_near.notified() => {}
+            _ = stopped.changed() => return,
+        }
+        let delete = Step::Delete {
+            key: key(rng.below(500) as usize),
+            end: key(KEYS),
+            prev_kv: rng.chance(50),
+        };
+        let read = Step::Read {
+            key: key(0),
+            end: key(KEYS),
+            revision: record.ledger().last(),
+            limit: [0, 10][rng.below(2) as usize],
+        };
+        if rng.chance(50) {
+            run(vec![delete, read]).await;
+        } else {
+            run(vec![delete]).await;
+            // The key may be in a piece that is not written out yet.
+            run(vec![puts[rng.below(KEYS as u64) as usize].clone(), read]).await;
+        }
+        if tokio::time::timeout(PAUSE, stopped.changed()).await.is_ok() {
+            return;
+        }
+    }
+}
+
+/// Fills the members' logs with transactions that change nothing. The restart point after them has
+/// the writes of the clients.
+pub(crate) async fn burst(client: &Client) {
+    let value = vec![0; 1 << 20];
+    for _ in 0..BURST_MIB {
+        let never = RequestOp::Put(PutRequest {
+            key: b"burst",
+            value: &value,
+            ..PutRequest::default()
+        });
+        let txn = TxnRequest {
+            failure: vec![never],
+            ..TxnRequest::default()
+        };
+        if client.txn(txn).await.is_err() {
+            return; // The count of restart points shows whether enough bursts get through.
+        }
+    }
+}

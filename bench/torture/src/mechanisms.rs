@@ -1,0 +1,111 @@
+//! The mechanisms that a long run must reach, and where each one shows. A verdict proves nothing
+//! about code that never ran.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use varve_harness::http::Metrics;
+use varve_raft::simulation::history::Operation;
+use varve_raft::simulation::script::{Found, Step};
+
+use self::Source::*;
+use crate::args::TortureArgs;
+use crate::bulk::LARGE;
+use crate::cluster::Cluster;
+use crate::fault::Fault::{self, *};
+use crate::record::Progress;
+
+/// A run of this length must reach every mechanism.
+const LONG_RUN: Duration = Duration::from_secs(300);
+
+enum Source {
+    /// A counter of the members.
+    Metric(&'static str),
+    /// Lines with this text in their logs.
+    Log(&'static str),
+    /// Their replies to steps of scripts.
+    Reply(fn(&Step, &Found) -> bool),
+}
+
+/// Each mechanism, and the faults that make sure of it. Without any, every run reaches it.
+#[rustfmt::skip]
+const MECHANISMS: &[(&str, &[Fault], Source)] = &[
+    ("new leader seen", &[], Log(": leader is ")),
+    ("membership changed", &[ReplaceMember], Log("membership changed at entry")),
+    ("snapshot installed", &[ReplaceMember], Log("replaced store ")),
+    ("start from a restart point", &[Kill, KillAll], Log("starting from a restart point")),
+    ("stuck disk noticed", &[DiskHangs], Metric("varve_disk_stalls_total")),
+    ("states compared", &[], Metric("varve_state_checks_total")),
+    ("read confirmed by a quorum", &[], Metric("varve_raft_read_rounds_total")),
+    ("watch read from the store", &[], Metric("varve_watch_store_reads_total")),
+    ("checkpoint", &[Kill, Pause], Metric("etcd_disk_backend_commit_duration_seconds_count")),
+    ("history gave way", &[], Metric("varve_early_compactions_total")),
+    ("compacted change removed", &[], Metric("etcd_debugging_mvcc_db_compaction_keys_total")),
+    ("large range deleted", &[], Reply(|step, found| step.is_write() && found.count > LARGE)),
+    ("large range read", &[], Reply(|step, found| !step.is_write() && found.count > LARGE)),
+];
+
+/// The counters of a member's process, as they were last read.
+pub(crate) type Counters = BTreeMap<&'static str, u64>;
+
+/// Returns the counters of mechanisms on a page of metrics.
+pub(crate) fn counters(page: &Metrics) -> Counters {
+    let counter = |(name, _, source): &(&'static str, _, Source)| match source {
+        Metric(metric) => Some((*name, page.find(metric)? as u64)),
+        _ => None,
+    };
+    MECHANISMS.iter().filter_map(counter).collect()
+}
+
+/// Returns how often each mechanism ran. If the run had none of its faults, a mechanism is missing,
+/// unless it ran nevertheless.
+pub(crate) fn count(cluster: &Cluster, progress: &Progress, operations: &[Operation]) -> Counters {
+    let members = || cluster.members.iter();
+    let logs = members().map(|member| std::fs::read(&member.log).unwrap_or_default());
+    let logs = logs.collect::<Vec<_>>().concat();
+    let logs = String::from_utf8_lossy(&logs);
+    let times = |(name, needs, source): &(&'static str, &[Fault], Source)| {
+        let times = match source {
+            Metric(_) => {
+                let processes = members().flat_map(|member| &member.counters);
+                processes.filter_map(|counters| counters.get(name)).sum()
+            }
+            Log(text) => logs.matches(text).count() as u64,
+            Reply(shows) => {
+                let steps = operations.iter().flat_map(Operation::steps);
+                steps.filter(|(step, found)| shows(step, found)).count() as u64
+            }
+        };
+        let happened = |fault: &Fault| progress.faults.contains_key(fault.name());
+        (times > 0 || needs.is_empty() || needs.iter().any(happened)).then_some((*name, times))
+    };
+    MECHANISMS.iter().filter_map(times).collect()
+}
+
+/// Returns the mechanisms that make a run fail because they never ran. Extra arguments for the nodes
+/// may switch any of them off.
+pub(crate) fn never_ran(args: &TortureArgs, counts: &Counters) -> Vec<&'static str> {
+    let is_judged = args.duration >= LONG_RUN && args.varve_arg.is_empty();
+    let idle = counts.iter().filter(|(_, times)| is_judged && **times == 0);
+    idle.map(|(name, _)| *name).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{Args, Command, FromArgMatches};
+
+    use super::*;
+
+    #[test]
+    fn only_a_long_run_must_reach_every_mechanism() {
+        let counts = Counters::from([("checkpoint", 3), ("history gave way", 0)]);
+        let missed = |line: &str| {
+            let command = TortureArgs::augment_args(Command::new("torture"));
+            let matches = command.get_matches_from(line.split(' '));
+            never_ran(&TortureArgs::from_arg_matches(&matches).unwrap(), &counts)
+        };
+        assert_eq!(missed("torture --duration=5m"), ["history gave way"]);
+        assert!(missed("torture --duration=4m").is_empty());
+        assert!(missed("torture --duration=5m --varve-arg=--early-compaction=false").is_empty());
+    }
+}
