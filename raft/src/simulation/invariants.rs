@@ -7,7 +7,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use bytes::Bytes;
 use raft::eraftpb::{Entry, Message, MessageType};
 use varve_engine::wal::Group;
-use varve_types::AlarmKind;
+use varve_types::{AlarmKind, ClusterVersion};
 
 use super::node::Node;
 use crate::consensus::io::{ApplyJob, EntryData, Output, ToApply};
@@ -27,8 +27,8 @@ pub(super) struct Invariants {
     /// The commit index that was checked last, by member and life.
     seen_commit: BTreeMap<(u64, u64), u64>,
     /// By applied index: the newest and the compacted revision, hash and size of the store, whether
-    /// the quota is used up, and the hash of users and roles.
-    states: BTreeMap<u64, (i64, i64, u128, u64, bool, u128)>,
+    /// the quota is used up, the hash of users and roles, and the cluster version.
+    states: BTreeMap<u64, (i64, i64, u128, u64, bool, u128, ClusterVersion)>,
 }
 
 pub(super) fn hash_of(bytes: &[u8]) -> u64 {
@@ -211,6 +211,7 @@ impl Invariants {
             in_use,
             is_full,
             auth,
+            members.cluster_version(),
         );
         let known = *self.states.entry(index).or_insert(state);
         match known == state {

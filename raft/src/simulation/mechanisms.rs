@@ -42,6 +42,8 @@ const GAUGED: &[(&str, Profiles, Gauge)] = &[
     ("quota used up", ANY, |node| node.handle.is_quota_used_up().into()),
     ("quota raised by another leader", OUTAGES, |node| node.members().quota_bytes()),
     ("history gave way", ANY, |node| get(&node.metrics().early_compactions)),
+    ("cluster version held", ANY, |node| !u64::from(node.handle.auth().allowed_version().0)),
+    ("cluster version rose to the newest", ANY, |node| (node.members().cluster_version().0 > 2).into()),
     ("vacuum", ANY, |node| node.machine().backend().vacuums().into()),
 ];
 

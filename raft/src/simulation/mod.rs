@@ -18,7 +18,7 @@
 //! | clients with leases and a lock | `sessions` |
 //! | watchers | `watchers` |
 //! | slow readers that hold history | `readers` |
-//! | an operator who changes the membership and sets quotas | `operator` |
+//! | an operator who changes the membership, sets quotas and holds the cluster version | `operator` |
 //! | incremental backups, defragmentation | `maintenance` |
 //! | faults, and the size and speed of everything | `faults`, `nonsense`, `stuck_disks`, `plan` |
 //!

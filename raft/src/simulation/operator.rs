@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use varve_engine::disk::sim::Rng;
-use varve_types::{ApiError, AuthChange, Command, Quota};
+use varve_types::{ApiError, AuthChange, ClusterVersion, Command, Quota, opcode};
 
 use super::host::{Condition, Host};
 use super::requests;
@@ -24,6 +24,8 @@ const MAX_MEMBERS: usize = 6;
 
 /// In one seed of so many, users and roles change.
 const AUTH_SEEDS: u64 = 7;
+/// In one seed of so many, the cluster version rises.
+const VERSION_SEEDS: u64 = 3;
 /// One seed in so many has quotas, and another one quotas for which history mostly gives way.
 const QUOTA_SEEDS: u64 = 5;
 /// Each member has one of these quotas. Clients reach them between two compactions.
@@ -153,6 +155,30 @@ impl World {
             };
             requests::propose(&node.handle, &Command::Quota(quota), |_| {});
         }
+    }
+
+    /// Lets a member ask for the newest cluster version, while the operator sets and releases a hold.
+    pub(super) fn raise_version(&mut self, id: u64) {
+        let host = self.hosts.get(&id);
+        let Some(node) = host.and_then(|host| host.node.as_ref()) else {
+            return;
+        };
+        if self.seed % VERSION_SEEDS != 2
+            || node.members().cluster_version() == ClusterVersion::NEWEST
+        {
+            return;
+        }
+        let name = ClusterVersion::SECOND.hold_role();
+        let change = match self.rng.below(8) {
+            0 | 1 => AuthChange::AddRole { name },
+            2 => AuthChange::DeleteRole { name },
+            choice => {
+                let version = [2 + choice as u8 % 2];
+                let raise = requests::raw_proposal(opcode::CLUSTER_VERSION, &version, |_| {});
+                return node.handle.propose(raise);
+            }
+        };
+        requests::propose(&node.handle, &Command::Auth(change), |_| {});
     }
 
     /// Changes users and roles at a member. Their state is compared after each entry.

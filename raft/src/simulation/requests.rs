@@ -191,9 +191,18 @@ fn proposal(
     command: &Command<'_>,
     respond: impl FnOnce(Result<Replies, ApiError>) + Send + 'static,
 ) -> Proposal {
-    let (mut body, mut commands) = (Vec::new(), Vec::new());
+    let mut body = Vec::new();
     command.encode_body(&mut body);
-    push_command(&mut commands, command.opcode(), &body);
+    raw_proposal(command.opcode(), &body, respond)
+}
+
+pub(super) fn raw_proposal(
+    opcode: u8,
+    body: &[u8],
+    respond: impl FnOnce(Result<Replies, ApiError>) + Send + 'static,
+) -> Proposal {
+    let mut commands = Vec::new();
+    push_command(&mut commands, opcode, body);
     Proposal {
         commands: commands.into(),
         count: 1,

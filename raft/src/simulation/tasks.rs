@@ -184,6 +184,7 @@ impl World {
             }
         });
         self.publish_member(id);
+        self.raise_version(id);
         if let Err(error) = done {
             self.failed(id, &error);
         }
