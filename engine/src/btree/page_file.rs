@@ -32,7 +32,7 @@ use crate::backend::{BackendError, DamageLog, Result};
 use crate::disk::{DiskError, File, Map};
 
 /// The least address space to reserve for a store.
-const LEAST_MAP_BYTES: usize = 16 << 20;
+const LEAST_MAP_BYTES: usize = 4 << 20;
 /// No file grows beyond the address space of a process.
 const MOST_MAP_BYTES: usize = 1 << 47;
 /// Words in a part of [`PageFile::verified`]: enough for 1 GiB of pages.
@@ -52,6 +52,9 @@ pub(super) struct PageFile {
     end: AtomicU64,
     /// Held while the file's length changes. Keeps the older maps.
     length: Mutex<Vec<Arc<Map>>>,
+    /// Older maps whose pages count twice as memory of the process. The next checkpoint unmaps
+    /// them, because the writer would wait some 100 ms for each GiB.
+    outgrown: Mutex<Vec<Arc<Map>>>,
     /// One bit per page that needs no verification any more. A part is allocated for its first bit.
     verified: Box<[OnceLock<Box<[AtomicU64]>>]>,
     /// The state that was opened. Its pages are not younger.
@@ -126,6 +129,7 @@ impl PageFile {
             capacity,
             end: AtomicU64::new(end),
             length: Mutex::default(),
+            outgrown: Mutex::default(),
             verified: (0..parts).map(|_| OnceLock::new()).collect(),
             opened,
             condemned: Mutex::default(),
@@ -176,8 +180,7 @@ impl PageFile {
             let map = reserve(&*self.file, end + pages, self.capacity)?;
             self.base.store(map.base(), Ordering::Release);
             let old = self.map.swap(Arc::new(map));
-            // Otherwise its pages would count twice as memory of the process.
-            old.unmap_for_write_back(0, old.reserved_bytes());
+            lock(&self.outgrown).push(Arc::clone(&old));
             older_maps.push(old);
         }
         self.file
@@ -202,6 +205,10 @@ impl PageFile {
     /// Writes back the pages `first..first + pages`, as far as the file has them: see
     /// [`File::write_back`].
     pub(super) fn write_back(&self, first: u64, pages: u64) -> Result<()> {
+        let outgrown = std::mem::take(&mut *lock(&self.outgrown));
+        for map in outgrown {
+            map.unmap_for_write_back(0, map.reserved_bytes());
+        }
         let pages = pages.min(self.end().saturating_sub(first));
         if pages == 0 {
             return Ok(());

@@ -49,7 +49,7 @@ fn opens_a_store_if_asked() {
     check(&open().expect("a second map"));
 }
 
-/// Writes 70 MiB, so that the file outgrows three maps. Values that were borrowed from each stay.
+/// Writes 70 MiB, so that the file outgrows several maps. Values that were borrowed from each stay.
 fn outgrow_maps(disk: &dyn Disk, path: &Path) {
     let store = Btree::open(disk, path, Options::default()).expect("a store");
     let value = |round: u8| vec![round; 1 << 20];
