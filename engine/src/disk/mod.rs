@@ -57,6 +57,9 @@ pub trait Disk: Send + Sync + std::fmt::Debug {
 
     /// Opens `path` for reading and writing. A new file survives a crash only after
     /// [`Disk::sync_dir`] of its directory.
+    ///
+    /// # Errors
+    /// The system's, such as `NotFound` or `AlreadyExists` if the file is not as `mode` demands.
     fn open(&self, path: &Path, mode: OpenMode) -> Result<Arc<dyn File>>;
 
     /// Opens a log file, which is written by [`File::write_durable`]. Writes whose buffer,
@@ -64,29 +67,55 @@ pub trait Disk: Send + Sync + std::fmt::Debug {
     ///
     /// Locks the file, and waits until no write of an earlier process can change it any more:
     /// the kernel may finish such a write at any time after the process has ended.
+    ///
+    /// # Errors
+    /// Those of [`Disk::open`].
     fn open_log(&self, path: &Path, mode: OpenMode) -> Result<Arc<dyn File>> {
         self.open(path, mode)
     }
 
     /// Whether a file or a directory exists at `path`.
+    ///
+    /// # Errors
+    /// The system's, as [`DiskError::Io`].
     fn exists(&self, path: &Path) -> Result<bool>;
 
     /// Returns the sorted names of the files in `dir`, and of the directories if the disk has
     /// them.
+    ///
+    /// # Errors
+    /// The system's, as [`DiskError::Io`].
     fn list(&self, dir: &Path) -> Result<Vec<String>>;
 
     /// Creates `dir` and its missing parents, durably. Does nothing if it exists.
+    ///
+    /// # Errors
+    /// The system's, as [`DiskError::Io`].
     fn create_dir(&self, dir: &Path) -> Result<()>;
 
     /// Renames the file `from` to `to`, and replaces a file of that name.
+    ///
+    /// # Errors
+    /// The system's, as [`DiskError::Io`].
     fn rename(&self, from: &Path, to: &Path) -> Result<()>;
 
     /// Removes the file `path`, or the directory with all its content: some engines keep a
     /// store in a directory.
+    ///
+    /// # Errors
+    /// The system's, as [`DiskError::Io`].
     fn remove(&self, path: &Path) -> Result<()>;
 
     /// Makes all creations, renames and removals in `dir` durable.
+    ///
+    /// # Errors
+    /// The system's, as [`DiskError::Io`].
     fn sync_dir(&self, dir: &Path) -> Result<()>;
+
+    /// Returns the free bytes of the file system with `dir`, or `u64::MAX` if they are unknown.
+    fn free_bytes(&self, _dir: &Path) -> u64 {
+        u64::MAX
+    }
 
     /// Whether writes never reach the files, which may belong to a running process.
     fn is_frozen(&self) -> bool {
@@ -100,25 +129,40 @@ pub trait File: Send + Sync + std::fmt::Debug {
     fn path(&self) -> &Path;
 
     /// Returns the length in bytes.
+    ///
+    /// # Errors
+    /// The system's, as [`DiskError::Io`].
     fn len(&self) -> Result<u64>;
 
     /// Whether the file has no bytes.
+    ///
+    /// # Errors
+    /// The system's, as [`DiskError::Io`].
     fn is_empty(&self) -> Result<bool> {
         Ok(self.len()? == 0)
     }
 
     /// Reads into `buf` from `offset`. Returns the byte count, which is short only at the end
     /// of the file.
+    ///
+    /// # Errors
+    /// The system's, as [`DiskError::Io`].
     fn read_at(&self, buf: &mut [u8], offset: u64) -> Result<usize>;
 
     /// Like [`File::read_at`], but reads from the device and not from the page cache, if the
     /// file system can do that: for finding damage on the disk. Works only if the address and
     /// length of `buf` and `offset` are multiples of [`BLOCK_BYTES`].
+    ///
+    /// # Errors
+    /// The system's, as [`DiskError::Io`].
     fn read_direct_at(&self, buf: &mut [u8], offset: u64) -> Result<usize> {
         self.read_at(buf, offset)
     }
 
-    /// Fills `buf` from `offset`. Fails with `UnexpectedEof` if the file is too short.
+    /// Fills `buf` from `offset`.
+    ///
+    /// # Errors
+    /// `UnexpectedEof` if the file is too short, and those of [`File::read_at`].
     fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> Result<()> {
         let length = buf.len();
         let read = self.read_at(buf, offset)?;
@@ -138,30 +182,44 @@ pub trait File: Send + Sync + std::fmt::Debug {
 
     /// Writes `buf` at `offset` and grows the file if necessary. Durable only after
     /// [`File::sync`].
+    ///
+    /// # Errors
+    /// The system's, as [`DiskError::Io`].
     fn write_at(&self, buf: &[u8], offset: u64) -> Result<()>;
 
     /// Makes all earlier writes durable, also those through a [`Map`], and the length
-    /// (fdatasync). After an error, it is unknown which writes are durable. A second call may
-    /// report success although data is lost, so the caller must stop using the file.
+    /// (fdatasync).
+    ///
+    /// # Errors
+    /// The system's. It is then unknown which writes are durable. A second call may report success
+    /// although data is lost, so the caller must stop using the file.
     fn sync(&self) -> Result<()>;
 
-    /// Writes the range to the disk and waits for that. The data is not durable yet, because
-    /// the metadata and the disk's cache are not flushed. Doing this in small steps before a
-    /// large sync keeps the disk's queue short for the log's writes. Errors mean the same as
-    /// for [`File::sync`].
+    /// Writes the range to the disk and waits for that. The data is not durable yet, because the
+    /// metadata and the disk's cache are not flushed. Doing this in small steps before a large sync
+    /// keeps the disk's queue short for the log's writes.
+    ///
+    /// # Errors
+    /// Those of [`File::sync`], with the same consequence.
     fn write_back(&self, _offset: u64, _length: u64) -> Result<()> {
         Ok(())
     }
 
-    /// Makes everything durable that [`File::write_back`] wrote, and the length. `map` must be
-    /// a map of the file. In contrast to [`File::sync`] this does not write pages that changed
-    /// since, which would make them fault again. Errors mean the same as for [`File::sync`].
+    /// Makes everything durable that [`File::write_back`] wrote, and the length. `map` must be a
+    /// map of the file. In contrast to [`File::sync`] this does not write pages that changed since,
+    /// which would make them fault again.
+    ///
+    /// # Errors
+    /// Those of [`File::sync`], with the same consequence.
     fn sync_written_back(&self, _map: &Map) -> Result<()> {
         self.sync()
     }
 
-    /// Writes `buf` at `offset` and makes these bytes durable in one step: the group commit.
-    /// Other unsynced writes may stay unsynced. Errors mean the same as for [`File::sync`].
+    /// Writes `buf` at `offset` and makes these bytes durable in one step: the group commit. Other
+    /// unsynced writes may stay unsynced.
+    ///
+    /// # Errors
+    /// Those of [`File::sync`], with the same consequence.
     fn write_durable(&self, buf: &[u8], offset: u64) -> Result<()>;
 
     /// Releases the lock that [`Disk::open_log`] took. No write may follow. Readers can keep the
@@ -170,20 +228,32 @@ pub trait File: Send + Sync + std::fmt::Debug {
 
     /// Reserves disk space for `length` bytes from `offset` on, and grows the file if necessary
     /// (fallocate). New bytes are zero.
+    ///
+    /// # Errors
+    /// The system's, such as a [full disk](DiskError::is_no_space).
     fn allocate(&self, offset: u64, length: u64) -> Result<()>;
 
-    /// Fails if the disk is nearly full, and the file system needs new space for each overwrite, as
-    /// btrfs does. Called before stores to a [`Map`], which cannot fail.
+    /// Checks for free space. Called before stores to a [`Map`], which cannot fail.
+    ///
+    /// # Errors
+    /// `StorageFull` if the disk is nearly full, and the file system needs new space for each
+    /// overwrite, as btrfs does.
     fn check_room(&self) -> Result<()> {
         Ok(())
     }
 
     /// Sets the length. New bytes are zero.
+    ///
+    /// # Errors
+    /// The system's, as [`DiskError::Io`].
     fn truncate(&self, length: u64) -> Result<()>;
 
     /// Maps the file shared and writable. Reserves `reserve_bytes` of addresses, so that the
     /// file can grow. Accessing bytes beyond the end of the file raises SIGBUS. A file that outgrows
     /// its map can be mapped again.
+    ///
+    /// # Errors
+    /// The system's, such as `OutOfMemory` if no addresses are left.
     fn map(&self, reserve_bytes: usize) -> Result<Map>;
 }
 
@@ -232,6 +302,9 @@ pub const NAMES: [&str; 2] = ["uring", "psync"];
 
 /// Returns the disk that `--disk` names. If io_uring is forbidden, `uring` falls back to
 /// `psync`.
+///
+/// # Errors
+/// [`DiskError::UnknownDisk`] for a name that is not in [`NAMES`].
 pub fn by_name(name: &str) -> Result<Opened> {
     match name {
         "uring" => Ok(open_default()),

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use rustix::fs::{AtFlags, StatxFlags, fstatfs, statx};
+use rustix::fs::{AtFlags, StatxFlags, fstatfs, statvfs, statx};
 
 use super::map::Region;
 use super::{BLOCK_BYTES, Disk, DiskError, File, Map, OpenMode, Result, align, segment_lock};
@@ -91,9 +91,18 @@ impl Disk for PsyncDisk {
         let fail = |e| DiskError::io("sync dir", dir, 0, e);
         fs::File::open(dir).map_err(fail)?.sync_all().map_err(fail)
     }
+
+    fn free_bytes(&self, dir: &Path) -> u64 {
+        // Some file systems have no size, and report zeroes.
+        let system = statvfs(dir).ok().filter(|system| system.f_blocks > 0);
+        system.map_or(u64::MAX, |it| it.f_bavail.saturating_mul(it.f_frsize))
+    }
 }
 
 /// Creates a directory and its missing parents durably, accessible to their owner only.
+///
+/// # Errors
+/// The system's, if a directory cannot be created or synced.
 pub fn create_dirs(dir: &Path) -> io::Result<()> {
     let is_missing = |dir: &&Path| !dir.as_os_str().is_empty() && !dir.is_dir();
     let missing: Vec<&Path> = dir.ancestors().take_while(is_missing).collect();

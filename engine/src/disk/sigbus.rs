@@ -82,6 +82,9 @@ pub(super) fn register(base: usize, length: usize, file: &fs::File, name: &str) 
 
 /// Installs the handler for the whole process. The node calls this once, and so should a program
 /// that embeds the engine. Calling it again is harmless.
+///
+/// # Errors
+/// The system's, if it refuses the handler.
 pub fn install() -> std::io::Result<()> {
     // SAFETY: a zeroed sigaction is valid (no flags, empty mask, default action).
     let mut action: libc::sigaction = unsafe { std::mem::zeroed() };

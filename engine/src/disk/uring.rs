@@ -36,6 +36,9 @@ pub struct UringDisk {
 impl UringDisk {
     /// Returns the disk if the kernel supports the necessary io_uring operations. Seccomp
     /// profiles of containers often forbid them with EPERM or ENOSYS.
+    ///
+    /// # Errors
+    /// The kernel's refusal, or `Unsupported` if it lacks an operation.
     pub fn probe() -> io::Result<Self> {
         let refused =
             |e: io::Error| io::Error::new(e.kind(), format!("io_uring is not available: {e}"));
@@ -98,6 +101,10 @@ impl Disk for UringDisk {
 
     fn sync_dir(&self, dir: &Path) -> Result<()> {
         self.names.sync_dir(dir)
+    }
+
+    fn free_bytes(&self, dir: &Path) -> u64 {
+        self.names.free_bytes(dir)
     }
 }
 

@@ -28,8 +28,9 @@ impl Group {
     /// group: the record's position in the log will be the group's first position plus this
     /// offset.
     ///
-    /// Fails with [`WalError::TooLarge`] if the payload exceeds [`MAX_PAYLOAD_BYTES`] or the
-    /// group would exceed [`MAX_GROUP_BYTES`]. The group is then unchanged.
+    /// # Errors
+    /// [`WalError::TooLarge`] if the payload exceeds [`MAX_PAYLOAD_BYTES`] or the group would
+    /// exceed [`MAX_GROUP_BYTES`]. The group is then unchanged.
     ///
     /// # Panics
     /// If `kind` is 0 or above [`MAX_KIND`], because the log uses these kinds itself.

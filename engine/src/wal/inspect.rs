@@ -54,6 +54,9 @@ pub enum Item<'i> {
 }
 
 /// Visits the log in `dir` from its start, until `visit` breaks.
+///
+/// # Errors
+/// `Disk` if the directory or a segment cannot be read. Damage is no error.
 pub fn walk(
     disk: &dyn Disk,
     dir: &Path,
@@ -149,6 +152,9 @@ fn walk_segment(
 }
 
 /// Returns the identity in the first valid header, if there is one.
+///
+/// # Errors
+/// `Disk` if the directory or a segment cannot be read. Damage is no error.
 pub fn identity(disk: &dyn Disk, dir: &Path) -> Result<Option<Identity>> {
     let mut found = None;
     walk(disk, dir, &mut |item| match item {

@@ -10,7 +10,7 @@ use super::reader::SegmentList;
 use super::record::{KIND_MARK, KIND_SEAL, MAX_GROUP_BYTES};
 use super::recovery::{self, Visit};
 use super::segment::{HEADER_BYTES, NEWEST_VERSION, Segment, SegmentHeader, VERSION, number_of};
-use super::segment_pool::{SegmentFiles, SegmentPool};
+use super::segment_pool::{LEAST_SEGMENT_BYTES, SegmentFiles, SegmentPool};
 use super::{
     FIRST_LSN, Group, Identity, Lsn, Recovered, Result, WalConfig, WalError, WalReader, WalStats,
 };
@@ -69,7 +69,23 @@ impl Wal {
     /// `visit` with every record in order. [`super::Case`] lists everything that can be found.
     /// If the log cannot be opened, no file is changed, although some records may have been
     /// visited.
+    ///
+    /// # Errors
+    /// [`WalError::Unrecoverable`] if the log is damaged, or of another owner or version.
+    /// [`WalError::Disk`] if the disk fails.
     pub fn open(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        config: WalConfig,
+        identity: Identity,
+        visit: &mut Visit<'_>,
+    ) -> Result<(Self, Recovered)> {
+        Self::open_as(false, disk, dir, config, identity, visit)
+    }
+
+    /// Opens a log like [`Wal::open`]. If it `is_growing`, its segments begin small.
+    pub(crate) fn open_as(
+        is_growing: bool,
         disk: Arc<dyn Disk>,
         dir: &Path,
         config: WalConfig,
@@ -85,6 +101,7 @@ impl Wal {
             disk,
             dir: dir.to_owned(),
             config,
+            last_bytes: is_growing.then(|| found.segments.last().map_or(0, |it| it.file_bytes)),
             spares: found.spares,
             released: VecDeque::new(),
             stop: Arc::new(AtomicBool::new(false)),
@@ -143,6 +160,9 @@ impl Wal {
 
     /// Whether nothing was released from the log in `dir`: it still has its first segment, or
     /// no segment at all. Reads only the names of files.
+    ///
+    /// # Errors
+    /// [`WalError::Disk`] if the directory cannot be read.
     pub fn holds_its_start(disk: &dyn Disk, dir: &Path) -> Result<bool> {
         let names = disk.list(dir)?;
         let numbers = names.iter().filter_map(|name| number_of(name, "wal"));
@@ -158,12 +178,13 @@ impl Wal {
     /// a new segment. The group keeps its records, so clear it before using it again. An empty
     /// group does nothing.
     ///
-    /// If the group is too large, or the disk is full ([`WalError::NoSpace`]), the log goes on.
-    /// After any other error, every later call fails with [`WalError::Latched`].
-    ///
     /// A full disk may have taken some blocks of the group. The next group starts at the same
     /// position. Blocks behind it are never taken for records, because they do not continue the
     /// chain of checksums.
+    ///
+    /// # Errors
+    /// After [`WalError::TooLarge`] and [`WalError::NoSpace`] the log goes on. After any other
+    /// error, every later call fails with [`WalError::Latched`].
     pub fn commit(&mut self, group: &mut Group) -> Result<Committed> {
         self.check_latch()?;
         if group.is_empty() {
@@ -266,6 +287,9 @@ impl Wal {
 
     /// Writes a mark, unless the last record is one. The mark proves that everything before it
     /// was durable, and so is not a torn end. Called when the log is idle and at shutdown.
+    ///
+    /// # Errors
+    /// Those of [`Wal::commit`].
     pub fn sync_mark(&mut self) -> Result<()> {
         self.check_latch()?;
         let full = self.end + 2 * BLOCK_BYTES as u64 > self.active.limit_lsn();
@@ -343,6 +367,21 @@ impl Wal {
             (segment.number, segment.path.clone())
         });
         self.pool.dispose(files.collect());
+    }
+
+    /// Removes the spares of a growing log that is about to be closed. If the log has large
+    /// segments, continues in a small one and returns true: that allows releasing them.
+    pub(crate) fn shrink(&mut self) -> Result<bool> {
+        self.check_latch()?;
+        self.pool.shrink();
+        let segments = self.shared.segments();
+        let is_large = segments
+            .iter()
+            .any(|it| it.file_bytes > 2 * LEAST_SEGMENT_BYTES);
+        if is_large {
+            self.rotate(0)?;
+        }
+        Ok(is_large)
     }
 
     /// Returns a reader.

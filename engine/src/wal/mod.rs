@@ -61,7 +61,8 @@ pub struct Identity {
 /// Options of a log.
 #[derive(Debug, Clone)]
 pub struct WalConfig {
-    /// The size of a segment file. A larger group gets a larger segment.
+    /// The size of a segment file. A larger group gets a larger segment. The segments of an embedded
+    /// database begin at 64 KiB, and double up to this size.
     pub segment_bytes: u64,
     /// How many released segments are kept to be used again. A thread that prepares segments keeps
     /// all of them until the log has needed none for five seconds.

@@ -56,7 +56,11 @@ pub struct WalReader {
 }
 
 impl WalReader {
-    /// Returns kind and payload of the record at `lsn`. Fails if its checksum is wrong.
+    /// Returns kind and payload of the record at `lsn`.
+    ///
+    /// # Errors
+    /// [`WalError::OutOfRange`] if the log does not hold `lsn`, [`WalError::DamagedRecord`] if no
+    /// intact record begins there, and [`WalError::Disk`].
     pub fn read(&self, lsn: Lsn) -> Result<(u8, Vec<u8>)> {
         let mut payload = Vec::new();
         let kind = self.read_into(lsn, &mut payload)?;
@@ -64,6 +68,9 @@ impl WalReader {
     }
 
     /// Like [`WalReader::read`], but reads the payload into a buffer and returns the kind.
+    ///
+    /// # Errors
+    /// Those of [`WalReader::read`].
     pub fn read_into(&self, lsn: Lsn, payload: &mut Vec<u8>) -> Result<u8> {
         let end = self.shared.end_lsn.load(Ordering::Acquire);
         let Some(segment) = self.shared.segment_of(lsn).filter(|_| lsn < end) else {

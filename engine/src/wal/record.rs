@@ -140,8 +140,10 @@ fn checksum(record: &[u8], length: usize) -> u32 {
     crc32c::crc32c_append(head, &record[HEADER_BYTES..HEADER_BYTES + length])
 }
 
-/// Decodes the header at the start of `bytes`. Fails if it cannot belong to a record at `lsn`.
-/// Does not verify the checksum.
+/// Decodes the header at the start of `bytes`. Does not verify the checksum.
+///
+/// # Errors
+/// The [`Flaw`], if the header cannot belong to a record at `lsn`.
 pub fn decode_header(bytes: &[u8], lsn: Lsn) -> Result<Header, Flaw> {
     if bytes.len() < HEADER_BYTES {
         return Err(Flaw::Short);
@@ -176,6 +178,9 @@ pub fn decode_header(bytes: &[u8], lsn: Lsn) -> Result<Header, Flaw> {
 
 /// Decodes and verifies the record at the start of `bytes`, whose position is `lsn`. With
 /// [`Flaw::Short`], more bytes may complete it.
+///
+/// # Errors
+/// The [`Flaw`] of the record.
 pub fn decode_record(bytes: &[u8], lsn: Lsn) -> Result<(Header, &[u8]), Flaw> {
     let header = decode_header(bytes, lsn)?;
     let length = header.length as usize;

@@ -417,7 +417,7 @@ impl<'s> LogWalk<'s> {
             whole += &format!("; segments {} to {} follow it", next.number, last.number);
         }
         let message = format!(
-            "record at offset {} (lsn {bad}) of segment {} is damaged: {}. It had been synced{whole}. Records before it, up to lsn {}, are whole. Nothing was changed: set the directory aside and let the member be replaced",
+            "record at offset {} (lsn {bad}) of segment {} is damaged: {}. It had been synced{whole}. Records before it, up to lsn {}, are whole. Nothing was changed: set the directory aside and restore it from a backup",
             segment.offset_of(bad),
             segment.number,
             self.end.0.as_str(),
@@ -484,7 +484,7 @@ fn write_range_again(segment: &Segment, from: u64, to: u64) -> Result<()> {
 
 fn missing(dir: &Path, number: u64, lsn: Lsn) -> WalError {
     let message = format!(
-        "segment {number} is missing, though others show that it was there. Nothing was changed: bring the file back, or set the directory aside and let the member be replaced"
+        "segment {number} is missing, though others show that it was there. Nothing was changed: bring the file back, or set the directory aside and restore it from a backup"
     );
     let path = segment_path(dir, number);
     unrecoverable(Case::MissingSegment, &path, message, Some(lsn))
@@ -492,7 +492,7 @@ fn missing(dir: &Path, number: u64, lsn: Lsn) -> WalError {
 
 fn damaged_header(segment: &Segment, what: &str, lsn: Option<Lsn>) -> WalError {
     let message = format!(
-        "{what}. Nothing was changed: set the directory aside and let the member be replaced"
+        "{what}. Nothing was changed: set the directory aside and restore it from a backup"
     );
     unrecoverable(Case::DamagedHeader, &segment.path, message, lsn)
 }

@@ -4,6 +4,9 @@
 //! be used again, because a new one must be filled with zeroes first. The thread keeps all of them
 //! while the log grows fast. Otherwise only a few stay.
 //!
+//! A node's segments all have the configured size. Those of a *growing* log begin small and double,
+//! as far as the disk has room.
+//!
 //! # Invariants
 //! 1. Before a segment is sealed, the next one exists durably under its final name, without a
 //!    header. Its content is zeroes or old records.
@@ -32,6 +35,13 @@ const BUSY_TIME: Duration = Duration::from_secs(5);
 /// next open finds the others.
 const CLOSING_REMOVALS: usize = 4;
 
+/// The size of the first segment of a growing log.
+pub(super) const LEAST_SEGMENT_BYTES: u64 = 64 << 10;
+/// A segment of a growing log takes at most this part of the disk's free space.
+const FREE_PART: u64 = 64;
+/// A growing log keeps no spares on a disk with less free space: the store may need it.
+const TIGHT_BYTES: u64 = 256 << 20;
+
 /// A segment file that only lacks its header.
 pub(super) struct Prepared {
     pub(super) number: u64,
@@ -45,6 +55,8 @@ pub(super) struct SegmentFiles {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) dir: PathBuf,
     pub(super) config: WalConfig,
+    /// In a growing log, the size of the segment before the next one.
+    pub(super) last_bytes: Option<u64>,
     /// Files of released segments, to be used again.
     pub(super) spares: Vec<PathBuf>,
     /// Released segments that are not disposed of yet, oldest first.
@@ -84,8 +96,17 @@ impl SegmentFiles {
                 file
             }
         };
-        let file_bytes = fill(&*file, self.config.segment_bytes.max(bytes), &self.stop)?;
+        let mut wanted = self.config.segment_bytes;
+        if let Some(last) = self.last_bytes {
+            let room = self.disk.free_bytes(&self.dir) / FREE_PART;
+            wanted = wanted.min(room.min(2 * last).max(LEAST_SEGMENT_BYTES));
+            if file.len()? > file_size(wanted) {
+                file.truncate(file_size(wanted))?;
+            }
+        }
+        let file_bytes = fill(&*file, wanted.max(bytes), &self.stop)?;
         self.disk.sync_dir(&self.dir)?;
+        self.last_bytes = self.last_bytes.map(|_| file_bytes);
         Ok(Prepared {
             number,
             path: path.to_owned(),
@@ -94,11 +115,15 @@ impl SegmentFiles {
         })
     }
 
+    fn is_tight(&self) -> bool {
+        self.last_bytes.is_some() && self.disk.free_bytes(&self.dir) < TIGHT_BYTES
+    }
+
     /// Keeps up to `most` spares, and removes the other released segments.
     fn dispose(&mut self, most: usize) -> Result<()> {
         while let Some((number, path)) = self.released.front() {
             let spare = spare_path(&self.dir, *number);
-            let is_kept = self.spares.len() < most;
+            let is_kept = self.spares.len() < most && !self.is_tight();
             // True after an attempt whose sync failed.
             let is_renamed = !self.disk.exists(path)?;
             match (is_kept, is_renamed) {
@@ -120,7 +145,7 @@ impl SegmentFiles {
 
     /// Removes a spare if there are too many. Returns whether it did.
     fn remove_extra_spare(&mut self) -> bool {
-        let is_extra = self.spares.len() > self.config.spare_segments;
+        let is_extra = self.spares.len() > self.config.spare_segments || self.is_tight();
         let extra = self.spares.pop_if(|_| is_extra);
         // The next start finds a file that stays.
         extra.is_some_and(|spare| self.disk.remove(&spare).is_ok())
@@ -144,13 +169,16 @@ fn clear_header(file: &dyn File) -> std::result::Result<(), DiskError> {
     Ok(())
 }
 
+/// Returns the size of a segment file with room for `bytes`.
+fn file_size(bytes: u64) -> u64 {
+    bytes.next_multiple_of(HEADER_BYTES).max(2 * HEADER_BYTES)
+}
+
 /// Grows the file to `bytes` of written zeroes, so that later syncs need not write metadata.
 /// Returns the length. Each step is durable before the file grows further, so an interrupted
 /// attempt can be continued.
 fn fill(file: &dyn File, bytes: u64, stop: &AtomicBool) -> Result<u64> {
-    let bytes = bytes
-        .max(2 * HEADER_BYTES)
-        .next_multiple_of(BLOCK_BYTES as u64);
+    let bytes = file_size(bytes);
     let mut length = file.len()?;
     if length >= bytes {
         return Ok(length);
@@ -194,7 +222,7 @@ pub(super) struct SegmentPool {
     stop: Arc<AtomicBool>,
     /// `None` if the thread has it.
     files: Option<SegmentFiles>,
-    thread: Option<(Sender<Job>, JoinHandle<()>)>,
+    thread: Option<(Sender<Job>, JoinHandle<SegmentFiles>)>,
 }
 
 impl SegmentPool {
@@ -322,19 +350,37 @@ impl SegmentPool {
             let _ = jobs.send(Job::Dispose(released));
         }
     }
-}
 
-impl Drop for SegmentPool {
-    fn drop(&mut self) {
+    /// Ends the thread and removes all spares. The next segment will be of the least size.
+    pub(super) fn shrink(&mut self) {
+        self.end_thread();
+        self.next = Next::None;
+        self.config.spare_segments = 0;
+        self.config.segment_bytes = self.config.segment_bytes.min(LEAST_SEGMENT_BYTES);
+        if let Some(files) = &mut self.files {
+            files.config = self.config.clone();
+            while files.remove_extra_spare() {}
+        }
+    }
+
+    /// Ends the thread, and takes the files over.
+    fn end_thread(&mut self) {
         if let Some((jobs, thread)) = self.thread.take() {
             self.stop.store(true, Ordering::Relaxed);
             drop(jobs);
-            let _ = thread.join();
+            self.files = thread.join().ok();
+            self.stop.store(false, Ordering::Relaxed);
         }
     }
 }
 
-fn run(mut files: SegmentFiles, queue: &Receiver<Job>) {
+impl Drop for SegmentPool {
+    fn drop(&mut self) {
+        self.end_thread();
+    }
+}
+
+fn run(mut files: SegmentFiles, queue: &Receiver<Job>) -> SegmentFiles {
     loop {
         match queue.recv_timeout(BUSY_TIME) {
             Ok(Job::Prepare { number, reply }) => {
@@ -354,7 +400,7 @@ fn run(mut files: SegmentFiles, queue: &Receiver<Job>) {
                 for _ in 0..CLOSING_REMOVALS {
                     files.remove_extra_spare();
                 }
-                return;
+                return files;
             }
         }
     }

@@ -49,9 +49,11 @@ pub struct LogQueue<T = u64> {
 }
 
 impl<T> LogQueue<T> {
-    /// Queues a group without waiting for the disk. The queue has no limit: the caller must
-    /// bound it by counting completions. Fails with [`WalError::Closed`] if the writer has
-    /// ended.
+    /// Queues a group without waiting for the disk. The queue has no limit: the caller must bound
+    /// it by counting completions.
+    ///
+    /// # Errors
+    /// [`WalError::Closed`] if the writer has ended.
     pub fn submit(&self, tag: T, group: Group) -> Result<()> {
         let request = LogRequest::Commit(tag, group);
         self.requests.send(request).map_err(|_| WalError::Closed)

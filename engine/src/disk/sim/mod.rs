@@ -196,6 +196,9 @@ impl SimDisk {
     }
 
     /// Flips bits of a stored byte, on the disk and in the page cache.
+    ///
+    /// # Errors
+    /// `NotFound` if there is no such file.
     pub fn corrupt(&self, path: &Path, offset: u64, xor: u8) -> Result<()> {
         let mut state = self.lock();
         let inode = state
@@ -343,6 +346,12 @@ impl Disk for SimDisk {
             path: path.to_owned(),
         });
         Ok(())
+    }
+
+    fn free_bytes(&self, _dir: &Path) -> u64 {
+        let state = self.lock();
+        let free = |capacity: u64| capacity.saturating_sub(state.used_bytes());
+        state.capacity.map_or(u64::MAX, free)
     }
 
     fn sync_dir(&self, dir: &Path) -> Result<()> {

@@ -228,7 +228,7 @@ fn damaged_middle() {
         "log: /data/wal/0000000000000001.wal: record at offset {0} (lsn {0}) of segment 1 is \
          damaged: the checksum does not match. It had been synced; after it 4 records from lsn \
          {1} to {2} are whole. Records before it, up to lsn {0}, are whole. Nothing was changed: \
-         set the directory aside and let the member be replaced",
+         set the directory aside and restore it from a backup",
         at[2],
         at[3],
         at[4] + 8192,
