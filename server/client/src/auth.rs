@@ -140,6 +140,10 @@ pub(crate) fn is_refused(error: &ClientError) -> bool {
 impl Client {
     /// Logs a user in, and returns a token that any member accepts, also over HTTP. The client
     /// itself uses [`ClientConfig::credentials`].
+    ///
+    /// # Errors
+    /// `AuthFailed` for a wrong name or password, `AuthNotEnabled`, and those
+    /// [of every call](crate::ClientError#errors-of-every-call).
     pub async fn authenticate(
         &self,
         name: &str,
@@ -161,11 +165,18 @@ impl Client {
     }
 
     /// Returns whether the cluster checks users.
+    ///
+    /// # Errors
+    /// Those [of every call](crate::ClientError#errors-of-every-call).
     pub async fn auth_status(&self) -> Result<Answer<AuthStatusResponse>, ClientError> {
         self.call(&Request::AuthStatus(Empty)).await
     }
 
     /// Changes users or roles.
+    ///
+    /// # Errors
+    /// A refusal such as `UserExists`, `UserNotFound` or `RoleNotFound`, and those
+    /// [of every call](crate::ClientError#errors-of-every-call).
     pub async fn change_auth(&self, change: AuthChange) -> Result<Answer<()>, ClientError> {
         let request = Request::AuthChange(change);
         let answer: Answer<Empty> = self.call(&request).await?;
@@ -176,22 +187,34 @@ impl Client {
     }
 
     /// Lists the users.
+    ///
+    /// # Errors
+    /// Those [of every call](crate::ClientError#errors-of-every-call).
     pub async fn users(&self) -> Result<Answer<NamesResponse>, ClientError> {
         self.call(&Request::UserList(Empty)).await
     }
 
     /// Lists the roles of a user.
+    ///
+    /// # Errors
+    /// `UserNotFound`, and those [of every call](crate::ClientError#errors-of-every-call).
     pub async fn user_roles(&self, name: &str) -> Result<Answer<NamesResponse>, ClientError> {
         let name = name.to_owned();
         self.call(&Request::UserGet(NameRequest { name })).await
     }
 
     /// Lists the roles.
+    ///
+    /// # Errors
+    /// Those [of every call](crate::ClientError#errors-of-every-call).
     pub async fn roles(&self) -> Result<Answer<NamesResponse>, ClientError> {
         self.call(&Request::RoleList(Empty)).await
     }
 
     /// Returns the permissions of a role.
+    ///
+    /// # Errors
+    /// `RoleNotFound`, and those [of every call](crate::ClientError#errors-of-every-call).
     pub async fn role(&self, name: &str) -> Result<Answer<RoleResponse>, ClientError> {
         let name = name.to_owned();
         self.call(&Request::RoleGet(NameRequest { name })).await

@@ -108,8 +108,20 @@ struct Inner {
 }
 
 impl Client {
-    /// Connects to the first endpoint that answers. Fails if none can be reached within
-    /// the command timeout.
+    /// Connects to the first endpoint that answers.
+    ///
+    /// ```no_run
+    /// # use varve_client::*;
+    /// # async fn example(client: Client) -> Result<(), ClientError> {
+    /// let endpoints = ["10.0.0.1:2379", "10.0.0.2:2379", "10.0.0.3:2379"];
+    /// let client = Client::connect(&endpoints, ClientConfig::default()).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// Those of [`Client::new`]. [`ClientError::Unreachable`] or [`ClientError::Timeout`] if no
+    /// endpoint can be reached within the command timeout, and [`ClientError::Server`] if the login
+    /// fails.
     pub async fn connect<S: AsRef<str>>(
         endpoints: &[S],
         config: ClientConfig,
@@ -122,6 +134,9 @@ impl Client {
 
     /// Creates a client that connects at its first call. Each text may be a
     /// [list](crate::url_list::split).
+    ///
+    /// # Errors
+    /// [`ClientError::InvalidEndpoint`] or [`ClientError::NoEndpoints`].
     pub fn new<S: AsRef<str>>(endpoints: &[S], config: ClientConfig) -> Result<Self, ClientError> {
         let lists = endpoints
             .iter()
@@ -145,6 +160,9 @@ impl Client {
 
     /// Replaces the endpoints by the client URLs that the members publish.
     /// [`ClientConfig::sync_interval`] repeats this.
+    ///
+    /// # Errors
+    /// Those [of every call](crate::ClientError#errors-of-every-call).
     pub async fn sync(&self) -> Result<(), ClientError> {
         let members = self.member_list(false).await?.body.members;
         let urls = members.iter().flat_map(|member| &member.client_urls);
@@ -181,6 +199,20 @@ impl Client {
     }
 
     /// Reads keys, as described by `request`.
+    ///
+    /// ```no_run
+    /// # use varve_client::*;
+    /// # async fn example(client: Client) -> Result<(), ClientError> {
+    /// let end = types::KeyRange::prefix_end(b"user/");
+    /// let mut request = RangeRequest::default();
+    /// (request.key, request.range_end) = (b"user/", &end);
+    /// let users = client.range(&request).await?.body.kvs;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// `KeyNotProvided`, `Compacted`, `FutureRevision`, and those
+    /// [of every call](crate::ClientError#errors-of-every-call).
     pub async fn range(
         &self,
         request: &RangeRequest<'_>,
@@ -189,6 +221,19 @@ impl Client {
     }
 
     /// Returns the newest value of a key, or `None` if the key does not exist.
+    ///
+    /// ```no_run
+    /// # use varve_client::*;
+    /// # async fn example(client: Client) -> Result<(), ClientError> {
+    /// if let Some(found) = client.get(b"greeting").await? {
+    ///     println!("{} at revision {}", found.value.escape_ascii(), found.mod_revision);
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// `KeyNotProvided` if the key is empty, and those
+    /// [of every call](crate::ClientError#errors-of-every-call).
     pub async fn get(&self, key: &[u8]) -> Result<Option<KeyValue>, ClientError> {
         let request = RangeRequest {
             key,
@@ -198,11 +243,29 @@ impl Client {
     }
 
     /// Writes a key.
+    ///
+    /// ```no_run
+    /// # use varve_client::*;
+    /// # async fn example(client: Client) -> Result<(), ClientError> {
+    /// let mut request = PutRequest::default();
+    /// (request.key, request.value) = (b"greeting", b"hello");
+    /// let revision = client.put(&request).await?.header.revision;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// `KeyNotProvided`, `RequestTooLarge`, `LeaseNotFound`, `NoSpace` at the quota, `KeyNotFound`
+    /// if the request keeps the value or lease of a missing key, and those
+    /// [of every call](crate::ClientError#errors-of-every-call).
     pub async fn put(&self, request: &PutRequest<'_>) -> Result<Answer<PutResponse>, ClientError> {
         self.call(&Request::Put(*request)).await
     }
 
     /// Deletes keys.
+    ///
+    /// # Errors
+    /// `KeyNotProvided`, `PreviousValuesTooLarge`, and those
+    /// [of every call](crate::ClientError#errors-of-every-call).
     pub async fn delete_range(
         &self,
         request: &DeleteRangeRequest<'_>,
@@ -212,11 +275,19 @@ impl Client {
     }
 
     /// Executes a transaction.
+    ///
+    /// # Errors
+    /// `TooManyOps`, `DuplicateKey`, `TxnReadsTooMuch`, and those of its operations. Comparisons
+    /// that do not hold are no error.
     pub async fn txn(&self, request: TxnRequest<'_>) -> Result<Answer<TxnResponse>, ClientError> {
         self.call(&Request::Txn(request)).await
     }
 
     /// Removes revisions before the given one.
+    ///
+    /// # Errors
+    /// `Compacted`, `FutureRevision`, and those
+    /// [of every call](crate::ClientError#errors-of-every-call).
     pub async fn compact(&self, request: &CompactionRequest) -> Result<Answer<()>, ClientError> {
         let request = Request::Compaction(*request);
         let answer: Answer<Empty> = self.call(&request).await?;
@@ -228,6 +299,20 @@ impl Client {
 
     /// Creates a lease that lives for `ttl` seconds unless it is renewed. With `id` 0 the node
     /// chooses an id.
+    ///
+    /// ```no_run
+    /// # use varve_client::*;
+    /// # async fn example(client: Client) -> Result<(), ClientError> {
+    /// let mut request = PutRequest::default();
+    /// request.key = b"gone in a minute";
+    /// request.lease = client.lease_grant(60, 0).await?.body.id;
+    /// client.put(&request).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// `LeaseExists`, `LeaseTtlTooLarge`, `NoSpace`, and those
+    /// [of every call](crate::ClientError#errors-of-every-call).
     pub async fn lease_grant(
         &self,
         ttl: i64,
@@ -238,6 +323,9 @@ impl Client {
     }
 
     /// Ends a lease and deletes its keys.
+    ///
+    /// # Errors
+    /// `LeaseNotFound`, and those [of every call](crate::ClientError#errors-of-every-call).
     pub async fn lease_revoke(&self, id: i64) -> Result<Answer<()>, ClientError> {
         let request = Request::LeaseRevoke(LeaseRevokeRequest { id });
         let answer: Answer<Empty> = self.call(&request).await?;
@@ -248,6 +336,9 @@ impl Client {
     }
 
     /// Renews a lease once. A time to live of 0 in the reply says that there is no such lease.
+    ///
+    /// # Errors
+    /// Those [of every call](crate::ClientError#errors-of-every-call).
     pub async fn lease_keep_alive(
         &self,
         id: i64,
@@ -257,6 +348,9 @@ impl Client {
     }
 
     /// Returns how long a lease lives, and its keys if `keys` is set.
+    ///
+    /// # Errors
+    /// Those [of every call](crate::ClientError#errors-of-every-call).
     pub async fn lease_time_to_live(
         &self,
         id: i64,
@@ -267,12 +361,18 @@ impl Client {
     }
 
     /// Lists the leases.
+    ///
+    /// # Errors
+    /// Those [of every call](crate::ClientError#errors-of-every-call).
     pub async fn lease_list(&self) -> Result<Answer<LeaseListResponse>, ClientError> {
         self.call(&Request::LeaseList(Empty)).await
     }
 
     /// Lists the members. Without `linearizable` the list comes from the answering node
     /// alone and may be old.
+    ///
+    /// # Errors
+    /// Those [of every call](crate::ClientError#errors-of-every-call).
     pub async fn member_list(
         &self,
         linearizable: bool,
@@ -283,6 +383,10 @@ impl Client {
 
     /// Adds a member, which must then be started. It gets its vote when it has caught up. With
     /// `is_learner`, it gets its vote only from [`Client::member_promote`].
+    ///
+    /// # Errors
+    /// `MemberBadUrls`, `PeerUrlExists`, `TooManyLearners`, `Unhealthy`, and those
+    /// [of every call](crate::ClientError#errors-of-every-call).
     pub async fn member_add(
         &self,
         peer_urls: &[String],
@@ -296,12 +400,20 @@ impl Client {
     }
 
     /// Removes a member, which then stops. Returns the remaining members.
+    ///
+    /// # Errors
+    /// `MemberNotFound`, `NotEnoughStarted` or `Unhealthy` if the quorum would be at risk, and
+    /// those [of every call](crate::ClientError#errors-of-every-call).
     pub async fn member_remove(&self, id: u64) -> Result<Answer<MemberListResponse>, ClientError> {
         let request = Request::MemberRemove(MemberIdRequest { id });
         self.call(&request).await
     }
 
     /// Changes the peer URLs of a member.
+    ///
+    /// # Errors
+    /// `MemberNotFound`, `MemberBadUrls`, `PeerUrlExists`, and those
+    /// [of every call](crate::ClientError#errors-of-every-call).
     pub async fn member_update(
         &self,
         id: u64,
@@ -314,18 +426,28 @@ impl Client {
         self.call(&request).await
     }
 
-    /// Gives a learner its vote. Fails if it has not caught up.
+    /// Gives a learner its vote.
+    ///
+    /// # Errors
+    /// `LearnerNotReady` if it has not caught up, `MemberNotLearner`, `MemberNotFound`, and those
+    /// [of every call](crate::ClientError#errors-of-every-call).
     pub async fn member_promote(&self, id: u64) -> Result<Answer<MemberListResponse>, ClientError> {
         let request = Request::MemberPromote(MemberIdRequest { id });
         self.call(&request).await
     }
 
     /// Lists the active alarms.
+    ///
+    /// # Errors
+    /// Those [of every call](crate::ClientError#errors-of-every-call).
     pub async fn alarm_list(&self) -> Result<Answer<AlarmResponse>, ClientError> {
         self.alarms(AlarmAction::Get).await
     }
 
     /// Disarms all alarms and returns them.
+    ///
+    /// # Errors
+    /// Those [of every call](crate::ClientError#errors-of-every-call).
     pub async fn alarm_disarm(&self) -> Result<Answer<AlarmResponse>, ClientError> {
         self.alarms(AlarmAction::Deactivate).await
     }
@@ -340,6 +462,9 @@ impl Client {
     }
 
     /// Transfers leadership to member `id`. Only the current leader accepts this request.
+    ///
+    /// # Errors
+    /// `NotLeader`, `BadLeaderTransferee`, and those of [`Client::status`].
     pub async fn move_leader(
         &self,
         leader_endpoint: &str,
@@ -354,12 +479,19 @@ impl Client {
     }
 
     /// Returns the status of a node.
+    ///
+    /// # Errors
+    /// [`ClientError::InvalidEndpoint`], [`ClientError::Unreachable`], and those
+    /// [of every call](crate::ClientError#errors-of-every-call). No other node is tried.
     pub async fn status(&self, endpoint: &str) -> Result<Answer<StatusResponse>, ClientError> {
         self.call_at(endpoint, &Request::Status(Empty)).await
     }
 
     /// Returns the number of keys and bytes under a prefix, by path component. If the
     /// reply says that there are more lines, ask again for those after the last one.
+    ///
+    /// # Errors
+    /// Those [of every call](crate::ClientError#errors-of-every-call).
     pub async fn space(
         &self,
         request: &SpaceRequest<'_>,
@@ -369,6 +501,9 @@ impl Client {
 
     /// Returns a node's free space to the file system, and waits until that is done. The
     /// node keeps serving.
+    ///
+    /// # Errors
+    /// Those of [`Client::status`].
     pub async fn defragment(&self, endpoint: &str) -> Result<Answer<()>, ClientError> {
         let answer: Answer<Empty> = self.call_at(endpoint, &Request::Defragment(Empty)).await?;
         Ok(Answer {
@@ -378,6 +513,9 @@ impl Client {
     }
 
     /// Returns the hash of a node's store at a revision, or at the newest one for 0.
+    ///
+    /// # Errors
+    /// `Compacted`, `FutureRevision`, and those of [`Client::status`].
     pub async fn hash_kv(
         &self,
         endpoint: &str,
@@ -388,6 +526,9 @@ impl Client {
     }
 
     /// Opens a snapshot of a node's store.
+    ///
+    /// # Errors
+    /// Those of [`Client::status`].
     pub async fn snapshot(&self, endpoint: &str) -> Result<Snapshot, ClientError> {
         let config = &self.inner.config;
         let connection = dial(&Endpoint::parse(endpoint)?, config).await?;
@@ -396,9 +537,10 @@ impl Client {
 
     /// Opens an incremental snapshot: the changes of a node's store since `base`.
     ///
-    /// Its first chunk fails with `ApiError::Compacted` if some of them are gone, with
-    /// `ApiError::FutureRevision` if the node is behind `base`, and with
-    /// `ApiError::ClusterIdMismatch` if it had other keys at that revision.
+    /// # Errors
+    /// Those of [`Client::status`]. The first chunk fails with `Compacted` if some of the changes
+    /// are gone, with `FutureRevision` if the node is behind `base`, and with `ClusterIdMismatch`
+    /// if it had other keys at that revision.
     pub async fn snapshot_since(
         &self,
         endpoint: &str,
@@ -410,6 +552,9 @@ impl Client {
     }
 
     /// Returns the name and version of a node.
+    ///
+    /// # Errors
+    /// Those of [`Client::status`].
     pub async fn hello(&self, endpoint: &str) -> Result<Answer<HelloResponse>, ClientError> {
         let client = &self.inner.config.name;
         self.call_at(endpoint, &Request::Hello(HelloRequest { client }))
@@ -417,12 +562,30 @@ impl Client {
     }
 
     /// Opens a watch. If the connection breaks, it continues at another endpoint.
+    ///
+    /// ```no_run
+    /// # use varve_client::*;
+    /// # async fn example(client: Client) -> Result<(), ClientError> {
+    /// let mut request = WatchRequest::default();
+    /// request.key = b"greeting";
+    /// let mut watch = client.watch(&request);
+    /// while let Some(update) = watch.next().await {
+    ///     println!("{:?}", update?.events);
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// [`Watch::next`] returns them.
     pub fn watch(&self, request: &WatchRequest<'_>) -> Watch {
         Watch::new(self.clone(), request)
     }
 
     /// Returns a revision up to which all watches on the current connection have received
     /// every event.
+    ///
+    /// # Errors
+    /// Those [of every call](crate::ClientError#errors-of-every-call).
     pub async fn watch_progress(&self) -> Result<i64, ClientError> {
         let request = Request::WatchProgress(Empty);
         let answer: Answer<Empty> = self.call(&request).await?;
@@ -432,6 +595,10 @@ impl Client {
     /// Sends any request that has one reply. The other methods use it, too.
     ///
     /// `R` must be the reply that the protocol defines for the request.
+    ///
+    /// # Errors
+    /// The request's own refusals, and those
+    /// [of every call](crate::ClientError#errors-of-every-call).
     pub async fn call<R: Joined>(&self, request: &Request<'_>) -> Result<Answer<R>, ClientError> {
         let retry = Retry::of(request);
         self.check_size(request)?;

@@ -73,6 +73,9 @@ impl Endpoint {
     /// Parses `host:port`, optionally with `http://` or `https://` before it and a path after it.
     /// Quotes and the case of the scheme do not matter. IPv6 addresses need brackets. Without a host,
     /// it is this machine. `unix://PATH` and `unixs://PATH` name a Unix socket.
+    ///
+    /// # Errors
+    /// [`ClientError::InvalidEndpoint`] for any other text.
     pub fn parse(text: &str) -> Result<Self, ClientError> {
         let text = &*url_list::tidy(text);
         let invalid = || ClientError::InvalidEndpoint(text.to_owned());

@@ -10,6 +10,18 @@ use varve_types::{ApiError, DecodeError, Reader};
 use crate::tls::TlsError;
 
 /// Why a call failed.
+///
+/// Methods name the refusals of their own request, such as `Compacted`. These are values of
+/// [`ApiError`], which [`ClientError::api`] returns.
+///
+/// # Errors of every call
+/// | error | cause | a write |
+/// |---|---|---|
+/// | [`Timeout`](Self::Timeout), [`ConnectionLost`](Self::ConnectionLost), [`MalformedReply`](Self::MalformedReply) | no usable answer arrived | may have happened |
+/// | [`Server`](Self::Server) with `LeaderChanged`, `Stopped` or one of the timeouts | the node does not know the outcome | may have happened |
+/// | [`Server`](Self::Server) with `NoLeader` or `TooManyRequests` | the cluster cannot take the request now | has not happened |
+/// | [`Server`](Self::Server) with an error [about the user](ApiError::is_about_user) | the login failed, or a permission is missing | has not happened |
+/// | [`Unreachable`](Self::Unreachable), [`RequestTooLarge`](Self::RequestTooLarge) | the request was not sent | has not happened |
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum ClientError {

@@ -10,6 +10,9 @@ use crate::error::ClientError;
 impl Client {
     /// Returns versions of a key, newest first. If the reply names a next revision, ask again for
     /// the versions before that.
+    ///
+    /// # Errors
+    /// Those [of every call](crate::ClientError#errors-of-every-call).
     pub async fn history(
         &self,
         request: &HistoryRequest<'_>,
@@ -18,7 +21,11 @@ impl Client {
     }
 
     /// Returns the newest revision at `time`, in seconds since 1970, or in seconds before now if it
-    /// is 0 or less. The clock of the answering node counts. Fails if that revision is compacted.
+    /// is 0 or less. The clock of the answering node counts.
+    ///
+    /// # Errors
+    /// `Compacted` if that revision is compacted, a refusal of a time in the future, and those
+    /// [of every call](crate::ClientError#errors-of-every-call).
     pub async fn revision_at(&self, time: i64) -> Result<Answer<RevisionAtResponse>, ClientError> {
         let request = Request::RevisionAt(RevisionAtRequest { time });
         self.call(&request).await

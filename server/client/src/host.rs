@@ -14,9 +14,12 @@ use crate::srv::SrvLookup;
 
 impl SrvLookup {
     /// Returns all addresses of a host, in ascending order. There are none if it does not exist.
-    /// Fails if a name server does not answer, which the system's resolver would not tell apart.
     ///
     /// Without a name server of its own, it also finds hosts that only the system knows.
+    ///
+    /// # Errors
+    /// Fails if a name server does not answer. The system's resolver would not tell that from a
+    /// missing host.
     pub async fn addresses(self, host: &str) -> io::Result<Vec<IpAddr>> {
         if let Ok(address) = host.parse() {
             return Ok(vec![address]);

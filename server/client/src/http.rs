@@ -125,6 +125,10 @@ impl HttpClient {
     }
 
     /// Sends a request and reads the whole reply. `body` and its content type may be empty.
+    ///
+    /// # Errors
+    /// [`HttpError`] if the URL is invalid, the connection fails, or the reply does not start in
+    /// time. No status is an error.
     pub async fn send(
         &self,
         method: Method,
@@ -138,6 +142,9 @@ impl HttpClient {
 
     /// Sends a GET whose reply may start at any time. It fails early only if the connection
     /// does.
+    ///
+    /// # Errors
+    /// [`HttpError`] if the URL is invalid or the connection fails.
     pub async fn wait(&self, url: &str) -> Result<HttpReply, HttpError> {
         self.exchange(Method::GET, url, "", String::new(), None)
             .await

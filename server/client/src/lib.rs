@@ -6,11 +6,12 @@
 //! A [`Session`] holds a [`Lock`] or takes part in an [`Election`].
 //! Load generators use [`RawConnection`], a bare socket that speaks the protocol.
 //!
-//! With feature `srv`, a client finds its endpoints in DNS. With feature `http`, [`V2Client`]
+//! With feature `srv`, a client finds its endpoints in DNS. With feature `http`, `V2Client`
 //! speaks the HTTP API of etcd 2.
 //!
 //! `examples/client.rs` shows a put, a get and a watch. `session.rs`, `lock.rs` and `election.rs`
 //! show coordination.
+#![warn(clippy::missing_errors_doc)]
 
 mod auth;
 mod boot_clock;

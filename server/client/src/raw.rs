@@ -38,6 +38,9 @@ pub struct RawConnection {
 
 impl RawConnection {
     /// Connects to `host:port` within `timeout`.
+    ///
+    /// # Errors
+    /// [`ConnectionError::Io`] or [`ConnectionError::DialTimeout`].
     pub async fn connect(
         address: impl ToSocketAddrs,
         timeout: Duration,
@@ -130,6 +133,10 @@ impl RawConnection {
     }
 
     /// Sends what the socket accepts without waiting. Returns whether the queue is empty.
+    ///
+    /// # Errors
+    /// [`ConnectionError::Io`] or [`ConnectionError::Closed`]. The connection is then of no more
+    /// use.
     pub fn try_flush(&mut self) -> Result<bool, ConnectionError> {
         loop {
             let rest = &self.output[self.sent..];
@@ -153,6 +160,10 @@ impl RawConnection {
 
     /// Sends the whole queue. If many replies may arrive meanwhile, use
     /// [`RawConnection::receive`], which sends and receives at the same time.
+    ///
+    /// # Errors
+    /// [`ConnectionError::Io`] or [`ConnectionError::Closed`]. The connection is then of no more
+    /// use.
     pub async fn flush(&mut self) -> Result<(), ConnectionError> {
         while !self.try_flush()? {
             self.stream.writable().await?;
@@ -161,6 +172,10 @@ impl RawConnection {
     }
 
     /// Passes all replies that have arrived to `on_reply`. Returns their number.
+    ///
+    /// # Errors
+    /// [`ConnectionError`] if the connection breaks, or the other side closes it or does not follow
+    /// the protocol. It is then of no more use.
     pub fn try_receive(
         &mut self,
         on_reply: &mut impl FnMut(Frame<'_>),
@@ -192,6 +207,10 @@ impl RawConnection {
 
     /// Sends the queue and waits until at least one reply was passed to `on_reply`. No
     /// data is lost if the future is dropped.
+    ///
+    /// # Errors
+    /// [`ConnectionError`] if the connection breaks, or the other side closes it or does not follow
+    /// the protocol. It is then of no more use.
     pub async fn receive(
         &mut self,
         mut on_reply: impl FnMut(Frame<'_>),

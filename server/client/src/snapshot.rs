@@ -55,6 +55,11 @@ impl Snapshot {
 
     /// Returns the next chunk, or `None` after the last one. The command timeout applies
     /// to each chunk.
+    ///
+    /// # Errors
+    /// [`ClientError::Server`] if the node refuses or gives up, [`ClientError::Timeout`],
+    /// [`ClientError::ConnectionLost`] or [`ClientError::MalformedReply`]. Open a new snapshot
+    /// then.
     pub async fn next(&mut self) -> Result<Option<Bytes>, ClientError> {
         if self.is_over {
             return Ok(None);

@@ -55,6 +55,9 @@ pub(crate) fn is_unix(url: &str) -> bool {
 }
 
 /// Connects to `host:port` or `unix://PATH`. There is no time limit.
+///
+/// # Errors
+/// The system's, if the host is unknown or does not accept the connection.
 pub async fn connect(address: &str) -> io::Result<TcpStream> {
     if let Some(url) = UnixUrl::parse(address) {
         return from_unix(UnixStream::connect(url.path).await?);
@@ -65,6 +68,9 @@ pub async fn connect(address: &str) -> io::Result<TcpStream> {
 }
 
 /// Moves a Unix socket into the type that carries both kinds.
+///
+/// # Errors
+/// The system's, if the runtime cannot register the socket.
 pub fn from_unix(socket: UnixStream) -> io::Result<TcpStream> {
     TcpStream::from_std(OwnedFd::from(socket.into_std()?).into())
 }

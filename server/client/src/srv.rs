@@ -65,6 +65,9 @@ pub struct SrvLookup {
 
 impl SrvLookup {
     /// Returns the records `_SERVICE._tcp.DOMAIN`, those with the lowest priority first.
+    ///
+    /// # Errors
+    /// [`SrvError`] if the name is invalid, no name server answers, or there is no such record.
     pub async fn targets(self, service: &str, domain: &str) -> Result<Vec<SrvTarget>, SrvError> {
         let name = format!("_{service}._tcp.{}", domain.trim_end_matches('.'));
         let parsed = Name::<Vec<u8>>::from_str(&name).map_err(|error| SrvError::Name {
@@ -113,6 +116,9 @@ impl SrvLookup {
     /// Returns the client endpoints of a cluster: those with TLS from the records
     /// `_etcd-client-ssl._tcp.DOMAIN`, then the others from `_etcd-client._tcp.DOMAIN`. A service
     /// name follows as in `_etcd-client-ssl-NAME`.
+    ///
+    /// # Errors
+    /// Those of [`SrvLookup::client_targets`], as [`ClientError::Srv`].
     pub async fn endpoints(
         self,
         domain: &str,
@@ -124,6 +130,10 @@ impl SrvLookup {
     }
 
     /// Returns the records behind [`SrvLookup::endpoints`], each with `https` or `http`.
+    ///
+    /// # Errors
+    /// Those of [`SrvLookup::targets`]. One of both kinds of records is enough, but a failed query
+    /// for those with TLS is always an error.
     pub async fn client_targets(
         self,
         domain: &str,

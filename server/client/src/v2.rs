@@ -155,6 +155,10 @@ impl V2Client {
     }
 
     /// Replaces the endpoints by the client URLs of all members.
+    ///
+    /// # Errors
+    /// [`V2Error::NoEndpoints`] if the members publish no usable URL, and those of
+    /// [`V2Client::members`].
     pub async fn sync(&mut self) -> Result<(), V2Error> {
         let members = self.members().await?;
         // A client that was told to use TLS sends no password in plain text.
@@ -173,6 +177,10 @@ impl V2Client {
     }
 
     /// Sends a request for a key.
+    ///
+    /// # Errors
+    /// [`V2Error::Api`] if the cluster refuses, [`V2Error::Unavailable`] if no endpoint answers,
+    /// and [`V2Error::NotV2`].
     pub async fn key(&self, request: &V2Request<'_>) -> Result<V2Response, V2Error> {
         let path = keys_path(request.key, request.query);
         let form = encoded(request.form);
@@ -181,6 +189,9 @@ impl V2Client {
     }
 
     /// Reads a key or a directory.
+    ///
+    /// # Errors
+    /// Those of [`V2Client::key`].
     pub async fn get(&self, key: &str, query: &[(&str, &str)]) -> Result<V2Response, V2Error> {
         self.key(&V2Request {
             method: &Method::GET,
@@ -193,6 +204,9 @@ impl V2Client {
 
     /// Waits for the first change of a key with at least this index. Index 0 stands for
     /// the next change.
+    ///
+    /// # Errors
+    /// Those of [`V2Client::key`].
     pub async fn wait(
         &self,
         key: &str,
@@ -218,6 +232,10 @@ impl V2Client {
     }
 
     /// Lists the members.
+    ///
+    /// # Errors
+    /// [`V2Error::Members`] or [`V2Error::Status`] if the cluster refuses, [`V2Error::Unavailable`]
+    /// if no endpoint answers, and [`V2Error::NotV2`].
     pub async fn members(&self) -> Result<Vec<V2Member>, V2Error> {
         #[derive(Deserialize)]
         struct List {
@@ -229,12 +247,18 @@ impl V2Client {
     }
 
     /// Returns the leader.
+    ///
+    /// # Errors
+    /// Those of [`V2Client::members`].
     pub async fn leader(&self) -> Result<V2Member, V2Error> {
         let path = "/v2/members/leader";
         parse_member(&self.send(&Method::GET, path, "", "").await?, &[200])
     }
 
     /// Adds a member, which must then be started.
+    ///
+    /// # Errors
+    /// Those of [`V2Client::members`].
     pub async fn member_add(&self, peer_url: &str) -> Result<V2Member, V2Error> {
         let body = peer_urls(&[peer_url]);
         let json = "application/json";
@@ -243,6 +267,9 @@ impl V2Client {
     }
 
     /// Changes the peer URLs of a member.
+    ///
+    /// # Errors
+    /// Those of [`V2Client::members`].
     pub async fn member_update(&self, id: &str, urls: &[&str]) -> Result<(), V2Error> {
         let (path, body) = (format!("/v2/members/{id}"), peer_urls(urls));
         let reply = self.send(&Method::PUT, &path, "application/json", &body);
@@ -250,6 +277,9 @@ impl V2Client {
     }
 
     /// Removes a member. Succeeds if it has been removed before.
+    ///
+    /// # Errors
+    /// Those of [`V2Client::members`].
     pub async fn member_remove(&self, id: &str) -> Result<(), V2Error> {
         let path = format!("/v2/members/{id}");
         let reply = self.send(&Method::DELETE, &path, "", "").await?;
@@ -261,6 +291,9 @@ impl V2Client {
 
     /// Sends a request about users and roles, with JSON as its body. The path is behind
     /// `/v2/auth`. Returns the reply, which may be null.
+    ///
+    /// # Errors
+    /// Those of [`V2Client::members`].
     pub async fn auth(
         &self,
         method: &Method,

@@ -93,8 +93,12 @@ impl Watch {
     /// Waits for the next update. Returns `None` after an error, because the watch has
     /// ended.
     ///
-    /// If the start revision has been compacted, [`ClientError::compact_revision`]
-    /// returns the compacted revision. No update is lost if the future is dropped.
+    /// No update is lost if the future is dropped.
+    ///
+    /// # Errors
+    /// `Compacted` if the start revision is: [`ClientError::compact_revision`] returns the
+    /// compacted one. Also those [of every call](crate::ClientError#errors-of-every-call). After a
+    /// broken connection the watch continues at another endpoint.
     pub async fn next(&mut self) -> Option<Result<WatchUpdate, ClientError>> {
         if let Some(update) = self.early.take() {
             return Some(Ok(update));
@@ -110,6 +114,9 @@ impl Watch {
     }
 
     /// Waits until the node has opened the watch. All later changes are reported.
+    ///
+    /// # Errors
+    /// Those of [`Watch::next`].
     pub async fn opened(&mut self) -> Result<(), ClientError> {
         while !self.over && !self.open && self.early.is_none() {
             if let FrameOutcome::Update(update) = self.step().await? {

@@ -34,7 +34,12 @@ impl Election {
     }
 
     /// Waits until this client leads. Observers then see `value`. There is no timeout, but the
-    /// future can be dropped. Fails if the session is lost.
+    /// future can be dropped.
+    ///
+    /// # Errors
+    /// `SessionExpired` if the session is lost, and those
+    /// [of every call](crate::ClientError#errors-of-every-call). Failures of a connection are
+    /// retried.
     pub async fn campaign(
         &self,
         session: &Session,
@@ -52,6 +57,9 @@ impl Election {
 
     /// Returns the leader's key, with its value and its fencing token as create revision. Returns
     /// `None` if nobody leads.
+    ///
+    /// # Errors
+    /// Those [of every call](crate::ClientError#errors-of-every-call).
     pub async fn leader(&self) -> Result<Option<Answer<KeyValue>>, ClientError> {
         let name = self.name.clone();
         let request = Request::Leader(LeaderRequest { name });
@@ -104,7 +112,11 @@ impl Leadership {
         &self.place.session
     }
 
-    /// Changes the value that observers see. Fails if this client does not lead any more.
+    /// Changes the value that observers see.
+    ///
+    /// # Errors
+    /// `ElectionNotLeader` if this client does not lead any more, and those
+    /// [of every call](crate::ClientError#errors-of-every-call).
     pub async fn proclaim(&self, value: impl Into<Vec<u8>>) -> Result<(), ClientError> {
         let request = Request::Proclaim(ProclaimRequest {
             leader: self.place.leader.clone(),
@@ -116,6 +128,10 @@ impl Leadership {
     }
 
     /// Ends the leadership, and waits until that is done.
+    ///
+    /// # Errors
+    /// Those [of every call](crate::ClientError#errors-of-every-call). The leadership then ends in
+    /// the background.
     pub async fn resign(self) -> Result<(), ClientError> {
         self.place.leave().await
     }
@@ -134,6 +150,10 @@ pub struct Leaders {
 impl Leaders {
     /// Waits for the next leader, or for a new value of the same one. If they change quickly, some
     /// are left out, but never the last one. No report is lost if the future is dropped.
+    ///
+    /// # Errors
+    /// Those [of every call](crate::ClientError#errors-of-every-call). After a broken connection it
+    /// continues at another endpoint.
     pub async fn next(&mut self) -> Result<Answer<KeyValue>, ClientError> {
         loop {
             let stream = match &mut self.stream {

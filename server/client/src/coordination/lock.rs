@@ -17,7 +17,22 @@ pub struct Lock {
 
 impl Lock {
     /// Waits for the lock `name`. Clients get it in the order in which they asked. There is no
-    /// timeout, but the future can be dropped. Fails if the session is lost.
+    /// timeout, but the future can be dropped.
+    ///
+    /// ```no_run
+    /// # use varve_client::*;
+    /// # async fn example(client: Client) -> Result<(), ClientError> {
+    /// let session = Session::open(&client, std::time::Duration::from_secs(10)).await?;
+    /// let lock = Lock::acquire(&session, "reports").await?;
+    /// println!("fencing token {}", lock.token());
+    /// lock.release().await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// `SessionExpired` if the session is lost, and those
+    /// [of every call](crate::ClientError#errors-of-every-call). Failures of a connection are
+    /// retried.
     pub async fn acquire(session: &Session, name: impl AsRef<[u8]>) -> Result<Self, ClientError> {
         let name = name.as_ref();
         let request = Request::Lock(LockRequest {
@@ -50,6 +65,10 @@ impl Lock {
     }
 
     /// Releases the lock, and waits until that is done.
+    ///
+    /// # Errors
+    /// Those [of every call](crate::ClientError#errors-of-every-call). The lock is then released in
+    /// the background.
     pub async fn release(self) -> Result<(), ClientError> {
         self.place.leave().await
     }

@@ -41,6 +41,9 @@ struct Inner {
 impl Session {
     /// Opens a session that ends `ttl` after the client's last sign of life. The time is rounded
     /// up to seconds, and the cluster may raise it to one and a half election timeouts.
+    ///
+    /// # Errors
+    /// Those of [`Client::lease_grant`].
     pub async fn open(client: &Client, ttl: Duration) -> Result<Self, ClientError> {
         let seconds = ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0);
         let asked = boot_clock();
@@ -87,6 +90,9 @@ impl Session {
     }
 
     /// Ends the session at once, with all its locks and leaderships.
+    ///
+    /// # Errors
+    /// Those of [`Client::lease_revoke`]. The session then ends when its time is over.
     pub async fn close(self) -> Result<(), ClientError> {
         self.inner.keeper.abort();
         self.inner.client.lease_revoke(self.inner.lease).await?;

@@ -74,7 +74,10 @@ pub struct Connector {
 }
 
 impl Connector {
-    /// Reads the files. Fails if one of them cannot be used.
+    /// Reads the files.
+    ///
+    /// # Errors
+    /// [`TlsError`] if a file or the server's name cannot be used.
     pub fn new(options: ClientTls) -> Result<Arc<Self>, TlsError> {
         let server_name = options.server_name.as_deref().map(parse_name).transpose()?;
         let ca = options.files.ca.clone();
@@ -91,6 +94,9 @@ impl Connector {
     ///
     /// In TLS 1.3 the server checks the client's certificate later. If it refuses it, the first
     /// read fails.
+    ///
+    /// # Errors
+    /// Fails if the socket does, if `host` is invalid, or if either side refuses the handshake.
     pub async fn connect(&self, host: &str, socket: TcpStream) -> io::Result<Stream> {
         let name = match &self.server_name {
             Some(name) => name.clone(),

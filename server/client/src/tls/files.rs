@@ -49,6 +49,10 @@ impl TlsFiles {
 
     /// Reads the certificate and its key, and checks that they belong together. Returns `None` if
     /// neither is set.
+    ///
+    /// # Errors
+    /// [`TlsError`] if only one of both is set, if a file cannot be used, or if they do not belong
+    /// together.
     pub fn identity(
         &self,
         provider: &CryptoProvider,
@@ -80,6 +84,9 @@ impl TlsFiles {
     }
 
     /// Reads the certificates of the trusted authorities. Returns `None` if no file is set.
+    ///
+    /// # Errors
+    /// [`TlsError::Read`] or [`TlsError::Content`] if the file cannot be used.
     pub fn roots(&self) -> Result<Option<RootCertStore>, TlsError> {
         let Some(path) = &self.ca else {
             return Ok(None);
@@ -94,6 +101,9 @@ impl TlsFiles {
     }
 
     /// Reads the lists of revoked certificates. There are none if no file is set.
+    ///
+    /// # Errors
+    /// [`TlsError::Read`] or [`TlsError::Content`] if the file cannot be used.
     pub fn revocation_lists(&self) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
         let Some(path) = &self.crl else {
             return Ok(Vec::new());
@@ -107,11 +117,17 @@ impl TlsFiles {
 }
 
 /// Reads the certificates of a PEM file. There is at least one.
+///
+/// # Errors
+/// [`TlsError::Read`] or [`TlsError::Content`] if the file cannot be used.
 pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     sections(path, &read(path)?, "CERTIFICATE")
 }
 
 /// Reads the first key of a PEM file.
+///
+/// # Errors
+/// [`TlsError::Read`], or [`TlsError::Content`] if the file has no key or an encrypted one.
 pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     let bytes = read(path)?;
     // Encrypted keys say so in their first line or in a header.
@@ -189,6 +205,9 @@ struct Stamp {
 
 impl<T> ReloadCell<T> {
     /// Makes the first value. `load` reads `paths`.
+    ///
+    /// # Errors
+    /// Those of `load`.
     pub fn new(
         paths: Vec<PathBuf>,
         load: impl Fn() -> Result<T, TlsError> + Send + Sync + 'static,

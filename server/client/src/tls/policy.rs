@@ -33,6 +33,10 @@ impl TlsPolicy {
     ///
     /// As in etcd, the list applies to TLS 1.2 only. Suites that Go offers and this
     /// implementation does not are ignored with a warning if another one remains.
+    ///
+    /// # Errors
+    /// [`TlsError`] if a name is unknown, if `min` is above `max`, or if none of the suites can be
+    /// used.
     pub fn parse(min: &str, max: &str, cipher_suites: &[String]) -> Result<Self, TlsError> {
         let (first, last) = (version(min, 0)?, version(max, VERSIONS.len() - 1)?);
         if first > last {

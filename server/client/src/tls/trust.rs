@@ -30,6 +30,9 @@ pub struct Trust {
 impl Trust {
     /// Reads the CA file and the revocation lists. Without a CA file, it trusts the authorities of the
     /// system.
+    ///
+    /// # Errors
+    /// [`TlsError`] if a file cannot be used, or if there is no authority to trust.
     pub fn read(files: &TlsFiles, provider: &CryptoProvider) -> Result<Self, TlsError> {
         let listed = files.ca.as_deref().map(certificates).transpose()?;
         let mut trust = Self {
@@ -62,6 +65,9 @@ impl Trust {
     }
 
     /// Checks the dates, purposes and signatures of a client's chain, and that none of it is revoked.
+    ///
+    /// # Errors
+    /// The first check that fails, as an error of the certificate.
     pub fn verify_client(
         &self,
         own: &CertificateDer<'_>,
