@@ -1,6 +1,5 @@
 //! The embedded store: `cargo run -p varve-engine --example embedded`
 
-use varve_engine::KeyRange;
 use varve_engine::db::{Db, Options, WriteBatch};
 
 pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -22,7 +21,7 @@ pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     db.write(&batch)?;
 
-    for entry in db.iter(KeyRange::Between(b"user/a", b"user/c"), 0) {
+    for entry in db.iter("user/a".."user/c", 0) {
         println!("{}", String::from_utf8(entry?.key)?);
     }
     Ok(db.close()?)

@@ -9,7 +9,7 @@
 //!     let dir = tempfile::tempdir()?;
 //!     let kv = Kv::open(dir.path().join("store"), Options::default())?;
 //!
-//!     let mut transaction = kv.begin_write()?;
+//!     let transaction = kv.begin_write()?;
 //!     let mut born = transaction.open_table("born")?;
 //!     born.put(b"ada", b"1815")?;
 //!     born.put(b"grace", b"1906")?;
@@ -39,8 +39,8 @@
 //! | named tables | any number | none: use prefixes |
 //!
 //! Neither has typed keys, other orders than that of bytes, several values for a key, savepoints,
-//! nested transactions, commits without a sync, or encryption. Only one process can open a store,
-//! also for reading. The crate runs on Linux only.
+//! nested transactions, commits without a sync, or encryption. A store is open for one writing
+//! process, or for any number that [only read](Db::open_read_only). The crate runs on Linux only.
 //!
 //! # Layers
 //!

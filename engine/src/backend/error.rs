@@ -50,6 +50,12 @@ pub enum BackendError {
         /// The format found, and the one that this version reads.
         what: String,
     },
+    /// The store is open already, or a snapshot of it still exists.
+    #[error("{}: the store is open already, in this process or another", path.display())]
+    Locked {
+        /// The store.
+        path: PathBuf,
+    },
     /// A key is too long for the engine.
     #[error("key of {length} bytes is over the limit of {limit}")]
     KeyTooLong {

@@ -77,13 +77,23 @@ pub trait Backend: Send + Sync {
     fn name(&self) -> &'static str;
 
     /// Returns the newest published state. Never waits for the writer.
+    ///
+    /// # Errors
+    /// The engine's own, if it cannot open a reader. The engines of this crate never fail.
     fn snapshot(&self) -> Result<Arc<dyn Snapshot>>;
 
     /// Starts a batch. Waits until the previous batch has ended.
+    ///
+    /// # Errors
+    /// `Latched` after a write or sync has failed.
     fn begin(&self) -> Result<Box<dyn Batch + '_>>;
 
     /// Makes the newest published state durable, and returns its log position. May run at
     /// the same time as readers and the writer.
+    ///
+    /// # Errors
+    /// `Io` if the disk is full, which changes nothing. After any other failure of the disk, the
+    /// last checkpoint stays valid, and this and all writes fail with `Latched`.
     fn checkpoint(&self) -> Result<Applied>;
 
     /// Returns the log position of the last checkpoint.
@@ -93,6 +103,9 @@ pub trait Backend: Send + Sync {
 
     /// Lets the store open at the newest published state if only the process ends. Syncs nothing, so
     /// the log is still needed from the last checkpoint on. Does nothing if the disk is full.
+    ///
+    /// # Errors
+    /// Those of [`Backend::checkpoint`].
     fn mark_restart_point(&self) -> Result<()> {
         Ok(())
     }
@@ -114,7 +127,10 @@ pub trait Backend: Send + Sync {
         Stats::default()
     }
 
-    /// Checks everything stored, and fails if anything is damaged.
+    /// Checks everything stored.
+    ///
+    /// # Errors
+    /// `Damaged` or `Other` for the first fault, and `Io` if the disk fails.
     fn check(&self) -> Result<CheckReport> {
         let snapshot = self.snapshot()?;
         let mut report = CheckReport::default();
@@ -167,6 +183,9 @@ pub trait Backend: Send + Sync {
     ///
     /// From the first call on, checkpoints leave this work to the caller, which must therefore
     /// call it regularly. Until then, a checkpoint gives everything back at once.
+    ///
+    /// # Errors
+    /// Those of [`Backend::checkpoint`].
     fn truncate_step(&self, _max_bytes: u64) -> Result<bool> {
         Ok(false)
     }
@@ -175,9 +194,15 @@ pub trait Backend: Send + Sync {
 /// Reads from a snapshot or from an open batch.
 pub trait Read {
     /// Returns the value of `key`, borrowed from the store if possible.
+    ///
+    /// # Errors
+    /// `Damaged` or `Io` if a page cannot be read. `UnknownTree` if there is no such tree.
     fn get(&self, tree: TreeId, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>>;
 
     /// Calls `visit` for the entries within `bounds` in order, until it returns `Break`.
+    ///
+    /// # Errors
+    /// Those of [`Read::get`].
     fn scan(
         &self,
         tree: TreeId,
@@ -190,11 +215,17 @@ pub trait Read {
 
     /// Returns the value of `key`, or only its first bytes if the engine stores the value on
     /// pages of its own. These pages are not read.
+    ///
+    /// # Errors
+    /// Those of [`Read::get`].
     fn peek(&self, tree: TreeId, key: &[u8]) -> Result<Option<Peek<'_>>> {
         Ok(self.get(tree, key)?.map(Peek::whole))
     }
 
     /// Scans like [`Read::scan`] and reads values like [`Read::peek`].
+    ///
+    /// # Errors
+    /// Those of [`Read::get`].
     fn peek_scan(
         &self,
         tree: TreeId,
@@ -209,6 +240,9 @@ pub trait Read {
 
     /// Returns number and size of the entries within `bounds`. The B+tree does it in
     /// O(log n), the default reads all entries.
+    ///
+    /// # Errors
+    /// Those of [`Read::get`].
     fn sums(&self, tree: TreeId, bounds: Bounds<'_>) -> Result<Sums> {
         let mut sums = Sums::default();
         self.scan(tree, bounds, Direction::Forward, &mut |key, value| {
@@ -227,20 +261,37 @@ pub trait Snapshot: Read + Send + Sync {
 }
 
 /// The changes of the writer. Reads see them. Dropping the batch undoes them.
+///
+/// # Errors of changes
+/// Those of [`Read::get`], `Io` if the disk is full or fails, and `Latched` if it has failed before.
+/// The change may then be half done, so the batch must be dropped. The B+tree answers all further
+/// calls with `BrokenBatch`.
 pub trait Batch: Read {
     /// Sets `key` to `value`.
+    ///
+    /// # Errors
+    /// `KeyTooLong` or `ValueTooLong`, and those [of changes](Batch#errors-of-changes).
     fn put(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> Result<()>;
 
     /// Removes `key`. Returns whether it existed.
+    ///
+    /// # Errors
+    /// Those [of changes](Batch#errors-of-changes).
     fn delete(&mut self, tree: TreeId, key: &[u8]) -> Result<bool>;
 
     /// Makes the changes visible to new snapshots, without a sync. `applied` is the last log
     /// entry whose effect they include.
+    ///
+    /// # Errors
+    /// Those [of changes](Batch#errors-of-changes). Readers then see none of the changes.
     fn publish(self: Box<Self>, applied: Applied) -> Result<()>;
 
     // ---- Optional: faster ways to write much. ----
 
     /// Removes all entries within `bounds`. Returns their number.
+    ///
+    /// # Errors
+    /// Those [of changes](Batch#errors-of-changes).
     fn delete_range(&mut self, tree: TreeId, bounds: Bounds<'_>) -> Result<u64> {
         let mut keys = Vec::new();
         self.scan(tree, bounds, Direction::Forward, &mut |key, _| {
@@ -255,6 +306,9 @@ pub trait Batch: Read {
 
     /// Puts all `entries` in order. This is the way to load sorted data: the B+tree fills
     /// whole pages if the keys ascend and come after all others.
+    ///
+    /// # Errors
+    /// `KeyTooLong` or `ValueTooLong`, and those [of changes](Batch#errors-of-changes).
     fn append(&mut self, tree: TreeId, entries: &[Entry<'_>]) -> Result<()> {
         for (key, value) in entries {
             self.put(tree, key, value)?;
@@ -265,6 +319,9 @@ pub trait Batch: Read {
     /// Sets `key` to `value`, and stores its old value under another key, behind
     /// `keep.head`. The B+tree moves the pages of a long value instead of copying it. After
     /// an error the batch may hold only one of the two changes.
+    ///
+    /// # Errors
+    /// `KeyTooLong` or `ValueTooLong`, and those [of changes](Batch#errors-of-changes).
     fn put_and_keep(
         &mut self,
         tree: TreeId,
@@ -293,6 +350,9 @@ pub trait Batch: Read {
 
     /// Does one step of a vacuum, about 1 MiB. Returns whether there is more to do. Changes
     /// no entry.
+    ///
+    /// # Errors
+    /// Those [of changes](Batch#errors-of-changes).
     fn vacuum_step(&mut self) -> Result<bool> {
         Ok(false)
     }

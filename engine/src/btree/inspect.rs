@@ -169,6 +169,9 @@ fn fill(bytes: u64, pages: u64) -> f64 {
 impl Inspector {
     /// Opens an existing file. The disk may be read-only:
     /// [`FrozenDisk`](crate::disk::frozen::FrozenDisk).
+    ///
+    /// # Errors
+    /// `Io` if the file cannot be read.
     pub fn open(disk: &dyn Disk, path: &Path) -> Result<Self> {
         let file = disk.open(path, OpenMode::Existing).map_err(disk_error)?;
         let pages = file.len().map_err(disk_error)? / PAGE_BYTES as u64;
@@ -181,6 +184,9 @@ impl Inspector {
     }
 
     /// Reads both meta pages.
+    ///
+    /// # Errors
+    /// `Io` if the file cannot be read.
     pub fn meta(&self) -> Result<[MetaPage; 2]> {
         let found = self.found()?;
         Ok(found.map(|found| match found {
@@ -245,6 +251,9 @@ impl Inspector {
     }
 
     /// Reads a page that is not a meta page.
+    ///
+    /// # Errors
+    /// `Io` if the file cannot be read, and `Damaged` for a meta page or a page beyond its end.
     pub fn page(&self, number: u64) -> Result<PageView> {
         if number < META_PAGES {
             return Err(self.damaged(number, "is a meta page"));
@@ -323,6 +332,9 @@ impl Inspector {
     }
 
     /// Returns how many pages the last checkpoint does not use, without the meta pages.
+    ///
+    /// # Errors
+    /// `Io` if the file cannot be read, and `Damaged` if both meta pages or the free map are.
     pub fn free_pages(&self) -> Result<u64> {
         let mut used = 0;
         self.bitmaps(&mut |first, bitmap| {
@@ -336,6 +348,9 @@ impl Inspector {
 
     /// Walks over a tree as of the last checkpoint. Lists damaged pages, and skips what lies
     /// below them.
+    ///
+    /// # Errors
+    /// `Io` if the file cannot be read, `Damaged` if both meta pages are, and `UnknownTree`.
     pub fn tree(&self, tree: usize) -> Result<TreeView> {
         let meta = self.newest()?;
         let Some(root) = meta.state.roots.get(tree) else {

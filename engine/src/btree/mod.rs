@@ -105,6 +105,9 @@ impl Btree {
     /// Opens the store in the file `path`, or creates it. The store is as the last checkpoint
     /// left it, or a restart point after it.
     ///
+    /// This takes no lock. The caller must keep others from writing to the file until the store and
+    /// all its snapshots are dropped, as [`Kv`](crate::Kv) and [`Db`](crate::Db) do.
+    ///
     /// # Errors
     ///
     /// Fails with the disk's error, with `Foreign` if the file belongs to another program, and
@@ -116,6 +119,11 @@ impl Btree {
             store: Arc::new(store),
             memory_bytes: *MEMORY_BYTES as u64,
         })
+    }
+
+    /// Keeps `lock` until the store and the last of its snapshots are dropped.
+    pub(crate) fn keep(&self, lock: Arc<dyn std::fmt::Debug + Send + Sync>) {
+        self.store.file_lock.get_or_init(|| lock);
     }
 
     /// Plans for `memory_bytes` of page cache, instead of all memory of the machine or the container.

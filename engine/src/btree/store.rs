@@ -1,8 +1,9 @@
 //! An open store, shared by all its handles: pages, locks and the newest states.
 
+use std::fmt::Debug;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use super::free_map::FreeMap;
@@ -45,6 +46,8 @@ pub(super) struct Store {
     has_restart_point: AtomicBool,
     /// Since when the store is about to be closed.
     hurried: OnceLock<Instant>,
+    /// The caller's lock on the file.
+    pub(super) file_lock: OnceLock<Arc<dyn Debug + Send + Sync>>,
 }
 
 /// The last durable checkpoint. A running checkpoint holds the lock on it.
@@ -85,6 +88,7 @@ impl Store {
             error: OnceLock::new(),
             has_restart_point: AtomicBool::new(false),
             hurried: OnceLock::new(),
+            file_lock: OnceLock::new(),
         }
     }
 

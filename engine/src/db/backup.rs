@@ -16,9 +16,6 @@ use crate::backend::{self, Applied, Backend, MAX_TREES, Snapshot, TreeId, memory
 use crate::disk::psync::PsyncDisk;
 use crate::wal::{Identity, Wal, WalConfig};
 
-/// The size of the copy's first segment. The default would add 64 MiB to each backup.
-const SEGMENT_BYTES: u64 = 64 << 10;
-
 /// Copies `state` into the new directory `to`, as [`super::Db::backup`].
 pub(super) fn write(
     state: &dyn Snapshot,
@@ -26,12 +23,9 @@ pub(super) fn write(
     options: &Options,
     identity: Identity,
 ) -> Result<()> {
-    let failed = |action, path: &Path, source| DbError::Io {
-        action,
-        path: path.to_owned(),
-        source,
-    };
-    let refused = |kind, why| Err(failed("back up to", to, io::Error::new(kind, why)));
+    // Another thread may change the working directory meanwhile.
+    let to = &std::path::absolute(to).map_err(|source| DbError::io("back up to", to, source))?;
+    let refused = |kind, why| Err(DbError::io("back up to", to, io::Error::new(kind, why)));
     if options.engine == memory::NAME {
         return refused(ErrorKind::Unsupported, "the engine memory has no files");
     }
@@ -40,14 +34,14 @@ pub(super) fn write(
     }
     let partial = to.with_added_extension("partial");
     let made = fs::DirBuilder::new().mode(0o700).create(&partial);
-    made.map_err(|source| failed("create", &partial, source))?;
+    made.map_err(|source| DbError::io("create", &partial, source))?;
     let finished = fill(state, &partial, options, identity).and_then(|()| {
         let renamed = File::open(&partial).and_then(|dir| {
             dir.sync_all()?;
             fs::rename(&partial, to)?;
             File::open(to.join(".."))?.sync_all()
         });
-        renamed.map_err(|source| failed("back up to", to, source))
+        renamed.map_err(|source| DbError::io("back up to", to, source))
     });
     finished.inspect_err(|_| drop(fs::remove_dir_all(&partial)))
 }
@@ -60,12 +54,8 @@ fn fill(state: &dyn Snapshot, dir: &Path, options: &Options, identity: Identity)
         copy_tree(state, TreeId(tree), &*copy)?;
     }
     copy.checkpoint()?;
-    let config = WalConfig {
-        segment_bytes: SEGMENT_BYTES,
-        spare_segments: 0,
-        prepare_in_background: false,
-    };
-    Wal::open(disk, &dir.join("wal"), config, identity, &mut |_, _, _| {})?;
+    let (wal_dir, config) = (dir.join("wal"), WalConfig::default());
+    Wal::open_as(true, disk, &wal_dir, config, identity, &mut |_, _, _| {})?;
     Ok(())
 }
 

@@ -13,6 +13,7 @@ use varve_types::{
 
 use super::batch_store::Logged;
 use super::error::{DbError, Result};
+use super::keys::Keys;
 use super::table::{NAMED, UNNAMED};
 use crate::backend::TreeId;
 use crate::wal::{Group, MAX_PAYLOAD_BYTES};
@@ -50,8 +51,11 @@ impl WriteBatch {
         Self::default()
     }
 
-    /// Sets `key` to `value`. Fails if the key is empty or too long, or if the batch would
-    /// exceed a record of the log. The batch is then unchanged.
+    /// Sets `key` to `value`.
+    ///
+    /// # Errors
+    /// [`DbError::Api`] if the key is empty or has more than 1,920 bytes, and
+    /// [`DbError::BatchTooLarge`] if the batch would exceed 4 MiB. The batch is then unchanged.
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
         check_key(key)?;
         self.push(&Command::Put(PutRequest {
@@ -61,7 +65,10 @@ impl WriteBatch {
         }))
     }
 
-    /// Removes `key` if it exists. Fails as [`WriteBatch::put`].
+    /// Removes `key` if it exists.
+    ///
+    /// # Errors
+    /// Those of [`WriteBatch::put`].
     pub fn delete(&mut self, key: &[u8]) -> Result<()> {
         check_key(key)?;
         self.push(&Command::DeleteRange(DeleteRangeRequest {
@@ -70,9 +77,14 @@ impl WriteBatch {
         }))
     }
 
-    /// Removes the keys of `range`. Fails as [`WriteBatch::put`].
-    pub fn delete_range(&mut self, range: KeyRange<'_>) -> Result<()> {
-        let (key, range_end) = ends(range);
+    /// Removes the keys of `range`.
+    ///
+    /// # Errors
+    /// [`DbError::BatchTooLarge`] if the batch would exceed 4 MiB, and [`DbError::Api`] for
+    /// `KeyRange::One` of an empty key. The batch is then unchanged.
+    pub fn delete_range(&mut self, range: impl Into<Keys>) -> Result<()> {
+        let range = range.into();
+        let (key, range_end) = ends(range.as_range());
         if key.is_empty() {
             return Err(ApiError::KeyNotProvided.into());
         }

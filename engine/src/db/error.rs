@@ -1,7 +1,7 @@
 //! Errors of the embedded databases.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use thiserror::Error;
 use varve_types::{ApiError, MAX_KEY_BYTES};
@@ -16,6 +16,22 @@ use crate::wal::{Lsn, WalError};
 pub type Result<T> = std::result::Result<T, DbError>;
 
 /// The error of an operation on an embedded database.
+///
+/// Each method names its own errors, and refers to these lists for those that many share.
+///
+/// # Errors of reads
+/// [`Backend`](Self::Backend) or [`Mvcc`](Self::Mvcc) if a page or an entry is damaged, or the disk
+/// fails. Other keys may still be readable.
+///
+/// # Errors of writes
+/// | error | cause | the write |
+/// |---|---|---|
+/// | [`ReadOnly`](Self::ReadOnly) | the store was opened read-only | has no effect |
+/// | [`InTransaction`](Self::InTransaction) | this thread holds the [`Transaction`](super::Transaction) of a `Kv` | has no effect |
+/// | [`Wal`](Self::Wal), [`Backend`](Self::Backend), [`Stopped`](Self::Stopped) | the disk failed, now or earlier, or the store is damaged | is whole or missing after the next open |
+///
+/// A full disk is no error for a write to the log: it waits for space. Other work fails, and can be
+/// repeated: see [`DbError::is_no_space`].
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum DbError {
@@ -34,7 +50,7 @@ pub enum DbError {
     /// The disk failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// The directory could not be locked or copied, or a thread could not be started.
+    /// The directory could not be opened, locked or copied, or a thread could not be started.
     #[error("cannot {action} {}: {source}", path.display())]
     Io {
         /// The operation that failed.
@@ -44,8 +60,13 @@ pub enum DbError {
         /// The system's error.
         source: io::Error,
     },
-    /// Another process has the store open, or this one has opened it already.
-    #[error("{} is open already; close that store, or use another directory", .0.display())]
+    /// The store is open in this or another process, or a snapshot, view or iterator of it still
+    /// exists.
+    #[error(
+        "{} is open already; close that store and drop its snapshots and iterators, or use \
+         another directory",
+        .0.display()
+    )]
     Locked(PathBuf),
     /// The batch does not fit into one record of the log.
     #[error("batch of {bytes} bytes is over the limit of {limit}; split it")]
@@ -91,6 +112,12 @@ pub enum DbError {
         /// The length of the name.
         bytes: usize,
     },
+    /// The store was opened read-only.
+    #[error("store was opened read-only; reopen it with `open` to write")]
+    ReadOnly,
+    /// The call would wait forever for a transaction that the same thread holds.
+    #[error("this thread has an open transaction; write through it, or end it first")]
+    InTransaction,
 }
 
 /// Returns the text of `error` for a program that has no server.
@@ -123,6 +150,15 @@ impl From<MvccError> for DbError {
 }
 
 impl DbError {
+    pub(super) fn io(action: &'static str, path: &Path, source: io::Error) -> Self {
+        let path = path.to_owned();
+        Self::Io {
+            action,
+            path,
+            source,
+        }
+    }
+
     /// Returns whether the disk is full. The operation can be tried again once there is space.
     pub fn is_no_space(&self) -> bool {
         match self {

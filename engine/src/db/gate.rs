@@ -1,5 +1,8 @@
 //! Backpressure: passes batches to the log, and makes writers wait while too many bytes are in
 //! flight or the log is too long.
+//!
+//! The limits are those of the options, or less on a small disk: a log that fills the disk would
+//! leave no room for the checkpoint that releases it.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -22,6 +25,11 @@ const SPARE_GROUP_BYTES: usize = 1 << 20;
 /// The time between two checks of a caller that waits for a vacuum.
 const VACUUM_POLL: Duration = Duration::from_millis(2);
 
+/// The log and the batches in flight may each take this part of the disk's free space, and at least
+/// so many bytes.
+const FREE_PART: u64 = 16;
+const LEAST_ROOM_BYTES: u64 = 256 << 10;
+
 /// The limits at which writers wait.
 #[derive(Debug, Clone, Copy)]
 struct Bounds {
@@ -39,12 +47,15 @@ pub(super) struct Gate<T> {
     backend: Arc<dyn Backend>,
     log: Arc<WalStats>,
     bounds: Bounds,
+    is_read_only: bool,
 }
 
 struct Flow<T> {
-    /// `None` once the store is being closed.
+    /// `None` if the store is read-only or being closed.
     queues: Option<Queues<T>>,
     in_flight_bytes: usize,
+    /// The share of the free space: see [`FREE_PART`].
+    room_bytes: u64,
     spare_groups: Vec<Group>,
     /// The lsn of the last batch in the last checkpoint.
     durable: Lsn,
@@ -60,7 +71,12 @@ pub(super) struct Queues<T> {
 }
 
 impl<T> Gate<T> {
-    pub(super) fn new(queues: Queues<T>, backend: Arc<dyn Backend>, options: &Options) -> Self {
+    /// Without `queues`, the store is read-only.
+    pub(super) fn new(
+        queues: Option<Queues<T>>,
+        backend: Arc<dyn Backend>,
+        options: &Options,
+    ) -> Self {
         let checkpoint_log_bytes = options.checkpoint_log_bytes.max(1);
         let is_persistent = backend.name() != memory::NAME;
         let bounds = Bounds {
@@ -70,18 +86,21 @@ impl<T> Gate<T> {
             max_log_bytes: is_persistent.then(|| options.max_log_bytes.max(checkpoint_log_bytes)),
         };
         let durable = backend.durable().index.max(FIRST_LSN);
-        let log = queues.log.stats();
         Self {
+            log: queues
+                .as_ref()
+                .map_or_else(Arc::default, |it| it.log.stats()),
+            is_read_only: queues.is_none(),
             flow: Mutex::new(Flow {
-                queues: Some(queues),
+                queues,
                 in_flight_bytes: 0,
+                room_bytes: LEAST_ROOM_BYTES,
                 spare_groups: Vec::new(),
                 durable,
                 stopped: None,
             }),
             room: Condvar::new(),
             backend,
-            log,
             bounds,
         }
     }
@@ -115,17 +134,52 @@ impl<T> Gate<T> {
     pub(super) fn drain(&self) -> Result<()> {
         let is_busy = |flow: &mut Flow<T>| flow.in_flight_bytes > 0 && flow.stopped.is_none();
         drop(self.room.wait_while(self.lock(), is_busy));
-        self.stopped().map(DbError::Stopped).map_or(Ok(()), Err)
+        self.check_writable()
+    }
+
+    /// Fails if the store is read-only or has stopped.
+    pub(super) fn check_writable(&self) -> Result<()> {
+        self.check(&self.lock())
+    }
+
+    fn check(&self, flow: &Flow<T>) -> Result<()> {
+        match &flow.stopped {
+            Some(why) => Err(DbError::Stopped(why.clone())),
+            None if self.is_read_only => Err(DbError::ReadOnly),
+            None => Ok(()),
+        }
     }
 
     fn has_room(&self, flow: &Flow<T>, bytes: usize) -> Result<bool> {
-        if let Some(why) = &flow.stopped {
-            return Err(DbError::Stopped(why.clone()));
-        }
-        let in_flight = flow.in_flight_bytes;
-        let fits = in_flight == 0 || in_flight + bytes <= self.bounds.in_flight_bytes;
-        let max = self.bounds.max_log_bytes;
-        Ok(fits && max.is_none_or(|max| self.log_bytes(flow) <= max))
+        self.check(flow)?;
+        let (in_flight, room) = (flow.in_flight_bytes, flow.room_bytes);
+        let fits = in_flight + bytes <= self.bounds.in_flight_bytes.min(room as usize);
+        let is_long = |max: u64| self.log_bytes(flow) > max.min(2 * room);
+        let must_wait = self.bounds.max_log_bytes.is_some_and(is_long) && self.can_release(flow)?;
+        Ok((fits || in_flight == 0) && !must_wait)
+    }
+
+    /// Returns whether a checkpoint would release anything. It keeps the last batch, which may
+    /// exceed any limit.
+    fn can_release(&self, flow: &Flow<T>) -> Result<bool> {
+        Ok(self.releases_log() && self.backend.snapshot()?.applied().index > flow.durable)
+    }
+
+    fn is_log_due(&self, flow: &Flow<T>) -> bool {
+        self.log_bytes(flow) >= self.bounds.checkpoint_log_bytes.min(flow.room_bytes)
+    }
+
+    /// Returns whether the log, or the pages that wait for a checkpoint, have reached their limit.
+    pub(super) fn wants_checkpoint(&self) -> Result<bool> {
+        let waiting = self.backend.stats().checkpoint_bytes;
+        let flow = self.lock();
+        Ok((self.is_log_due(&flow) || waiting >= flow.room_bytes) && self.can_release(&flow)?)
+    }
+
+    /// Fits the limits to a disk with `free_bytes`.
+    pub(super) fn fit(&self, free_bytes: u64) {
+        self.lock().room_bytes = LEAST_ROOM_BYTES.max(free_bytes / FREE_PART);
+        self.room.notify_all();
     }
 
     /// Returns how many bytes of the log the next open would replay.
@@ -144,7 +198,7 @@ impl<T> Gate<T> {
                 flow.spare_groups.push(group);
             }
         }
-        if self.log_bytes(&flow) >= self.bounds.checkpoint_log_bytes
+        if self.is_log_due(&flow)
             && let Some(queues) = &flow.queues
         {
             // If the queue is full, the thread is about to check anyway.
@@ -157,6 +211,9 @@ impl<T> Gate<T> {
     /// Makes the store durable, and releases the log up to it. Returns the lsn of the last
     /// batch that the checkpoint contains.
     pub(super) fn checkpoint(&self) -> Result<Lsn> {
+        if self.is_read_only {
+            return Err(DbError::ReadOnly);
+        }
         let applied = self.backend.checkpoint()?.index;
         let mut flow = self.lock();
         if self.bounds.max_log_bytes.is_some() && applied > flow.durable {
@@ -180,11 +237,10 @@ impl<T> Gate<T> {
     /// moves the pages. This thread makes the checkpoints that free their old places, and the
     /// upkeep thread truncates the file.
     pub(super) fn vacuum(&self) -> Result<()> {
+        self.check_writable()?;
         self.backend.start_vacuum(VacuumExtent::All);
         while self.backend.vacuums() {
-            if let Some(why) = self.stopped() {
-                return Err(DbError::Stopped(why));
-            }
+            self.check_writable()?;
             if self.backend.wants_checkpoint(false) {
                 self.checkpoint()?;
                 if let Some(queues) = &self.lock().queues {
@@ -214,16 +270,6 @@ impl<T> Gate<T> {
         queues
     }
 
-    /// Returns the error that stopped the store.
-    pub(super) fn stopped(&self) -> Option<String> {
-        self.lock().stopped.clone()
-    }
-
-    /// Returns the lsn of the last batch in the last checkpoint.
-    pub(super) fn durable(&self) -> Lsn {
-        self.lock().durable
-    }
-
     pub(super) fn backend(&self) -> &Arc<dyn Backend> {
         &self.backend
     }
@@ -231,11 +277,5 @@ impl<T> Gate<T> {
     /// Returns the log's counters.
     pub(super) fn log(&self) -> &Arc<WalStats> {
         &self.log
-    }
-}
-
-impl<T> std::fmt::Debug for Gate<T> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Gate").finish_non_exhaustive()
     }
 }

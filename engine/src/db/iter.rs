@@ -7,6 +7,7 @@ use std::sync::Arc;
 use varve_types::{KeyRange, KeyValue};
 
 use super::error::Result;
+use super::keys::Keys;
 use crate::backend::{Direction, successor};
 use crate::mvcc::View;
 
@@ -30,14 +31,11 @@ pub struct Iter {
     chunk: VecDeque<KeyValue>,
 }
 
+debug!(Iter);
+
 impl Iter {
-    pub(super) fn new(
-        view: Arc<View>,
-        range: KeyRange<'_>,
-        revision: i64,
-        direction: Direction,
-    ) -> Self {
-        let rest = match range {
+    pub(super) fn new(view: Arc<View>, range: &Keys, revision: i64, direction: Direction) -> Self {
+        let rest = match range.as_range() {
             KeyRange::One(key) => (key.to_vec(), Some(successor(key))),
             KeyRange::From(key) => (key.to_vec(), None),
             KeyRange::Between(key, end) => (key.to_vec(), Some(end.to_vec())),

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 use std::path::Path;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Instant;
 
 use arc_swap::ArcSwapOption;
@@ -11,13 +11,16 @@ use varve_types::{Command, KeyRange};
 use super::backup;
 use super::batch::{WriteBatch, check_value, decode, raw_commands};
 use super::batch_store::{BatchStore, Logged, applied};
+use super::directory::Access;
 use super::error::Result;
+use super::keys::Keys;
 use super::load;
 use super::open_store::{self, OpenStore};
 use super::options::Options;
 use super::pending::Pending;
-use super::table::{self, OwnedEntry, Prefix, UNNAMED};
+use super::table::{self, Entries, OwnedEntry, Prefix};
 use super::transaction::Transaction;
+use super::turn::Turns;
 use crate::backend::{
     Backend, CheckReport, Direction, Lookahead, Snapshot, Stats, Sums, Upkeep, Visitor,
 };
@@ -40,46 +43,100 @@ pub struct Kv {
     /// The state that readers get while a large transaction is published but not yet durable.
     pub(super) before_commit: ArcSwapOption<Arc<dyn Snapshot>>,
     pub(super) store: OpenStore<()>,
-    /// Held exclusively by a transaction, and shared by all other writers.
-    pub(super) turn: RwLock<()>,
+    pub(super) turns: Turns,
     options: Options,
 }
 
+debug!(Kv, path);
+
 impl Kv {
-    /// Opens the map in `dir`, or creates one. Fails as [`super::Db::open`].
+    /// Opens the map in `dir`, or creates one, as [`Db::open`](super::Db::open).
+    ///
+    /// # Errors
+    /// Those of [`Db::open`](super::Db::open).
     pub fn open(dir: impl AsRef<Path>, options: Options) -> Result<Self> {
-        let store = open_store::open(dir.as_ref(), &options, IDENTITY, Map::new)?;
-        Ok(Self::new(store, options))
+        Self::new(Access::Write, dir.as_ref(), options)
+    }
+
+    /// Opens the map in `dir` without writing anything, as
+    /// [`Db::open_read_only`](super::Db::open_read_only).
+    ///
+    /// ```
+    /// # use varve_engine::db::{DbError, Kv, Options};
+    /// # let dir = tempfile::tempdir()?;
+    /// Kv::open(&dir, Options::default())?.put(b"key", b"value")?;
+    ///
+    /// let kv = Kv::open_read_only(&dir, Options::default())?;
+    /// assert_eq!(kv.get(b"key")?.unwrap(), b"value");
+    /// assert!(matches!(kv.delete(b"key"), Err(DbError::ReadOnly)));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// Those of [`Db::open_read_only`](super::Db::open_read_only).
+    pub fn open_read_only(dir: impl AsRef<Path>, options: Options) -> Result<Self> {
+        Self::new(Access::Read, dir.as_ref(), options)
     }
 
     /// Opens a map like [`Kv::open`], but on the given disk and without a lock on the
     /// directory. Meant for tests on the simulated disk.
+    ///
+    /// # Errors
+    /// Those of [`Kv::open`].
     pub fn open_on(disk: &Arc<dyn Disk>, dir: impl AsRef<Path>, options: Options) -> Result<Self> {
-        let store = open_store::open_on(disk, dir.as_ref(), &options, IDENTITY, Map::new)?;
-        Ok(Self::new(store, options))
+        Self::new(Access::Unlocked(disk), dir.as_ref(), options)
     }
 
-    fn new(store: OpenStore<()>, options: Options) -> Self {
-        Self {
+    fn new(access: Access<'_>, dir: &Path, options: Options) -> Result<Self> {
+        Ok(Self {
             before_commit: ArcSwapOption::empty(),
-            store,
-            turn: RwLock::new(()),
+            store: open_store::open(access, dir, &options, IDENTITY, Map::new)?,
+            turns: Turns::default(),
             options,
-        }
+        })
     }
 
     /// Begins a transaction, which reads its own writes and commits them together.
     ///
-    /// It waits for all earlier writes, and all later ones wait for its end. So a thread that
-    /// holds a transaction must write only through it. Readers never wait.
+    /// It waits for all earlier writes, and all later ones wait for its end. The thread that
+    /// holds it can write only through it. Readers never wait.
+    ///
+    /// ```
+    /// # use varve_engine::db::*;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let kv = Kv::open(&dir, Options::default())?;
+    /// let transaction = kv.begin_write()?;
+    /// let mut users = transaction.open_table("users")?;
+    /// let mut by_year = transaction.open_table("by year")?;
+    /// users.put(b"ada", b"1815")?;
+    /// by_year.put(b"1815", b"ada")?;
+    /// assert_eq!(users.get(b"ada")?.unwrap(), b"1815");
+    /// transaction.commit()?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// Those [of writes](super::DbError#errors-of-writes).
     pub fn begin_write(&self) -> Result<Transaction<'_>> {
         Transaction::begin(self)
     }
 
     /// Sets `key` to `value`. A value of 4 MiB or more is written by a transaction of its own.
+    ///
+    /// ```
+    /// # use varve_engine::db::*;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let kv = Kv::open(&dir, Options::default())?;
+    /// kv.put(b"name", b"Varve")?;
+    /// assert_eq!(kv.get(b"name")?.unwrap(), b"Varve");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// Those of [`Table::put`](super::Table::put) and [`Transaction::commit`].
     pub fn put(&self, key: &[u8], value: &[u8]) -> Result<()> {
         if check_value(key, value).is_err() {
-            let mut transaction = self.begin_write()?;
+            let transaction = self.begin_write()?;
             transaction.open_table("")?.put(key, value)?;
             return transaction.commit();
         }
@@ -89,6 +146,9 @@ impl Kv {
     }
 
     /// Removes `key` if it exists.
+    ///
+    /// # Errors
+    /// Those of [`WriteBatch::delete`], and those [of writes](super::DbError#errors-of-writes).
     pub fn delete(&self, key: &[u8]) -> Result<()> {
         let mut batch = WriteBatch::new();
         batch.delete(key)?;
@@ -96,20 +156,42 @@ impl Kv {
     }
 
     /// Removes the keys of `range`.
-    pub fn delete_range(&self, range: KeyRange<'_>) -> Result<()> {
+    ///
+    /// # Errors
+    /// Those of [`WriteBatch::delete_range`], and those
+    /// [of writes](super::DbError#errors-of-writes).
+    pub fn delete_range(&self, range: impl Into<Keys>) -> Result<()> {
         let mut batch = WriteBatch::new();
         batch.delete_range(range)?;
         self.write(&batch)
     }
 
     /// Writes a batch. Returns when it is durable and visible.
+    ///
+    /// ```
+    /// # use varve_engine::db::*;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let kv = Kv::open(&dir, Options::default())?;
+    /// let mut batch = WriteBatch::new();
+    /// batch.delete(b"old")?;
+    /// batch.put(b"new", b"value")?;
+    /// kv.write(&batch)?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// Those [of writes](super::DbError#errors-of-writes).
     pub fn write(&self, batch: &WriteBatch) -> Result<()> {
         self.submit(batch)?.wait()
     }
 
     /// Queues a batch without waiting for the disk, as [`super::Db::submit`].
+    ///
+    /// # Errors
+    /// Those [of writes](super::DbError#errors-of-writes). [`Pending::wait`] reports the failures
+    /// that come later.
     pub fn submit(&self, batch: &WriteBatch) -> Result<Pending<()>> {
-        let _turn = self.turn.read().unwrap_or_else(PoisonError::into_inner);
+        let _turn = self.turns.shared()?;
         self.store.gate().submit(batch, false)
     }
 
@@ -124,23 +206,41 @@ impl Kv {
     /// the entries. Load all of them again then. Memory is bounded, whatever the number of
     /// entries.
     ///
-    /// Fails with [`super::DbError::NotSorted`] if a key is not above the one before it, and as
-    /// [`WriteBatch::put`].
+    /// # Errors
+    /// [`NotSorted`](super::DbError::NotSorted) if a key is not above the one before it, those of
+    /// [`WriteBatch::put`], and those [of writes](super::DbError#errors-of-writes). A full disk
+    /// fails the load.
     pub fn load_sorted<K, V>(&self, entries: impl IntoIterator<Item = (K, V)>) -> Result<u64>
     where
         K: AsRef<[u8]>,
         V: AsRef<[u8]>,
     {
-        let _turn = self.turn.read().unwrap_or_else(PoisonError::into_inner);
-        load::load(self.store.gate(), UNNAMED, entries)
+        load::load(self, entries)
     }
 
     /// Returns the value of `key`.
+    ///
+    /// # Errors
+    /// Those [of reads](super::DbError#errors-of-reads).
     pub fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
         Ok(self.snapshot()?.get(key)?.map(Cow::into_owned))
     }
 
     /// Returns the newest state. Later writes do not change it.
+    ///
+    /// ```
+    /// # use varve_engine::db::*;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let kv = Kv::open(&dir, Options::default())?;
+    /// kv.put(b"key", b"old")?;
+    /// let snapshot = kv.snapshot()?;
+    /// kv.put(b"key", b"new")?;
+    /// assert_eq!(*snapshot.get(b"key")?.unwrap(), *b"old");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// Those of [`Backend::snapshot`].
     pub fn snapshot(&self) -> Result<KvSnapshot> {
         // In this order, because a commit sets `before_commit` before it publishes.
         let newest = self.store.gate().backend().snapshot()?;
@@ -152,32 +252,56 @@ impl Kv {
     }
 
     /// Returns all keys and values of the newest state, as [`KvSnapshot::iter`].
+    ///
+    /// # Errors
+    /// Those of [`Kv::range`].
     pub fn iter(&self) -> Result<impl DoubleEndedIterator<Item = Result<OwnedEntry>> + use<>> {
-        self.range(KeyRange::From(b""))
+        self.range(..)
     }
 
     /// Returns the keys and values of `range` in the newest state, as [`KvSnapshot::range`].
-    pub fn range(
-        &self,
-        range: KeyRange<'_>,
-    ) -> Result<impl DoubleEndedIterator<Item = Result<OwnedEntry>> + use<>> {
+    ///
+    /// ```
+    /// # use varve_engine::db::*;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let kv = Kv::open(&dir, Options::default())?;
+    /// kv.load_sorted([("a", "1"), ("b", "2"), ("c", "3")])?;
+    /// let (key, value) = kv.range("a".."c")?.next_back().unwrap()?;
+    /// assert_eq!((&key[..], &value[..]), (&b"b"[..], &b"2"[..]));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// Those of [`Kv::snapshot`]. The iterator yields those
+    /// [of reads](super::DbError#errors-of-reads).
+    pub fn range(&self, range: impl Into<Keys>) -> Result<Entries<Arc<dyn Snapshot>>> {
         Ok(self.snapshot()?.range(range))
     }
 
     /// Copies the newest state of all tables into the new directory `to`, as
     /// [`super::Db::backup`].
+    ///
+    /// # Errors
+    /// Those of [`Db::backup`](super::Db::backup).
     pub fn backup(&self, to: impl AsRef<Path>) -> Result<()> {
         let state = self.snapshot()?.state;
         backup::write(&*state, to.as_ref(), &self.options, IDENTITY)
     }
 
     /// Makes a checkpoint, as [`super::Db::checkpoint`].
+    ///
+    /// # Errors
+    /// Those of [`Db::checkpoint`](super::Db::checkpoint).
     pub fn checkpoint(&self) -> Result<()> {
         self.store.gate().checkpoint().map(drop)
     }
 
     /// Returns all free space to the file system, as [`super::Db::vacuum`].
+    ///
+    /// # Errors
+    /// Those [of writes](super::DbError#errors-of-writes), and a full disk.
     pub fn vacuum(&self) -> Result<()> {
+        self.turns.check()?;
         self.store.gate().vacuum()
     }
 
@@ -191,30 +315,44 @@ impl Kv {
         self.store.gate().log()
     }
 
-    /// Returns the map's directory.
+    /// Returns the map's directory, as an absolute path without symbolic links.
     pub fn path(&self) -> &Path {
         self.store.path()
     }
 
     /// Verifies the whole store.
+    ///
+    /// # Errors
+    /// [`Backend`](super::DbError::Backend) for the first damage, or if the disk fails.
     pub fn check(&self) -> Result<CheckReport> {
         Ok(self.store.gate().backend().check()?)
     }
 
     /// Finishes all submitted batches, makes a checkpoint, and closes the map.
+    ///
+    /// # Errors
+    /// Those of [`Db::close`](super::Db::close).
     pub fn close(self) -> Result<()> {
         self.store.close()
     }
 }
 
 /// A table in a state of a [`Kv`]. Later writes do not change it.
+///
+/// It stays readable after the map is closed, and keeps the directory locked until it is dropped.
+/// So do its iterators.
 pub struct KvSnapshot {
     state: Arc<dyn Snapshot>,
     prefix: Prefix,
 }
 
+debug!(KvSnapshot);
+
 impl KvSnapshot {
     /// Returns the table `name` in the same state, as [`Transaction::open_table`].
+    ///
+    /// # Errors
+    /// Those of [`Transaction::open_table`].
     pub fn open_table(&self, name: &str) -> Result<Self> {
         Ok(Self {
             state: Arc::clone(&self.state),
@@ -223,43 +361,56 @@ impl KvSnapshot {
     }
 
     /// Returns the sorted names of all named tables. A table exists as long as it has keys.
+    ///
+    /// # Errors
+    /// Those [of reads](super::DbError#errors-of-reads).
     pub fn list_tables(&self) -> Result<Vec<String>> {
         table::names(&*self.state)
     }
 
     /// Returns all keys and values in order, as [`KvSnapshot::range`].
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = Result<OwnedEntry>> + use<> {
-        self.range(KeyRange::From(b""))
+        self.range(..)
     }
 
     /// Returns the keys and values of `range` in order. The iterator copies them, up to 256 at a
     /// time; [`KvSnapshot::scan`] does not.
-    pub fn range(
-        &self,
-        range: KeyRange<'_>,
-    ) -> impl DoubleEndedIterator<Item = Result<OwnedEntry>> + use<> {
-        self.prefix.span(range).entries(Arc::clone(&self.state))
+    pub fn range(&self, range: impl Into<Keys>) -> Entries<Arc<dyn Snapshot>> {
+        self.prefix
+            .span(&range.into())
+            .entries(Arc::clone(&self.state))
     }
 
     /// Returns the value of `key`. It borrows from the store if the engine can do that.
+    ///
+    /// # Errors
+    /// Those [of reads](super::DbError#errors-of-reads).
     pub fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>> {
         Ok(self.state.get(self.prefix.tree(), &self.prefix.key(key))?)
     }
 
     /// Calls `visit` with the entries of `range` in order, until it returns `Break`.
+    ///
+    /// # Errors
+    /// Those [of reads](super::DbError#errors-of-reads).
     pub fn scan(
         &self,
-        range: KeyRange<'_>,
+        range: impl Into<Keys>,
         direction: Direction,
         visit: &mut Visitor<'_>,
     ) -> Result<()> {
-        self.prefix.span(range).scan(&*self.state, direction, visit)
+        self.prefix
+            .span(&range.into())
+            .scan(&*self.state, direction, visit)
     }
 
     /// Returns the number of entries in `range`, and their bytes. The B+tree needs O(log n) for
     /// it.
-    pub fn sums(&self, range: KeyRange<'_>) -> Result<Sums> {
-        let span = self.prefix.span(range);
+    ///
+    /// # Errors
+    /// Those [of reads](super::DbError#errors-of-reads).
+    pub fn sums(&self, range: impl Into<Keys>) -> Result<Sums> {
+        let span = self.prefix.span(&range.into());
         let mut sums = self.state.sums(span.tree, span.range().bounds())?;
         sums.bytes -= sums.entries * span.prefix_bytes as u64;
         Ok(sums)

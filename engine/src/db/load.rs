@@ -9,25 +9,23 @@
 use super::batch::{WriteBatch, check_key, check_value};
 use super::error::{DbError, Result};
 use super::gate::Gate;
-use crate::backend::{Backend, TreeId, memory};
+use super::kv::Kv;
+use super::table::UNNAMED;
+use crate::backend::{Backend, memory};
 
 /// The most bytes of entries that are published together.
 pub(super) const PART_BYTES: usize = 4 << 20;
 /// The bytes of entries between two checkpoints. This bounds the memory for changed pages.
 pub(super) const CHECKPOINT_BYTES: usize = 64 << 20;
 
-/// Puts `entries` with ascending keys into `tree`, as
-/// [`Kv::load_sorted`](super::Kv::load_sorted).
-pub(super) fn load<T, K, V>(
-    gate: &Gate<T>,
-    tree: TreeId,
-    entries: impl IntoIterator<Item = (K, V)>,
-) -> Result<u64>
+/// Puts `entries` with ascending keys, as [`Kv::load_sorted`]. Holds no lock while the iterator
+/// runs, so that may write too.
+pub(super) fn load<K, V>(kv: &Kv, entries: impl IntoIterator<Item = (K, V)>) -> Result<u64>
 where
     K: AsRef<[u8]>,
     V: AsRef<[u8]>,
 {
-    let mut part = Part::default();
+    let (gate, mut part) = (kv.store.gate(), Part::default());
     let mut last: Option<Vec<u8>> = None;
     let (mut count, mut new_bytes) = (0_u64, 0);
     for (key, value) in entries {
@@ -43,7 +41,7 @@ where
         last.extend_from_slice(key);
         if part.bytes.len() + key.len() + value.len() > PART_BYTES && !part.ends.is_empty() {
             new_bytes += part.bytes.len();
-            part.publish(gate, tree)?;
+            part.publish(kv)?;
             if new_bytes >= CHECKPOINT_BYTES {
                 gate.checkpoint()?;
                 new_bytes = 0;
@@ -52,7 +50,7 @@ where
         part.push(key, value);
         count += 1;
     }
-    part.publish(gate, tree)?;
+    part.publish(kv)?;
     gate.checkpoint()?;
     Ok(count)
 }
@@ -89,25 +87,24 @@ impl Part {
     }
 
     /// Publishes the entries, and removes them from the part.
-    fn publish<T>(&mut self, gate: &Gate<T>, tree: TreeId) -> Result<()> {
-        if let Some(why) = gate.stopped() {
-            return Err(DbError::Stopped(why));
-        }
+    fn publish(&mut self, kv: &Kv) -> Result<()> {
+        let (_turn, gate) = (kv.turns.shared()?, kv.store.gate());
+        gate.check_writable()?;
         let backend = &**gate.backend();
         match backend.name() == memory::NAME {
             true => self.log(gate)?,
-            false => self.append(backend, tree)?,
+            false => self.append(backend)?,
         }
         self.bytes.clear();
         self.ends.clear();
         Ok(())
     }
 
-    fn append(&self, backend: &dyn Backend, tree: TreeId) -> Result<()> {
+    fn append(&self, backend: &dyn Backend) -> Result<()> {
         let mut batch = backend.begin()?;
         // The open batch is the only writer, so this cannot change before it is published.
         let applied = backend.snapshot()?.applied();
-        batch.append(tree, &self.entries())?;
+        batch.append(UNNAMED, &self.entries())?;
         Ok(batch.publish(applied)?)
     }
 

@@ -4,6 +4,7 @@
 //! - [`Kv`] is an ordered map without revisions. It has named tables, and a [`Transaction`]
 //!   that reads its own writes.
 //! - A [`WriteBatch`] holds changes that become durable and visible together.
+//! - [`Keys`] are a range of keys: `a..b`, or a prefix.
 //! - [`Options`] choose the storage engine and the limits.
 //!
 //! Both databases have a [write-ahead log](crate::wal) in front of a
@@ -40,7 +41,7 @@
 //!     ..RangeRequest::default()
 //! })?;
 //! assert_eq!((range.kvs.len(), range.count), (10, 1000));
-//! for entry in db.iter(KeyRange::From(b"key/0990"), 0).take(5) {
+//! for entry in db.iter("key/0990".., 0).take(5) {
 //!     assert!(entry?.key.starts_with(b"key/099"));
 //! }
 //! db.compact(db.revision())?;
@@ -87,14 +88,30 @@
 //!    batches in flight. Writers wait at either limit.
 //! 4. After an error of log or store, all writes fail with [`DbError::Stopped`], and reads
 //!    continue. The next open recovers every acknowledged write.
+//! 5. The directory stays locked until the database and the last of its readers are dropped.
+
+/// Implements `Debug` with the name of a type, and the values of some of its methods.
+macro_rules! debug {
+    ($name:ident $(<$lifetime:lifetime>)? $(, $method:ident)*) => {
+        impl std::fmt::Debug for $name$(<$lifetime>)? {
+            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                f.debug_struct(stringify!($name))
+                    $(.field(stringify!($method), &self.$method()))*
+                    .finish_non_exhaustive()
+            }
+        }
+    };
+}
 
 mod applier;
 mod backup;
 mod batch;
 mod batch_store;
+mod directory;
 mod error;
 mod gate;
 mod iter;
+mod keys;
 mod kv;
 mod load;
 mod open_store;
@@ -104,13 +121,16 @@ mod recovery;
 mod revisioned;
 mod table;
 mod transaction;
+mod turn;
 mod upkeep;
 
 pub use batch::WriteBatch;
 pub use error::{DbError, Result};
 pub use iter::Iter;
+pub use keys::Keys;
 pub use kv::{Kv, KvSnapshot};
 pub use options::Options;
 pub use pending::Pending;
 pub use revisioned::{Db, Written};
+pub use table::Entries;
 pub use transaction::{Table, Transaction};

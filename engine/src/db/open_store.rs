@@ -7,10 +7,11 @@
 //! | `apply` | applies durable batches in order, and does the store's upkeep | the log |
 //! | `checkpoint` | makes the store durable when the log gets long | the disk |
 //! | `scrub` | verifies store and log | time, the disk |
+//!
+//! A read-only store has none of them.
 
-use std::fs::{File, TryLockError};
 use std::panic::AssertUnwindSafe;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -18,22 +19,20 @@ use std::time::Duration;
 use crossbeam::channel::{Sender, bounded, unbounded};
 
 use super::applier::Batches;
-use super::batch_store::BatchStore;
+use super::batch::WriteBatch;
+use super::batch_store::{BatchStore, applied};
+use super::directory::{Access, Directory};
 use super::error::{DbError, Result};
 use super::gate::{Gate, Queues};
 use super::options::Options;
-use super::recovery::{self, Opened};
+use super::recovery;
 use super::upkeep::Upkeep;
 use crate::backend::{Backend, ScrubStats, Scrubber};
-use crate::disk::{self, Disk};
 use crate::pipeline::{self, Applier, Scrub, Task};
-use crate::wal::{Identity, LogWriter, Wal};
+use crate::wal::{Group, Identity, LogWriter, Wal};
 
 /// The time without a batch after which the log is marked ([`Wal::sync_mark`]).
 const LOG_IDLE: Duration = Duration::from_millis(500);
-
-/// The name of the file that is locked while the store is open.
-const LOCK_FILE: &str = "lock";
 
 /// An open store.
 pub(super) struct OpenStore<T: Send + 'static> {
@@ -41,9 +40,8 @@ pub(super) struct OpenStore<T: Send + 'static> {
     log: Option<JoinHandle<Wal>>,
     threads: Vec<JoinHandle<()>>,
     scrub: Option<ScrubThread>,
-    path: PathBuf,
-    /// The lock on the directory. The last field, because it must be released last.
-    lock: Option<File>,
+    /// The last field, because its lock must be released last.
+    directory: Directory,
 }
 
 /// The scrub. Its thread ends when `stop` is dropped.
@@ -52,61 +50,20 @@ struct ScrubThread {
     stop: Sender<()>,
 }
 
-/// Opens `dir` on this machine's disk, and locks it. `make` returns the store for a storage
-/// engine.
+/// Opens the store in `dir`, and starts its threads. `make` returns the store for a storage engine.
 pub(super) fn open<S: BatchStore>(
+    access: Access<'_>,
     dir: &Path,
     options: &Options,
     identity: Identity,
     make: impl FnOnce(Arc<dyn Backend>) -> Result<S>,
 ) -> Result<OpenStore<S::Output>> {
-    let opened = disk::open_default();
-    if let Some(reason) = &opened.fallback {
-        tracing::info!("disk: {}, as {reason}", opened.disk.name());
-    }
-    opened.disk.create_dir(dir)?;
-    let lock = lock_dir(dir)?;
-    let mut store = open_on(&opened.disk, dir, options, identity, make)?;
-    store.lock = Some(lock);
-    Ok(store)
-}
-
-/// Opens `dir` on `disk` without a lock.
-pub(super) fn open_on<S: BatchStore>(
-    disk: &Arc<dyn Disk>,
-    dir: &Path,
-    options: &Options,
-    identity: Identity,
-    make: impl FnOnce(Arc<dyn Backend>) -> Result<S>,
-) -> Result<OpenStore<S::Output>> {
-    let opened = recovery::open(disk, dir, options, identity, make)?;
-    start(dir, opened, options)
-}
-
-fn lock_dir(dir: &Path) -> Result<File> {
-    let path = dir.join(LOCK_FILE);
-    let io = |action, source| DbError::Io {
-        action,
-        path: path.clone(),
-        source,
-    };
-    let mut options = File::options();
-    let file = options.create(true).truncate(false).write(true).open(&path);
-    let file = file.map_err(|source| io("open", source))?;
-    match file.try_lock() {
-        Ok(()) => Ok(file),
-        Err(TryLockError::WouldBlock) => Err(DbError::Locked(dir.to_owned())),
-        Err(TryLockError::Error(source)) => Err(io("lock", source)),
-    }
-}
-
-fn start<S: BatchStore>(
-    dir: &Path,
-    opened: Opened<S>,
-    options: &Options,
-) -> Result<OpenStore<S::Output>> {
-    let Opened { store, wal } = opened;
+    let directory = Directory::open(access, dir, options)?;
+    let (store, wal) = recovery::open(&directory, options, identity, make)?;
     let backend = Arc::clone(store.backend());
+    let Some(wal) = wal else {
+        return Ok(OpenStore::new(Gate::new(None, backend, options), directory));
+    };
     let log_reader = wal.reader();
     let (jobs, job_queue) = unbounded();
     let (mut writer, log) = LogWriter::new(wal, LOG_IDLE, move |completion| {
@@ -114,16 +71,10 @@ fn start<S: BatchStore>(
         let _ = jobs.send(completion);
     });
     let (upkeep, upkeep_queue) = bounded(1);
-    let queues = Queues { log, upkeep };
-    let gate = Arc::new(Gate::new(queues, Arc::clone(&backend), options));
-    let mut open = OpenStore {
-        gate: Arc::clone(&gate),
-        log: None,
-        threads: Vec::new(),
-        scrub: None,
-        path: dir.to_owned(),
-        lock: None,
-    };
+    let gate = Gate::new(Some(Queues { log, upkeep }), Arc::clone(&backend), options);
+    gate.fit(directory.free_bytes());
+    let mut open = OpenStore::new(gate, directory.clone());
+    let gate = Arc::clone(&open.gate);
     let log_gate = Arc::clone(&gate);
     open.log = Some(open.spawn("log", move || {
         let run = AssertUnwindSafe(|| pipeline::run(&mut writer));
@@ -139,7 +90,7 @@ fn start<S: BatchStore>(
         outputs: Vec::new(),
     };
     open.spawn_task("apply", Applier::new(batches, job_queue))?;
-    let upkeep = Upkeep::new(Arc::clone(&gate), upkeep_queue, options);
+    let upkeep = Upkeep::new(gate, upkeep_queue, directory);
     open.spawn_task("checkpoint", upkeep)?;
     if let Some(scrubber) = Scrubber::new(options.scrub_interval) {
         let (stop, stopped) = bounded(0);
@@ -156,17 +107,24 @@ fn start<S: BatchStore>(
 }
 
 impl<T: Send + 'static> OpenStore<T> {
+    fn new(gate: Gate<T>, directory: Directory) -> Self {
+        Self {
+            gate: Arc::new(gate),
+            log: None,
+            threads: Vec::new(),
+            scrub: None,
+            directory,
+        }
+    }
+
     fn spawn<R: Send + 'static>(
         &self,
         name: &str,
         run: impl FnOnce() -> R + Send + 'static,
     ) -> Result<JoinHandle<R>> {
         let thread = std::thread::Builder::new().name(name.to_owned());
-        thread.spawn(run).map_err(|source| DbError::Io {
-            action: "start a thread for",
-            path: self.path.clone(),
-            source,
-        })
+        let failed = |source| DbError::io("start a thread for", self.path(), source);
+        thread.spawn(run).map_err(failed)
     }
 
     /// Runs `task` on a thread. The store stops if the task fails or panics.
@@ -196,15 +154,19 @@ impl<T: Send + 'static> OpenStore<T> {
     }
 
     pub(super) fn path(&self) -> &Path {
-        &self.path
+        &self.directory.path
     }
 
     /// Finishes all submitted batches, makes a checkpoint, and releases the log. If the disk is
     /// full, the log is kept instead. Fails if the store had stopped.
     pub(super) fn close(mut self) -> Result<()> {
-        let wal = self.end();
-        if let Some(why) = self.gate.stopped() {
-            return Err(DbError::Stopped(why));
+        let mut wal = self.end().filter(|_| self.gate.releases_log());
+        match self.gate.check_writable() {
+            Err(DbError::ReadOnly) => return Ok(()),
+            writable => writable?,
+        }
+        if let Some(Err(error)) = wal.as_mut().map(|wal| self.shrink(wal)) {
+            tracing::warn!("cannot shrink the log: {error}");
         }
         let durable = match self.gate.checkpoint() {
             // The log has everything since the last checkpoint.
@@ -214,8 +176,21 @@ impl<T: Send + 'static> OpenStore<T> {
             }
             made => made?,
         };
-        if let Some(mut wal) = wal.filter(|_| self.gate.releases_log()) {
+        if let Some(mut wal) = wal {
             wal.release(durable);
+        }
+        Ok(())
+    }
+
+    /// Lets the next checkpoint release all large segments. The last batch must stay in the log, so
+    /// an empty one in a small segment takes its place.
+    fn shrink(&self, wal: &mut Wal) -> Result<()> {
+        if wal.shrink()? {
+            let mut group = Group::new();
+            WriteBatch::new().log(&mut group)?;
+            let lsn = wal.commit(&mut group)?.first_lsn;
+            self.gate.backend().begin()?.publish(applied(lsn))?;
+            wal.sync_mark()?;
         }
         Ok(())
     }

@@ -15,11 +15,13 @@ pub struct Options {
     pub engine: String,
     /// The options of the storage engine.
     pub backend: backend::Options,
-    /// The directory of the log. The default is `wal` in the store's directory.
+    /// The directory of the log. The default is `wal` in the store's directory. A relative path
+    /// begins at the working directory of the open.
     pub wal_dir: Option<PathBuf>,
     /// The options of the log.
     pub wal: WalConfig,
-    /// The number of logged bytes after which a checkpoint is made.
+    /// The number of logged bytes after which a checkpoint is made. On a small disk it comes sooner:
+    /// after a sixteenth of the free space. The next two limits shrink likewise.
     pub checkpoint_log_bytes: u64,
     /// The length of the log above which writers wait for a checkpoint. Batches in flight may
     /// exceed it. On the disk, the log takes up to two segments more.

@@ -21,11 +21,11 @@ impl<T> Slot<T> {
 pub struct Pending<T>(Arc<Slot<T>>);
 
 impl<T> Pending<T> {
-    /// Waits until the batch is durable and visible to readers. Fails if the store stops
-    /// before.
+    /// Waits until the batch is durable and visible to readers.
     ///
-    /// After an error other than [`DbError::Api`], the batch may or may not be in the log. The
-    /// next open applies it if it is.
+    /// # Errors
+    /// [`DbError::Wal`] or [`DbError::Stopped`] if the store stops before. The batch may or may not
+    /// be in the log then. The next open applies it if it is.
     pub fn wait(self) -> Result<T> {
         let mut answer = self.0.lock();
         loop {

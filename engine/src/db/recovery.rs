@@ -10,46 +10,36 @@
 //!
 //! Invariant: nothing is replayed before recovery knows that log and store belong together.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use super::applier::{MAX_BATCHES, MAX_BYTES};
 use super::batch::KIND_BATCH;
 use super::batch_store::{BatchStore, Logged};
+use super::directory::Directory;
 use super::error::{DbError, Result};
 use super::options::Options;
 use super::{kv, revisioned};
-use crate::backend::{self, Backend};
+use crate::backend::Backend;
 use crate::disk::Disk;
 use crate::wal::{Case, Identity, Lsn, Wal, WalError, inspect};
 
-/// The opened log and store of a directory.
-pub(super) struct Opened<S> {
-    pub(super) store: S,
-    pub(super) wal: Wal,
-}
-
-/// Opens log and store in `dir`, or creates them. Fails with [`DbError::Inconsistent`] if they
-/// do not belong together, and if either is damaged.
+/// Opens store and log in `directory`, or creates them. A read-only store applies the log in memory,
+/// and returns none. Fails with [`DbError::Inconsistent`] if they do not belong together, and if
+/// either is damaged.
 pub(super) fn open<S: BatchStore>(
-    disk: &Arc<dyn Disk>,
-    dir: &Path,
+    directory: &Directory,
     options: &Options,
     identity: Identity,
     make: impl FnOnce(Arc<dyn Backend>) -> Result<S>,
-) -> Result<Opened<S>> {
-    let wal_dir = match &options.wal_dir {
-        Some(dir) => dir.clone(),
-        None => dir.join("wal"),
-    };
-    make_dir(&**disk, dir)?;
-    make_dir(&**disk, &wal_dir)?;
-    check_kind(&**disk, &wal_dir, identity)?;
-    let is_whole = Wal::holds_its_start(&**disk, &wal_dir)?;
-    let backend = backend::open(&options.engine, &**disk, dir, &options.backend)?;
+) -> Result<(S, Option<Wal>)> {
+    let (disk, wal_dir) = (&directory.disk, &directory.wal);
+    check_kind(&**disk, wal_dir, identity)?;
+    let is_whole = Wal::holds_its_start(&**disk, wal_dir)?;
+    let backend = directory.open_backend(options)?;
     let applied = backend.snapshot()?.applied().index;
     let inconsistent = |what: String| DbError::Inconsistent {
-        path: dir.to_owned(),
+        path: directory.path.clone(),
         what,
     };
     if applied == 0 && !is_whole {
@@ -60,13 +50,14 @@ pub(super) fn open<S: BatchStore>(
         )));
     }
     let mut replay = Replay::new(make(backend)?, applied);
-    let (wal, recovered) = Wal::open(
-        Arc::clone(disk),
-        &wal_dir,
-        options.wal.clone(),
-        identity,
-        &mut |lsn, kind, payload| replay.visit(lsn, kind, payload),
-    )?;
+    let visit = &mut |lsn, kind, payload: &[u8]| replay.visit(lsn, kind, payload);
+    let (wal, recovered) = if disk.is_frozen() {
+        (None, inspect::check(&**disk, wal_dir, identity, visit)?)
+    } else {
+        let (disk, config) = (Arc::clone(disk), options.wal.clone());
+        let (wal, recovered) = Wal::open_as(true, disk, wal_dir, config, identity, visit)?;
+        (Some(wal), recovered)
+    };
     if !replay.is_found {
         return Err(inconsistent(format!(
             "the store contains the batch at lsn {applied}, but the log (from {} to {}) does not; \
@@ -81,7 +72,7 @@ pub(super) fn open<S: BatchStore>(
         replayed,
         recovered.truncated_bytes
     );
-    Ok(Opened { store, wal })
+    Ok((store, wal))
 }
 
 /// Fails if the log belongs to another kind of store.
@@ -101,19 +92,6 @@ fn check_kind(disk: &dyn Disk, wal_dir: &Path, identity: Identity) -> Result<()>
         message: message.to_owned(),
         lsn: None,
     }))
-}
-
-/// Creates `dir` durably, if it does not exist.
-fn make_dir(disk: &dyn Disk, dir: &Path) -> Result<()> {
-    if disk.exists(dir)? {
-        return Ok(());
-    }
-    disk.create_dir(dir)?;
-    let parent = match dir.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => parent.to_owned(),
-        _ => PathBuf::from("."),
-    };
-    Ok(disk.sync_dir(&parent)?)
 }
 
 /// Applies the batches of the log that the store does not have yet.

@@ -5,15 +5,17 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use varve_types::{
-    Command, CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, KeyRange, KeyValue,
-    KeyValueRef, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
+    ApiError, Command, CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, KeyRange,
+    KeyValue, KeyValueRef, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
 };
 
 use super::backup;
 use super::batch::{WriteBatch, decode, ends, raw_commands};
 use super::batch_store::{BatchStore, Logged, applied};
+use super::directory::Access;
 use super::error::{DbError, Result};
 use super::iter::Iter;
+use super::keys::Keys;
 use super::open_store::{self, OpenStore};
 use super::options::Options;
 use super::pending::Pending;
@@ -42,43 +44,66 @@ pub struct Written {
 
 /// An embedded key-value store with revisions, in one directory.
 ///
-/// Only one process can open it at a time. All threads of the process can use it.
+/// Only one process can write to it at a time. All threads of the process can use it.
 ///
 /// A write returns when it is durable in the log and visible to readers. Threads that write at
 /// the same time share one write to the disk and one sync. Readers and writers never wait for
 /// each other.
 ///
 /// Dropping a `Db` finishes all submitted writes. [`Db::close`] also makes a checkpoint, so
-/// that the next open has nothing to replay.
+/// that the next open has nothing to replay, and shrinks the log. Views and iterators stay readable
+/// after both, and keep the directory locked until they are dropped.
 pub struct Db {
     store: OpenStore<Written>,
     reader: Reader,
     options: Options,
 }
 
+debug!(Db, path, revision);
+
 impl Db {
     /// Opens the store in `dir`, or creates one, and replays the log after the last checkpoint.
     ///
-    /// Fails with [`DbError::Locked`] if the store is open already, with
-    /// [`DbError::Inconsistent`] if log and store do not belong together, and if either is
-    /// damaged.
+    /// The path is resolved now, so the program may change its working directory afterwards.
+    ///
+    /// # Errors
+    /// - [`DbError::Locked`] if the store is open already, or a view or an iterator of it still exists.
+    /// - [`DbError::Inconsistent`] if log and store do not belong together.
+    /// - [`DbError::Wal`], [`DbError::Record`], [`DbError::Backend`] or [`DbError::Mvcc`] if either is
+    ///   damaged, or of another kind or a newer version, or if there is no such engine.
+    /// - [`DbError::Io`] or [`DbError::Disk`] if the directory cannot be created or locked.
     pub fn open(dir: impl AsRef<Path>, options: Options) -> Result<Self> {
-        let mut reader = None;
-        let make = |backend| Revisioned::new(backend, &mut reader);
-        let store = open_store::open(dir.as_ref(), &options, IDENTITY, make)?;
-        Self::new(store, reader, options)
+        Self::new(Access::Write, dir.as_ref(), options)
+    }
+
+    /// Opens the store in `dir` without writing anything, so it works without the right to write and
+    /// on a read-only file system. Any number of programs can do so at a time, but none beside a
+    /// writer.
+    ///
+    /// If the store was not closed, or an earlier release wrote it, it is brought up to date in
+    /// memory. That takes as much memory as the pages that change. All writes fail with
+    /// [`DbError::ReadOnly`].
+    ///
+    /// # Errors
+    /// Those of [`Db::open`]. Also fails if there is no store, and with [`DbError::Io`] for other
+    /// engines than `btree` and `memory`.
+    pub fn open_read_only(dir: impl AsRef<Path>, options: Options) -> Result<Self> {
+        Self::new(Access::Read, dir.as_ref(), options)
     }
 
     /// Opens a store like [`Db::open`], but on the given disk and without a lock on the
     /// directory. Meant for tests on the simulated disk.
+    ///
+    /// # Errors
+    /// Those of [`Db::open`].
     pub fn open_on(disk: &Arc<dyn Disk>, dir: impl AsRef<Path>, options: Options) -> Result<Self> {
-        let mut reader = None;
-        let make = |backend| Revisioned::new(backend, &mut reader);
-        let store = open_store::open_on(disk, dir.as_ref(), &options, IDENTITY, make)?;
-        Self::new(store, reader, options)
+        Self::new(Access::Unlocked(disk), dir.as_ref(), options)
     }
 
-    fn new(store: OpenStore<Written>, reader: Option<Reader>, options: Options) -> Result<Self> {
+    fn new(access: Access<'_>, dir: &Path, options: Options) -> Result<Self> {
+        let mut reader = None;
+        let make = |backend| Revisioned::new(backend, &mut reader);
+        let store = open_store::open(access, dir, &options, IDENTITY, make)?;
         let reader = reader.ok_or_else(|| DbError::Stopped("it was never made".to_owned()))?;
         Ok(Self {
             store,
@@ -88,6 +113,18 @@ impl Db {
     }
 
     /// Sets `key` to `value`, and returns the new revision.
+    ///
+    /// ```
+    /// # use varve_engine::db::*;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let db = Db::open(&dir, Options::default())?;
+    /// let revision = db.put(b"name", b"Varve")?;
+    /// assert_eq!(db.get(b"name")?.unwrap().mod_revision, revision);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// Those of [`WriteBatch::put`], and those [of writes](super::DbError#errors-of-writes).
     pub fn put(&self, key: &[u8], value: &[u8]) -> Result<i64> {
         let mut batch = WriteBatch::new();
         batch.put(key, value)?;
@@ -95,13 +132,21 @@ impl Db {
     }
 
     /// Removes `key`, and returns whether it existed.
+    ///
+    /// # Errors
+    /// [`DbError::Api`] if the key is empty, and those
+    /// [of writes](super::DbError#errors-of-writes).
     pub fn delete(&self, key: &[u8]) -> Result<bool> {
         Ok(self.delete_range(KeyRange::One(key))?.deleted > 0)
     }
 
     /// Removes the keys of `range` in one revision, and returns how many there were.
-    pub fn delete_range(&self, range: KeyRange<'_>) -> Result<DeleteRangeResponse> {
-        let (key, range_end) = ends(range);
+    ///
+    /// # Errors
+    /// Those of [`Db::apply`].
+    pub fn delete_range(&self, range: impl Into<Keys>) -> Result<DeleteRangeResponse> {
+        let range = range.into();
+        let (key, range_end) = ends(range.as_range());
         let request = DeleteRangeRequest {
             key,
             range_end,
@@ -115,6 +160,11 @@ impl Db {
 
     /// Runs a transaction: its comparisons choose a branch, whose operations take effect in one
     /// revision. A transaction that only reads does not use the log.
+    ///
+    /// # Errors
+    /// [`DbError::Api`] if the request is invalid, exceeds [`Options::limits`], or names a revision
+    /// or a lease that does not exist. Nothing has changed then. Also those of [`Db::apply`], or
+    /// those [of reads](super::DbError#errors-of-reads) if it only reads.
     pub fn txn(&self, request: &TxnRequest<'_>) -> Result<TxnResponse> {
         if request.is_read_only() {
             validate_read_txn(request, &self.options.limits)?;
@@ -127,6 +177,10 @@ impl Db {
     }
 
     /// Makes the history before `revision` unreadable. Its space is freed in the background.
+    ///
+    /// # Errors
+    /// [`DbError::Api`] with `Compacted` or `FutureRevision`, and those
+    /// [of writes](super::DbError#errors-of-writes).
     pub fn compact(&self, revision: i64) -> Result<()> {
         let request = CompactionRequest {
             revision,
@@ -136,8 +190,16 @@ impl Db {
     }
 
     /// Runs any command. Returns the revision after it, and its response.
+    ///
+    /// # Errors
+    /// [`DbError::Api`] if the command is refused, as are those that only a cluster takes.
+    /// [`DbError::BatchTooLarge`] above 4 MiB. Also those
+    /// [of writes](super::DbError#errors-of-writes).
     pub fn apply(&self, command: &Command<'_>) -> Result<(i64, CommandResponse)> {
         validate(command, &self.options.limits)?;
+        if matches!(command, Command::MemberAttributes(_)) {
+            return Err(ApiError::NotCapable.into());
+        }
         let mut batch = WriteBatch::new();
         batch.push(command)?;
         let written = self.store.gate().submit(&batch, true)?.wait()?;
@@ -148,12 +210,19 @@ impl Db {
     }
 
     /// Writes a batch, and returns the new revision.
+    ///
+    /// # Errors
+    /// Those [of writes](super::DbError#errors-of-writes).
     pub fn write(&self, batch: &WriteBatch) -> Result<i64> {
         Ok(self.submit(batch)?.wait()?.revision)
     }
 
     /// Queues a batch without waiting for the disk. Batches take effect in the order in which
     /// they are submitted. Waits while a limit of [`Options`] is exceeded.
+    ///
+    /// # Errors
+    /// Those [of writes](super::DbError#errors-of-writes). [`Pending::wait`] reports the failures
+    /// that come later.
     pub fn submit(&self, batch: &WriteBatch) -> Result<Pending<Written>> {
         self.store.gate().submit(batch, false)
     }
@@ -165,30 +234,65 @@ impl Db {
     }
 
     /// Returns the value of `key`, with its revisions and its lease.
+    ///
+    /// # Errors
+    /// Those [of reads](super::DbError#errors-of-reads).
     pub fn get(&self, key: &[u8]) -> Result<Option<KeyValue>> {
         Ok(self.view().get(key, |kv: KeyValueRef<'_>| kv.to_owned())?)
     }
 
-    /// Returns the value that `key` had at `revision`. Fails if that revision is compacted.
+    /// Returns the value that `key` had at `revision`.
+    ///
+    /// ```
+    /// # use varve_engine::db::*;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let db = Db::open(&dir, Options::default())?;
+    /// let first = db.put(b"key", b"old")?;
+    /// db.put(b"key", b"new")?;
+    /// assert_eq!(db.get_at(b"key", first)?.unwrap().value, b"old");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// [`DbError::Api`] with `Compacted` or `FutureRevision`, and those
+    /// [of reads](super::DbError#errors-of-reads).
     pub fn get_at(&self, key: &[u8], revision: i64) -> Result<Option<KeyValue>> {
         Ok(self.view().get_at(key, revision, |kv| kv.to_owned())?)
     }
 
     /// Answers a range request, with etcd's limits, revisions, sort orders and filters. The
     /// result must fit into memory; use [`Db::iter`] for large ranges.
+    ///
+    /// # Errors
+    /// Those of [`Db::get_at`]. Also [`DbError::Api`] if the key is empty, or if there is too much
+    /// to sort.
     pub fn range(&self, request: &RangeRequest<'_>) -> Result<RangeResponse> {
         validate_range(request)?;
         Ok(self.view().range(request)?)
     }
 
     /// Streams the keys of `range` at `revision` in order. Revision 0 is the newest.
-    pub fn iter(&self, range: KeyRange<'_>, revision: i64) -> Iter {
-        Iter::new(self.view(), range, revision, Direction::Forward)
+    ///
+    /// ```
+    /// # use varve_engine::db::*;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let db = Db::open(&dir, Options::default())?;
+    /// db.put(b"user/ada", b"1815")?;
+    /// for entry in db.iter(Keys::prefix("user/"), 0) {
+    ///     assert_eq!(entry?.value, b"1815");
+    /// }
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// The iterator yields those of [`Db::get_at`], and then ends.
+    pub fn iter(&self, range: impl Into<Keys>, revision: i64) -> Iter {
+        Iter::new(self.view(), &range.into(), revision, Direction::Forward)
     }
 
     /// Streams the keys like [`Db::iter`], but from the last to the first.
-    pub fn iter_backward(&self, range: KeyRange<'_>, revision: i64) -> Iter {
-        Iter::new(self.view(), range, revision, Direction::Backward)
+    pub fn iter_backward(&self, range: impl Into<Keys>, revision: i64) -> Iter {
+        Iter::new(self.view(), &range.into(), revision, Direction::Backward)
     }
 
     /// Returns the revision of the last change.
@@ -198,6 +302,10 @@ impl Db {
 
     /// Makes a checkpoint now, so that the next open has less to replay. Acknowledged writes
     /// are durable without it.
+    ///
+    /// # Errors
+    /// [`DbError::ReadOnly`], or [`DbError::Backend`] if the disk is full or fails. No acknowledged
+    /// write is lost.
     pub fn checkpoint(&self) -> Result<()> {
         self.store.gate().checkpoint().map(drop)
     }
@@ -206,8 +314,25 @@ impl Db {
     /// writes continue. The copy opens like any store of the same engine.
     ///
     /// It is written as `to` with the ending `.partial`, and renamed when it is durable. Remove
-    /// that directory if a crash leaves it behind. Fails if either exists, and for the engine
-    /// `memory`.
+    /// that directory if a crash leaves it behind.
+    ///
+    /// ```
+    /// # use varve_engine::db::*;
+    /// # let dir = tempfile::tempdir()?;
+    /// # let db = Db::open(&dir, Options::default())?;
+    /// # let elsewhere = tempfile::tempdir()?;
+    /// # let to = elsewhere.path().join("backup");
+    /// db.put(b"key", b"value")?;
+    /// db.backup(&to)?;
+    /// let copy = Db::open_read_only(&to, Options::default())?;
+    /// assert_eq!(copy.revision(), db.revision());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// [`DbError::Io`] if either directory exists or cannot be made, and for the engine `memory`.
+    /// [`DbError::Backend`] or [`DbError::Wal`] if a disk fails or is full, or if the store is
+    /// damaged. The incomplete copy is removed.
     pub fn backup(&self, to: impl AsRef<Path>) -> Result<()> {
         let state = self.store.gate().backend().snapshot()?;
         backup::write(&*state, to.as_ref(), &self.options, IDENTITY)
@@ -215,6 +340,9 @@ impl Db {
 
     /// Returns all free space to the file system, and waits until that is done. Reads and
     /// writes continue meanwhile. Space that stays free for long is returned without this call.
+    ///
+    /// # Errors
+    /// Those [of writes](super::DbError#errors-of-writes), and a full disk.
     pub fn vacuum(&self) -> Result<()> {
         self.store.gate().vacuum()
     }
@@ -245,18 +373,26 @@ impl Db {
         self.store.gate().log()
     }
 
-    /// Returns the store's directory.
+    /// Returns the store's directory, as an absolute path without symbolic links.
     pub fn path(&self) -> &Path {
         self.store.path()
     }
 
-    /// Verifies the whole store. Fails if it is damaged.
+    /// Verifies the whole store.
+    ///
+    /// # Errors
+    /// [`DbError::Backend`] or [`DbError::Mvcc`] for the first damage, or if the disk fails.
     pub fn check(&self) -> Result<MvccReport> {
         self.store.gate().backend().check()?;
         Ok(self.view().check()?)
     }
 
     /// Finishes all submitted writes, makes a checkpoint, and closes the store.
+    ///
+    /// # Errors
+    /// [`DbError::Stopped`] if the store had stopped, and [`DbError::Backend`] if the checkpoint
+    /// fails. A full disk is no error. In any case the store is closed, and no acknowledged write
+    /// is lost.
     pub fn close(self) -> Result<()> {
         self.store.close()
     }
@@ -301,7 +437,7 @@ impl BatchStore for Revisioned {
             decode(batch, |tree, command| {
                 txn.look_ahead(&mut ahead);
                 if tree == NAMED || matches!(command, Command::MemberAttributes(_)) {
-                    return Err(batch.invalid("a command of a table or of a cluster member"));
+                    return Err(batch.invalid("a command that a `Db` does not take"));
                 }
                 match batch.wants_replies {
                     true => replies.push(txn.apply(&command)?),

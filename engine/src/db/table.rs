@@ -13,6 +13,7 @@ use varve_types::{KeyRange, MAX_KEY_BYTES};
 use super::batch::check_key;
 use super::error::{DbError, Result};
 use super::iter::{CHUNK_BYTES, CHUNK_KEYS};
+use super::keys::Keys;
 use crate::backend::{BackendError, Direction, Read, TreeId, Visitor, successor};
 
 /// The tree of the unnamed table.
@@ -64,8 +65,8 @@ impl Prefix {
     }
 
     /// Returns `range` as it is stored.
-    pub(super) fn span(&self, range: KeyRange<'_>) -> Span {
-        let (start, end) = match range {
+    pub(super) fn span(&self, range: &Keys) -> Span {
+        let (start, end) = match range.as_range() {
             KeyRange::One(key) => (key, Some(successor(&self.key(key)))),
             KeyRange::Between(key, end) => (key, Some(self.key(end).into_owned())),
             KeyRange::From(key) if self.0.is_empty() => (key, None),
@@ -154,8 +155,8 @@ impl Span {
     }
 }
 
-/// The entries of a [`Span`], from either end. It ends after an error.
-pub(super) struct Entries<S> {
+/// An iterator over keys and values in order, from either end. It ends after an error.
+pub struct Entries<S> {
     state: S,
     /// The keys between `front` and `back`, unless all are read.
     rest: Option<Span>,

@@ -14,63 +14,71 @@
 //! 2. Readers get the state before a large transaction until its checkpoint is durable.
 
 use std::borrow::Cow;
-use std::sync::{Arc, PoisonError, RwLockWriteGuard};
+use std::cell::{RefCell, RefMut};
+use std::sync::Arc;
 
 use varve_types::{Command, DeleteRangeRequest, KeyRange, PutRequest};
 
 use super::batch::{WriteBatch, check_value, ends};
 use super::error::Result;
+use super::keys::Keys;
 use super::kv::Kv;
-use super::table::{OwnedEntry, Prefix};
-use crate::backend::{Batch, TreeId};
+use super::table::{Entries, OwnedEntry, Prefix};
+use super::turn::Turn;
+use crate::backend::{self, Batch, Bounds, Direction, Read, TreeId, Visitor};
 
 /// The one write transaction of a [`Kv`]: see [`Kv::begin_write`]. Dropping it undoes its changes.
 #[must_use = "the changes are lost without `commit`"]
 pub struct Transaction<'k> {
     kv: &'k Kv,
-    batch: Box<dyn Batch + 'k>,
+    batch: RefCell<Box<dyn Batch + 'k>>,
     /// The changes for the log, or the reason why they do not fit.
-    record: Result<WriteBatch>,
+    record: RefCell<Result<WriteBatch>>,
     /// The last field, because it must be released last.
-    _turn: RwLockWriteGuard<'k, ()>,
+    _turn: Turn<'k>,
 }
+
+debug!(Transaction<'_>);
 
 impl<'k> Transaction<'k> {
     pub(super) fn begin(kv: &'k Kv) -> Result<Self> {
-        let turn = kv.turn.write().unwrap_or_else(PoisonError::into_inner);
+        let turn = kv.turns.exclusive()?;
         let gate = kv.store.gate();
         gate.drain()?;
         Ok(Self {
             kv,
-            batch: gate.backend().begin()?,
-            record: Ok(WriteBatch::new()),
+            batch: RefCell::new(gate.backend().begin()?),
+            record: RefCell::new(Ok(WriteBatch::new())),
             _turn: turn,
         })
     }
 
     /// Returns the table `name`, which is empty if it is new. The name `""` stands for the table
-    /// of [`Kv::put`]. This costs nothing, so open a table again to return to it.
+    /// of [`Kv::put`]. Any number of tables can be open at once.
     ///
-    /// Fails if the name has more than 64 bytes.
-    pub fn open_table(&mut self, name: &str) -> Result<Table<'_>> {
+    /// # Errors
+    /// [`NameTooLong`](super::DbError::NameTooLong) above 64 bytes.
+    pub fn open_table(&self, name: &str) -> Result<Table<'_>> {
         Ok(Table {
             prefix: Prefix::of(name)?,
-            batch: &mut *self.batch,
-            record: &mut self.record,
+            batch: &self.batch,
+            record: &self.record,
         })
     }
 
     /// Makes all changes durable and visible together.
     ///
-    /// After an error of the disk, the next open finds all of them or none. Above 4 MiB of changes,
-    /// a full disk is such an error too, and the engine `memory` refuses the commit with
-    /// [`super::DbError::BatchTooLarge`].
+    /// # Errors
+    /// Those [of writes](super::DbError#errors-of-writes). Above 4 MiB of changes, a full disk
+    /// stops the store too, and the engine `memory` refuses with
+    /// [`BatchTooLarge`](super::DbError::BatchTooLarge).
     pub fn commit(self) -> Result<()> {
         let gate = self.kv.store.gate();
-        match self.record {
+        let batch = self.batch.into_inner();
+        match self.record.into_inner() {
             Ok(record) if record.is_empty() => Ok(()),
             Ok(record) => {
-                drop(self.batch);
+                drop(batch);
                 gate.submit(&record, false)?.wait()
             }
             Err(too_large) if !gate.releases_log() => Err(too_large),
@@ -78,7 +86,7 @@ impl<'k> Transaction<'k> {
                 let before = gate.backend().snapshot()?;
                 let applied = before.applied();
                 self.kv.before_commit.store(Some(Arc::new(before)));
-                let published = self.batch.publish(applied);
+                let published = batch.publish(applied);
                 if published.is_ok() {
                     // No write may build on changes that a crash would undo.
                     let checkpoint = gate.checkpoint();
@@ -91,15 +99,52 @@ impl<'k> Transaction<'k> {
     }
 }
 
+/// The batch that all tables of a transaction share. Each call borrows it only while it runs, and
+/// calls no code of the program meanwhile.
+trait SharedBatch: Read {
+    fn write(&self) -> RefMut<'_, dyn Batch + '_>;
+}
+
+impl SharedBatch for RefCell<Box<dyn Batch + '_>> {
+    fn write(&self) -> RefMut<'_, dyn Batch + '_> {
+        RefMut::map(self.borrow_mut(), |batch| &mut **batch as &mut dyn Batch)
+    }
+}
+
+#[doc(hidden)]
+impl Read for RefCell<Box<dyn Batch + '_>> {
+    fn get(&self, tree: TreeId, key: &[u8]) -> backend::Result<Option<Cow<'_, [u8]>>> {
+        Ok(self
+            .borrow()
+            .get(tree, key)?
+            .map(|it| it.into_owned().into()))
+    }
+
+    fn scan(
+        &self,
+        tree: TreeId,
+        bounds: Bounds<'_>,
+        direction: Direction,
+        visit: &mut Visitor<'_>,
+    ) -> backend::Result<()> {
+        self.borrow().scan(tree, bounds, direction, visit)
+    }
+}
+
 /// A table in a [`Transaction`]. Its reads see the transaction's changes.
 pub struct Table<'t> {
     prefix: Prefix,
-    batch: &'t mut dyn Batch,
-    record: &'t mut Result<WriteBatch>,
+    batch: &'t dyn SharedBatch,
+    record: &'t RefCell<Result<WriteBatch>>,
 }
+
+debug!(Table<'_>);
 
 impl Table<'_> {
     /// Returns the value of `key`.
+    ///
+    /// # Errors
+    /// Those [of reads](super::DbError#errors-of-reads).
     pub fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
         let value = self.batch.get(self.prefix.tree(), &self.prefix.key(key))?;
         Ok(value.map(Cow::into_owned))
@@ -107,26 +152,29 @@ impl Table<'_> {
 
     /// Returns all keys and values, as [`super::KvSnapshot::iter`].
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = Result<OwnedEntry>> {
-        self.range(KeyRange::From(b""))
+        self.range(..)
     }
 
     /// Returns the keys and values of `range`, as [`super::KvSnapshot::range`].
-    pub fn range<'s>(
-        &'s self,
-        range: KeyRange<'_>,
-    ) -> impl DoubleEndedIterator<Item = Result<OwnedEntry>> + use<'s> {
-        let batch: &'s dyn Batch = self.batch;
-        self.prefix.span(range).entries(batch)
+    ///
+    /// The iterator reads ahead. So it may or may not show changes that another handle makes to the
+    /// same table meanwhile.
+    pub fn range(&self, range: impl Into<Keys>) -> Entries<&dyn Read> {
+        self.prefix.span(&range.into()).entries(self.batch)
     }
 
-    /// Sets `key` to `value`. Fails if the key is empty, if it has more than 1,920 bytes together
-    /// with the table's name, or if the value is too long for the engine.
+    /// Sets `key` to `value`.
+    ///
+    /// # Errors
+    /// [`Api`](super::DbError::Api) if the key is empty. [`Backend`](super::DbError::Backend) if it
+    /// has more than 1,920 bytes together with the table's name, or if the value is too long for
+    /// the engine. The transaction is unchanged then. Also those of [`Table::delete`].
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
         self.prefix.check(key)?;
         let (tree, key) = (self.prefix.tree(), &*self.prefix.key(key));
-        self.batch.put(tree, key, value)?;
+        self.batch.write().put(tree, key, value)?;
         if let Err(too_large) = check_value(key, value) {
-            *self.record = Err(too_large);
+            *self.record.borrow_mut() = Err(too_large);
         }
         let put = PutRequest {
             key,
@@ -138,20 +186,29 @@ impl Table<'_> {
     }
 
     /// Removes `key`, and returns whether it existed.
+    ///
+    /// # Errors
+    /// [`Backend`](super::DbError::Backend) if the disk is full or fails, or if a page is damaged.
+    /// Drop the transaction then.
     pub fn delete(&mut self, key: &[u8]) -> Result<bool> {
         let (tree, key) = (self.prefix.tree(), &*self.prefix.key(key));
-        let existed = self.batch.delete(tree, key)?;
+        let existed = self.batch.write().delete(tree, key)?;
         if existed {
             self.note_deletion(tree, KeyRange::One(key));
         }
         Ok(existed)
     }
 
-    /// Removes the keys of `range`, and returns their number. `KeyRange::From(b"")` removes the
-    /// table.
-    pub fn delete_range(&mut self, range: KeyRange<'_>) -> Result<u64> {
-        let span = self.prefix.span(range);
-        let count = self.batch.delete_range(span.tree, span.range().bounds())?;
+    /// Removes the keys of `range`, and returns their number. The range `..` removes the table.
+    ///
+    /// # Errors
+    /// Those of [`Table::delete`].
+    pub fn delete_range(&mut self, range: impl Into<Keys>) -> Result<u64> {
+        let span = self.prefix.span(&range.into());
+        let count = self
+            .batch
+            .write()
+            .delete_range(span.tree, span.range().bounds())?;
         if count > 0 {
             self.note_deletion(span.tree, span.range());
         }
@@ -170,10 +227,11 @@ impl Table<'_> {
 
     /// Adds a change to the record, as long as that fits into the log.
     fn note(&mut self, tree: TreeId, command: &Command<'_>) {
-        if let Ok(record) = self.record
-            && let Err(too_large) = record.push_for(tree, command)
+        let record = &mut *self.record.borrow_mut();
+        if let Ok(changes) = record
+            && let Err(too_large) = changes.push_for(tree, command)
         {
-            *self.record = Err(too_large);
+            *record = Err(too_large);
         }
     }
 }

@@ -28,10 +28,16 @@ pub trait Machine {
     /// Applies one or more jobs from the front as one batch, publishes it, answers its callers,
     /// and removes the jobs. `jobs` is not empty. If the disk is full, this fails without any
     /// change, so that it can be tried again.
+    ///
+    /// # Errors
+    /// The store's. Any but a [full disk](Machine::is_no_space) ends the applier.
     fn apply(&mut self, jobs: &mut VecDeque<Self::Job>) -> Result<(), Self::Error>;
 
     /// Makes one step of compaction or vacuum. Returns whether there is more to do. `is_idle`
     /// says that no job arrived for a while.
+    ///
+    /// # Errors
+    /// The store's. Any but a [full disk](Machine::is_no_space) ends the applier.
     fn tidy(&mut self, now: Instant, is_idle: bool) -> Result<bool, Self::Error>;
 
     /// Returns whether the last batches have written so much that a step must follow at once.

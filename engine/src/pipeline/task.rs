@@ -35,10 +35,16 @@ pub trait Task {
 
     /// Handles the messages in the queue and the work that is due at `now`, which may be
     /// simulated time. After an error the task gets no more turns.
+    ///
+    /// # Errors
+    /// The task's own.
     fn turn(&mut self, now: Instant) -> Result<Next, Self::Error>;
 }
 
-/// Runs `task` on this thread until it ends. Fails with the task's error.
+/// Runs `task` on this thread until it ends.
+///
+/// # Errors
+/// Those of [`Task::turn`].
 pub fn run<T: Task>(task: &mut T) -> Result<(), T::Error> {
     loop {
         let started = Instant::now();

@@ -26,6 +26,9 @@ impl Truncator {
     /// Calls `truncate` with the most bytes of one step, as for
     /// [`Backend::truncate_step`](crate::backend::Backend::truncate_step). Returns the pause
     /// before the next step, or `None` if there was nothing to truncate.
+    ///
+    /// # Errors
+    /// Those of `truncate`.
     pub fn step<E>(
         &mut self,
         position: Position,

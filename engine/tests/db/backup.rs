@@ -15,7 +15,7 @@ fn a_backup_beside_a_writer_has_whole_transactions() {
     let ballast = (0..600_u32).map(|number| (number.to_be_bytes(), [200; 10_000]));
     kv.load_sorted(ballast).unwrap();
     let write = |number: u32| {
-        let mut transaction = kv.begin_write().unwrap();
+        let transaction = kv.begin_write().unwrap();
         for name in ["", "table"] {
             let mut table = transaction.open_table(name).unwrap();
             table.put(b"number", &number.to_be_bytes()).unwrap();

@@ -123,3 +123,16 @@ fn what_is_on_its_way_is_bounded() {
     db.write(&large).unwrap();
     db.check().unwrap();
 }
+
+#[test]
+fn a_batch_above_the_limit_of_the_log_does_not_block_the_next_one() {
+    let options = Options {
+        checkpoint_log_bytes: 64 << 10,
+        max_log_bytes: 64 << 10,
+        ..options()
+    };
+    let db = db_with(&SimDisk::new(), options).unwrap();
+    for revision in 2..6 {
+        assert_eq!(db.put(b"key", &[0; 100_000]).unwrap(), revision);
+    }
+}

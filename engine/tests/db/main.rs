@@ -2,7 +2,8 @@
 //! ended the process; what belongs apart is refused; writers share syncs;
 //! readers keep their revision; log and memory are bounded.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::Arc;
 
 use varve_engine::db::{Db, DbError, Kv, Options};
@@ -13,9 +14,13 @@ use varve_engine::{backend, btree};
 mod backup;
 mod bounds;
 mod crash;
+mod footprint;
 #[path = "../hooked/mod.rs"]
 mod hooked;
 mod load;
+mod locks;
+mod paths;
+mod read_only;
 mod reads;
 mod refusals;
 mod reopen;
@@ -63,4 +68,34 @@ fn kv_on(disk: &SimDisk) -> Result<Kv, DbError> {
 
 fn value(db: &Db, key: &[u8]) -> Option<Vec<u8>> {
     db.get(key).unwrap().map(|kv| kv.value)
+}
+
+/// Returns `path` and everything below it, sorted.
+fn files(path: &Path) -> Vec<PathBuf> {
+    let below = path.read_dir().into_iter().flatten();
+    let below = below.flat_map(|entry| files(&entry.unwrap().path()));
+    let mut all: Vec<_> = below.chain([path.to_owned()]).collect();
+    all.sort();
+    all
+}
+
+/// Runs the calling test again in a process of its own, after the shell commands `setup`. There it
+/// calls `test` with an empty directory.
+fn in_own_process(setup: &str, test: impl FnOnce(&Path)) {
+    const DIR: &str = "VARVE_TEST_OWN_PROCESS";
+    if let Some(dir) = std::env::var_os(DIR) {
+        return test(Path::new(&dir));
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let output = Command::new("sh")
+        .args(["-c", &format!(r#"{setup} exec "$0" "$@""#)])
+        .arg(std::env::current_exe().unwrap())
+        .args(["--exact", std::thread::current().name().unwrap()])
+        .env(DIR, dir.path())
+        // Each arena of glibc takes 64 MiB of addresses, and their number depends on the machine.
+        .env("MALLOC_ARENA_MAX", "1")
+        .output()
+        .unwrap();
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(text.contains("ok. 1 passed"), "{output:?}");
 }

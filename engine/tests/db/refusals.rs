@@ -6,7 +6,7 @@ use std::sync::Arc;
 use varve_engine::db::{Db, DbError, Options};
 use varve_engine::disk::{Disk, SimDisk};
 use varve_engine::wal::{Case, Committed, Group, Identity, Wal, WalError};
-use varve_types::ApiError;
+use varve_types::{ApiError, Command};
 
 use crate::{db_on, dir, kv_on, options, wal_dir};
 
@@ -115,6 +115,44 @@ fn errors_speak_of_no_server() {
             "{error}"
         );
     }
+}
+
+#[test]
+fn damage_is_reported_without_a_word_of_members() {
+    let disk = SimDisk::new();
+    let db = db_on(&disk).unwrap();
+    for number in 0..40u8 {
+        db.put(&[number], b"").unwrap();
+    }
+    drop(db);
+    let second = wal_dir().join("0000000000000002.wal");
+    let [header, record, missing] = [(); 3].map(|()| disk.crash_now(0));
+    for (disk, offset) in [(&header, 0), (&record, 4096)] {
+        let file = disk.open(&second, varve_engine::disk::OpenMode::Existing);
+        file.unwrap().write_at(&[0xff; 8], offset).unwrap();
+    }
+    missing.remove(&second).unwrap();
+    for disk in [header, record, missing] {
+        let error = db_on(&disk).unwrap_err().to_string();
+        assert!(
+            error.ends_with("from a backup") && !error.contains("member"),
+            "{error}"
+        );
+    }
+}
+
+#[test]
+fn a_command_for_clusters_does_not_reach_the_log() {
+    let disk = SimDisk::new();
+    let db = db_on(&disk).unwrap();
+    let refused = db.apply(&Command::MemberAttributes(Default::default()));
+    assert_eq!(refused.unwrap_err().api(), Some(ApiError::NotCapable));
+    drop(db);
+    let db = db_on(&disk).unwrap();
+    assert_eq!(
+        format!("{db:?}"),
+        r#"Db { path: "/data", revision: 1, .. }"#
+    );
 }
 
 #[test]

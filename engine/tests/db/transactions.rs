@@ -1,17 +1,17 @@
 //! Transactions of a `Kv` read their own writes, and are serializable and atomic at any size.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::ControlFlow;
+use std::ops::{Bound, ControlFlow};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use varve_engine::backend::Direction;
 use varve_engine::backend::conformance::Random;
-use varve_engine::db::{DbError, Kv, WriteBatch};
+use varve_engine::db::{DbError, Keys, Kv, WriteBatch};
 use varve_engine::disk::SimDisk;
 use varve_engine::disk::sim::{Fault, FaultOn};
 use varve_types::KeyRange;
 
-use crate::kv_on;
+use crate::{db_on, kv_on};
 
 type Entry = (Vec<u8>, Vec<u8>);
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -75,7 +75,7 @@ fn tables_agree_with_a_model_through_aborts_and_power_losses() {
     let mut committed = <[Model; 4]>::default();
     for round in 0..60 {
         let mut models = committed.clone();
-        let mut transaction = kv.begin_write().unwrap();
+        let transaction = kv.begin_write().unwrap();
         for _ in 0..random.below(100) {
             let which = random.below(4);
             let model = &mut models[which];
@@ -129,7 +129,7 @@ fn no_update_is_lost_and_submitted_batches_come_first() {
             let mut batch = WriteBatch::new();
             batch.put(&[thread], &[number]).unwrap();
             let _pending = kv.submit(&batch).unwrap();
-            let mut transaction = kv.begin_write().unwrap();
+            let transaction = kv.begin_write().unwrap();
             let mut table = transaction.open_table("").unwrap();
             assert_eq!(table.get(&[thread]).unwrap().unwrap(), [number]);
             let count = table.get(b"count").unwrap().map_or(0, |count| count[0]);
@@ -166,7 +166,7 @@ fn a_large_transaction_is_whole_or_missing_after_any_power_loss() {
     let kv = kv_on(&disk).unwrap();
     kv.put(b"a", b"old").unwrap();
     let before = disk.op_count();
-    let mut transaction = kv.begin_write().unwrap();
+    let transaction = kv.begin_write().unwrap();
     for name in TABLES {
         transaction
             .open_table(name)
@@ -208,7 +208,7 @@ fn a_large_value_that_is_not_durable_is_not_seen() {
 fn refusals_and_panics_leave_the_map_usable() {
     let kv = kv_on(&SimDisk::new()).unwrap();
     let panicked = catch_unwind(AssertUnwindSafe(|| {
-        let mut transaction = kv.begin_write().unwrap();
+        let transaction = kv.begin_write().unwrap();
         transaction
             .open_table("")
             .unwrap()
@@ -217,7 +217,7 @@ fn refusals_and_panics_leave_the_map_usable() {
         panic!("a bug of the caller");
     }));
     assert!(panicked.is_err());
-    let mut transaction = kv.begin_write().unwrap();
+    let transaction = kv.begin_write().unwrap();
     let error = transaction.open_table(&"n".repeat(65)).err().unwrap();
     assert_eq!(
         error.to_string(),
@@ -233,4 +233,117 @@ fn refusals_and_panics_leave_the_map_usable() {
     table.put(&[1; 1856], b"").unwrap();
     transaction.commit().unwrap();
     assert_eq!(kv.check().unwrap().entries, 1);
+}
+
+#[test]
+fn calls_that_would_wait_for_their_own_transaction_fail() {
+    let kv = kv_on(&SimDisk::new()).unwrap();
+    let transaction = kv.begin_write().unwrap();
+    let refusals = [
+        kv.put(b"key", b""),
+        kv.put(b"key", &vec![0; 5 << 20]),
+        kv.delete(b"key"),
+        kv.delete_range(..),
+        kv.submit(&WriteBatch::new()).map(drop),
+        kv.load_sorted([("key", "")]).map(drop),
+        kv.begin_write().map(drop),
+        kv.vacuum(),
+    ];
+    for refused in refusals {
+        assert!(
+            matches!(refused, Err(DbError::InTransaction)),
+            "{refused:?}"
+        );
+    }
+    kv.checkpoint().unwrap();
+    kv.check().unwrap();
+    std::thread::scope(|scope| {
+        // Other threads wait for their turn.
+        scope.spawn(|| kv.put(b"key", b"second").unwrap());
+        let mut table = transaction.open_table("").unwrap();
+        table.put(b"key", b"first").unwrap();
+        transaction.commit().unwrap();
+    });
+    assert_eq!(kv.get(b"key").unwrap().unwrap(), b"second");
+    kv.vacuum().unwrap();
+}
+
+#[test]
+fn the_iterator_of_a_load_may_begin_a_transaction() {
+    let kv = kv_on(&SimDisk::new()).unwrap();
+    let entries = [("a", ""), ("b", "")].into_iter().inspect(|(key, _)| {
+        let transaction = kv.begin_write().unwrap();
+        let mut seen = transaction.open_table("seen").unwrap();
+        seen.put(key.as_bytes(), b"").unwrap();
+        transaction.commit().unwrap();
+    });
+    assert_eq!(kv.load_sorted(entries).unwrap(), 2);
+    assert_eq!(kv.check().unwrap().entries, 4);
+}
+
+#[test]
+fn one_table_is_written_while_another_is_read() {
+    let disk = SimDisk::new();
+    let kv = kv_on(&disk).unwrap();
+    let entries = (0..1000_u32).map(|number| (number.to_be_bytes(), (!number).to_be_bytes()));
+    kv.load_sorted(entries).unwrap();
+    let transaction = kv.begin_write().unwrap();
+    let [table, mut index] = ["", "index"].map(|name| transaction.open_table(name).unwrap());
+    for entry in table.iter() {
+        let (key, value) = entry.unwrap();
+        index.put(&value, &key).unwrap();
+    }
+    transaction.commit().unwrap();
+    let snapshot = kv_on(&disk.crash_now(1)).unwrap().snapshot().unwrap();
+    let index = snapshot.open_table("index").unwrap();
+    let keys = index.iter().rev().map(|entry| entry.unwrap().1);
+    assert!(keys.eq((0..1000_u32).map(u32::to_be_bytes)));
+}
+
+#[test]
+fn ranges_and_prefixes_select_the_same_keys_in_every_table() {
+    let keys: [&[u8]; 6] = [b"\0", b"a", b"a\0", b"a\xff\x01", b"b", b"\xff\xff"];
+    let cases = [
+        (Keys::from(..), 0..6),
+        (Keys::from("a".."b"), 1..4),
+        (Keys::from(b"a"..=b"a"), 1..2),
+        (Keys::from(b"a\0".to_vec()..), 2..6),
+        (Keys::from(.."a"), 0..1),
+        (Keys::from(..=""), 0..0),
+        (Keys::from("b".."a"), 0..0),
+        (
+            Keys::from((Bound::Excluded("a"), Bound::Included("b"))),
+            2..5,
+        ),
+        (Keys::from(KeyRange::One(b"a")), 1..2),
+        (Keys::prefix("a"), 1..4),
+        (Keys::prefix(b"a\xff"), 3..4),
+        (Keys::prefix(b"\xff"), 5..6),
+        (Keys::prefix(""), 0..6),
+    ];
+    let (kv, db) = (
+        kv_on(&SimDisk::new()).unwrap(),
+        db_on(&SimDisk::new()).unwrap(),
+    );
+    for (range, expected) in cases {
+        let expected = &keys[expected];
+        let transaction = kv.begin_write().unwrap();
+        for name in TABLES {
+            let mut table = transaction.open_table(name).unwrap();
+            keys.iter().for_each(|key| table.put(key, b"").unwrap());
+            let found = table.range(range.clone()).map(|entry| entry.unwrap().0);
+            assert_eq!(found.collect::<Vec<_>>(), expected, "{range:?} in {name:?}");
+        }
+        transaction.commit().unwrap();
+        kv.delete_range(range.clone()).unwrap();
+        assert_eq!(kv.iter().unwrap().count(), keys.len() - expected.len());
+
+        for key in keys {
+            db.put(key, b"").unwrap();
+        }
+        let found = db.iter(range.clone(), 0).map(|entry| entry.unwrap().key);
+        assert_eq!(found.collect::<Vec<_>>(), expected, "{range:?}");
+        let deleted = db.delete_range(range).unwrap().deleted;
+        assert_eq!(deleted as usize, expected.len());
+    }
 }

@@ -98,9 +98,11 @@ fn stores_of_earlier_releases_open_whole() {
         );
         let fixture = std::fs::File::open(fixture).unwrap();
         Archive::new(GzDecoder::new(fixture)).unpack(&path).unwrap();
-        // The second start finds an upgraded store.
-        for _ in 0..2 {
-            let old = Db::open(path.join("db"), options()).unwrap();
+        // The first open upgrades in memory only, and the last finds an upgraded store.
+        let tree = || std::fs::read(path.join("db/tree.btree")).unwrap();
+        let released = tree();
+        for open in [Db::open_read_only, Db::open, Db::open] {
+            let old = open(path.join("db"), options()).unwrap();
             old.check().unwrap();
             let (old_view, new_view) = (old.view(), new.view());
             assert_eq!(old_view.revision(), new_view.revision());
@@ -110,7 +112,9 @@ fn stores_of_earlier_releases_open_whole() {
             for revision in new_view.compacted()..=new_view.revision() {
                 assert_eq!(keys(&old, revision), keys(&new, revision), "{revision}");
             }
+            let is_read_only = old.checkpoint().is_err();
             old.close().unwrap();
+            assert_eq!(tree() == released, is_read_only);
         }
         compare_kv(
             &path.join("kv"),

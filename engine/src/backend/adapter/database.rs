@@ -45,16 +45,29 @@ pub trait Database: Send + Sync + Sized + 'static {
     type View: View;
 
     /// Opens the database in the directory `folder`, or creates it there.
+    ///
+    /// # Errors
+    /// Any, if the files cannot be used. The store then does not open.
     fn open(folder: &Path) -> Fallible<Self>;
 
     /// Returns the state after the last [`Database::write`].
+    ///
+    /// # Errors
+    /// Any. After a write, the store then takes no more writes.
     fn view(&self) -> Fallible<Self::View>;
 
     /// Sets and removes keys as one atomic change, without a sync. `None` removes a key. Never
     /// runs on two threads at a time.
+    ///
+    /// # Errors
+    /// Any, if nothing was changed. Report a full disk as an [`io::Error`], so that the write is
+    /// tried again.
     fn write(&self, changes: Changes) -> Fallible<()>;
 
     /// Makes all writes durable that have returned. May run at the same time as a write.
+    ///
+    /// # Errors
+    /// Any. The store then takes no more writes, unless it is an [`io::Error`] of a full disk.
     fn sync(&self) -> Fallible<()>;
 
     /// Returns how much of the files is in use, if the database knows it.
@@ -66,10 +79,16 @@ pub trait Database: Send + Sync + Sized + 'static {
 /// A state of a [`Database`]. Later writes do not change it, and many threads read it at once.
 pub trait View: Send + Sync + 'static {
     /// Returns the value of `key`, borrowed if possible.
+    ///
+    /// # Errors
+    /// Any, if the files cannot be read.
     fn get(&self, key: &[u8]) -> Fallible<Option<Cow<'_, [u8]>>>;
 
     /// Calls `visit` for the entries within `bounds` in order, until it returns `Break`. `visit`
     /// may read from the same view. The bounds are never inverted.
+    ///
+    /// # Errors
+    /// Any, if the files cannot be read.
     fn scan(
         &self,
         bounds: Bounds<'_>,
@@ -78,6 +97,9 @@ pub trait View: Send + Sync + 'static {
     ) -> Fallible<()>;
 
     /// Returns the number of keys if the database knows it, for an integrity check.
+    ///
+    /// # Errors
+    /// Any, if the files cannot be read.
     fn count(&self) -> Fallible<Option<u64>> {
         Ok(None)
     }
@@ -118,6 +140,10 @@ impl<D: Database> Wrapped<D> {
     pub const MAX_KEY_BYTES: usize = D::MAX_KEY_BYTES - TAG_BYTES;
 
     /// Opens the store in the directory `path`, or creates one.
+    ///
+    /// # Errors
+    /// `Locked` if the store is open, `Foreign` if the directory has other files, `Other` if the
+    /// database is older than its last checkpoint, and the errors of disk and database.
     pub fn open(path: &Path) -> Result<Self> {
         const { assert!(Self::MAX_KEY_BYTES >= varve_types::MAX_STORED_KEY_BYTES) };
         let (dir, checkpoint) = StoreDir::open(D::NAME, path)?;

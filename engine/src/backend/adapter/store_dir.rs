@@ -74,12 +74,8 @@ impl StoreDir {
             .open(&lock_path)
             .map_err(|source| io_error("opening", &lock_path, source))?;
         lock.try_lock().map_err(|error| match error {
-            TryLockError::WouldBlock => BackendError::Other {
-                engine,
-                message: format!(
-                    "{}: the store is open already, in this process or another",
-                    path.display()
-                ),
+            TryLockError::WouldBlock => BackendError::Locked {
+                path: path.to_owned(),
             },
             TryLockError::Error(source) => io_error("locking", &lock_path, source),
         })?;
@@ -207,7 +203,7 @@ impl StoreDir {
             message: format!(
                 "{}: the store is damaged: it recovered up to log entry {} of term {}, but its last \
                  checkpoint was at entry {} of term {}; set the directory aside and restore it \
-                 from another member or from a snapshot",
+                 from a backup",
                 self.path.display(),
                 recovered.index,
                 recovered.term,
@@ -262,7 +258,7 @@ fn decode(engine: &str, path: &Path, bytes: &[u8]) -> Result<(bool, Checkpoint)>
     let path = path.to_owned();
     let Some((version, name, complete, checkpoint)) = parse(bytes) else {
         let what = "the checkpoint record is incomplete: the store is damaged; set the directory \
-                    aside and restore it from another member or from a snapshot";
+                    aside and restore it from a backup";
         return Err(BackendError::Foreign {
             path,
             what: what.to_owned(),

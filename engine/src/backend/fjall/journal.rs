@@ -78,7 +78,7 @@ pub(super) fn repair(data: &Path, aside: &Path) -> Result<Cut> {
                 page: torn / 4096,
                 what: format!(
                     "byte {torn} of a synced journal is damaged; set the \
-                     directory aside and restore it from another member or from a snapshot"
+                     directory aside and restore it from a backup"
                 ),
             });
         }

@@ -66,6 +66,10 @@ pub struct Lmdb {
 
 impl Lmdb {
     /// Opens the store in `path` as of its last checkpoint, or creates one.
+    ///
+    /// # Errors
+    /// `Locked` if the store is open, `Foreign` if the directory has other files, `Damaged` if the
+    /// data file is too short, and the errors of disk and LMDB.
     pub fn open(path: &Path) -> Result<Self> {
         let (dir, checkpoint) = StoreDir::open(NAME, path)?;
         if let Some(checkpoint) = &checkpoint {

@@ -91,7 +91,7 @@ pub(super) fn restore(dir: &StoreDir, checkpoint: &Checkpoint) -> Result<()> {
             page: length / (metas.len() as u64 / META_PAGES).max(1),
             what: format!(
                 "the file ends here, at {length} bytes, but had {} at its last checkpoint; set \
-                 the directory aside and restore it from another member or from a snapshot",
+                 the directory aside and restore it from a backup",
                 checkpoint.data_bytes
             ),
         });

@@ -1,0 +1,158 @@
+//! The directories of a store and its log: their paths and their lock.
+//!
+//! Invariants:
+//! 1. The paths are resolved once. A later change of the working directory, or of a symbolic link,
+//!    does not move the store.
+//! 2. The lock lasts as long as anything reads the store's files, also a reader that outlives its
+//!    database. A writer holds it alone, and read-only databases share it.
+
+use std::fs::{File, TryLockError};
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::error::{DbError, Result};
+use super::options::Options;
+use crate::backend::{self, Backend, BackendError, compressed, memory};
+use crate::btree::{self, Btree};
+use crate::disk::frozen::FrozenDisk;
+use crate::disk::{self, Disk};
+
+/// The name of the file that is locked while the store is open.
+const LOCK_FILE: &str = "lock";
+
+/// The ways to open a store.
+#[derive(Clone, Copy)]
+pub(super) enum Access<'d> {
+    Write,
+    Read,
+    /// On this disk, without a lock.
+    Unlocked(&'d Arc<dyn Disk>),
+}
+
+/// The place of a store and its log.
+#[derive(Clone)]
+pub(super) struct Directory {
+    /// Frozen if the store is read-only.
+    pub(super) disk: Arc<dyn Disk>,
+    pub(super) path: PathBuf,
+    pub(super) wal: PathBuf,
+    lock: Arc<Lock>,
+}
+
+impl Directory {
+    /// Finds or creates both directories, and locks them.
+    pub(super) fn open(access: Access<'_>, path: &Path, options: &Options) -> Result<Self> {
+        let disk = match access {
+            Access::Write => default_disk(),
+            Access::Read => Arc::new(FrozenDisk),
+            Access::Unlocked(disk) => Arc::clone(disk),
+        };
+        let resolve = |path: &Path| {
+            if !disk.is_frozen() {
+                disk.create_dir(path)?;
+            }
+            if !disk.is_frozen() && !disk::NAMES.contains(&disk.name()) {
+                return Ok(path.to_owned()); // the disk may have no real files
+            }
+            let real = Path::new(".").join(path).canonicalize();
+            real.map_err(|source| DbError::io("open", path, source))
+        };
+        let path = resolve(path)?;
+        let wal = resolve(options.wal_dir.as_ref().unwrap_or(&path.join("wal")))?;
+        let lock = Arc::new(match access {
+            Access::Unlocked(_) => Lock::default(),
+            _ => Lock::take(&path, &wal, disk.is_frozen())?,
+        });
+        Ok(Self {
+            disk,
+            path,
+            wal,
+            lock,
+        })
+    }
+
+    /// Opens the storage engine. Its snapshots keep the store locked.
+    pub(super) fn open_backend(&self, options: &Options) -> Result<Arc<dyn Backend>> {
+        let (disk, name) = (&*self.disk, backend::named(&options.engine)?);
+        if name == btree::NAME {
+            let tree = Btree::open(disk, &self.path.join("tree.btree"), options.backend.btree)?;
+            tree.keep(self.lock.clone());
+            let tree = compressed::wrap(Arc::new(tree), options.backend.compression);
+            return Ok(tree?);
+        }
+        if disk.is_frozen() && name != memory::NAME {
+            let why = format!("engine {name} writes to its files whenever it opens them");
+            let source = io::Error::new(ErrorKind::Unsupported, why);
+            return Err(DbError::io("open read-only", &self.path, source));
+        }
+        // The other engines with files have a lock of their own.
+        backend::open(name, disk, &self.path, &options.backend).map_err(|error| match error {
+            BackendError::Locked { .. } => DbError::Locked(self.path.clone()),
+            error => error.into(),
+        })
+    }
+
+    /// Returns the free bytes of the fuller of both disks.
+    pub(super) fn free_bytes(&self) -> u64 {
+        let free = |dir| self.disk.free_bytes(dir);
+        free(&self.path).min(free(&self.wal))
+    }
+}
+
+fn default_disk() -> Arc<dyn Disk> {
+    let opened = disk::open_default();
+    if let Some(reason) = &opened.fallback {
+        tracing::info!("disk: {}, as {reason}", opened.disk.name());
+    }
+    opened.disk
+}
+
+/// Locked files.
+#[derive(Debug, Default)]
+struct Lock {
+    files: Vec<File>,
+    /// The id of the process that locked them.
+    process: u32,
+}
+
+impl Lock {
+    /// Locks the lock file, and the directory of the log. A backup has no lock file, and a reader
+    /// cannot create one.
+    fn take(dir: &Path, wal: &Path, is_shared: bool) -> Result<Self> {
+        let path = dir.join(LOCK_FILE);
+        let mut options = File::options();
+        options.read(is_shared).write(!is_shared).create(!is_shared);
+        let (files, process) = (Vec::new(), std::process::id());
+        let mut lock = Self { files, process };
+        for (path, file) in [(&*path, options.open(&path)), (wal, File::open(wal))] {
+            let file = match file {
+                Err(error) if is_shared && error.kind() == ErrorKind::NotFound => continue,
+                file => file.map_err(|source| DbError::io("open", path, source))?,
+            };
+            let locked = match is_shared {
+                true => file.try_lock_shared(),
+                false => file.try_lock(),
+            };
+            match locked {
+                Ok(()) => lock.files.push(file),
+                Err(TryLockError::WouldBlock) => return Err(DbError::Locked(dir.to_owned())),
+                // Not every file system can lock a directory.
+                Err(_) if path == wal => {}
+                Err(TryLockError::Error(source)) => return Err(DbError::io("lock", path, source)),
+            }
+        }
+        Ok(lock)
+    }
+}
+
+impl Drop for Lock {
+    /// Closing is not enough: a child process that is just starting has a copy of each file. A
+    /// forked child must not unlock them for its parent.
+    fn drop(&mut self) {
+        if self.process == std::process::id() {
+            // In reverse, so that an open that gets the first lock also gets the second.
+            self.files.iter().rev().for_each(|file| drop(file.unlock()));
+        }
+    }
+}

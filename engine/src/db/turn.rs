@@ -1,0 +1,56 @@
+//! The turns of a [`super::Kv`]'s writers: a transaction writes alone, all others together.
+
+use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::thread::{self, ThreadId};
+
+use super::error::{DbError, Result};
+
+/// A lock that fails instead of letting a thread wait for itself. Ignores poisoning: a panic undoes
+/// the transaction.
+#[derive(Default)]
+pub(super) struct Turns {
+    lock: RwLock<()>,
+    /// The thread of the open transaction. A [`Turn`] cannot move to another one.
+    holder: Mutex<Option<ThreadId>>,
+}
+
+/// The turn of a transaction.
+pub(super) struct Turn<'t> {
+    turns: &'t Turns,
+    _guard: RwLockWriteGuard<'t, ()>,
+}
+
+impl Turns {
+    fn holder(&self) -> MutexGuard<'_, Option<ThreadId>> {
+        self.holder.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Fails if this thread holds the transaction.
+    pub(super) fn check(&self) -> Result<()> {
+        if *self.holder() == Some(thread::current().id()) {
+            return Err(DbError::InTransaction);
+        }
+        Ok(())
+    }
+
+    /// Waits for the end of a transaction.
+    pub(super) fn shared(&self) -> Result<RwLockReadGuard<'_, ()>> {
+        self.check()?;
+        Ok(self.lock.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Waits for all other writers.
+    pub(super) fn exclusive(&self) -> Result<Turn<'_>> {
+        self.check()?;
+        let turns = self;
+        let _guard = self.lock.write().unwrap_or_else(PoisonError::into_inner);
+        *self.holder() = Some(thread::current().id());
+        Ok(Turn { turns, _guard })
+    }
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        *self.turns.holder() = None;
+    }
+}

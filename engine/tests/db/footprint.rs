@@ -1,0 +1,110 @@
+//! Files and address space follow the use of a store.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use varve_engine::db::{Db, Kv, Options, WriteBatch};
+use varve_engine::disk::{Disk, SimDisk};
+
+use crate::{dir, files, in_own_process, value};
+
+fn bytes(dir: &Path) -> u64 {
+    let files = files(dir).into_iter().filter(|path| path.is_file());
+    files.map(|path| path.metadata().unwrap().len()).sum()
+}
+
+/// The default options, without a thread whose timing would change the order of operations.
+fn on(disk: &SimDisk) -> Db {
+    let mut options = Options::default();
+    options.wal.prepare_in_background = false;
+    crate::db_with(disk, options).unwrap()
+}
+
+#[test]
+fn a_store_with_one_key_takes_less_than_a_megabyte() {
+    let dir = tempfile::tempdir().unwrap();
+    for _ in 0..40 {
+        let db = Db::open(&dir, Options::default()).unwrap();
+        db.put(b"key", b"value").unwrap();
+        db.close().unwrap();
+        assert!(bytes(dir.path()) < 1_000_000, "{}", bytes(dir.path()));
+    }
+}
+
+#[test]
+fn the_log_grows_with_its_use_and_shrinks_at_the_close() {
+    let dir = tempfile::tempdir().unwrap();
+    // Segments also keep growing from one open to the next.
+    for _ in 0..20 {
+        let kv = Kv::open(&dir, Options::default()).unwrap();
+        (0..20).for_each(|round| kv.put(b"key", &[round; 20_000]).unwrap());
+    }
+    let log = dir.path().join("wal");
+    assert!(files(&log).len() < 12, "{:?}", files(&log));
+    assert!(bytes(&log) < 40 << 20, "{}", bytes(&log));
+    let open = || Kv::open(&dir, Options::default()).unwrap();
+    open().close().unwrap();
+    assert_eq!(bytes(&log), 128 << 10);
+    assert_eq!(open().get(b"key").unwrap().unwrap(), [19; 20_000]);
+}
+
+#[test]
+fn no_power_loss_loses_a_write_while_the_log_grows_or_shrinks() {
+    let disk = SimDisk::recording();
+    let db = on(&disk);
+    let put = |number| {
+        db.put(&[number], &[number; 50_000])
+            .map(|_| disk.op_count())
+    };
+    let acknowledged: Vec<_> = (0..8).map(|number| put(number).unwrap()).collect();
+    db.close().unwrap();
+    assert_eq!(disk.list(crate::wal_dir()).unwrap().len(), 2);
+    for operations in 0..=disk.op_count() {
+        let db = on(&disk.crash(operations, operations as u64));
+        for (number, _) in (0..).zip(&acknowledged).filter(|it| *it.1 <= operations) {
+            assert!(value(&db, &[number]).unwrap() == [number; 50_000]);
+        }
+        db.put(b"more", b"").unwrap();
+        db.check().unwrap();
+    }
+}
+
+#[test]
+fn a_disk_of_50_mib_takes_writes_of_many_times_its_size() {
+    let disk = SimDisk::new();
+    disk.set_capacity(Some(50 << 20));
+    let disk: Arc<dyn Disk> = Arc::new(disk);
+    let kv = Kv::open_on(&disk, dir(), Options::default()).unwrap();
+    for round in 0..2000_u32 {
+        let mut batch = WriteBatch::new();
+        for number in 0..100 {
+            let key = (round * 100 + number) % 10_000;
+            batch.put(&key.to_be_bytes(), &[round as u8; 1000]).unwrap();
+        }
+        drop(kv.submit(&batch).unwrap());
+    }
+    for round in 0..15 {
+        kv.put(b"large", &vec![round; 4_000_000]).unwrap();
+    }
+    assert_eq!(kv.check().unwrap().entries, 10_001);
+    kv.close().unwrap();
+}
+
+#[test]
+fn a_dozen_stores_leave_the_program_its_address_space() {
+    in_own_process("ulimit -v 4000000;", |dir| {
+        let open = |number: u8| {
+            let path = dir.join(number.to_string());
+            let kv = Kv::open(&path, Options::default()).unwrap();
+            kv.put(b"key", b"value").unwrap();
+            if number.is_multiple_of(2) {
+                return kv;
+            }
+            drop(kv);
+            Kv::open_read_only(path, Options::default()).unwrap()
+        };
+        let stores: Vec<_> = (0..12).map(open).collect();
+        stores[0].put(b"large", &vec![7; 50 << 20]).unwrap();
+        Vec::<u8>::new().try_reserve(3 << 30).unwrap();
+    });
+}
