@@ -60,6 +60,7 @@
 //! of Raft, of sockets, or of the time of day.
 //!
 //! `FORMAT.md` describes the files, and `ENGINES.md` how to write a storage engine.
+#![warn(clippy::missing_errors_doc)]
 
 pub mod backend;
 pub mod btree;

@@ -181,7 +181,7 @@ fn damaged(tree: TreeId, key: &[u8]) -> BackendError {
         engine: "compression",
         message: format!(
             "tree {}, key {:?}: the compressed value is invalid; the store is damaged: \
-             restore it from another member or from a snapshot",
+             restore it from a backup",
             tree.0,
             String::from_utf8_lossy(key)
         ),

@@ -332,8 +332,11 @@ pub trait Batch: Read {
         put_with_copy(self, tree, key, value, keep)
     }
 
-    /// Fails as on a full disk unless about `bytes` more can be stored. Changes no entry, and the
-    /// batch stays usable. Work that can wait calls it first, to leave the last room to commands.
+    /// Makes sure that about `bytes` more can be stored. Changes no entry. Work that can wait
+    /// calls it first, to leave the last room to commands.
+    ///
+    /// # Errors
+    /// `Io` if the disk is full. The batch stays usable.
     fn reserve(&mut self, _bytes: usize) -> Result<()> {
         Ok(())
     }

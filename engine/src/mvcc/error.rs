@@ -9,6 +9,12 @@ use crate::backend::{BackendError, TreeId};
 pub type Result<T> = std::result::Result<T, MvccError>;
 
 /// An error of the revisioned store.
+///
+/// Methods name their refusals, such as `Compacted`. These are values of [`ApiError`].
+///
+/// # Errors of the store
+/// [`Backend`](Self::Backend) if the storage engine fails or the disk is full, and
+/// [`Damaged`](Self::Damaged) if an entry is. After either, drop the open batch.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum MvccError {
@@ -20,7 +26,7 @@ pub enum MvccError {
     Backend(#[from] BackendError),
     /// An entry is damaged.
     #[error(
-        "tree {}, key \"{}\": {what}; the store is damaged, restore this member from a snapshot",
+        "tree {}, key \"{}\": {what}; the store is damaged, restore it from a backup",
         tree.0,
         key.escape_ascii()
     )]

@@ -25,8 +25,11 @@ impl WriteTxn<'_> {
     /// compacted revision.
     ///
     /// Returns whether the history since then is whole. If not, the caller must compact at the
-    /// revision of this change or a later one. Fails with [`MvccError::Import`] if the change is
-    /// invalid.
+    /// revision of this change or a later one.
+    ///
+    /// # Errors
+    /// [`MvccError::Import`] if the change is invalid, and those
+    /// [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn import(&mut self, event: &EventRef<'_>, compacted: i64) -> Result<bool> {
         let kv = &event.kv;
         if self.writer.wrote() && kv.mod_revision != self.revision() + 1 {
@@ -53,6 +56,9 @@ impl WriteTxn<'_> {
     }
 
     /// Returns the leases that have keys but do not exist.
+    ///
+    /// # Errors
+    /// Those [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn missing_leases(&self) -> Result<Vec<i64>> {
         let batch = &*self.writer.batch;
         let (mut missing, mut next) = (Vec::new(), Some(0_u64));

@@ -274,6 +274,9 @@ impl Writer<'_> {
 impl View {
     /// Returns the granted time to live of a lease in seconds, or `None` if there is no such
     /// lease.
+    ///
+    /// # Errors
+    /// Those [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn lease_ttl(&self, id: i64) -> Result<Option<i64>> {
         let ttl = stored_ttl(self.read(), id)?.filter(|ttl| *ttl != ENDED);
         Ok(ttl.map(i64::abs))
@@ -285,6 +288,9 @@ impl View {
     }
 
     /// Returns all leases, also those that have ended but still have keys.
+    ///
+    /// # Errors
+    /// Those [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn leases(&self) -> Result<Vec<LeaseChange>> {
         let mut leases = Vec::new();
         let all = (Bound::Unbounded, Bound::Unbounded);
@@ -304,6 +310,9 @@ impl View {
     }
 
     /// Calls `visit` for the keys of a lease in order, until it returns `Break`.
+    ///
+    /// # Errors
+    /// Those [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn lease_keys(
         &self,
         id: i64,
@@ -313,6 +322,9 @@ impl View {
     }
 
     /// Returns the first key of a lease from `from` on.
+    ///
+    /// # Errors
+    /// Those [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn lease_key_from(&self, id: i64, from: &[u8]) -> Result<Option<Vec<u8>>> {
         key_from(self.read(), id, from)
     }

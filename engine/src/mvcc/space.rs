@@ -60,6 +60,9 @@ impl SpaceQuery<'_> {
 impl View {
     /// Calls `visit` for the lines of `query` until it returns `Break`. A line takes
     /// O(log n) on the B+tree.
+    ///
+    /// # Errors
+    /// Those [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn space(
         &self,
         query: &SpaceQuery<'_>,

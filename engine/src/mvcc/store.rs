@@ -101,6 +101,10 @@ impl Store {
     /// Opens the store in `backend`. An empty backend becomes a new store at revision 1.
     /// The time does not depend on the size of the store, unless an earlier release wrote it: then
     /// it is upgraded first.
+    ///
+    /// # Errors
+    /// [`MvccError::Format`] if a newer version wrote the store, [`MvccError::HalfLoaded`], and
+    /// those [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn open(backend: Arc<dyn Backend>) -> Result<Self> {
         upgrade::upgrade(&*backend)?;
         let snapshot = backend.snapshot()?;
@@ -190,6 +194,9 @@ impl Store {
     /// The caller calls it after every few batches of commands. A step removes more
     /// history than these batches added, so history stays bounded under load. `idle` says
     /// that no command came for a while.
+    ///
+    /// # Errors
+    /// Those [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn tidy(&mut self, upkeep: &mut Upkeep, now: Instant, idle: bool) -> Result<bool> {
         let added = std::mem::replace(&mut self.added, CompactBudget::NONE);
         self.survey.expire(now);
@@ -222,6 +229,9 @@ impl Store {
 
     /// Starts a batch of commands. Dropping the batch without publishing it undoes its
     /// changes.
+    ///
+    /// # Errors
+    /// Those [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn begin(&mut self, options: BatchOptions) -> Result<WriteTxn<'_>> {
         let writer = Writer {
             batch: MaskedBatch::new(self.backend.begin()?, self.state.has_pieces),
@@ -255,6 +265,9 @@ impl Store {
     }
 
     /// Checks the whole store: runs the engine's check, then [`View::check`].
+    ///
+    /// # Errors
+    /// Those of [`Backend::check`] and [`View::check`].
     pub fn check(&self) -> Result<MvccReport> {
         self.backend.check()?;
         self.view().check()
@@ -300,6 +313,9 @@ impl WriteTxn<'_> {
     /// Skips `count` revisions. This is only for a store that is not in use yet. The
     /// caller must then compact at a revision after the gap, because LOG may have no gap
     /// above the compacted revision.
+    ///
+    /// # Errors
+    /// `FutureRevision` if `count` is negative, or would leave too few revisions.
     pub fn skip_revisions(&mut self, count: i64) -> Result<()> {
         let state = &mut self.writer.state;
         // Later commands need revisions as well.
@@ -353,6 +369,9 @@ impl WriteTxn<'_> {
     ///
     /// The same commands in the same order give the same state, hashes and revisions on
     /// every engine. An `Err` is a failure of the store, never of the command.
+    ///
+    /// # Errors
+    /// Those [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn apply(&mut self, command: &Command<'_>) -> Result<Reply> {
         self.apply_within(
             command,
@@ -362,6 +381,9 @@ impl WriteTxn<'_> {
 
     /// Applies a command and returns an answer without keys, for members that have no client
     /// waiting for it.
+    ///
+    /// # Errors
+    /// Those [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn apply_silent(&mut self, command: &Command<'_>) -> Result<Reply> {
         self.apply_within(command, ReplyBudget::new(&self.writer.state, false, 0))
     }
@@ -436,6 +458,10 @@ impl WriteTxn<'_> {
 
     /// Stores a record of another layer with the batch. Names that start with `mvcc/` are
     /// reserved for the store. `member/` holds entries of commands, by id.
+    ///
+    /// # Errors
+    /// [`MvccError::ReservedName`], and those
+    /// [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn put_meta(&mut self, name: &[u8], value: &[u8]) -> Result<()> {
         if name.starts_with(RESERVED) {
             return Err(MvccError::ReservedName(name.to_vec()));
@@ -444,18 +470,27 @@ impl WriteTxn<'_> {
     }
 
     /// Returns the record stored under `name`, changes of this batch included.
+    ///
+    /// # Errors
+    /// Those [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn meta(&self, name: &[u8]) -> Result<Option<Vec<u8>>> {
         let found = self.writer.batch.get(META, name)?;
         Ok(found.map(|bytes| bytes.into_owned()))
     }
 
     /// Returns the first key of a lease from `from` on, changes of this batch included.
+    ///
+    /// # Errors
+    /// Those [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn lease_key_from(&self, id: i64, from: &[u8]) -> Result<Option<Vec<u8>>> {
         lease::key_from(&*self.writer.batch, id, from)
     }
 
     /// Removes some compacted history, then writes some entries that a large deletion has left for
     /// later. Returns whether there is more to do.
+    ///
+    /// # Errors
+    /// Those [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn compact_step(&mut self, budget: CompactBudget) -> Result<bool> {
         let (writer, budget) = (&mut self.writer, &mut budget.into());
         let more = compaction::step(writer, self.needed, budget, self.removed)?;
@@ -467,11 +502,17 @@ impl WriteTxn<'_> {
 
     /// Gives some free space back to the file system if a vacuum is running. Returns
     /// whether there is more to do. See [`Backend::start_vacuum`].
+    ///
+    /// # Errors
+    /// Those [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn vacuum_step(&mut self) -> Result<bool> {
         Ok(self.writer.batch.vacuum_step()?)
     }
 
     /// Makes the batch visible. `applied` is the last log entry whose effect it includes.
+    ///
+    /// # Errors
+    /// Those [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn publish(self, applied: Applied) -> Result<Published> {
         let Writer {
             mut batch,

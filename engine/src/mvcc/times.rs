@@ -99,6 +99,9 @@ pub(super) fn drop_marks(
 impl View {
     /// Returns when `revision` was written, in seconds since 1970 by this member's clock.
     /// Returns `None` if that is not known.
+    ///
+    /// # Errors
+    /// Those [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn time_of(&self, revision: i64) -> Result<Option<i64>> {
         Ok(newest_mark(self.read(), revision)?.map(|mark| mark.time))
     }
@@ -106,6 +109,9 @@ impl View {
     /// Returns the newest revision that was written by the end of the second `time`, counted
     /// from 1970 by this member's clock. Returns `None` if that revision is compacted or not
     /// known.
+    ///
+    /// # Errors
+    /// Those [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn revision_at(&self, time: i64) -> Result<Option<i64>> {
         // `found` was written by then, and `later` was not.
         let (mut found, mut later) = (1, self.revision() + 1);

@@ -166,6 +166,9 @@ impl View {
 
     /// Returns the oldest revision from `revision` on that at most `bytes` of history follow,
     /// compacted or not.
+    ///
+    /// # Errors
+    /// Those [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn oldest_within(&self, revision: i64, bytes: u64) -> Result<i64> {
         let usage = self.state().usage;
         usage.first_within(self.read(), revision..=self.revision(), bytes)
@@ -183,6 +186,9 @@ impl WriteTxn<'_> {
     ///
     /// The other half is for the engine's overhead, and for compacted history that is still stored.
     /// The newest revision keeps the values that it replaced, unless they exceed the quota.
+    ///
+    /// # Errors
+    /// Those [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn give_way(&mut self, quota: u64) -> Result<bool> {
         let (read, state) = (&*self.writer.batch, &mut self.writer.state);
         let allowed = quota.saturating_sub(state.usage.live) / 2;

@@ -21,6 +21,9 @@ type Result<T> = std::result::Result<T, ApiError>;
 
 /// Refuses a command that is invalid in every state: one with an empty key, a key given
 /// twice, or too many operations. Call it before proposing a command.
+///
+/// # Errors
+/// The refusal, such as `KeyNotProvided`, `DuplicateKey`, `TooManyOps` or `RequestTooLarge`.
 pub fn validate(command: &Command<'_>, limits: &Limits) -> Result<()> {
     if let Command::Txn(txn) = command {
         check_op_counts(txn, limits.max_txn_ops)?;
@@ -81,11 +84,17 @@ pub(super) fn check_shape(command: &Command<'_>) -> Result<()> {
 }
 
 /// Refuses a range request that is invalid in every state.
+///
+/// # Errors
+/// `KeyNotProvided` if the key is empty.
 pub fn validate_range(range: &RangeRequest<'_>) -> Result<()> {
     check_key(range.key)
 }
 
 /// Refuses a read-only transaction that is invalid in every state.
+///
+/// # Errors
+/// Those of [`validate`].
 pub fn validate_read_txn(txn: &TxnRequest<'_>, limits: &Limits) -> Result<()> {
     check_op_counts(txn, limits.max_txn_ops)?;
     check_txn(txn)

@@ -18,6 +18,9 @@ pub type KeyVersionVisitor<'v> =
 impl View {
     /// Calls `visit` for the versions of `key` that were written before `before`, newest first.
     /// The last one is the version that can be read at the compacted revision.
+    ///
+    /// # Errors
+    /// Those [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn versions(
         &self,
         key: &[u8],

@@ -81,6 +81,10 @@ impl View {
     /// Returns the hash of all keys that were live at `revision`, which must not be below
     /// the compacted revision. 0 or less is the newest revision. Unlike etcd's HashKV the
     /// hash does not cover history, so it does not depend on compaction.
+    ///
+    /// # Errors
+    /// `Compacted` or `FutureRevision` for such a revision, and those
+    /// [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn hash_at(&self, revision: i64) -> Result<u128> {
         let revision = match ReadAt::new(revision, &self.state, false)? {
             ReadAt::Latest => return Ok(self.state.hash),
@@ -139,6 +143,9 @@ impl View {
     }
 
     /// Calls `found` with the live record of `key`, borrowed from its page.
+    ///
+    /// # Errors
+    /// Those [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn get<T>(
         &self,
         key: &[u8],
@@ -152,6 +159,10 @@ impl View {
     }
 
     /// Answers `request` in memory. For large answers use [`View::range_with`].
+    ///
+    /// # Errors
+    /// `Compacted` or `FutureRevision` for such a revision, `RequestTooLarge` if there is too much
+    /// to sort, and those [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn range(&self, request: &RangeRequest<'_>) -> Result<RangeResponse> {
         let at = ReadAt::new(request.revision, &self.state, false)?;
         let reads = &mut StepBudget::unbounded();
@@ -161,6 +172,10 @@ impl View {
     /// Answers `request` by calling `visit` for each key, borrowed from the pages. If
     /// `visit` returns `Break`, that key is the last one. Sorting by anything but the key
     /// happens in memory, and fails with `ApiError::RequestTooLarge` above 256 MiB.
+    ///
+    /// # Errors
+    /// `Compacted` or `FutureRevision` for such a revision, `RequestTooLarge` if there is too much
+    /// to sort, and those [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn range_with(
         &self,
         request: &RangeRequest<'_>,
@@ -172,6 +187,10 @@ impl View {
 
     /// Calls `found` with the record that `key` had at `revision`. 0 or less is the
     /// newest revision. The cost grows only slowly with the number of versions.
+    ///
+    /// # Errors
+    /// `Compacted` or `FutureRevision` for such a revision, and those
+    /// [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn get_at<T>(
         &self,
         key: &[u8],
@@ -189,6 +208,10 @@ impl View {
 
     /// Calls `visit` for the keys of `range` at `revision` in order, until it returns
     /// `Break`. 0 or less is the newest revision.
+    ///
+    /// # Errors
+    /// `Compacted` or `FutureRevision` for such a revision, and those
+    /// [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn scan(
         &self,
         range: KeyRange<'_>,
@@ -209,6 +232,10 @@ impl View {
     /// Each step may use a newer view. In that case `request` must name the revision of
     /// the first view, and the step fails with `ApiError::Compacted` once that revision
     /// is compacted.
+    ///
+    /// # Errors
+    /// `Compacted` or `FutureRevision` for such a revision, `RequestTooLarge` if there is too much
+    /// to sort, and those [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn range_step(
         &self,
         request: &RangeRequest<'_>,
@@ -223,12 +250,19 @@ impl View {
 
     /// Counts the keys in `range` at `revision`. 0 or less is the newest revision, which
     /// takes O(log n).
+    ///
+    /// # Errors
+    /// `Compacted` or `FutureRevision` for such a revision, and those
+    /// [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn count(&self, range: KeyRange<'_>, revision: i64) -> Result<i64> {
         let at = ReadAt::new(revision, &self.state, false)?;
         range::count(self.read(), at, range)
     }
 
     /// Returns number and size of the live keys of `range`, in O(log n) on the B+tree.
+    ///
+    /// # Errors
+    /// Those [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn live_sums(&self, range: KeyRange<'_>) -> Result<LiveSums> {
         let sums = range_sums(self.read(), LATEST, range)?;
         Ok(LiveSums {
@@ -239,6 +273,10 @@ impl View {
 
     /// Returns how much memory the keys and values in the reply to `command` take, if this is the
     /// state that it finds, or a larger number than `max_bytes`.
+    ///
+    /// # Errors
+    /// The refusals that the command's reads meet, and those
+    /// [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn reply_size(&self, command: &Command<'_>, max_bytes: usize) -> Result<usize> {
         let ranges = match command {
             Command::Txn(txn) => txn::size_of_ranges(self.read(), &self.state, txn, max_bytes)?,
@@ -257,14 +295,20 @@ impl View {
     }
 
     /// Answers a transaction without writes ([`TxnRequest::is_read_only`]).
+    ///
+    /// # Errors
+    /// `WriteInReadTxn`, `TxnReadsTooMuch`, and those of [`View::range`].
     pub fn read_txn(&self, request: &TxnRequest<'_>) -> Result<TxnResponse> {
         let max_bytes = BatchOptions::default().max_reply_bytes;
         txn::read(self.read(), &self.state, request, max_bytes)
     }
 
-    /// Calls `visit` for the events of `range` from `from` on, in order. If it breaks, the
-    /// replay ends before that event. Fails with `ApiError::Compacted` if `from` is below
-    /// [`View::compacted`]. Events of the compacted revision itself have no previous value.
+    /// Calls `visit` for the events of `range` from `from` on, in order. If it breaks, the replay
+    /// ends before that event. Events of the compacted revision itself have no previous value.
+    ///
+    /// # Errors
+    /// `Compacted` if `from` is below [`View::compacted`], and those
+    /// [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn events(
         &self,
         range: KeyRange<'_>,
@@ -284,12 +328,19 @@ impl View {
 
     /// Returns the record that another layer stored under `name`
     /// ([`super::WriteTxn::put_meta`]).
+    ///
+    /// # Errors
+    /// Those [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn meta(&self, name: &[u8]) -> Result<Option<Vec<u8>>> {
         Ok(self.read().get(META, name)?.map(|bytes| bytes.into_owned()))
     }
 
     /// Checks all keys and all history: the trees must agree with each other and with the
     /// hashes. Reads the whole store.
+    ///
+    /// # Errors
+    /// `Check` for the first disagreement, and those
+    /// [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn check(&self) -> Result<MvccReport> {
         check::check(self.read(), &self.state)
     }

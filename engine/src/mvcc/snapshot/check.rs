@@ -62,6 +62,10 @@ impl SnapshotCheck {
     /// Verifies the next chunk and calls `visit` for its entries. After an error the
     /// check is not usable any more. To retry the chunk, continue with a copy made
     /// before.
+    ///
+    /// # Errors
+    /// `Snapshot` if the chunk is damaged or out of order, `Format` if it is of another version,
+    /// and those of `visit`.
     pub fn accept<'c>(&mut self, chunk: &'c [u8], visit: &mut EntryVisitor<'_, 'c>) -> Result<()> {
         if !is_intact(chunk) {
             return Err(refused(format!(
@@ -150,6 +154,9 @@ impl SnapshotCheck {
 
     /// Verifies, after the last chunk, that the content matches the description in the
     /// first one.
+    ///
+    /// # Errors
+    /// `Snapshot` if chunks are missing, or if the content does not match.
     pub fn finish(&self) -> Result<SnapshotInfo> {
         let (Some(info), true) = (self.info, self.is_complete) else {
             return Err(refused(format!(

@@ -92,6 +92,9 @@ pub struct SnapshotFileWriter<W> {
 
 impl<W: Write> SnapshotFileWriter<W> {
     /// Writes the header of the file to `output`.
+    ///
+    /// # Errors
+    /// [`SnapshotFileError::Io`] if `output` fails.
     pub fn new(output: W) -> Result<Self, SnapshotFileError> {
         let mut header = [0; HEADER_BYTES];
         header[..8].copy_from_slice(&MAGIC);
@@ -123,6 +126,10 @@ impl<W: Write> SnapshotFileWriter<W> {
     }
 
     /// Appends the next chunk of the stream.
+    ///
+    /// # Errors
+    /// [`SnapshotFileError`] if the chunk is damaged, out of order or too long, or if the output
+    /// fails.
     pub fn push(&mut self, chunk: &[u8]) -> Result<(), SnapshotFileError> {
         let offset = self.offset;
         let failed = |source| SnapshotFileError::of_chunk(offset, source);
@@ -140,6 +147,9 @@ impl<W: Write> SnapshotFileWriter<W> {
 
     /// Verifies that the snapshot is complete. Returns the output and the description of
     /// the snapshot.
+    ///
+    /// # Errors
+    /// [`SnapshotFileError::Chunk`] if it is incomplete, or does not match its description.
     pub fn finish(self) -> Result<(W, SnapshotInfo), SnapshotFileError> {
         let offset = self.offset;
         let info = self
@@ -161,6 +171,10 @@ pub struct SnapshotFileReader<R> {
 
 impl<R: Read> SnapshotFileReader<R> {
     /// Reads the header of a file of `length` bytes.
+    ///
+    /// # Errors
+    /// [`SnapshotFileError::NotASnapshot`], [`SnapshotFileError::Format`] or
+    /// [`SnapshotFileError::Io`].
     pub fn new(input: R, length: u64) -> Result<Self, SnapshotFileError> {
         let mut reader = Self {
             input,
@@ -232,6 +246,9 @@ impl<R: Read> SnapshotFileReader<R> {
 
     /// Calls `take` with each chunk, in today's format. Adds the offset of the chunk to an error of
     /// `take`.
+    ///
+    /// # Errors
+    /// [`SnapshotFileError`] if the file is damaged, cut off or unreadable, or if `take` fails.
     pub fn chunks(
         &mut self,
         mut take: impl FnMut(&[u8]) -> Result<(), MvccError>,
@@ -250,6 +267,9 @@ impl<R: Read> SnapshotFileReader<R> {
     }
 
     /// Verifies the rest of the file.
+    ///
+    /// # Errors
+    /// [`SnapshotFileError`] if the file is damaged, cut off or unreadable.
     pub fn verify(mut self) -> Result<SnapshotCheck, SnapshotFileError> {
         let mut check = SnapshotCheck::default();
         self.chunks(|chunk| check.accept(chunk, &mut |_, _, _| Ok(())))?;
@@ -263,6 +283,9 @@ impl<R: Read> SnapshotFileReader<R> {
 
 impl<R: Read + Seek> SnapshotFileReader<R> {
     /// Verifies only the first chunk, which describes the snapshot, and that the last one is there.
+    ///
+    /// # Errors
+    /// [`SnapshotFileError`] if the file is damaged, cut off or unreadable.
     pub fn outline(mut self) -> Result<SnapshotCheck, SnapshotFileError> {
         let (mut check, mut chunk, offset) = (SnapshotCheck::default(), Vec::new(), self.offset);
         if self.next_chunk(&mut chunk)? {

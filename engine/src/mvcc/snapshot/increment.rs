@@ -148,9 +148,10 @@ fn decode_change(main: i64, mut input: &[u8]) -> Option<(PutRequest<'_>, Special
 impl SnapshotSource {
     /// Streams the changes since `older`, of which only revision, hash and applied index count.
     ///
-    /// Fails with `ApiError::Compacted` if some of the changes are gone, with
-    /// `ApiError::FutureRevision` if `view` is older, and with `ApiError::ClusterIdMismatch` if it
-    /// had other keys at that revision.
+    /// # Errors
+    /// `Compacted` if some of the changes are gone, `FutureRevision` if `view` is older,
+    /// `ClusterIdMismatch` if it had other keys at that revision, and those
+    /// [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn since(view: Arc<View>, older: &SnapshotInfo) -> Result<Self> {
         let SnapshotInfo { revision, hash, .. } = *older;
         if revision < 1 || view.hash_at(revision)? != hash {
@@ -176,6 +177,9 @@ impl SnapshotSource {
 impl SnapshotCheck {
     /// Verifies, after the first chunk, that the snapshot can be loaded after `older`, or into an
     /// empty store if that is `None`.
+    ///
+    /// # Errors
+    /// `Chain`, which says what to load instead.
     pub fn follows(&self, older: Option<&SnapshotInfo>) -> Result<()> {
         const ORDER: &str = "name the full snapshot first, then all incremental ones, oldest first";
         let index = self.info.unwrap_or_default().applied.index;
@@ -216,6 +220,9 @@ pub struct IncrementSink {
 
 impl IncrementSink {
     /// Starts to load into `backend`, which holds the base.
+    ///
+    /// # Errors
+    /// Those of [`Store::open`].
     pub fn new(backend: Arc<dyn Backend>) -> Result<Self> {
         let store = Store::open(backend)?;
         Ok(Self {
@@ -227,6 +234,10 @@ impl IncrementSink {
     }
 
     /// Loads the next chunk.
+    ///
+    /// # Errors
+    /// Those of [`SnapshotCheck::accept`] and [`SnapshotCheck::follows`], and those
+    /// [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn push(&mut self, chunk: &[u8]) -> Result<()> {
         let is_first = self.check.info.is_none();
         let mut txn = self.store.begin(BatchOptions::default())?;
@@ -244,6 +255,10 @@ impl IncrementSink {
     }
 
     /// Verifies that the store has the revision and the hash of the source, and compacts it as far.
+    ///
+    /// # Errors
+    /// `Snapshot` if chunks are missing or the result differs, and those
+    /// [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn finish(mut self) -> Result<SnapshotInfo> {
         let info = self.check.finish()?;
         let mut txn = self.store.begin(BatchOptions::default())?;

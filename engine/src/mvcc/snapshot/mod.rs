@@ -172,6 +172,9 @@ impl SnapshotSource {
 
     /// Returns the next chunk, or `None` at the end. It has about `max_bytes`, or more if
     /// a single entry does.
+    ///
+    /// # Errors
+    /// Those [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn next_chunk(&mut self, max_bytes: usize) -> Result<Option<Vec<u8>>> {
         if self.done {
             return Ok(None);
@@ -278,12 +281,18 @@ pub struct SnapshotSink {
 
 impl SnapshotSink {
     /// Starts to load into `backend`, which must be empty.
+    ///
+    /// # Errors
+    /// `Snapshot` if `backend` is not empty, and `Backend` if it fails.
     pub fn new(backend: Arc<dyn Backend>) -> Result<Self> {
         Self::labelled(backend, &[])
     }
 
     /// Starts to load into `backend`, which must be empty. Stores `label` with the
     /// progress, for [`SnapshotSink::resume`].
+    ///
+    /// # Errors
+    /// `Snapshot` if `backend` is not empty, and `Backend` if it fails.
     pub fn labelled(backend: Arc<dyn Backend>, label: &[u8]) -> Result<Self> {
         let snapshot = backend.snapshot()?;
         for tree in ORDER {
@@ -304,6 +313,9 @@ impl SnapshotSink {
 
     /// Continues a load that an earlier process began, as of its last checkpoint. Returns
     /// the sink and the label, or `None` if there is no such load.
+    ///
+    /// # Errors
+    /// `Snapshot` if the stored progress is invalid, and `Backend` if the engine fails.
     pub fn resume(backend: Arc<dyn Backend>) -> Result<Option<(Self, Vec<u8>)>> {
         let progress = match backend.snapshot()?.get(META, LOADING)? {
             Some(bytes) if !bytes.is_empty() => SnapshotCheck::decode(&bytes)?,
@@ -326,6 +338,10 @@ impl SnapshotSink {
 
     /// Loads the next chunk. A damaged or misplaced chunk is refused and changes nothing,
     /// so the sender can repeat it.
+    ///
+    /// # Errors
+    /// Those of [`SnapshotCheck::accept`], `Chain` for an incremental snapshot, and `Backend` if
+    /// the engine fails.
     pub fn push(&mut self, chunk: &[u8]) -> Result<()> {
         let (mut check, mut upgrade) = (self.check.clone(), self.upgrade.clone());
         let chunk = upgrade.chunk(chunk)?;
@@ -365,6 +381,9 @@ impl SnapshotSink {
 
     /// Verifies counts and hash, and publishes the loaded state. If it fails, for example
     /// because chunks are missing, the backend holds no valid store and must be removed.
+    ///
+    /// # Errors
+    /// `Snapshot` if chunks are missing or the result differs, and `Backend` if the engine fails.
     pub fn finish(self) -> Result<SnapshotInfo> {
         let info = self.check.finish()?;
         let mut batch = self.backend.begin()?;

@@ -26,6 +26,9 @@ impl SnapshotPosition {
     }
 
     /// Reads one encoding.
+    ///
+    /// # Errors
+    /// Fails if the bytes end too early.
     pub fn decode(reader: &mut Reader<'_>) -> std::result::Result<Self, DecodeError> {
         Ok(Self {
             chunks: reader.u64("chunks")?,

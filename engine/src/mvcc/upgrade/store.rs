@@ -112,6 +112,9 @@ impl Progress {
 
 /// Returns whether the next [`Store::open`](crate::mvcc::Store::open) upgrades the store in
 /// `backend`, because an earlier release wrote it.
+///
+/// # Errors
+/// `Backend` if the storage engine fails.
 pub fn is_outdated(backend: &dyn Backend) -> Result<bool> {
     Ok(Progress::load(&*backend.snapshot()?)?.is_some())
 }
