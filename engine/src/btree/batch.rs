@@ -226,11 +226,9 @@ impl Batch for WriteBatch<'_> {
     }
 
     fn reserve(&mut self, bytes: usize) -> Result<()> {
-        let (file, pages) = (
-            self.store.page_file(),
-            bytes.div_ceil(super::page::PAGE_BYTES),
-        );
-        self.store.space().reserve(file, pages as u64)
+        let pages = bytes.div_ceil(super::page::PAGE_BYTES) as u64;
+        let reserved = self.store.space().reserve(self.store.page_file(), pages);
+        reserved.map_err(|error| self.store.stop_writes_unless_full(error))
     }
 
     fn vacuum_step(&mut self) -> Result<bool> {
