@@ -113,17 +113,29 @@ impl Btree {
     /// Fails with the disk's error, with `Foreign` if the file belongs to another program, and
     /// with `Damaged` if both meta pages or the free map cannot be read.
     pub fn open(disk: &dyn Disk, path: &Path, options: Options) -> Result<Self> {
-        let store = open::open(disk, path, options)?;
-        Ok(Self {
+        // One map for the whole life: after each new one, every page faults again.
+        open::open(disk, path, options, usize::MAX).map(Self::new)
+    }
+
+    /// Opens one of many stores in a process: its address space follows its size. Keeps `lock`
+    /// until the store and the last of its snapshots are dropped.
+    pub(crate) fn open_embedded(
+        disk: &dyn Disk,
+        path: &Path,
+        options: Options,
+        lock: Arc<dyn std::fmt::Debug + Send + Sync>,
+    ) -> Result<Self> {
+        let mut store = open::open(disk, path, options, 0)?;
+        store.file_lock = Some(lock);
+        Ok(Self::new(store))
+    }
+
+    fn new(store: store::Store) -> Self {
+        Self {
             memory_lock: Arc::default(),
             store: Arc::new(store),
             memory_bytes: *MEMORY_BYTES as u64,
-        })
-    }
-
-    /// Keeps `lock` until the store and the last of its snapshots are dropped.
-    pub(crate) fn keep(&self, lock: Arc<dyn std::fmt::Debug + Send + Sync>) {
-        self.store.file_lock.get_or_init(|| lock);
+        }
     }
 
     /// Plans for `memory_bytes` of page cache, instead of all memory of the machine or the container.

@@ -33,7 +33,8 @@ const NEW_PAGES: u64 = 64;
 #[derive(Debug, Clone, Copy)]
 pub struct Options {
     /// The size in bytes up to which the file can grow, or twice its size at the open if that is
-    /// more. Address space is reserved only as the file grows.
+    /// more. [`Btree::open`](super::Btree::open) reserves that much address space if the system
+    /// allows it. Otherwise, and in an embedded database, address space follows the file's size.
     pub map_bytes: usize,
 }
 
@@ -43,7 +44,13 @@ impl Default for Options {
     }
 }
 
-pub(super) fn open(disk: &dyn Disk, path: &Path, options: Options) -> Result<Store> {
+/// Opens the store. Its first map has `first_bytes`, or as much as the file needs.
+pub(super) fn open(
+    disk: &dyn Disk,
+    path: &Path,
+    options: Options,
+    first_bytes: usize,
+) -> Result<Store> {
     let file = disk.open(path, OpenMode::Create).map_err(disk_error)?;
     let found = [read_meta(&*file, 0)?, read_meta(&*file, 1)?];
     let chosen = choose(&*file, &found)?;
@@ -54,7 +61,7 @@ pub(super) fn open(disk: &dyn Disk, path: &Path, options: Options) -> Result<Sto
     let bytes = file.len().map_err(disk_error)?;
     let end = bytes / PAGE_BYTES as u64;
     let most_bytes = options.map_bytes.max(2 * bytes as usize);
-    let mut page_file = PageFile::new(file, most_bytes, meta.state.number)?;
+    let mut page_file = PageFile::new(file, first_bytes, most_bytes, meta.state.number)?;
     if chosen.is_some() {
         page_file.sync_written_back()?;
     }

@@ -8,8 +8,8 @@
 //!   number.
 //! - Pages below `end` lie inside the file. `end` drops only past free pages, which nobody
 //!   reads.
-//! - Pages below `end` lie inside the newest map. A file that outgrows its map gets one of twice
-//!   the size. Older maps show the same pages and stay, because readers may point into them.
+//! - Pages below `end` lie inside the newest map. A file that outgrows its map gets a larger
+//!   one. Older maps show the same pages and stay, because readers may point into them.
 //! - A page that was in the file when it was opened is verified before its first use. Its bit
 //!   in `verified` is set after that. New pages get their bit at once. A page that the scrub
 //!   finds damaged loses its bit, so that later reads fail.
@@ -116,11 +116,16 @@ pub(super) fn disk_error(error: DiskError) -> BackendError {
 }
 
 impl PageFile {
-    /// Takes over `file` and maps it. It may grow to `most_bytes`.
-    pub(super) fn new(file: Arc<dyn File>, most_bytes: usize, opened: u64) -> Result<Self> {
+    /// Takes over `file`, which may grow to `most_bytes`. Maps `first_bytes` if the system allows.
+    pub(super) fn new(
+        file: Arc<dyn File>,
+        first_bytes: usize,
+        most_bytes: usize,
+        opened: u64,
+    ) -> Result<Self> {
         let capacity = (most_bytes.min(MOST_MAP_BYTES) / PAGE_BYTES) as u64;
         let end = (file.len().map_err(disk_error)? / PAGE_BYTES as u64).min(capacity);
-        let map = reserve(&*file, end, capacity)?;
+        let map = reserve(&*file, first_bytes, end, capacity)?;
         let parts = capacity.div_ceil(64 * PART_WORDS as u64);
         Ok(Self {
             file,
@@ -177,7 +182,7 @@ impl PageFile {
             return Err(no_room(&*self.file, why));
         }
         if (end + pages) * bytes > self.map.load().reserved_bytes() as u64 {
-            let map = reserve(&*self.file, end + pages, self.capacity)?;
+            let map = reserve(&*self.file, 0, end + pages, self.capacity)?;
             self.base.store(map.base(), Ordering::Release);
             let old = self.map.swap(Arc::new(map));
             lock(&self.outgrown).push(Arc::clone(&old));
@@ -315,18 +320,21 @@ impl PageFile {
         number >= self.end() || self.map.load().is_resident(number as usize * PAGE_BYTES)
     }
 
+    #[inline]
     fn address(&self, number: u64) -> *mut Page {
         let base = self.base.load(Ordering::Acquire);
         base.cast::<Page>().wrapping_add(number as usize)
     }
 
     /// Returns the word of `verified` with the bit of a page, if its part exists.
+    #[inline]
     fn verified_word(&self, number: u64) -> Option<&AtomicU64> {
         let word = (number / 64) as usize;
         let part = self.verified.get(word / PART_WORDS)?.get()?;
         part.get(word % PART_WORDS)
     }
 
+    #[inline]
     fn is_verified(&self, number: u64) -> bool {
         let word = self.verified_word(number);
         word.is_some_and(|word| word.load(Ordering::Acquire) >> (number % 64) & 1 == 1)
@@ -433,17 +441,18 @@ impl PageFile {
     }
 }
 
-/// Maps `file` with room for twice its `pages`, or for an eighth more if the system refuses that.
-fn reserve(file: &dyn File, pages: u64, capacity: u64) -> Result<Map> {
+/// Maps `file` with room for `wanted` bytes, and for four times its `pages`. If the system refuses
+/// that, settles for less.
+fn reserve(file: &dyn File, wanted: usize, pages: u64, capacity: u64) -> Result<Map> {
     let (bytes, most) = (pages as usize * PAGE_BYTES, capacity as usize * PAGE_BYTES);
-    let map = |bytes: usize| file.map(bytes.max(LEAST_MAP_BYTES).min(most));
-    match map(2 * bytes).or_else(|_| map(bytes + bytes / 8)) {
-        Err(error) if error.kind() == ErrorKind::OutOfMemory => {
-            let why = "no address space is left; raise the limit (`ulimit -v`) and restart";
-            Err(no_room(file, why.to_owned()))
+    for size in [wanted.max(4 * bytes), 2 * bytes, bytes + bytes / 8] {
+        match file.map(size.max(LEAST_MAP_BYTES).min(most)) {
+            Err(error) if error.kind() == ErrorKind::OutOfMemory => {}
+            map => return map.inspect(Map::expect_random_access).map_err(disk_error),
         }
-        map => map.inspect(Map::expect_random_access).map_err(disk_error),
     }
+    let why = "no address space is left; raise the limit (`ulimit -v`) and restart";
+    Err(no_room(file, why.to_owned()))
 }
 
 /// Returns an error that counts as a full disk.

@@ -47,7 +47,7 @@ pub(super) struct Store {
     /// Since when the store is about to be closed.
     hurried: OnceLock<Instant>,
     /// The caller's lock on the file.
-    pub(super) file_lock: OnceLock<Arc<dyn Debug + Send + Sync>>,
+    pub(super) file_lock: Option<Arc<dyn Debug + Send + Sync>>,
 }
 
 /// The last durable checkpoint. A running checkpoint holds the lock on it.
@@ -88,7 +88,7 @@ impl Store {
             error: OnceLock::new(),
             has_restart_point: AtomicBool::new(false),
             hurried: OnceLock::new(),
-            file_lock: OnceLock::new(),
+            file_lock: None,
         }
     }
 

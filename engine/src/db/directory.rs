@@ -76,8 +76,8 @@ impl Directory {
     pub(super) fn open_backend(&self, options: &Options) -> Result<Arc<dyn Backend>> {
         let (disk, name) = (&*self.disk, backend::named(&options.engine)?);
         if name == btree::NAME {
-            let tree = Btree::open(disk, &self.path.join("tree.btree"), options.backend.btree)?;
-            tree.keep(self.lock.clone());
+            let (path, lock) = (self.path.join("tree.btree"), self.lock.clone());
+            let tree = Btree::open_embedded(disk, &path, options.backend.btree, lock)?;
             let tree = compressed::wrap(Arc::new(tree), options.backend.compression);
             return Ok(tree?);
         }

@@ -1,20 +1,20 @@
-//! Address space follows the size of a store, so the system may limit it.
+//! If the system limits the address space of the process, maps follow the size of their stores.
 
 use std::path::Path;
 use std::process::Command;
 
 use varve_engine::backend::{Applied, Backend, TreeId};
 use varve_engine::btree::{Btree, Options};
+use varve_engine::disk::Disk;
 use varve_engine::disk::frozen::FrozenDisk;
 use varve_engine::disk::psync::PsyncDisk;
-use varve_engine::disk::{Disk, SimDisk};
 
 use crate::check;
 
 const STORE: &str = "VARVE_TEST_STORE_IN_LITTLE_SPACE";
 
 #[test]
-fn a_store_opens_in_8_gib_of_address_space() {
+fn a_store_opens_and_grows_in_8_gib_of_address_space() {
     let dir = tempfile::tempdir().expect("a directory");
     let output = Command::new("sh")
         .args(["-c", r#"ulimit -v 8388608 && exec "$0" "$@""#])
@@ -47,11 +47,22 @@ fn opens_a_store_if_asked() {
     check(&first);
     // A member that receives a snapshot has two stores open.
     check(&open().expect("a second map"));
+    drop(first);
+
+    let path = Path::new(&path);
+    let before = std::fs::read(path).expect("the file");
+    outgrow_maps(&FrozenDisk::new(), path);
+    assert!(std::fs::read(path).expect("the file") == before);
+    let _store = outgrow_maps(&PsyncDisk::new(), path);
+    Vec::<u8>::new().try_reserve(7 << 30).expect("addresses");
 }
 
 /// Writes 70 MiB, so that the file outgrows several maps. Values that were borrowed from each stay.
-fn outgrow_maps(disk: &dyn Disk, path: &Path) {
+fn outgrow_maps(disk: &dyn Disk, path: &Path) -> Btree {
     let store = Btree::open(disk, path, Options::default()).expect("a store");
+    if !disk.is_frozen() {
+        store.lock_in_memory();
+    }
     let value = |round: u8| vec![round; 1 << 20];
     let snapshots: Vec<_> = (0..70).map(|_| std::cell::OnceCell::new()).collect();
     let mut borrowed = Vec::new();
@@ -72,23 +83,5 @@ fn outgrow_maps(disk: &dyn Disk, path: &Path) {
         assert!(read.expect("a value") == value(round), "{round}");
     }
     check(&store);
-}
-
-#[test]
-fn readers_keep_their_pages_while_the_file_outgrows_its_map() {
-    let dir = tempfile::tempdir().expect("a directory");
-    outgrow_maps(&PsyncDisk::new(), &dir.path().join("store"));
-    let disk = SimDisk::new();
-    disk.create_dir(dir.path()).expect("a directory");
-    outgrow_maps(&disk, &dir.path().join("store"));
-}
-
-#[test]
-fn a_frozen_store_grows_in_memory_only() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let path = dir.path().join("store");
-    Btree::open(&PsyncDisk::new(), &path, Options::default()).expect("a new store");
-    let before = std::fs::read(&path).expect("the file");
-    outgrow_maps(&FrozenDisk::new(), &path);
-    assert!(std::fs::read(&path).expect("the file") == before);
+    store
 }

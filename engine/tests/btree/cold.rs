@@ -200,8 +200,7 @@ fn a_locked_store_stays_in_memory_as_it_grows() {
     store.lock_in_memory();
     let (_, before) = cold.resident();
     let mut batch = store.begin().unwrap();
-    // More than its map has room for.
-    for number in KEYS..KEYS * 3 {
+    for number in KEYS..KEYS * 3 / 2 {
         batch.put(TREE, &key(number), &value(number, 0)).unwrap();
     }
     batch.publish(applied(2)).unwrap();

@@ -15,7 +15,7 @@ fn page_file(disk: &SimDisk, opened: u64) -> PageFile {
     let file = disk
         .open(Path::new("/map"), OpenMode::Create)
         .expect("a file");
-    PageFile::new(file, MAP_BYTES, opened).expect("a page file")
+    PageFile::new(file, 0, MAP_BYTES, opened).expect("a page file")
 }
 
 /// Makes a state with a run of `pages` pages and plans its free map.

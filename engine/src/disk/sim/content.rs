@@ -9,7 +9,7 @@ use super::super::map::{Map, Region};
 use super::bytes::{Bytes, PAGE_BYTES};
 use super::model::SECTOR_BYTES;
 
-/// The least addresses for a mapped file. All its maps share them.
+/// The least addresses for a mapped file, if the system allows. All its maps share them.
 const REGION_BYTES: usize = 16 << 30;
 
 /// The content of a file.
@@ -100,7 +100,8 @@ impl Content {
         let region = match &self.region {
             Some(region) => region,
             None => {
-                let region = Region::new(None, reserve_bytes.max(REGION_BYTES))?;
+                let region = Region::new(None, reserve_bytes.max(REGION_BYTES));
+                let region = region.or_else(|_| Region::new(None, reserve_bytes))?;
                 for (offset, page) in self.bytes.written_pages() {
                     let count = PAGE_BYTES.min(self.bytes.len() - offset);
                     // SAFETY: the new region is at least as long as the file.
