@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use varve_protocol::peer::{Channel, MessagesWriter, PeerFrame, PeerHello, encode_hello};
 use varve_protocol::{Decoder, Flags, OwnedFrame, Request, encode_frame};
-use varve_types::{AlarmAction, AlarmKind, AlarmRequest};
+use varve_types::{AlarmAction, AlarmKind, AlarmRequest, ClusterVersion};
 
 use crate::common::{Cluster, get, put, wait_until};
 
@@ -61,6 +61,7 @@ async fn a_heartbeat_of_the_last_term_stops_no_member() {
             from,
             to,
             channel: Channel::Messages,
+            server_version: ClusterVersion::NEWEST.tag("test"),
             ..PeerHello::default()
         };
         encode_hello(&mut hello, &greeting);

@@ -166,7 +166,7 @@ async fn a_leader_removes_no_history_that_the_others_keep() {
     // The quota falls with the last member that asks for it.
     for index in 1..3 {
         cluster.members[index].kill();
-        cluster.members[index].extra = vec![little[0].to_owned()];
+        cluster.members[index].extra = vec![little[0].to_owned(), "--early-compaction".to_owned()];
         cluster.spawn(index);
         cluster.wait_healthy();
     }

@@ -137,7 +137,8 @@ async fn history_gives_way_only_when_no_member_runs_an_earlier_release() {
             let _ = stream.write_all(b"HTTP/1.0 404 Not Found\r\n\r\n");
         }
     });
-    let mut cluster = Cluster::start(1, &[KEEP]);
+    let mut cluster = Cluster::start(1, &[QUOTA, KEEP]);
+    wait_for_quota(&cluster.members[0], 16 << 20);
     let add = ["member", "add", "earlier", "--learner", &url];
     let added = varvectl(&cluster.members[0], &add);
     assert!(cluster.members[0].signal("TERM").success());

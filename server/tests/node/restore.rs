@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::common::{Cluster, get, put, run_to_end, run_varvectl, varvectl};
+use crate::common::{Cluster, get, put, run_to_end, run_varvectl, varvectl, wait_until};
 
 /// A node that had its log in a directory of its own, and a snapshot that lacks its last write.
 struct Lost {
@@ -176,6 +176,12 @@ async fn the_log_of_another_member_is_left_alone() {
 #[tokio::test]
 async fn a_snapshot_goes_through_links_and_into_pipes() {
     let cluster = Cluster::start(1, &[]);
+    // Afterwards the node proposes nothing more, so all snapshots have the same index.
+    let member = &cluster.members[0];
+    wait_until("the start is over", || {
+        member.metric("etcd_server_quota_backend_bytes") > 0.0
+            && member.log().contains("ready to serve")
+    });
     put(&cluster.client(), "k", "v").await.unwrap();
     let at = |name: &str| cluster.path().join(name);
     save(&cluster, &at("file"));
