@@ -16,6 +16,10 @@ use crate::log::record::{self, Record};
 /// Log entries by index and term: the hash of the data, and the previous entry's term.
 type Entries = BTreeMap<(u64, u64), (u64, Option<u64>)>;
 
+/// The newest and the compacted revision, hash and size of the store, whether the quota is used up,
+/// the hash of users and roles, and the cluster version.
+type State = (i64, i64, u128, u64, bool, u128, ClusterVersion);
+
 #[derive(Default)]
 pub(super) struct Invariants {
     /// The leader of each term.
@@ -26,9 +30,8 @@ pub(super) struct Invariants {
     committed: BTreeMap<u64, (u64, u64)>,
     /// The commit index that was checked last, by member and life.
     seen_commit: BTreeMap<(u64, u64), u64>,
-    /// By applied index: the newest and the compacted revision, hash and size of the store, whether
-    /// the quota is used up, the hash of users and roles, and the cluster version.
-    states: BTreeMap<u64, (i64, i64, u128, u64, bool, u128, ClusterVersion)>,
+    /// By applied index.
+    states: BTreeMap<u64, State>,
 }
 
 pub(super) fn hash_of(bytes: &[u8]) -> u64 {
