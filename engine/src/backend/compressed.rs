@@ -219,13 +219,15 @@ fn plain_scan(
     }
     let mut out = Vec::new();
     let mut error = None;
-    let visit = &mut |key: &[u8], stored: &[u8]| match decode(stored, &mut out) {
-        _ if is_number(tree, stored) => visit(key, stored),
-        Some(value) => visit(key, value),
-        None => {
-            error = Some(damaged(tree, key));
-            ControlFlow::Break(())
+    let visit = &mut |key: &[u8], stored: &[u8]| {
+        if is_number(tree, stored) {
+            return visit(key, stored);
         }
+        let Some(value) = decode(stored, &mut out) else {
+            error = Some(damaged(tree, key));
+            return ControlFlow::Break(());
+        };
+        visit(key, value)
     };
     inner.scan(tree, bounds, direction, visit)?;
     match error {

@@ -229,9 +229,9 @@ fn check(read: &dyn Read, state: &MvccState, txn: &TxnRequest<'_>, path: &Path) 
     })
 }
 
-/// Returns how much memory the ranges of `txn` take in this state, or a larger number than
+/// Returns how much memory the reply to `txn` takes in this state, or a larger number than
 /// `max_bytes`.
-pub(super) fn size_of_ranges(
+pub(super) fn reply_size(
     read: &dyn Read,
     state: &MvccState,
     txn: &TxnRequest<'_>,
@@ -246,7 +246,7 @@ pub(super) fn size_of_ranges(
         }
         Ok(())
     })?;
-    Ok(bytes)
+    Ok(bytes + path.previous_values(txn)?.size(read, max_bytes)?)
 }
 
 /// Applies a transaction. If it returns an API error, nothing was written.

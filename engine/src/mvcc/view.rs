@@ -278,18 +278,16 @@ impl View {
     /// The refusals that the command's reads meet, and those
     /// [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn reply_size(&self, command: &Command<'_>, max_bytes: usize) -> Result<usize> {
-        let ranges = match command {
-            Command::Txn(txn) => txn::size_of_ranges(self.read(), &self.state, txn, max_bytes)?,
-            _ => 0,
-        };
-        Ok(ranges + self.previous_size(command, max_bytes)?)
+        match command {
+            Command::Txn(txn) => txn::reply_size(self.read(), &self.state, txn, max_bytes),
+            _ => self.previous_size(command, max_bytes),
+        }
     }
 
     /// Returns the part of [`View::reply_size`] that previous values take.
     ///
     /// # Errors
-    ///
-    /// The engine's, and `ApiError::TxnReadsTooMuch`.
+    /// `TxnReadsTooMuch`, and those [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn previous_size(&self, command: &Command<'_>, max_bytes: usize) -> Result<usize> {
         PreviousValues::of(self.read(), &self.state, command)?.size(self.read(), max_bytes)
     }

@@ -212,8 +212,9 @@ impl Guarded {
     pub(crate) fn announce(&self, command: &Command<'_>, announced: &mut Announcements) {
         if matches!(command, Command::Txn(_)) {
             let version = self.node.members().cluster_version();
-            if version < ClusterVersion::NEWEST && version < least_version(command) {
-                announced.version = announced.version.max(Some(least_version(command)));
+            let least = (version < ClusterVersion::NEWEST).then(|| least_version(command));
+            if least > Some(version) {
+                announced.version = announced.version.max(least);
             }
         }
         let Some(announcement) = announcement(command, || self.node.view()) else {
