@@ -16,9 +16,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use varve_types::{
-    AlarmAction, AlarmKind, AlarmRequest, Command, DecodeError, Reader, push_command,
-};
+use varve_types::{AlarmAction, AlarmKind, AlarmRequest, Command, DecodeError, Reader};
 
 use super::raft_node::RaftNode;
 use super::wire;
@@ -304,19 +302,12 @@ impl StateComparison {
             member_id,
             kind: Some(kind),
         });
-        let (mut body, mut commands) = (Vec::new(), Vec::new());
-        command.encode_body(&mut body);
-        push_command(&mut commands, command.opcode(), &body);
-        Some(Proposal {
-            commands: Bytes::from(commands),
-            count: 1,
-            reply_bytes: 0,
-            responder: Responder::new(|outcome| {
-                if let Err(error) = outcome {
-                    tracing::warn!("the alarm CORRUPT was not raised: {error}");
-                }
-            }),
-        })
+        let responder = Responder::new(|outcome| {
+            if let Err(error) = outcome {
+                tracing::warn!("the alarm CORRUPT was not raised: {error}");
+            }
+        });
+        Some(Proposal::of(&command, responder))
     }
 }
 

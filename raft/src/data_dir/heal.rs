@@ -283,11 +283,7 @@ fn known_members(config: &Config) -> Vec<Membership> {
     let path = config.data_dir.join(MEMBER_FILE);
     let owner = member_file::read(&*config.disk, &path).ok();
     let joined = owner.and_then(|owner| owner.joined);
-    let files = StoreFiles::new(
-        config.data_dir.clone(),
-        config.disk.clone(),
-        config.open_store.clone(),
-    );
+    let files = StoreFiles::of(config);
     let stored = |number: u64| {
         let store = Store::open(files.open(number).ok()?).ok()?;
         let members = meta::members(&store.view()).ok()??;

@@ -73,11 +73,7 @@ pub(crate) fn open(config: &Config, wal_config: WalConfig) -> Result<Started, Ra
     log_dir::check(config, &owner)?;
 
     let (mut wal, replay) = open_log(config, wal_config.clone(), identity)?;
-    let files = StoreFiles::new(
-        config.data_dir.clone(),
-        disk.clone(),
-        config.open_store.clone(),
-    );
+    let files = StoreFiles::of(config);
     let replayed = match replay.finish(wal.reader())? {
         Some(replayed) => replayed,
         None => create_log(&mut wal, &files, &bootstrap, &owner, config)?,

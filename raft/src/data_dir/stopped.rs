@@ -42,11 +42,7 @@ pub fn open_stopped(config: &Config) -> Result<(Store, u64), RaftError> {
     let reader = reader.map_err(|error| log_dir::explain(config, owner.identity, error))?;
     let replayed = replay.finish(reader.clone())?;
     let replayed = replayed.ok_or_else(|| RaftError::Inconsistent("it is empty".to_owned()))?;
-    let files = StoreFiles::new(
-        config.data_dir.clone(),
-        disk.clone(),
-        config.open_store.clone(),
-    );
+    let files = StoreFiles::of(config);
     let store = data_dir::open_store(&files, &replayed)?;
     let membership = data_dir::membership(&store, &replayed.marker)?;
     let view = store.view();

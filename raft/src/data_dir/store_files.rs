@@ -20,6 +20,7 @@ use varve_engine::btree;
 use varve_engine::disk::{Disk, OpenMode};
 
 use crate::error::RaftError;
+use crate::node::config::Config;
 
 /// Opens the store in the file at a path, or creates it.
 pub type StoreOpener = Arc<dyn Fn(&Path) -> Result<Arc<dyn Backend>, BackendError> + Send + Sync>;
@@ -64,6 +65,12 @@ impl StoreFiles {
             opener,
             retired: Arc::default(),
         }
+    }
+
+    /// Returns the files of a member. Its data directory must exist.
+    pub(crate) fn of(config: &Config) -> Self {
+        let (directory, disk) = (config.data_dir.clone(), config.disk.clone());
+        Self::new(directory, disk, config.open_store.clone())
     }
 
     fn path(&self, number: u64) -> PathBuf {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use varve_engine::mvcc::{Reply, View};
-use varve_types::ApiError;
+use varve_types::{ApiError, Command, push_command};
 
 use crate::consensus::stopwatch::Stages;
 
@@ -82,4 +82,25 @@ pub struct Proposal {
     pub reply_bytes: usize,
     /// Takes the replies.
     pub responder: Responder<Replies>,
+}
+
+impl Proposal {
+    /// Returns the proposal of one command whose reply has no keys or values.
+    pub fn of(command: &Command<'_>, responder: Responder<Replies>) -> Self {
+        let mut body = Vec::new();
+        command.encode_body(&mut body);
+        Self::of_encoded(command.opcode(), &body, responder)
+    }
+
+    /// Does the same for a command that is encoded already.
+    pub fn of_encoded(opcode: u8, body: &[u8], responder: Responder<Replies>) -> Self {
+        let mut commands = Vec::new();
+        push_command(&mut commands, opcode, body);
+        Self {
+            commands: commands.into(),
+            count: 1,
+            reply_bytes: 0,
+            responder,
+        }
+    }
 }

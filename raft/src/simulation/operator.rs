@@ -17,7 +17,7 @@ use crate::membership::change::Change;
 use crate::membership::identity;
 use crate::membership::{self, Membership};
 use crate::node::config::Joining;
-use crate::node::responder::Responder;
+use crate::node::responder::{Proposal, Responder};
 
 /// The operator adds no members beyond this number.
 const MAX_MEMBERS: usize = 6;
@@ -173,8 +173,8 @@ impl World {
             0 | 1 => AuthChange::AddRole { name },
             2 => AuthChange::DeleteRole { name },
             choice => {
-                let version = [2 + choice as u8 % 2];
-                let raise = requests::raw_proposal(opcode::CLUSTER_VERSION, &version, |_| {});
+                let (version, ignored) = ([2 + choice as u8 % 2], Responder::new(|_| {}));
+                let raise = Proposal::of_encoded(opcode::CLUSTER_VERSION, &version, ignored);
                 return node.handle.propose(raise);
             }
         };

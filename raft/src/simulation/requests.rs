@@ -10,7 +10,6 @@ use varve_types::{
 use super::history::{Action, Outcome, Version};
 use super::node::Inbox;
 use super::script::{Found, Step};
-use crate::log::entry::push_command;
 use crate::node::handle::NodeHandle;
 use crate::node::responder::{Proposal, ReadView, Replies, Responder};
 
@@ -146,7 +145,7 @@ pub(super) fn send(
     let (answers, sent) = (answers.clone(), action.clone());
     if action.is_write() {
         let respond = move |answer| answers.push((number, outcome_of_write(&sent, answer)));
-        let proposal = proposal(&command(action), respond);
+        let proposal = Proposal::of(&command(action), Responder::new(respond));
         return node.propose_for(connection, proposal);
     }
     node.read(Responder::new(move |answer| {
@@ -184,31 +183,7 @@ pub(super) fn propose(
     command: &Command<'_>,
     respond: impl FnOnce(Result<Replies, ApiError>) + Send + 'static,
 ) {
-    node.propose(proposal(command, respond));
-}
-
-fn proposal(
-    command: &Command<'_>,
-    respond: impl FnOnce(Result<Replies, ApiError>) + Send + 'static,
-) -> Proposal {
-    let mut body = Vec::new();
-    command.encode_body(&mut body);
-    raw_proposal(command.opcode(), &body, respond)
-}
-
-pub(super) fn raw_proposal(
-    opcode: u8,
-    body: &[u8],
-    respond: impl FnOnce(Result<Replies, ApiError>) + Send + 'static,
-) -> Proposal {
-    let mut commands = Vec::new();
-    push_command(&mut commands, opcode, body);
-    Proposal {
-        commands: commands.into(),
-        count: 1,
-        reply_bytes: 0,
-        responder: Responder::new(respond),
-    }
+    node.propose(Proposal::of(command, Responder::new(respond)));
 }
 
 fn transaction<'a>(steps: &'a [Step], value: &'a [u8]) -> TxnRequest<'a> {

@@ -135,9 +135,8 @@ pub fn restore_with<E: From<RaftError>>(
 const STORE: u64 = FIRST_STORE + 1;
 
 fn create_store(config: &Config) -> Result<Arc<dyn Backend>, RaftError> {
-    let (dir, disk) = (&config.data_dir, &config.disk);
-    disk.create_dir(dir)?;
-    StoreFiles::new(dir.clone(), disk.clone(), config.open_store.clone()).open(STORE)
+    config.disk.create_dir(&config.data_dir)?;
+    StoreFiles::of(config).open(STORE)
 }
 
 /// Gives the loaded store its members, and creates the log and the member file.

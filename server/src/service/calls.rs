@@ -337,23 +337,15 @@ impl Guarded {
     }
 }
 
-/// Proposes a command of the node itself, which needs no checks. Fails unless it is applied.
+/// Proposes a command of the node itself, which needs no checks. Waits until it is applied, and
+/// drops its reply.
 pub(crate) async fn propose_own(
     node: &NodeHandle,
     opcode: u8,
     body: &[u8],
 ) -> Result<(), ApiError> {
-    let mut commands = Vec::new();
-    push_command(&mut commands, opcode, body);
-    let proposal = |responder| Proposal {
-        commands: Bytes::from(commands),
-        count: 1,
-        reply_bytes: 0,
-        responder,
-    };
-    ask(|responder| node.propose(proposal(responder)))
-        .await
-        .map(drop)
+    let propose = |responder| node.propose(Proposal::of_encoded(opcode, body, responder));
+    ask(propose).await.map(drop)
 }
 
 /// Returns an id for a lease: a positive number, as etcd does.

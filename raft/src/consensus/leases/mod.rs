@@ -18,10 +18,9 @@ mod table;
 
 use std::collections::{BTreeMap, HashSet};
 
-use bytes::Bytes;
 use varve_engine::mutations::{Mutation, is_on};
 use varve_engine::mvcc::LeaseChange;
-use varve_types::{ApiError, Command, DecodeError, LeaseExpireRequest, push_command};
+use varve_types::{ApiError, Command, DecodeError, LeaseExpireRequest};
 
 use super::raft_node::{RaftNode, Settings};
 use crate::node::responder::{Proposal, Responder};
@@ -397,17 +396,10 @@ impl Lessor {
 /// Returns the proposal that ends leases.
 fn expiry(term: u64, ids: Vec<i64>) -> Proposal {
     let command = Command::LeaseExpire(LeaseExpireRequest { term, ids });
-    let (mut body, mut commands) = (Vec::new(), Vec::new());
-    command.encode_body(&mut body);
-    push_command(&mut commands, command.opcode(), &body);
-    Proposal {
-        commands: Bytes::from(commands),
-        count: 1,
-        reply_bytes: 0,
-        responder: Responder::new(|outcome| {
-            if let Err(error) = outcome {
-                tracing::debug!("leases were not ended yet: {error}");
-            }
-        }),
-    }
+    let responder = Responder::new(|outcome| {
+        if let Err(error) = outcome {
+            tracing::debug!("leases were not ended yet: {error}");
+        }
+    });
+    Proposal::of(&command, responder)
 }
