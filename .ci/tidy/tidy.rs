@@ -14,7 +14,7 @@ const MAX_STORY_LINES: usize = 120;
 const LONG_FUNCTIONS: [&str; 1] = ["/server/protocol/src/fuzz.rs corpus"];
 
 /// The modules of the node, from the program down. Each may import only those after it.
-const LAYERS: [&str; 26] = [
+const LAYERS: [&str; 27] = [
     "main",
     "program",
     "gateway",
@@ -39,6 +39,7 @@ const LAYERS: [&str; 26] = [
     "logging",
     "memory",
     "metrics",
+    "methods",
     "admission",
     "socket",
     "rotation",

@@ -35,6 +35,7 @@ pub mod logging;
 pub mod login;
 pub mod members;
 pub mod memory;
+mod methods;
 pub mod metrics;
 mod paging;
 pub mod peer;

@@ -110,7 +110,7 @@ fn gateway_main(called: Called, arguments: &[String]) -> ExitCode {
 
 /// Reports settings that cannot be used, and the arguments that show the help.
 fn refuse(called: Called, help: &str, error: &ConfigError) -> ExitCode {
-    let program = called.name();
+    let program = called.program();
     eprintln!("{program}: {error}\nSee '{program} {help}'.");
     ExitCode::from(error.exit_code())
 }
@@ -198,12 +198,14 @@ async fn serve(config: &Config) -> Result<Option<SignalKind>, NodeError> {
         source,
     };
     tracing::info!(
-        "varve {} starts as {:?}, data in {}, engine {}",
+        "{} {} starts as {:?}, data in {}, engine {}",
+        Called::Varve.program(),
         env!("CARGO_PKG_VERSION"),
         config.name,
         config.data_dir.display(),
         config.engine.name()
     );
+    tracing::info!("{}", Called::kind());
     // Installed before the start, which may wait for other members. Process 1 of a
     // container ignores signals that it has no handler for.
     let mut signals = Signals::new().map_err(failed)?;
@@ -278,8 +280,10 @@ async fn serve_until(
         config.advertise_client_urls.clone(),
     );
     let promoted = RunningNode::promoted(handle.clone());
+    let service = Arc::clone(node.service());
     let announce = tokio::spawn(async move {
         publish.await;
+        service.ready().await;
         promoted.await;
         waiting.abort();
         tracing::info!("ready to serve client requests");

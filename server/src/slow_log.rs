@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use tracing::field::debug;
 use varve_protocol::Request;
 use varve_raft::Stages;
-use varve_types::{Command, RequestOp, TxnRequest};
+use varve_types::{RequestOp, TxnRequest};
 
 use crate::audit::key_text;
 use crate::log_limit::LogLimit;
@@ -70,32 +70,15 @@ pub(crate) struct Subject {
 
 impl Subject {
     pub(crate) fn of(request: &Request<'_>) -> Self {
-        let mut subject = Self::default();
-        subject.set(match request {
+        let (key, range_end) = match request {
             Request::Range(range) => (range.key, range.range_end),
-            Request::Put(put) => (put.key, b""),
+            Request::Put(put) => (put.key, &b""[..]),
             Request::DeleteRange(delete) => (delete.key, delete.range_end),
             Request::Txn(txn) => first_of(txn),
-            _ => (b"", b""),
-        });
-        subject
-    }
-
-    /// Takes the keys of a command. This reuses the memory.
-    pub(crate) fn set_command(&mut self, command: &Command<'_>) {
-        self.set(match command {
-            Command::Put(put) => (put.key, b""),
-            Command::DeleteRange(delete) => (delete.key, delete.range_end),
-            Command::Txn(txn) => first_of(txn),
-            _ => (b"", b""),
-        });
-    }
-
-    fn set(&mut self, (key, range_end): (&[u8], &[u8])) {
-        for (own, given) in [(&mut self.key, key), (&mut self.range_end, range_end)] {
-            own.clear();
-            own.extend_from_slice(&given[..given.len().min(MAX_KEY_BYTES)]);
-        }
+            _ => Default::default(),
+        };
+        let [key, range_end] = [key, range_end].map(|it| it[..it.len().min(MAX_KEY_BYTES)].into());
+        Self { key, range_end }
     }
 }
 
@@ -205,15 +188,14 @@ mod tests {
         };
         assert_eq!(Subject::of(&Request::Txn(txn.clone())).key, b"compared");
         txn.failure = vec![RequestOp::Put(put)];
-        let mut subject = Subject::default();
-        subject.set_command(&Command::Txn(txn));
+        let subject = Subject::of(&Request::Txn(txn));
         assert_eq!(subject.key, [b'k'; MAX_KEY_BYTES]);
         let delete = DeleteRangeRequest {
             key: b"a",
             range_end: b"b",
             ..DeleteRangeRequest::default()
         };
-        subject.set_command(&Command::DeleteRange(delete));
+        let subject = Subject::of(&Request::DeleteRange(delete));
         assert_eq!((&*subject.key, &*subject.range_end), (&b"a"[..], &b"b"[..]));
     }
 

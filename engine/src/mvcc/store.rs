@@ -247,6 +247,7 @@ impl Store {
             leases: Vec::new(),
             max_bytes: u64::MAX,
             version: ClusterVersion::NEWEST,
+            as_etcd: false,
             put_bytes: 0,
         };
         Ok(WriteTxn {
@@ -335,6 +336,7 @@ impl WriteTxn<'_> {
 
     /// Applies further commands by the rules of `version` instead of the newest ones.
     pub fn follow(&mut self, version: ClusterVersion) {
+        self.writer.as_etcd = version > ClusterVersion::SECOND;
         self.writer.version = version;
     }
 

@@ -189,7 +189,14 @@ fn check_path<'t, 'a>(
     })
 }
 
-fn check(read: &dyn Read, state: &MvccState, txn: &TxnRequest<'_>, path: &Path) -> Result<()> {
+/// Checks the operations on the path. With `as_etcd`, a negative revision is an old one. Otherwise it stands
+/// for the newest.
+fn check(
+    (read, state): (&dyn Read, &MvccState),
+    txn: &TxnRequest<'_>,
+    path: &Path,
+    as_etcd: bool,
+) -> Result<()> {
     let (mut cleared_from, mut granted): (Option<&[u8]>, _) = (None, BTreeSet::new());
     check_path(txn, &mut path.steps(), &mut |op| {
         match op {
@@ -218,6 +225,9 @@ fn check(read: &dyn Read, state: &MvccState, txn: &TxnRequest<'_>, path: &Path) 
             return Ok(());
         };
         ReadAt::new(range.revision, state, false)?;
+        if as_etcd && range.revision < state.compacted.min(0) {
+            return Err(ApiError::Compacted.into());
+        }
         if range::sorts(range) {
             // Sorting takes all keys, so such a range cannot end early.
             sorted_keys += range_sums(read, LATEST, range.range())?.entries;
@@ -264,7 +274,7 @@ pub(super) fn apply(
         Ok(())
     })?;
     writer.check_space(growth)?;
-    check(&*writer.batch, &writer.state, txn, &path)?;
+    check((&*writer.batch, &writer.state), txn, &path, writer.as_etcd)?;
     let previous = path.previous_values(txn)?;
     let reserved = previous.check(&*writer.batch, &writer.state, writer.version)?;
     budget.range_bytes = budget.range_bytes.saturating_sub(reserved);
@@ -357,11 +367,11 @@ pub(super) fn read(
     read: &dyn Read,
     state: &MvccState,
     txn: &TxnRequest<'_>,
-    max_bytes: usize,
+    as_etcd: bool,
 ) -> Result<TxnResponse> {
     let path = Path::choose(read, state, txn)?;
-    check(read, state, txn, &path)?;
-    let mut budget = ReplyBudget::new(state, true, max_bytes);
+    check((read, state), txn, &path, as_etcd)?;
+    let mut budget = ReplyBudget::new(state, true, super::BatchOptions::default().max_reply_bytes);
     read_path(read, state, txn, &mut path.steps(), &mut budget)
 }
 

@@ -15,7 +15,7 @@ use super::error::Result;
 use super::events::{self, Replay};
 use super::history::{decode, key_value, live_record, newest_change, range_sums, version_at};
 use super::keys::Revision;
-use super::options::{BatchOptions, EventLimits, EventsEnd, RangeEnd, RangeLimits};
+use super::options::{EventLimits, EventsEnd, RangeEnd, RangeLimits};
 use super::range::{self, OnBreak, RangeCursor, ReadAt};
 use super::record::{LogEntry, Record};
 use super::reply::PreviousValues;
@@ -297,8 +297,16 @@ impl View {
     /// # Errors
     /// `WriteInReadTxn`, `TxnReadsTooMuch`, and those of [`View::range`].
     pub fn read_txn(&self, request: &TxnRequest<'_>) -> Result<TxnResponse> {
-        let max_bytes = BatchOptions::default().max_reply_bytes;
-        txn::read(self.read(), &self.state, request, max_bytes)
+        txn::read(self.read(), &self.state, request, false)
+    }
+
+    /// Does the same for a member of a cluster. As in etcd, a range at a negative revision counts as
+    /// compacted, except at -1 before the first compaction.
+    ///
+    /// # Errors
+    /// Those of [`View::read_txn`].
+    pub fn read_txn_as_etcd(&self, request: &TxnRequest<'_>) -> Result<TxnResponse> {
+        txn::read(self.read(), &self.state, request, true)
     }
 
     /// Calls `visit` for the events of `range` from `from` on, in order. If it breaks, the replay

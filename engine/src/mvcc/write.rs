@@ -113,6 +113,9 @@ pub(super) struct Writer<'b> {
     pub(super) max_bytes: u64,
     /// Decides which rules hold.
     pub(super) version: ClusterVersion,
+    /// See [`View::read_txn_as_etcd`](super::View::read_txn_as_etcd). An embedded store keeps the older
+    /// rule, because its log has no version.
+    pub(super) as_etcd: bool,
     /// Bytes of the keys and values that the batch has put.
     pub(super) put_bytes: u64,
 }

@@ -9,7 +9,7 @@ use std::fmt;
 /// |---|---|---|
 /// | 1 | 6837613 | |
 /// | 2 | a5b6eb5 | history gives way; a transaction may delete an open range and put a key in it |
-/// | 3 | this one | the version is part of the membership; previous values count before compression |
+/// | 3 | this one | the version is part of the membership; previous values count before compression; a negative revision in a transaction is compacted |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClusterVersion(pub u8);
 

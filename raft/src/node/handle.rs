@@ -73,18 +73,23 @@ impl NodeHandle {
 
     /// Answers with a view for linearizable reads: it contains every write that any member
     /// acknowledged before this call.
-    ///
-    /// If this member is the only one, it has applied every acknowledged write, so its newest
-    /// view is the answer. This stays right while a second member joins: that member needs a
+    pub fn read(&self, responder: Responder<ReadView>) {
+        match self.read_alone() {
+            Some(read) => responder.respond(Ok(read)),
+            None => self.shared.input(Input::Read(responder)),
+        }
+    }
+
+    /// Returns such a view at once if this member is the only one, because it has applied every
+    /// acknowledged write. This stays right while a second member joins: that member needs a
     /// message from this one to take part, and the core withdraws `decides_alone` before it
     /// sends one.
-    pub fn read(&self, responder: Responder<ReadView>) {
+    pub fn read_alone(&self) -> Option<ReadView> {
         let shared = &self.shared;
-        if shared.decides_alone() {
-            let (view, term) = (shared.view(), shared.term());
-            return responder.respond(Ok(ReadView { view, term }));
-        }
-        shared.input(Input::Read(responder));
+        shared.decides_alone().then(|| ReadView {
+            view: shared.view(),
+            term: shared.term(),
+        })
     }
 
     /// Renews leases if `renew` is set, and answers how long each of them lives. The answer comes

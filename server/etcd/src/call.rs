@@ -4,36 +4,87 @@ use std::future::pending;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures_util::FutureExt;
 use h2::RecvStream;
 use h2::server::SendResponse;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Request};
 use tokio::time::sleep;
 use varve::api::{self, Credentials, Failure, code};
-use varve::metrics::{Call, Method};
+use varve::metrics::Call;
+use varve_types::ApiError;
 
 use crate::connection::Link;
 use crate::methods::{self, Asked, Reply, Route};
-use crate::replies::{GRPC, Piece, Replies};
-use crate::requests::Incoming;
+use crate::replies::{GRPC, Replies};
+use crate::requests::{CALL_BYTES, Incoming};
 
-/// The things that a client says about a call.
-struct Metadata {
-    credentials: Credentials,
-    needs_leader: bool,
-    timeout: Option<Duration>,
+/// How long the streams of a stopping member go on, for the replies that are on their way.
+const LAST_REPLIES: Duration = Duration::from_millis(200);
+
+/// Returns whether a request is a call of gRPC.
+pub(crate) fn is_grpc(request: &Request<RecvStream>) -> bool {
+    let kind = request.headers().get(CONTENT_TYPE);
+    kind.is_some_and(|kind| kind.as_bytes().starts_with(GRPC.as_bytes()))
 }
 
-impl Metadata {
-    fn of(headers: &HeaderMap, route: Route) -> Self {
+/// The things that a client says about a call.
+struct Metadata<'l> {
+    credentials: Credentials,
+    /// The user in the certificate, if it counts.
+    user: Option<&'l str>,
+    needs_leader: bool,
+    encoding: Option<HeaderValue>,
+}
+
+impl<'l> Metadata<'l> {
+    fn of(link: &'l Link, headers: &HeaderMap, route: Route) -> Self {
         let token = headers.get("token").or(headers.get(AUTHORIZATION));
-        // A login needs no other one.
-        let token = token.filter(|_| route != Route::Etcd(Method::Authenticate));
+        // The check of health has no user.
+        let token = token.filter(|_| route.method().is_some());
         Self {
             credentials: token.map_or(Credentials::None, |it| Credentials::parse(it.as_bytes())),
+            user: link.peer.user(&link.service.cors, headers),
             needs_leader: headers.get("hasleader").is_some_and(|it| it == "true"),
-            timeout: headers.get("grpc-timeout").and_then(timeout),
+            encoding: headers.get("grpc-encoding").cloned(),
         }
+    }
+}
+
+/// Returns whether a client of this `client-api-version` is etcd's from 3.6 on.
+fn is_recent(version: &HeaderValue) -> bool {
+    let mut numbers = version.to_str().unwrap_or_default().split('.');
+    [(); 2].map(|()| numbers.next().and_then(|it| it.parse().ok())) >= [Some(3), Some(6_u32)]
+}
+
+/// The facts that decide how one of etcd's clients reacts to an error.
+#[derive(Clone, Copy, Default)]
+struct Caller {
+    /// See [`Route::is_endless`].
+    is_stream: bool,
+    is_recent: bool,
+    needs_leader: bool,
+}
+
+impl Caller {
+    /// Returns an error in the form after which the client does the right thing.
+    fn understood(self, mut failure: Failure) -> Failure {
+        let is = |error: ApiError| failure.message.starts_with(&error.to_string());
+        if is(ApiError::NoLeader) && self.is_stream && !self.needs_leader {
+            // It would give its watches up for good.
+            failure = ApiError::LeaderChanged.into();
+        } else if is(ApiError::NoLeader) {
+            // Clients in Go compare the whole text.
+            failure = ApiError::NoLeader.into();
+        } else if is(ApiError::NotSupportedForLearner) && self.is_recent && !self.is_stream {
+            // From 3.6 on, it asks another member only after this code.
+            failure.code = code::FAILED_PRECONDITION;
+        } else if is(ApiError::TooManyRequests) && self.is_stream {
+            // It opens a stream again only after this code.
+            failure.code = code::UNAVAILABLE;
+        }
+        failure
     }
 }
 
@@ -56,22 +107,23 @@ fn timeout(value: &HeaderValue) -> Option<Duration> {
 pub(crate) async fn answer(
     link: &Link,
     request: Request<RecvStream>,
-    respond: SendResponse<Piece>,
+    respond: SendResponse<Bytes>,
 ) {
-    let mut replies = Replies::new(respond);
-    let kind = request.headers().get(CONTENT_TYPE);
-    if !kind.is_some_and(|kind| kind.as_bytes().starts_with(GRPC.as_bytes())) {
-        return replies.ask_for_http1();
-    }
+    let mut replies = Replies::new(link, respond);
     let route = match Route::of(request.uri().path()) {
         Ok(route) => route,
         Err(failure) => return replies.end(Err(failure)),
     };
-    let metadata = Metadata::of(request.headers(), route);
-    let metrics = &link.service.metrics;
+    let (headers, metrics) = (request.headers(), &link.service.metrics);
+    let metadata = Metadata::of(link, headers, route);
+    let caller = Caller {
+        is_stream: route.is_endless(),
+        is_recent: headers.get("client-api-version").is_some_and(is_recent),
+        needs_leader: metadata.needs_leader,
+    };
     let mut call = route.method().map(|method| Call::begin(metrics, method));
-    let (time, body) = (metadata.timeout, request.into_body());
-    let gives_up = replies.gives_up.clone();
+    let time = headers.get("grpc-timeout").and_then(timeout);
+    let (body, gives_up) = (request.into_body(), replies.gives_up.clone());
     let deadline = async {
         match time {
             Some(time) => sleep(time).await,
@@ -84,6 +136,7 @@ pub(crate) async fn answer(
         outcome = run(link, (route, call.as_ref()), metadata, body, &mut replies) => outcome,
         () = deadline => Err(Failure::new(code::DEADLINE_EXCEEDED, "context deadline exceeded")),
     };
+    let outcome = outcome.map_err(|failure| caller.understood(failure));
     if let Some(call) = &mut call {
         call.set_code(outcome.as_ref().err().map_or(0, |failure| failure.code));
     }
@@ -93,57 +146,112 @@ pub(crate) async fn answer(
 async fn run(
     link: &Link,
     (route, call): (Route, Option<&Call>),
-    metadata: Metadata,
+    metadata: Metadata<'_>,
     body: RecvStream,
     replies: &mut Replies,
 ) -> Result<(), Failure> {
-    let (service, peer) = (&link.service, &link.peer);
-    let incoming = Incoming::new(link, body, route.method())?;
+    let (service, method) = (&link.service, route.method());
+    let incoming = Incoming::new(link, body, method, metadata.encoding)?;
+    let _place = (route
+        .is_endless()
+        .then(|| service.memory.admit_stream(CALL_BYTES)))
+    .transpose()?;
     if metadata.needs_leader {
         api::require_leader(service)?;
     }
     let gives_up = replies.gives_up.clone();
-    let reply = tokio::select! {
-        biased;
-        reply = async {
-            let user = peer.certificate_user.as_deref();
-            let mut gate = metadata.credentials.gate(service, peer, user).await?;
-            gate.gives_up = gives_up;
-            methods::answer(route, Asked { link, call, gate, incoming }).await
-        } => reply?,
-        gone = replies.canceled() => return Err(gone),
-    };
-    let mut messages = match reply {
-        Reply::One(pieces) => {
-            for piece in pieces {
-                replies.send(piece, call).await?;
-            }
-            return Ok(());
+    let reply = replies.unless_canceled(async {
+        let (credentials, kind) = (metadata.credentials, (method, route.is_unary()));
+        let mut gate = link.session.gate(kind, credentials, metadata.user).await?;
+        gate.gives_up = gives_up;
+        let asked = Asked {
+            link,
+            call,
+            gate,
+            incoming,
+        };
+        methods::answer(route, asked).await
+    });
+    let mut messages = match reply.await?? {
+        Reply::One(first, rest) => {
+            return send([first].into_iter().chain(rest), call, replies).await;
         }
         Reply::Stream(messages) => messages,
     };
-    let mut leader_lost = Box::pin(api::leader_lost(service));
-    loop {
-        let message = tokio::select! {
-            biased;
-            message = messages.recv() => message,
-            gone = replies.canceled() => return Err(gone),
-            lost = &mut leader_lost, if metadata.needs_leader => return Err(lost),
+    let mut ended = Box::pin(async {
+        let leaves = async {
+            service.leaving().wait_for(|leaves| *leaves).map(drop).await;
+            sleep(LAST_REPLIES).await;
         };
-        match message {
-            Some(message) => {
-                replies
-                    .send(Piece::of_stream(link, message?)?, call)
-                    .await?
+        tokio::select! {
+            lost = api::leader_lost(service), if metadata.needs_leader => lost,
+            // The client resumes at another member.
+            () = leaves, if route.is_endless() => ApiError::Stopped.into(),
+            else => pending().await,
+        }
+    });
+    loop {
+        let next = replies.unless_canceled(async {
+            tokio::select! {
+                biased;
+                message = messages.recv() => message,
+                failure = &mut ended => Some(Err(failure)),
             }
+        });
+        match next.await? {
+            Some(message) => send([message?], call, replies).await?,
             None => return Ok(()),
         }
     }
 }
 
+/// Sends the pieces of a message.
+async fn send(
+    pieces: impl IntoIterator<Item = Bytes>,
+    call: Option<&Call>,
+    replies: &mut Replies,
+) -> Result<(), Failure> {
+    replies.is_inside_message = true;
+    for piece in pieces {
+        call.inspect(|call| call.sent(piece.len()));
+        replies.send(piece).await?;
+    }
+    replies.is_inside_message = false;
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn errors_are_those_that_clients_act_on() {
+        let code = |error: ApiError, is_stream, version| {
+            let is_recent = is_recent(&HeaderValue::from_static(version));
+            let caller = Caller {
+                is_stream,
+                is_recent,
+                needs_leader: false,
+            };
+            caller.understood(error.into()).code
+        };
+        let learner = ApiError::NotSupportedForLearner;
+        for (version, expected) in [("", 14), ("3.5", 14), ("x", 14), ("3.6", 9), ("3.10", 9)] {
+            assert_eq!(code(learner, false, version), expected, "{version}");
+            assert_eq!(code(learner, true, version), 14, "{version}");
+        }
+        let busy = [false, true].map(|is_stream| code(ApiError::TooManyRequests, is_stream, ""));
+        assert_eq!(busy, [8, 14]);
+        let explained = Failure::new(14, "etcdserver: no leader: a reason");
+        let text = Caller::default().understood(explained).message;
+        assert_eq!(text, "etcdserver: no leader");
+        let watch = Caller {
+            is_stream: true,
+            ..Caller::default()
+        };
+        let resumed = watch.understood(ApiError::NoLeader.into());
+        assert!(resumed.code == 14 && resumed.message != text);
+    }
 
     #[test]
     fn timeouts_have_a_unit() {

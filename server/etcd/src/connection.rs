@@ -1,26 +1,37 @@
-//! A connection of HTTP/2. One task runs it and all its calls, so the replies that are ready together
-//! leave in one write.
+//! A connection of HTTP/2. One task runs it and all its calls, so the requests that arrive together are
+//! one batch, and the replies that are ready together leave in one write.
+//!
+//! Clients of gRPC spread their calls over all members that have sent their settings. So a member holds
+//! these back until it is ready, and says GOAWAY before it stops.
 
 use std::error::Error;
 use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
-use std::task::{Poll, ready};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
-use futures_util::StreamExt;
+use futures_util::future::{BoxFuture, Either};
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use h2::Reason;
 use h2::server::Builder;
+use tokio::io::{copy, sink};
+use tokio::time::timeout;
 use varve::api::Peer;
 use varve::client_port::Http2Client;
-use varve::memory::Account;
-use varve::service::Service;
+use varve::memory::Stall;
+use varve::service::{Service, Session};
 
 use crate::authority::AnyAuthority;
-use crate::call;
 use crate::output::Output;
+use crate::requests::CALL_BYTES;
+use crate::{call, pages};
 
-/// Limit of the calls of a connection. Clients let further ones wait.
-const MAX_CALLS: u32 = 10_000;
+/// How long a client gets to close the connection after the node has.
+const LINGER: Duration = Duration::from_millis(500);
+/// Clients cancel many calls at once when a deadline passes.
+const MAX_CANCELED: usize = 10_000;
 /// The bytes that a client may send ahead on one call, and on all calls together.
 const WINDOWS: (u32, u32) = (256 << 10, 1 << 20);
 /// `h2` charges up to 256 bytes for each short frame that waits, and ends the connection beyond this. It
@@ -33,7 +44,9 @@ const METADATA_BYTES: u32 = 16 << 10;
 pub(crate) struct Link {
     pub(crate) service: Arc<Service>,
     pub(crate) peer: Peer,
-    pub(crate) account: Arc<Account>,
+    pub(crate) session: Arc<Session>,
+    pub(crate) serves_http: bool,
+    pub(crate) is_plain: bool,
 }
 
 /// Serves a connection until it ends.
@@ -44,52 +57,93 @@ pub(crate) async fn serve(client: Http2Client) {
 }
 
 async fn run(mut client: Http2Client) -> Result<(), Box<dyn Error>> {
-    let link = Link {
-        account: Account::new(&client.service.memory, &client.service.metrics),
-        service: client.service,
-        peer: client.peer,
-    };
-    if link.service.is_draining() {
+    let service = &client.service;
+    let mut leaving = service.leaving();
+    if *leaving.borrow() {
         return Ok(());
     }
-    let (input, output) = tokio::io::split(client.stream);
-    let output = Output::new(output);
-    let mut connection = Builder::new()
-        .max_concurrent_streams(MAX_CALLS)
-        // Clients cancel many calls at once when a deadline passes.
-        .max_pending_accept_reset_streams(MAX_CALLS as usize)
-        .max_local_error_reset_streams(None)
-        .initial_window_size(WINDOWS.0)
-        .initial_connection_window_size(WINDOWS.1)
-        .data_frame_budget(SHORT_FRAME_BYTES)
-        .max_header_list_size(METADATA_BYTES)
-        .handshake(tokio::io::join(AnyAuthority::new(input), &output))
-        .await?;
-    let mut calls = FuturesUnordered::new();
+    let link = Link {
+        service: Arc::clone(service),
+        session: Session::new(service, &client.peer),
+        peer: client.peer,
+        serves_http: client.serves_http,
+        is_plain: client.is_plain,
+    };
+    let (mut input, output) = tokio::io::split(client.stream);
+    let output = Output::new(output, Stall::new(&service.memory));
+    let stream = tokio::io::join(AnyAuthority::new(&mut input), &output);
+    let mut connection = settings(service).handshake(stream).await?;
+    let mut is_ready = pin!(service.ready().fuse());
+    let mut leaves = pin!(leaving.wait_for(|leaves| *leaves).map(drop).fuse());
+    let (mut calls, mut is_open) = (FuturesUnordered::new(), false);
     poll_fn(|context| {
+        is_open |= is_ready.poll_unpin(context).is_ready();
+        if leaves.poll_unpin(context).is_ready() {
+            if !is_open {
+                return Poll::Ready(Ok::<_, Box<dyn Error>>(()));
+            }
+            connection.graceful_shutdown();
+        }
+        let send = |context: &mut Context<'_>, is_open| match is_open {
+            true => output.poll_send(context),
+            false => Poll::Ready(Ok(())),
+        };
         loop {
             while let Poll::Ready(Some(())) = calls.poll_next_unpin(context) {}
-            // A client that does not read cannot pile up further calls.
-            ready!(output.poll_send(context))?;
             let running = calls.len();
+            for batch in link.session.take_batches() {
+                calls.push(Either::Right(batch as BoxFuture<'_, ()>));
+            }
+            if calls.len() > running {
+                continue;
+            }
+            // A client that does not read cannot pile up further calls.
+            ready!(send(context, is_open))?;
             while let Poll::Ready(accepted) = connection.poll_accept(context)? {
                 let Some((request, mut respond)) = accepted else {
                     return Poll::Ready(Ok(()));
                 };
-                client.slot.identified();
-                if link.service.is_draining() {
-                    // Clients repeat such a call at another member, even a write.
-                    connection.graceful_shutdown();
+                // This client does not wait for the settings. Probes over HTTP/2 do not.
+                is_open = true;
+                if !call::is_grpc(&request) {
+                    calls.push(Either::Right(Box::pin(pages::answer(
+                        &link, request, respond,
+                    ))));
+                } else if service.is_draining() {
+                    // It has missed the GOAWAY. Most clients repeat such a call, even a write.
                     respond.send_reset(Reason::REFUSED_STREAM);
                 } else {
-                    calls.push(call::answer(&link, request, respond));
+                    client.slot.identified();
+                    calls.push(Either::Left(call::answer(&link, request, respond)));
                 }
             }
             if calls.len() == running {
-                ready!(output.poll_send(context))?;
+                ready!(send(context, is_open))?;
                 return Poll::Pending;
             }
         }
     })
-    .await
+    .await?;
+    // Input at a closed socket resets the connection, and the last replies would be lost.
+    drop((calls, connection));
+    if is_open {
+        let _ = timeout(LINGER, copy(&mut input, &mut sink())).await;
+    }
+    Ok(())
+}
+
+fn settings(service: &Service) -> Builder {
+    // `h2` keeps each new call until it is accepted, so it needs a limit as well.
+    let fitting = u32::try_from(service.memory.usage().1 / CALL_BYTES).unwrap_or(u32::MAX);
+    let wanted = Some(service.max_streams).filter(|most| *most > 0);
+    let mut builder = Builder::new();
+    builder
+        .max_concurrent_streams(wanted.map_or(fitting, |most| most.min(fitting)))
+        .max_pending_accept_reset_streams(MAX_CANCELED)
+        .max_local_error_reset_streams(None)
+        .initial_window_size(WINDOWS.0)
+        .initial_connection_window_size(WINDOWS.1)
+        .data_frame_budget(SHORT_FRAME_BYTES)
+        .max_header_list_size(METADATA_BYTES);
+    builder
 }

@@ -1,13 +1,15 @@
 //! `varve-etcd`: the node of [`varve`] with one more front, etcd's gRPC API.
 //!
 //! A [`connection`] speaks HTTP/2, and each of its streams is a [`call`]. [`methods`] decodes the
-//! [`requests`], calls the method of [`varve::api`], and encodes the [`replies`].
+//! [`requests`], calls the method of [`varve::api`], and encodes the [`replies`]. A stream that is not
+//! gRPC gets the node's [`pages`].
 
 mod authority;
 mod call;
 mod connection;
 mod methods;
 mod output;
+mod pages;
 mod replies;
 mod requests;
 

@@ -12,7 +12,7 @@ use varve_etcd_api::protobuf::range_key;
 use varve_etcd_api::{HealthRequest, HealthResponse, RangeRequest, RangeStreamResponse};
 
 use crate::connection::Link;
-use crate::replies::{PREFIX_BYTES, Piece, framed};
+use crate::replies::{PREFIX_BYTES, framed};
 use crate::requests::Incoming;
 
 /// Values of [`HealthResponse::status`].
@@ -50,12 +50,26 @@ impl Route {
             Self::HealthCheck | Self::HealthWatch => None,
         }
     }
+
+    /// Returns whether it has one reply. Others run in tasks of their own.
+    pub(crate) fn is_unary(self) -> bool {
+        matches!(self, Self::Etcd(method) if method.is_unary()) || self == Self::HealthCheck
+    }
+
+    /// Returns whether it is a stream that only its client ends.
+    pub(crate) fn is_endless(self) -> bool {
+        use Method::{LeaseKeepAlive, Observe, Watch};
+        matches!(
+            self,
+            Self::Etcd(Watch | LeaseKeepAlive | Observe) | Self::HealthWatch
+        )
+    }
 }
 
 /// The encoded reply of a method.
 pub(crate) enum Reply {
-    /// The pieces of one message.
-    One(Vec<Piece>),
+    /// The first piece of one message, and the others.
+    One(Bytes, Vec<Bytes>),
     /// Messages. Dropping the receiver ends the method.
     Stream(mpsc::Receiver<Result<Bytes, Failure>>),
 }
@@ -68,35 +82,38 @@ pub(crate) struct Asked<'c> {
     pub(crate) incoming: Incoming,
 }
 
-/// Calls a method with one request and one reply.
-macro_rules! unary {
-    ($asked:ident, $method:path) => {
+/// Reads the request of a method of this kind, and calls it. One with a stream of replies gets a task.
+macro_rules! call {
+    (unary $method:path, $asked:ident) => {
         Box::pin(async move {
             let answer = $method(&$asked.gate, $asked.incoming.one().await?).await;
             $asked.encode(answer)
         })
     };
-}
-
-/// Calls a method with a stream of replies, in a task of its own. With `$ahead`, it takes a stream of
-/// requests, of which so many may wait.
-macro_rules! stream {
-    ($asked:ident, $method:path) => {
-        stream!($asked, |gate, incoming, out| {
+    (range $_method:path, $asked:ident) => {
+        Box::pin($asked.range())
+    };
+    (snapshot $_method:path, $asked:ident) => {
+        call!(stream api::etcd_snapshot, $asked)
+    };
+    (stream $method:path, $asked:ident) => {
+        call!($asked, |gate, incoming, out| {
             $method(&gate, incoming.one().await?, &out).await
         })
     };
-    ($asked:ident, $method:path, $ahead:expr) => {
-        stream!($asked, |gate, incoming, out| {
-            let (sender, requests) = mpsc::channel($ahead);
+    (both $method:path, $asked:ident) => {{
+        // Renewals are tiny, and those that wait share a round.
+        let renews = $asked.call.is_some_and(|call| call.method() == Method::LeaseKeepAlive);
+        let (sender, requests) = mpsc::channel(if renews { api::MAX_RENEWED } else { 1 });
+        call!($asked, |gate, incoming, out| {
             tokio::select! {
                 Err(failure) = incoming.forward(sender) => Err(failure),
                 ended = $method(&gate, requests, &out) => ended,
             }
         })
-    };
+    }};
     ($asked:ident, |$gate:ident, $incoming:ident, $out:ident| $run:block) => {{
-        let ($out, messages) = Out::new(&$asked.link.service, framed);
+        let ($out, messages) = Out::charging($asked.link.session.account.clone(), framed);
         let ($gate, mut $incoming) = ($asked.gate, $asked.incoming);
         tokio::spawn(async move {
             let method = async {
@@ -110,65 +127,24 @@ macro_rules! stream {
     }};
 }
 
-/// Reads the request, and calls its method.
-pub(crate) fn answer(route: Route, mut asked: Asked<'_>) -> BoxFuture<'_, Result<Reply, Failure>> {
-    let method = match route {
-        Route::Etcd(method) => method,
-        Route::RangeStream => return stream!(asked, range_stream),
-        Route::HealthCheck => return unary!(asked, check_health),
-        Route::HealthWatch => return stream!(asked, watch_health),
+macro_rules! routes {
+    ($($_service:literal { $($method:ident $kind:ident $_path:literal $f:ident $_opcodes:tt)+ })+; $($_own:tt)+) => {
+        /// Reads the request, and calls its method.
+        pub(crate) fn answer(
+            route: Route,
+            mut asked: Asked<'_>,
+        ) -> BoxFuture<'_, Result<Reply, Failure>> {
+            match route {
+                $($(Route::Etcd(Method::$method) => call!($kind api::$f, asked),)+)+
+                Route::RangeStream => call!(stream range_stream, asked),
+                Route::HealthCheck => call!(unary check_health, asked),
+                Route::HealthWatch => call!(stream watch_health, asked),
+            }
+        }
     };
-    match method {
-        Method::Range => Box::pin(asked.range()),
-        Method::Watch => stream!(asked, api::watch, 1),
-        Method::LeaseKeepAlive => stream!(asked, api::keep_alive, api::MAX_RENEWED),
-        Method::Snapshot => stream!(asked, api::etcd_snapshot),
-        Method::Observe => stream!(asked, api::observe),
-        Method::Put => unary!(asked, api::put),
-        Method::DeleteRange => unary!(asked, api::delete_range),
-        Method::Txn => unary!(asked, api::txn),
-        Method::Compact => unary!(asked, api::compact),
-        Method::LeaseGrant => unary!(asked, api::grant_lease),
-        Method::LeaseRevoke => unary!(asked, api::revoke_lease),
-        Method::LeaseTimeToLive => unary!(asked, api::time_to_live),
-        Method::LeaseLeases => unary!(asked, api::leases),
-        Method::MemberList => unary!(asked, api::list_members),
-        Method::MemberAdd => unary!(asked, api::add_member),
-        Method::MemberRemove => unary!(asked, api::remove_member),
-        Method::MemberUpdate => unary!(asked, api::update_member),
-        Method::MemberPromote => unary!(asked, api::promote_member),
-        Method::Status => unary!(asked, api::status),
-        Method::Alarm => unary!(asked, api::alarm),
-        Method::Defragment => unary!(asked, api::defragment),
-        Method::Hash => unary!(asked, api::hash),
-        Method::HashKV => unary!(asked, api::hash_kv),
-        Method::MoveLeader => unary!(asked, api::move_leader),
-        Method::Downgrade => unary!(asked, api::downgrade),
-        Method::AuthStatus => unary!(asked, api::auth_status),
-        Method::AuthEnable => unary!(asked, api::enable_auth),
-        Method::AuthDisable => unary!(asked, api::disable_auth),
-        Method::Authenticate => unary!(asked, api::authenticate),
-        Method::UserList => unary!(asked, api::list_users),
-        Method::UserAdd => unary!(asked, api::add_user),
-        Method::UserGet => unary!(asked, api::get_user),
-        Method::UserDelete => unary!(asked, api::delete_user),
-        Method::UserChangePassword => unary!(asked, api::change_user_password),
-        Method::UserGrantRole => unary!(asked, api::grant_role),
-        Method::UserRevokeRole => unary!(asked, api::revoke_role),
-        Method::RoleList => unary!(asked, api::list_roles),
-        Method::RoleAdd => unary!(asked, api::add_role),
-        Method::RoleGet => unary!(asked, api::get_role),
-        Method::RoleDelete => unary!(asked, api::delete_role),
-        Method::RoleGrantPermission => unary!(asked, api::grant_permission),
-        Method::RoleRevokePermission => unary!(asked, api::revoke_permission),
-        Method::Lock => unary!(asked, api::lock),
-        Method::Unlock => unary!(asked, api::unlock),
-        Method::Campaign => unary!(asked, api::campaign),
-        Method::Proclaim => unary!(asked, api::proclaim),
-        Method::Leader => unary!(asked, api::leader),
-        Method::Resign => unary!(asked, api::resign),
-    }
 }
+
+varve::methods!(routes);
 
 fn text_of<T>(outcome: &Result<T, Failure>) -> Option<&str> {
     outcome.as_ref().err().map(|failure| &*failure.message)
@@ -187,7 +163,7 @@ impl Asked<'_> {
         // A short reply fits into the memory of its request.
         let covered = charge.cover(bytes.len());
         covered.map_err(|_| Failure::no_room(reply.is_write))?;
-        Ok(Reply::One(vec![Piece::new(bytes, charge)]))
+        Ok(Reply::One(charge.hold(bytes), Vec::new()))
     }
 
     async fn range(mut self) -> Result<Reply, Failure> {
@@ -212,12 +188,12 @@ async fn whole_range(link: &Link, mut reply: RangeReply) -> Result<Reply, Failur
             let text = "the reply is larger than gRPC's 2 GiB; read the range with a limit";
             return Err(Failure::new(code::RESOURCE_EXHAUSTED, text));
         };
-        pieces.push((link.account.charge(out.capacity())?, out));
+        pieces.push((link.session.account.charge(out.capacity())?, out));
         if end.is_some() {
             pieces[0].1[1..PREFIX_BYTES].copy_from_slice(&length.to_be_bytes());
-            let pieces = pieces.into_iter();
-            let pieces = pieces.map(|(charge, bytes)| Piece::new(bytes, charge));
-            return Ok(Reply::One(pieces.collect()));
+            let mut pieces = pieces.into_iter().map(|(charge, bytes)| charge.hold(bytes));
+            let first = pieces.next().unwrap_or_default();
+            return Ok(Reply::One(first, pieces.collect()));
         }
         out = Vec::with_capacity(RangeReply::PIECE_CAPACITY);
     }

@@ -7,35 +7,38 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, BytesMut};
 use tokio::io::AsyncWrite;
+use varve::memory::Stall;
 
 /// So many bytes are written without waiting for [`Output::poll_send`].
 const GATHERED_BYTES: usize = 64 << 10;
 
 /// The writing half of a socket. It ignores flushes: its owner calls [`Output::poll_send`].
-pub(crate) struct Output<S>(Mutex<(S, BytesMut)>);
+pub(crate) struct Output<S>(Mutex<(S, BytesMut, Stall)>);
 
 impl<S: AsyncWrite + Unpin> Output<S> {
-    pub(crate) fn new(socket: S) -> Self {
-        Self(Mutex::new((socket, BytesMut::new())))
+    pub(crate) fn new(socket: S, stall: Stall) -> Self {
+        Self(Mutex::new((socket, BytesMut::new(), stall)))
     }
 
-    fn lock(&self) -> MutexGuard<'_, (S, BytesMut)> {
+    fn lock(&self) -> MutexGuard<'_, (S, BytesMut, Stall)> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Writes all that is gathered, and frees its memory.
     pub(crate) fn poll_send(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_below(1, context))?;
-        let (socket, gathered) = &mut *self.lock();
+        let (socket, gathered, stall) = &mut *self.lock();
         *gathered = BytesMut::new();
-        Pin::new(socket).poll_flush(context)
+        let flushed = Pin::new(socket).poll_flush(context);
+        stall.check(context, flushed)
     }
 
     /// Writes until fewer than `most` bytes are left.
     fn poll_below(&self, most: usize, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let (socket, gathered) = &mut *self.lock();
+        let (socket, gathered, stall) = &mut *self.lock();
         while gathered.len() >= most {
-            match ready!(Pin::new(&mut *socket).poll_write(context, gathered))? {
+            let written = Pin::new(&mut *socket).poll_write(context, gathered);
+            match ready!(stall.check(context, written))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 count => gathered.advance(count),
             }

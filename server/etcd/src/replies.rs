@@ -1,22 +1,20 @@
 //! The messages to a client, and the status that ends a call.
 
 use std::future::poll_fn;
+use std::io;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::task::Poll;
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use h2::server::SendResponse;
 use h2::{Reason, SendStream};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use prost::Message;
-use tokio::time::timeout;
 use varve::api::{Failure, code};
-use varve::memory::Charge;
-use varve::metrics::Call;
+use varve::memory::Stall;
 use varve::service::GivesUp;
-use varve_types::ApiError;
 
 use crate::connection::Link;
 
@@ -24,10 +22,8 @@ use crate::connection::Link;
 pub(crate) const GRPC: &str = "application/grpc";
 /// The bytes in front of a message.
 pub(crate) const PREFIX_BYTES: usize = 5;
-/// [`varve::api::Out`] has taken the memory for messages that are longer.
+/// A piece up to this size is sent as a whole.
 const SHORT_BYTES: usize = 32 << 10;
-/// How long a client may leave a long message unread.
-const PATIENCE: Duration = Duration::from_secs(60);
 const STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 
@@ -46,127 +42,112 @@ pub(crate) fn gone<T>(_: T) -> Failure {
     Failure::new(code::CANCELED, "context canceled")
 }
 
-/// A message or a part of it, which holds its memory until it is written to the socket.
-pub(crate) struct Piece {
-    bytes: Bytes,
-    _charge: Option<Charge>,
-}
-
-impl Piece {
-    pub(crate) fn new(bytes: impl Into<Bytes>, charge: Charge) -> Self {
-        let (bytes, _charge) = (bytes.into(), Some(charge));
-        Self { bytes, _charge }
-    }
-
-    /// Fails with a code after which clients resume their watches.
-    pub(crate) fn of_stream(link: &Link, bytes: Bytes) -> Result<Self, Failure> {
-        match link.account.charge(bytes.len().min(SHORT_BYTES)) {
-            Ok(charge) => Ok(Self::new(bytes, charge)),
-            Err(_) => Err(Failure::new(
-                code::UNAVAILABLE,
-                "--client-memory-mib is used up",
-            )),
-        }
-    }
-}
-
-impl Buf for Piece {
-    fn remaining(&self) -> usize {
-        self.bytes.len()
-    }
-
-    fn chunk(&self) -> &[u8] {
-        &self.bytes
-    }
-
-    fn advance(&mut self, count: usize) {
-        self.bytes.advance(count);
-    }
-}
-
 /// The sending half of a call.
 pub(crate) struct Replies {
-    respond: SendResponse<Piece>,
+    respond: SendResponse<Bytes>,
     /// Set once the head is sent, which leaves with the first message.
-    body: Option<SendStream<Piece>>,
+    body: Option<SendStream<Bytes>>,
+    stall: Stall,
+    /// A short first message does not wait for the client's credit. That needs memory to spare, because
+    /// nothing ends a client that leaves it unread.
+    is_eager: bool,
+    /// Set while the client has only a part of a message.
+    pub(crate) is_inside_message: bool,
     /// Set if the client ends the call, but not if its connection is lost.
     pub(crate) gives_up: GivesUp,
 }
 
 impl Replies {
-    pub(crate) fn new(respond: SendResponse<Piece>) -> Self {
+    pub(crate) fn new(link: &Link, respond: SendResponse<Bytes>) -> Self {
         Self {
             respond,
             body: None,
+            stall: Stall::new(&link.service.memory),
+            is_eager: !link.service.memory.is_scarce(),
+            is_inside_message: false,
             gives_up: GivesUp::default(),
         }
     }
 
-    /// Waits until the client cancels the call.
-    pub(crate) async fn canceled(&mut self) -> Failure {
-        let reset = poll_fn(|context| match &mut self.body {
-            Some(body) => body.poll_reset(context),
-            None => self.respond.poll_reset(context),
-        });
-        let reset = reset.await;
-        self.gives_up.store(reset.is_ok(), Ordering::Relaxed);
-        gone(reset)
-    }
-
-    /// Sends a piece as fast as the client takes it.
-    pub(crate) async fn send(
+    /// Runs `work`, and drops it if the client cancels the call.
+    pub(crate) async fn unless_canceled<T>(
         &mut self,
-        mut piece: Piece,
-        call: Option<&Call>,
-    ) -> Result<(), Failure> {
-        let is_short = piece.remaining() <= SHORT_BYTES;
-        call.inspect(|call| call.sent(piece.remaining()));
-        let body = match &mut self.body {
-            Some(body) => body,
-            none => {
-                let body = self.respond.send_response(head(HeaderMap::new()), false);
-                let body = none.insert(body.map_err(gone)?);
-                if is_short {
-                    return body.send_data(piece, false).map_err(gone);
-                }
-                body
-            }
+        work: impl Future<Output = T>,
+    ) -> Result<T, Failure> {
+        let canceled = async {
+            let reset = poll_fn(|context| match &mut self.body {
+                Some(body) => body.poll_reset(context),
+                None => self.respond.poll_reset(context),
+            });
+            self.gives_up.store(reset.await.is_ok(), Ordering::Relaxed);
         };
-        loop {
-            body.reserve_capacity(piece.remaining());
-            while body.capacity() == 0 {
-                match timeout(PATIENCE, poll_fn(|context| body.poll_capacity(context))).await {
-                    Ok(Some(Ok(_))) => {}
-                    Err(_) if is_short => {}
-                    ended => {
-                        body.send_reset(Reason::INTERNAL_ERROR);
-                        return Err(gone(ended));
-                    }
-                }
-            }
-            let room = body.capacity();
-            if is_short || room >= piece.remaining() {
-                return body.send_data(piece, false).map_err(gone);
-            }
-            let (bytes, _charge) = (piece.bytes.split_to(room), None);
-            body.send_data(Piece { bytes, _charge }, false)
-                .map_err(gone)?;
+        tokio::select! {
+            biased;
+            done = work => Ok(done),
+            () = canceled => Err(gone(())),
         }
     }
 
-    /// Ends the call. Without a message before it, the status is in the head.
+    /// Sends the head of the reply.
+    pub(crate) fn begin(&mut self, head: Response<()>) -> Result<(), Failure> {
+        self.body = Some(self.respond.send_response(head, false).map_err(gone)?);
+        Ok(())
+    }
+
+    /// Sends a piece as fast as the client takes it. It holds its memory until it is written to the
+    /// socket.
+    pub(crate) async fn send(&mut self, mut piece: Bytes) -> Result<(), Failure> {
+        let (is_first, is_short) = (self.body.is_none(), piece.len() <= SHORT_BYTES);
+        if is_first {
+            self.begin(head(HeaderMap::new()))?;
+        }
+        let body = self.body.as_mut().ok_or_else(|| gone(()))?;
+        if is_first && is_short && self.is_eager {
+            return body.send_data(piece, false).map_err(gone);
+        }
+        while !piece.is_empty() {
+            body.reserve_capacity(piece.len());
+            while body.capacity() == 0 {
+                let room = poll_fn(|context| match body.poll_capacity(context) {
+                    Poll::Ready(Some(Ok(_))) => self.stall.check(context, Poll::Ready(Ok(()))),
+                    Poll::Ready(_) => Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
+                    Poll::Pending => self.stall.check(context, Poll::Pending),
+                });
+                if let Err(error) = room.await {
+                    // Clients resume their watches after this.
+                    body.send_reset(Reason::INTERNAL_ERROR);
+                    return Err(gone(error));
+                }
+            }
+            let part = match is_short || body.capacity() >= piece.len() {
+                true => std::mem::take(&mut piece),
+                false => piece.split_to(body.capacity()),
+            };
+            body.send_data(part, false).map_err(gone)?;
+        }
+        Ok(())
+    }
+
+    /// Ends the call with a status. Without a message before it, the status is in the head.
     pub(crate) fn end(mut self, outcome: Result<(), Failure>) {
-        let status = status(outcome);
         // The client may be gone.
         let _ = match &mut self.body {
-            Some(body) => body.send_trailers(status),
-            None => self.respond.send_response(head(status), true).map(drop),
+            // It would take a status for the end of the message. Its own deadline has passed too.
+            Some(_) if self.is_inside_message => return self.reset(Reason::CANCEL),
+            Some(body) => body.send_trailers(status(outcome)),
+            None => (self.respond.send_response(head(status(outcome)), true)).map(drop),
         };
     }
 
-    /// Refuses a request that is not gRPC. Browsers and curl then repeat it with HTTP/1.1.
-    pub(crate) fn ask_for_http1(mut self) {
-        self.respond.send_reset(Reason::HTTP_1_1_REQUIRED);
+    /// Ends a reply that has begun and has no status.
+    pub(crate) fn finish(&mut self) -> Result<(), Failure> {
+        let body = self.body.as_mut().ok_or_else(|| gone(()))?;
+        body.send_data(Bytes::new(), true).map_err(gone)
+    }
+
+    /// Breaks the call off.
+    pub(crate) fn reset(mut self, reason: Reason) {
+        self.respond.send_reset(reason);
     }
 }
 
@@ -179,23 +160,10 @@ fn head(mut headers: HeaderMap) -> Response<()> {
 
 fn status(outcome: Result<(), Failure>) -> HeaderMap {
     let mut headers = HeaderMap::new();
-    let Err(Failure {
-        mut code,
-        mut message,
-    }) = outcome
-    else {
+    let Err(Failure { code, message }) = outcome else {
         headers.insert(STATUS, const { HeaderValue::from_static("0") });
         return headers;
     };
-    // Clients in Go act on this error only if nothing follows its text.
-    let no_leader = ApiError::NoLeader.to_string();
-    if message.starts_with(&no_leader) {
-        message = no_leader;
-    }
-    // Those before 3.6 ask another member only with this code.
-    if message == ApiError::NotSupportedForLearner.to_string() {
-        code = code::UNAVAILABLE;
-    }
     headers.insert(STATUS, u16::from(code).into());
     if let Ok(text) = utf8_percent_encode(&message, ESCAPED).to_string().parse() {
         headers.insert("grpc-message", text);
@@ -208,19 +176,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_are_those_that_clients_act_on() {
-        let learner = ApiError::NotSupportedForLearner;
-        for (failure, code, text) in [
-            (
-                Failure::new(14, "etcdserver: no leader: a reason"),
-                "14",
-                "etcdserver: no leader",
-            ),
-            (learner.into(), "14", &learner.to_string()),
-            (Failure::new(3, "100 %\nä"), "3", "100 %25%0A%C3%A4"),
-        ] {
-            let status = status(Err(failure));
-            assert_eq!([&status[STATUS], &status["grpc-message"]], [code, text]);
-        }
+    fn the_text_of_a_status_is_escaped() {
+        let status = status(Err(Failure::new(3, "100 %\nä")));
+        let expected = ["3", "100 %25%0A%C3%A4"];
+        assert_eq!([&status[STATUS], &status["grpc-message"]], expected);
     }
 }

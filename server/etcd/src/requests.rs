@@ -1,10 +1,13 @@
 //! The messages of a client. Each has five bytes in front: whether it is compressed, and its length.
 
+use std::io::Read;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
+use flate2::bufread::MultiGzDecoder;
 use h2::RecvStream;
+use http::HeaderValue;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use varve::api::{Failure, code};
@@ -19,9 +22,10 @@ use crate::replies::{PREFIX_BYTES, gone};
 /// A message may exceed `--max-request-bytes` by this much, so that the method refuses it in etcd's
 /// words.
 const SLACK_BYTES: usize = 512 << 10;
-/// A call takes about so much memory, and so many times the length of its request.
-const CALL_BYTES: usize = 8 << 10;
-const COPIES: usize = 3;
+/// A call takes about so much memory, and so many times the length of its request. Its batch has one
+/// more copy.
+pub(crate) const CALL_BYTES: usize = 8 << 10;
+const COPIES: usize = 2;
 /// How long a client may pause inside a message.
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -30,6 +34,8 @@ pub(crate) struct Incoming {
     service: Arc<Service>,
     method: Option<Method>,
     body: RecvStream,
+    /// The compression of messages that say that they are compressed.
+    encoding: Option<HeaderValue>,
     /// The rest of the last frame.
     unread: Bytes,
     /// The length of the longest message.
@@ -43,14 +49,16 @@ impl Incoming {
         link: &Link,
         body: RecvStream,
         method: Option<Method>,
+        encoding: Option<HeaderValue>,
     ) -> Result<Self, Failure> {
         Ok(Self {
             service: Arc::clone(&link.service),
             method,
             body,
+            encoding,
             unread: Bytes::new(),
             longest: 0,
-            charge: link.account.charge(CALL_BYTES)?,
+            charge: link.session.account.charge(CALL_BYTES)?,
         })
     }
 
@@ -78,21 +86,41 @@ impl Incoming {
             return Ok(None);
         }
         let mut prefix = self.take(PREFIX_BYTES).await?;
-        if prefix.get_u8() != 0 {
-            let text = "grpc: compressed messages are not supported";
-            return Err(Failure::new(code::UNIMPLEMENTED, text));
-        }
-        let length = prefix.get_u32() as usize;
+        let (is_compressed, length) = (prefix.get_u8() != 0, prefix.get_u32() as usize);
         let most = self.service.limits.request_bytes + SLACK_BYTES;
         if length > most {
             let text = format!("grpc: received message larger than max ({length} vs. {most})");
             return Err(Failure::new(code::RESOURCE_EXHAUSTED, text));
         }
-        let bytes = self.take(length).await?;
-        self.cover(length)?;
+        let mut bytes = self.take(length).await?;
+        if is_compressed {
+            bytes = self.inflate(&bytes, most)?;
+        }
+        self.cover(bytes.len())?;
         self.service.metrics.count_received(self.method, length);
         let message = protobuf::read_request(bytes);
         message.map(Some).map_err(|why| self.malformed(&why))
+    }
+
+    /// Returns a compressed message as it was before. Fails if that is longer than `most`.
+    fn inflate(&self, bytes: &[u8], most: usize) -> Result<Bytes, Failure> {
+        let encoding = self.encoding.as_ref().and_then(|it| it.to_str().ok());
+        match encoding.unwrap_or("identity") {
+            "gzip" => {}
+            "identity" => return Err(self.malformed("it is compressed, but has no grpc-encoding")),
+            other => {
+                let text =
+                    format!("grpc: Decompressor is not installed for grpc-encoding {other:?}");
+                return Err(Failure::new(code::UNIMPLEMENTED, text));
+            }
+        }
+        let mut inflated = Vec::new();
+        let read = (MultiGzDecoder::new(bytes).take(most as u64 + 1)).read_to_end(&mut inflated);
+        if read.map_err(|error| self.malformed(&error.to_string()))? > most {
+            let text = format!("grpc: received message after decompression larger than max {most}");
+            return Err(Failure::new(code::RESOURCE_EXHAUSTED, text));
+        }
+        Ok(inflated.into())
     }
 
     /// Returns the next `count` bytes. It takes memory only for those that have arrived.

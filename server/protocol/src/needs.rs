@@ -18,6 +18,7 @@ impl Request<'_> {
             Self::History(history) => check(Need::Read(KeyRange::One(history.key))),
             Self::Space(space) => with_prefix(space.prefix, |keys| check(Need::Read(keys))),
             Self::LeaseTimeToLive(request) if request.keys => check(Need::ReadLease(request.id)),
+            Self::LeaseKeepAlive(renewal) => check(Need::WriteLease(renewal.id)),
             Self::Lock(lock) => queue(&lock.name, lock.lease, check),
             Self::Campaign(campaign) => queue(&campaign.name, campaign.lease, check),
             Self::Unlock(unlock) => check(Need::Write(KeyRange::One(&unlock.key))),
@@ -31,7 +32,6 @@ impl Request<'_> {
             Self::RoleGet(role) => check(Need::Role(&role.name)),
             Self::Alarm(alarm) if alarm.action == AlarmAction::Get => check(Need::User),
             Self::LeaseGrant(_)
-            | Self::LeaseKeepAlive(_)
             | Self::LeaseTimeToLive(_)
             // The reply leaves out leases with keys that the user may not read.
             | Self::LeaseList(_)

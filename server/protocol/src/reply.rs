@@ -255,6 +255,12 @@ impl<'o> EventsWriter<'o> {
         self.out.len() - self.start - HEADER_SIZE
     }
 
+    /// Changes the revision in the frame's header.
+    pub fn set_revision(&mut self, revision: i64) {
+        const REVISION_AT: usize = HEADER_SIZE + 16;
+        self.out[self.start + REVISION_AT..][..8].copy_from_slice(&revision.to_le_bytes());
+    }
+
     /// Removes the frame, because there is nothing to send.
     pub fn abandon(self) {
         self.out.truncate(self.start);

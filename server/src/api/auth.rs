@@ -7,78 +7,37 @@ use varve_etcd_api::{
     RoleRevokePermissionRequest, UserAddRequest, UserChangePasswordRequest, UserGrantRoleRequest,
     UserListResponse, UserRevokeRoleRequest,
 };
-use varve_protocol::{self as protocol, Empty, NamesResponse, Request};
-use varve_raft::Auth;
-use varve_types::{ApiError, AuthChange, ResponseHeader};
+use varve_protocol::{self as protocol, Empty, Request};
+use varve_types::{ApiError, AuthChange};
 
-use super::{Answer, Failure, code, header};
+use super::{Answer, Failure, code, reply};
 use crate::service::Gate;
 
-/// Answers from users and roles, with every acknowledged change.
-async fn read<M>(
-    gate: &Gate,
-    request: Request<'_>,
-    answer: impl FnOnce(&ResponseHeader, &Auth) -> Result<M, ApiError>,
-) -> Answer<M> {
-    let service = gate.admit(&request).await?;
-    let read = service.read(false, &|check| request.needs(check)).await?;
-    let header = service.header(read.view.revision(), read.term);
-    let auth = service.node.auth();
-    drop(read);
-    Ok(answer(&header, &auth)?.into())
-}
-
-fn names<'n>(names: impl Iterator<Item = &'n str>) -> NamesResponse {
-    let names = names.map(str::to_owned).collect();
-    NamesResponse { names }
-}
-
 pub async fn auth_status(gate: &Gate, _: EmptyRequest) -> Answer<AuthStatusResponse> {
-    read(gate, Request::AuthStatus(Empty), |header, auth| {
-        let body = protocol::AuthStatusResponse {
-            enabled: auth.is_enabled(),
-            revision: auth.revision(),
-        };
-        Ok(AuthStatusResponse::new(header, body))
-    })
-    .await
+    let service = gate.admit(&Request::AuthStatus(Empty)).await?;
+    reply(service.auth_status().await, AuthStatusResponse::new)
 }
 
 pub async fn list_users(gate: &Gate, _: EmptyRequest) -> Answer<UserListResponse> {
-    read(gate, Request::UserList(Empty), |header, auth| {
-        Ok(UserListResponse::new(header, names(auth.users())))
-    })
-    .await
+    let service = gate.admit(&Request::UserList(Empty)).await?;
+    reply(service.users().await, UserListResponse::new)
 }
 
 pub async fn list_roles(gate: &Gate, _: EmptyRequest) -> Answer<RoleListResponse> {
-    read(gate, Request::RoleList(Empty), |header, auth| {
-        Ok(RoleListResponse::new(header, names(auth.roles())))
-    })
-    .await
+    let service = gate.admit(&Request::RoleList(Empty)).await?;
+    reply(service.roles().await, RoleListResponse::new)
 }
 
 pub async fn get_user(gate: &Gate, user: NameRequest) -> Answer<RoleListResponse> {
-    let name = user.name.clone();
-    let request = Request::UserGet(protocol::NameRequest { name });
-    read(gate, request, |header, auth| {
-        let user = auth.user(&user.name).ok_or(ApiError::UserNotFound)?;
-        let roles = names(user.roles.iter().map(String::as_str));
-        Ok(RoleListResponse::new(header, roles))
-    })
-    .await
+    let user = protocol::NameRequest { name: user.name };
+    let service = gate.admit(&Request::UserGet(user.clone())).await?;
+    reply(service.user(&user).await, RoleListResponse::new)
 }
 
 pub async fn get_role(gate: &Gate, role: RoleRequest) -> Answer<RoleGetResponse> {
-    let name = role.role.clone();
-    let request = Request::RoleGet(protocol::NameRequest { name });
-    read(gate, request, |header, auth| {
-        let permissions = auth.role(&role.role).ok_or(ApiError::RoleNotFound)?;
-        let permissions = permissions.clone();
-        let body = protocol::RoleResponse { permissions };
-        Ok(RoleGetResponse::new(header, body))
-    })
-    .await
+    let role = protocol::NameRequest { name: role.role };
+    let service = gate.admit(&Request::RoleGet(role.clone())).await?;
+    reply(service.role(&role).await, RoleGetResponse::new)
 }
 
 pub async fn authenticate(gate: &Gate, login: AuthenticateRequest) -> Answer<AuthenticateResponse> {
@@ -87,15 +46,13 @@ pub async fn authenticate(gate: &Gate, login: AuthenticateRequest) -> Answer<Aut
         password: login.password,
         token: String::new(),
     };
-    let service = gate.admit(&Request::Authenticate(request.clone())).await?;
-    let (_, reply) = service.service().authenticate(&request).await?;
-    Ok(AuthenticateResponse::new(&header(service), reply).into())
+    let (user, token) = gate.authenticate(&request).await?;
+    Ok(AuthenticateResponse::new(&user.own_header(), token).into())
 }
 
 async fn change(gate: &Gate, change: AuthChange) -> Answer<EmptyResponse> {
     let service = gate.admit(&Request::AuthChange(change.clone())).await?;
-    let (header, reply) = service.change_auth(change).await?;
-    Ok(EmptyResponse::new(&header, reply).into())
+    reply(service.change_auth(change).await, EmptyResponse::new)
 }
 
 /// Makes a change whose password may be given by its hash in base64.
@@ -114,8 +71,7 @@ async fn change_password(
     let hash = hash.ok_or_else(|| Failure::new(code::INVALID_ARGUMENT, invalid))?;
     let needed = Request::AuthChange(with(String::new()));
     let service = gate.admit(&needed).await?;
-    let (header, reply) = service.write_auth(with(hash)).await?;
-    Ok(EmptyResponse::new(&header, reply).into())
+    reply(service.write_auth(with(hash)).await, EmptyResponse::new)
 }
 
 pub async fn enable_auth(gate: &Gate, _: EmptyRequest) -> Answer<EmptyResponse> {

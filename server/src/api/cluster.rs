@@ -5,64 +5,58 @@ use varve_etcd_api::{
     MemberUpdateRequest,
 };
 use varve_protocol::{self as protocol, Request};
-use varve_raft::Membership;
-use varve_types::ResponseHeader;
+use varve_raft::Change;
 
-use super::Answer;
-use crate::service::membership::{listed, with_added};
-use crate::service::{Gate, Service};
+use super::{Answer, reply};
+use crate::service::{self, Gate};
 
-/// Returns the header of replies about members, which have no revision.
-fn header(service: &Service) -> ResponseHeader {
-    service.header(0, service.term())
+/// Returns an answer without its revision, which etcd's replies about members lack.
+fn timeless<T>(answer: service::Answer<T>) -> service::Answer<T> {
+    let (mut header, body) = answer?;
+    header.revision = 0;
+    Ok((header, body))
 }
 
-fn members(service: &Service, members: &Membership) -> Answer<MemberListResponse> {
-    Ok(MemberListResponse::new(&header(service), listed(members)).into())
-}
-
-/// Lists the members. Unless `linearizable` is set, this member answers from what it knows.
 pub async fn list_members(gate: &Gate, list: MemberListRequest) -> Answer<MemberListResponse> {
     let linearizable = list.linearizable;
-    let request = Request::MemberList(protocol::MemberListRequest { linearizable });
-    let service = gate.admit(&request).await?;
-    if linearizable {
-        service.read(false, &|check| request.needs(check)).await?;
-    }
-    members(service, &service.node.members())
+    let list = protocol::MemberListRequest { linearizable };
+    let service = gate.admit(&Request::MemberList(list)).await?;
+    let members = service.list_members(list).await;
+    reply(timeless(members), MemberListResponse::new)
 }
 
 pub async fn add_member(gate: &Gate, add: MemberAddRequest) -> Answer<MemberAddResponse> {
-    let request = Request::MemberAdd(protocol::MemberAddRequest {
+    let add = protocol::MemberAddRequest {
         peer_urls: add.peer_urls,
         is_learner: add.is_learner,
-    });
-    let service = gate.admit(&request).await?;
-    let (members, added) = service.change_now(&request).await?;
-    let body = with_added(&members, added);
-    Ok(MemberAddResponse::new(&header(service), body).into())
-}
-
-async fn change(gate: &Gate, request: Request<'_>) -> Answer<MemberListResponse> {
-    let service = gate.admit(&request).await?;
-    let (after, _) = service.change_now(&request).await?;
-    members(service, &after)
+    };
+    let service = gate.admit(&Request::MemberAdd(add.clone())).await?;
+    let added = service.add_member(&add).await;
+    reply(timeless(added), MemberAddResponse::new)
 }
 
 pub async fn remove_member(gate: &Gate, member: MemberIdRequest) -> Answer<MemberListResponse> {
-    let request = protocol::MemberIdRequest { id: member.id };
-    change(gate, Request::MemberRemove(request)).await
+    let request = Request::MemberRemove(protocol::MemberIdRequest { id: member.id });
+    let removed = gate
+        .admit(&request)
+        .await?
+        .change(Change::Remove(member.id));
+    reply(timeless(removed.await), MemberListResponse::new)
 }
 
 pub async fn update_member(gate: &Gate, member: MemberUpdateRequest) -> Answer<MemberListResponse> {
-    let request = protocol::MemberUpdateRequest {
-        id: member.id,
-        peer_urls: member.peer_urls,
-    };
-    change(gate, Request::MemberUpdate(request)).await
+    let MemberUpdateRequest { id, peer_urls } = member;
+    let update = protocol::MemberUpdateRequest { id, peer_urls };
+    let service = gate.admit(&Request::MemberUpdate(update.clone())).await?;
+    let updated = service.update_member(&update).await;
+    reply(timeless(updated), MemberListResponse::new)
 }
 
 pub async fn promote_member(gate: &Gate, member: MemberIdRequest) -> Answer<MemberListResponse> {
-    let request = protocol::MemberIdRequest { id: member.id };
-    change(gate, Request::MemberPromote(request)).await
+    let request = Request::MemberPromote(protocol::MemberIdRequest { id: member.id });
+    let promoted = gate
+        .admit(&request)
+        .await?
+        .change(Change::Promote(member.id));
+    reply(timeless(promoted.await), MemberListResponse::new)
 }

@@ -43,12 +43,16 @@ impl Failure {
 
 impl From<ApiError> for Failure {
     fn from(error: ApiError) -> Self {
-        Self::new(error.grpc_code(), error.to_string())
+        WireError::from(error).into()
     }
 }
 
 impl From<WireError> for Failure {
     fn from(error: WireError) -> Self {
-        Self::new(error.code.grpc_code(), error.message)
+        match error.api() {
+            // As etcd 3.5. Its clients then ask another member.
+            Some(ApiError::NotSupportedForLearner) => Self::new(code::UNAVAILABLE, error.message),
+            _ => Self::new(error.code.grpc_code(), error.message),
+        }
     }
 }

@@ -1,19 +1,18 @@
 //! Keys: writes and transactions.
 
-use std::sync::Arc;
 use std::time::Instant;
 
-use varve_engine::mvcc::{CommandResponse, validate_read_txn};
+use varve_engine::mvcc::CommandResponse;
 use varve_etcd_api::{
     CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, EmptyResponse, PutRequest,
     PutResponse, TxnRequest, TxnResponse,
 };
 use varve_protocol::{Empty, Request};
-use varve_types::{Check, Command};
+use varve_types::Command;
 
-use super::{Answer, Failure, Reply};
-use crate::metrics::{Kind, Kinds, Metrics, add};
-use crate::service::Gate;
+use super::{Answer, Failure, replied};
+use crate::metrics::{Kind, Kinds, Metrics};
+use crate::service::{Gate, Outcome};
 
 /// Counts a read, and how long it takes until its reply begins.
 pub(super) async fn counted<T>(
@@ -27,80 +26,46 @@ pub(super) async fn counted<T>(
     let started = Instant::now();
     let answered = answer.await;
     metrics.observe(&kinds, started.elapsed());
-    add(&metrics.failed, u64::from(answered.is_err()));
     answered
 }
 
 pub async fn put(gate: &Gate, put: PutRequest) -> Answer<PutResponse> {
-    let service = gate.admit(&Request::Put(put.request())).await?;
-    let written = service.write(&Command::Put(put.request())).await?;
-    Ok(Reply::written(written, |header, response| {
-        let body = match response {
-            CommandResponse::Put(put) => put,
-            _ => Default::default(),
-        };
-        PutResponse::new(header, body)
-    }))
+    gate.admit(&Request::Put(put.request())).await?;
+    let outcome = gate.write(&Command::Put(put.request())).await?;
+    replied!(outcome, true, CommandResponse::Put(put) => PutResponse(put))
 }
 
 pub async fn delete_range(gate: &Gate, delete: DeleteRangeRequest) -> Answer<DeleteRangeResponse> {
-    let service = gate.admit(&Request::DeleteRange(delete.request())).await?;
-    let command = Command::DeleteRange(delete.request());
-    let written = service.write(&command).await?;
-    Ok(Reply::written(written, |header, response| {
-        let body = match response {
-            CommandResponse::DeleteRange(delete) => delete,
-            _ => Default::default(),
-        };
-        DeleteRangeResponse::new(header, body)
-    }))
+    gate.admit(&Request::DeleteRange(delete.request())).await?;
+    let outcome = gate.write(&Command::DeleteRange(delete.request())).await?;
+    replied!(outcome, true, CommandResponse::DeleteRange(it) => DeleteRangeResponse(it))
 }
 
 pub async fn compact(gate: &Gate, compaction: CompactionRequest) -> Answer<EmptyResponse> {
-    let request = varve_types::CompactionRequest {
-        revision: compaction.revision,
-        physical: compaction.physical,
-    };
-    let service = gate.admit(&Request::Compaction(request)).await?;
-    let written = service.write(&Command::Compaction(request)).await?;
-    Ok(Reply::written(written, |header, _| {
-        EmptyResponse::new(header, Empty)
-    }))
+    let CompactionRequest { revision, physical } = compaction;
+    let request = varve_types::CompactionRequest { revision, physical };
+    gate.admit(&Request::Compaction(request)).await?;
+    let outcome = gate.write(&Command::Compaction(request)).await?;
+    replied!(outcome, true, CommandResponse::Compaction => EmptyResponse(Empty))
 }
 
 pub async fn txn(gate: &Gate, txn: TxnRequest) -> Answer<TxnResponse> {
-    let request = txn.request()?;
-    if request.is_read_only() {
-        return counted(gate.metrics(), Kind::Txn, read_txn(gate, &request)).await;
-    }
-    let service = gate.admit(&Request::Txn(request.clone())).await?;
-    let written = service.write(&Command::Txn(request)).await?;
-    Ok(Reply::written(written, |header, response| {
-        let body = match response {
-            CommandResponse::Txn(txn) => txn,
-            _ => Default::default(),
-        };
-        TxnResponse::new(header, body)
-    }))
+    let txn = txn.request()?;
+    let is_write = !txn.is_read_only();
+    let outcome = if is_write {
+        gate.admit(&Request::Txn(txn.clone())).await?;
+        gate.write(&Command::Txn(txn)).await?
+    } else {
+        counted(&gate.node().metrics, Kind::Txn, read_txn(gate, &txn)).await?
+    };
+    replied!(outcome, is_write, CommandResponse::Txn(txn) => TxnResponse(txn))
 }
 
-async fn read_txn(gate: &Gate, txn: &varve_types::TxnRequest<'_>) -> Answer<TxnResponse> {
-    let service = gate.admit(&Request::Txn(txn.clone())).await?;
-    validate_read_txn(txn, &service.limits.store)?;
-    let needs = |check: &mut Check<'_>| txn.needs(check);
-    let read = service.read(txn.is_serializable(), &needs).await?;
-    // It may scan many keys in one step.
-    let place = match txn.names_ranges() {
-        true => Some(service.memory.long_reads.enter(1).await?),
-        false => None,
-    };
-    service.check_reply(&Command::Txn(txn.clone()), || Arc::clone(&read.view))?;
-    let reply = match place {
-        Some(_) => tokio::task::block_in_place(|| read.view.read_txn(txn)),
-        None => read.view.read_txn(txn),
-    };
-    let reply = reply.map_err(|error| service.wire_error(&error, &read.view))?;
-    let header = service.header(read.view.revision(), read.term);
-    let reply = TxnResponse::new(&header, reply);
-    Ok(Reply::read(reply, place))
+async fn read_txn(gate: &Gate, txn: &varve_types::TxnRequest<'_>) -> Result<Outcome, Failure> {
+    let (service, read) = (gate.read(&Request::Txn(txn.clone()), txn.is_serializable())).await?;
+    if !txn.names_ranges() {
+        return Ok(service.read_txn(&read.view, txn)?);
+    }
+    drop(read);
+    Ok(service.read_long_txn(txn).await?)
 }

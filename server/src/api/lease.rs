@@ -6,11 +6,10 @@ use varve_etcd_api::{
     LeaseKeepAliveResponse, LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use varve_protocol::{self as protocol, Empty, Request};
-use varve_raft::LeaseTime;
 use varve_types::{Command, LeaseRevokeRequest};
 
-use super::{Answer, Failure, Out, Reply, Requests, header};
-use crate::service::{Gate, lease_keys};
+use super::{Answer, Failure, Out, Requests, replied, reply};
+use crate::service::Gate;
 
 /// Leases are sorted by the time that they have left if there are no more than this.
 const MAX_SORTED: usize = 1000;
@@ -18,32 +17,23 @@ const MAX_SORTED: usize = 1000;
 pub const MAX_RENEWED: usize = 256;
 
 pub async fn grant_lease(gate: &Gate, grant: LeaseGrantRequest) -> Answer<LeaseGrantResponse> {
-    let request = varve_types::LeaseGrantRequest {
-        id: grant.id,
-        ttl: grant.ttl,
-    };
-    let service = gate.admit(&Request::LeaseGrant(request)).await?;
-    let request = service.complete_grant(&request);
-    let written = service.write(&Command::LeaseGrant(request)).await?;
-    Ok(Reply::written(written, |header, response| {
-        let body = match response {
-            CommandResponse::LeaseGrant(lease) => lease,
-            _ => Default::default(),
-        };
-        LeaseGrantResponse::new(header, body)
-    }))
+    let LeaseGrantRequest { id, ttl } = grant;
+    let grant = varve_types::LeaseGrantRequest { id, ttl };
+    let service = gate.admit(&Request::LeaseGrant(grant)).await?;
+    let grant = Command::LeaseGrant(service.complete_grant(&grant));
+    let outcome = gate.write(&grant).await?;
+    replied!(outcome, true, CommandResponse::LeaseGrant(it) => LeaseGrantResponse(it))
 }
 
 pub async fn revoke_lease(gate: &Gate, lease: LeaseIdRequest) -> Answer<EmptyResponse> {
-    let request = LeaseRevokeRequest { id: lease.id };
-    let service = gate.admit(&Request::LeaseRevoke(request)).await?;
-    let written = service.write(&Command::LeaseRevoke(request)).await?;
-    Ok(Reply::written(written, |header, _| {
-        EmptyResponse::new(header, Empty)
-    }))
+    let revoke = LeaseRevokeRequest { id: lease.id };
+    gate.admit(&Request::LeaseRevoke(revoke)).await?;
+    let outcome = gate.write(&Command::LeaseRevoke(revoke)).await?;
+    replied!(outcome, true, CommandResponse::LeaseEnd { .. } => EmptyResponse(Empty))
 }
 
-/// Renews a lease for each message. Those that wait share one round between the members.
+/// Renews a lease for each message, up to the first that the client may not renew. Those that wait
+/// share one round between the members.
 pub async fn keep_alive(
     gate: &Gate,
     mut leases: Requests<LeaseIdRequest>,
@@ -51,67 +41,48 @@ pub async fn keep_alive(
 ) -> Result<(), Failure> {
     let mut waiting = Vec::new();
     while leases.recv_many(&mut waiting, MAX_RENEWED).await > 0 {
-        let ids: Vec<_> = waiting.drain(..).map(|lease| lease.id).collect();
-        let request = protocol::LeaseKeepAliveRequest { id: ids[0] };
-        let service = gate.admit(&Request::LeaseKeepAlive(request)).await?;
-        let times = service.lease_times(ids.clone(), true).await?;
-        for (id, LeaseTime { ttl, .. }) in ids.into_iter().zip(times) {
-            let body = protocol::LeaseKeepAliveResponse { id, ttl };
-            let renewed = LeaseKeepAliveResponse::new(&header(service), body);
-            out.send(renewed).await?;
+        let (gate, mut ids, mut refusal) = (gate.again().await?, Vec::new(), Ok(()));
+        for LeaseIdRequest { id } in waiting.drain(..) {
+            let renewal = Request::LeaseKeepAlive(protocol::LeaseKeepAliveRequest { id });
+            match gate.admit_like(&renewal).await {
+                Ok(_) => ids.push(id),
+                Err(error) => {
+                    refusal = Err(error);
+                    break;
+                }
+            }
         }
+        if !ids.is_empty() {
+            let (header, renewed) = gate.node().renew(&ids).await?;
+            for lease in renewed {
+                out.send(LeaseKeepAliveResponse::new(&header, lease))
+                    .await?;
+            }
+        }
+        refusal?;
     }
     Ok(())
 }
 
 pub async fn time_to_live(
     gate: &Gate,
-    lease: LeaseTimeToLiveRequest,
+    LeaseTimeToLiveRequest { id, keys }: LeaseTimeToLiveRequest,
 ) -> Answer<LeaseTimeToLiveResponse> {
-    let (id, keys) = (lease.id, lease.keys);
-    let request = Request::LeaseTimeToLive(protocol::LeaseTimeToLiveRequest { id, keys });
-    let service = gate.admit(&request).await?;
-    // The view contains every acknowledged write, and so do the keys.
-    let read = service.read(false, &|check| request.needs(check)).await?;
-    let times = service.lease_times(vec![id], false).await?;
-    let time = times.first().copied().unwrap_or_default();
-    let lives = time.ttl != 0;
-    let keys = match lives && keys {
-        true => {
-            let _place = service.memory.long_reads.enter(1).await?;
-            let room = service.memory.reply_bytes;
-            tokio::task::block_in_place(|| lease_keys(&read.view, id, room))?
-        }
-        false => Vec::new(),
-    };
-    let body = protocol::LeaseTimeToLiveResponse {
-        id,
-        ttl: match lives {
-            true => (time.millis_left / 1000) as i64,
-            false => -1,
-        },
-        granted_ttl: time.ttl,
-        keys,
-    };
-    let header = service.header(read.view.revision(), read.term);
-    Ok(LeaseTimeToLiveResponse::new(&header, body).into())
+    let lease = protocol::LeaseTimeToLiveRequest { id, keys };
+    let service = gate.admit(&Request::LeaseTimeToLive(lease)).await?;
+    let time = service.time_to_live(lease).await;
+    reply(time, LeaseTimeToLiveResponse::new)
 }
 
-/// Lists the leases. Those that end first come first, unless there are many.
+/// Lists the leases. As in etcd, those that end first come first, unless there are many.
 pub async fn leases(gate: &Gate, _: EmptyRequest) -> Answer<LeaseLeasesResponse> {
-    let request = Request::LeaseList(Empty);
-    let service = gate.admit(&request).await?;
-    let read = service.read(false, &|check| request.needs(check)).await?;
-    let place = service.memory.long_reads.enter(1).await?;
-    let mut ids = tokio::task::block_in_place(|| service.readable_leases(&read.view))?;
-    drop(place);
-    let header = service.header(read.view.revision(), read.term);
-    drop(read);
-    if ids.len() <= MAX_SORTED {
-        let times = service.lease_times(ids.clone(), false).await?;
-        let mut sorted: Vec<_> = ids.into_iter().zip(times).collect();
+    let service = gate.admit(&Request::LeaseList(Empty)).await?;
+    let (header, mut list) = service.leases().await?;
+    if list.ids.len() <= MAX_SORTED {
+        let times = service.lease_times(list.ids.clone()).await?;
+        let mut sorted: Vec<_> = list.ids.into_iter().zip(times).collect();
         sorted.sort_by_key(|(_, time)| time.millis_left);
-        ids = sorted.into_iter().map(|(id, _)| id).collect();
+        list.ids = sorted.into_iter().map(|(id, _)| id).collect();
     }
-    Ok(LeaseLeasesResponse::new(&header, protocol::LeaseListResponse { ids }).into())
+    Ok(LeaseLeasesResponse::new(&header, list).into())
 }

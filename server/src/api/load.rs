@@ -12,7 +12,7 @@ use varve_etcd_api::own::{LoadResponse, MemberLoad, RequestLoad};
 use varve_protocol::{Empty, Request};
 use varve_raft::Member;
 
-use super::{Answer, header};
+use super::Answer;
 use crate::VERSION;
 use crate::members::peer_client;
 use crate::memory::process_bytes;
@@ -30,7 +30,7 @@ pub(crate) async fn load(gate: &Gate, _: EmptyRequest) -> Answer<LoadResponse> {
         *newest = (Some(Instant::now()), loads);
     }
     let reply = LoadResponse {
-        header: Some((&header(service)).into()),
+        header: Some((&service.own_header()).into()),
         bounds_us: BOUNDS_US.to_vec(),
         members: newest.1.clone(),
     };

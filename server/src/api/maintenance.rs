@@ -1,72 +1,50 @@
 //! Status, alarms, hashes, and other requests about a node.
 
-use varve_engine::mvcc::CommandResponse;
 use varve_etcd_api::{
     AlarmRequest, AlarmResponse, DowngradeAction, DowngradeRequest, EmptyRequest, EmptyResponse,
     HashKvRequest, HashKvResponse, MoveLeaderRequest, StatusResponse,
 };
 use varve_protocol::{self as protocol, ETCD_VERSION, Empty, Request};
-use varve_types::{AlarmAction, Command};
 
-use super::{Answer, Failure, Reply, code, header};
-use crate::service::{Gate, ask};
+use super::{Answer, Failure, code, reply};
+use crate::service::Gate;
 
+/// Fails while the member catches up, because its revision would be outdated.
 pub async fn status(gate: &Gate, _: EmptyRequest) -> Answer<StatusResponse> {
     let service = gate.admit(&Request::Status(Empty)).await?;
-    let status = StatusResponse::new(&header(service), service.status());
+    let (header, status) = service.own_status().await?;
+    if header.revision == 0 {
+        return Err(Failure::new(code::UNAVAILABLE, status.errors.join("; ")));
+    }
     let status = StatusResponse {
         // Clients choose their requests by the version of etcd, which has no such fields.
         version: ETCD_VERSION.to_owned(),
         storage_version: String::new(),
         db_size_quota: 0,
-        ..status
+        ..StatusResponse::new(&header, status)
     };
     Ok(status.into())
 }
 
 pub async fn alarm(gate: &Gate, alarm: AlarmRequest) -> Answer<AlarmResponse> {
-    let invalid = |text: &str| Failure::new(code::INVALID_ARGUMENT, text);
-    let request = alarm.request();
-    let request = request.ok_or_else(|| invalid("the action or the alarm is unknown"))?;
-    let needed = Request::Alarm(request);
-    let service = gate.admit(&needed).await?;
-    if request.action == AlarmAction::Get {
-        let read = service.read(false, &|check| needed.needs(check)).await?;
-        let header = service.header(read.view.revision(), read.term);
-        drop(read);
-        return Ok(AlarmResponse::new(&header, service.alarms(&request)).into());
-    }
-    if request.action == AlarmAction::Activate && request.kind.is_none() {
-        return Err(invalid("name the alarm to activate: NOSPACE or CORRUPT"));
-    }
-    let written = service.write(&Command::Alarm(request)).await?;
-    Ok(Reply::written(written, |header, response| {
-        let body = match response {
-            CommandResponse::Alarm(alarms) => alarms,
-            _ => Default::default(),
-        };
-        AlarmResponse::new(header, body)
-    }))
+    let unknown = || Failure::new(code::INVALID_ARGUMENT, "the action or the alarm is unknown");
+    let request = alarm.request().ok_or_else(unknown)?;
+    let service = gate.admit(&Request::Alarm(request)).await?;
+    reply(service.alarm(request).await, AlarmResponse::new)
 }
 
 /// Makes the file smaller. As in etcd, the reply has no header.
 pub async fn defragment(gate: &Gate, _: EmptyRequest) -> Answer<EmptyResponse> {
     let service = gate.admit(&Request::Defragment(Empty)).await?;
-    ask(|responder| service.node.defragment(responder)).await?;
-    Ok(EmptyResponse::default().into())
+    reply(service.defragment().await, |_, _| EmptyResponse::default())
 }
 
 /// Returns the hash of the live keys at a revision.
 pub async fn hash_kv(gate: &Gate, request: HashKvRequest) -> Answer<HashKvResponse> {
-    let request = protocol::HashKvRequest {
-        revision: request.revision,
-    };
+    let revision = request.revision;
+    let request = protocol::HashKvRequest { revision };
     let service = gate.admit(&Request::HashKv(request)).await?;
-    let view = service.node.view();
-    let hash = service.hash_kv(&view, &request);
-    let hash = hash.map_err(|error| service.wire_error(&error, &view))?;
-    let header = service.header(view.revision(), service.term());
-    Ok(HashKvResponse::new(&header, hash).into())
+    reply(service.hash(&request), HashKvResponse::new)
 }
 
 /// Returns the hash of the store.
@@ -84,11 +62,9 @@ pub async fn hash(gate: &Gate, _: EmptyRequest) -> Answer<HashKvResponse> {
 
 /// Makes another member the leader. As in etcd, the reply has no header.
 pub async fn move_leader(gate: &Gate, to: MoveLeaderRequest) -> Answer<EmptyResponse> {
-    let request = protocol::MemberIdRequest { id: to.target_id };
-    let request = Request::MoveLeader(request);
-    let service = gate.admit(&request).await?;
-    service.change_now(&request).await?;
-    Ok(EmptyResponse::default().into())
+    let request = Request::MoveLeader(protocol::MemberIdRequest { id: to.target_id });
+    let moved = gate.admit(&request).await?.move_leader(to.target_id);
+    reply(moved.await, |_, _| EmptyResponse::default())
 }
 
 /// Answers as etcd in a cluster that cannot be downgraded: its versions are not Varve's.

@@ -1,15 +1,15 @@
-//! The methods of etcd's API and Varve's own: what a request does, whatever front brings it.
+//! etcd's messages for the methods of [`service`](crate::service). Only messages are converted here.
 //!
-//! A front decodes the request into a message of [`varve_etcd_api`], calls the method, and encodes
-//! its reply. The method gets the node from the [`Gate`], which checks the client. One with a stream
-//! of replies sends them to an [`Out`]. The front drops it when the client is gone.
+//! A front of etcd's API decodes the request into a message of [`varve_etcd_api`], calls the function
+//! that [`methods!`](crate::methods) names, and encodes its reply. The function gets the node from the
+//! [`Gate`], which checks the client. One with a stream of replies sends them to an [`Out`]. The front
+//! drops it when the client is gone.
 #![allow(
     missing_docs,
     reason = "a method does what etcd's method of that name does"
 )]
 
 mod auth;
-mod client;
 mod cluster;
 mod coordination;
 mod failure;
@@ -24,11 +24,11 @@ mod snapshot;
 mod space;
 mod watch;
 
-use varve_engine::mvcc::CommandResponse;
+use std::sync::Arc;
+
 use varve_types::ResponseHeader;
 
 pub use self::auth::*;
-pub use self::client::{Credentials, Peer};
 pub use self::cluster::*;
 pub use self::coordination::*;
 pub use self::failure::{Failure, code};
@@ -43,8 +43,8 @@ pub use self::snapshot::*;
 pub(crate) use self::space::*;
 pub use self::watch::watch;
 use crate::memory::Place;
-pub use crate::service::Gate;
-use crate::service::{Service, Written};
+use crate::service;
+pub use crate::service::{Credentials, Gate, Peer};
 
 /// A reply, or the reason why there is none.
 pub type Answer<M> = Result<Reply<M>, Failure>;
@@ -55,38 +55,38 @@ pub struct Reply<M> {
     /// Whether the request has changed something.
     pub is_write: bool,
     /// The room for keys and values in the reply.
-    _room: Option<Place>,
+    _room: Option<Arc<Place>>,
 }
 
 impl<M> From<M> for Reply<M> {
     fn from(message: M) -> Self {
-        Self::read(message, None)
-    }
-}
-
-impl<M> Reply<M> {
-    /// Returns the reply to a read that has taken a place for long ones.
-    fn read(message: M, place: Option<Place>) -> Self {
         Self {
             message,
             is_write: false,
-            _room: place,
-        }
-    }
-
-    fn written(
-        written: Written,
-        message: impl FnOnce(&ResponseHeader, CommandResponse) -> M,
-    ) -> Self {
-        Self {
-            message: message(&written.header, written.response),
-            is_write: true,
-            _room: written.room,
+            _room: None,
         }
     }
 }
 
-/// Returns the header of a reply that shows no particular state.
-fn header(service: &Service) -> ResponseHeader {
-    service.header(service.node.view().revision(), service.term())
+/// Returns the service's answer as a message.
+fn reply<T, M>(answer: service::Answer<T>, message: fn(&ResponseHeader, T) -> M) -> Answer<M> {
+    let (header, body) = answer?;
+    Ok(message(&header, body).into())
 }
+
+/// Returns the outcome of a command as a message, whose body is in this variant of the response.
+macro_rules! replied {
+    ($outcome:expr, $is_write:expr, $response:pat => $message:ident($body:expr)) => {{
+        let outcome: $crate::service::Outcome = $outcome;
+        let body = match outcome.response {
+            $response => $body,
+            _ => Default::default(),
+        };
+        Ok($crate::api::Reply {
+            message: $message::new(&outcome.header, body),
+            is_write: $is_write,
+            _room: outcome.room,
+        })
+    }};
+}
+use replied;

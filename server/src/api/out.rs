@@ -7,17 +7,20 @@ use tokio::sync::mpsc;
 use varve_protocol::WireError;
 
 use super::{Failure, code};
-use crate::service::{Service, kept_soon};
+use crate::memory::{Account, Charge};
+use crate::service::Service;
 
 /// Pieces that wait for the client. The method that sends them waits after that.
 const WAITING_PIECES: usize = 2;
+/// A message up to this size waits for memory for any time.
+const SHORT_BYTES: usize = 1 << 10;
 
 /// The messages of a client on a stream.
 pub type Requests<M> = mpsc::Receiver<M>;
 
 /// Takes the replies of a stream, and encodes them.
 pub struct Out<M> {
-    service: Arc<Service>,
+    pub(super) account: Arc<Account>,
     encode: fn(&M) -> Vec<u8>,
     pieces: mpsc::Sender<Result<Bytes, Failure>>,
 }
@@ -42,26 +45,48 @@ impl<M> Out<M> {
         service: &Arc<Service>,
         encode: fn(&M) -> Vec<u8>,
     ) -> (Self, mpsc::Receiver<Result<Bytes, Failure>>) {
+        Self::charging(service.account(), encode)
+    }
+
+    /// Does the same for one of the streams of a connection.
+    pub fn charging(
+        account: Arc<Account>,
+        encode: fn(&M) -> Vec<u8>,
+    ) -> (Self, mpsc::Receiver<Result<Bytes, Failure>>) {
         let (pieces, receiver) = mpsc::channel(WAITING_PIECES);
         let out = Self {
-            service: Arc::clone(service),
+            account,
             encode,
             pieces,
         };
         (out, receiver)
     }
 
-    /// Sends a message once the client has read the earlier ones. Fails if the node has no memory for
-    /// it.
+    /// Sends a message once the client has read the earlier ones. Fails if it is long, and the node has
+    /// no memory for it.
     pub async fn send(&self, message: M) -> Result<(), WireError> {
-        let encoded = (self.encode)(&message);
+        let bytes = (self.encode)(&message);
         drop(message);
-        let piece = kept_soon(&self.service, encoded).await?;
-        if self.pieces.send(Ok(piece)).await.is_err() {
-            // The client is gone, so the method is dropped.
-            std::future::pending::<()>().await;
-        }
+        let piece = match bytes.len() {
+            ..=SHORT_BYTES => self.account.wait(bytes.len()).await.hold(bytes),
+            _ => self.account.keep_soon(bytes).await?,
+        };
+        self.turn().await.send(Ok(piece));
         Ok(())
+    }
+
+    /// Sends a message that has its memory already.
+    pub(super) async fn send_within(&self, charge: Charge, message: M) {
+        (self.turn().await).send(Ok(charge.hold((self.encode)(&message))));
+    }
+
+    /// Waits until the client has read enough for another message.
+    pub(super) async fn turn(&self) -> mpsc::Permit<'_, Result<Bytes, Failure>> {
+        match self.pieces.reserve().await {
+            Ok(permit) => permit,
+            // The client is gone, so the method is dropped.
+            Err(_) => std::future::pending().await,
+        }
     }
 
     /// Runs the method that sends the messages, until it ends or the client is gone.

@@ -1,23 +1,19 @@
 //! Ranges. A front writes their keys straight from the pages into its output, piece by piece. No view
 //! is held between two pieces.
 
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use varve_engine::mvcc::{View, validate_range};
 use varve_etcd_api::{RangeRequest, RangeResponse, ResponseHeader};
 use varve_protocol::Request;
-use varve_types::{ApiError, Check, KeyValueRef};
+use varve_types::{ApiError, KeyValueRef};
 
 use super::Failure;
 use super::keys::counted;
 use crate::memory::Share;
 use crate::metrics::{Kind, add};
 use crate::paging::Position;
-use crate::service::{Gate, Guarded};
-
-/// A piece gets no further keys once it has this size.
-const PIECE_BYTES: usize = 256 << 10;
+use crate::service::{Gate, Guarded, PIECE_BYTES};
 
 /// The reply to a range request.
 pub struct RangeReply {
@@ -47,15 +43,13 @@ impl RangeReply {
             false => Kind::Range,
         };
         let answer = async { begin(Self::new(gate, range).await?).await };
-        counted(gate.metrics(), kind, answer).await
+        counted(&gate.node().metrics, kind, answer).await
     }
 
     async fn new(gate: &Gate, range: RangeRequest) -> Result<Self, Failure> {
         let request = range.request()?;
         validate_range(&request)?;
-        let service = gate.admit(&Request::Range(request)).await?;
-        let needs = |check: &mut Check<'_>| request.needs(check);
-        let read = service.read(range.serializable, &needs).await?;
+        let (service, read) = (gate.read(&Request::Range(request), range.serializable)).await?;
         Ok(Self {
             service: service.clone(),
             header: (&service.header(read.view.revision(), read.term)).into(),
@@ -73,46 +67,29 @@ impl RangeReply {
         out: &mut Vec<u8>,
         mut write: impl FnMut(KeyValueRef<'_>, &mut Vec<u8>),
     ) -> Result<Option<RangeResponse>, Failure> {
+        let (request, service) = (self.range.request()?, &self.service);
         while out.len() < PIECE_BYTES {
             if self.view.is_none() {
                 tokio::task::yield_now().await;
             }
-            let end = self.step(&mut |kv| {
+            let (first, position) = (self.view.take(), &mut self.position);
+            let end = service.range_piece(first.as_ref(), &request, position, |kv| {
                 write(kv, out);
-                match out.len() {
-                    PIECE_BYTES.. => ControlFlow::Break(()),
-                    _ => ControlFlow::Continue(()),
-                }
+                out.len()
             })?;
-            if end.is_some() {
-                return Ok(end);
+            if !self.share.cover(position.cursor.held_bytes()) {
+                add(&service.metrics.memory_refusals, 1);
+                return Err(ApiError::TooManyRequests.into());
+            }
+            if let Some(end) = end {
+                return Ok(Some(RangeResponse {
+                    header: Some(self.header.clone()),
+                    kvs: Vec::new(),
+                    more: end.more,
+                    count: end.count,
+                }));
             }
         }
         Ok(None)
-    }
-
-    /// Passes keys to `take` until it breaks off, or the step has scanned its share.
-    fn step(
-        &mut self,
-        take: &mut dyn FnMut(KeyValueRef<'_>) -> ControlFlow<()>,
-    ) -> Result<Option<RangeResponse>, Failure> {
-        let (request, service) = (self.range.request()?, &self.service);
-        let view = match self.view.take() {
-            Some(view) => view,
-            None => service.next_view(&|check| request.needs(check))?,
-        };
-        let paging = &service.paging;
-        let end = paging.step(&view, &request, &mut self.position, take);
-        let end = end.map_err(|error| service.wire_error(&error, &view))?;
-        if !self.share.cover(self.position.cursor.held_bytes()) {
-            add(&service.metrics.memory_refusals, 1);
-            return Err(ApiError::TooManyRequests.into());
-        }
-        Ok(end.map(|end| RangeResponse {
-            header: Some(self.header.clone()),
-            kvs: Vec::new(),
-            more: end.more,
-            count: end.count,
-        }))
     }
 }

@@ -8,7 +8,7 @@ use varve_protocol::{self as protocol, Request};
 use varve_types::EventKind;
 
 use super::Answer;
-use crate::service::{self, Gate};
+use crate::service::Gate;
 
 /// Returns a number for a field of 32 bits. Larger ones mean the limit of the node.
 fn short(number: u64) -> u32 {
@@ -24,15 +24,8 @@ pub(crate) async fn space(gate: &Gate, space: SpaceRequest) -> Answer<SpaceRespo
         limit: short(space.limit),
         after: after.map(|line| (&line.name[..], line.is_directory)),
     };
-    let needed = Request::Space(request);
-    let service = gate.admit(&needed).await?;
-    // As in the binary protocol, this member answers from what it knows.
-    let read = service.read(true, &|check| needed.needs(check)).await?;
-    let place = service.memory.long_reads.enter(1).await?;
-    let found = tokio::task::block_in_place(|| service::space(&read.view, &request));
-    drop(place);
-    let found = found.map_err(|error| service.wire_error(&error, &read.view))?;
-    let header = service.header(read.view.revision(), read.term);
+    let service = gate.admit(&Request::Space(request)).await?;
+    let (header, found) = service.space(request).await?;
     let lines = found.lines.into_iter().map(|line| SpaceLine {
         name: line.name.into(),
         is_directory: line.is_directory,
@@ -54,14 +47,8 @@ pub(crate) async fn history(gate: &Gate, history: HistoryRequest) -> Answer<Hist
         before: history.before,
         before_change: short(history.before_change),
     };
-    let needed = Request::History(request);
-    let service = gate.admit(&needed).await?;
-    let read = service.read(false, &|check| needed.needs(check)).await?;
-    let place = service.memory.long_reads.enter(1).await?;
-    let found = tokio::task::block_in_place(|| service::history(&read.view, &request));
-    drop(place);
-    let found = found.map_err(|error| service.wire_error(&error, &read.view))?;
-    let header = service.header(read.view.revision(), read.term);
+    let service = gate.admit(&Request::History(request)).await?;
+    let (header, found) = service.history(request).await?;
     let versions = found.versions.into_iter().map(|version| KeyVersion {
         kind: Enum::of(match version.is_deletion {
             true => EventKind::Delete,

@@ -1,42 +1,39 @@
 //! Watches. A stream carries the requests and the events of several watches, which take turns.
 //!
 //! Invariants:
-//! - All events of a revision are in one message, unless the client allows fragments. If the node has
-//!   no memory for such a message, the watch ends.
+//! - All events of a revision are in one message, unless the client allows fragments.
+//! - Events are read only once the client and the node have room for them. Until then they wait in the
+//!   store.
 //! - A report of progress follows all events up to its revision, and none after it. Clients resume
 //!   there, so they would lose or repeat events otherwise.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::sleep;
 use varve_etcd_api::{Enum, Event, Filter, WatchCreateRequest, WatchRequest, WatchResponse};
 use varve_protocol::{self as protocol, Request, WireError};
-use varve_types::{ApiError, Check, EventKind, KeyRange, Need};
+use varve_types::{ApiError, EventRef};
 
 use super::{Failure, Out, Requests};
-use crate::memory::Share;
-use crate::metrics::{Kind, Kinds, add, subtract};
-use crate::service::{Gate, Guarded, LocalWatch, Service};
+use crate::memory::Charge;
+use crate::metrics::{CODES, Kind, Kinds, add, subtract};
+use crate::service::{Cursor, Gate, Service};
 use crate::watch::Subscriber;
 
-/// A message gets no further revisions once it has this many events, or this many bytes. Many clients
-/// refuse messages above 4 MiB.
-const LONG_MESSAGE: (usize, usize) = (100, 1 << 20);
-/// The bytes for events that were there before their watch. etcd's clients expect them together.
-const LONG_HISTORY_BYTES: usize = 16 << 20;
+/// A message gets no further revisions once it has this size, because many clients refuse more than
+/// 4 MiB. The second one holds while memory is scarce.
+const MESSAGE_BYTES: (usize, usize) = (1 << 20, 32 << 10);
+/// So many events from before their watch, with so many bytes, still come in one message. etcd's clients
+/// expect them together.
+const HISTORY: (usize, usize) = (100, 16 << 20);
 /// The size of a fragment, unless its only event is larger. It is etcd's default limit of a request.
 const FRAGMENT_BYTES: usize = 1536 << 10;
-/// An event takes so much memory besides its keys and values.
-const EVENT_BYTES: usize = size_of::<Event>();
 /// etcd's reasons for refused watches.
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
-const DENIED: &str = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
-/// The shortest time between two reports of progress, as in etcd.
-const LEAST_INTERVAL: Duration = Duration::from_millis(100);
 /// The id in messages that belong to no watch.
 const NO_WATCH: i64 = -1;
 
@@ -49,12 +46,19 @@ pub async fn watch(
     // Each watch is checked on its own.
     let any = Request::Watch(protocol::WatchRequest::default());
     let service = gate.admit_if(&any, &|_| Ok(())).await?;
-    let mut stream = Stream::new(service, out);
-    let interval = service.limits.progress_interval.max(LEAST_INTERVAL);
+    add(&service.metrics.watch_streams, 1);
+    let mut stream = Stream {
+        service,
+        out,
+        watches: BTreeMap::new(),
+        ready: Arc::default(),
+        next_id: 0,
+    };
+    let interval = service.limits.progress_interval;
     let mut report = std::pin::pin!(sleep(interval));
     loop {
         tokio::select! {
-            Some(request) = requests.recv() => stream.take(request).await?,
+            Some(request) = requests.recv() => stream.take(gate, request).await?,
             () = stream.ready.signal.notified() => stream.send_events().await?,
             () = &mut report => {
                 stream.report_quiet().await?;
@@ -85,7 +89,7 @@ impl Subscriber for Ready {
 }
 
 struct Stream<'s> {
-    service: &'s Guarded,
+    service: &'s Service,
     out: &'s Out<WatchResponse>,
     watches: BTreeMap<i64, OpenWatch>,
     ready: Arc<Ready>,
@@ -93,28 +97,25 @@ struct Stream<'s> {
     next_id: i64,
 }
 
-impl<'s> Stream<'s> {
-    fn new(service: &'s Guarded, out: &'s Out<WatchResponse>) -> Self {
-        add(&service.metrics.watch_streams, 1);
-        Self {
-            service,
-            out,
-            watches: BTreeMap::new(),
-            ready: Arc::default(),
-            next_id: 0,
-        }
-    }
-
-    async fn take(&mut self, request: WatchRequest) -> Result<(), WireError> {
+impl Stream<'_> {
+    async fn take(&mut self, gate: &Gate, request: WatchRequest) -> Result<(), WireError> {
         if let Some(create) = request.create_request {
-            self.create(*create).await?;
+            let mut kinds = Kinds::default();
+            kinds[Kind::Watch as usize] = 1;
+            self.service.metrics.count_requests(&kinds);
+            if let Err(cancel_reason) = self.create(gate, &create).await? {
+                let refused = WatchResponse {
+                    canceled: true,
+                    cancel_reason,
+                    ..self.created(NO_WATCH, self.revision())
+                };
+                self.out.send(refused).await?;
+            }
         } else if let Some(cancel) = request.cancel_request {
             if self.watches.remove(&cancel.watch_id).is_some() {
-                let canceled = WatchResponse {
-                    canceled: true,
-                    ..message(self.service, self.revision(), cancel.watch_id)
-                };
-                self.out.send(canceled).await?;
+                let mut last = message(self.service, self.revision(), cancel.watch_id);
+                last.canceled = true;
+                self.out.send(last).await?;
             }
         } else if request.progress_request.is_some() {
             let all: Vec<_> = self.watches.keys().copied().collect();
@@ -127,74 +128,82 @@ impl<'s> Stream<'s> {
         self.service.node.view().revision()
     }
 
-    async fn create(&mut self, create: WatchCreateRequest) -> Result<(), WireError> {
-        let mut kinds = Kinds::default();
-        kinds[Kind::Watch as usize] = 1;
-        self.service.metrics.count_requests(&kinds);
-        let opened = self.open(&create).await;
-        let created = |id, revision| WatchResponse {
-            created: true,
-            ..message(self.service, revision, id)
-        };
-        match opened {
-            Ok((id, watch)) => {
-                let revision = match create.start_revision {
-                    0 => watch.next_revision() - 1,
-                    _ => self.revision(),
-                };
-                let open = OpenWatch::new(watch, &create, revision);
-                self.watches.insert(id, open);
-                self.ready.wake(&[id.cast_unsigned()]);
-                self.out.send(created(id, revision)).await
-            }
-            Err(Refused::Compacted(id, error)) => {
-                self.out.send(created(id, self.revision())).await?;
-                self.out.send(canceled(self.service, id, &error)).await
-            }
-            Err(Refused::Because(reason)) => {
-                let refused = WatchResponse {
-                    canceled: true,
-                    cancel_reason: reason,
-                    ..created(NO_WATCH, self.revision())
-                };
-                self.out.send(refused).await
-            }
-        }
+    fn created(&self, id: i64, revision: i64) -> WatchResponse {
+        let mut first = message(self.service, revision, id);
+        first.created = true;
+        first
     }
 
-    async fn open(&mut self, create: &WatchCreateRequest) -> Result<(i64, LocalWatch), Refused> {
-        let key = match &*create.key {
-            [] => &[0],
-            key => key,
+    /// Opens a watch, or returns the reason why it is refused. An error ends the stream.
+    async fn create(
+        &mut self,
+        gate: &Gate,
+        create: &WatchCreateRequest,
+    ) -> Result<Result<(), String>, WireError> {
+        let request = protocol::WatchRequest {
+            key: Some(&*create.key)
+                .filter(|it| !it.is_empty())
+                .unwrap_or(&[0]),
+            range_end: &create.range_end,
+            start_revision: create.start_revision,
+            prev_kv: create.prev_kv,
+            no_put: create.filters.contains(&Enum::of(Filter::NoPut)),
+            no_delete: create.filters.contains(&Enum::of(Filter::NoDelete)),
+            ..protocol::WatchRequest::default()
         };
-        let range = KeyRange::new(key, &create.range_end);
-        if range.is_empty() {
-            return Err(Refused::because(EMPTY_RANGE));
+        if request.start_revision < 0 {
+            return Ok(Err(ApiError::Compacted.to_string()));
+        } else if request.range().is_empty() {
+            return Ok(Err(EMPTY_RANGE.to_owned()));
+        } else if create.watch_id != 0 && self.watches.contains_key(&create.watch_id) {
+            return Ok(Err(DUPLICATE_ID.to_owned()));
         }
-        let needs = |check: &mut Check<'_>| check(Need::Read(range));
-        let permitted = self.service.permit(&needs).await;
-        permitted.map_err(|refusal| Refused::because(reason(&refusal)))?;
-        let id = match create.watch_id {
-            0 => {
-                while self.watches.contains_key(&self.next_id) {
-                    self.next_id += 1;
-                }
-                self.next_id += 1;
-                self.next_id - 1
-            }
-            id if self.watches.contains_key(&id) => return Err(Refused::because(DUPLICATE_ID)),
-            id => id,
+        let admit = async {
+            (gate
+                .again()
+                .await?
+                .admit_like(&Request::Watch(request))
+                .await)
+                .cloned()
         };
-        let (range, start) = ((key, &*create.range_end), create.start_revision);
-        let ready = Arc::clone(&self.ready) as Arc<dyn Subscriber>;
-        let subscriber = Some((ready, id.cast_unsigned()));
-        match LocalWatch::open_for(self.service, range, start, create.prev_kv, subscriber) {
-            Ok(watch) => Ok((id, watch)),
+        let client = match admit.await {
+            Ok(client) => client,
+            Err(error) if is_about_user(&error) => return Ok(Err(reason(&error))),
+            Err(error) => return Err(error),
+        };
+        let mut id = create.watch_id;
+        if id == 0 {
+            id = (self.next_id..)
+                .find(|id| !self.watches.contains_key(id))
+                .unwrap_or(0);
+            self.next_id = id + 1;
+        }
+        let cursor = match Cursor::open(&client, &request, self.ready.clone(), id.cast_unsigned()) {
+            Ok(cursor) => cursor,
             Err(error) if error.api() == Some(ApiError::Compacted) => {
-                Err(Refused::Compacted(id, error))
+                self.out.send(self.created(id, self.revision())).await?;
+                return self
+                    .out
+                    .send(canceled(self.service, id, &error))
+                    .await
+                    .map(Ok);
             }
-            Err(error) => Err(Refused::Because(error.message)),
-        }
+            Err(error) => return Ok(Err(error.message)),
+        };
+        let created = match create.start_revision {
+            0 => cursor.revision(),
+            _ => self.revision(),
+        };
+        let open = OpenWatch {
+            cursor,
+            created,
+            fragments: create.fragment,
+            progress_notify: create.progress_notify,
+            is_quiet: true,
+        };
+        self.watches.insert(id, open);
+        self.ready.wake(&[id.cast_unsigned()]);
+        self.out.send(self.created(id, created)).await.map(Ok)
     }
 
     /// Sends one message for each watch that has events.
@@ -218,7 +227,7 @@ impl<'s> Stream<'s> {
                     self.ready.wake(&[id.cast_unsigned()]);
                     tokio::task::yield_now().await;
                 }
-                Ok(open.watch.next_revision() <= last)
+                Ok(open.cursor.revision() < last)
             }
             Err(error) => {
                 self.watches.remove(&id);
@@ -233,7 +242,7 @@ impl<'s> Stream<'s> {
     async fn report(&mut self, ids: &[i64], reported_id: i64) -> Result<(), WireError> {
         let revision = self.revision();
         let mut watches = ids.iter().filter_map(|id| self.watches.get(id));
-        if watches.any(|open| open.known > revision) {
+        if watches.any(|open| open.cursor.revision() > revision) {
             return Ok(());
         }
         for id in ids {
@@ -267,27 +276,10 @@ impl Drop for Stream<'_> {
     }
 }
 
-/// Why a watch was not opened.
-enum Refused {
-    /// It would have this id, but its first revision is compacted.
-    Compacted(i64, WireError),
-    Because(String),
-}
-
-impl Refused {
-    fn because(reason: &str) -> Self {
-        Self::Because(reason.to_owned())
-    }
-}
-
 struct OpenWatch {
-    watch: LocalWatch,
-    /// The client has the events up to this revision, or does not want them.
-    known: i64,
+    cursor: Cursor,
     /// The store's revision when the watch was created.
     created: i64,
-    wants_puts: bool,
-    wants_deletions: bool,
     /// Whether events may be divided among messages.
     fragments: bool,
     progress_notify: bool,
@@ -295,83 +287,128 @@ struct OpenWatch {
 }
 
 impl OpenWatch {
-    fn new(watch: LocalWatch, create: &WatchCreateRequest, created: i64) -> Self {
-        Self {
-            created,
-            known: watch.next_revision() - 1,
-            watch,
-            wants_puts: !create.filters.contains(&Enum::of(Filter::NoPut)),
-            wants_deletions: !create.filters.contains(&Enum::of(Filter::NoDelete)),
-            fragments: create.fragment,
-            progress_notify: create.progress_notify,
-            is_quiet: true,
-        }
-    }
-
     /// Sends a message, or its fragments, if there are events up to revision `last`. Returns whether
-    /// the hub reports the next event.
+    /// the hub reports the next event. Fails if a revision takes more than half of the memory for
+    /// connections, and that is not free.
     async fn send(
         &mut self,
         service: &Service,
-        (id, mut last): (i64, i64),
+        (id, last): (i64, i64),
         out: &Out<WatchResponse>,
     ) -> Result<bool, WireError> {
-        let (mut list, mut held, mut count, mut bytes) = (Vec::new(), 0, 0, 0);
-        let mut share = Share::new(Arc::clone(&service.memory));
+        let (mut wanted, most, mut sent) = (0, service.memory.usage().1 / 2, 0);
         loop {
-            let (read, is_settled) = self.watch.read(last)?;
-            let with = |events, fragment| WatchResponse {
-                events,
-                fragment,
-                ..message(service, read.revision, id)
+            drop(out.turn().await);
+            let mut draft = Draft {
+                events: Vec::new(),
+                bytes: 0,
+                sent,
+                charge: out.account.wait(wanted).await,
             };
-            for event in read.events {
-                if !self.wants(event.kind) {
+            let end = self.fill(service, &mut draft, last).await?;
+            let is_cut = matches!(end, End::NoMemory(_)) && self.cursor.is_partial();
+            if is_cut && !self.fragments {
+                self.cursor.repeat_partial();
+                let whole = self.cursor.revision();
+                draft.events.retain(|event| revision_of(event) <= whole);
+            }
+            let is_fragment = end == End::Fragment || (is_cut && self.fragments);
+            match end {
+                _ if !draft.events.is_empty() => {}
+                End::NoMemory(bytes) if bytes <= most => {
+                    wanted = (2 * bytes).min(most);
                     continue;
                 }
-                let kvs = std::iter::once(&event.kv).chain(&event.prev_kv);
-                let size = kvs.fold(EVENT_BYTES, |sum, kv| sum + kv.key.len() + kv.value.len());
-                if self.fragments && held > 0 && held + size > FRAGMENT_BYTES {
-                    out.send(with(std::mem::take(&mut list), true)).await?;
-                    held = 0;
-                }
-                (held, count, bytes) = (held + size, count + 1, bytes + size);
-                (self.known, self.is_quiet) = (event.kv.mod_revision, false);
-                list.push(event.into());
+                End::NoMemory(_) => return Err(ApiError::TooManyRequests.into()),
+                _ => return Ok(end == End::Complete && self.cursor.settle()),
             }
-            if list.is_empty() {
-                return Ok(is_settled);
+            add(&service.metrics.events_sent, draft.events.len() as u64);
+            let mut next = message(service, self.cursor.revision().min(last), id);
+            (next.events, next.fragment, self.is_quiet) = (draft.events, is_fragment, false);
+            sent += draft.bytes;
+            out.send_within(draft.charge, next).await;
+            if !is_fragment {
+                return Ok(end == End::Complete && self.cursor.settle());
             }
-            let has_room = is_settled || share.cover(held);
-            let most_bytes = match self.known < self.created {
-                true => LONG_HISTORY_BYTES,
-                false => LONG_MESSAGE.1,
-            };
-            let is_long = count >= LONG_MESSAGE.0 || bytes >= most_bytes;
-            if is_long || !has_room || share.is_scarce() {
-                last = self.known;
-            }
-            if is_settled || self.watch.next_revision() > last.min(read.revision) {
-                drop(share);
-                add(&service.metrics.events_sent, count as u64);
-                out.send(with(list, false)).await?;
-                return Ok(is_settled);
-            }
-            if !has_room {
-                add(&service.metrics.memory_refusals, 1);
-                return Err(ApiError::TooManyRequests.into());
-            }
-            last = last.min(read.revision);
-            tokio::task::yield_now().await;
         }
     }
 
-    fn wants(&self, kind: EventKind) -> bool {
-        match kind {
-            EventKind::Put => self.wants_puts,
-            EventKind::Delete => self.wants_deletions,
+    /// Adds events up to revision `last` to a message. Returns why it ends.
+    async fn fill(
+        &mut self,
+        service: &Service,
+        draft: &mut Draft,
+        last: i64,
+    ) -> Result<End, WireError> {
+        let most_bytes = match service.memory.is_scarce() {
+            true => (MESSAGE_BYTES.1, MESSAGE_BYTES.1),
+            false => (MESSAGE_BYTES.0, HISTORY.1),
+        };
+        loop {
+            let mut end = None;
+            let is_complete = self.cursor.read(|event| {
+                let (revision, size) = (event.kv.mod_revision, size_of_event(&event));
+                let before = draft.events.last().map(revision_of);
+                let is_history = revision <= self.created && draft.events.len() < HISTORY.0;
+                let limit = if is_history {
+                    most_bytes.1
+                } else {
+                    most_bytes.0
+                };
+                let is_long = before.is_some() && draft.sent + draft.bytes >= limit;
+                let bytes = draft.bytes + size;
+                end = if revision > last || (is_long && before != Some(revision)) {
+                    Some(End::Enough)
+                } else if self.fragments && before.is_some() && bytes > FRAGMENT_BYTES {
+                    Some(End::Fragment)
+                } else if bytes > draft.charge.bytes() && draft.charge.cover(bytes).is_err() {
+                    Some(End::NoMemory(bytes))
+                } else {
+                    draft.events.push(event.to_owned().into());
+                    draft.bytes = bytes;
+                    return ControlFlow::Continue(());
+                };
+                ControlFlow::Break(())
+            })?;
+            // The read has scanned its share. A few events wait for the next ones.
+            let is_enough = !(1..HISTORY.0).contains(&draft.events.len());
+            match end {
+                Some(end) => return Ok(end),
+                None if is_complete => return Ok(End::Complete),
+                None if is_enough && !self.cursor.is_partial() => return Ok(End::Enough),
+                None => tokio::task::yield_now().await,
+            }
         }
     }
+}
+
+/// The events of a message or fragment, their size, and their memory.
+struct Draft {
+    events: Vec<Event>,
+    bytes: usize,
+    charge: Charge,
+    /// The size of the earlier fragments.
+    sent: usize,
+}
+
+/// Why a message gets no further events.
+#[derive(PartialEq)]
+enum End {
+    /// There are none.
+    Complete,
+    /// They belong to the next message, or to the next fragment.
+    Enough,
+    Fragment,
+    /// The node has no room for so many bytes.
+    NoMemory(usize),
+}
+
+fn size_of_event(event: &EventRef<'_>) -> usize {
+    size_of::<Event>() + event.encoded_len()
+}
+
+fn revision_of(event: &Event) -> i64 {
+    event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }
 
 /// Returns a message of a watch.
@@ -392,15 +429,21 @@ fn canceled(service: &Service, id: i64, error: &WireError) -> WatchResponse {
     };
     match error.api() {
         Some(ApiError::Compacted) => last.compact_revision = error.detail,
-        _ => last.cancel_reason = reason(error).to_owned(),
+        _ => last.cancel_reason = reason(error),
     }
     last
 }
 
-/// Returns the reason for the end of a watch.
-fn reason(error: &WireError) -> &str {
-    match error.api().is_some_and(ApiError::is_about_user) {
-        true => DENIED,
-        false => &error.message,
+fn is_about_user(error: &WireError) -> bool {
+    error.api().is_some_and(ApiError::is_about_user)
+}
+
+/// Returns the reason for the end of a watch. One about its user has the form of an error of gRPC, after
+/// which clients log in again.
+fn reason(error: &WireError) -> String {
+    let (code, text) = (CODES[usize::from(error.code.grpc_code())], &error.message);
+    match is_about_user(error) {
+        true => format!("rpc error: code = {code} desc = {text}"),
+        false => text.clone(),
     }
 }

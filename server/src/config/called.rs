@@ -2,6 +2,10 @@
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// Whether this program is `varve-etcd`.
+pub(crate) static SERVES_GRPC: AtomicBool = AtomicBool::new(false);
 
 /// The program that a user believes to run. Packages install a link `etcd`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -23,6 +27,26 @@ impl Called {
     }
 
     /// Returns the program's name for messages.
+    pub(crate) fn program(self) -> &'static str {
+        match self {
+            Self::Varve if SERVES_GRPC.load(Ordering::Relaxed) => "varve-etcd",
+            _ => self.name(),
+        }
+    }
+
+    /// Returns two sentences that tell the two programs apart.
+    pub(crate) fn kind() -> &'static str {
+        match SERVES_GRPC.load(Ordering::Relaxed) {
+            true => {
+                "This is varve-etcd, which serves etcd's gRPC API too. varve is the same node without it."
+            }
+            false => {
+                "This is varve, which has no gRPC. For etcdctl, Kubernetes and etcd's clients, run varve-etcd."
+            }
+        }
+    }
+
+    /// Returns the name from which the defaults are made.
     pub fn name(self) -> &'static str {
         match self {
             Self::Varve => "varve",

@@ -56,8 +56,6 @@ unused! {
         [] ["initial-election-tick-advance"];
     "the limits for connections between members are fixed":
         ["raft-read-timeout", "raft-write-timeout"] [];
-    "--client-memory-mib limits the requests of all clients together":
-        ["max-concurrent-streams"] [];
     "clients may ping as often as they want":
         ["grpc-keepalive-min-time"] [];
     "an address can always be used again at once":

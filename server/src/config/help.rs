@@ -13,7 +13,7 @@ const USAGE: &str = "\
 Usage:
 
   {program} [flags]
-    Start a Varve node.
+    Start a Varve node. {kind}
 
   {program} import | export --help
     Move data from etcd, or back.
@@ -36,7 +36,8 @@ Flags of etcd that are not listed here are accepted and have no effect.
 /// Returns the text of `--help`.
 pub(super) fn usage(called: Called) -> String {
     let mut text = USAGE
-        .replace("{program}", called.name())
+        .replace("{program}", called.program())
+        .replace("{kind}", &Called::kind().replace(". ", ".\n    "))
         .replace("{variable}", &env::variable(called, "data-dir"));
     let data_dir = called.data_dir("${name}").display().to_string();
     for (group, title) in Group::ALL {
@@ -69,7 +70,8 @@ pub(super) fn version(called: Called) -> String {
     match called {
         Called::Varve => {
             let machine = std::env::consts::ARCH;
-            format!("varve Version: {VERSION}\nOS/Arch: {system}/{machine}\n")
+            let (program, kind) = (called.program(), Called::kind());
+            format!("{program} Version: {VERSION}\nOS/Arch: {system}/{machine}\n{kind}\n")
         }
         Called::Etcd => {
             let machine = match std::env::consts::ARCH {
@@ -79,7 +81,8 @@ pub(super) fn version(called: Called) -> String {
             };
             format!(
                 "etcd Version: {ETCD_VERSION}\nGit SHA: Not provided\nGo Version: none\n\
-                 Go OS/Arch: {system}/{machine}\nVarve Version: {VERSION}\n"
+                 Go OS/Arch: {system}/{machine}\nVarve Version: {VERSION} ({})\n",
+                Called::kind()
             )
         }
     }

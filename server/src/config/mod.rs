@@ -31,6 +31,7 @@ use std::time::Duration;
 pub(crate) use auth::MAX_USER_BYTES;
 pub use auth::{AuthToken, JwtOptions};
 pub use called::Called;
+pub(crate) use called::SERVES_GRPC;
 pub use compaction::AutoCompaction;
 pub use discovery::Discovery;
 pub use formation::Formation;
@@ -213,6 +214,7 @@ pub struct Config {
     pub max_txn_ops: u32,
     pub max_connections: u32,
     pub max_watches: u32,
+    pub max_concurrent_streams: u32,
     /// Memory for large requests and replies. 0 means a part of the machine's.
     pub client_memory_mib: u64,
     pub engine: Engine,

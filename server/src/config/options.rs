@@ -315,6 +315,10 @@ settings! {
     Limits "grpc-keepalive-timeout" = "1m",
         "Close the connection if it does not answer for this long.",
         |config, text| config.keepalive_timeout = duration(text)?;
+    Limits "max-concurrent-streams" = "4294967295",
+        "Maximum number of gRPC calls that one connection may have open. Its client waits with\n\
+         further ones. --client-memory-mib limits them too.",
+        |config, text| config.max_concurrent_streams = number::<u32>(text)?;
     Limits "max-watches" = "250000",
         "Maximum number of open watches of this member. Further ones are refused.\n\
          One with long keys counts once more for each KiB.",

@@ -12,7 +12,7 @@ const LOOK_EVERY: u32 = 16;
 
 /// The remaining budget of one poll.
 #[derive(Debug)]
-pub(crate) struct Budget {
+pub(super) struct Budget {
     until: Instant,
     /// When the clock was last read.
     now: Instant,
@@ -22,12 +22,12 @@ pub(crate) struct Budget {
 
 impl Budget {
     /// Cost of a step that handles one key.
-    pub(crate) const KEY: u32 = 1;
+    pub(super) const KEY: u32 = 1;
     /// Cost of a step that may scan many keys.
-    pub(crate) const SCAN: u32 = LOOK_EVERY;
+    pub(super) const SCAN: u32 = LOOK_EVERY;
 
     /// Starts a budget.
-    pub(crate) fn new() -> Self {
+    pub(super) fn new() -> Self {
         let now = Instant::now();
         Self {
             until: now + TIME,
@@ -39,7 +39,7 @@ impl Budget {
 
     /// Charges a finished step. At least one step is always allowed. If this reads the clock,
     /// returns the time since it was last read.
-    pub(crate) fn charge(&mut self, units: u32) -> Duration {
+    pub(super) fn charge(&mut self, units: u32) -> Duration {
         self.units += units;
         if self.units < LOOK_EVERY {
             return Duration::ZERO;
@@ -51,12 +51,12 @@ impl Budget {
     }
 
     /// Returns when the clock was last read.
-    pub(crate) fn now(&self) -> Instant {
+    pub(super) fn now(&self) -> Instant {
         self.now
     }
 
     /// Returns whether the poll should end.
-    pub(crate) fn is_spent(&self) -> bool {
+    pub(super) fn is_spent(&self) -> bool {
         self.spent
     }
 }

@@ -3,155 +3,67 @@
 //! Invariant: the connection is woken only while it waits, and only once. The thread that
 //! leaves the first result takes the waker.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Mutex, MutexGuard};
 use std::task::{Context, Waker};
-use std::time::Instant;
 
-use varve_protocol::{FrameHeader, LeaseTimeToLiveRequest, WireError};
-use varve_raft::{LeaseTime, ReadView, Replies, Responder};
-use varve_types::{ApiError, ResponseHeader};
+use varve_protocol::WireError;
+use varve_raft::ReadView;
+use varve_types::ApiError;
 
-use super::flight::{Flight, Load};
-use super::leases::Renewals;
-use super::members::ChangeDone;
-use super::waits::TaskReply;
-use crate::memory::Place;
-use crate::metrics::Kinds;
-use crate::slow_log::Subject;
+use super::intake::Unconfirmed;
+use super::reads::Reads;
+use super::tasks::TaskReply;
+use super::writes::Asked;
+use crate::service::Committed;
 use crate::watch::Subscriber;
 
-/// Write requests that were proposed together.
-#[derive(Debug, Default)]
-pub(crate) struct Writes {
-    /// Request id and opcode of each, in the order of the proposal.
-    pub(crate) requests: Vec<(u64, u8)>,
-    /// Positions in `requests` of compactions that are answered once the old revisions
-    /// are removed.
-    pub(crate) physical: Vec<usize>,
-    /// Bytes of the request bodies. Counts against the connection's limit.
-    pub(crate) bytes: usize,
-    /// Upper bound for keys and values in the replies. Counts against the connection's
-    /// limit.
-    pub(crate) reply_bytes: usize,
-    /// Number of requests by kind.
-    pub(crate) kinds: Kinds,
-    /// Room for the replies, until they are encoded.
-    pub(crate) room: Option<Place>,
-    /// The keys of the first request.
-    pub(crate) subject: Subject,
-    /// From the proposal until the reply.
-    pub(super) flight: Option<Flight>,
+/// The share of a connection's limits that requests hold until they are answered.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Load {
+    pub(super) requests: usize,
+    /// The bytes of their bodies.
+    pub(super) bytes: usize,
+    /// The possible size of the replies to writes.
+    pub(super) reply_bytes: usize,
 }
 
-impl Writes {
-    /// Clears it for reuse.
-    pub(crate) fn clear(&mut self) {
-        self.requests.clear();
-        self.physical.clear();
-        (self.bytes, self.reply_bytes) = (0, 0);
-        self.kinds = Kinds::default();
-        (self.room, self.flight) = (None, None);
-    }
-}
-
-/// Read requests that wait for one linearizable view.
-#[derive(Debug, Default)]
-pub(crate) struct Reads {
-    /// Request id, opcode, and the end of the body in `bodies`.
-    pub(crate) requests: Vec<(u64, u8, usize)>,
-    /// The concatenated request bodies.
-    pub(crate) bodies: Vec<u8>,
-    /// Number of requests by kind.
-    pub(crate) kinds: Kinds,
-    /// Until all are answered.
-    pub(super) flight: Option<Flight>,
-}
-
-impl Reads {
-    /// Returns what they take until they are answered.
-    pub(super) fn load(&self) -> Load {
-        Load {
-            requests: self.requests.len(),
-            bytes: self.bodies.len(),
-            reply_bytes: 0,
+impl Load {
+    /// Adds requests, and returns their share.
+    pub(super) fn add(&mut self, requests: usize, bytes: usize, reply_bytes: usize) -> Self {
+        self.requests += requests;
+        self.bytes += bytes;
+        self.reply_bytes += reply_bytes;
+        Self {
+            requests,
+            bytes,
+            reply_bytes,
         }
     }
 
-    /// Clears it for reuse.
-    pub(crate) fn clear(&mut self) {
-        self.requests.clear();
-        self.bodies.clear();
-        self.kinds = Kinds::default();
-        self.flight = None;
+    pub(super) fn remove(&mut self, answered: Self) {
+        self.requests -= answered.requests;
+        self.bytes -= answered.bytes;
+        self.reply_bytes -= answered.reply_bytes;
     }
 }
 
-/// The outcome of a proposal.
-pub(crate) struct WritesDone {
-    pub(crate) writes: Writes,
-    pub(crate) started: Instant,
-    pub(crate) outcome: Result<Replies, ApiError>,
-}
-
-/// The view for linearizable reads.
-pub(crate) struct ReadsDone {
-    pub(crate) reads: Reads,
-    pub(crate) started: Instant,
-    pub(crate) outcome: Result<ReadView, ApiError>,
-}
-
-/// A finished compaction or defragmentation.
-pub(crate) struct Maintained {
-    /// Request id and opcode.
-    pub(crate) request: (u64, u8),
-    pub(crate) outcome: Result<ResponseHeader, ApiError>,
-    pub(super) _flight: Flight,
-}
-
-/// A question how long a lease lives.
-pub(crate) struct LeaseAsked {
-    pub(crate) id: u64,
-    pub(crate) request: LeaseTimeToLiveRequest,
-    pub(super) _flight: Flight,
-}
-
-/// The leader's answer to renewals.
-pub(crate) struct RenewalsDone {
-    pub(crate) renewals: Renewals,
-    pub(crate) outcome: Result<Vec<LeaseTime>, ApiError>,
-    pub(super) _flight: Flight,
-}
-
 /// A result for a connection.
-pub(crate) enum Delivery {
-    Writes(WritesDone),
-    Reads(ReadsDone),
+pub(super) enum Delivery {
+    Writes(Asked, Committed),
+    /// The view for linearizable reads.
+    Reads(Reads, Result<ReadView, ApiError>),
     /// A request that waited until this member knew every acknowledged change of permissions.
     Confirmed(Unconfirmed, Result<(), WireError>),
-    Maintained(Maintained),
-    Renewed(RenewalsDone),
-    /// How long a lease lives, with a view for its keys.
-    TimeToLive(LeaseAsked, Result<(ReadView, LeaseTime), ApiError>),
-    /// The outcome of a membership change or leadership transfer.
-    Change(ChangeDone),
-    /// A reply about locks or elections.
     Task(TaskReply),
-}
-
-/// A request that is checked once this member knows enough.
-pub(crate) struct Unconfirmed {
-    pub(crate) header: FrameHeader,
-    pub(crate) body: Vec<u8>,
-    pub(super) flight: Flight,
 }
 
 /// Everything that was left for a connection.
 #[derive(Default)]
-pub(crate) struct Mail {
-    /// Results of requests.
-    pub(crate) deliveries: Vec<Delivery>,
+pub(super) struct Mail {
+    /// Results, each with the requests that are no longer in flight.
+    pub(super) deliveries: Vec<(Load, Delivery)>,
     /// Watches that have events to send.
-    pub(crate) watches: Vec<u64>,
+    pub(super) watches: Vec<u64>,
 }
 
 impl Mail {
@@ -193,22 +105,13 @@ impl Inbox {
     }
 
     /// Leaves a result.
-    pub(super) fn deliver(&self, delivery: Delivery) {
-        self.leave(|mail| mail.deliveries.push(delivery));
-    }
-
-    /// Returns a responder that delivers its answer here, wrapped by `delivery`.
-    pub(crate) fn responder<T: Send + 'static>(
-        self: &Arc<Self>,
-        delivery: impl FnOnce(Result<T, ApiError>) -> Delivery + Send + 'static,
-    ) -> Responder<T> {
-        let inbox = Arc::clone(self);
-        Responder::new(move |answer| inbox.deliver(delivery(answer)))
+    pub(super) fn deliver(&self, load: Load, delivery: Delivery) {
+        self.leave(|mail| mail.deliveries.push((load, delivery)));
     }
 
     /// Moves the contents into `mail`, which must be empty. Returns whether there were
     /// any. The task is awake from now on, so no thread wakes it.
-    pub(crate) fn take(&self, mail: &mut Mail) -> bool {
+    pub(super) fn take(&self, mail: &mut Mail) -> bool {
         let mut state = self.lock();
         state.waker = None;
         if state.mail.is_empty() {
@@ -230,7 +133,7 @@ impl Inbox {
     }
 
     /// Drops all present and future results.
-    pub(crate) fn close(&self) {
+    pub(super) fn close(&self) {
         let mut state = self.lock();
         state.closed = true;
         let mail = std::mem::take(&mut state.mail);
@@ -249,6 +152,7 @@ impl Subscriber for Inbox {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
     use std::sync::atomic::{AtomicU32, Ordering};
     use std::task::Wake;
 
@@ -277,18 +181,10 @@ mod tests {
         assert!(inbox.wait(&context));
         assert!(!inbox.take(&mut mail));
         assert!(inbox.wait(&context));
-        let started = Instant::now();
-        let responder = || {
-            inbox.responder(move |outcome| {
-                Delivery::Writes(WritesDone {
-                    writes: Writes::default(),
-                    started,
-                    outcome,
-                })
-            })
-        };
-        responder().refuse(ApiError::NoLeader);
-        drop(responder());
+        for error in [ApiError::NoLeader, ApiError::Stopped] {
+            let refused = Delivery::Reads(Reads::default(), Err(error));
+            inbox.deliver(Load::default(), refused);
+        }
         inbox.wake(&[1, 2]);
         assert_eq!(count.0.load(Ordering::Relaxed), 1);
         assert!(inbox.take(&mut mail));
@@ -296,8 +192,8 @@ mod tests {
         let errors: Vec<_> = mail
             .deliveries
             .iter()
-            .map(|delivery| match delivery {
-                Delivery::Writes(done) => done.outcome.as_ref().err().copied().unwrap(),
+            .map(|(_, delivery)| match delivery {
+                Delivery::Reads(_, Err(error)) => *error,
                 _ => ApiError::Corrupt,
             })
             .collect();

@@ -10,10 +10,10 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, ReadBuf};
-use varve_protocol::{Decoder, FrameError, Step, WireError, encode_connection_error, encode_error};
+use varve_protocol::{Decoder, FrameError, FrameHeader, Step, WireError, encode_connection_error};
 use varve_types::ApiError;
 
-use super::intake::{Batch, Spares};
+use super::intake::Batches;
 use super::{Connection, MAX_IN_FLIGHT_REPLY_BYTES};
 use crate::metrics::add;
 
@@ -57,12 +57,13 @@ impl Connection {
         let count = buffer.filled().len();
         if count == 0 {
             self.ended = true;
+            self.tasks.input_ended();
             if let Err(error) = self
                 .input
                 .decoder
                 .finish(&self.input.bytes[..self.input.filled])
             {
-                self.refuse(&error);
+                self.fail(&error);
             }
             return Poll::Ready(Ok(()));
         }
@@ -75,56 +76,39 @@ impl Connection {
 
     /// Takes the complete frames from the input.
     pub(super) fn take_frames(&mut self) {
-        let mut batch = Batch::new(&mut self.spares, self.input.filled);
+        let mut batches = Batches::new(self.input.filled);
         let input = std::mem::take(&mut self.input.bytes);
         let mut start = 0;
         self.input.held = false;
         let needed = loop {
-            let replies = self.in_flight.load().reply_bytes + batch.reply_bytes();
-            if !self.queued.is_empty() || replies >= MAX_IN_FLIGHT_REPLY_BYTES {
+            if !self.queued.is_empty() || self.in_flight.reply_bytes >= MAX_IN_FLIGHT_REPLY_BYTES {
                 self.input.held = true;
                 break 0;
             }
             match self.input.decoder.step(&input[start..self.input.filled]) {
                 Ok(Step::Frame(frame, length)) => {
-                    let metrics = &self.service.metrics;
-                    self.notes
-                        .calls
-                        .received(metrics, &frame.header, frame.body);
-                    self.take_request(&frame, &mut batch);
+                    (self.calls).received(&self.service.metrics, frame.header.opcode);
+                    self.take_request(&frame, &mut batches, false);
                     start += length;
-                    if batch.is_full() {
-                        self.hand_over(std::mem::take(&mut batch));
-                    }
                 }
                 Ok(Step::TooLarge(header, length)) => {
-                    self.notes
-                        .calls
-                        .received(&self.service.metrics, &header, &[]);
-                    add(&self.service.metrics.failed, 1);
-                    let error = WireError::from(ApiError::RequestTooLarge);
-                    encode_error(
-                        &mut self.out.bytes,
-                        header.opcode,
-                        header.request_id,
-                        &error,
-                    );
+                    self.refuse_unread(&header, ApiError::RequestTooLarge);
                     start += length;
                 }
                 Ok(Step::Skipped(length)) => start += length,
                 Ok(Step::NeedMore(needed)) => break needed,
                 Err(error) => {
-                    self.refuse(&error);
+                    self.fail(&error);
                     break 0;
                 }
             }
         };
-        self.notes.calls.count_requests(&self.service.metrics);
+        self.calls.count_requests(&self.service.metrics);
         self.input.bytes = input;
         if start > 0 {
             self.slot.identified();
         }
-        self.hand_over(batch);
+        self.hand_over(batches);
         self.keep_rest(start, needed);
     }
 
@@ -151,39 +135,30 @@ impl Connection {
     /// Refuses the request whose first part fills the buffer, because the node has no
     /// memory for the rest.
     fn refuse_unfinished(&mut self) {
-        if let Some(header) = self
-            .input
-            .decoder
-            .skip_unfinished(&self.input.bytes[..self.input.filled])
-        {
-            self.notes
-                .calls
-                .received(&self.service.metrics, &header, &[]);
-            self.notes.calls.count_requests(&self.service.metrics);
+        let Input { decoder, bytes, .. } = &mut self.input;
+        if let Some(header) = decoder.skip_unfinished(bytes) {
             add(&self.service.metrics.memory_refusals, 1);
-            add(&self.service.metrics.failed, 1);
-            let error = WireError::from(ApiError::TooManyRequests);
-            encode_error(
-                &mut self.out.bytes,
-                header.opcode,
-                header.request_id,
-                &error,
-            );
+            self.refuse_unread(&header, ApiError::TooManyRequests);
             self.input.filled = 0;
         }
     }
 
+    /// Refuses a request whose body is skipped.
+    fn refuse_unread(&mut self, header: &FrameHeader, error: ApiError) {
+        self.calls.received(&self.service.metrics, header.opcode);
+        self.calls.count_requests(&self.service.metrics);
+        self.refuse((header.request_id, header.opcode), error);
+    }
+
     /// Gives back the memory that earlier requests needed, if the connection is idle.
     pub(super) fn release_buffers(&mut self) {
-        if self.input.filled == 0 && self.in_flight.is_empty() {
+        if self.input.filled == 0 && self.in_flight.requests == 0 {
             self.input.bytes = vec![0; FIRST_SIZE];
-            self.spares = Spares::default();
-            self.notes.calls.release();
         }
     }
 
     /// Sends the error. The connection ends once it is written.
-    fn refuse(&mut self, error: &FrameError) {
+    fn fail(&mut self, error: &FrameError) {
         self.failed = true;
         add(&self.service.metrics.malformed, 1);
         self.log_limited(format_args!("closing the connection: {error}"));
@@ -191,8 +166,9 @@ impl Connection {
     }
 
     pub(super) fn log_limited(&self, what: fmt::Arguments<'_>) {
-        if let Some(suppressed) = self.notes.log_limit.pass() {
-            tracing::warn!(suppressed, "connection of {}: {what}", self.notes.peer);
+        if let Some(suppressed) = self.log_limit.pass() {
+            let address = &self.service.origin().address;
+            tracing::warn!(suppressed, "connection of {address}: {what}");
         }
     }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::time::{Instant, Sleep};
 use varve_types::ApiError;
 
-use super::{Connection, OUT_KEPT, OUT_ROOM, work};
+use super::{Connection, OUT_KEPT, OUT_ROOM};
 use crate::memory::{ClientMemory, Share};
 use crate::metrics::add;
 use crate::tls::BUFFER_BYTES;
@@ -48,17 +48,10 @@ impl Held {
 impl Connection {
     /// Returns how much memory the connection holds.
     pub(super) fn held_bytes(&self) -> usize {
-        let load = self.in_flight.load();
-        let requests = load.bytes + load.requests * REQUEST_BYTES + self.reads.held_bytes();
-        let waiting = self
-            .streams
-            .waits
-            .as_ref()
-            .map_or(0, |waits| waits.held_bytes());
+        let requests = self.in_flight.bytes + self.in_flight.requests * REQUEST_BYTES;
         let encrypted = if self.out.is_flushed { 0 } else { BUFFER_BYTES };
-        let known = self.notes.audited.held_bytes() + self.notes.calls.held_bytes();
-        let own = self.input.bytes.len() + self.out.bytes.len() + encrypted + known;
-        own + requests + waiting
+        let own = self.input.bytes.len() + self.out.bytes.len() + encrypted;
+        own + requests + self.reads.held_bytes() + self.tasks.held_bytes()
     }
 
     /// Takes memory for everything that is left after a write to the socket. Fails if the
@@ -81,8 +74,9 @@ impl Connection {
         if !self.memory.patience.poll_ended(context) {
             return Ok(());
         }
-        let is_unfinished = self.input.filled > 0 && !self.input.held && self.in_flight.is_empty();
-        if self.memory.share.is_scarce()
+        let is_unfinished =
+            self.input.filled > 0 && !self.input.held && self.in_flight.requests == 0;
+        if self.service.memory.is_scarce()
             && self.memory.patience.was_idle()
             && (self.out.unsent() > 0 || !self.out.is_flushed || is_unfinished)
         {
@@ -108,20 +102,14 @@ impl Connection {
     /// it and for the `sorted` bytes that it continues with. Returns whether it stays.
     pub(super) fn keep_reply(&mut self, start: usize, sorted: usize, request: (u64, u8)) -> bool {
         if self.out.bytes.len() - start + sorted < SMALL
-            || self.memory.share.cover(self.held_bytes())
+            || self.memory.share.cover(self.held_bytes() + sorted)
         {
             return true;
         }
         add(&self.service.metrics.memory_refusals, 1);
         self.out.bytes.truncate(start);
         self.out.bytes.shrink_to(OUT_KEPT);
-        let error = ApiError::TooManyRequests;
-        work::refuse_all(
-            &self.service,
-            &mut self.out.bytes,
-            [request].into_iter(),
-            error,
-        );
+        self.refuse(request, ApiError::TooManyRequests);
         false
     }
 }

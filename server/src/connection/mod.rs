@@ -1,5 +1,7 @@
-//! A client connection that speaks the binary protocol. One task reads, answers and
-//! writes.
+//! A client connection that speaks the binary protocol. One task reads, answers and writes.
+//!
+//! The `intake` sorts the requests of one read of the socket into batches of `writes`, `reads` and
+//! renewals. Watches stay in the connection (`watches`), and other requests become `tasks`.
 //!
 //! Invariants:
 //! - Allocations, locks and wake-ups happen per batch, not per request. All writes of one
@@ -10,57 +12,43 @@
 //!   of it after a write to the socket comes from the node's [`ClientMemory`].
 //! - A poll ends once its `Budget` is spent, and keeps no view afterwards.
 
-mod audit;
 mod budget;
 mod calls;
-mod flight;
 mod inbox;
 mod input;
 mod intake;
-mod leases;
-mod members;
 mod memory;
 mod output;
-mod ranges;
 mod reads;
-mod slow;
-mod snapshot;
-mod users;
-mod waits;
+mod tasks;
 mod watches;
-mod work;
+mod writes;
 
+use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Instant;
 
-use tokio::task::AbortHandle;
 use varve_client::tls::Stream;
+use varve_protocol::{WireError, encode_error};
 
-use self::audit::Audited;
 use self::budget::Budget;
 use self::calls::Calls;
-use self::flight::InFlight;
 pub use self::inbox::Inbox;
-use self::inbox::{Delivery, Mail, ReadsDone, WritesDone};
+use self::inbox::{Delivery, Load, Mail};
 use self::input::Input;
-use self::intake::{Queued, Spares};
 use self::memory::{Held, SMALL};
 use self::output::Output;
 use self::reads::PendingReads;
-use self::slow::ReadTimes;
-use self::snapshot::SnapshotOut;
-use self::waits::Waits;
+use self::tasks::Tasks;
 use self::watches::WatchSet;
-use self::work::Work;
 use crate::admission::Slot;
 use crate::log_limit::LogLimit;
-use crate::login::caller_without_password;
 #[cfg(doc)]
 use crate::memory::ClientMemory;
 use crate::metrics::add;
-use crate::service::{Guarded, Service};
+use crate::service::{Guarded, Peer, RunningBatch, Service};
 use crate::slow_log::SlowRequest;
 
 /// Limit of requests in flight per connection.
@@ -80,46 +68,30 @@ const OUT_KEPT: usize = 16 << 10;
 /// A client connection.
 pub struct Connection {
     service: Guarded,
-    /// The last login. There is one at a time, because the client is who the last one says.
-    login: Option<AbortHandle>,
+    /// The token of the last login, and when its use was last noted.
+    token: Option<(String, Instant)>,
     stream: Stream,
     slot: Slot,
     inbox: Arc<Inbox>,
     /// Swapped with the contents of the inbox.
     mail: Mail,
     input: Input,
-    spares: Spares,
-    queued: Queued,
-    in_flight: InFlight,
+    in_flight: Load,
+    /// Batches of writes that cannot be proposed yet. No further input is taken meanwhile.
+    queued: VecDeque<RunningBatch>,
     reads: PendingReads,
-    streams: Streams,
+    watches: Option<WatchSet>,
+    tasks: Tasks,
     out: Output,
     memory: Held,
-    notes: Notes,
+    calls: Calls,
+    log_limit: Arc<LogLimit>,
+    /// A slow request whose reply is not sent yet.
+    slow: Option<Box<SlowRequest>>,
     /// The client has closed its side.
     ended: bool,
     /// The connection ends once the output is written.
     failed: bool,
-}
-
-/// Requests whose replies go on.
-#[derive(Default)]
-struct Streams {
-    watches: Option<WatchSet>,
-    /// The requests that wait for locks or leaders.
-    waits: Option<Box<Waits>>,
-    /// At most one, because its view keeps old pages in use.
-    snapshot: Option<SnapshotOut>,
-}
-
-/// Notes for logs and metrics.
-struct Notes {
-    peer: String,
-    log_limit: Arc<LogLimit>,
-    audited: Audited,
-    calls: Calls,
-    /// A slow request whose reply is not sent yet.
-    slow: Option<Box<SlowRequest>>,
 }
 
 impl Connection {
@@ -131,31 +103,24 @@ impl Connection {
         log_limit: Arc<LogLimit>,
         certificate_user: Option<String>,
     ) -> Self {
-        let peer = crate::socket::peer_name(stream.tcp()).unwrap_or_else(|| "a client".to_owned());
-        let certificate_user = certificate_user.as_deref();
-        let caller = caller_without_password(certificate_user);
         Self {
-            input: Input::new(service.limits.request_bytes),
-            memory: Held::new(&service.memory),
-            notes: Notes {
-                audited: Audited::new(&caller.name, certificate_user, &peer),
-                calls: Calls::default(),
-                slow: None,
-                peer,
-                log_limit,
-            },
-            service: Guarded::for_client(service, caller),
-            login: None,
+            service: Guarded::for_peer(service, &Peer::of(&stream, certificate_user)),
+            token: None,
             stream,
             slot,
             inbox: Arc::default(),
             mail: Mail::default(),
-            spares: Spares::default(),
-            queued: Queued::default(),
-            in_flight: InFlight::default(),
+            input: Input::new(service.limits.request_bytes),
+            in_flight: Load::default(),
+            queued: VecDeque::new(),
             reads: PendingReads::default(),
-            streams: Streams::default(),
+            watches: None,
+            tasks: Tasks::default(),
             out: Output::default(),
+            memory: Held::new(&service.memory),
+            calls: Calls::default(),
+            log_limit,
+            slow: None,
             ended: false,
             failed: false,
         }
@@ -165,8 +130,8 @@ impl Connection {
     pub async fn run(mut self) {
         let ended = std::future::poll_fn(|context| self.poll(context)).await;
         if let Err(error) = ended {
-            tracing::debug!("connection of {}: {error}", self.notes.peer);
-            self.notes.calls.broke(&self.service.metrics);
+            tracing::debug!("connection of {}: {error}", self.service.origin().address);
+            self.calls.broke(&self.service.metrics);
         } else if self.failed {
             self.linger().await;
         }
@@ -178,14 +143,7 @@ impl Connection {
             let mut progress = self.take_mail(budget.now());
             self.answer_reads(&mut budget);
             progress |= self.send_events(context, &mut budget);
-            if let Some(snapshot) = &mut self.streams.snapshot
-                && snapshot.poll_overdue(context, &mut self.out.bytes)
-            {
-                self.streams.snapshot = None;
-                progress = true;
-            }
             progress |= self.write(context)?;
-            self.allow_leaders();
             if self.is_done() {
                 return Poll::Ready(Ok(()));
             }
@@ -199,7 +157,6 @@ impl Connection {
                 read?;
                 progress = true;
             }
-            progress |= self.reads.poll_turn(context);
             progress |= self.poll_queued(context);
             if budget.is_spent() {
                 // There may be more to do, but the worker's other connections come first.
@@ -219,12 +176,12 @@ impl Connection {
 
     fn is_done(&self) -> bool {
         let is_answered =
-            self.in_flight.is_empty() && self.reads.is_empty() && self.streams.snapshot.is_none();
+            self.in_flight.requests == 0 && self.reads.is_empty() && !self.tasks.has_snapshot();
         self.out.is_sent() && (self.failed || (self.ended && is_answered))
     }
 
     fn may_read(&self) -> bool {
-        let load = self.in_flight.load();
+        let load = self.in_flight;
         !self.failed
             && !self.ended
             && load.requests < MAX_IN_FLIGHT
@@ -241,99 +198,31 @@ impl Connection {
             return false;
         }
         let mut deliveries = std::mem::take(&mut self.mail.deliveries);
-        for delivery in deliveries.drain(..) {
+        for (load, delivery) in deliveries.drain(..) {
+            self.in_flight.remove(load);
             match delivery {
-                Delivery::Writes(done) => self.take_writes(done),
-                Delivery::Reads(done) => self.take_reads(done, now),
-                Delivery::Confirmed(request, confirmed) => self.take_again(request, confirmed),
-                Delivery::Renewed(done) => self.answer_renewals(&done),
-                Delivery::TimeToLive(asked, lives) => self.answer_time_to_live(&asked, lives),
+                Delivery::Writes(asked, committed) => self.answer_writes(asked, committed, load),
+                Delivery::Reads(reads, read) => self.take_view(reads, read, now),
+                Delivery::Confirmed(request, known) => self.take_again(request, known),
                 Delivery::Task(reply) => self.take_task_reply(reply),
-                Delivery::Change(done) => {
-                    members::answer(&self.service, &mut self.out.bytes, done);
-                }
-                Delivery::Maintained(done) => {
-                    work::answer_maintained(&self.service, &mut self.out.bytes, done);
-                }
             }
         }
         // Kept to reuse the memory.
         self.mail.deliveries = deliveries;
-        if let Some(watches) = &mut self.streams.watches {
+        if let Some(watches) = &mut self.watches {
             watches.woken(&self.mail.watches);
         }
         self.mail.watches.clear();
         true
     }
 
-    fn take_writes(&mut self, done: WritesDone) {
-        let WritesDone {
-            mut writes,
-            started,
-            outcome,
-        } = done;
-        writes.flight = None;
-        let took = started.elapsed();
-        let beside = self.held_bytes() - self.out.bytes.len();
-        let (service, out) = (&self.service, &mut self.out.bytes);
-        service.metrics.observe(&writes.kinds, took);
-        let slow = service.slow_log.covers(took).then(|| {
-            let stages = outcome.as_ref().map(|answer| answer.stages);
-            (stages.map_err(|error| *error), out.len())
-        });
-        match outcome {
-            Ok(answer) => {
-                let (share, waits) = (&mut self.memory.share, (&self.inbox, &self.in_flight));
-                let mut fits = |out: &[u8]| share.cover(beside + out.len());
-                work::answer_writes(service, waits, (out, &mut fits), &writes, answer);
-            }
-            Err(error) => {
-                let requests = writes.requests.iter().copied();
-                work::refuse_all(service, out, requests, error);
-            }
-        }
-        if let Some((stages, start)) = slow {
-            let reply_bytes = self.out.bytes.len() - start;
-            self.report_writes(&writes, (started, took), stages, reply_bytes);
-        }
-        self.spares.keep_writes(writes);
-    }
-
-    fn take_reads(&mut self, done: ReadsDone, now: Instant) {
-        let ReadsDone {
-            mut reads,
-            started,
-            outcome,
-        } = done;
-        let error = match outcome {
-            Ok(read) => {
-                let times = ReadTimes {
-                    started,
-                    ready: now,
-                };
-                let work = Work::new(&self.service, reads, times, read.view, read.term);
-                return self.reads.batches.push_back(work);
-            }
-            Err(error) => error,
-        };
-        reads.flight = None;
-        let took = started.elapsed();
-        let (service, out) = (&self.service, &mut self.out.bytes);
-        service.metrics.observe(&reads.kinds, took);
-        let requests = reads.requests.iter().map(|&(id, opcode, _)| (id, opcode));
-        work::refuse_all(service, out, requests, error);
-        if self.service.slow_log.covers(took) {
-            self.report_refused(&reads, (started, took), error);
-        }
-    }
-
     /// Sends events and notices of watches. Returns whether a notice was due.
     fn send_events(&mut self, context: &mut Context<'_>, budget: &mut Budget) -> bool {
-        let Some(watches) = &mut self.streams.watches else {
+        let Some(watches) = &mut self.watches else {
             return false;
         };
         // Events can wait where they are, so they take no scarce memory.
-        let room = match self.memory.share.is_scarce() {
+        let room = match self.service.memory.is_scarce() {
             true => watches.room().min(SMALL),
             false => watches.room(),
         };
@@ -345,37 +234,39 @@ impl Connection {
 
     /// Writes as much as the socket accepts. Returns whether it accepted anything.
     fn write(&mut self, context: &mut Context<'_>) -> io::Result<bool> {
-        self.note_replies();
+        (self.calls).count_replies(&self.service.metrics, &self.out.bytes);
         let written = self.out.poll_write(&mut self.stream, context)?;
         if written > 0 {
             self.memory.patience.moved(written);
             add(&self.service.metrics.sent_bytes, written as u64);
         }
-        self.notes.calls.set_seen(self.out.bytes.len());
-        if self.out.bytes.is_empty()
-            && self.out.is_flushed
-            && let Some(slow) = self.notes.slow.take()
+        self.tasks.sent(written);
+        self.calls.seen = self.out.bytes.len();
+        if self.out.is_sent()
+            && let Some(slow) = self.slow.take()
         {
             slow.log(true);
         }
         Ok(written > 0)
     }
 
-    /// Returns the output buffer and the watches. The first watch creates them.
-    fn watches(&mut self) -> (&mut Vec<u8>, &mut WatchSet) {
-        let (service, inbox) = (&self.service, &self.inbox);
-        let new = || WatchSet::new(service.clone(), Arc::clone(inbox));
-        let watches = self.streams.watches.get_or_insert_with(new);
-        (&mut self.out.bytes, watches)
+    /// Answers the request with this id and opcode with an error.
+    fn refuse(&mut self, (id, opcode): (u64, u8), error: impl Into<WireError>) {
+        add(&self.service.metrics.failed, 1);
+        encode_error(&mut self.out.bytes, opcode, id, &error.into());
+    }
+
+    /// Logs a slow request once its reply is sent.
+    fn report(&mut self, line: Box<SlowRequest>) {
+        if let Some(earlier) = self.slow.replace(line) {
+            earlier.log(false);
+        }
     }
 }
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        if let Some(login) = &self.login {
-            login.abort();
-        }
-        if let Some(slow) = &self.notes.slow {
+        if let Some(slow) = &self.slow {
             slow.log(false);
         }
         self.inbox.close();

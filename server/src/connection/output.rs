@@ -39,6 +39,15 @@ impl Output {
         self.sent + room
     }
 
+    /// Adds encoded replies. Long ones are not copied if nothing comes before them.
+    pub(super) fn append(&mut self, mut frames: Vec<u8>) {
+        if self.bytes.is_empty() && frames.len() > OUT_KEPT {
+            self.bytes = frames;
+        } else {
+            self.bytes.append(&mut frames);
+        }
+    }
+
     pub(super) fn is_sent(&self) -> bool {
         self.unsent() == 0 && self.is_flushed
     }

@@ -1,193 +1,291 @@
-//! The reads of a connection. Short ones come first, then ranges that did not fit into one piece, then
-//! reads that may take long. So a long read does not delay short ones.
+//! Answers the ranges and read-only transactions of a connection.
+//!
+//! A range that does not fit into one piece pauses until the short reads have had their turn and the
+//! output is sent. So a long read delays no short ones, and a reply of any size needs memory for one
+//! piece only. A transaction that names ranges gets a task.
 
 use std::collections::VecDeque;
-use std::task::Context;
-use std::time::Instant;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use varve_protocol::{Request, encode_error, opcode};
-use varve_types::Need;
+use varve_engine::mvcc::View;
+use varve_protocol::{Frame, RangeWriter, Request, WireError, opcode};
+use varve_raft::{Auth, ReadView, Responder};
+use varve_types::{ApiError, RangeRequest, ResponseHeader};
 
 use super::Connection;
 use super::budget::Budget;
-use super::ranges::PausedRange;
-use super::snapshot::SnapshotOut;
-use super::work::{LongRead, Work};
-use crate::memory::Turn;
+use super::inbox::{Delivery, Load};
+use super::writes::encode_outcome;
+use crate::metrics::{Kind, Kinds, Method};
+use crate::paging::Position;
+use crate::slow_log::Subject;
 
-/// Limit of unfinished ranges and long reads per connection. Further reads wait.
+/// Limit of unfinished ranges per connection. Further reads wait.
 const MAX_PAUSED: usize = 16;
+
+/// Reads that share one view.
+#[derive(Default)]
+pub(super) struct Reads {
+    /// Request id, opcode, and the end of the body in `bodies`.
+    requests: Vec<(u64, u8, usize)>,
+    bodies: Vec<u8>,
+    kinds: Kinds,
+    /// When they began, and when they had their view.
+    times: Option<(Instant, Instant)>,
+    /// The number of answered requests, and the size of their replies.
+    done: usize,
+    reply_bytes: usize,
+    /// The position of the request that took longest, and how long.
+    slowest: (usize, Duration),
+    /// Released at the end of a poll, even if requests remain. They are answered from a newer view, and
+    /// a client that does not read keeps no old pages in use.
+    source: Option<(Arc<View>, ResponseHeader, Option<Arc<Auth>>)>,
+}
+
+impl Reads {
+    pub(super) fn push(&mut self, frame: &Frame<'_>, kind: Kind) {
+        if self.requests.is_empty() {
+            // Enough for most batches, and small for the allocator.
+            self.requests.reserve(32);
+            self.bodies.reserve(1000);
+        }
+        self.bodies.extend_from_slice(frame.body);
+        let (header, end) = (frame.header, self.bodies.len());
+        self.requests.push((header.request_id, header.opcode, end));
+        self.kinds[kind as usize] += 1;
+    }
+
+    /// Returns id, opcode and body of a request.
+    fn get(&self, at: usize) -> ((u64, u8), &[u8]) {
+        let start = at.checked_sub(1).map_or(0, |last| self.requests[last].2);
+        let (id, opcode, end) = self.requests[at];
+        ((id, opcode), &self.bodies[start..end])
+    }
+}
+
+/// A range with an incomplete reply.
+struct PausedRange {
+    /// A batch of this request alone.
+    request: Reads,
+    header: ResponseHeader,
+    position: Position,
+}
 
 /// Reads that have their view, but no complete reply.
 #[derive(Default)]
 pub(super) struct PendingReads {
-    pub(super) batches: VecDeque<Work>,
-    pub(super) ranges: VecDeque<PausedRange>,
+    batches: VecDeque<(Reads, Load)>,
+    ranges: VecDeque<PausedRange>,
     /// The last poll had no budget left for ranges.
     ranges_waited: bool,
-    pub(super) long: VecDeque<LongRead>,
-    /// The position in the node's line for long reads.
-    turn: Turn,
 }
 
 impl PendingReads {
     pub(super) fn is_empty(&self) -> bool {
-        self.batches.is_empty() && self.ranges.is_empty() && self.long.is_empty()
+        self.batches.is_empty() && self.ranges.is_empty()
     }
 
-    /// Returns how much memory they take.
+    /// Returns the memory of the keys that are collected to be sorted.
     pub(super) fn held_bytes(&self) -> usize {
-        let sorted: usize = self.ranges.iter().map(PausedRange::held_bytes).sum();
-        let long: usize = self.long.iter().map(LongRead::held_bytes).sum();
-        sorted + long
+        let ranges = self.ranges.iter();
+        ranges.map(|range| range.position.cursor.held_bytes()).sum()
     }
 
     /// Releases the views, so that old pages can be reused.
     pub(super) fn release(&mut self) {
-        self.batches.iter_mut().for_each(Work::release);
-    }
-
-    /// Returns whether the turn for a long read has just come, or has been missed.
-    pub(super) fn poll_turn(&mut self, context: &mut Context<'_>) -> bool {
-        self.turn.poll(context)
+        (self.batches.iter_mut()).for_each(|(reads, _)| reads.source = None);
     }
 }
 
 impl Connection {
+    /// Asks for the view of a batch.
+    pub(super) fn start_reads(&mut self, mut reads: Reads, is_local: bool) {
+        if reads.requests.is_empty() {
+            return;
+        }
+        self.service.metrics.count_requests(&reads.kinds);
+        let load = (self.in_flight).add(reads.requests.len(), reads.bodies.len(), 0);
+        reads.times = Some([Instant::now(); 2].into());
+        if is_local {
+            return self.reads.batches.push_back((reads, load));
+        }
+        let inbox = Arc::clone(&self.inbox);
+        let deliver = move |read| inbox.deliver(load, Delivery::Reads(reads, read));
+        self.service.read_batch(Responder::new(deliver));
+    }
+
+    /// Takes the word that the newest view has every write from before these reads.
+    pub(super) fn take_view(
+        &mut self,
+        mut reads: Reads,
+        read: Result<ReadView, ApiError>,
+        now: Instant,
+    ) {
+        reads.times = reads.times.map(|(started, _)| (started, now.max(started)));
+        match read {
+            Ok(read) => {
+                let header = self.service.header(read.view.revision(), read.term);
+                reads.source = Some((read.view, header, self.service.auth()));
+                let load = (self.in_flight).add(reads.requests.len(), reads.bodies.len(), 0);
+                self.reads.batches.push_back((reads, load));
+            }
+            Err(error) => {
+                (0..reads.requests.len()).for_each(|at| self.refuse(reads.get(at).0, error));
+                self.finish_reads(&reads, Some(error));
+            }
+        }
+    }
+
     /// Answers reads while the output has room and `budget` lasts.
     pub(super) fn answer_reads(&mut self, budget: &mut Budget) {
-        if self.reads.turn.is_reached() {
-            // Other connections wait for the place.
-            self.run_long_reads(budget);
-        }
         if std::mem::take(&mut self.reads.ranges_waited) && self.has_room() {
             self.resume_range(budget);
         }
-        while self.has_room()
-            && !budget.is_spent()
-            && self.reads.ranges.len() + self.reads.long.len() < MAX_PAUSED
-            && !self.reads.batches.is_empty()
-        {
-            self.answer_next(budget);
+        while let Some((mut reads, load)) = self.reads.batches.pop_front() {
+            while reads.done < reads.requests.len() {
+                if !self.has_room() || budget.is_spent() || self.reads.ranges.len() >= MAX_PAUSED {
+                    break;
+                }
+                self.answer_next(&mut reads, budget);
+            }
+            if reads.done < reads.requests.len() {
+                self.reads.batches.push_front((reads, load));
+                break;
+            }
+            self.in_flight.remove(load);
+            self.finish_reads(&reads, None);
         }
         self.reads.ranges_waited = !self.reads.ranges.is_empty() && budget.is_spent();
         while self.has_room() && !budget.is_spent() && !self.reads.ranges.is_empty() {
             self.resume_range(budget);
         }
-        self.run_long_reads(budget);
     }
 
-    /// Answers the next request of the first batch.
-    fn answer_next(&mut self, budget: &mut Budget) {
-        let PendingReads {
-            batches,
-            ranges,
-            long,
-            ..
-        } = &mut self.reads;
-        let Some(batch) = batches.front_mut() else {
-            return;
-        };
-        let start = self.out.bytes.len();
-        let (range_count, long_count) = (ranges.len(), long.len());
-        let request = batch.step(
-            &self.service,
-            &mut self.out.bytes,
-            budget,
-            (&mut *ranges, &mut *long),
-        );
-        batch.reply_bytes += self.out.bytes.len() - start;
-        let finished = batch.finished(&self.service);
-        let sorted = ranges.iter().skip(range_count);
-        let sorted = sorted.map(PausedRange::held_bytes).sum();
-        if let Some((mut answered, took)) = finished {
-            batches.pop_front();
-            answered.reads.flight = None;
-            if self.service.slow_log.covers(took) {
-                self.report_reads(&answered, took);
+    /// Answers the next request of a batch.
+    fn answer_next(&mut self, reads: &mut Reads, budget: &mut Budget) {
+        let (service, start) = (&self.service, self.out.bytes.len());
+        let source = reads.source.take().unwrap_or_else(|| {
+            let view = service.node.view();
+            let header = service.header(view.revision(), service.term());
+            (view, header, service.auth())
+        });
+        let ((view, header, auth), (id, body)) = (&source, reads.get(reads.done));
+        let mut units = Budget::SCAN;
+        match Request::decode(id.1, body) {
+            Ok(request) => {
+                let allowed = service.check(auth.as_deref(), view, &|check| request.needs(check));
+                let answered = allowed.and_then(|()| match &request {
+                    Request::Range(range) => {
+                        units = if range.range_end.is_empty() {
+                            Budget::KEY
+                        } else {
+                            units
+                        };
+                        let mut position = Position::default();
+                        if !self.write_piece((id.0, header), Some(view), range, &mut position)? {
+                            self.pause(reads, *header, position);
+                        }
+                        Ok(())
+                    }
+                    Request::Txn(txn) if !txn.names_ranges() => {
+                        let outcome = self.service.read_txn(view, txn)?;
+                        encode_outcome(&mut self.out.bytes, id, &outcome);
+                        self.keep_reply(start, 0, id);
+                        Ok(())
+                    }
+                    _ => self.start_task(id, body),
+                });
+                answered.unwrap_or_else(|error| self.refuse(id, error));
             }
-            self.spares.keep_reads(answered.reads);
+            Err(error) => self.refuse_malformed(id, &error),
         }
-        if !self.keep_reply(start, sorted, request) {
-            self.reads.ranges.truncate(range_count);
-            self.reads.long.truncate(long_count);
+        let took = budget.charge(units);
+        if took > reads.slowest.1 {
+            reads.slowest = (reads.done, took);
         }
+        reads.reply_bytes += self.out.bytes.len() - start;
+        (reads.done, reads.source) = (reads.done + 1, Some(source));
     }
 
-    /// Continues the first unfinished range. Only one runs at a time, so that only one
-    /// collects keys for sorting.
+    /// Appends a piece of a range, or an error if the node has no memory for it. Returns whether the reply
+    /// is complete.
+    #[inline]
+    fn write_piece(
+        &mut self,
+        (id, header): (u64, &ResponseHeader),
+        first: Option<&Arc<View>>,
+        range: &RangeRequest<'_>,
+        position: &mut Position,
+    ) -> Result<bool, WireError> {
+        let (start, mut bytes) = (self.out.bytes.len(), 0);
+        let mut writer = RangeWriter::new(&mut self.out.bytes, id, *header);
+        let end = self.service.range_piece(first, range, position, |kv| {
+            writer.push(kv);
+            bytes += kv.encoded_len();
+            bytes
+        });
+        match &end {
+            Ok(Some(end)) => writer.finish(end.count, end.more),
+            Ok(None) if bytes > 0 => writer.finish_part(),
+            _ => self.out.bytes.truncate(start),
+        }
+        let sorted = position.cursor.held_bytes();
+        Ok(end?.is_some() | !self.keep_reply(start, sorted, (id, opcode::RANGE)))
+    }
+
+    /// Keeps the next request of a batch for its further pieces.
+    fn pause(&mut self, reads: &Reads, header: ResponseHeader, position: Position) {
+        let ((id, opcode), body) = reads.get(reads.done);
+        let request = Reads {
+            requests: vec![(id, opcode, body.len())],
+            bodies: body.to_vec(),
+            times: reads.times,
+            ..Reads::default()
+        };
+        self.reads.ranges.push_back(PausedRange {
+            request,
+            header,
+            position,
+        });
+    }
+
+    /// Continues the first unfinished range. Only one runs at a time, so that only one collects keys for
+    /// sorting.
     fn resume_range(&mut self, budget: &mut Budget) {
-        let start = self.out.bytes.len();
-        let mut ended = None;
-        if let Some(range) = self.reads.ranges.front_mut() {
-            let view = self.service.node.view();
-            let id = range.request_id();
-            let is_complete = range.resume(&self.service, &mut self.out.bytes, &view);
-            let sorted = range.held_bytes();
-            range.reply_bytes += self.out.bytes.len() - start;
-            if !self.keep_reply(start, sorted, (id, opcode::RANGE)) || is_complete {
-                ended = self.reads.ranges.pop_front();
-            }
-            let took = budget.charge(Budget::SCAN);
-            self.service.metrics.range_times.observe(took, 1);
-        }
-        if let Some(range) = ended {
-            self.report_read(
-                &Request::Range(range.request()),
-                range.times,
-                budget.now(),
-                range.reply_bytes,
-            );
-        }
-    }
-
-    /// Answers long reads and continues the snapshot, as long as the node has a place.
-    fn run_long_reads(&mut self, budget: &mut Budget) {
-        while !budget.is_spent() {
-            let snapshot = self.streams.snapshot.as_ref();
-            let may_send = snapshot.is_some_and(SnapshotOut::may_send);
-            if !self.has_room() || (self.reads.long.is_empty() && !may_send) {
-                // A place must not wait for the client.
-                self.reads.turn = Turn::None;
-                return;
-            }
-            let line = &self.service.memory.long_reads;
-            let Some(_place) = self.reads.turn.take(line, 1) else {
-                return;
-            };
-            match self.reads.long.pop_front() {
-                Some(read) => self.answer_long(&read),
-                None => self.continue_snapshot(),
-            }
-            budget.charge(Budget::SCAN);
-        }
-    }
-
-    fn answer_long(&mut self, read: &LongRead) {
-        let start = self.out.bytes.len();
-        let request = read.answer(&self.service, &mut self.out.bytes);
-        let reply_bytes = self.out.bytes.len() - start;
-        self.keep_reply(start, 0, request);
-        if let Ok(request) = read.request() {
-            self.report_read(&request, read.times, Instant::now(), reply_bytes);
-        }
-    }
-
-    fn continue_snapshot(&mut self) {
-        let Some(snapshot) = &mut self.streams.snapshot else {
+        let Some(mut paused) = self.reads.ranges.pop_front() else {
             return;
         };
-        let (start, out) = (self.out.bytes.len(), &mut self.out.bytes);
-        let request = snapshot.request();
-        let is_complete = match self.service.check_now(&|check| check(Need::Root)) {
-            Ok(()) => snapshot.send(&self.service.metrics, out),
-            Err(error) => {
-                encode_error(out, request.1, request.0, &error);
-                true
-            }
+        let ((id, body), start) = (paused.request.get(0), self.out.bytes.len());
+        let Ok(Request::Range(range)) = Request::decode(id.1, body) else {
+            return;
         };
-        if !self.keep_reply(start, 0, request) || is_complete {
-            self.streams.snapshot = None;
+        let piece = self.write_piece((id.0, &paused.header), None, &range, &mut paused.position);
+        paused.request.reply_bytes += self.out.bytes.len() - start;
+        budget.charge(Budget::SCAN);
+        match piece {
+            Ok(false) => self.reads.ranges.push_front(paused),
+            Ok(true) => self.finish_reads(&paused.request, None),
+            Err(error) => self.refuse(id, error),
+        }
+    }
+
+    /// Counts reads that are answered. If they were slow, reports the slowest one.
+    fn finish_reads(&mut self, reads: &Reads, error: Option<ApiError>) {
+        let Some((started, ready)) = reads.times else {
+            return;
+        };
+        let (((_, opcode), body), took) = (reads.get(reads.slowest.0), started.elapsed());
+        self.service.metrics.observe(&reads.kinds, took);
+        if let Some(method) = Method::of_request(opcode, &[])
+            && let Some(mut line) = self.service.slow_line(method, took)
+            && let Ok(request) = Request::decode(opcode, body)
+        {
+            (line.subject, line.others) = (Subject::of(&request), reads.requests.len() - 1);
+            (line.request_bytes, line.reply_bytes) = (body.len(), reads.reply_bytes);
+            line.error = error.map(|error| error.to_string());
+            line.set_read(started, ready);
+            self.report(line);
         }
     }
 }

@@ -1,29 +1,24 @@
 //! The watches of one connection.
 //!
 //! A watch sends while it has credit and the output has room. The watches take turns, so
-//! a slow or busy one does not delay the others. No events are queued: an event that
-//! cannot be sent now is read later, from the hub's ring or the store. This also holds
-//! within a revision, however many events it has.
+//! a slow or busy one does not delay the others.
 
 use std::collections::{HashMap, VecDeque};
 use std::ops::ControlFlow;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Context;
-use std::time::Instant;
 
-use tokio::time::Sleep;
-use varve_engine::mvcc::Revision;
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 use varve_protocol::{
-    Empty, ErrorCode, EventsWriter, WatchRequest, WatchResponse, WireError, encode_error,
+    Empty, ErrorCode, EventsWriter, Request, WatchRequest, WatchResponse, WireError, encode_error,
     encode_reply, encode_watch, opcode,
 };
-use varve_types::{ApiError, Check, EventKind, EventRef, Need, ResponseHeader};
+use varve_types::ApiError;
 
 use super::{Budget, Inbox, OUT_ROOM};
-use crate::metrics::{Metrics, add, get, subtract};
-use crate::service::Guarded;
-use crate::watch::{EventSource, OwnedRange, Subscriber};
+use crate::metrics::{add, get, subtract};
+use crate::service::{Cursor, Guarded, Service};
+use crate::watch::OwnedRange;
 
 /// Limit of watches per connection. One with long keys counts more.
 const MAX_WATCHES: usize = 65_536;
@@ -37,55 +32,18 @@ const MAX_PROGRESS: usize = 1024;
 const DUPLICATE_ID: &str = "etcdserver: mvcc: duplicate watch ID provided on the WatchStream";
 
 struct Watch {
-    hub_key: usize,
-    range: OwnedRange,
-    /// Every event before this revision has been sent.
-    next: Revision,
-    /// See [`Guarded::recheck`].
-    checked: u64,
-    /// The revision of which the client has got a part.
-    incomplete: Option<i64>,
-    /// Bytes of frames that the client allows to send. `None` without flow control.
-    credit: Option<i64>,
-    prev_kv: bool,
-    no_put: bool,
-    no_delete: bool,
+    cursor: Cursor,
+    /// Bytes of frames that the client allows to send.
+    credit: i64,
     progress_notify: bool,
-    last_sent: Instant,
+    /// It has sent nothing since the last notice was due.
+    is_quiet: bool,
     /// The watch is in `ready`.
     queued: bool,
-    /// The watch waits for credit.
-    starved: bool,
-}
-
-impl Watch {
-    fn wants(&self, event: &EventRef<'_>) -> bool {
-        let kind = match event.kind {
-            EventKind::Put => !self.no_put,
-            EventKind::Delete => !self.no_delete,
-        };
-        kind && self.range.range().contains(event.kv.key)
-    }
-
-    fn spend(&mut self, bytes: usize) {
-        if let Some(credit) = &mut self.credit {
-            *credit -= i64::try_from(bytes).unwrap_or(i64::MAX);
-        }
-    }
-}
-
-/// The result of one turn of a watch.
-enum Turn {
-    /// The watch is idle or waits for credit.
-    Idle,
-    /// There may be more to send.
-    Continue,
-    /// The watch has ended.
-    Ended,
 }
 
 /// The watches of one connection.
-pub(crate) struct WatchSet {
+pub(super) struct WatchSet {
     service: Guarded,
     inbox: Arc<Inbox>,
     watches: HashMap<u64, Watch>,
@@ -94,15 +52,12 @@ pub(crate) struct WatchSet {
     weight: usize,
     /// Progress requests that wait until every watch has caught up.
     progress: Vec<u64>,
-    /// Number of watches with `progress_notify`.
-    notified: usize,
-    next_notice: Option<Instant>,
-    /// Ends at the next notice.
-    sleep: Option<Pin<Box<Sleep>>>,
+    /// Ticks when notices of progress are due, once a watch wants them.
+    notices: Option<Interval>,
 }
 
 impl WatchSet {
-    pub(crate) fn new(service: Guarded, inbox: Arc<Inbox>) -> Self {
+    pub(super) fn new(service: Guarded, inbox: Arc<Inbox>) -> Self {
         add(&service.metrics.watch_streams, 1);
         Self {
             service,
@@ -111,175 +66,130 @@ impl WatchSet {
             ready: VecDeque::new(),
             weight: 0,
             progress: Vec::new(),
-            notified: 0,
-            next_notice: None,
-            sleep: None,
+            notices: None,
         }
     }
 
     /// Sets the client, which has said who it is. All watches are checked again.
-    pub(crate) fn set_client(&mut self, service: Guarded) {
-        self.service = service;
-        let ids: Vec<_> = self.watches.keys().copied().collect();
-        self.watches
-            .values_mut()
-            .for_each(|watch| watch.checked = 0);
-        self.woken(&ids);
+    pub(super) fn set_client(&mut self, service: &Guarded) {
+        self.service = service.clone();
+        (self.watches.values_mut()).for_each(|watch| watch.cursor.set_client(service));
+        self.woken(&self.watches.keys().copied().collect::<Vec<_>>());
     }
 
-    fn header(&self, revision: i64) -> ResponseHeader {
-        self.service.header(revision, self.service.term())
+    /// Takes a request about watches. One about an unknown watch gets no reply.
+    pub(super) fn take(&mut self, id: u64, request: &Request<'_>, out: &mut Vec<u8>) {
+        match request {
+            // A `canceled` under this id would end the existing watch.
+            Request::Watch(_) if self.watches.contains_key(&id) => {
+                let error = WireError::new(ErrorCode::MalformedBody, DUPLICATE_ID);
+                encode_error(out, opcode::WATCH, id, &error);
+            }
+            Request::Watch(watch) => self.create(id, watch, out),
+            Request::WatchCancel(cancel) => {
+                self.end(cancel.watch, ApiError::WatchCanceled.into(), out);
+            }
+            Request::WatchCredit(credit) => {
+                if let Some(watch) = self.watches.get_mut(&credit.watch) {
+                    let was_starved = watch.credit <= 0;
+                    watch.credit = watch.credit.saturating_add(credit.bytes.into());
+                    self.woken(&[credit.watch][..usize::from(was_starved)]);
+                }
+            }
+            _ if self.progress.len() < MAX_PROGRESS => self.progress.push(id),
+            _ => {
+                let text = "too many pending progress requests";
+                let error = WireError::new(ErrorCode::TooManyInFlight, text);
+                encode_error(out, opcode::WATCH_PROGRESS, id, &error);
+            }
+        }
     }
 
     /// Creates a watch. If it is refused, the connection and its other watches live on.
-    pub(crate) fn create(&mut self, id: u64, request: &WatchRequest<'_>, out: &mut Vec<u8>) {
-        if self.watches.contains_key(&id) {
-            // A `canceled` under this id would end the existing watch.
-            let error = WireError::new(ErrorCode::MalformedBody, DUPLICATE_ID);
-            return encode_error(out, opcode::WATCH, id, &error);
-        }
-        let view = self.service.node.view();
-        let header = self.header(view.revision());
-        let start = request.start_revision;
-        if start < 0 || (start > 0 && start < view.compacted()) {
-            encode_watch(out, id, &header, &WatchResponse::Created);
-            let error = WireError::compacted(view.compacted().max(0));
-            return encode_watch(out, id, &header, &WatchResponse::Canceled(error));
-        }
-        let next = if start == 0 {
-            view.revision() + 1
-        } else {
-            start
-        };
-        let range = OwnedRange::new(request.key, request.range_end);
-        let added = if self.weight + range.weight() > MAX_WATCHES {
+    fn create(&mut self, id: u64, request: &WatchRequest<'_>, out: &mut Vec<u8>) {
+        let weight = OwnedRange::new(request.key, request.range_end).weight();
+        let opened = if self.weight + weight > MAX_WATCHES {
             let text = format!(
                 "the connection has too many open watches (its limit is {MAX_WATCHES}); open this \
                  one on another connection"
             );
             Err(WireError::new(ErrorCode::TooManyInFlight, text))
         } else {
-            let hub = &self.service.hub;
-            let subscriber = Arc::clone(&self.inbox) as Arc<dyn Subscriber>;
-            hub.add(range.clone(), next, subscriber, id)
+            Cursor::open(&self.service, request, self.inbox.clone(), id)
         };
-        let hub_key = match added {
-            Ok(key) => key,
+        let mut header = self.service.own_header();
+        let cursor = match opened {
+            Ok(cursor) => cursor,
             Err(error) => {
+                if error.api() == Some(ApiError::Compacted) {
+                    encode_watch(out, id, &header, &WatchResponse::Created);
+                }
                 return encode_watch(out, id, &header, &WatchResponse::Canceled(error));
             }
         };
+        if request.start_revision == 0 {
+            header.revision = cursor.revision();
+        }
         encode_watch(out, id, &header, &WatchResponse::Created);
-        self.weight += range.weight();
-        let now = Instant::now();
-        if request.progress_notify {
-            self.notified += 1;
-            self.next_notice
-                .get_or_insert(now + self.service.limits.progress_interval);
+        if request.progress_notify && self.notices.is_none() {
+            let period = self.service.limits.progress_interval;
+            let notices = (self.notices).insert(interval_at(Instant::now() + period, period));
+            notices.set_missed_tick_behavior(MissedTickBehavior::Delay);
         }
         let watch = Watch {
-            hub_key,
-            range,
-            next: Revision::first_of(next),
-            checked: 0,
-            incomplete: None,
-            credit: (request.credit > 0).then_some(i64::from(request.credit)),
-            prev_kv: request.prev_kv,
-            no_put: request.no_put,
-            no_delete: request.no_delete,
+            cursor,
+            credit: Some(request.credit.into())
+                .filter(|it| *it > 0)
+                .unwrap_or(i64::MAX),
             progress_notify: request.progress_notify,
-            last_sent: now,
-            queued: true,
-            starved: false,
+            is_quiet: true,
+            queued: false,
         };
+        self.weight += weight;
         self.watches.insert(id, watch);
-        self.ready.push_back(id);
+        self.woken(&[id]);
     }
 
-    /// Cancels a watch for the client. An unknown id gets no reply.
-    pub(crate) fn cancel(&mut self, id: u64, out: &mut Vec<u8>) {
-        if self.remove(id) {
-            let header = self.header(self.service.node.view().revision());
-            let error = ApiError::WatchCanceled.into();
+    /// Ends a watch for this reason.
+    fn end(&mut self, id: u64, error: WireError, out: &mut Vec<u8>) {
+        if let Some(Watch { cursor, .. }) = self.watches.remove(&id) {
+            self.weight -= cursor.range.weight();
+            let mut header = self.service.own_header();
+            header.revision = header.revision.min(cursor.revision());
             encode_watch(out, id, &header, &WatchResponse::Canceled(error));
         }
     }
 
-    fn remove(&mut self, id: u64) -> bool {
-        let Some(watch) = self.watches.remove(&id) else {
-            return false;
-        };
-        self.service.hub.remove(watch.hub_key);
-        self.weight -= watch.range.weight();
-        self.notified -= usize::from(watch.progress_notify);
-        true
-    }
-
-    /// Allows a watch to send more.
-    pub(crate) fn credit(&mut self, id: u64, bytes: u32) {
-        if let Some(watch) = self.watches.get_mut(&id)
-            && let Some(credit) = &mut watch.credit
-        {
-            *credit = credit.saturating_add(i64::from(bytes));
-            if watch.starved && *credit > 0 {
-                watch.starved = false;
-                self.enqueue(id);
+    /// Marks watches that may have events to send.
+    pub(super) fn woken(&mut self, watches: &[u64]) {
+        for id in watches {
+            if let Some(watch) = self.watches.get_mut(id)
+                && !std::mem::replace(&mut watch.queued, true)
+            {
+                self.ready.push_back(*id);
             }
         }
     }
 
-    /// Requests progress. The reply follows once every watch has caught up.
-    pub(crate) fn ask_progress(&mut self, id: u64, out: &mut Vec<u8>) {
-        if self.progress.len() < MAX_PROGRESS {
-            self.progress.push(id);
-        } else {
-            let text = "too many pending progress requests";
-            let error = WireError::new(ErrorCode::TooManyInFlight, text);
-            encode_error(out, opcode::WATCH_PROGRESS, id, &error);
-        }
-    }
-
-    /// Marks the watches that the hub reported as ready.
-    pub(crate) fn woken(&mut self, watches: &[u64]) {
-        for id in watches {
-            self.enqueue(*id);
-        }
-    }
-
-    fn enqueue(&mut self, id: u64) {
-        if let Some(watch) = self.watches.get_mut(&id)
-            && !watch.queued
-            && !watch.starved
-        {
-            watch.queued = true;
-            self.ready.push_back(id);
-        }
-    }
-
     /// Returns how many unsent bytes the output may have before events wait.
-    pub(crate) fn room(&self) -> usize {
+    pub(super) fn room(&self) -> usize {
         let streams = get(&self.service.metrics.watch_streams).max(1);
         (MAX_UNSENT_BYTES / streams as usize).clamp(LEAST_ROOM, OUT_ROOM)
     }
 
     /// Sends events until `out` holds `room` bytes or `budget` is spent.
-    pub(crate) fn pump(&mut self, out: &mut Vec<u8>, room: usize, budget: &mut Budget) {
+    pub(super) fn pump(&mut self, out: &mut Vec<u8>, room: usize, budget: &mut Budget) {
         while out.len() < room
             && let Some(id) = self.ready.pop_front()
         {
-            let Some(mut watch) = self.watches.remove(&id) else {
+            let Some(watch) = self.watches.get_mut(&id) else {
                 continue;
             };
             watch.queued = false;
-            let turn = self.turn(id, &mut watch, room - out.len(), out);
-            if let Turn::Idle | Turn::Continue = turn {
-                self.watches.insert(id, watch);
-            } else {
-                self.watches.insert(id, watch);
-                self.remove(id);
-            }
-            if matches!(turn, Turn::Continue) {
-                self.enqueue(id);
+            match watch.send(&self.service, id, room - out.len(), out) {
+                Ok(true) => self.woken(&[id]),
+                Ok(false) => {}
+                Err(error) => self.end(id, error, out),
             }
             budget.charge(Budget::SCAN);
             if budget.is_spent() {
@@ -289,190 +199,88 @@ impl WatchSet {
         self.answer_progress(out);
     }
 
-    /// Sends events of a watch until the frame has `room` bytes.
-    fn turn(&self, id: u64, watch: &mut Watch, room: usize, out: &mut Vec<u8>) -> Turn {
-        if watch.credit.is_some_and(|credit| credit <= 0) {
-            watch.starved = true;
-            return Turn::Idle;
-        }
-        let service = &self.service;
-        let (next, source) = service.hub.source(watch.hub_key, watch.next);
-        watch.next = next;
-        let view = service.node.view();
-        if matches!(source, EventSource::Store) {
-            add(&service.metrics.watch_store_reads, 1);
-        }
-        let before = out.len();
-        let (range, prev_kv) = (watch.range.clone(), watch.prev_kv);
-        let header = self.header(source.revision(&view));
-        // After the events were taken, so that none is sent that follows a revocation.
-        let needs = |check: &mut Check<'_>| check(Need::Read(range.range()));
-        if let Err(error) = service.recheck(&mut watch.checked, &needs) {
-            encode_watch(out, id, &header, &WatchResponse::Canceled(error));
-            return Turn::Ended;
-        }
-        let mut frame = Frame::new(out, id, &header, watch, room);
-        let read = source.read(&view, range.range(), next, prev_kv, &mut |event| {
-            frame.offer(&event)
-        });
-        let is_complete = match read {
-            Ok(end) => {
-                frame.finish(end.next, &service.metrics);
-                end.is_complete
-            }
-            Err(error) => {
-                out.truncate(before);
-                let error = service.wire_error(&error, &view);
-                encode_watch(out, id, &header, &WatchResponse::Canceled(error));
-                return Turn::Ended;
-            }
-        };
-        if out.len() > before {
-            watch.last_sent = Instant::now();
-        }
-        if is_complete && service.hub.settle(watch.hub_key, watch.next.main) {
-            Turn::Idle
-        } else {
-            Turn::Continue
-        }
-    }
-
     /// Answers progress requests, if every watch has caught up.
     fn answer_progress(&mut self, out: &mut Vec<u8>) {
         if self.progress.is_empty() || !self.ready.is_empty() {
             return;
         }
-        let view = self.service.node.view();
-        let mut done = view.revision();
+        let mut header = self.service.own_header();
         for watch in self.watches.values() {
-            match self.service.hub.done_below(watch.hub_key) {
-                Some(below) => done = done.min(below - 1),
+            match watch.cursor.settled_revision() {
+                Some(revision) => header.revision = header.revision.min(revision),
                 None => return,
             }
         }
-        let header = self.header(done);
         for id in std::mem::take(&mut self.progress) {
             encode_reply(out, opcode::WATCH_PROGRESS, id, &header, &Empty);
         }
     }
 
-    /// Sends progress notices if they are due. Returns whether they were. Otherwise the task is woken
-    /// when they are.
+    /// Reports the progress of quiet watches that asked for it, if that is due and the client reads fast
+    /// enough. Returns whether it was due. Otherwise the task is woken when it is.
     pub(super) fn poll_notice(
         &mut self,
         context: &mut Context<'_>,
         has_room: bool,
         out: &mut Vec<u8>,
     ) -> bool {
-        let Some(due) = self.next_notice else {
-            self.sleep = None;
-            return false;
-        };
-        let sleep = || Box::pin(tokio::time::sleep_until(due.into()));
-        let sleep = self.sleep.get_or_insert_with(sleep);
-        if sleep.as_mut().poll(context).is_pending() {
+        if (self.notices.as_mut()).is_none_or(|it| it.poll_tick(context).is_pending()) {
             return false;
         }
-        self.notice(Instant::now(), has_room, out);
-        self.sleep = None;
-        true
-    }
-
-    /// Sends progress notifications to idle watches that asked for them. Skips this round
-    /// if the client does not read fast enough.
-    fn notice(&mut self, now: Instant, has_room: bool, out: &mut Vec<u8>) {
-        if self.next_notice.is_none_or(|due| due > now) {
-            return;
-        }
-        let interval = self.service.limits.progress_interval;
-        let newest = self.service.node.view().revision();
-        let term = self.service.term();
         for (id, watch) in &mut self.watches {
-            if has_room
+            if std::mem::replace(&mut watch.is_quiet, true)
                 && watch.progress_notify
-                && now.duration_since(watch.last_sent) >= interval
-                && let Some(below) = self.service.hub.done_below(watch.hub_key)
+                && has_room
+                && let Some(revision) = watch.cursor.settled_revision()
             {
-                let header = self.service.header(newest.min(below - 1), term);
+                let mut header = self.service.own_header();
+                header.revision = header.revision.min(revision);
                 encode_watch(out, *id, &header, &WatchResponse::Progress);
-                watch.last_sent = now;
             }
         }
-        // 10 % of jitter, so that the watches of many connections are not due at the same
-        // time.
-        let part = (Arc::as_ptr(&self.inbox) as usize / 64 % 100) as f64;
-        let jitter = interval.mul_f64(part / 1000.0);
-        self.next_notice = (self.notified > 0).then(|| now + interval + jitter);
+        true
     }
 }
 
 impl Drop for WatchSet {
     fn drop(&mut self) {
-        for watch in self.watches.values() {
-            self.service.hub.remove(watch.hub_key);
-        }
         subtract(&self.service.metrics.watch_streams, 1);
     }
 }
 
-/// The events frame of one turn of a watch.
-struct Frame<'a, 'o> {
-    writer: EventsWriter<'o>,
-    watch: &'a mut Watch,
-    room: usize,
-    /// Revision of the last event.
-    revision: i64,
-}
-
-impl<'a, 'o> Frame<'a, 'o> {
-    fn new(
-        out: &'o mut Vec<u8>,
+impl Watch {
+    /// Sends a frame of events of about `room` bytes, if there is credit. The first event always fits, so
+    /// that any credit makes progress. Returns whether there may be more to send.
+    fn send(
+        &mut self,
+        service: &Service,
         id: u64,
-        header: &ResponseHeader,
-        watch: &'a mut Watch,
         room: usize,
-    ) -> Self {
-        let credit = watch.credit.unwrap_or(i64::MAX);
-        Self {
-            writer: EventsWriter::new(out, id, header),
-            room: room.min(usize::try_from(credit).unwrap_or(0)),
-            revision: watch.incomplete.unwrap_or(0),
-            watch,
-        }
-    }
-
-    /// Adds an event if the watch wants it. Breaks if it belongs into a later frame. The
-    /// first event always fits, so that a watch with any credit makes progress.
-    fn offer(&mut self, event: &EventRef<'_>) -> ControlFlow<()> {
-        if !self.watch.wants(event) {
-            return ControlFlow::Continue(());
-        }
-        let revision = event.kv.mod_revision;
-        let is_full = self.writer.events() > 0 && self.writer.body_bytes() >= self.room;
-        // The client gets an incomplete revision as soon as its last event is here.
-        let ends_revision = self.watch.incomplete.is_some_and(|it| it != revision);
-        if is_full || ends_revision {
-            return ControlFlow::Break(());
-        }
-        self.revision = revision;
-        self.writer.push(&EventRef {
-            prev_kv: event.prev_kv.filter(|_| self.watch.prev_kv),
-            ..*event
+        out: &mut Vec<u8>,
+    ) -> Result<bool, WireError> {
+        let Ok(credit @ 1..) = usize::try_from(self.credit) else {
+            return Ok(false);
+        };
+        let partial = self.cursor.is_partial().then(|| self.cursor.revision() + 1);
+        let mut writer = EventsWriter::new(out, id, &service.header(0, service.term()));
+        let read = self.cursor.read(|event| {
+            let is_full = writer.events() > 0 && writer.body_bytes() >= room.min(credit);
+            // The client gets a partial revision as soon as its last event is here.
+            if is_full || partial.is_some_and(|it| it != event.kv.mod_revision) {
+                return ControlFlow::Break(());
+            }
+            writer.push(&event);
+            ControlFlow::Continue(())
         });
-        ControlFlow::Continue(())
-    }
-
-    /// Ends the frame. The watch continues at `next`.
-    fn finish(self, next: Revision, metrics: &Metrics) {
-        let Self { writer, watch, .. } = self;
-        watch.next = next;
-        let is_incomplete = next.sub > 0 && next.main == self.revision;
-        let ends_revision = watch.incomplete.is_some() && !is_incomplete;
-        if writer.events() == 0 && !ends_revision {
-            return writer.abandon();
+        let is_partial = self.cursor.is_partial();
+        if read.is_err() || (writer.events() == 0 && partial.is_some() == is_partial) {
+            writer.abandon();
+        } else {
+            add(&service.metrics.events_sent, writer.events().into());
+            writer.set_revision(self.cursor.revision());
+            self.credit -= writer.finish(is_partial) as i64;
+            self.is_quiet = false;
         }
-        watch.incomplete = is_incomplete.then_some(next.main);
-        add(&metrics.events_sent, writer.events().into());
-        watch.spend(writer.finish(is_incomplete));
+        Ok(!(read? && self.cursor.settle()))
     }
 }

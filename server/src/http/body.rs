@@ -1,9 +1,10 @@
-//! Bodies of replies: whole, or in pieces while they are produced.
+//! Bodies of requests and replies. A reply is whole, or comes in pieces while they are produced.
 
 use std::fmt;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use http_body_util::combinators::BoxBody;
 use http_body_util::{Either, Full};
 use hyper::body::{Body as HttpBody, Bytes, Frame};
 use tokio::sync::mpsc;
@@ -13,6 +14,9 @@ use crate::metrics::Call;
 
 /// Pieces that wait for the client. The task that produces them waits after that.
 const WAITING_PIECES: usize = 2;
+
+/// The body of a request, over any version of HTTP.
+pub type Incoming = BoxBody<Bytes, std::io::Error>;
 
 /// The body of a reply.
 pub(crate) type Body = Either<Full<Bytes>, Pieces>;

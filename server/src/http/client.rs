@@ -5,6 +5,7 @@
 
 use hyper::HeaderMap;
 use hyper::header::{HeaderValue, ORIGIN};
+use varve_client::tls::Stream;
 
 use super::cors::is_own_page;
 use crate::api::{Credentials, Peer};
@@ -17,9 +18,17 @@ const HEADERS: [&str; 3] = [
 ];
 
 impl Peer {
+    /// Returns the client of a connection.
+    pub(crate) fn of(stream: &Stream, certificate_user: Option<String>) -> Self {
+        Self {
+            address: crate::socket::peer_name(stream.tcp()).unwrap_or_default(),
+            certificate_user,
+        }
+    }
+
     /// Returns the user in the certificate. Browsers send it with the requests of any page, so it
     /// counts only for this node's own page and for those that `--cors` names.
-    pub(super) fn user(&self, origins: &[String], headers: &HeaderMap) -> Option<&str> {
+    pub fn user(&self, origins: &[String], headers: &HeaderMap) -> Option<&str> {
         let user = self.certificate_user.as_deref()?;
         let may_act = |page: &HeaderValue| {
             origins.iter().any(|origin| page == origin) || is_own_page(headers, true)

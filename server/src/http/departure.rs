@@ -1,4 +1,4 @@
-//! Notices that a client is gone while its request waits.
+//! Notices that a client is gone while its request waits, or that it does not read.
 //!
 //! A client that has closed only its sending side, as `nc` does, looks like one that has left. So the
 //! end of the input ends only requests that could wait forever. All others are answered.
@@ -13,6 +13,8 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use varve_client::tls::Stream;
 
+use crate::memory::Stall;
+
 /// If the input ends this soon after a request, the client may still want the reply.
 const AT_ONCE: Duration = Duration::from_millis(100);
 /// How long such a request may wait.
@@ -24,6 +26,7 @@ pub(super) struct Observed(Arc<Mutex<Input>>);
 
 struct Input {
     stream: Stream,
+    stall: Option<Stall>,
     /// A byte that was read in search of the end.
     ahead: Option<u8>,
     /// When the last request arrived, if it could wait forever.
@@ -31,9 +34,10 @@ struct Input {
 }
 
 impl Observed {
-    pub(super) fn new(stream: Stream) -> Self {
+    pub(super) fn new(stream: Stream, stall: Option<Stall>) -> Self {
         Self(Arc::new(Mutex::new(Input {
             stream,
+            stall,
             ahead: None,
             waits_since: None,
         })))
@@ -97,7 +101,7 @@ impl AsyncWrite for Observed {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.input().stream).poll_write(context, bytes)
+        self.poll_write_vectored(context, &[IoSlice::new(bytes)])
     }
 
     fn poll_write_vectored(
@@ -105,7 +109,12 @@ impl AsyncWrite for Observed {
         context: &mut Context<'_>,
         buffers: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.input().stream).poll_write_vectored(context, buffers)
+        let Input { stream, stall, .. } = &mut *self.input();
+        let written = Pin::new(stream).poll_write_vectored(context, buffers);
+        match stall {
+            Some(stall) => stall.check(context, written),
+            None => written,
+        }
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -70,7 +70,7 @@ pub(super) async fn check(service: &Service, serializable: bool) -> Result<(), S
             return Err("RAFT NO LEADER".to_owned());
         }
         match tokio::time::timeout(TIMEOUT, read_index(service)).await {
-            // Clients are refused until then.
+            // The cluster cannot count on it yet.
             Ok(Ok(_)) if service.node.awaits_vote() => return Err("RAFT LEARNER".to_owned()),
             Ok(Ok(view)) => view,
             Ok(Err(error)) => return Err(range_error(&error)),

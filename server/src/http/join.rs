@@ -14,7 +14,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use hyper::body::Incoming;
 use hyper::{Request, StatusCode};
 use tokio::time::timeout;
 use varve_raft::{Change, Member, Membership};
@@ -23,6 +22,7 @@ use varve_types::ApiError;
 use super::replace::{MAX_BODY_BYTES, Refusal, answer, check_release, is_there, origin};
 use super::{Reply, certificate, room};
 use crate::api::Peer;
+use crate::http::body::Incoming;
 use crate::members::peer_client::{self, JoinRequest, PeerAnswer};
 use crate::members::{Directory, Place};
 use crate::service::Service;

@@ -22,28 +22,29 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use http_body_util::{Either, Full};
-use hyper::body::{Bytes, Incoming};
+use http_body_util::{BodyExt, Either, Full};
+use hyper::body::Bytes;
 use hyper::header::{
-    ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, ORIGIN, X_CONTENT_TYPE_OPTIONS,
+    ALLOW, CACHE_CONTROL, CONTENT_TYPE, HOST, HeaderValue, ORIGIN, X_CONTENT_TYPE_OPTIONS,
 };
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use socket2::SockRef;
 use varve_client::tls::Stream;
 use varve_etcd_api::json::{self, Style};
 use varve_protocol::ETCD_VERSION;
 use varve_raft::Membership;
 
 use self::body::Body;
+pub use self::body::Incoming;
 use self::departure::Observed;
 use crate::VERSION;
 use crate::api::{Peer, own_load};
 use crate::config::{Called, Port};
 use crate::members::StandbyNotice;
 use crate::members::peer_client::{Certainty, DAMAGED_HEADER, MemberJson};
+use crate::memory::Stall;
 use crate::metrics::text;
 use crate::service::Service;
 use crate::tls::MemberCertificate;
@@ -57,8 +58,6 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The same for the head on the client port. Many programs reuse a connection every 10, 30 or 60
 /// seconds, and it must not end just then.
 const CLIENT_IDLE: Duration = Duration::from_secs(75);
-/// How long a client may leave a reply unread.
-const UNREAD_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout of the linearizable read that confirms the list of members.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 /// Largest head of a request.
@@ -78,9 +77,10 @@ pub async fn serve(
         Port::Client => CLIENT_IDLE,
         _ => REQUEST_TIMEOUT,
     };
-    let peer = Arc::new(prepare(&stream, certificate_user));
+    let peer = Arc::new(Peer::of(&stream, certificate_user));
     let certificate = MemberCertificate::of(&stream).filter(|_| port == Port::Peer);
     let is_plain = matches!(stream, Stream::Plain(_));
+    let stream = Observed::new(stream, Some(Stall::new(&service.memory)));
     serve_with(stream, idle, |mut request| {
         let service = Arc::clone(&service);
         let peer = Arc::clone(&peer);
@@ -101,17 +101,18 @@ pub async fn serve(
     .await;
 }
 
-/// Sets the options of a connection of HTTP/1 or HTTP/2. Returns its client.
-pub(crate) fn prepare(stream: &Stream, certificate_user: Option<String>) -> Peer {
-    // Without it, clients that do not read could hold all memory for replies.
-    if let Err(error) = SockRef::from(stream.tcp()).set_tcp_user_timeout(Some(UNREAD_TIMEOUT)) {
-        tracing::debug!("cannot limit the time of a reply: {error}");
+/// Answers a request of HTTP/2 on the client port, as over HTTP/1.
+pub async fn answer(
+    service: &Arc<Service>,
+    mut request: Request<Incoming>,
+    peer: &Peer,
+    is_plain: bool,
+) -> Response<impl hyper::body::Body<Data = Bytes, Error: Send> + Unpin + use<>> {
+    let host = request.uri().authority().map(|host| host.as_str().parse());
+    if let Some(Ok(host)) = host {
+        request.headers_mut().insert(HOST, host);
     }
-    let address = crate::socket::peer_name(stream.tcp());
-    Peer {
-        address: address.unwrap_or_default(),
-        certificate_user,
-    }
+    answer_client(Arc::clone(service), request, peer, is_plain).await
 }
 
 /// Answers a request on the client port, unless it is from a web page that may not send it.
@@ -149,7 +150,7 @@ async fn answer_client(
 
 /// Serves one connection of a node on standby.
 pub(crate) async fn serve_standby(notice: Arc<StandbyNotice>, stream: Stream, port: Port) {
-    serve_with(stream, REQUEST_TIMEOUT, |request| {
+    serve_with(Observed::new(stream, None), REQUEST_TIMEOUT, |request| {
         let answer = standby::answer(&notice, port, request.uri().path());
         async move { answer }
     })
@@ -157,14 +158,13 @@ pub(crate) async fn serve_standby(notice: Arc<StandbyNotice>, stream: Stream, po
 }
 
 async fn serve_with<F: Future<Output = Reply>>(
-    stream: Stream,
+    stream: Observed,
     idle: Duration,
     answer: impl Fn(Request<Incoming>) -> F,
 ) {
-    let stream = Observed::new(stream);
-    let answer = service_fn(|request: Request<Incoming>| {
+    let answer = service_fn(|request: Request<hyper::body::Incoming>| {
         stream.begin(v3::waits(request.uri()) || v2::waits(request.uri()));
-        let answer = answer(request);
+        let answer = answer(request.map(|body| body.map_err(std::io::Error::other).boxed()));
         async move { Ok::<_, Infallible>(answer.await) }
     });
     let connection = http1::Builder::new()

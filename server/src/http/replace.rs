@@ -12,7 +12,6 @@
 
 use std::sync::Arc;
 
-use hyper::body::Incoming;
 use hyper::{Request, StatusCode};
 use varve_raft::{Change, Member, Membership};
 use varve_types::{ApiError, ClusterVersion};
@@ -20,6 +19,7 @@ use varve_types::{ApiError, ClusterVersion};
 use super::{JSON, Reply, certificate, list_members, reply, room};
 use crate::api::Peer;
 use crate::audit::Origin;
+use crate::http::body::Incoming;
 use crate::members::check_follows;
 use crate::members::peer_client::{self, FOLLOWS_HEADER, PeerAnswer, ReplaceRequest};
 use crate::service::Service;

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use http_body_util::BodyExt;
 use hyper::Request;
-use hyper::body::Incoming;
 use varve_types::ApiError;
 
 use super::REQUEST_TIMEOUT;
+use crate::http::body::Incoming;
 use crate::memory::Share;
 use crate::metrics::add;
 use crate::service::Service;

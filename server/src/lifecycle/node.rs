@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant, SystemTime};
 
+use tokio::sync::{SetOnce, watch};
 use tokio::task::JoinSet;
 use varve_client::tls::TlsError;
 use varve_engine::mvcc::Limits;
@@ -35,7 +36,7 @@ use crate::memory::ClientMemory;
 use crate::metrics::Metrics;
 use crate::peer::{CoreThread, Peers, RuntimeThread};
 use crate::service::{
-    Loads, Queues, RequestLimits, Service, learn_rights, propose_own, recheck_watches, share_tokens,
+    Loads, Queues, RequestLimits, Service, get_ready, propose_own, recheck_watches, share_tokens,
 };
 use crate::slow_log::SlowLog;
 use crate::tls::Dialer;
@@ -55,6 +56,8 @@ const PUBLISH_PAUSE: Duration = Duration::from_millis(100);
 const HEALTH_LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// Pause between checks whether a forced member is alone.
 const FORCE_PAUSE: Duration = Duration::from_millis(10);
+/// The shortest time between two reports of a watch's progress, as in etcd.
+const LEAST_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// How often background tasks check the replica's status.
 const WATCH_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -346,7 +349,9 @@ impl RunningNode {
             disk: storage.disk.name(),
             disk_fallback: storage.fallback.is_some(),
             draining: AtomicBool::new(false),
-            has_known_rights: AtomicBool::new(false),
+            ready: SetOnce::new(),
+            leaving: watch::Sender::new(false),
+            max_streams: config.max_concurrent_streams,
             started_at: SystemTime::now(),
             leave: Leave::default(),
             directory: Directory::new(config),
@@ -412,7 +417,7 @@ impl RunningNode {
         }
     }
 
-    /// Waits until a new member gets its vote. Until then it refuses most requests.
+    /// Waits until a new member gets its vote.
     pub async fn promoted(handle: NodeHandle) {
         until(|| !handle.awaits_vote()).await;
     }
@@ -476,10 +481,11 @@ impl RunningNode {
         formation::returned_too_late(&service).await;
     }
 
-    /// Hands leadership over, refuses new requests, answers the pending ones, and stops
-    /// the replica.
+    /// Sends clients away, hands leadership over, refuses new requests, answers the pending ones, and
+    /// stops the replica.
     pub async fn stop(mut self) -> Result<(), NodeError> {
         let (node, service) = (self.node, Arc::clone(&self.service));
+        service.send_away().await;
         let ending = tokio::task::spawn_blocking(move || {
             node.hand_over();
             service.drain();
@@ -559,7 +565,7 @@ async fn plan(
 fn start_tasks(service: &Arc<Service>) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
     tasks.spawn(Arc::clone(&service.hub).run());
-    tasks.spawn(learn_rights(Arc::clone(service)));
+    tasks.spawn(get_ready(Arc::clone(service)));
     tasks.spawn(recheck_watches(Arc::clone(service)));
     tasks.spawn(share_tokens(Arc::clone(service)));
     tasks.spawn(agreement::run(Arc::clone(service)));
@@ -608,7 +614,7 @@ fn request_limits(config: &Config) -> RequestLimits {
             max_txn_ops: config.max_txn_ops as usize,
         },
         least_lease_ttl: (3 * config.election_ms).div_ceil(2000) as i64,
-        progress_interval: config.watch_progress_interval,
+        progress_interval: (config.watch_progress_interval).max(LEAST_PROGRESS_INTERVAL),
     }
 }
 

@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 use varve_client::tls::TlsError;
 
 use crate::admission::{Admission, MAX_METRICS_CLIENTS};
-use crate::client_port::{ClientPort, Protocols, offered_protocols};
+use crate::client_port::{ClientPort, Protocols};
 use crate::config::{Config, Port, Scheme, Url};
 use crate::lifecycle::node::NodeError;
 use crate::peer::{PeerPort, Peers};
@@ -39,20 +39,14 @@ pub(crate) struct Listener {
 impl Ports {
     /// Listens on all URLs of the configuration. Must be called on a thread of the runtime.
     pub(crate) fn open(config: &Config) -> Result<Self, NodeError> {
-        let tls = |port, urls: &[Url], protocols| -> Result<_, TlsError> {
+        let tls = |port, urls: &[Url]| -> Result<_, TlsError> {
             let has_https = urls.iter().any(|url| url.scheme() == Scheme::Https);
-            has_https
-                .then(|| Acceptor::new(config, port, protocols))
-                .transpose()
+            has_https.then(|| Acceptor::new(config, port)).transpose()
         };
-        let clients = tls(
-            Port::Client,
-            &config.listen_client_urls,
-            offered_protocols(),
-        )?;
-        let http = tls(Port::Client, &config.listen_client_http_urls, &[])?;
-        let members = tls(Port::Peer, &config.listen_peer_urls, &[])?;
-        let metrics = tls(Port::Metrics, &config.listen_metrics_urls, &[])?;
+        let clients = tls(Port::Client, &config.listen_client_urls)?;
+        let http = tls(Port::Client, &config.listen_client_http_urls)?;
+        let members = tls(Port::Peer, &config.listen_peer_urls)?;
+        let metrics = tls(Port::Metrics, &config.listen_metrics_urls)?;
         let mut bound = Vec::new();
         let mut listen = |users, urls, tls| listen(users, config, urls, tls, &mut bound);
         Ok(Self {

@@ -89,6 +89,13 @@ impl Tokens {
         }
     }
 
+    /// Lets a valid token live on, unless it is of a kind that has a fixed end.
+    pub(crate) fn note_use(&self, auth: &Auth, token: &str) {
+        if self.jwt.is_none() {
+            let _ = self.open(auth, token);
+        }
+    }
+
     /// Returns the error for the client, and logs the reason that it does not tell.
     pub(crate) fn refuse(&self, refusal: Refusal) -> ApiError {
         match refusal {

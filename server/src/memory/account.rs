@@ -1,11 +1,17 @@
 //! One share of the budget for the many requests of a connection.
 
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
+use bytes::Bytes;
 use varve_types::ApiError;
 
 use super::{ClientMemory, Share};
 use crate::metrics::{Metrics, add};
+
+/// How long a part of a reply waits for memory, and how often it tries.
+const PATIENCE: Duration = Duration::from_secs(5);
+const PAUSE: Duration = Duration::from_millis(50);
 
 /// The memory of a connection whose requests run side by side.
 pub struct Account {
@@ -35,9 +41,56 @@ impl Account {
         let mut charge = Charge { account, bytes: 0 };
         charge.cover(bytes).map(|()| charge)
     }
+
+    /// Takes memory as soon as there is some.
+    pub(crate) async fn wait(self: &Arc<Self>, bytes: usize) -> Charge {
+        loop {
+            match self.charge(bytes) {
+                Ok(charge) => return charge,
+                Err(_) => tokio::time::sleep(PAUSE).await,
+            }
+        }
+    }
+
+    /// Takes memory for a reply until the client has read it. Fails if there is none.
+    pub(crate) fn keep(self: &Arc<Self>, bytes: Vec<u8>) -> Result<Bytes, ApiError> {
+        Ok(self.charge(bytes.capacity())?.hold(bytes))
+    }
+
+    /// Does the same for a part of a reply that has begun. Waits for a while, because the reply would
+    /// have to be broken off otherwise.
+    pub(crate) async fn keep_soon(self: &Arc<Self>, bytes: Vec<u8>) -> Result<Bytes, ApiError> {
+        let charge = tokio::time::timeout(PATIENCE, self.wait(bytes.capacity())).await;
+        Ok(charge.map_err(|_| ApiError::TooManyRequests)?.hold(bytes))
+    }
+}
+
+/// Bytes with their memory.
+struct Held(
+    Vec<u8>,
+    #[expect(dead_code, reason = "it is dropped")] Charge,
+);
+
+impl AsRef<[u8]> for Held {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
 }
 
 impl Charge {
+    /// Returns its size.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns `bytes`, which keep the charge until they are dropped. It gets their size if it can.
+    pub fn hold(mut self, bytes: Vec<u8>) -> Bytes {
+        if self.bytes != bytes.capacity() {
+            let _ = self.cover(bytes.capacity());
+        }
+        Bytes::from_owner(Held(bytes, self))
+    }
+
     /// Takes or returns memory, so that the charge has this size. Fails and changes nothing if the budget
     /// is used up.
     pub fn cover(&mut self, bytes: usize) -> Result<(), ApiError> {

@@ -1,9 +1,7 @@
 //! Limits how much work of one kind runs at a time. The rest waits in line, first come,
 //! first served.
 
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -39,62 +37,19 @@ impl Line {
         place.map_err(|_| ApiError::TooManyRequests)
     }
 
-    /// Waits for `count` places, or for all if there are fewer. Fails if that takes too long.
-    pub(crate) async fn enter(&self, count: usize) -> Result<Place, ApiError> {
+    /// Waits for `count` places, or for all if there are fewer.
+    pub(crate) async fn wait(&self, count: usize) -> Place {
         let count = u32::try_from(count).unwrap_or(u32::MAX).min(self.size);
-        let place = Arc::clone(&self.places).acquire_many_owned(count);
-        match timeout(PATIENCE, place).await {
-            Ok(Ok(place)) => Ok(place),
-            _ => Err(ApiError::TooManyRequests),
+        match Arc::clone(&self.places).acquire_many_owned(count).await {
+            Ok(place) => place,
+            // Nobody closes a line.
+            Err(_) => std::future::pending().await,
         }
     }
-}
 
-/// A connection's position in a line.
-#[derive(Default)]
-pub(crate) enum Turn {
-    #[default]
-    None,
-    Waiting(Pin<Box<dyn Future<Output = Option<Place>> + Send>>),
-    Reached(Place),
-    /// It took longer than [`PATIENCE`].
-    Missed,
-}
-
-impl Turn {
-    /// Returns `count` places, or all if there are fewer. If they are not free, gets in
-    /// line and returns `None`. Call it again once [`Turn::is_reached`].
-    pub(crate) fn take(&mut self, line: &Line, count: usize) -> Option<Place> {
-        match std::mem::take(self) {
-            Self::Reached(place) => return Some(place),
-            Self::None | Self::Missed => {
-                let count = u32::try_from(count).unwrap_or(u32::MAX).min(line.size);
-                let places = || Arc::clone(&line.places);
-                if let Ok(place) = places().try_acquire_many_owned(count) {
-                    return Some(place);
-                }
-                let place = timeout(PATIENCE, places().acquire_many_owned(count));
-                *self = Self::Waiting(Box::pin(async { place.await.ok()?.ok() }));
-            }
-            waiting => *self = waiting,
-        }
-        None
-    }
-
-    /// Returns whether places are free for the next call of [`Turn::take`].
-    pub(crate) fn is_reached(&self) -> bool {
-        matches!(self, Self::Reached(_))
-    }
-
-    /// Returns whether the wait has just ended: the turn is reached or missed. The task is
-    /// woken then.
-    pub(crate) fn poll(&mut self, context: &mut Context<'_>) -> bool {
-        if let Self::Waiting(place) = self
-            && let Poll::Ready(place) = place.as_mut().poll(context)
-        {
-            *self = place.map_or(Self::Missed, Self::Reached);
-            return true;
-        }
-        false
+    /// Does the same, but fails if it takes too long.
+    pub(crate) async fn enter(&self, count: usize) -> Result<Place, ApiError> {
+        let place = timeout(PATIENCE, self.wait(count)).await;
+        place.map_err(|_| ApiError::TooManyRequests)
     }
 }

@@ -6,22 +6,24 @@
 //! - Replies to writes are built after the write is committed, when it is too late to
 //!   refuse them. So a write waits in a `Line` until there is room for its reply. If its reply
 //!   would need more than the whole line, it is refused before it is proposed.
-//! - A line only holds work that ends without the client. The budget also holds what
-//!   clients have not sent or read yet, so it never makes anybody wait: a request that
-//!   does not fit is refused.
+//! - No write or read waits in line behind a client. The budget also holds what
+//!   clients have not sent or read yet, so a request that does not fit is refused.
+//!   Only events and snapshots wait for it, which can stay in the store meanwhile.
 
 mod account;
 mod line;
 mod process;
+mod stall;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use varve_types::MAX_REPLY_BYTES;
+use varve_types::{ApiError, MAX_REPLY_BYTES};
 
 pub use account::{Account, Charge};
-pub(crate) use line::{Line, Place, Turn};
+pub(crate) use line::{Line, Place};
 pub(crate) use process::process_bytes;
+pub use stall::Stall;
 pub use varve_engine::disk::memory_bytes;
 
 /// Memory that every connection may hold beside the budget.
@@ -57,6 +59,8 @@ pub struct ClientMemory {
     pub(crate) long_reads: Line,
     /// Places for reads of the changes that clients of `/v2` wait for.
     pub(crate) changes: Line,
+    /// Room, in KiB, for streams that stay open. They must leave some of the budget to their messages.
+    streams: Line,
 }
 
 impl ClientMemory {
@@ -76,12 +80,24 @@ impl ClientMemory {
             large_replies: Line::new(replies.min(4 * MAX_REPLY_BYTES) >> 10),
             long_reads: Line::new((total / LONG_READ_BYTES).min(MAX_LONG_READS)),
             changes: Line::new(replies / CHANGES_BYTES),
+            streams: Line::new((total / 2 / 4 * 3) >> 10),
         })
+    }
+
+    /// Admits a stream that holds so much of the budget for any time, until the result is dropped. Fails if
+    /// such streams would hold over three quarters of it.
+    pub fn admit_stream(&self, bytes: usize) -> Result<impl Send + use<>, ApiError> {
+        self.streams.try_enter(bytes >> 10)
     }
 
     /// Returns how much connections hold, and how much they may.
     pub fn usage(&self) -> (usize, usize) {
         (self.used.load(Ordering::Relaxed), self.limit)
+    }
+
+    /// Returns whether most of the budget is used.
+    pub fn is_scarce(&self) -> bool {
+        self.used.load(Ordering::Relaxed) > self.limit / 2
     }
 }
 
@@ -115,12 +131,6 @@ impl Share {
         }
         self.taken = needed;
         true
-    }
-
-    /// Returns whether most of the budget is used.
-    pub(crate) fn is_scarce(&self) -> bool {
-        let (used, limit) = self.memory.usage();
-        used > limit / 2
     }
 
     /// Returns whether nothing is taken from the budget.

@@ -32,8 +32,8 @@ pub const CODES: [&str; 17] = [
 const OK: u8 = 0;
 const CANCELED: u8 = 1;
 
-macro_rules! methods {
-    ($($service:literal { $($method:ident $kind:literal $path:literal)+ })+) => {
+macro_rules! declare {
+    ($($service:literal { $($method:ident $kind:ident $path:literal $_f:ident [$($opcode:ident)*])+ })+; $($_own:tt)+) => {
         /// A method of etcd's API.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         #[allow(missing_docs)]
@@ -46,7 +46,9 @@ macro_rules! methods {
 
             /// Returns the labels `grpc_service`, `grpc_method` and `grpc_type`.
             pub fn labels(self) -> (&'static str, &'static str, &'static str) {
-                match self { $($(Self::$method => ($service, stringify!($method), $kind),)+)+ }
+                match self {
+                    $($(Self::$method => ($service, stringify!($method), declare!($kind)),)+)+
+                }
             }
 
             /// Returns the method for a path of the gRPC API.
@@ -68,123 +70,28 @@ macro_rules! methods {
                     _ => None,
                 }
             }
+
+            /// Returns the method for a request of the binary protocol, if etcd has one.
+            pub fn of_request(opcode: u8, body: &[u8]) -> Option<Self> {
+                match opcode {
+                    $($($(opcode::$opcode => Some(Self::$method),)*)+)+
+                    opcode::AUTH_CHANGE => {
+                        Some(Self::of_change(&AuthChange::decode(&mut Reader::new(body)).ok()?))
+                    }
+                    _ => None,
+                }
+            }
         }
     };
+    (both) => { "bidi_stream" };
+    (stream) => { "server_stream" };
+    (snapshot) => { "server_stream" };
+    ($_unary:ident) => { "unary" };
 }
 
-methods! {
-    "etcdserverpb.KV" {
-        Range "unary" "kv/range"
-        Put "unary" "kv/put"
-        DeleteRange "unary" "kv/deleterange"
-        Txn "unary" "kv/txn"
-        Compact "unary" "kv/compaction"
-    }
-    "etcdserverpb.Watch" {
-        Watch "bidi_stream" "watch"
-    }
-    "etcdserverpb.Lease" {
-        LeaseKeepAlive "bidi_stream" "lease/keepalive"
-        LeaseGrant "unary" "lease/grant"
-        LeaseRevoke "unary" "lease/revoke"
-        LeaseTimeToLive "unary" "lease/timetolive"
-        LeaseLeases "unary" "lease/leases"
-    }
-    "etcdserverpb.Cluster" {
-        MemberList "unary" "cluster/member/list"
-        MemberAdd "unary" "cluster/member/add"
-        MemberRemove "unary" "cluster/member/remove"
-        MemberUpdate "unary" "cluster/member/update"
-        MemberPromote "unary" "cluster/member/promote"
-    }
-    "etcdserverpb.Maintenance" {
-        Status "unary" "maintenance/status"
-        Alarm "unary" "maintenance/alarm"
-        Defragment "unary" "maintenance/defragment"
-        Hash "unary" "maintenance/hash"
-        HashKV "unary" "maintenance/hashkv"
-        Snapshot "server_stream" "maintenance/snapshot"
-        MoveLeader "unary" "maintenance/transfer-leadership"
-        Downgrade "unary" "maintenance/downgrade"
-    }
-    "etcdserverpb.Auth" {
-        AuthStatus "unary" "auth/status"
-        AuthEnable "unary" "auth/enable"
-        AuthDisable "unary" "auth/disable"
-        Authenticate "unary" "auth/authenticate"
-        UserList "unary" "auth/user/list"
-        UserAdd "unary" "auth/user/add"
-        UserGet "unary" "auth/user/get"
-        UserDelete "unary" "auth/user/delete"
-        UserChangePassword "unary" "auth/user/changepw"
-        UserGrantRole "unary" "auth/user/grant"
-        UserRevokeRole "unary" "auth/user/revoke"
-        RoleList "unary" "auth/role/list"
-        RoleAdd "unary" "auth/role/add"
-        RoleGet "unary" "auth/role/get"
-        RoleDelete "unary" "auth/role/delete"
-        RoleGrantPermission "unary" "auth/role/grant"
-        RoleRevokePermission "unary" "auth/role/revoke"
-    }
-    "v3lockpb.Lock" {
-        Lock "unary" "lock/lock"
-        Unlock "unary" "lock/unlock"
-    }
-    "v3electionpb.Election" {
-        Campaign "unary" "election/campaign"
-        Proclaim "unary" "election/proclaim"
-        Leader "unary" "election/leader"
-        Observe "server_stream" "election/observe"
-        Resign "unary" "election/resign"
-    }
-}
+crate::methods!(declare);
 
 impl Method {
-    /// Returns the method for a request of the binary protocol, if etcd has one.
-    pub fn of_request(opcode: u8, body: &[u8]) -> Option<Self> {
-        Some(match opcode {
-            opcode::RANGE => Self::Range,
-            opcode::PUT => Self::Put,
-            opcode::DELETE_RANGE => Self::DeleteRange,
-            opcode::TXN => Self::Txn,
-            opcode::COMPACTION => Self::Compact,
-            opcode::WATCH | opcode::WATCH_CANCEL | opcode::WATCH_PROGRESS => Self::Watch,
-            opcode::LEASE_KEEP_ALIVE => Self::LeaseKeepAlive,
-            opcode::LEASE_GRANT => Self::LeaseGrant,
-            opcode::LEASE_REVOKE => Self::LeaseRevoke,
-            opcode::LEASE_TIME_TO_LIVE => Self::LeaseTimeToLive,
-            opcode::LEASE_LIST => Self::LeaseLeases,
-            opcode::MEMBER_LIST => Self::MemberList,
-            opcode::MEMBER_ADD => Self::MemberAdd,
-            opcode::MEMBER_REMOVE => Self::MemberRemove,
-            opcode::MEMBER_UPDATE => Self::MemberUpdate,
-            opcode::MEMBER_PROMOTE => Self::MemberPromote,
-            opcode::STATUS => Self::Status,
-            opcode::ALARM => Self::Alarm,
-            opcode::DEFRAGMENT => Self::Defragment,
-            opcode::HASH_KV => Self::HashKV,
-            opcode::SNAPSHOT | opcode::SNAPSHOT_SINCE => Self::Snapshot,
-            opcode::MOVE_LEADER => Self::MoveLeader,
-            opcode::AUTH_STATUS => Self::AuthStatus,
-            opcode::AUTHENTICATE => Self::Authenticate,
-            opcode::USER_LIST => Self::UserList,
-            opcode::USER_GET => Self::UserGet,
-            opcode::ROLE_LIST => Self::RoleList,
-            opcode::ROLE_GET => Self::RoleGet,
-            opcode::LOCK => Self::Lock,
-            opcode::UNLOCK => Self::Unlock,
-            opcode::CAMPAIGN => Self::Campaign,
-            opcode::PROCLAIM => Self::Proclaim,
-            opcode::LEADER => Self::Leader,
-            opcode::OBSERVE => Self::Observe,
-            opcode::RESIGN => Self::Resign,
-            opcode::AUTH_CHANGE => {
-                Self::of_change(&AuthChange::decode(&mut Reader::new(body)).ok()?)
-            }
-            _ => return None,
-        })
-    }
-
     fn of_change(change: &AuthChange) -> Self {
         match change {
             AuthChange::Enable { .. } => Self::AuthEnable,

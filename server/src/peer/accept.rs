@@ -115,7 +115,7 @@ impl PeerPort {
         slot: Slot,
     ) -> Result<(), PeerError> {
         prepare(&socket)?;
-        let opened = timeout(TIMEOUT, tls::open(socket, tls.as_ref())).await;
+        let opened = timeout(TIMEOUT, tls::open(socket, tls.as_ref(), &[])).await;
         let Some((mut stream, first)) = opened.map_err(|_| PeerError::Timeout)?? else {
             return Ok(());
         };

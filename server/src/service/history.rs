@@ -4,23 +4,20 @@ use std::ops::ControlFlow;
 
 use varve_engine::mvcc::{MvccError, Revision, View};
 use varve_protocol::{
-    ErrorCode, HistoryRequest, HistoryResponse, KeyVersion, RevisionAtResponse, WireError,
+    ErrorCode, HistoryRequest, HistoryResponse, KeyVersion, Request, RevisionAtRequest,
+    RevisionAtResponse, WireError,
 };
 use varve_raft::wall_clock;
 use varve_types::ApiError;
 
-use super::Service;
+use super::{Answer, Guarded};
 
 /// Limits of versions in one reply, and of the bytes of their values. A reply has at least one
 /// version.
 const MAX_VERSIONS: usize = 1000;
 const MAX_BYTES: usize = 1 << 20;
 
-/// Returns versions of a key, newest first.
-pub(crate) fn history(
-    view: &View,
-    request: &HistoryRequest<'_>,
-) -> Result<HistoryResponse, MvccError> {
+fn history(view: &View, request: &HistoryRequest<'_>) -> Result<HistoryResponse, MvccError> {
     let before = match request.before {
         ..=0 => Revision::first_of(i64::MAX),
         main => Revision {
@@ -60,14 +57,20 @@ pub(crate) fn history(
     Ok(reply)
 }
 
-impl Service {
+impl Guarded {
+    /// Returns versions of a key, newest first.
+    pub(crate) async fn history(&self, request: HistoryRequest<'_>) -> Answer<HistoryResponse> {
+        let read = |view: &View| history(view, &request).map_err(|it| self.wire_error(&it, view));
+        (self.read_long((&Request::History(request), false), read)).await
+    }
+
     /// Returns the newest revision at `time`, in seconds since 1970, or in seconds before now if it
     /// is 0 or less. This member's clock counts.
-    pub(crate) fn revision_at(
-        &self,
-        view: &View,
-        time: i64,
-    ) -> Result<RevisionAtResponse, WireError> {
+    pub(crate) async fn revision_at(&self, at: RevisionAtRequest) -> Answer<RevisionAtResponse> {
+        (self.read_short(&Request::RevisionAt(at), |it| self.revision_in(it, at.time))).await
+    }
+
+    fn revision_in(&self, view: &View, time: i64) -> Result<RevisionAtResponse, WireError> {
         let now = wall_clock();
         let time = match time {
             ..=0 => now.saturating_add(time),

@@ -1,138 +1,18 @@
-//! Requests that change the membership or the leader, and the check for requests that
-//! this member refuses.
+//! Requests about the members and the leader.
 
 use std::sync::Arc;
 
-use varve_protocol::{Member, MemberAddResponse, MemberListResponse, Request, WireError, opcode};
-use varve_raft::{Change, Membership, Responder, identity, parse_urls, wall_clock};
+use varve_protocol::{
+    Empty, Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
+    MemberUpdateRequest, Request, WireError,
+};
+use varve_raft::{Change, Membership, identity, parse_urls, wall_clock};
 use varve_types::ApiError;
 
+use super::{Answer, Guarded, Service, ask};
 use crate::audit::Origin;
-use crate::service::{Guarded, Service, ask};
-
-/// A change of the membership or the leader.
-enum Step {
-    Change(Change),
-    MoveLeader(u64),
-}
-
-impl Step {
-    /// Returns the id of the member that it adds, or 0.
-    fn added(&self) -> u64 {
-        match self {
-            Self::Change(Change::Add(member)) => member.id,
-            _ => 0,
-        }
-    }
-}
 
 impl Service {
-    /// Returns an error if this member must refuse the request. A stopping member refuses
-    /// everything but status requests. A learner also answers logins, serializable ranges and
-    /// snapshots.
-    pub fn refusal(&self, opcode: u8, body: &[u8]) -> Option<WireError> {
-        let is_about_this_node = matches!(opcode, opcode::HELLO | opcode::PING | opcode::STATUS);
-        if is_about_this_node {
-            return None;
-        }
-        if self.is_draining() {
-            return Some(WireError::shutting_down());
-        }
-        // A corrupt member does not serve its data, but still answers questions about
-        // itself.
-        let is_about_state = matches!(
-            opcode,
-            opcode::RANGE
-                | opcode::TXN
-                | opcode::WATCH
-                | opcode::SNAPSHOT
-                | opcode::SNAPSHOT_SINCE
-                | opcode::SPACE
-                | opcode::LEADER
-                | opcode::HISTORY
-                | opcode::REVISION_AT
-        );
-        if is_about_state && self.node.is_corrupt() {
-            return Some(ApiError::Corrupt.into());
-        }
-        let is_serializable_range =
-            opcode == opcode::RANGE && body.first().is_some_and(|bits| bits & 1 != 0);
-        let is_local = matches!(
-            opcode,
-            opcode::SNAPSHOT
-                | opcode::SNAPSHOT_SINCE
-                | opcode::SNAPSHOT_CREDIT
-                | opcode::SPACE
-                | opcode::AUTHENTICATE
-        );
-        let is_answered = is_serializable_range || is_local;
-        (self.node.is_learner() && !is_answered).then(|| ApiError::NotSupportedForLearner.into())
-    }
-
-    /// Starts a change of the membership or the leader. `responder` gets the id of the member that it
-    /// adds, or 0, and returns who is told.
-    pub(crate) fn change(
-        &self,
-        request: &Request<'_>,
-        responder: impl FnOnce(u64) -> Responder<Arc<Membership>>,
-    ) -> Result<(), WireError> {
-        let step = self.step(request)?;
-        let added = step.added();
-        self.start(step, responder(added));
-        Ok(())
-    }
-
-    fn start(&self, step: Step, responder: Responder<Arc<Membership>>) {
-        match step {
-            Step::Change(change @ Change::Promote(_)) => {
-                let metrics = Arc::clone(&self.metrics);
-                let counted = Responder::new(move |outcome: Result<Arc<Membership>, ApiError>| {
-                    if let Err(error) = &outcome {
-                        metrics.count_failed_promotion(error);
-                    }
-                    responder.respond(outcome);
-                });
-                self.node.change(change, counted);
-            }
-            Step::Change(change) => self.node.change(change, responder),
-            Step::MoveLeader(to) => self.node.move_leader(to, responder),
-        }
-    }
-
-    /// Returns the step that a request stands for.
-    fn step(&self, request: &Request<'_>) -> Result<Step, WireError> {
-        let change = match request {
-            Request::MemberAdd(add) => {
-                let peer_urls = checked(&add.peer_urls)?;
-                // Ids depend on the current second. A member removed in this same second
-                // must not come back.
-                let members = self.node.members();
-                let id = (wall_clock()..)
-                    .map(|seconds| identity::added_member_id(&peer_urls, seconds))
-                    .find(|id| !members.is_removed(*id));
-                // A voter that never starts could cost the quorum. So every member begins as a
-                // learner.
-                Change::Add(varve_raft::Member {
-                    id: id.unwrap_or_default(),
-                    peer_urls,
-                    is_learner: true,
-                    is_promotable: !add.is_learner,
-                    ..varve_raft::Member::default()
-                })
-            }
-            Request::MemberRemove(remove) => Change::Remove(remove.id),
-            Request::MemberUpdate(update) => {
-                let peer_urls = checked(&update.peer_urls)?;
-                let id = update.id;
-                Change::Update { id, peer_urls }
-            }
-            Request::MemberPromote(promote) => Change::Promote(promote.id),
-            Request::MoveLeader(to) => return Ok(Step::MoveLeader(to.id)),
-            _ => return Err(WireError::internal("the request changes no member")),
-        };
-        Ok(Step::Change(change))
-    }
-
     /// Returns the members as of the last applied entry.
     pub fn members(&self) -> MemberListResponse {
         listed(&self.node.members())
@@ -161,36 +41,60 @@ impl Service {
 }
 
 impl Guarded {
-    /// Carries out a change of the membership or the leader. Returns the members after it, and
-    /// the id of the one that it has added, or 0.
-    pub(crate) async fn change_now(
+    /// Lists the members. Unless `linearizable` is set, this member answers from what it knows.
+    pub(crate) async fn list_members(&self, list: MemberListRequest) -> Answer<MemberListResponse> {
+        match list.linearizable {
+            true => (self.read_short(&Request::MemberList(list), |_| Ok(self.members()))).await,
+            false => Ok((self.own_header(), self.members())),
+        }
+    }
+
+    /// Adds a member. A voter that never starts could cost the quorum, so it begins as a learner.
+    pub(crate) async fn add_member(&self, add: &MemberAddRequest) -> Answer<MemberAddResponse> {
+        let (peer_urls, known) = (checked(&add.peer_urls)?, self.node.members());
+        // Ids depend on the current second. A member removed in this same second must not come back.
+        let id = (wall_clock()..)
+            .map(|seconds| identity::added_member_id(&peer_urls, seconds))
+            .find(|id| !known.is_removed(*id));
+        let new = varve_raft::Member {
+            id: id.unwrap_or_default(),
+            peer_urls,
+            is_learner: true,
+            is_promotable: !add.is_learner,
+            ..varve_raft::Member::default()
+        };
+        let member = one(&new);
+        let (header, MemberListResponse { members }) = self.change(Change::Add(new)).await?;
+        Ok((header, MemberAddResponse { member, members }))
+    }
+
+    /// Changes the peer URLs of a member.
+    pub(crate) async fn update_member(
         &self,
-        request: &Request<'_>,
-    ) -> Result<(Arc<Membership>, u64), WireError> {
-        let step = self.step(request)?;
-        let added = step.added();
-        let members = ask(|responder| self.start(step, responder)).await?;
-        Ok((members, added))
+        update: &MemberUpdateRequest,
+    ) -> Answer<MemberListResponse> {
+        let (id, peer_urls) = (update.id, checked(&update.peer_urls)?);
+        self.change(Change::Update { id, peer_urls }).await
+    }
+
+    /// Carries out a change, and returns the members after it.
+    pub(crate) async fn change(&self, change: Change) -> Answer<MemberListResponse> {
+        let is_promotion = matches!(change, Change::Promote(_));
+        let members = ask(|responder| self.node.change(change, responder)).await;
+        if let (true, Err(error)) = (is_promotion, &members) {
+            self.metrics.count_failed_promotion(error);
+        }
+        Ok((self.own_header(), listed(&*members?)))
+    }
+
+    /// Makes another member the leader.
+    pub(crate) async fn move_leader(&self, to: u64) -> Answer<Empty> {
+        ask(|responder| self.node.move_leader(to, responder)).await?;
+        Ok((self.own_header(), Empty))
     }
 }
 
-/// Returns the members after the one with the id `added` was added.
-pub(crate) fn with_added(members: &Membership, added: u64) -> MemberAddResponse {
-    MemberAddResponse {
-        // The member may have been removed again already. Then only its id is known.
-        member: members.get(added).map_or_else(
-            || Member {
-                id: added,
-                ..Member::default()
-            },
-            one,
-        ),
-        members: listed(members).members,
-    }
-}
-
-/// Returns the members for a client.
-pub(crate) fn listed(members: &Membership) -> MemberListResponse {
+fn listed(members: &Membership) -> MemberListResponse {
     MemberListResponse {
         members: members.members().map(one).collect(),
     }

@@ -1,63 +1,69 @@
-//! The state that all connections of a node share, and the requests it answers directly.
+//! What each request does, whatever front brings it, and the state that all connections share.
+//!
+//! A request passes the [`Gate`], and gets the node as its client may use it (`Guarded`). Writes, ranges
+//! and renewals then go in batches (`writes`, `reads`, `leases`). Every other request is one method that
+//! returns a reply of [`varve_protocol`]. Each watch is a `Cursor`.
 
-mod calls;
 mod coordination;
+mod credentials;
+mod cursor;
 mod gate;
+mod guarded;
 mod history;
 mod leases;
 mod loads;
 mod local_watch;
-pub(crate) mod membership;
-mod room;
-pub(crate) mod snapshots;
+mod maintenance;
+mod membership;
+mod readiness;
+mod reads;
+mod session;
+mod snapshots;
 mod token_uses;
 mod users;
+mod writes;
 
-use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant, SystemTime};
+use std::sync::atomic::AtomicBool;
+use std::time::{Duration, SystemTime};
 
-use tokio::sync::oneshot;
-use varve_engine::mvcc::{Limits, MvccError, SpaceQuery, View};
-use varve_protocol::{
-    ErrorCode, HashKvRequest, HashKvResponse, HelloResponse, SpaceLine, SpaceRequest,
-    SpaceResponse, StatusResponse, WireError,
-};
+use tokio::sync::{SetOnce, oneshot, watch};
+use varve_engine::mvcc::{Limits, MvccError, View};
+use varve_protocol::{ErrorCode, WireError};
 use varve_raft::{NodeHandle, Responder, is_damaged_store};
-use varve_types::{AlarmRequest, AlarmResponse, ApiError, ClusterVersion, ResponseHeader};
+use varve_types::{ApiError, ResponseHeader};
 
-use crate::VERSION;
 use crate::audit::AuditLog;
 use crate::config::{Console, HttpAccess};
 use crate::log_limit::{LogLimit, OncePerText};
 use crate::login::Login;
 use crate::members::{Directory, Leave, Wishes};
-use crate::memory::ClientMemory;
+use crate::memory::{Account, ClientMemory};
 use crate::metrics::Metrics;
 use crate::paging::Paging;
 use crate::slow_log::SlowLog;
 use crate::tls::Dialer;
 use crate::watch::Hub;
 
-pub(crate) use calls::{Announcements, Written, propose_own, random_id};
 pub use coordination::GivesUp;
-pub(crate) use coordination::{Queues, first_in};
+pub(crate) use coordination::Queues;
+pub use credentials::{Credentials, Peer};
+pub(crate) use cursor::Cursor;
 pub use gate::Gate;
-pub(crate) use gate::{Guarded, Needs, learn_rights, recheck_watches};
-pub(crate) use history::history;
-pub(crate) use leases::lease_keys;
+pub(crate) use guarded::{Guarded, Needs, recheck_watches};
 pub(crate) use loads::Loads;
 pub(crate) use local_watch::LocalWatch;
-pub(crate) use room::{keep, kept_soon};
+pub use maintenance::space;
+pub(crate) use readiness::get_ready;
+pub(crate) use reads::PIECE_BYTES;
+pub use session::{RunningBatch, Session};
+pub(crate) use snapshots::Part;
 pub(crate) use token_uses::share_tokens;
+pub(crate) use writes::{Batch, Committed, Outcome, Writes, encoded, propose_own, random_id};
 
 /// A reply with its header.
 pub(crate) type Answer<T> = Result<(ResponseHeader, T), WireError>;
-
-/// Limit of lines in one reply to a space request. They take a few milliseconds.
-const MAX_SPACE_LINES: usize = 256;
 
 /// Makes a request of the node and waits for the answer.
 pub(crate) async fn ask<T: Send + 'static>(
@@ -144,8 +150,11 @@ pub struct Service {
     pub member_id: u64,
     /// Set when the node stops: it refuses new requests.
     pub draining: AtomicBool,
-    /// See [`Service::has_known_rights`].
-    pub(crate) has_known_rights: AtomicBool,
+    /// See [`Service::is_ready`] and [`Service::leaving`].
+    pub(crate) ready: SetOnce<()>,
+    pub(crate) leaving: watch::Sender<bool>,
+    /// `--max-concurrent-streams`.
+    pub max_streams: u32,
     /// Coordinates which damaged member may leave to heal.
     pub leave: Leave,
     /// Finds the nodes that `--join` lists.
@@ -169,14 +178,14 @@ impl Service {
         }
     }
 
-    /// Refuses new requests from now on.
-    pub fn drain(&self) {
-        self.draining.store(true, Ordering::Relaxed);
+    /// Returns the header of a reply that shows no particular state.
+    pub(crate) fn own_header(&self) -> ResponseHeader {
+        self.header(self.node.view().revision(), self.term())
     }
 
-    /// Returns whether new requests are refused.
-    pub fn is_draining(&self) -> bool {
-        self.draining.load(Ordering::Relaxed)
+    /// Opens an account for the memory of a connection or a reply.
+    pub(crate) fn account(&self) -> Arc<Account> {
+        Account::new(&self.memory, &self.metrics)
     }
 
     /// Returns the id of the damaged member that this one replaces, until this one has
@@ -211,74 +220,6 @@ impl Service {
             }
         }
     }
-
-    /// Returns the reply to a hello.
-    pub fn hello(&self) -> HelloResponse {
-        HelloResponse {
-            server_version: ClusterVersion::NEWEST.tag(VERSION),
-            cluster_version: self.node.members().cluster_version().tag(VERSION),
-            member_name: self.name.clone(),
-            max_request_bytes: self.limits.request_bytes as u64,
-        }
-    }
-
-    /// Returns the store's hash at the requested revision.
-    pub fn hash_kv(
-        &self,
-        view: &View,
-        request: &HashKvRequest,
-    ) -> Result<HashKvResponse, MvccError> {
-        let started = Instant::now();
-        let hash = view.hash_at(request.revision)?;
-        let [newest, older] = &self.metrics.hash_times;
-        let (times, hash_revision) = match request.revision {
-            ..=0 => (newest, view.revision()),
-            revision => (older, revision),
-        };
-        times.observe(started.elapsed(), 1);
-        Ok(HashKvResponse {
-            hash,
-            hash_revision,
-            compact_revision: view.compacted(),
-        })
-    }
-
-    /// Returns the alarms that match `request`.
-    pub fn alarms(&self, request: &AlarmRequest) -> AlarmResponse {
-        let members = self.node.members();
-        let alarms = members.alarms().filter(|alarm| request.matches(alarm));
-        AlarmResponse {
-            alarms: alarms.copied().collect(),
-        }
-    }
-
-    /// Returns the reply to a status request.
-    pub fn status(&self) -> StatusResponse {
-        let mut status = self.node.status();
-        if let Some(damaged) = self.healing() {
-            status.errors.push(format!(
-                "HEALING: member {damaged:x} was damaged; {:x} is in its place and catches up as \
-                 a learner",
-                self.member_id
-            ));
-        }
-        let stats = self.node.backend().stats();
-        let quota = self.node.members().quota();
-        StatusResponse {
-            version: VERSION.to_owned(),
-            storage_version: VERSION.to_owned(),
-            engine: self.engine.to_owned(),
-            db_size: signed(stats.file_bytes),
-            db_size_in_use: signed(stats.used_bytes),
-            db_size_quota: signed(quota.map_or(0, |quota| quota.bytes)),
-            leader: status.leader,
-            raft_index: status.commit_index,
-            raft_term: status.term,
-            raft_applied_index: status.applied_index,
-            is_learner: status.is_learner,
-            errors: status.errors,
-        }
-    }
 }
 
 /// Returns the refusal of a key, or of a name that becomes part of one.
@@ -286,37 +227,4 @@ pub(crate) fn too_long(what: &str, most_bytes: usize) -> WireError {
     let error = ApiError::RequestTooLarge;
     let text = format!("{error}: the {what} is too long, it may have at most {most_bytes} bytes");
     WireError::new(ErrorCode::Api(error), text)
-}
-
-/// Returns how much space the keys take, by path component.
-pub fn space(view: &View, request: &SpaceRequest<'_>) -> Result<SpaceResponse, MvccError> {
-    let query = SpaceQuery {
-        prefix: request.prefix,
-        separator: request.separator,
-        depth: request.depth as usize,
-        after: request.after,
-    };
-    let limit = match request.limit as usize {
-        0 => MAX_SPACE_LINES,
-        limit => limit.min(MAX_SPACE_LINES),
-    };
-    let mut reply = SpaceResponse::default();
-    view.space(&query, &mut |line| {
-        if reply.lines.len() == limit {
-            reply.more = true;
-            return ControlFlow::Break(());
-        }
-        reply.lines.push(SpaceLine {
-            name: line.name,
-            is_directory: line.is_directory,
-            keys: line.sums.keys,
-            bytes: line.sums.bytes,
-        });
-        ControlFlow::Continue(())
-    })?;
-    Ok(reply)
-}
-
-fn signed(value: u64) -> i64 {
-    i64::try_from(value).unwrap_or(i64::MAX)
 }

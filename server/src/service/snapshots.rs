@@ -1,23 +1,175 @@
-//! How fast clients must take in a snapshot.
+//! Snapshots for clients, in Varve's format and in etcd's.
 //!
-//! All chunks come from one view, and old pages cannot be reused while the view is held.
-//! So a client that reads nothing for [`PATIENCE`], or less than
-//! [`LEAST_BYTES_PER_SECOND`] on average, does not get the rest.
+//! A snapshot holds a view, whose pages cannot be reused, or a file. A client may take any time to read
+//! it, as long as nobody else pays for that. Otherwise a *slow* client does not get the rest: one that
+//! reads nothing for [`PATIENCE`], or less than [`LEAST_BYTES_PER_SECOND`] on average.
 
+use std::io::Read;
+use std::pin::pin;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Size of a chunk. Its last entry may exceed it.
-pub(crate) const CHUNK_BYTES: usize = 256 << 10;
-/// How long a client may read nothing.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
-/// The average rate that a client must reach.
-pub(crate) const LEAST_BYTES_PER_SECOND: u64 = 1 << 20;
+use tokio::sync::oneshot;
+use tokio::task::{block_in_place, spawn_blocking};
+use tokio::time::timeout;
+use varve_engine::backend::Applied;
+use varve_engine::mvcc::{SnapshotInfo, SnapshotSource};
+use varve_protocol::{ErrorCode, SnapshotBase, WireError};
+use varve_types::{ApiError, Need, ResponseHeader};
 
-/// Returns when a client counts as too slow that has received `bytes` in total, the last
-/// of them at `last`.
-pub(crate) fn due(started: Instant, last: Instant, bytes: u64) -> Instant {
+use super::Guarded;
+
+/// Size of a chunk. Its last entry may exceed it.
+const CHUNK_BYTES: usize = 256 << 10;
+const PATIENCE: Duration = Duration::from_secs(30);
+const LEAST_BYTES_PER_SECOND: u64 = 1 << 20;
+/// Pause between checks whether a snapshot is in the way.
+const PAUSE: Duration = Duration::from_secs(1);
+/// A view is in the way once the store's file has doubled, and has grown by this much.
+const LEAST_GROWTH: u64 = 256 << 20;
+/// The length of the SHA-256 at the end of etcd's file. It has a part of its own.
+const CHECKSUM_BYTES: u64 = 32;
+
+/// A part of a snapshot.
+pub(crate) struct Part {
+    pub(crate) header: ResponseHeader,
+    pub(crate) bytes: Vec<u8>,
+    /// The bytes that remain, or an estimate. `None` in the last part.
+    pub(crate) left: Option<u64>,
+}
+
+impl Guarded {
+    /// Passes the chunks of the newest state to `send`, or those of the changes since `base`.
+    pub(crate) async fn snapshot<F: Future<Output = Result<(), WireError>>>(
+        &self,
+        base: Option<SnapshotBase>,
+        send: impl FnMut(Part) -> F,
+    ) -> Result<(), WireError> {
+        let view = self.node.view();
+        let header = self.header(view.revision(), self.term());
+        let mut source = match base {
+            None => SnapshotSource::new(view),
+            Some(base) => {
+                let older = SnapshotInfo {
+                    applied: Applied {
+                        index: base.index,
+                        ..Applied::default()
+                    },
+                    revision: base.revision,
+                    hash: base.hash,
+                    ..SnapshotInfo::default()
+                };
+                let source = SnapshotSource::since(Arc::clone(&view), &older);
+                source.map_err(move |error| self.wire_error(&error, &view))?
+            }
+        };
+        let before = self.node.backend().stats();
+        let next = |sent: u64| {
+            let bytes = source.next_chunk(CHUNK_BYTES).map_err(internal)?;
+            let bytes = bytes.unwrap_or_default();
+            let left = before.used_bytes.saturating_sub(sent + bytes.len() as u64);
+            Ok((bytes, (!source.is_done()).then_some(left.max(1))))
+        };
+        let most = before.file_bytes + before.file_bytes.max(LEAST_GROWTH);
+        let has_grown = || self.node.backend().stats().file_bytes > most;
+        let harm = (has_grown, "the store's file grows meanwhile");
+        self.transfer(header, harm, next, send).await
+    }
+
+    /// Passes the parts of a file that etcd's tools restore to `send`. Its first pages point to the last
+    /// ones, so it is written to the data directory first, without a name. Other such requests wait until
+    /// it is sent.
+    pub(crate) async fn etcd_snapshot<F: Future<Output = Result<(), WireError>>>(
+        &self,
+        send: impl FnMut(Part) -> F,
+    ) -> Result<(), WireError> {
+        let directory = Arc::clone(&self.exports).lock_owned().await;
+        let view = self.node.view();
+        let header = self.header(view.revision(), self.term());
+        let (done, exported) = oneshot::channel();
+        spawn_blocking(move || {
+            let file = varve_migrate::export_view(&view, &directory, &|| !done.is_closed());
+            // The client may be gone.
+            let _ = done.send((directory, file));
+        });
+        let (_directory, file) = exported.await.map_err(internal)?;
+        let mut file = file.map_err(internal)?;
+        let length = file.metadata().map_err(internal)?.len() - CHECKSUM_BYTES;
+        let next = |sent: u64| {
+            let size = match length - sent {
+                0 => CHECKSUM_BYTES,
+                left => left.min(CHUNK_BYTES as u64),
+            };
+            let mut bytes = vec![0; size as usize];
+            file.read_exact(&mut bytes).map_err(internal)?;
+            Ok((bytes, length.checked_sub(sent + size)))
+        };
+        // The service and this request hold the lock, and so does each request that waits for it.
+        let is_awaited = || Arc::strong_count(&self.exports) > 2;
+        let harm = (is_awaited, "another snapshot waits");
+        self.transfer(header, harm, next, send).await
+    }
+
+    /// Sends parts up to the last one. `next` gets the bytes sent so far. `does_harm` says whether a slow
+    /// client is in the way.
+    async fn transfer<F: Future<Output = Result<(), WireError>>>(
+        &self,
+        header: ResponseHeader,
+        (does_harm, harm): (impl Fn() -> bool, &str),
+        mut next: impl FnMut(u64) -> Result<(Vec<u8>, Option<u64>), WireError>,
+        mut send: impl FnMut(Part) -> F,
+    ) -> Result<(), WireError> {
+        let (started, mut sent) = (Instant::now(), 0);
+        loop {
+            // Reading a part may wait for the disk, and the last one may count all entries.
+            let place = self.memory.long_reads.wait(1).await;
+            self.check_now(&|check| check(Need::Root))?;
+            let (bytes, left) = block_in_place(|| next(sent))?;
+            drop(place);
+            let due = due(started, Instant::now(), sent);
+            sent += bytes.len() as u64;
+            let mut sending = pin!(send(Part {
+                header,
+                bytes,
+                left
+            }));
+            loop {
+                if Instant::now() > due && self.node.lacks_space() {
+                    return Err(too_slow("the disk is full"));
+                } else if Instant::now() > due && does_harm() {
+                    return Err(too_slow(harm));
+                } else if let Ok(outcome) = timeout(PAUSE, &mut sending).await {
+                    break outcome?;
+                }
+            }
+            if left.is_none() {
+                let took = started.elapsed().as_millis() as u64;
+                self.metrics.snapshot_ms.record(took);
+                return Ok(());
+            }
+        }
+    }
+}
+
+/// Returns when a client counts as slow that has received `bytes` in total, the last of them at `last`.
+fn due(started: Instant, last: Instant, bytes: u64) -> Instant {
     let slowest = PATIENCE + Duration::from_secs(bytes / LEAST_BYTES_PER_SECOND);
     (last + PATIENCE).min(started + slowest)
+}
+
+fn too_slow(harm: &str) -> WireError {
+    let text = format!(
+        "{}: the snapshot was taken in too slowly (nothing for {PATIENCE:?}, or less than \
+         {LEAST_BYTES_PER_SECOND} bytes a second), and {harm}; ask again",
+        ApiError::Timeout
+    );
+    tracing::warn!("{text}");
+    WireError::new(ErrorCode::Api(ApiError::Timeout), text)
+}
+
+fn internal(error: impl std::fmt::Display) -> WireError {
+    tracing::error!("cannot read a snapshot: {error}");
+    WireError::internal(error.to_string())
 }
 
 #[cfg(test)]
@@ -25,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn neither_a_stalled_nor_a_slow_client_holds_a_view() {
+    fn a_client_is_slow_after_a_pause_or_at_a_low_rate() {
         let started = Instant::now();
         let at = |seconds| started + Duration::from_secs(seconds);
         assert_eq!(due(started, at(0), 0), at(30));

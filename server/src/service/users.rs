@@ -1,12 +1,13 @@
-//! Users and roles: logins, and changes.
+//! Users and roles: logins, changes and questions.
 
-use std::sync::Arc;
-
-use varve_protocol::{AuthenticateRequest, AuthenticateResponse, Empty, ErrorCode, WireError};
-use varve_raft::{Auth, ReadView};
+use varve_protocol::{
+    AuthStatusResponse, AuthenticateRequest, AuthenticateResponse, Empty, ErrorCode, NameRequest,
+    NamesResponse, Request, RoleResponse, WireError,
+};
+use varve_raft::Auth;
 use varve_types::{ApiError, AuthChange, Caller, Command, MAX_KEY_BYTES};
 
-use super::{Answer, Guarded, Service, ask};
+use super::{Answer, Guarded, Service};
 use crate::config::MAX_USER_BYTES;
 use crate::login::{Refusal, random_bytes};
 
@@ -61,10 +62,10 @@ impl Service {
     }
 
     /// Returns the user that a request names, and a token for it.
-    pub(crate) async fn authenticate(
-        self: &Arc<Self>,
+    pub(super) async fn authenticate(
+        &self,
         request: &AuthenticateRequest,
-    ) -> Result<(Guarded, AuthenticateResponse), WireError> {
+    ) -> Result<(Caller, AuthenticateResponse), WireError> {
         let caller = match &*request.token {
             "" => self.user_with(&request.name, &request.password).await?,
             _ if !self.node.auth().is_enabled() => return Err(ApiError::AuthNotEnabled.into()),
@@ -74,8 +75,7 @@ impl Service {
             "" => self.login.tokens.issue(&self.node.auth(), &caller)?,
             token => token.to_owned(),
         };
-        let client = Guarded::for_client(self, caller);
-        Ok((client, AuthenticateResponse { token }))
+        Ok((caller, AuthenticateResponse { token }))
     }
 }
 
@@ -114,10 +114,56 @@ impl Guarded {
         Ok((written.header, Empty))
     }
 
-    /// Returns a view that contains every acknowledged change of users and roles.
-    pub(crate) async fn newest_auth(&self) -> Result<(ReadView, Arc<Auth>), WireError> {
-        let read = ask(|responder| self.node.read(responder)).await?;
-        let auth = self.node.auth();
-        Ok((read, auth))
+    /// Answers from users and roles, with every acknowledged change.
+    async fn read_auth<T>(
+        &self,
+        request: Request<'_>,
+        answer: impl FnOnce(&Auth) -> Result<T, ApiError>,
+    ) -> Answer<T> {
+        (self.read_short(&request, |_| Ok(answer(&self.node.auth())?))).await
+    }
+
+    /// Returns a list of names. Fails if it is too long for a reply.
+    fn names<'n>(&self, names: impl Iterator<Item = &'n str>) -> Result<NamesResponse, ApiError> {
+        let names: Vec<_> = names.collect();
+        if names.iter().map(|name| name.len()).sum::<usize>() > self.memory.reply_bytes {
+            return Err(ApiError::RequestTooLarge);
+        }
+        let names = names.into_iter().map(str::to_owned).collect();
+        Ok(NamesResponse { names })
+    }
+
+    pub(crate) async fn auth_status(&self) -> Answer<AuthStatusResponse> {
+        self.read_auth(Request::AuthStatus(Empty), |auth| {
+            let (enabled, revision) = (auth.is_enabled(), auth.revision());
+            Ok(AuthStatusResponse { enabled, revision })
+        })
+        .await
+    }
+
+    pub(crate) async fn users(&self) -> Answer<NamesResponse> {
+        (self.read_auth(Request::UserList(Empty), |auth| self.names(auth.users()))).await
+    }
+
+    pub(crate) async fn roles(&self) -> Answer<NamesResponse> {
+        (self.read_auth(Request::RoleList(Empty), |auth| self.names(auth.roles()))).await
+    }
+
+    /// Returns the roles of a user.
+    pub(crate) async fn user(&self, user: &NameRequest) -> Answer<NamesResponse> {
+        self.read_auth(Request::UserGet(user.clone()), |auth| {
+            let user = auth.user(&user.name).ok_or(ApiError::UserNotFound)?;
+            self.names(user.roles.iter().map(String::as_str))
+        })
+        .await
+    }
+
+    /// Returns the permissions of a role.
+    pub(crate) async fn role(&self, role: &NameRequest) -> Answer<RoleResponse> {
+        self.read_auth(Request::RoleGet(role.clone()), |auth| {
+            let permissions = auth.role(&role.name).ok_or(ApiError::RoleNotFound)?.clone();
+            Ok(RoleResponse { permissions })
+        })
+        .await
     }
 }

@@ -33,6 +33,9 @@ const HANDSHAKE_RECORD: u8 = 22;
 /// At most one log line of each kind per interval.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
+/// Protocols for ALPN that give `h2` only to clients that offer nothing else.
+pub(crate) const HTTP1_FIRST: &[&str] = &["http/1.1", "http/1.0", "h2"];
+
 const PLAIN_TEXT_REPLY: &[u8] = b"HTTP/1.0 400 Bad Request\r\nContent-Type: text/plain\r\n\r\n\
     This port speaks TLS: use https://\n";
 
@@ -49,12 +52,8 @@ pub(crate) struct Acceptor {
 }
 
 impl Acceptor {
-    /// Reads the files of a port, which offers `protocols` by ALPN. Fails if a file cannot be used.
-    pub(crate) fn new(
-        config: &Config,
-        port: Port,
-        protocols: &'static [&str],
-    ) -> Result<Arc<Self>, TlsError> {
+    /// Reads the files of a port. Fails if one cannot be used.
+    pub(crate) fn new(config: &Config, port: Port) -> Result<Arc<Self>, TlsError> {
         let (mut settings, ca_flag, urls) = match port {
             Port::Peer => {
                 let urls = config.listen_peer_urls.iter();
@@ -83,7 +82,7 @@ impl Acceptor {
             false => None,
         };
         let (paths, names_users) = (settings.files.paths(), settings.client_cert_auth);
-        let load = move || server_config(&settings, &policy, own.clone(), protocols);
+        let load = move || server_config(&settings, &policy, own.clone());
         Ok(Arc::new(Self {
             config: ReloadCell::new(paths, load)?,
             names_users,
@@ -100,9 +99,10 @@ impl Acceptor {
     }
 
     /// Encrypts a new connection. Logs why it is refused.
-    async fn accept(self: &Arc<Self>, socket: TcpStream) -> Option<Stream> {
+    async fn accept(self: &Arc<Self>, socket: TcpStream, protocols: &[&str]) -> Option<Stream> {
         let from = socket.peer_addr();
-        let (error, socket) = match timeout(HANDSHAKE_TIMEOUT, self.handshake(socket)).await {
+        let handshake = self.handshake(socket, protocols);
+        let (error, socket) = match timeout(HANDSHAKE_TIMEOUT, handshake).await {
             Ok(Ok(stream)) => return Some(stream),
             // Port scans and health checks close the connection without a word.
             Ok(Err((error, _))) if error.kind() == io::ErrorKind::UnexpectedEof => return None,
@@ -149,6 +149,7 @@ impl Acceptor {
     async fn handshake(
         self: &Arc<Self>,
         mut socket: TcpStream,
+        protocols: &[&str],
     ) -> Result<Stream, (io::Error, TcpStream)> {
         let mut first = [0];
         if matches!(socket.peek(&mut first).await, Ok(1..)) && first[0] != HANDSHAKE_RECORD {
@@ -161,11 +162,12 @@ impl Acceptor {
         }
         let here = Arc::clone(self);
         // The files may be on a disk that hangs.
-        let config = match tokio::task::spawn_blocking(move || here.config.get()).await {
-            Ok(config) => config,
+        let mut config = match tokio::task::spawn_blocking(move || here.config.get()).await {
+            Ok(config) => Arc::unwrap_or_clone(config),
             Err(error) => return Err((io::Error::other(error), socket)),
         };
-        let accepting = TlsAcceptor::from(config).accept_with(socket, |session| {
+        config.alpn_protocols = protocols.iter().map(|name| (*name).into()).collect();
+        let accepting = TlsAcceptor::from(Arc::new(config)).accept_with(socket, |session| {
             session.set_buffer_limit(Some(BUFFER_BYTES));
         });
         let stream = accepting.into_fallible().await?;
@@ -188,7 +190,6 @@ fn server_config(
     settings: &PortTls,
     policy: &TlsPolicy,
     self_signed: Option<Arc<CertifiedKey>>,
-    protocols: &[&str],
 ) -> Result<ServerConfig, TlsError> {
     let provider = policy.provider();
     let own = match self_signed {
@@ -207,7 +208,6 @@ fn server_config(
     // A resumed session would skip the check of the client's certificate, which may have expired.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
-    config.alpn_protocols = protocols.iter().map(|name| (*name).into()).collect();
     Ok(config)
 }
 
@@ -228,19 +228,20 @@ fn client_verifier(
     })))
 }
 
-/// Takes a new connection of a port, and performs the handshake if the port has `tls`. Returns the
-/// connection and its first byte, which tells HTTP from frames. Returns `None` if the connection
-/// ends before that or is refused.
+/// Takes a new connection of a port, and performs the handshake if the port has `tls`. It offers
+/// `protocols` by ALPN. Returns the connection and its first byte, which tells HTTP from frames. Returns
+/// `None` if the connection ends before that or is refused.
 pub(crate) async fn open(
     socket: TcpStream,
     tls: Option<&Arc<Acceptor>>,
+    protocols: &[&str],
 ) -> io::Result<Option<(Stream, u8)>> {
     let Some(tls) = tls else {
         let mut first = [0];
         let count = socket.peek(&mut first).await?;
         return Ok((count > 0).then_some((Stream::Plain(socket), first[0])));
     };
-    let Some(Stream::Tls(mut stream)) = tls.accept(socket).await else {
+    let Some(Stream::Tls(mut stream)) = tls.accept(socket, protocols).await else {
         return Ok(None);
     };
     let first = match stream.fill_buf().await {

@@ -128,7 +128,7 @@ async fn admitted<T>(
 where
     T: AsyncWriteExt + Unpin,
 {
-    let acceptor = Acceptor::new(config, port, &[]).unwrap();
+    let acceptor = Acceptor::new(config, port).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let socket = TcpStream::connect(listener.local_addr().unwrap());
     let socket = socket.await.unwrap();
@@ -141,7 +141,7 @@ where
     };
     let server = async {
         let (socket, _) = listener.accept().await.unwrap();
-        let (stream, _) = open(socket, Some(&acceptor)).await.ok()??;
+        let (stream, _) = open(socket, Some(&acceptor), &[]).await.ok()??;
         acceptor.user_of(&stream)
     };
     tokio::join!(client, server).1

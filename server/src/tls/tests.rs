@@ -83,7 +83,7 @@ impl Case<'_> {
 
 /// Returns whether a client can send something to an `https` URL.
 async fn admits(config: &Config, port: Port, stranger: &Connector) -> bool {
-    let acceptor = Acceptor::new(config, port, &[]).unwrap();
+    let acceptor = Acceptor::new(config, port).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let client = async {
@@ -96,7 +96,7 @@ async fn admits(config: &Config, port: Port, stranger: &Connector) -> bool {
     };
     let server = async {
         let (socket, _) = listener.accept().await.unwrap();
-        matches!(open(socket, Some(&acceptor)).await, Ok(Some(_)))
+        matches!(open(socket, Some(&acceptor), &[]).await, Ok(Some(_)))
     };
     tokio::join!(client, server).1
 }

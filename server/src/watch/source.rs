@@ -29,15 +29,6 @@ pub(crate) struct ReadEnd {
 }
 
 impl EventSource {
-    /// Returns the revision for the header of a reply with these events. `view` is newer than
-    /// the source.
-    pub(crate) fn revision(&self, view: &View) -> i64 {
-        match self {
-            Self::Recent(_, done) => view.revision().max(done - 1),
-            Self::Store => view.revision(),
-        }
-    }
-
     /// Calls `visit` for the events of `range` from `next` on, in order. If it breaks, the next
     /// read starts with that event. A compaction since the watch began is no obstacle, as long as
     /// the history is still there.

@@ -14,15 +14,11 @@ const LOCAL: [&str; 5] = [
     "defrag",
 ];
 /// The same over HTTP.
-const LOCAL_HTTP: [(&str, &str); 6] = [
+const LOCAL_HTTP: [(&str, &str); 5] = [
     ("kv/range", r#"{"key":"aw==","serializable":true}"#),
     (
         "kv/txn",
         r#"{"success":[{"request_range":{"key":"aw==","serializable":true}}]}"#,
-    ),
-    (
-        "watch",
-        r#"{"create_request":{"key":"aw==","start_revision":"1"}}"#,
     ),
     ("varve/space", "{}"),
     ("maintenance/hash", "{}"),

@@ -1,6 +1,7 @@
 //! Snapshots with real processes: a snapshot is saved, inspected and restored as a
 //! cluster of three.
 
+use std::io::Write;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -213,7 +214,7 @@ async fn a_damaged_snapshot_is_refused() {
 }
 
 /// A client that requests a snapshot and reads nothing must not keep old pages in use
-/// forever.
+/// while the file grows.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_reads_nothing_holds_no_pages_for_long() {
     const BEHIND: &str = "varve_store_oldest_reader_states";
@@ -226,8 +227,12 @@ async fn a_client_that_reads_nothing_holds_no_pages_for_long() {
     }
     let mut snapshot = client.snapshot(&member.endpoint()).await.unwrap();
     snapshot.next().await.unwrap().unwrap();
-    let before = member.anonymous_bytes();
     let started = Instant::now();
+    let large = "v".repeat(1 << 20);
+    while member.metric("etcd_mvcc_db_total_size_in_bytes") < f64::from(400 << 20) {
+        put(&client, "k0", &large).await.unwrap();
+    }
+    let before = member.anonymous_bytes();
     let mut most: f64 = 0.0;
     loop {
         // The value is small, because the newest log entries are also in memory.
@@ -258,4 +263,25 @@ async fn a_client_that_reads_nothing_holds_no_pages_for_long() {
     };
     let error = end.unwrap_err().to_string();
     assert!(error.contains("taken in too slowly"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_ends_with_a_client_that_leaves_without_giving_credit() {
+    let cluster = Cluster::start(1, &[]);
+    let member = &cluster.members[0];
+    let (client, value) = (member.client(), "v".repeat(1 << 20));
+    for number in 0..30 {
+        put(&client, &format!("k{number}"), &value).await.unwrap();
+    }
+    let mut raw = std::net::TcpStream::connect(member.endpoint()).unwrap();
+    let (mut frame, request) = (Vec::new(), varve_protocol::SnapshotRequest { credit: 1 });
+    let (opcode, flags) = (
+        varve_protocol::opcode::SNAPSHOT,
+        varve_protocol::Flags::NONE,
+    );
+    varve_protocol::encode_frame(&mut frame, opcode, flags, 1, |out| request.encode(out));
+    raw.write_all(&frame).unwrap();
+    raw.shutdown(std::net::Shutdown::Write).unwrap();
+    raw.set_read_timeout(Some(common::PATIENCE)).unwrap();
+    std::io::copy(&mut raw, &mut std::io::sink()).unwrap();
 }

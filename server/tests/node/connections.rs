@@ -61,3 +61,30 @@ async fn silent_connections_lock_nobody_out() {
     assert_eq!(get(&member.client(), "key").await, None);
     clients[0].assert_serves();
 }
+
+#[test]
+fn a_client_of_grpc_is_told_to_start_the_other_program() {
+    use std::io::{Read, Write};
+
+    let cluster = Cluster::start(1, &[]);
+    let mut socket = TcpStream::connect(cluster.members[0].endpoint()).unwrap();
+    // The preface, settings, and the headers of call 3.
+    let call =
+        b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0\0\0\x01\x01\x04\0\0\0\x03\x83";
+    socket.write_all(call).unwrap();
+    socket.shutdown(std::net::Shutdown::Write).unwrap();
+    let mut reply = Vec::new();
+    socket.read_to_end(&mut reply).unwrap();
+    let (settings, status) = reply.split_at(18);
+    assert_eq!(settings, b"\0\0\0\x04\0\0\0\0\0\0\0\0\x04\x01\0\0\0\0");
+    assert_eq!(
+        status[..9],
+        [0, 0, status.len() as u8 - 9, 1, 5, 0, 0, 0, 3]
+    );
+    assert!(status.ends_with(b"start varve-etcd instead of varve"));
+    assert!(
+        cluster.members[0]
+            .log()
+            .contains("This is varve, which has no gRPC")
+    );
+}

@@ -9,7 +9,8 @@ use varve_etcd_api::*;
 
 use crate::client::{Grpc, everything, framed, node};
 use crate::common::certificates::{Authority, flags, https_get};
-use crate::common::{Cluster, get, run_varvectl, wait_until};
+use crate::common::{Cluster, get, wait_until};
+use crate::users::enable_auth;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_port_has_all_protocols() {
@@ -25,9 +26,136 @@ async fn one_port_has_all_protocols() {
         page.lines()
             .any(|line| counts(line) && line.ends_with(" 1"))
     );
-    let not_grpc = grpc.with("content-type", "text/plain").open("KV/Put");
-    let reason = not_grpc.head.await.unwrap_err().reason();
-    assert_eq!(reason, Some(h2::Reason::HTTP_1_1_REQUIRED));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn calls_that_arrive_together_share_a_proposal_and_a_view() {
+    let cluster = Cluster::start(2, &[]);
+    let (member, grpc) = (&cluster.members[0], Grpc::to(&cluster.members[0]).await);
+    let put = |number: usize| PutRequest {
+        key: number.to_string().into(),
+        value: number.to_string().into(),
+        // It fails alone.
+        lease: i64::from(number == 7),
+        prev_kv: number % 50 == 0,
+        ..PutRequest::default()
+    };
+    let puts: Vec<_> = (0..500).map(|it| grpc.start("KV/Put", put(it))).collect();
+    let mut revisions = Vec::new();
+    for (number, mut call) in puts.into_iter().enumerate() {
+        let reply = call.next::<PutResponse>().await;
+        assert_eq!(reply.is_err(), number == 7, "{reply:?}");
+        revisions.extend(reply.map(|it| (put(number).key, it.header.unwrap().revision)));
+    }
+    let get = |key: &bytes::Bytes| RangeRequest {
+        key: key.clone(),
+        ..RangeRequest::default()
+    };
+    let gets = revisions
+        .iter()
+        .map(|(key, _)| grpc.start("KV/Range", get(key)));
+    for (mut call, (key, revision)) in gets.collect::<Vec<_>>().into_iter().zip(&revisions) {
+        let kv = call.next::<RangeResponse>().await.unwrap().kvs.remove(0);
+        assert_eq!((&kv.value, kv.mod_revision), (key, *revision));
+    }
+    // It runs beside the batches.
+    let piece = grpc
+        .start("KV/RangeStream", everything())
+        .next::<()>()
+        .await;
+    assert_eq!(piece, Ok(()));
+    for name in ["varve_proposals_total", "varve_read_batches_total"] {
+        assert!((1.0..250.0).contains(&member.metric(name)), "{name}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deadline_inside_a_message_resets_the_call() {
+    let (_cluster, grpc) = node(&[]).await;
+    grpc.put("a", &"v".repeat(1 << 20)).await.unwrap();
+    // This client gives no credit for the rest.
+    let call = grpc
+        .with("grpc-timeout", "2S")
+        .start("KV/Range", everything());
+    assert_eq!(call.reset().await, Some(h2::Reason::CANCEL));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_negative_revision_in_a_transaction_is_compacted() {
+    let (_cluster, grpc) = node(&[]).await;
+    grpc.put("a", "1").await.unwrap();
+    let reads_at = async |revision, is_taken: bool, writes: bool| {
+        let mut ops = vec![RequestOp::default(); 1 + usize::from(writes)];
+        **ops[0].request_range.insert(Box::default()) = RangeRequest {
+            revision,
+            ..everything()
+        };
+        if let Some(op) = ops.get_mut(1) {
+            op.request_put.insert(Box::default()).key = "b".into();
+        }
+        let mut txn = TxnRequest::default();
+        *(if is_taken {
+            &mut txn.success
+        } else {
+            &mut txn.failure
+        }) = ops;
+        grpc.call::<()>("KV/Txn", txn).await.map_err(|it| it.0)
+    };
+    for writes in [false, true] {
+        assert_eq!(reads_at(-1, true, writes).await, Ok(()));
+        assert_eq!(reads_at(-2, true, writes).await, Err(11));
+    }
+    let compaction = CompactionRequest {
+        revision: 2,
+        physical: false,
+    };
+    grpc.call::<()>("KV/Compact", compaction).await.unwrap();
+    for writes in [false, true] {
+        assert_eq!(reads_at(-1, true, writes).await, Err(11));
+        assert_eq!(reads_at(-1, false, writes).await, Ok(()));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_lease_is_renewed_at_the_revision_that_ended_it() {
+    let cluster = Cluster::start(3, &[]);
+    for (id, member) in (1..40).zip(cluster.members.iter().cycle()) {
+        let (grpc, lease) = (Grpc::to(member).await, LeaseIdRequest { id });
+        let grant = LeaseGrantRequest { ttl: 600, id };
+        grpc.call::<()>("Lease/LeaseGrant", grant).await.unwrap();
+        let put = PutRequest {
+            key: "k".into(),
+            lease: id,
+            ..PutRequest::default()
+        };
+        let put: PutResponse = grpc.call("KV/Put", put).await.unwrap();
+        let mut renewals = grpc.open("Lease/LeaseKeepAlive");
+        (0..40).for_each(|_| renewals.send(lease.clone()));
+        let _revocation = grpc.start("Lease/LeaseRevoke", lease.clone());
+        while let Ok(LeaseKeepAliveResponse {
+            header, ttl: 1.., ..
+        }) = renewals.next().await
+        {
+            assert_eq!(
+                header.unwrap().revision,
+                put.header.as_ref().unwrap().revision
+            );
+            renewals.send(lease.clone());
+        }
+    }
+}
+
+#[test]
+fn the_program_says_which_one_it_is() {
+    let cluster = Cluster::start(1, &[]);
+    let texts = ["--help", "--version"].map(|flag| {
+        let mut program = std::process::Command::new(env!("CARGO_BIN_EXE_varve-etcd"));
+        String::from_utf8(program.arg(flag).output().unwrap().stdout).unwrap()
+    });
+    for text in texts.into_iter().chain([cluster.members[0].log()]) {
+        assert!(text.contains("This is varve-etcd, "), "{text}");
+        assert!(text.contains("varve is the same node without it"), "{text}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -122,51 +250,6 @@ async fn a_waiting_lock_leaves_with_its_caller() {
     wait_until("the repeated call has left", || keys() == 1.0);
 }
 
-async fn enable_auth(grpc: &Grpc) {
-    for name in ["root", "guest"] {
-        let (name, password) = (name.to_owned(), "secret".to_owned());
-        let user = UserAddRequest {
-            name,
-            password,
-            ..UserAddRequest::default()
-        };
-        grpc.call::<()>("Auth/UserAdd", user).await.unwrap();
-    }
-    let (user, role) = ("root".to_owned(), "root".to_owned());
-    let grant = UserGrantRoleRequest { user, role };
-    grpc.call::<()>("Auth/UserGrantRole", grant).await.unwrap();
-    grpc.call::<()>("Auth/AuthEnable", ()).await.unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn each_call_of_a_connection_has_its_own_user() {
-    let (_cluster, grpc) = node(&["--bcrypt-cost=4"]).await;
-    enable_auth(&grpc).await;
-    let stale = grpc.with("token", "stale");
-    let log_in = async |name: &str| {
-        let (name, password) = (name.to_owned(), "secret".to_owned());
-        let login = stale.call("Auth/Authenticate", AuthenticateRequest { name, password });
-        let login: AuthenticateResponse = login.await.unwrap();
-        grpc.with("token", &login.token)
-    };
-    assert_eq!(log_in("root").await.put("a", "1").await, Ok(2));
-    for (client, code, text) in [
-        (&log_in("guest").await, 7, "etcdserver: permission denied"),
-        (&grpc, 3, "etcdserver: user name is empty"),
-        (&stale, 16, "etcdserver: invalid auth token"),
-    ] {
-        for method in [
-            "KV/Range",
-            "KV/RangeStream",
-            "KV/Put",
-            "Maintenance/Snapshot",
-        ] {
-            let status = client.start(method, everything()).status().await;
-            assert_eq!(status, (code, text.to_owned()), "{method}");
-        }
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn tls_chooses_the_protocol_and_names_the_user() {
     let mut cluster = Cluster::prepare(1, &["--bcrypt-cost=4"]);
@@ -189,9 +272,9 @@ async fn tls_chooses_the_protocol_and_names_the_user() {
         })
         .unwrap()
     };
-    let page = https_get(&offering(&["h2", "http/1.1"]), &address, "/version").await;
+    let page = https_get(&offering(&["http/1.1"]), &address, "/version").await;
     assert!(page.unwrap().contains("etcdserver"));
-    for protocols in [&["h2"][..], &[]] {
+    for protocols in [&["http/1.1", "h2"][..], &[]] {
         let socket = TcpStream::connect(&address).await.unwrap();
         let stream = offering(protocols).connect("127.0.0.1", socket).await;
         let grpc = Grpc::over(stream.unwrap()).await;
@@ -236,38 +319,4 @@ async fn a_client_may_send_single_bytes_and_any_authority() {
         let read = tokio::time::timeout(crate::common::PATIENCE, socket.read(&mut answers));
         assert!(read.await.unwrap().unwrap() > 0);
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_has_etcds_format_and_is_restored() {
-    let (mut cluster, grpc) = node(&[]).await;
-    grpc.put("a", &"v".repeat(600_000)).await.unwrap();
-    let before = grpc.all().await.unwrap();
-    let (mut call, mut parts) = (grpc.start("Maintenance/Snapshot", ()), Vec::new());
-    while let Ok(part) = call.next::<SnapshotResponse>().await {
-        parts.push(part.blob);
-    }
-    assert_eq!(parts.last().unwrap().len(), 32, "the checksum");
-    assert_eq!(parts.concat().len() % 512, 32, "etcdctl checks this");
-    let file = cluster.path().join("backup.db");
-    std::fs::write(&file, parts.concat()).unwrap();
-
-    let member = &mut cluster.members[0];
-    member.kill();
-    std::fs::remove_dir_all(&member.data_dir).unwrap();
-    let (file, directory, url) = (file.display(), member.data_dir.display(), member.peer_url());
-    let (_, errors, code) = run_varvectl(&[
-        "snapshot",
-        "restore",
-        &file.to_string(),
-        &format!("--data-dir={directory}"),
-        "--name=n1",
-        &format!("--initial-cluster=n1={url}"),
-        &format!("--initial-advertise-peer-urls={url}"),
-    ]);
-    assert_eq!(code, Some(0), "{errors}");
-    cluster.spawn(0);
-    cluster.wait_healthy();
-    let after = Grpc::to(&cluster.members[0]).await.all().await.unwrap();
-    assert!(after.kvs == before.kvs);
 }

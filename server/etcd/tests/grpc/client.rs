@@ -10,6 +10,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use varve_etcd_api::{PutRequest, PutResponse, RangeRequest, RangeResponse};
 
+use crate::common::http::{Answer, send_as};
 use crate::common::{Cluster, Member, PATIENCE};
 
 /// The code and the text with which a call ends.
@@ -17,7 +18,7 @@ pub(crate) type Status = (u8, String);
 
 #[derive(Clone)]
 pub(crate) struct Grpc {
-    send: SendRequest<Bytes>,
+    pub(crate) send: SendRequest<Bytes>,
     metadata: HeaderMap,
 }
 
@@ -140,6 +141,16 @@ impl Call {
         Ok(R::decode(message).unwrap())
     }
 
+    /// Returns the reason with which the node resets the call, after any part of a message.
+    pub(crate) async fn reset(self) -> Option<h2::Reason> {
+        let mut body = self.head.await.unwrap().into_body();
+        loop {
+            if let Err(error) = body.data().await? {
+                return error.reason();
+            }
+        }
+    }
+
     /// Returns the status, which must come next.
     pub(crate) async fn status(&mut self) -> Status {
         self.next::<()>().await.unwrap_err()
@@ -183,4 +194,10 @@ fn status(headers: &HeaderMap) -> Status {
         text("grpc-status").parse().unwrap(),
         text("grpc-message").to_owned(),
     )
+}
+
+/// Sends a request to the JSON API. Its reply may be a stream.
+pub(crate) fn post(member: &Member, path: &str, body: &str) -> Answer {
+    let (path, body) = (format!("/v3/{path}"), ("application/json", body));
+    send_as(member.client_port, "POST", &path, body)
 }

@@ -1,10 +1,17 @@
 //! Requests that are malformed or too large.
 
+use std::io::Write;
+
+use flate2::write::GzEncoder;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
+use prost::Message;
+
+use varve_etcd_api::PutRequest;
 
 use crate::client::{everything, framed, node};
+use crate::watch::create;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bad_message_ends_only_its_call() {
@@ -14,7 +21,7 @@ async fn a_bad_message_ends_only_its_call() {
         (&[0; 10], 13, "exactly one message"),
         (b"\0\0", 13, "incomplete"),
         (b"\0\0\0\0\x09abc", 13, "incomplete"),
-        (b"\x01\0\0\0\0", 12, "compressed"),
+        (b"\x01\0\0\0\0", 13, "compressed"),
         (
             b"\0\xff\xff\xff\xff",
             8,
@@ -83,4 +90,47 @@ async fn unread_replies_take_no_more_than_the_memory_for_clients() {
     drop(unread);
     grpc.put("a", "1").await.unwrap();
     assert_eq!(grpc.all().await.unwrap().count, 51);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_limit_counts_the_bytes_of_a_message_before_gzip() {
+    let (_cluster, grpc) = node(&[]).await;
+    let put = async |encoding, length, cut| {
+        let put = PutRequest {
+            key: "a".into(),
+            value: vec![0; length].into(),
+            ..PutRequest::default()
+        };
+        let mut packed = GzEncoder::new(Vec::new(), flate2::Compression::fast());
+        packed.write_all(&put.encode_to_vec()).unwrap();
+        let packed = packed.finish().unwrap();
+        let mut bytes = framed(&packed[..packed.len() - cut]);
+        bytes[0] = 1;
+        let mut call = grpc.with("grpc-encoding", encoding).open("KV/Put");
+        call.send_bytes(&bytes, true);
+        call.next::<()>().await.map_err(|status| status.0)
+    };
+    assert_eq!(put("gzip", 1_000_000, 0).await, Ok(()));
+    assert_eq!(grpc.all().await.unwrap().kvs[0].value.len(), 1_000_000);
+    assert_eq!(put("gzip", 1_700_000, 0).await, Err(3));
+    assert_eq!(put("gzip", 50_000_000, 0).await, Err(8));
+    assert_eq!(put("gzip", 1000, 3).await, Err(13));
+    assert_eq!(put("snappy", 1000, 0).await, Err(12));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_memory_and_the_flag_limit_the_calls_of_a_connection() {
+    let (cluster, grpc) = node(&["--client-memory-mib=512"]).await;
+    let mut calls = Vec::new();
+    for _ in 0..10_500 {
+        calls.push(grpc.open("Watch/Watch"));
+        calls.last_mut().unwrap().send(create("a", |_| ()));
+    }
+    calls.last_mut().unwrap().next::<()>().await.unwrap();
+    grpc.put("b", "1").await.unwrap();
+
+    let limited = cluster.start_another(1, &["--max-concurrent-streams=7"]);
+    let grpc = crate::client::Grpc::to(&limited.members[0]).await;
+    grpc.put("b", "1").await.unwrap();
+    assert_eq!(grpc.send.current_max_send_streams(), 7);
 }

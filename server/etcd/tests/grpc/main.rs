@@ -7,6 +7,10 @@ mod calls;
 mod client;
 mod cluster;
 mod limits;
+mod pages;
+mod resume;
+mod snapshot;
+mod users;
 mod watch;
 
 /// How many tests may have a cluster at a time.

@@ -136,3 +136,61 @@ async fn a_watch_that_is_not_read_delays_no_other_call_and_loses_nothing() {
     let watches = || cluster.members[0].metric("etcd_debugging_mvcc_watcher_total");
     crate::common::wait_until("the watch ends", || watches() == 0.0);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_from_a_negative_revision_is_refused_with_a_reason() {
+    let (_cluster, grpc) = node(&[]).await;
+    let mut call = grpc.open("Watch/Watch");
+    call.send(create("a", |watch| watch.start_revision = -1));
+    let refused = next(&mut call).await.0;
+    assert!(refused.created && refused.canceled && refused.watch_id == -1);
+    assert!(refused.cancel_reason.ends_with("has been compacted"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watches_wait_for_memory_and_keep_their_revisions_whole() {
+    let (cluster, grpc) = node(&["--client-memory-mib=16"]).await;
+    let mut txn = TxnRequest::default();
+    for key in ["a1", "a2", "a3"] {
+        let mut op = RequestOp::default();
+        let put = op.request_put.insert(Box::default());
+        (put.key, put.value) = (key.into(), vec![0; 200_000].into());
+        txn.success.push(op);
+    }
+    for _ in 0..10 {
+        grpc.call::<()>("KV/Txn", txn.clone()).await.unwrap();
+    }
+    let mut calls: Vec<_> = (0..20).map(|_| grpc.open("Watch/Watch")).collect();
+    // All streams get their own memory before the events take the rest.
+    for call in &mut calls {
+        call.send(progress());
+        next(call).await;
+    }
+    for (number, call) in calls.iter_mut().enumerate() {
+        call.send(create("a", |watch| {
+            (watch.range_end, watch.start_revision) = ("b".into(), 2);
+            watch.fragment = number % 2 == 0;
+        }));
+    }
+    let refusals = || cluster.members[0].metric("varve_client_memory_refusals_total");
+    crate::common::wait_until("the memory is used up", || refusals() > 0.0);
+    // Longer than a request waits for memory.
+    tokio::time::sleep(std::time::Duration::from_secs(6)).await;
+    let read = async |mut call: Call| {
+        let mut revisions = Vec::new();
+        while revisions.len() < 30 {
+            let message = next(&mut call).await.0;
+            assert!(!message.canceled, "{}", message.cancel_reason);
+            revisions.extend(
+                message
+                    .events
+                    .into_iter()
+                    .flat_map(|it| it.kv)
+                    .map(|kv| kv.mod_revision),
+            );
+            assert!(message.fragment || revisions.len() % 3 == 0);
+        }
+        assert!(revisions.into_iter().eq((2..12).flat_map(|it| [it; 3])));
+    };
+    futures_util::future::join_all(calls.into_iter().map(read)).await;
+}

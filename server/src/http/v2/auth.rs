@@ -8,7 +8,6 @@
 
 use std::collections::BTreeMap;
 
-use hyper::body::Incoming;
 use hyper::{Method, Request, StatusCode};
 use serde::{Deserialize, Serialize};
 use varve_protocol::{Empty, WireError};
@@ -16,7 +15,8 @@ use varve_raft::{Auth, ROOT};
 use varve_types::{Access, ApiError, AuthChange, KeyRange, Permission};
 
 use super::node::below;
-use super::{json_reply, message, method_not_allowed, refused};
+use super::{json_reply, message, method_not_allowed, or_default, refused};
+use crate::http::body::Incoming;
 use crate::http::{JSON, Reply, not_found, reply, room};
 use crate::service::{Gate, Guarded, Service};
 
@@ -36,38 +36,48 @@ struct Patterns {
     write: Option<Vec<String>>,
 }
 
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Permissions {
+    #[serde(deserialize_with = "or_default")]
     kv: Patterns,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct RoleText {
+    #[serde(deserialize_with = "or_default")]
     role: String,
+    #[serde(deserialize_with = "or_default")]
     permissions: Permissions,
-    #[serde(skip_serializing)]
+    #[serde(skip_serializing, deserialize_with = "or_default")]
     grant: Permissions,
-    #[serde(skip_serializing)]
+    #[serde(skip_serializing, deserialize_with = "or_default")]
     revoke: Permissions,
 }
 
 #[derive(Debug, Default, Deserialize)]
-#[serde(default)]
 struct UserText {
-    user: String,
-    password: String,
-    roles: Vec<String>,
-    grant: Vec<String>,
-    revoke: Vec<String>,
+    user: Option<String>,
+    password: Option<String>,
+    roles: Option<Vec<String>>,
+    grant: Option<Vec<String>>,
+    revoke: Option<Vec<String>>,
 }
 
-/// A user with its roles or their names.
+/// A user with its roles.
 #[derive(Serialize)]
-struct Shown<'a, T> {
+struct Shown<'a> {
     user: &'a str,
-    roles: Vec<T>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    roles: Vec<RoleText>,
+}
+
+/// A user that was written, with the names of its roles.
+#[derive(Serialize)]
+struct Written<'a> {
+    user: &'a str,
+    roles: Option<Vec<&'a String>>,
 }
 
 /// Returns the user behind a request without credentials, if guests have access.
@@ -102,10 +112,10 @@ pub(super) async fn answer(gate: &Gate, path: &str, request: Request<Incoming>) 
         Ok(body) => body,
         Err(text) => return message(StatusCode::BAD_REQUEST, &text),
     };
-    let auth = match service.newest_auth().await {
-        Ok((_, auth)) => auth,
-        Err(error) => return refused(&error),
-    };
+    if let Err(error) = service.confirm_rights().await {
+        return refused(&error);
+    }
+    let auth = service.node.auth();
     // This member may have lagged behind.
     if let Err(error) = service.check_now(&|check| needed.needs(check)) {
         return refused(&error);
@@ -204,9 +214,10 @@ async fn switch(service: &Guarded, auth: &Auth, method: &Method) -> Result<Reply
     Ok(reply(StatusCode::OK, JSON, ""))
 }
 
-fn users(auth: &Auth) -> Vec<Shown<'_, RoleText>> {
+/// Returns all users, or `None` if there are none.
+fn users(auth: &Auth) -> Option<Vec<Shown<'_>>> {
     let users = auth.users().filter_map(|name| user(auth, name).ok());
-    users.collect()
+    Some(users.collect::<Vec<_>>()).filter(|users| !users.is_empty())
 }
 
 fn roles(auth: &Auth) -> Vec<RoleText> {
@@ -216,7 +227,7 @@ fn roles(auth: &Auth) -> Vec<RoleText> {
     roles
 }
 
-fn user<'a>(auth: &'a Auth, name: &'a str) -> Result<Shown<'a, RoleText>, Refusal> {
+fn user<'a>(auth: &'a Auth, name: &'a str) -> Result<Shown<'a>, Refusal> {
     let user = auth.user(name).ok_or_else(|| no_user(name))?;
     let roles = user.roles.iter().filter_map(|name| role(auth, name).ok());
     let roles = roles.collect();
@@ -230,6 +241,7 @@ fn role(auth: &Auth, name: &str) -> Result<RoleText, Refusal> {
             read: all(),
             write: all(),
         },
+        Some(role) if role.is_empty() => Patterns::default(),
         Some(role) => patterns(&accesses(role)),
         None => return Err(no_role(name)),
     };
@@ -274,13 +286,16 @@ async fn put_user(
     name: &str,
     body: &[u8],
 ) -> Result<Reply, Refusal> {
-    let mut text: UserText = parse(body)?;
+    let text: UserText = parse(body)?;
     let bad = |text: &str| Err((StatusCode::BAD_REQUEST, text.to_owned()));
-    if text.user != name {
+    if text.user.as_deref() != Some(name) {
         return bad("User JSON name does not match the name in the URL");
     }
-    let is_update = !text.grant.is_empty() || !text.revoke.is_empty();
-    if is_update && !text.roles.is_empty() {
+    let (password, lacks_roles) = (text.password.unwrap_or_default(), text.roles.is_none());
+    let [mut roles, grant, revoke] =
+        [text.roles, text.grant, text.revoke].map(Option::unwrap_or_default);
+    let is_update = !grant.is_empty() || !revoke.is_empty();
+    if is_update && !roles.is_empty() {
         return bad("User JSON contains both roles and grant/revoke");
     }
     let is_new = auth.user(name).is_none();
@@ -288,38 +303,41 @@ async fn put_user(
         return Err(no_user(name));
     }
     if is_new {
-        if text.password.is_empty() && name != GUEST {
+        if password.is_empty() && name != GUEST {
             return bad(&format!(
                 "auth: Cannot create user {name} with an empty password"
             ));
         }
-        if name == ROOT && !text.roles.iter().any(|role| role == ROOT) {
-            text.roles.push(ROOT.to_owned());
+        if name == ROOT && !roles.iter().any(|role| role == ROOT) {
+            roles.push(ROOT.to_owned());
         }
-        add_user(service, name, text.password, &text.roles).await?;
+        add_user(service, name, password, &roles).await?;
     } else {
-        if !text.roles.is_empty() {
+        if !roles.is_empty() {
             let text = format!("auth: User {name} already exists.");
             return Err((StatusCode::CONFLICT, text));
+        } else if password.is_empty() && !is_update {
+            return bad("auth: User not updated. Use grant/revoke/password to update the user.");
         }
-        let (user, password) = (name.to_owned(), text.password);
+        let user = name.to_owned();
         if !password.is_empty() {
             let name = user.clone();
             change(service, AuthChange::ChangePassword { name, password }).await?;
         }
-        for role in text.grant {
+        for role in grant {
             let user = user.clone();
             change(service, AuthChange::GrantRole { user, role }).await?;
         }
-        for role in text.revoke {
+        for role in revoke {
             let user = user.clone();
             change(service, AuthChange::RevokeRole { user, role }).await?;
         }
     }
     let auth = service.node.auth();
     let user = auth.user(name).ok_or_else(|| no_user(name))?;
-    let roles = user.roles.iter().collect();
-    let mut answer = json_reply(&Shown { user: name, roles });
+    let is_null = is_new && lacks_roles && user.roles.is_empty();
+    let roles = (!is_null).then(|| user.roles.iter().collect());
+    let mut answer = json_reply(&Written { user: name, roles });
     if is_new {
         *answer.status_mut() = StatusCode::CREATED;
     }
@@ -352,7 +370,8 @@ async fn put_role(
         let text = "auth: Cannot modify role root: is root role.".to_owned();
         return Err((StatusCode::FORBIDDEN, text));
     }
-    let is_empty = |permissions: &Permissions| *permissions == Permissions::default();
+    let is_empty =
+        |Permissions { kv }: &Permissions| kv.read.iter().chain(&kv.write).all(Vec::is_empty);
     let is_new = is_empty(&text.grant) && is_empty(&text.revoke);
     if is_new {
         add_role(service, name, &text.permissions.kv).await?;

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use hyper::body::Incoming;
 use hyper::{Method, Request, StatusCode};
 use tokio::runtime::Handle;
 use varve_engine::mvcc::View;
@@ -20,10 +19,11 @@ use super::plan::Kind;
 use super::wait;
 use super::{content_type, key_reply, times_of, write};
 use crate::http::Reply;
+use crate::http::body::Incoming;
 use crate::http::room::{self, ReadError};
 use crate::memory::{NO_ROOM_FOR_REPLY, Share};
-use crate::metrics::NodeRequest;
-use crate::service::{Gate, Guarded, Service, keep, too_long};
+use crate::metrics::{NodeRequest, add};
+use crate::service::{Gate, Guarded, Service, too_long};
 
 /// Largest body of a form, as in etcd.
 const MAX_FORM_BYTES: usize = 10 << 20;
@@ -107,6 +107,7 @@ async fn carry_out(service: &Guarded, ask: Ask, path: &[u8]) -> Reply {
                 .metrics
                 .nodes
                 .count(counted(write.kind), done.is_ok());
+            add(&service.metrics.failed, u64::from(done.is_err()));
             let done = match done {
                 Ok(done) => done,
                 Err(error) => return refused(service, &shown(service, error, path)),
@@ -119,7 +120,7 @@ async fn carry_out(service: &Guarded, ask: Ask, path: &[u8]) -> Reply {
                 true => format!("{{\"action\":\"{}\"}}\n", done.change.action).into_bytes(),
                 false => done.change.line(&done.times),
             };
-            match keep(service, body) {
+            match service.account().keep(body) {
                 Ok(body) => key_reply(service, status, &done.header, body),
                 Err(_) => {
                     let error = V2Error::invalid(Code::Internal, NO_ROOM_FOR_REPLY);
@@ -180,7 +181,7 @@ async fn get(
         }
         body => body.map_err(|refusal| get.error(refusal)),
     };
-    let body = keep(service, body?).map_err(|_| ApiError::TooManyRequests)?;
+    let body = service.account().keep(body?)?;
     Ok(key_reply(service, StatusCode::OK, &header, body))
 }
 

@@ -1,14 +1,14 @@
 //! `/v2/members` and `/v2/machines`.
 
-use hyper::body::Incoming;
 use hyper::header::CONTENT_TYPE;
 use hyper::{Method, Request, StatusCode};
 use serde::{Deserialize, Serialize};
-use varve_protocol::{MemberAddRequest, MemberIdRequest, MemberUpdateRequest, WireError};
-use varve_raft::{Member, parse_urls};
+use varve_protocol::{Member, MemberAddRequest, MemberUpdateRequest, WireError};
+use varve_raft::{Change, parse_urls};
 use varve_types::ApiError;
 
-use super::{content_type, json_reply, message, method_not_allowed};
+use super::{content_type, json_reply, message, method_not_allowed, or_default};
+use crate::http::body::Incoming;
 use crate::http::{JSON, PLAIN, Reply, reply, room};
 use crate::service::{Guarded, Service};
 
@@ -32,7 +32,7 @@ struct List<'a> {
 
 #[derive(Deserialize)]
 struct Urls {
-    #[serde(rename = "peerURLs", default)]
+    #[serde(rename = "peerURLs", default, deserialize_with = "or_default")]
     peer_urls: Vec<String>,
 }
 
@@ -49,11 +49,11 @@ fn shown(member: &Member) -> Shown<'_> {
 pub(super) async fn answer(service: &Guarded, name: &str, request: Request<Incoming>) -> Reply {
     match (request.method().clone(), name) {
         (Method::GET, "") => json_reply(&List {
-            members: service.node.members().members().map(shown).collect(),
+            members: service.members().members.iter().map(shown).collect(),
         }),
         (Method::GET, "leader") => {
             let leader = service.node.status().leader;
-            match service.node.members().get(leader) {
+            match service.members().members.iter().find(|it| it.id == leader) {
                 Some(leader) => json_reply(&shown(leader)),
                 None => message(StatusCode::SERVICE_UNAVAILABLE, "During election"),
             }
@@ -68,29 +68,14 @@ pub(super) async fn answer(service: &Guarded, name: &str, request: Request<Incom
             let Some(id) = known(service, name) else {
                 return no_such(name);
             };
-            match urls_of(service, request).await {
-                Ok(peer_urls) => {
-                    let update = MemberUpdateRequest { id, peer_urls };
-                    change(
-                        service,
-                        &varve_protocol::Request::MemberUpdate(update),
-                        name,
-                    )
-                    .await
-                }
-                Err(refused) => refused,
-            }
+            let update = match urls_of(service, request).await {
+                Ok(peer_urls) => MemberUpdateRequest { id, peer_urls },
+                Err(refused) => return refused,
+            };
+            change(service, (id, name), service.update_member(&update)).await
         }
         (Method::DELETE, name) => match known(service, name) {
-            Some(id) => {
-                let remove = MemberIdRequest { id };
-                change(
-                    service,
-                    &varve_protocol::Request::MemberRemove(remove),
-                    name,
-                )
-                .await
-            }
+            Some(id) => change(service, (id, name), service.change(Change::Remove(id))).await,
             None => no_such(name),
         },
         _ => method_not_allowed("GET, POST, PUT, DELETE"),
@@ -137,30 +122,31 @@ async fn urls_of(service: &Service, request: Request<Incoming>) -> Result<Vec<St
 }
 
 async fn add(service: &Guarded, peer_urls: Vec<String>) -> Reply {
-    let add = varve_protocol::Request::MemberAdd(MemberAddRequest {
+    let add = MemberAddRequest {
         peer_urls,
         is_learner: false,
-    });
-    match service.change_now(&add).await {
-        Ok((members, id)) => match members.get(id) {
-            Some(member) => {
-                let mut added = json_reply(&shown(member));
-                *added.status_mut() = StatusCode::CREATED;
-                added
-            }
-            None => no_such(&format!("{id:x}")),
-        },
+    };
+    match service.add_member(&add).await {
+        Ok((_, reply)) => {
+            let mut added = json_reply(&shown(&reply.member));
+            *added.status_mut() = StatusCode::CREATED;
+            added
+        }
         Err(error) => refused(&error, ""),
     }
 }
 
-async fn change(service: &Guarded, request: &varve_protocol::Request<'_>, name: &str) -> Reply {
-    let is_removed = |id| service.node.members().is_removed(id);
-    if u64::from_str_radix(name, 16).is_ok_and(is_removed) {
+/// Runs a change of the member with this id and name.
+async fn change<T>(
+    service: &Service,
+    (id, name): (u64, &str),
+    change: impl Future<Output = Result<T, WireError>>,
+) -> Reply {
+    if service.node.members().is_removed(id) {
         let text = format!("Member permanently removed: {name}");
         return message(StatusCode::GONE, &text);
     }
-    match service.change_now(request).await {
+    match change.await {
         Ok(_) => {
             let mut done = reply(StatusCode::NO_CONTENT, JSON, "");
             done.headers_mut().remove(CONTENT_TYPE);

@@ -19,10 +19,10 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use hyper::body::{Bytes, Incoming};
+use hyper::body::Bytes;
 use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue, LOCATION};
 use hyper::{Method, Request, Response, StatusCode};
-use serde::Serialize;
+use serde::{Deserialize, Deserializer, Serialize};
 use varve_protocol::{Empty, MemberIdRequest, WireError};
 use varve_types::{ApiError, ResponseHeader};
 
@@ -31,6 +31,7 @@ use self::json::{End, Times};
 use super::body::Body;
 use super::{JSON, PLAIN, Reply, not_found, reply};
 use crate::api::{Credentials, Peer};
+use crate::http::body::Incoming;
 use crate::service::{Gate, Service};
 
 /// Leases that one question to the leader names.
@@ -176,6 +177,13 @@ fn message(status: StatusCode, text: &str) -> Reply {
     reply(status, JSON, format!("{{\"message\":{text}}}"))
 }
 
+/// Reads a field that may be `null`, which Go writes for an empty list.
+fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
+    field: D,
+) -> Result<T, D::Error> {
+    Option::deserialize(field).map(Option::unwrap_or_default)
+}
+
 fn json_reply(body: &impl Serialize) -> Reply {
     match serde_json::to_string(body) {
         Ok(body) => reply(StatusCode::OK, JSON, body + "\n"),
@@ -229,7 +237,7 @@ async fn times_of(service: &Service, leases: impl IntoIterator<Item = i64>) -> T
     let leases: Vec<_> = leases.into_iter().collect();
     let mut times = Times::default();
     for ids in leases.chunks(LEASES_AT_ONCE) {
-        let Ok(found) = service.lease_times(ids.to_vec(), false).await else {
+        let Ok(found) = service.lease_times(ids.to_vec()).await else {
             break;
         };
         for (id, time) in ids.iter().zip(found).filter(|(_, time)| time.ttl > 0) {

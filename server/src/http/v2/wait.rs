@@ -18,7 +18,7 @@ use super::{key_head, times_of};
 use crate::http::Reply;
 use crate::http::body::{Pieces, Sender};
 use crate::metrics::{add, subtract};
-use crate::service::{Guarded, LocalWatch, kept_soon};
+use crate::service::{Guarded, LocalWatch};
 use crate::watch::OwnedRange;
 
 /// A request to wait for a change.
@@ -66,14 +66,15 @@ pub(super) async fn answer(service: &Guarded, wait: Wait) -> Reply {
     } else {
         &wait.path
     };
-    let watch = match LocalWatch::open(service, (first, &end), start, true) {
-        // The range has keys beside the node, which are not shown.
-        Ok(watch) => watch.needing(vec![
-            OwnedRange::new(first, b""),
-            OwnedRange::new(&marker, &below(&wait.path).1),
-        ]),
+    let mut watch = match LocalWatch::open(service, (first, &end), start, true) {
+        Ok(watch) => watch,
         Err(error) => return refused(service, &error.into()),
     };
+    // The range has keys beside the node, which are not shown.
+    watch.cursor.needed = vec![
+        OwnedRange::new(first, b""),
+        OwnedRange::new(&marker, &below(&wait.path).1),
+    ];
     let header = local_header(service, &view);
     let (sender, body) = Pieces::new();
     let waiter = Waiter {
@@ -132,11 +133,12 @@ impl Waiter {
     /// Waits for changes. Returns a line for each, and the ends of the lines.
     async fn next(&mut self, watch: &mut LocalWatch) -> Result<(Bytes, Vec<usize>), WireError> {
         let service = self.service.clone();
-        let enter = || service.memory.changes.enter(1);
-        let (place, events) = watch.next_with(enter).await;
-        let (_place, events) = (place?, events?);
+        watch.changed().await;
+        // So the watches that one change wakes do not all hold their events at the same time.
+        let _place = service.memory.changes.wait(1).await;
+        let (events, actions) = watch.read()?;
         let (mut lines, mut ends) = (Vec::new(), Vec::new());
-        for (event, action) in events.events.into_iter().zip(events.actions) {
+        for (event, action) in events.into_iter().zip(actions) {
             let Some(change) = self.change_of(event, action) else {
                 continue;
             };
@@ -147,7 +149,8 @@ impl Waiter {
                 break;
             }
         }
-        Ok((kept_soon(&service, lines).await?, ends))
+        let charge = service.account().wait(lines.capacity()).await;
+        Ok((charge.hold(lines), ends))
     }
 
     /// Returns the change that an event stands for, if the client waits for it.

@@ -3,10 +3,39 @@
 use std::sync::LazyLock;
 
 use serde_json::{Map, Value, json};
-use varve_etcd_api::{Kind, Shape};
+use varve_etcd_api::{Body, Kind, RangeRequest, RangeResponse, Shape};
 
-use super::ROUTES;
+use super::ALIASES;
 use crate::VERSION;
+use crate::api::{self, Answer, Failure, Gate, Out, Requests};
+
+/// The types of the request and the reply of a method, and whether it has a stream of replies.
+type Signature = (Shape, Shape, bool);
+
+macro_rules! signatures {
+    ($($_service:literal { $($_method:ident $kind:ident $path:literal $f:ident $_opcodes:tt)+ })+; $($own:literal $g:ident)+) => {
+        [$($(($path, signatures!($kind api::$f)),)+)+ $(($own, unary(api::$g)),)+]
+    };
+    (range $f:path) => { (RangeRequest::shape(), RangeResponse::shape(), false) };
+    (snapshot $f:path) => { stream($f) };
+    ($kind:ident $f:path) => { $kind($f) };
+}
+
+fn unary<Q: Body, R: Body>(_: impl AsyncFn(&Gate, Q) -> Answer<R>) -> Signature {
+    (Q::shape(), R::shape(), false)
+}
+
+fn stream<Q: Body, R: Body>(
+    _: impl AsyncFn(&Gate, Q, &Out<R>) -> Result<(), Failure>,
+) -> Signature {
+    (Q::shape(), R::shape(), true)
+}
+
+fn both<Q: Body, R: Body>(
+    _: impl AsyncFn(&Gate, Requests<Q>, &Out<R>) -> Result<(), Failure>,
+) -> Signature {
+    (Q::shape(), R::shape(), true)
+}
 
 /// Returns the description.
 pub(super) fn description() -> &'static str {
@@ -27,25 +56,28 @@ fn describe() -> Value {
     };
     message(&error, &mut schemas);
     let mut paths = Map::new();
-    for route in ROUTES {
-        let request = message(&(route.request)(), &mut schemas);
-        let mut reply = message(&(route.reply)(), &mut schemas);
-        if route.streams {
+    for (path, (request, reply, streams)) in crate::methods!(signatures) {
+        let (request, mut reply) = (
+            message(&request, &mut schemas),
+            message(&reply, &mut schemas),
+        );
+        let mut told = "The reply. Fields with default values are left out.";
+        if streams {
             reply = json!({ "type": "object", "properties": { "result": reply } });
+            told = "A stream: one message in each line, as long as there are some.";
         }
-        let told = match route.streams {
-            true => "A stream: one message in each line, as long as there are some.",
-            false => "The reply. Fields with default values are left out.",
-        };
-        let post = json!({
-            "operationId": route.path.replace(['/', '-'], "_"),
-            "requestBody": content(request),
-            "responses": {
-                "200": with(content(reply), "description", told),
-                "default": with(content(named("Error")), "description", "An error."),
-            },
-        });
-        paths.insert(format!("/v3/{}", route.path), json!({ "post": post }));
+        let alias = ALIASES.into_iter().find(|alias| alias.ends_with(path));
+        for path in [path].into_iter().chain(alias) {
+            let post = json!({
+                "operationId": path.replace(['/', '-'], "_"),
+                "requestBody": content(request.clone()),
+                "responses": {
+                    "200": with(content(reply.clone()), "description", told),
+                    "default": with(content(named("Error")), "description", "An error."),
+                },
+            });
+            paths.insert(format!("/v3/{path}"), json!({ "post": post }));
+        }
     }
     json!({
         "openapi": "3.1.0",
@@ -130,7 +162,7 @@ mod tests {
         assert!(count > 100, "{count}");
         assert_eq!(
             description["paths"].as_object().unwrap().len(),
-            ROUTES.len()
+            super::super::PATHS.len() + ALIASES.len()
         );
         let range = &description["components"]["schemas"]["RangeRequest"]["properties"];
         assert_eq!(range["key"]["format"], "byte");

@@ -1,21 +1,14 @@
 //! Ranges. A long reply leaves in pieces, each as soon as the client has read the one before.
 
 use hyper::body::Bytes;
-use varve_etcd_api::RangeRequest;
 use varve_etcd_api::json::{self, Style};
-use varve_types::ApiError;
 
 use super::{Outcome, whole};
 use crate::api::{Failure, RangeReply};
 use crate::http::body::{Pieces, Sender};
 use crate::metrics::add;
-use crate::service::{Gate, keep, kept_soon};
 
-pub(super) async fn range(gate: &Gate, range: RangeRequest) -> Outcome {
-    RangeReply::with(gate, range, answer).await
-}
-
-async fn answer(reply: RangeReply) -> Outcome {
+pub(super) async fn answer(reply: RangeReply) -> Outcome {
     let service = reply.service.clone();
     let mut out = Vec::with_capacity(512);
     json::object(Style::Gateway, &mut out, |object| {
@@ -28,7 +21,7 @@ async fn answer(reply: RangeReply) -> Outcome {
     if reply.piece(&mut out).await? {
         return whole(&service, out, false);
     }
-    let first = keep(&service, out).map_err(|_| ApiError::TooManyRequests)?;
+    let first = service.account().keep(out)?;
     let (pieces, body) = Pieces::new();
     tokio::spawn(reply.send(first, pieces));
     Ok(body)
@@ -84,6 +77,6 @@ impl Written {
     async fn next(&mut self, is_last: &mut bool) -> Result<Bytes, Failure> {
         let mut out = Vec::with_capacity(RangeReply::PIECE_CAPACITY);
         *is_last = self.piece(&mut out).await?;
-        Ok(kept_soon(&self.reply.service, out).await?)
+        Ok(self.reply.service.account().keep_soon(out).await?)
     }
 }

@@ -103,7 +103,7 @@ async fn serve(
     notice: Arc<StandbyNotice>,
 ) -> std::io::Result<()> {
     set_options(&socket, None)?;
-    let Some((stream, first)) = tls::open(socket, tls.as_ref()).await? else {
+    let Some((stream, first)) = tls::open(socket, tls.as_ref(), tls::HTTP1_FIRST).await? else {
         return Ok(());
     };
     let is_frame = !first.is_ascii_uppercase();

@@ -37,11 +37,11 @@ use varve_types::{
     PutRequest, RequestOp, ResponseHeader, TxnRequest,
 };
 
-pub(crate) use keys::first_in;
 pub(crate) use observation::Observation;
 pub(crate) use queue::Queues;
 
 use crate::service::{Answer, Guarded};
+use keys::first_in;
 use queue::Queue;
 use ticket::Ticket;
 
@@ -152,15 +152,12 @@ impl Guarded {
 
     /// Returns the leader of an election.
     pub(crate) async fn leader(&self, request: &LeaderRequest) -> Answer<LeaderResponse> {
-        let needed = Request::Leader(request.clone());
-        let read = self.read(false, &|check| needed.needs(check)).await?;
-        let ReadView { view, term } = read;
-        let _place = self.memory.long_reads.enter(1).await?;
-        let leader = tokio::task::block_in_place(|| first_in(&view, &request.name));
-        match leader.map_err(|error| self.wire_error(&error, &view))? {
-            Some(kv) => Ok((self.header(view.revision(), term), LeaderResponse { kv })),
-            None => Err(ApiError::ElectionNoLeader.into()),
-        }
+        self.read_long((&Request::Leader(request.clone()), false), |view| {
+            let kv = first_in(view, &request.name).map_err(|it| self.wire_error(&it, view))?;
+            let kv = kv.ok_or(ApiError::ElectionNoLeader)?;
+            Ok(LeaderResponse { kv })
+        })
+        .await
     }
 
     /// Reports the leaders of an election from now on.
@@ -219,7 +216,7 @@ impl Guarded {
     ) -> Result<ResponseHeader, WireError> {
         let has_waited = queue.turn(ticket.key(), ticket.created()).await?;
         loop {
-            let ReadView { view, term } = match self.newest_view(!has_waited).await {
+            let ReadView { view, term } = match self.read(!has_waited, &|_| Ok(())).await {
                 Ok(read) => read,
                 Err(error) if is_passing(&error) => {
                     tokio::time::sleep(PAUSE).await;

@@ -32,7 +32,7 @@ impl Observation {
     ) -> Result<Self, WireError> {
         let queue = Queues::join(service.service(), &request.name)?;
         // From now on, the newest view contains every write that was acknowledged before.
-        drop(service.newest_view(false).await?);
+        drop(service.read(false, &|_| Ok(())).await?);
         Ok(Self {
             service: service.clone(),
             request: request.clone(),

@@ -207,9 +207,7 @@ async fn follow(
     let (start, end) = keys.range();
     let node = Guarded::for_node(&service);
     loop {
-        let Ok(place) = service.memory.long_reads.enter(1).await else {
-            continue;
-        };
+        let place = service.memory.long_reads.wait(1).await;
         let view = service.node.view();
         let read = tokio::task::block_in_place(|| shared.read(&keys, &view));
         drop(place);
@@ -219,10 +217,11 @@ async fn follow(
         }
         drop(view);
         while read.is_ok()
-            && let Ok(mut events) = watch.next().await
+            && let Ok((mut events, _)) = watch.read()
         {
-            events.events.retain(|event| keys.contain(&event.kv.key));
-            shared.update(|order| order.take(&events.events, events.is_partial));
+            events.retain(|event| keys.contain(&event.kv.key));
+            shared.update(|order| order.take(&events, watch.cursor.is_partial()));
+            watch.changed().await;
         }
         // The events were compacted before this task came to read them. It starts again.
         watch = loop {

@@ -107,7 +107,7 @@ impl Ticket {
         loop {
             tokio::time::sleep(Duration::from_secs(OWN_LEASE_TTL as u64 / 3)).await;
             // If it fails, the next one may succeed in time.
-            let _ = self.service.lease_times(vec![self.lease], true).await;
+            let _ = self.service.renew(&[self.lease]).await;
         }
     }
 }

@@ -191,3 +191,36 @@ fn the_v2_api_has_the_same_users() {
     assert_eq!(post_as(member, joe, "kv/range", r#"{"key":'/d/x'}"#).0, 200);
     assert_eq!(post_as(member, joe, "kv/range", r#"{"key":'/a'}"#).0, 403);
 }
+
+#[test]
+fn the_v2_api_reads_and_writes_null_as_etcd_does() {
+    let cluster = Cluster::start(1, &FLAGS);
+    let none = r#"{"role":"r","permissions":{"kv":{"read":null,"write":null}}}"#;
+    for (method, path, body, expected) in [
+        ("GET", "auth/users", "", r#"{"users":null}"#),
+        (
+            "PUT",
+            "auth/users/a",
+            r#"{"user":"a","password":"x","roles":null,"grant":null,"revoke":null}"#,
+            r#"{"user":"a","roles":null}"#,
+        ),
+        ("GET", "auth/users", "", r#"{"users":[{"user":"a"}]}"#),
+        (
+            "PUT",
+            "auth/roles/r",
+            r#"{"role":"r","permissions":null,"grant":null}"#,
+            none,
+        ),
+        ("GET", "auth/roles/r", "", none),
+        (
+            "PUT",
+            "auth/users/a",
+            r#"{"user":"a","password":null,"roles":null,"grant":["r"]}"#,
+            r#"{"user":"a","roles":["r"]}"#,
+        ),
+    ] {
+        let request = (method, &*format!("/v2/{path}"));
+        let reply = Reply::after(send_as(cluster.members[0].client_port, "", request, body));
+        assert_eq!(reply.body().trim_end(), expected, "{method} {path} {body}");
+    }
+}

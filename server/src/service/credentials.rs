@@ -6,12 +6,12 @@ use varve_etcd_api::json::from_base64;
 use varve_protocol::{AuthenticateRequest, Request, WireError};
 use varve_types::{ApiError, Caller};
 
+use super::{Gate, Guarded, Service};
 use crate::audit::Origin;
-use crate::login::caller_without_password;
-use crate::service::{Gate, Guarded, Service};
 
 /// A client as its connection shows it.
 pub struct Peer {
+    /// Its address, for logs.
     pub address: String,
     /// The user in its certificate.
     pub certificate_user: Option<String>,
@@ -20,8 +20,11 @@ pub struct Peer {
 /// The words of a client about itself.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Credentials {
+    /// It says nothing.
     None,
+    /// A token from a login.
     Token(String),
+    /// Name and password.
     Password(String, String),
     /// Neither.
     Malformed,
@@ -49,23 +52,35 @@ impl Credentials {
         }
     }
 
-    async fn caller(
-        self,
-        service: &Service,
-        certificate_user: Option<&str>,
-    ) -> Result<Caller, WireError> {
-        if !service.has_known_rights() && !matches!(self, Self::None) {
+    /// Returns the user that they name, or `None` if they do not count. Fails if the client is not who
+    /// it says, and records that as a failed login.
+    pub(super) async fn caller(&self, service: &Guarded) -> Result<Option<Caller>, WireError> {
+        if *self == Self::None {
+            return Ok(None);
+        }
+        if !service.is_ready() {
             // Without a leader, the gate decides.
             let _ = service.confirm_rights().await;
         }
-        match self {
+        let (name, caller) = match self {
             // While nobody is checked, tokens mean nothing, as in etcd.
-            _ if !service.node.auth().is_enabled() => Ok(caller_without_password(certificate_user)),
-            Self::None => Ok(caller_without_password(certificate_user)),
-            Self::Token(token) => service.user_of(&token).await,
-            Self::Password(name, password) => service.user_with(&name, &password).await,
-            Self::Malformed => Err(ApiError::InvalidAuthToken.into()),
+            _ if !service.node.auth().is_enabled() => return Ok(None),
+            Self::Token(token) => ("", service.user_of(token).await),
+            Self::Password(name, password) => (&**name, service.user_with(name, password).await),
+            _ => ("", Err(ApiError::InvalidAuthToken.into())),
+        };
+        if let (Err(error), Some(log)) = (&caller, &service.audit) {
+            let login = Request::Authenticate(AuthenticateRequest {
+                name: name.to_owned(),
+                ..AuthenticateRequest::default()
+            });
+            let mut origin = Origin::clone(service.origin());
+            origin.user.clear();
+            if let Some(failed) = log.begin(&Arc::new(origin), &login) {
+                failed.end(Some(error));
+            }
         }
+        caller.map(Some)
     }
 
     /// Returns the gate for the client. Without credentials, it is `user`. Fails if it is not who it
@@ -76,32 +91,6 @@ impl Credentials {
         peer: &Peer,
         user: Option<&str>,
     ) -> Result<Gate, WireError> {
-        let mut origin = Origin {
-            user: String::new(),
-            certificate: peer.certificate_user.clone().unwrap_or_default(),
-            address: peer.address.clone(),
-        };
-        let name = match &self {
-            Self::Password(name, _) => name.clone(),
-            _ => String::new(),
-        };
-        match self.caller(service, user).await {
-            Ok(caller) => {
-                origin.user.clone_from(&caller.name);
-                let service = Guarded::for_request(service, caller, &peer.address);
-                Ok(Gate::new(service, origin))
-            }
-            Err(error) => {
-                let login = Request::Authenticate(AuthenticateRequest {
-                    name,
-                    ..AuthenticateRequest::default()
-                });
-                let log = service.audit.as_ref();
-                if let Some(failed) = log.and_then(|log| log.begin(&Arc::new(origin), &login)) {
-                    failed.end(Some(&error));
-                }
-                Err(error)
-            }
-        }
+        Gate::open(&Guarded::for_peer(service, peer), None, self, user).await
     }
 }

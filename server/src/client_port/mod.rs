@@ -1,8 +1,11 @@
 //! The ports for clients. On the client port, the first bytes of a connection tell HTTP/1, HTTP/2 and
 //! the binary protocol apart. The port for metrics and health checks speaks only HTTP.
 
+mod no_grpc;
+
 use std::io;
 use std::pin::Pin;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -15,7 +18,7 @@ use varve_client::tls::Stream;
 
 use crate::admission::{Admission, Slot};
 use crate::api::Peer;
-use crate::config::{Config, Port};
+use crate::config::{Config, Port, SERVES_GRPC};
 use crate::connection::Connection;
 use crate::http;
 use crate::log_limit::LogLimit;
@@ -49,6 +52,10 @@ pub struct Http2Client {
     pub slot: Slot,
     /// The client.
     pub peer: Peer,
+    /// Whether its listener also serves the paths of HTTP.
+    pub serves_http: bool,
+    /// Whether it has no TLS.
+    pub is_plain: bool,
 }
 
 /// Serves such a connection until it ends.
@@ -59,14 +66,15 @@ static HTTP2: OnceLock<Http2Front> = OnceLock::new();
 /// Gives the nodes of this process a front for HTTP/2. Call it once, before they start.
 pub fn serve_http2_with(front: Http2Front) {
     HTTP2.get_or_init(|| front);
+    SERVES_GRPC.store(true, Ordering::Relaxed);
 }
 
-/// Returns the protocols that TLS offers on the client port, the preferred one first. Only clients of
-/// gRPC ask for nothing but `h2`.
-pub(crate) fn offered_protocols() -> &'static [&'static str] {
+/// Returns the protocols that TLS offers on the client port, the preferred one first. Proxies offer both
+/// versions of HTTP, and pass gRPC on only over `h2`.
+fn offered_protocols() -> &'static [&'static str] {
     match HTTP2.get() {
-        Some(_) => &["http/1.1", "http/1.0", "h2"],
-        None => &[],
+        Some(_) => &["h2", "http/1.1", "http/1.0"],
+        None => tls::HTTP1_FIRST,
     }
 }
 
@@ -185,15 +193,14 @@ impl ClientPort {
         slot: Slot,
     ) -> io::Result<()> {
         set_options(&socket, self.keepalive.as_ref())?;
-        let tls = tls.as_ref();
-        let Some((mut stream, first)) = tls::open(socket, tls).await? else {
+        let (tls, has_http2) = (tls.as_ref(), self.protocols != Protocols::Http);
+        let offered = if has_http2 { offered_protocols() } else { &[] };
+        let Some((mut stream, first)) = tls::open(socket, tls, offered).await? else {
             return Ok(());
         };
         let user = tls.and_then(|tls| tls.user_of(&stream));
-        if first == PREFACE[0] && self.protocols != Protocols::Http && is_http2(&mut stream).await?
-        {
-            self.serve_http2(stream, slot, user).await;
-            return Ok(());
+        if first == PREFACE[0] && has_http2 && is_http2(&mut stream).await? {
+            return self.serve_http2(stream, slot, user).await;
         }
         let is_http = match self.protocols {
             // HTTP methods start with a capital letter, frames do not.
@@ -211,23 +218,29 @@ impl ClientPort {
         Ok(())
     }
 
-    async fn serve_http2(&self, stream: Stream, slot: Slot, user: Option<String>) {
-        let peer = http::prepare(&stream, user);
-        if let Some(front) = HTTP2.get() {
-            let service = Arc::clone(&self.service);
-            front(Http2Client {
-                service,
-                stream,
-                slot,
-                peer,
-            })
-            .await;
-        } else if self.log_limit.pass().is_some() {
-            let from = peer.address;
-            tracing::warn!(
-                "{from} speaks gRPC: for such clients, start varve-etcd instead of varve"
-            );
-        }
+    async fn serve_http2(
+        &self,
+        stream: Stream,
+        slot: Slot,
+        user: Option<String>,
+    ) -> io::Result<()> {
+        let peer = Peer::of(&stream, user);
+        let Some(front) = HTTP2.get() else {
+            if self.log_limit.pass().is_some() {
+                tracing::warn!("{} speaks gRPC: {}", peer.address, no_grpc::ADVICE);
+            }
+            return no_grpc::refuse(stream).await;
+        };
+        let client = Http2Client {
+            service: Arc::clone(&self.service),
+            serves_http: self.protocols == Protocols::Both,
+            is_plain: matches!(stream, Stream::Plain(_)),
+            stream,
+            slot,
+            peer,
+        };
+        front(client).await;
+        Ok(())
     }
 }
 

@@ -1,0 +1,74 @@
+//! Requests that are not gRPC: probes, metrics, the JSON APIs and the console.
+
+use std::io;
+
+use bytes::Bytes;
+use futures_util::stream::poll_fn;
+use h2::server::SendResponse;
+use h2::{Reason, RecvStream};
+use http::{Method, Request, Response};
+use http_body::Frame;
+use http_body_util::{BodyExt, StreamBody};
+use varve::api::Failure;
+
+use crate::connection::Link;
+use crate::replies::{Replies, gone};
+
+/// Such a request takes about so much memory before its body. One fits beside the budget, so probes
+/// always work.
+const REQUEST_BYTES: usize = 24 << 10;
+
+/// Answers a request. It is dropped as soon as the client is gone.
+pub(crate) async fn answer(
+    link: &Link,
+    request: Request<RecvStream>,
+    respond: SendResponse<Bytes>,
+) {
+    let mut replies = Replies::new(link, respond);
+    if !link.serves_http {
+        return replies.reset(Reason::HTTP_1_1_REQUIRED);
+    }
+    let Ok(_charge) = link.session.account.charge(REQUEST_BYTES) else {
+        return replies.reset(Reason::REFUSED_STREAM);
+    };
+    if run(link, request, &mut replies).await.is_err() {
+        // Nobody shall take a part of a body for the whole.
+        replies.reset(Reason::INTERNAL_ERROR);
+    }
+}
+
+async fn run(
+    link: &Link,
+    request: Request<RecvStream>,
+    replies: &mut Replies,
+) -> Result<(), Failure> {
+    let has_body = request.method() != Method::HEAD;
+    let request = request.map(|mut body| {
+        let frames = poll_fn(move |context| {
+            let data = body.poll_data(context);
+            let read = |data: Bytes| {
+                body.flow_control()
+                    .release_capacity(data.len())
+                    .map(|()| data)
+            };
+            data.map(|data| {
+                Some(
+                    data?
+                        .and_then(read)
+                        .map(Frame::data)
+                        .map_err(io::Error::other),
+                )
+            })
+        });
+        BodyExt::boxed(StreamBody::new(frames))
+    });
+    let answer = varve::http::answer(&link.service, request, &link.peer, link.is_plain);
+    let (head, mut body) = replies.unless_canceled(answer).await?.into_parts();
+    replies.begin(Response::from_parts(head, ()))?;
+    while has_body && let Some(frame) = replies.unless_canceled(body.frame()).await? {
+        replies
+            .send(frame.map_err(gone)?.into_data().unwrap_or_default())
+            .await?;
+    }
+    replies.finish()
+}

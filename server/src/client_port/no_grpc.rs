@@ -1,0 +1,56 @@
+//! Tells a client of gRPC that it has reached the wrong program. Each call gets the same bytes.
+
+use std::io;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, sink};
+use varve_client::tls::Stream;
+
+pub(super) const ADVICE: &str = "for such clients, start varve-etcd instead of varve";
+
+/// Types of frames of HTTP/2 (RFC 9113).
+const HEADERS: u8 = 1;
+const RESET: u8 = 3;
+const SETTINGS: u8 = 4;
+/// The reason of a reset.
+const HTTP_1_1_REQUIRED: [u8; 4] = [0, 0, 0, 13];
+/// Flags.
+const ACK: u8 = 1;
+const END_STREAM: u8 = 1;
+const END_HEADERS: u8 = 4;
+
+/// Ends each call with UNIMPLEMENTED and the advice, until the client closes the connection.
+pub(super) async fn refuse(mut stream: Stream) -> io::Result<()> {
+    let message = format!("this program does not serve gRPC: {ADVICE}");
+    // `:status: 200`, and three fields that are spelled out (RFC 7541).
+    let mut fields = b"\x88\0\x0ccontent-type\x10application/grpc\0\x0bgrpc-status\x0212".to_vec();
+    fields.extend(
+        [
+            b"\0\x0cgrpc-message",
+            &[message.len() as u8][..],
+            message.as_bytes(),
+        ]
+        .concat(),
+    );
+    let frame = |kind, flags, id: &[u8], body: &[u8]| {
+        [&[0, 0, body.len() as u8, kind, flags], id, body].concat()
+    };
+    let (mut preface, mut head) = ([0; 24], [0; 9]);
+    stream.read_exact(&mut preface).await?;
+    let mut reply = frame(SETTINGS, 0, &[0; 4], &[]);
+    loop {
+        stream.write_all(&reply).await?;
+        stream.flush().await?;
+        stream.read_exact(&mut head).await?;
+        let length = u32::from_be_bytes([0, head[0], head[1], head[2]]);
+        copy(&mut (&mut stream).take(length.into()), &mut sink()).await?;
+        reply = match (head[3], head[4]) {
+            (SETTINGS, 0) => frame(SETTINGS, ACK, &[0; 4], &[]),
+            // A request without a body is no call. A probe must not take the status 200 for health.
+            (HEADERS, flags) if flags & END_STREAM != 0 => {
+                frame(RESET, 0, &head[5..], &HTTP_1_1_REQUIRED)
+            }
+            (HEADERS, _) => frame(HEADERS, END_STREAM | END_HEADERS, &head[5..], &fields),
+            _ => Vec::new(),
+        };
+    }
+}

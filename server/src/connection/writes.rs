@@ -1,0 +1,142 @@
+//! Proposes the writes of a connection, and encodes their replies.
+
+use std::fmt::Display;
+use std::sync::Arc;
+use std::task::{Context, Waker};
+
+use varve_engine::mvcc::CommandResponse;
+use varve_protocol::{Empty, Frame, Request, WireError, encode_put_reply, encode_reply};
+use varve_types::Command;
+
+use super::inbox::{Delivery, Load};
+use super::intake::Batches;
+use super::{Connection, OUT_KEPT, OUT_READ_LIMIT};
+use crate::audit::Pending;
+use crate::memory::NO_ROOM_FOR_REPLY;
+use crate::metrics::{Method, add};
+use crate::service::{Committed, Outcome, Writes};
+use crate::slow_log::Subject;
+
+/// The requests of a batch.
+#[derive(Default)]
+pub(super) struct Asked {
+    /// Id and opcode of each, and its line in the audit log.
+    requests: Vec<((u64, u8), Option<Box<Pending>>)>,
+    /// The keys of the first one.
+    subject: Subject,
+    load: Load,
+}
+
+impl Connection {
+    /// Notes a request if it belongs into the audit log.
+    pub(super) fn audit(&self, request: &Request<'_>) -> Option<Pending> {
+        let log = self.service.audit.as_ref()?;
+        log.begin(self.service.origin(), request)
+    }
+
+    /// Checks a write, and adds it to a batch.
+    pub(super) fn push_write(
+        &mut self,
+        frame: &Frame<'_>,
+        (request, command): (&Request<'_>, &Command<'_>),
+        to: &mut Batches,
+    ) -> Result<(), WireError> {
+        let batch = to.writes.push(&self.service, command, frame.body)?;
+        let (asked, pending) = (&mut batch.waiters, self.audit(request).map(Box::new));
+        if asked.requests.is_empty() {
+            asked.requests.reserve(32);
+            asked.subject = Subject::of(request);
+        }
+        let bytes = frame.body.len() + pending.as_ref().map_or(0, |it| it.held_bytes());
+        let reply_bytes = batch.reply_bytes - asked.load.reply_bytes;
+        asked.load.add(1, bytes, reply_bytes);
+        self.in_flight.add(1, bytes, reply_bytes);
+        let id = (frame.header.request_id, frame.header.opcode);
+        asked.requests.push((id, pending));
+        Ok(())
+    }
+
+    /// Proposes the batches in order.
+    pub(super) fn propose(&mut self, writes: &mut Writes<Asked>) {
+        for batch in writes.batches.drain(..) {
+            let inbox = Arc::clone(&self.inbox);
+            self.queued
+                .push_back(Box::pin(batch.propose(move |asked, committed| {
+                    inbox.deliver(asked.load, Delivery::Writes(asked, committed));
+                })));
+            // The connection polls again before it sleeps.
+            self.poll_queued(&mut Context::from_waker(Waker::noop()));
+        }
+    }
+
+    /// Continues with the batches that wait. Returns whether one has left.
+    pub(super) fn poll_queued(&mut self, context: &mut Context<'_>) -> bool {
+        let before = self.queued.len();
+        while (self.queued.front_mut()).is_some_and(|it| it.as_mut().poll(context).is_ready()) {
+            self.queued.pop_front();
+        }
+        self.queued.len() < before
+    }
+
+    /// Appends the replies to a batch. If a long one has no room, the client learns that the write was
+    /// carried out.
+    pub(super) fn answer_writes(&mut self, asked: Asked, committed: Committed, load: Load) {
+        let (service, before) = (self.service.clone(), self.out.bytes.len());
+        let (started, took) = (committed.started, committed.started.elapsed());
+        let method = |opcode| Method::of_request(opcode, &[]);
+        let first = asked
+            .requests
+            .first()
+            .and_then(|((_, opcode), _)| method(*opcode));
+        let mut slow = first.and_then(|method| service.slow_line(method, took));
+        if let Some(line) = &mut slow {
+            (line.subject, line.others) = (asked.subject, load.requests - 1);
+            match &committed.replies {
+                Ok(replies) => _ = replies.stages.map(|it| line.set_write(started, &it)),
+                Err(error) => line.error = Some(error.to_string()),
+            }
+        }
+        for ((request, pending), result) in
+            asked.requests.into_iter().zip(committed.results(&service))
+        {
+            if let Some(pending) = pending {
+                pending.end(result.as_ref().err().map(|error| error as &dyn Display));
+            }
+            if let Some(method) = method(request.1).filter(|method| !method.is_kv()) {
+                service.metrics.calls.of(method).times.observe(took, 1);
+            }
+            let start = self.out.bytes.len();
+            match result {
+                Ok(outcome) => encode_outcome(&mut self.out.bytes, request, &outcome),
+                Err(error) => self.refuse(request, error),
+            }
+            if self.out.bytes.len() - start > OUT_READ_LIMIT
+                && !self.memory.share.cover(self.held_bytes())
+            {
+                add(&service.metrics.memory_refusals, 1);
+                self.out.bytes.truncate(start);
+                self.out.bytes.shrink_to(OUT_KEPT);
+                self.refuse(request, WireError::internal(NO_ROOM_FOR_REPLY));
+            }
+        }
+        if let Some(mut line) = slow {
+            (line.request_bytes, line.reply_bytes) = (load.bytes, self.out.bytes.len() - before);
+            self.report(line);
+        }
+    }
+}
+
+/// Appends the reply to a command.
+#[inline]
+pub(super) fn encode_outcome(out: &mut Vec<u8>, (id, opcode): (u64, u8), outcome: &Outcome) {
+    let header = &outcome.header;
+    match &outcome.response {
+        CommandResponse::Put(put) if put.prev_kv.is_none() => encode_put_reply(out, id, header),
+        CommandResponse::Put(put) => encode_reply(out, opcode, id, header, put),
+        CommandResponse::DeleteRange(delete) => encode_reply(out, opcode, id, header, delete),
+        CommandResponse::Txn(txn) => encode_reply(out, opcode, id, header, txn),
+        CommandResponse::LeaseGrant(lease) => encode_reply(out, opcode, id, header, lease),
+        // If a revoked lease has more keys, the leader deletes them next.
+        _ => encode_reply(out, opcode, id, header, &Empty),
+    }
+}

@@ -1,0 +1,140 @@
+//! The position of a watch in the events of its keys. Every front reads its events through one.
+//!
+//! No events are queued: one that cannot be sent now is read later, from the hub's ring or the store.
+//! This also holds within a revision, however many events it has.
+//!
+//! Invariant: the reader has every event up to [`Cursor::revision`]. The header of a message with events
+//! has no later revision, because clients resume after it.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use varve_engine::mvcc::Revision;
+use varve_protocol::{WatchRequest, WireError};
+use varve_types::{EventKind, EventRef, Need};
+
+use super::Guarded;
+use crate::metrics::add;
+use crate::watch::{EventSource, OwnedRange, Subscriber};
+
+/// A watch of a key range. Dropping it ends it.
+pub(crate) struct Cursor {
+    client: Guarded,
+    hub_key: usize,
+    pub(crate) range: OwnedRange,
+    /// The keys that the client must be allowed to read, if not all in the range are shown to it.
+    pub(crate) needed: Vec<OwnedRange>,
+    /// See [`Guarded::recheck`].
+    checked: u64,
+    /// Every event before this one has been read.
+    next: Revision,
+    /// The revision of the last event that was read.
+    last: i64,
+    /// The request without its keys.
+    options: WatchRequest<'static>,
+}
+
+impl Cursor {
+    /// Opens a watch. The subscriber must read it until it [settles](Cursor::settle), and is then woken
+    /// with `id`. Fails if its first revision is compacted or the node has too many watches.
+    pub(crate) fn open(
+        client: &Guarded,
+        request: &WatchRequest<'_>,
+        subscriber: Arc<dyn Subscriber>,
+        id: u64,
+    ) -> Result<Self, WireError> {
+        let view = client.node.view();
+        let next = match request.start_revision {
+            0 => view.revision() + 1,
+            start if start >= view.compacted().max(0) => start,
+            _ => return Err(WireError::compacted(view.compacted().max(0))),
+        };
+        let range = OwnedRange::new(request.key, request.range_end);
+        Ok(Self {
+            client: client.clone(),
+            hub_key: client.hub.add(range.clone(), next, subscriber, id)?,
+            range,
+            needed: Vec::new(),
+            checked: 0,
+            next: Revision::first_of(next),
+            last: 0,
+            options: WatchRequest {
+                key: &[],
+                range_end: &[],
+                ..*request
+            },
+        })
+    }
+
+    /// Sets who the client is. The next read checks it.
+    pub(crate) fn set_client(&mut self, client: &Guarded) {
+        (self.client, self.checked) = (client.clone(), 0);
+    }
+
+    /// Returns the revision up to which all events have been read.
+    pub(crate) fn revision(&self) -> i64 {
+        self.next.main - 1
+    }
+
+    /// Returns the same with the revisions that the hub has found empty since. Returns `None` unless the
+    /// watch has settled.
+    pub(crate) fn settled_revision(&self) -> Option<i64> {
+        Some(self.client.hub.done_below(self.hub_key)? - 1)
+    }
+
+    /// Returns whether the revision of the last event may have further ones.
+    pub(crate) fn is_partial(&self) -> bool {
+        self.next.sub > 0 && self.next.main == self.last
+    }
+
+    /// Goes back to the first event of a partial revision.
+    pub(crate) fn repeat_partial(&mut self) {
+        self.next.sub = 0;
+    }
+
+    /// Passes the next events to `take`. If that breaks off, the next read begins with the same event.
+    /// Returns whether there were no more. Fails if they are compacted, or if the client may no longer
+    /// read them.
+    pub(crate) fn read(
+        &mut self,
+        mut take: impl FnMut(EventRef<'_>) -> ControlFlow<()>,
+    ) -> Result<bool, WireError> {
+        let (client, range, options) = (&self.client, self.range.range(), &self.options);
+        let (next, source) = client.hub.source(self.hub_key, self.next);
+        let view = client.node.view();
+        if matches!(source, EventSource::Store) {
+            add(&client.metrics.watch_store_reads, 1);
+        }
+        // After the events were taken, so that none is shown that follows a revocation.
+        client.recheck(&mut self.checked, &|check| match &self.needed[..] {
+            [] => check(Need::Read(range)),
+            needed => (needed.iter()).try_for_each(|one| check(Need::Read(one.range()))),
+        })?;
+        let end = source.read(&view, range, next, options.prev_kv, &mut |event| {
+            let is_unwanted = match event.kind {
+                EventKind::Put => options.no_put,
+                EventKind::Delete => options.no_delete,
+            };
+            if !is_unwanted {
+                let prev_kv = event.prev_kv.filter(|_| options.prev_kv);
+                take(EventRef { prev_kv, ..event })?;
+                self.last = event.kv.mod_revision;
+            }
+            ControlFlow::Continue(())
+        });
+        let end = end.map_err(|error| client.wire_error(&error, &view))?;
+        self.next = end.next;
+        Ok(end.is_complete)
+    }
+
+    /// Follows a read that found no more events. Returns whether the hub reports the next one.
+    pub(crate) fn settle(&self) -> bool {
+        self.client.hub.settle(self.hub_key, self.next.main)
+    }
+}
+
+impl Drop for Cursor {
+    fn drop(&mut self) {
+        self.client.hub.remove(self.hub_key);
+    }
+}

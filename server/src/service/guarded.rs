@@ -1,0 +1,215 @@
+//! The node as one client may use it.
+//!
+//! Invariants:
+//! - Each proposal of a client begins with a command that says who sent it, and every member checks
+//!   the rest when it applies them.
+//! - This member may lag behind the one that changed permissions. So a refusal counts only after a
+//!   linearizable read.
+
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Duration;
+
+use varve_engine::mvcc::View;
+use varve_protocol::WireError;
+use varve_raft::{Auth, Proposal, Replies, Responder};
+use varve_types::{ApiError, Caller, Check, Command, push_command};
+
+use super::{Peer, Service, ask, encoded, random_id};
+use crate::audit::Origin;
+use crate::login::caller_without_password;
+use crate::metrics::{Method, add};
+use crate::slow_log::SlowRequest;
+
+/// Pause between checks whether users or roles have changed.
+const INTERVAL: Duration = Duration::from_millis(100);
+
+/// Calls its argument for everything that a request needs.
+pub(crate) type Needs<'n> = dyn Fn(&mut Check<'_>) -> Result<(), ApiError> + Sync + 'n;
+
+/// The node for one client, or for the node's own tasks, which may do everything.
+#[derive(Clone)]
+pub(crate) struct Guarded(Arc<Client>);
+
+struct Client {
+    service: Arc<Service>,
+    /// `None` for the node itself.
+    caller: Option<Caller>,
+    /// The command that begins each of its proposals.
+    command: Vec<u8>,
+    /// Names its connection. In an overload, the connections take turns.
+    connection: u64,
+    origin: Arc<Origin>,
+}
+
+impl Deref for Guarded {
+    type Target = Service;
+
+    fn deref(&self) -> &Service {
+        &self.0.service
+    }
+}
+
+impl Guarded {
+    fn new(service: &Arc<Service>, caller: Option<Caller>, connection: u64, from: Origin) -> Self {
+        let (mut command, mut origin) = (Vec::new(), from);
+        if let Some(caller) = caller.clone() {
+            origin.user.clone_from(&caller.name);
+            let sender = Command::Caller(caller);
+            push_command(&mut command, sender.opcode(), &encoded(&sender));
+        }
+        Self(Arc::new(Client {
+            service: Arc::clone(service),
+            caller,
+            command,
+            connection,
+            origin: Arc::new(origin),
+        }))
+    }
+
+    /// Returns the node for its own tasks.
+    pub(crate) fn for_node(service: &Arc<Service>) -> Self {
+        Self::new(service, None, 0, Origin::default())
+    }
+
+    /// Returns the node for a new connection, whose client is the user in its certificate.
+    pub(crate) fn for_peer(service: &Arc<Service>, peer: &Peer) -> Self {
+        let origin = Origin {
+            user: String::new(),
+            certificate: peer.certificate_user.clone().unwrap_or_default(),
+            address: peer.address.clone(),
+        };
+        let caller = caller_without_password(peer.certificate_user.as_deref());
+        Self::new(service, Some(caller), random_id() as u64, origin)
+    }
+
+    /// Returns the node for a user on the same connection.
+    pub(super) fn for_user(&self, caller: Caller) -> Self {
+        let client = &*self.0;
+        if client.caller.as_ref() == Some(&caller) {
+            return self.clone();
+        }
+        let origin = Origin::clone(&client.origin);
+        Self::new(&client.service, Some(caller), client.connection, origin)
+    }
+
+    /// Returns whether one is a clone of the other.
+    pub(super) fn is(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+
+    pub(crate) fn service(&self) -> &Arc<Service> {
+        &self.0.service
+    }
+
+    /// Returns who sends the requests.
+    pub(crate) fn origin(&self) -> &Arc<Origin> {
+        &self.0.origin
+    }
+
+    /// Returns the encoded command with which each proposal must begin. The node's own have none.
+    pub(super) fn sender(&self) -> &[u8] {
+        &self.0.command
+    }
+
+    /// Proposes `count` commands behind their sender. Those of a client wait for their turn, and are
+    /// refused if it comes too late.
+    pub(super) fn submit(
+        &self,
+        commands: Vec<u8>,
+        (count, reply_bytes): (usize, usize),
+        responder: Responder<Replies>,
+    ) {
+        let proposal = Proposal {
+            commands: commands.into(),
+            // A batch holds far fewer.
+            count: count as u32 + u32::from(self.0.caller.is_some()),
+            reply_bytes,
+            responder,
+        };
+        match self.0.caller {
+            Some(_) => self.node.propose_for(self.0.connection, proposal),
+            None => self.node.propose(proposal),
+        }
+    }
+
+    /// Returns the line for the log if a request was slow, unless there was one a moment ago.
+    pub(crate) fn slow_line(&self, method: Method, took: Duration) -> Option<Box<SlowRequest>> {
+        if method.waits() || !self.slow_log.covers(took) {
+            return None;
+        }
+        add(&self.metrics.slow_requests, 1);
+        let mut line = self.slow_log.line(method, took)?;
+        line.address.clone_from(&self.0.origin.address);
+        line.user.clone_from(&self.0.origin.user);
+        Some(line)
+    }
+
+    /// Returns the users and roles, or `None` if this client is not checked. They are at least as new
+    /// as any view that the caller has.
+    pub(crate) fn auth(&self) -> Option<Arc<Auth>> {
+        self.0.caller.as_ref()?;
+        self.node.enabled_auth()
+    }
+
+    /// Checks whether the client may do something in the state of `view`. `auth` comes from
+    /// [`Guarded::auth`], after the view.
+    pub(crate) fn check(
+        &self,
+        auth: Option<&Auth>,
+        view: &View,
+        needs: &Needs<'_>,
+    ) -> Result<(), WireError> {
+        let (Some(auth), Some(caller)) = (auth, &self.0.caller) else {
+            return Ok(());
+        };
+        let lease_key = |id, from: &[u8]| view.lease_key_from(id, from);
+        let checked = auth.check(caller, needs, lease_key);
+        checked.map_err(|error| self.wire_error(&error, view))
+    }
+
+    /// Checks the same in the newest state that this member knows.
+    pub(crate) fn check_now(&self, needs: &Needs<'_>) -> Result<(), WireError> {
+        match self.auth() {
+            Some(auth) => self.check(Some(&auth), &self.node.view(), needs),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks the same in a state with every change that any member acknowledged before this call.
+    pub(crate) async fn permit(&self, needs: &Needs<'_>) -> Result<(), WireError> {
+        if self.check_now(needs).is_ok() {
+            return Ok(());
+        }
+        ask(|responder| self.node.read(responder)).await?;
+        self.check_now(needs)
+    }
+
+    /// Checks a request in progress again if users or roles have changed since the last time.
+    /// `checked` is their revision then, or 0 if nobody was checked.
+    pub(crate) fn recheck(&self, checked: &mut u64, needs: &Needs<'_>) -> Result<(), WireError> {
+        let auth = self.auth();
+        let revision = revision_of(auth.as_deref());
+        if std::mem::replace(checked, revision) == revision {
+            return Ok(());
+        }
+        self.check(auth.as_deref(), &self.node.view(), needs)
+    }
+}
+
+fn revision_of(auth: Option<&Auth>) -> u64 {
+    auth.map_or(0, Auth::revision)
+}
+
+/// Wakes all watches after each change of users or roles, so that those that lost access end.
+pub(crate) async fn recheck_watches(service: Arc<Service>) {
+    let revision = || revision_of(service.node.enabled_auth().as_deref());
+    let mut known = revision();
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let newest = revision();
+        if std::mem::replace(&mut known, newest) != newest {
+            service.hub.wake_all();
+        }
+    }
+}

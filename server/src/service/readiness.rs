@@ -1,0 +1,148 @@
+//! Which requests a member takes: while it starts, as a learner, and while it stops.
+//!
+//! A member is *ready* once it has applied everything that a leader had committed, at least once since
+//! its start. Before that, it would let writes time out, and it may have been down while permissions
+//! changed.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+use varve_protocol::{ErrorCode, Request, WireError, opcode};
+use varve_types::ApiError;
+
+use super::{Service, ask};
+
+/// Pause between attempts to reach a leader.
+const PAUSE: Duration = Duration::from_millis(100);
+/// How long a request waits for the first contact with a leader. Clients wait 5 s for a reply, and
+/// shall see why there is none.
+const PATIENCE: Duration = Duration::from_secs(3);
+/// How long a stopping member waits until its clients have learned of it.
+const FAREWELL: Duration = Duration::from_secs(1);
+
+impl Service {
+    /// Returns whether this member has caught up with a leader at some time since its start.
+    pub fn is_ready(&self) -> bool {
+        self.ready.initialized()
+    }
+
+    /// Waits until this member is ready.
+    pub async fn ready(&self) {
+        self.ready.wait().await;
+    }
+
+    /// Returns whether [`Service::confirm_rights`] must come before the check of this request. Nobody
+    /// checks a change of the members again when it takes effect. Status and members show operators and
+    /// clients without a leader where to look for one.
+    pub(crate) fn must_confirm(&self, request: &Request<'_>) -> bool {
+        match request.opcode() {
+            opcode::MEMBER_ADD..=opcode::MOVE_LEADER => true,
+            opcode::HELLO | opcode::PING | opcode::STATUS | opcode::MEMBER_LIST => false,
+            _ => !self.is_ready(),
+        }
+    }
+
+    /// Waits until this member knows every change of permissions that was acknowledged before this
+    /// call.
+    pub(crate) async fn confirm_rights(&self) -> Result<(), WireError> {
+        let read = ask(|responder| self.node.read(responder));
+        if self.is_draining() {
+            return Err(WireError::shutting_down());
+        } else if self.is_ready() {
+            return Ok(read.await.map(drop)?);
+        }
+        if !matches!(timeout(PATIENCE, read).await, Ok(Ok(_))) {
+            let lacks = match self.node.status().leader {
+                0 => "reached none",
+                _ => "not caught up with it",
+            };
+            let text = format!(
+                "{}: member {:x} has {lacks} since it started, and cannot know who may read its data",
+                ApiError::NoLeader,
+                self.member_id
+            );
+            return Err(WireError::new(ErrorCode::Api(ApiError::NoLeader), text));
+        }
+        let _ = self.ready.set(());
+        Ok(())
+    }
+
+    /// Returns an error if this member must refuse the request. A stopping member refuses
+    /// everything but status requests. A learner also answers logins, serializable ranges and
+    /// snapshots. One that only waits for its vote answers everything once it is ready.
+    pub fn refusal(&self, opcode: u8, body: &[u8]) -> Option<WireError> {
+        let is_about_this_node = matches!(opcode, opcode::HELLO | opcode::PING | opcode::STATUS);
+        if is_about_this_node {
+            return None;
+        }
+        if self.is_draining() {
+            return Some(WireError::shutting_down());
+        }
+        // A corrupt member does not serve its data, but still answers questions about
+        // itself.
+        let is_about_state = matches!(
+            opcode,
+            opcode::RANGE
+                | opcode::TXN
+                | opcode::WATCH
+                | opcode::SNAPSHOT
+                | opcode::SNAPSHOT_SINCE
+                | opcode::SPACE
+                | opcode::LEADER
+                | opcode::HISTORY
+                | opcode::REVISION_AT
+        );
+        if is_about_state && self.node.is_corrupt() {
+            return Some(ApiError::Corrupt.into());
+        }
+        let is_serializable_range =
+            opcode == opcode::RANGE && body.first().is_some_and(|bits| bits & 1 != 0);
+        let is_local = matches!(
+            opcode,
+            opcode::SNAPSHOT
+                | opcode::SNAPSHOT_SINCE
+                | opcode::SNAPSHOT_CREDIT
+                | opcode::SPACE
+                | opcode::AUTHENTICATE
+        );
+        let is_refused = self.node.is_learner()
+            && !(is_serializable_range || is_local)
+            && !(self.is_ready() && self.node.awaits_vote());
+        is_refused.then(|| ApiError::NotSupportedForLearner.into())
+    }
+
+    /// Returns a signal that turns true when clients should go to other members. This one refuses no
+    /// request until the signal is dropped, but waits for a second at most.
+    pub fn leaving(&self) -> watch::Receiver<bool> {
+        self.leaving.subscribe()
+    }
+
+    /// Sends clients to other members, and waits until they are gone.
+    pub(crate) async fn send_away(&self) {
+        self.leaving.send_replace(true);
+        let _ = timeout(FAREWELL, self.leaving.closed()).await;
+    }
+
+    /// Refuses new requests from now on.
+    pub fn drain(&self) {
+        self.leaving.send_replace(true);
+        self.draining.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether new requests are refused.
+    pub fn is_draining(&self) -> bool {
+        self.draining.load(Ordering::Relaxed)
+    }
+}
+
+/// Catches up with the first leader after the start, so that requests need not wait.
+pub(crate) async fn get_ready(service: Arc<Service>) {
+    // Without a time limit, because a member that was down for long has much to apply.
+    while ask(|responder| service.node.read(responder)).await.is_err() {
+        sleep(PAUSE).await;
+    }
+    let _ = service.ready.set(());
+}

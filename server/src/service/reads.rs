@@ -1,0 +1,159 @@
+//! The path of all reads: a view for a batch of them, the pieces of a range, and reads that take long.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Instant;
+
+use tokio::task::block_in_place;
+use varve_engine::mvcc::{CommandResponse, RangeEnd, View};
+use varve_protocol::{Request, WireError, opcode};
+use varve_raft::{ReadView, Responder};
+use varve_types::{Command, KeyValueRef, RangeRequest, TxnRequest};
+
+use super::{Answer, Guarded, Needs, Outcome, Service, ask};
+use crate::metrics::add;
+use crate::paging::Position;
+
+/// A piece of a range gets no further keys once it has this size.
+pub(crate) const PIECE_BYTES: usize = 256 << 10;
+
+impl Service {
+    /// Answers with one view for linearizable reads that arrived together.
+    pub(crate) fn read_batch(&self, responder: Responder<ReadView>) {
+        add(&self.metrics.read_batches, 1);
+        self.node.read(responder);
+    }
+
+    /// Returns a view. Unless `serializable` is set, it contains every write that any member
+    /// acknowledged before this call.
+    pub(crate) async fn newest_view(&self, serializable: bool) -> Result<ReadView, WireError> {
+        if serializable {
+            let (view, term) = (self.node.view(), self.term());
+            return Ok(ReadView { view, term });
+        }
+        Ok(ask(|responder| self.node.read(responder)).await?)
+    }
+}
+
+impl Guarded {
+    /// Returns a view as [`Service::newest_view`]. Fails if the client may not read it, or if this member
+    /// serves no data.
+    pub(crate) async fn read(
+        &self,
+        serializable: bool,
+        needs: &Needs<'_>,
+    ) -> Result<ReadView, WireError> {
+        if let Some(refusal) = self.refusal(opcode::RANGE, &[u8::from(serializable)]) {
+            return Err(refusal);
+        }
+        let read = self.newest_view(serializable).await?;
+        self.check(self.auth().as_deref(), &read.view, needs)?;
+        Ok(read)
+    }
+
+    /// Returns the newest view of this member. Fails if the client may not read it.
+    pub(crate) fn next_view(&self, needs: &Needs<'_>) -> Result<Arc<View>, WireError> {
+        let view = self.node.view();
+        self.check(self.auth().as_deref(), &view, needs)?;
+        Ok(view)
+    }
+
+    /// Answers `request` from a view with every acknowledged write.
+    pub(super) async fn read_short<T>(
+        &self,
+        request: &Request<'_>,
+        read: impl FnOnce(&View) -> Result<T, WireError>,
+    ) -> Answer<T> {
+        let ReadView { view, term } = self.newest_view(false).await?;
+        self.check(self.auth().as_deref(), &view, &|check| request.needs(check))?;
+        Ok((self.header(view.revision(), term), read(&view)?))
+    }
+
+    /// Answers a request that may scan many keys in one step. It waits for one of the node's places for
+    /// such reads, and holds no view meanwhile. Then the worker's other tasks move to another thread.
+    pub(super) async fn read_long<T>(
+        &self,
+        (request, serializable): (&Request<'_>, bool),
+        read: impl FnOnce(&View) -> Result<T, WireError>,
+    ) -> Answer<T> {
+        drop(self.newest_view(serializable).await?);
+        let _place = self.memory.long_reads.wait(1).await;
+        let view = self.next_view(&|check| request.needs(check))?;
+        let reply = block_in_place(|| read(&view))?;
+        Ok((self.header(view.revision(), self.term()), reply))
+    }
+
+    /// Answers a transaction without writes from a view that the client may read.
+    pub(crate) fn read_txn(
+        &self,
+        view: &Arc<View>,
+        txn: &TxnRequest<'_>,
+    ) -> Result<Outcome, WireError> {
+        let command = Command::Txn(txn.clone());
+        self.check_command(&command, 0)?;
+        self.check_reply(&command, || Arc::clone(view))?;
+        let reply = view.read_txn_as_etcd(txn);
+        Ok(Outcome {
+            header: self.header(view.revision(), self.term()),
+            response: CommandResponse::Txn(reply.map_err(|it| self.wire_error(&it, view))?),
+            room: None,
+            stages: None,
+        })
+    }
+
+    /// Does the same for one that names ranges, from the newest view. Its place among the long reads
+    /// is its room.
+    pub(crate) async fn read_long_txn(&self, txn: &TxnRequest<'_>) -> Result<Outcome, WireError> {
+        let room = Some(Arc::new(self.memory.long_reads.wait(1).await));
+        let view = self.next_view(&|check| txn.needs(check))?;
+        let outcome = block_in_place(|| self.read_txn(&view, txn))?;
+        Ok(Outcome { room, ..outcome })
+    }
+
+    /// Passes the next keys of a range to `write`, which returns the size of the piece so far. Returns
+    /// `None` if there are more.
+    ///
+    /// The first piece is read from `first`. No view is held between two pieces, so a client that stops
+    /// reading keeps no old pages in use. Later pieces read the same revision in the newest view, and
+    /// fail if the client has lost access.
+    #[inline]
+    pub(crate) fn range_piece(
+        &self,
+        first: Option<&Arc<View>>,
+        request: &RangeRequest<'_>,
+        position: &mut Position,
+        mut write: impl FnMut(KeyValueRef<'_>) -> usize,
+    ) -> Result<Option<RangeEnd>, WireError> {
+        let view = match first {
+            Some(view) if is_plain_get(request) => {
+                let found = view.get(request.key, write);
+                let count = found
+                    .map_err(|it| self.wire_error(&it, view))?
+                    .map_or(0, |_| 1);
+                return Ok(Some(RangeEnd { count, more: false }));
+            }
+            Some(view) => view,
+            None => &self.next_view(&|check| request.needs(check))?,
+        };
+        let mut visit = |kv: KeyValueRef<'_>| match write(kv) {
+            PIECE_BYTES.. => ControlFlow::Break(()),
+            _ => ControlFlow::Continue(()),
+        };
+        let started = (!request.range_end.is_empty()).then(Instant::now);
+        let end = self.paging.step(view, request, position, &mut visit);
+        started.inspect(|started| self.metrics.range_times.observe(started.elapsed(), 1));
+        end.map_err(|error| self.wire_error(&error, view))
+    }
+}
+
+/// Returns whether the request is for all of one key at the newest revision.
+fn is_plain_get(request: &RangeRequest<'_>) -> bool {
+    request.range_end.is_empty()
+        && request.revision <= 0
+        && !request.keys_only
+        && !request.count_only
+        && request.min_mod_revision == 0
+        && request.max_mod_revision == 0
+        && request.min_create_revision == 0
+        && request.max_create_revision == 0
+}

@@ -1,0 +1,129 @@
+//! Batches for a front whose requests run side by side, each as a future.
+//!
+//! A request joins the open batch of its connection and waits. Once the front has polled all requests
+//! that arrived together, it [takes the batches](Session::take_batches) and runs them.
+
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::SetOnce;
+use varve_protocol::WireError;
+use varve_raft::ReadView;
+use varve_types::{ApiError, Command};
+
+use super::{Batch, Credentials, Gate, Guarded, Outcome, Peer, Service, Writes, encoded};
+use crate::memory::Account;
+use crate::metrics::Method;
+
+/// Memory that a batch takes beside its commands.
+const BATCH_BYTES: usize = 2 << 10;
+
+/// The results of a batch. Each write takes its own.
+type Results = Arc<SetOnce<Result<Mutex<Vec<Option<Result<Outcome, WireError>>>>, ApiError>>>;
+/// A batch on its way. It wakes its requests when it ends.
+pub type RunningBatch = Pin<Box<dyn Future<Output = ()> + Send>>;
+
+/// The state that the requests of one connection share.
+pub struct Session {
+    /// The memory of the connection.
+    pub account: Arc<Account>,
+    open: Mutex<OpenBatches>,
+}
+
+struct OpenBatches {
+    /// The user of the last request. The next one is usually the same.
+    client: Guarded,
+    writes: Writes<Results>,
+    /// The view for which linearizable reads wait.
+    view: Option<Arc<SetOnce<Result<ReadView, ApiError>>>>,
+}
+
+impl Session {
+    /// Begins the session of a new connection.
+    pub fn new(service: &Arc<Service>, peer: &Peer) -> Arc<Self> {
+        Arc::new(Self {
+            account: service.account(),
+            open: Mutex::new(OpenBatches {
+                client: Guarded::for_peer(service, peer),
+                writes: Writes::default(),
+                view: None,
+            }),
+        })
+    }
+
+    fn open(&self) -> MutexGuard<'_, OpenBatches> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the gate for a call. Without credentials, its client is `user`. Fails if it is not who it
+    /// says. The call joins batches only if it `runs_here`: in the task that takes them.
+    pub async fn gate(
+        self: &Arc<Self>,
+        (method, runs_here): (Option<Method>, bool),
+        credentials: Credentials,
+        user: Option<&str>,
+    ) -> Result<Gate, WireError> {
+        let last = self.open().client.clone();
+        let mut gate = Gate::open(&last, method, credentials, user).await?;
+        if !gate.service.is(&last) {
+            self.open().client = gate.service.clone();
+        }
+        gate.session = runs_here.then(|| Arc::clone(self));
+        Ok(gate)
+    }
+
+    /// Adds a write to the open batch, and waits for its result.
+    pub(super) async fn write(
+        &self,
+        client: &Guarded,
+        command: &Command<'_>,
+    ) -> Result<Outcome, WireError> {
+        let (results, position) = {
+            let (body, mut open) = (encoded(command), self.open());
+            let batch = open.writes.push(client, command, &body)?;
+            (Arc::clone(&batch.waiters), batch.count - 1)
+        };
+        let results = results.wait().await.as_ref().map_err(|error| *error)?;
+        let own = results.lock().unwrap_or_else(PoisonError::into_inner)[position].take();
+        own.unwrap_or_else(|| Err(ApiError::Stopped.into()))
+    }
+
+    /// Waits for a view with every write that any member acknowledged before this call.
+    pub(super) async fn view(&self, service: &Service) -> Result<ReadView, ApiError> {
+        if let Some(read) = service.node.read_alone() {
+            return Ok(read);
+        }
+        let view = Arc::clone(self.open().view.get_or_insert_default());
+        view.wait().await.clone()
+    }
+
+    /// Closes the open batches and returns them. The front must run each to its end, or drop all
+    /// requests.
+    pub fn take_batches(&self) -> Vec<RunningBatch> {
+        let open = &mut *self.open();
+        let writes = open.writes.batches.drain(..);
+        let mut batches: Vec<_> = writes.map(|it| self.commit(&open.client, it)).collect();
+        if let Some(view) = open.view.take() {
+            let client = open.client.clone();
+            batches.push(Box::pin(async move {
+                let read = super::ask(|responder| client.read_batch(responder)).await;
+                drop(view.set(read));
+            }));
+        }
+        batches
+    }
+
+    fn commit(&self, client: &Guarded, batch: Batch<Results>) -> RunningBatch {
+        // The batch may wait for longer than its calls.
+        let charge = self.account.charge(BATCH_BYTES + batch.commands.capacity());
+        let (client, results) = (client.clone(), Arc::clone(&batch.waiters));
+        Box::pin(async move {
+            let committed = match charge {
+                Ok(_charge) => batch.commit().await,
+                Err(error) => Err(error),
+            };
+            let all = committed.map(|all| Mutex::new(all.results(&client).map(Some).collect()));
+            drop(results.set(all));
+        })
+    }
+}
