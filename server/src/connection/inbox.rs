@@ -10,7 +10,6 @@ use varve_protocol::WireError;
 use varve_raft::ReadView;
 use varve_types::ApiError;
 
-use super::intake::Unconfirmed;
 use super::reads::Reads;
 use super::tasks::TaskReply;
 use super::writes::Asked;
@@ -52,8 +51,8 @@ pub(super) enum Delivery {
     Writes(Asked, Committed),
     /// The view for linearizable reads.
     Reads(Reads, Result<ReadView, ApiError>),
-    /// A request that waited until this member knew every acknowledged change of permissions.
-    Confirmed(Unconfirmed, Result<(), WireError>),
+    /// So many requests have waited until this member knew every acknowledged change of permissions.
+    Confirmed(usize, Result<(), WireError>),
     Task(TaskReply),
 }
 

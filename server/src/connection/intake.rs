@@ -9,7 +9,7 @@ use varve_protocol::{
 use varve_types::{ApiError, Command, RangeRequest};
 
 use super::Connection;
-use super::inbox::Delivery;
+use super::inbox::{Delivery, Load};
 use super::reads::Reads;
 use super::watches::WatchSet;
 use super::writes::Asked;
@@ -31,6 +31,8 @@ pub(super) struct Batches {
     renewals: (Vec<u64>, Vec<i64>),
     /// The requests that are neither reads nor writes.
     others: Kinds,
+    /// A request has begun the line of unconfirmed ones.
+    must_confirm: bool,
 }
 
 impl Batches {
@@ -52,6 +54,7 @@ pub(super) struct Unconfirmed {
     body: Vec<u8>,
     /// Its line in the audit log, in case it gets no further.
     pending: Option<Pending>,
+    load: Load,
 }
 
 /// Returns whether the connection itself answers such requests. Others get a task.
@@ -89,9 +92,13 @@ impl Connection {
         let taken = if is_batched(header.opcode) {
             let refusal = service.refusal(header.opcode, frame.body);
             let allowed = service.check_now(&|check| request.needs(check));
-            let is_sure = is_confirmed || (allowed.is_ok() && !service.must_confirm(&request));
+            // Writes keep their order, and a watch stays ahead of its end.
+            let is_next = self.unconfirmed.is_empty()
+                || matches!(request, Request::Hello(_) | Request::Ping(_));
+            let is_sure =
+                is_confirmed || (is_next && allowed.is_ok() && !service.must_confirm(&request));
             match refusal {
-                None if !is_sure => return self.confirm(frame, &request),
+                None if !is_sure => return self.line_up(frame, &request, to),
                 None => allowed.and_then(|()| self.sort_in(frame, &request, to)),
                 Some(refusal) => Err(refusal),
             }
@@ -109,33 +116,48 @@ impl Connection {
 
     /// Takes a request again once this member knows every acknowledged change of permissions. Another
     /// member may have granted what the request needs.
-    fn confirm(&mut self, frame: &Frame<'_>, request: &Request<'_>) {
+    fn line_up(&mut self, frame: &Frame<'_>, request: &Request<'_>, to: &mut Batches) {
+        to.must_confirm |= self.unconfirmed.is_empty();
         let request = Unconfirmed {
             header: frame.header,
             body: frame.body.to_vec(),
             pending: self.audit(request),
+            load: self.in_flight.add(1, frame.body.len(), 0),
         };
-        let load = self.in_flight.add(1, frame.body.len(), 0);
+        self.unconfirmed.push(request);
+    }
+
+    /// Asks the leader on behalf of the requests that are in line now.
+    fn confirm(&self) {
         let (service, inbox) = (self.service.clone(), Arc::clone(&self.inbox));
+        let count = self.unconfirmed.len();
         tokio::spawn(async move {
             let confirmed = service.confirm_rights().await;
-            inbox.deliver(load, Delivery::Confirmed(request, confirmed));
+            inbox.deliver(Load::default(), Delivery::Confirmed(count, confirmed));
         });
     }
 
-    /// Takes a request for the last time.
-    pub(super) fn take_again(&mut self, request: Unconfirmed, confirmed: Result<(), WireError>) {
-        let (header, body) = (request.header, &request.body[..]);
-        match (request.pending, &confirmed) {
-            (Some(pending), Ok(())) => pending.forget(),
-            (Some(pending), Err(error)) => pending.end(Some(error)),
-            (None, _) => {}
+    /// Takes the first `count` requests in line for the last time. An error is the answer to all.
+    pub(super) fn take_again(&mut self, count: usize, confirmed: Result<(), WireError>) {
+        let mut line = std::mem::take(&mut self.unconfirmed);
+        if confirmed.is_ok() {
+            self.unconfirmed = line.split_off(count);
         }
-        if let Err(error) = confirmed {
-            return self.refuse((header.request_id, header.opcode), error);
+        let mut batches = Batches::new(line.iter().map(|it| it.body.len()).sum());
+        batches.must_confirm = !self.unconfirmed.is_empty();
+        for request in line {
+            self.in_flight.remove(request.load);
+            let (header, body) = (request.header, &request.body[..]);
+            match (request.pending, &confirmed) {
+                (Some(pending), Ok(())) => pending.forget(),
+                (Some(pending), Err(error)) => pending.end(Some(error)),
+                (None, _) => {}
+            }
+            match &confirmed {
+                Ok(()) => self.take_request(&Frame { header, body }, &mut batches, true),
+                Err(error) => self.refuse((header.request_id, header.opcode), error.clone()),
+            }
         }
-        let mut batches = Batches::new(body.len());
-        self.take_request(&Frame { header, body }, &mut batches, true);
         self.hand_over(batches);
     }
 
@@ -218,6 +240,9 @@ impl Connection {
     /// Proposes the writes, and starts the reads and the renewals.
     pub(super) fn hand_over(&mut self, mut batches: Batches) {
         self.service.metrics.count_requests(&batches.others);
+        if batches.must_confirm {
+            self.confirm();
+        }
         self.propose(&mut batches.writes);
         let [linearizable, local] = batches.reads;
         self.start_reads(linearizable, false);

@@ -1,7 +1,7 @@
 //! Takes memory for a connection from the budget that all clients share.
 //!
-//! If there is none left, a read or an unfinished request is refused. Replies to writes and
-//! events cannot be refused, so the connection ends if the client does not read them.
+//! If there is none left, a read or an unfinished request is refused. Events wait in the store.
+//! Replies to writes cannot be refused, so the connection ends if the client does not read them.
 
 use std::io;
 use std::pin::Pin;

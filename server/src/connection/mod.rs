@@ -38,6 +38,7 @@ use self::calls::Calls;
 pub use self::inbox::Inbox;
 use self::inbox::{Delivery, Load, Mail};
 use self::input::Input;
+use self::intake::Unconfirmed;
 use self::memory::{Held, SMALL};
 use self::output::Output;
 use self::reads::PendingReads;
@@ -79,6 +80,8 @@ pub struct Connection {
     in_flight: Load,
     /// Batches of writes that cannot be proposed yet. No further input is taken meanwhile.
     queued: VecDeque<RunningBatch>,
+    /// Requests that wait until this member knows who may do what.
+    unconfirmed: Vec<Unconfirmed>,
     reads: PendingReads,
     watches: Option<WatchSet>,
     tasks: Tasks,
@@ -113,6 +116,7 @@ impl Connection {
             input: Input::new(service.limits.request_bytes),
             in_flight: Load::default(),
             queued: VecDeque::new(),
+            unconfirmed: Vec::new(),
             reads: PendingReads::default(),
             watches: None,
             tasks: Tasks::default(),
@@ -203,7 +207,7 @@ impl Connection {
             match delivery {
                 Delivery::Writes(asked, committed) => self.answer_writes(asked, committed, load),
                 Delivery::Reads(reads, read) => self.take_view(reads, read, now),
-                Delivery::Confirmed(request, known) => self.take_again(request, known),
+                Delivery::Confirmed(count, known) => self.take_again(count, known),
                 Delivery::Task(reply) => self.take_task_reply(reply),
             }
         }
@@ -218,6 +222,7 @@ impl Connection {
 
     /// Sends events and notices of watches. Returns whether a notice was due.
     fn send_events(&mut self, context: &mut Context<'_>, budget: &mut Budget) -> bool {
+        let others = self.held_bytes() - self.out.bytes.len();
         let Some(watches) = &mut self.watches else {
             return false;
         };
@@ -226,8 +231,14 @@ impl Connection {
             true => watches.room().min(SMALL),
             false => watches.room(),
         };
-        let length = self.out.length_with(room);
-        watches.pump(&mut self.out.bytes, length, budget);
+        let (length, free) = (self.out.length_with(room), self.out.length_with(SMALL));
+        let share = &mut self.memory.share;
+        // Waiting does not help an event that is larger than the whole budget.
+        let budget_bytes = self.service.memory.usage().1;
+        let may_grow = |length| {
+            length <= free || others + length > budget_bytes || share.cover(others + length)
+        };
+        watches.pump(context, (&mut self.out.bytes, length), budget, may_grow);
         let has_room = self.out.unsent() < SMALL;
         watches.poll_notice(context, has_room, &mut self.out.bytes)
     }

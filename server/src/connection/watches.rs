@@ -5,10 +5,11 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::ops::ControlFlow;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Context;
 
-use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
+use tokio::time::{Instant, Interval, MissedTickBehavior, Sleep, interval_at, sleep};
 use varve_protocol::{
     Empty, ErrorCode, EventsWriter, Request, WatchRequest, WatchResponse, WireError, encode_error,
     encode_reply, encode_watch, opcode,
@@ -16,6 +17,7 @@ use varve_protocol::{
 use varve_types::ApiError;
 
 use super::{Budget, Inbox, OUT_ROOM};
+use crate::memory::PAUSE;
 use crate::metrics::{add, get, subtract};
 use crate::service::{Cursor, Guarded, Service};
 use crate::watch::OwnedRange;
@@ -26,6 +28,8 @@ const MAX_WATCHES: usize = 65_536;
 /// have an equal share, but at least `LEAST_ROOM` and one event.
 const MAX_UNSENT_BYTES: usize = 64 << 20;
 const LEAST_ROOM: usize = 4 << 10;
+/// An event takes at most so much beside its keys and values, together with the header of its frame.
+const EVENT_FRAMING: usize = 256;
 /// Limit of pending progress requests.
 const MAX_PROGRESS: usize = 1024;
 /// etcd's error for a watch id that is in use.
@@ -54,6 +58,8 @@ pub(super) struct WatchSet {
     progress: Vec<u64>,
     /// Ticks when notices of progress are due, once a watch wants them.
     notices: Option<Interval>,
+    /// Ends the wait for memory.
+    retry: Option<Pin<Box<Sleep>>>,
 }
 
 impl WatchSet {
@@ -67,6 +73,7 @@ impl WatchSet {
             weight: 0,
             progress: Vec::new(),
             notices: None,
+            retry: None,
         }
     }
 
@@ -177,16 +184,29 @@ impl WatchSet {
         (MAX_UNSENT_BYTES / streams as usize).clamp(LEAST_ROOM, OUT_ROOM)
     }
 
-    /// Sends events until `out` holds `room` bytes or `budget` is spent.
-    pub(super) fn pump(&mut self, out: &mut Vec<u8>, room: usize, budget: &mut Budget) {
-        while out.len() < room
+    /// Sends events until `out` holds `room` bytes, `budget` is spent, or `may_grow` refuses a length of
+    /// `out`. In the last case the task is woken to try again.
+    pub(super) fn pump(
+        &mut self,
+        context: &mut Context<'_>,
+        (out, room): (&mut Vec<u8>, usize),
+        budget: &mut Budget,
+        mut may_grow: impl FnMut(usize) -> bool,
+    ) {
+        let mut has_memory = true;
+        while has_memory
+            && out.len() < room
             && let Some(id) = self.ready.pop_front()
         {
             let Some(watch) = self.watches.get_mut(&id) else {
                 continue;
             };
             watch.queued = false;
-            match watch.send(&self.service, id, room - out.len(), out) {
+            let may_grow = |length| {
+                has_memory = may_grow(length);
+                has_memory
+            };
+            match watch.send(&self.service, id, (out, room), may_grow) {
                 Ok(true) => self.woken(&[id]),
                 Ok(false) => {}
                 Err(error) => self.end(id, error, out),
@@ -196,6 +216,11 @@ impl WatchSet {
                 break;
             }
         }
+        self.retry = (!has_memory).then(|| Box::pin(sleep(PAUSE)));
+        let _ = self
+            .retry
+            .as_mut()
+            .map(|retry| retry.as_mut().poll(context));
         self.answer_progress(out);
     }
 
@@ -249,24 +274,30 @@ impl Drop for WatchSet {
 }
 
 impl Watch {
-    /// Sends a frame of events of about `room` bytes, if there is credit. The first event always fits, so
-    /// that any credit makes progress. Returns whether there may be more to send.
+    /// Sends a frame of events, until `out` holds about `room` bytes. The first event may exceed room and
+    /// credit, so that any credit makes progress. Returns whether there may be more to send.
     fn send(
         &mut self,
         service: &Service,
         id: u64,
-        room: usize,
-        out: &mut Vec<u8>,
+        (out, room): (&mut Vec<u8>, usize),
+        mut may_grow: impl FnMut(usize) -> bool,
     ) -> Result<bool, WireError> {
         let Ok(credit @ 1..) = usize::try_from(self.credit) else {
             return Ok(false);
         };
         let partial = self.cursor.is_partial().then(|| self.cursor.revision() + 1);
+        let (start, most) = (out.len(), credit.min(room - out.len()));
         let mut writer = EventsWriter::new(out, id, &service.header(0, service.term()));
         let read = self.cursor.read(|event| {
-            let is_full = writer.events() > 0 && writer.body_bytes() >= room.min(credit);
+            let is_full = writer.events() > 0 && writer.body_bytes() >= most;
+            let pairs = [Some(event.kv), event.prev_kv].into_iter().flatten();
+            let bytes: usize = pairs.map(|kv| kv.key.len() + kv.value.len()).sum();
             // The client gets a partial revision as soon as its last event is here.
-            if is_full || partial.is_some_and(|it| it != event.kv.mod_revision) {
+            if is_full
+                || partial.is_some_and(|it| it != event.kv.mod_revision)
+                || !may_grow(start + writer.body_bytes() + bytes + EVENT_FRAMING)
+            {
                 return ControlFlow::Break(());
             }
             writer.push(&event);

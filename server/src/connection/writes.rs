@@ -17,11 +17,14 @@ use crate::metrics::{Method, add};
 use crate::service::{Committed, Outcome, Writes};
 use crate::slow_log::Subject;
 
+/// The id and the opcode of a request.
+type Id = (u64, u8);
+
 /// The requests of a batch.
 #[derive(Default)]
 pub(super) struct Asked {
     /// Id and opcode of each, and its line in the audit log.
-    requests: Vec<((u64, u8), Option<Box<Pending>>)>,
+    requests: Vec<(Id, Option<Box<Pending>>)>,
     /// The keys of the first one.
     subject: Subject,
     load: Load,

@@ -11,7 +11,8 @@ use crate::metrics::{Metrics, add};
 
 /// How long a part of a reply waits for memory, and how often it tries.
 const PATIENCE: Duration = Duration::from_secs(5);
-const PAUSE: Duration = Duration::from_millis(50);
+/// Pause between attempts to take memory.
+pub(crate) const PAUSE: Duration = Duration::from_millis(50);
 
 /// The memory of a connection whose requests run side by side.
 pub struct Account {

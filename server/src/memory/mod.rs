@@ -20,6 +20,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use varve_types::{ApiError, MAX_REPLY_BYTES};
 
+pub(crate) use account::PAUSE;
 pub use account::{Account, Charge};
 pub(crate) use line::{Line, Place};
 pub(crate) use process::process_bytes;

@@ -1,4 +1,4 @@
-//! What each request does, whatever front brings it, and the state that all connections share.
+//! Carries out the requests of every front, and holds the state that all connections share.
 //!
 //! A request passes the [`Gate`], and gets the node as its client may use it (`Guarded`). Writes, ranges
 //! and renewals then go in batches (`writes`, `reads`, `leases`). Every other request is one method that

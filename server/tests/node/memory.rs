@@ -296,6 +296,33 @@ async fn long_reads_wait_in_line_and_delay_nothing_else() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn large_events_wait_for_memory() {
+    let (events, value) = (24, "v".repeat(500_000));
+    let node = Cluster::start(1, &["--client-memory-mib", "4"]);
+    let client = patient(&node);
+    for _ in 0..events {
+        put(&client, "k", &value).await.unwrap();
+    }
+    let watch = Request::Watch(WatchRequest {
+        key: b"k",
+        start_revision: 1,
+        ..WatchRequest::default()
+    });
+    let watchers = send(&node, 10, &frame(1, &watch));
+    let member = &node.members[0];
+    let limit = member.metric("varve_client_memory_limit_bytes");
+    wait_until("no further event fits", || {
+        member.metric("varve_client_memory_bytes") + value.len() as f64 > limit
+    });
+    std::thread::scope(|scope| {
+        for mut watcher in watchers {
+            let mut bytes = vec![0; events * value.len()];
+            scope.spawn(move || watcher.read_exact(&mut bytes).unwrap());
+        }
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn clients_that_do_nothing_lose_scarce_memory() {
     let node = Cluster::start(1, &["--client-memory-mib", "2"]);
     let member = &node.members[0];

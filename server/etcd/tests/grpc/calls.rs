@@ -37,7 +37,7 @@ async fn calls_that_arrive_together_share_a_proposal_and_a_view() {
         value: number.to_string().into(),
         // It fails alone.
         lease: i64::from(number == 7),
-        prev_kv: number % 50 == 0,
+        prev_kv: number.is_multiple_of(50),
         ..PutRequest::default()
     };
     let puts: Vec<_> = (0..500).map(|it| grpc.start("KV/Put", put(it))).collect();

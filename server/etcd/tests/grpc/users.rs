@@ -61,8 +61,10 @@ async fn token(grpc: &Grpc, name: &str) -> String {
 
 /// Returns a client of the binary protocol.
 fn client_with(cluster: &Cluster, token: &str) -> Client {
-    let mut config = ClientConfig::default();
-    config.credentials = Some(Credentials::from_token(token));
+    let config = ClientConfig {
+        credentials: Some(Credentials::from_token(token)),
+        ..ClientConfig::default()
+    };
     Client::new(&cluster.endpoints(), config).unwrap()
 }
 
