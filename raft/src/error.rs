@@ -39,7 +39,7 @@ pub enum RaftError {
     /// A snapshot file cannot be read.
     #[error("snapshot: {0}")]
     SnapshotFile(#[from] SnapshotFileError),
-    /// The data directory belongs to another member or cluster.
+    /// The data directory belongs to another member than the flags describe.
     #[error(
         "{}: this data directory belongs to member {found_member:x} of cluster {found_cluster:x}, \
          but the flags describe member {expected_member:x} of cluster {expected_cluster:x}: \

@@ -53,6 +53,7 @@ pub use data_dir::REMOVED_HINT;
 pub use data_dir::heal::{
     Damaged, Healing, engine_of, had_member, healed_from, set_aside, set_removed_aside,
 };
+pub use data_dir::layout;
 pub use data_dir::member_file::MEMBER_FILE;
 pub use data_dir::meta::{auth as stored_auth, members as stored_members};
 pub use data_dir::stopped::open_stopped;

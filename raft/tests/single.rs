@@ -196,13 +196,15 @@ fn a_stopped_node_refuses() {
 }
 
 #[test]
-fn a_directory_of_another_cluster_is_refused() {
+fn the_first_members_count_only_for_an_empty_directory() {
     let mut cluster = Cluster::start(1, |_| {});
     let mut config = cluster.members["n0"].config.clone();
-    drop(cluster.members.get_mut("n0").unwrap().node.take());
+    let first = cluster.members.get_mut("n0").unwrap().node.take().unwrap();
+    let cluster_id = first.handle().cluster_id();
+    drop(first);
     config.initial_cluster_token = "another".into();
-    let error = Node::start(config.clone(), Box::new(NoTransport), Box::new(())).unwrap_err();
-    assert!(error.to_string().contains("belongs to member"), "{error}");
+    let again = Node::start(config.clone(), Box::new(NoTransport), Box::new(())).unwrap();
+    assert_eq!(again.handle().cluster_id(), cluster_id);
     config.initial_cluster = InitialCluster::parse("other=http://10.0.0.9:2380").unwrap();
     config.data_dir = "/fresh".into();
     let error = Node::start(config, Box::new(NoTransport), Box::new(())).unwrap_err();

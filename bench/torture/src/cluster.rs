@@ -317,7 +317,7 @@ impl Cluster {
     /// Fails if a member has set files aside as damaged, because no fault damages files.
     pub(crate) fn check_undamaged(&self) -> Result<(), String> {
         for member in &self.members {
-            let Ok(entries) = std::fs::read_dir(&member.data_dir) else {
+            let Ok(entries) = std::fs::read_dir(member.data_dir.join("member")) else {
                 continue; // The member is being replaced.
             };
             for entry in entries.flatten() {

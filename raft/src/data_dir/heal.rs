@@ -36,14 +36,14 @@ use crate::membership::identity;
 use crate::node::config::Config;
 
 /// This file exists while the member is being replaced.
-const HEALING_FILE: &str = "healing";
+pub(super) const HEALING_FILE: &str = "healing";
 const FIRST_LINE: &str = "varve healing 1";
 /// Prefix of the directories with damaged files.
-const SET_ASIDE: &str = "damaged-";
+pub(super) const SET_ASIDE: &str = "damaged-";
 /// The largest number of such directories.
 const MAX_SET_ASIDE: usize = 3;
 /// The directory with the files of a removed member.
-const REMOVED: &str = "removed";
+pub(super) const REMOVED: &str = "removed";
 
 /// A replacement in progress. The content of the healing file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -369,7 +369,7 @@ fn read(disk: &dyn Disk, path: &Path) -> Result<Healing, RaftError> {
     parsed().ok_or_else(|| {
         RaftError::CannotHeal(format!(
             "{} is damaged, so the replacement of this member cannot continue: move everything out \
-             of the data directory and start the member again",
+             of its directory and start the member again",
             path.display()
         ))
     })

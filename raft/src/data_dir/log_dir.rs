@@ -41,7 +41,16 @@ pub(super) fn recorded(config: &Config) -> Option<PathBuf> {
 pub(super) fn check(config: &Config, owner: &Owner) -> Result<(), RaftError> {
     let (disk, used) = (&*config.disk, wal_dir(config));
     let own = match &owner.wal_dir {
-        Some(recorded) => config.data_dir.join(recorded),
+        Some(recorded) => {
+            // In the flat layout it was relative to the directory above.
+            let mut places = config
+                .data_dir
+                .ancestors()
+                .take(2)
+                .map(|dir| dir.join(recorded));
+            let found = places.find(|dir| has_log(disk, dir).unwrap_or(false));
+            found.unwrap_or_else(|| used.clone())
+        }
         None => default(config),
     };
     if !owner.has_begun || is_same(&own, &used) || !has_log(disk, &own).unwrap_or(false) {

@@ -1,6 +1,6 @@
 //! Opens a data directory and recovers the member in it.
 //!
-//! The directory holds the log, the store and the member file, which names the owner. [`open`]
+//! The member's [directory](layout) holds the log, the store and the member file, which names the owner. [`open`]
 //! compares log and store. An applied index is the last log entry whose effect the store has.
 //!
 //! | log | store | result |
@@ -21,6 +21,7 @@
 
 pub(crate) mod force_new_cluster;
 pub(crate) mod heal;
+pub mod layout;
 mod log_dir;
 pub(crate) mod member_file;
 pub(crate) mod meta;
@@ -68,7 +69,7 @@ pub(crate) fn open(config: &Config, wal_config: WalConfig) -> Result<Started, Ra
     let bootstrap = config
         .initial_cluster
         .membership(&config.initial_cluster_token)?;
-    let (mut owner, mismatch) = owner::find_or_create(config, &bootstrap)?;
+    let mut owner = owner::find_or_create(config, &bootstrap)?;
     let identity = owner.identity;
     log_dir::check(config, &owner)?;
 
@@ -81,18 +82,14 @@ pub(crate) fn open(config: &Config, wal_config: WalConfig) -> Result<Started, Ra
     let store = open_store(&files, &replayed)?;
     let engine = Some(store.backend().name().to_owned());
     if owner.is_restored() {
-        owner::check_restored(config, identity, &replayed.marker.membership)?;
+        owner::check_restored(config, identity, &replayed.marker.membership, &bootstrap)?;
     }
     let log_dir = log_dir::recorded(config);
     let membership = membership(&store, &replayed.marker)?;
     if membership.is_removed(identity.member_id) {
         return Err(owner::removed(config, identity));
     }
-    if let Some(mismatch) = mismatch
-        && !mismatch.is_harmless(config, &membership, identity)
-    {
-        return Err(mismatch.error);
-    }
+    owner::compare_flags(config, &bootstrap, &membership, identity)?;
     // In this order: with the member file of format 1, only the log keeps earlier releases out.
     if wal.raise_format()? && owner.has_begun {
         tracing::info!("upgraded the log to format 2: earlier releases refuse this directory");

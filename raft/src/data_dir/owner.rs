@@ -1,13 +1,14 @@
 //! The owner of a data directory: the member that it belongs to.
 //!
 //! The member file ([`crate::data_dir::member_file`]) names the owner. The first start writes it,
-//! from the flags. Every later start compares it with the flags and refuses another member's
-//! directory. The owner never changes, except that it can be marked as removed.
+//! from the flags. As in etcd, they do not count at later starts, and one that
+//! contradicts the directory is a warning. The owner never changes, except that it can be marked as removed.
 
 use std::path::Path;
 
 use varve_engine::disk::Disk;
 use varve_engine::wal::Identity;
+use varve_types::counted;
 
 use crate::data_dir::member_file::{self, MEMBER_FILE, Owner};
 use crate::data_dir::{REMOVED_HINT, log_dir};
@@ -16,49 +17,69 @@ use crate::membership::identity;
 use crate::membership::{Member, Membership};
 use crate::node::config::Config;
 
-/// The flags give another member id than the directory has.
+/// Warns of flags that contradict the directory. Fails if they describe another member of its cluster,
+/// because a copy of a directory would then vote a second time.
 ///
-/// This need not be a mistake. An id is a hash of the peer URLs that the member had when it was
-/// added. The URLs in the flags give another id if they were updated since, or if the member
-/// replaced a damaged one. The membership in the store decides.
-pub(super) struct IdMismatch {
-    /// Peer URLs in the flags.
-    peer_urls: Vec<String>,
-    /// Cluster id from the flags.
-    cluster_id: u64,
-    /// The error if the flags do mean another member.
-    pub(super) error: RaftError,
-}
-
-impl IdMismatch {
-    /// Returns whether the flags describe the owner after all.
-    ///
-    /// The store must have the owner under the peer URLs in the flags. The flags must also mean
-    /// the same cluster: either they give its id, or their token gives the id of another member.
-    pub(super) fn is_harmless(
-        &self,
-        config: &Config,
-        members: &Membership,
-        owner: Identity,
-    ) -> bool {
-        let token = &config.initial_cluster_token;
-        let is_from_token = |other: &Member| {
-            other.id != owner.member_id && identity::member_id(&other.peer_urls, token) == other.id
-        };
-        let has_urls = members
-            .get(owner.member_id)
-            .is_some_and(|member| member.peer_urls == self.peer_urls);
-        let has_founders = identity::have_same_founders(self.cluster_id, owner.cluster_id);
-        has_urls && (has_founders || members.members().any(is_from_token))
+/// Another id in the flags need not be a mistake: it is a hash of the peer URLs that the member had when it
+/// was added. They may have been updated since, or the member may have replaced a damaged one.
+pub(super) fn compare_flags(
+    config: &Config,
+    listed: &Membership,
+    members: &Membership,
+    owner: Identity,
+) -> Result<(), RaftError> {
+    let Some(own) = members.get(owner.member_id) else {
+        return Ok(());
+    };
+    let meant = listed.members().find(|member| member.name == config.name);
+    let urls = meant.map_or(&config.advertise_peer_urls, |meant| &meant.peer_urls);
+    if meant.is_some_and(|meant| meant.id == own.id) && *urls == own.peer_urls {
+        return Ok(());
     }
+    let mut others = members.members().filter(|other| other.id != own.id);
+    if let Some(other) = others.find(|other| meant.is_some() && other.peer_urls == *urls) {
+        return Err(RaftError::Foreign {
+            path: config.data_dir.clone(),
+            found_member: own.id,
+            found_cluster: owner.cluster_id,
+            expected_member: other.id,
+            expected_cluster: owner.cluster_id,
+        });
+    }
+    let token = &config.initial_cluster_token;
+    let is_from_token = |other: &Member| identity::member_id(&other.peer_urls, token) == other.id;
+    let is_same_cluster = identity::have_same_founders(listed.cluster_id(), owner.cluster_id)
+        || members.members().any(is_from_token);
+    let (count, wanted) = (members.members().count(), urls.join(","));
+    let mut differences = Vec::new();
+    if meant.is_some() && !is_same_cluster {
+        let listed = counted(listed.members().count(), "member");
+        differences.push(format!(
+            "It was created with other members or another token: its cluster has {count}, and the flags \
+             list {listed}"
+        ));
+    }
+    // Without flags about the cluster, a member of a larger one knows its URLs better.
+    if *urls != own.peer_urls && (meant.is_some() || count == 1) {
+        differences.push(format!(
+            "Its peer URL stays {}; to change it, run `member update {:x} --peer-urls {wanted}`",
+            own.peer_urls.join(","),
+            own.id
+        ));
+    }
+    if !differences.is_empty() {
+        tracing::warn!(
+            "the flags --initial-* count only for an empty data directory, and {} has a member already. {}",
+            config.data_dir.display(),
+            differences.join(". ")
+        );
+    }
+    Ok(())
 }
 
 /// Returns the owner of the data directory. A directory without one gets the member that the flags
 /// describe. Fails if the owner has been removed from its cluster.
-pub(super) fn find_or_create(
-    config: &Config,
-    bootstrap: &Membership,
-) -> Result<(Owner, Option<IdMismatch>), RaftError> {
+pub(super) fn find_or_create(config: &Config, bootstrap: &Membership) -> Result<Owner, RaftError> {
     let own = bootstrap
         .members()
         .find(|member| member.name == config.name);
@@ -68,10 +89,7 @@ pub(super) fn find_or_create(
         if owner.is_removed {
             return Err(removed(config, owner.identity));
         }
-        let mismatch = own
-            .filter(|own| own.id != owner.identity.member_id)
-            .map(|own| mismatch(config, owner.identity, own, bootstrap.cluster_id()));
-        return Ok((owner, mismatch));
+        return Ok(owner);
     }
     let identity = match &config.join {
         Some(join) => Identity {
@@ -95,21 +113,7 @@ pub(super) fn find_or_create(
         ..Owner::new(identity)
     };
     member_file::write(&*config.disk, &config.data_dir, &owner)?;
-    Ok((owner, None))
-}
-
-fn mismatch(config: &Config, found: Identity, expected: &Member, cluster_id: u64) -> IdMismatch {
-    IdMismatch {
-        peer_urls: expected.peer_urls.clone(),
-        cluster_id,
-        error: RaftError::Foreign {
-            path: config.data_dir.clone(),
-            found_member: found.member_id,
-            found_cluster: found.cluster_id,
-            expected_member: expected.id,
-            expected_cluster: cluster_id,
-        },
-    }
+    Ok(owner)
 }
 
 /// Returns the error for a member that has been removed from its cluster.
@@ -137,12 +141,19 @@ pub(super) fn check_restored(
     config: &Config,
     identity: Identity,
     members: &Membership,
+    listed: &Membership,
 ) -> Result<(), RaftError> {
     let Some(check) = &config.check_restored else {
         return Ok(());
     };
     let own = identity.member_id;
     let others = members.members().filter(|member| member.id != own);
+    // A member that was restored alone knows the former ones only from its flags.
+    let is_further = |listed: &&Member| {
+        ![&config.name[..], ""].contains(&&*listed.name)
+            && members.members().all(|it| it.peer_urls != listed.peer_urls)
+    };
+    let others = others.chain(listed.members().filter(is_further));
     check(identity.cluster_id, own, others.cloned().collect()).map_err(RaftError::RestoredAgain)
 }
 

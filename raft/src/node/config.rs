@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use varve_engine::disk::Disk;
 
+use crate::data_dir::layout::member_dir;
 use crate::data_dir::store_files::StoreOpener;
 use crate::membership::initial_cluster::InitialCluster;
 use crate::membership::{Member, Membership};
@@ -32,7 +33,8 @@ pub type CheckRestored = Arc<dyn Fn(u64, u64, Vec<Member>) -> Result<(), String>
 /// The settings of a node. The defaults are etcd's, where etcd has the same setting.
 #[derive(Clone)]
 pub struct Config {
-    /// The directory for log and store.
+    /// The directory with the member's files. [`Config::new`] takes `member` below the given one, if it
+    /// exists.
     pub data_dir: PathBuf,
     /// The directory for the log, if it is not below `data_dir`.
     pub wal_dir: Option<PathBuf>,
@@ -116,7 +118,7 @@ impl Config {
     pub fn new(data_dir: impl Into<PathBuf>, disk: Arc<dyn Disk>, open_store: StoreOpener) -> Self {
         let url = "http://localhost:2380".to_owned();
         Self {
-            data_dir: data_dir.into(),
+            data_dir: member_dir(&data_dir.into()),
             wal_dir: None,
             name: "default".to_owned(),
             advertise_peer_urls: vec![url.clone()],

@@ -1,7 +1,7 @@
 //! The client: it sends requests to one endpoint at a time and retries them at others.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout_at};
@@ -105,6 +105,8 @@ struct Inner {
     created: Instant,
     /// Milliseconds after the creation at which the list of members is read again.
     sync_due: AtomicU64,
+    /// See [`Client::expecting_a_node`]. The first connection clears it.
+    expects_a_node: AtomicBool,
 }
 
 impl Client {
@@ -149,8 +151,17 @@ impl Client {
                 endpoints: Endpoints::new(endpoints).ok_or(ClientError::NoEndpoints)?,
                 created: Instant::now(),
                 sync_due: AtomicU64::new(0),
+                expects_a_node: AtomicBool::new(false),
             }),
         })
+    }
+
+    /// Lets calls give up after [`ClientConfig::dial_timeout`] as long as no endpoint has ever taken a
+    /// connection. A wrong address then shows early.
+    #[must_use]
+    pub fn expecting_a_node(self) -> Self {
+        self.inner.expects_a_node.store(true, Ordering::Relaxed);
+        self
     }
 
     /// Returns the settings.
@@ -633,7 +644,9 @@ impl Client {
             last_failure = Some(error);
             self.inner.endpoints.leave(index);
             if attempt % self.endpoint_count() == 0 {
-                if Instant::now() + pause >= deadline {
+                let is_absent = self.inner.expects_a_node.load(Ordering::Relaxed)
+                    && self.inner.created.elapsed() + pause >= self.inner.config.dial_timeout;
+                if is_absent || Instant::now() + pause >= deadline {
                     break;
                 }
                 sleep(pause).await;
@@ -643,13 +656,24 @@ impl Client {
         Err(timed_out(last_failure))
     }
 
+    async fn connection(&self, slot: &Slot) -> Result<Arc<Connection>, ClientError> {
+        let connection = slot.connection(&self.inner.config).await;
+        let expects_a_node = &self.inner.expects_a_node;
+        if expects_a_node.load(Ordering::Relaxed)
+            && !matches!(connection, Err(ClientError::Unreachable { .. }))
+        {
+            expects_a_node.store(false, Ordering::Relaxed);
+        }
+        connection
+    }
+
     async fn attempt<R: Joined>(
         &self,
         slot: &Slot,
         request: &Request<'_>,
     ) -> Result<Answer<R>, Failure> {
         let endpoint = || slot.text().to_owned();
-        let connection = slot.connection(&self.inner.config).await;
+        let connection = self.connection(slot).await;
         let connection = connection.map_err(Failure::Unreachable)?;
         match connection.call(request).await {
             Ok(bodies) => R::join(&bodies).map_err(|source| {
@@ -707,7 +731,7 @@ impl Client {
         let mut last_failure = None;
         for attempt in 1usize.. {
             let (index, slot) = self.inner.endpoints.current();
-            match timeout_at(deadline, slot.connection(&self.inner.config)).await {
+            match timeout_at(deadline, self.connection(&slot)).await {
                 Ok(Ok(connection)) => return Ok((connection, slot.text().to_owned())),
                 Ok(Err(error)) if is_refused(&error) => return Err(error),
                 Ok(Err(error)) => last_failure = Some(error),

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
-use varve_raft::MEMBER_FILE;
+use varve_raft::layout::Layout;
 
 use crate::bbolt;
 
@@ -18,16 +18,32 @@ const COMPRESSED: [(&[u8], &str); 4] = [
 
 /// Returns the kind of file at `path`, with advice, or `None` if it may be a damaged snapshot.
 pub fn describe(path: &Path) -> Option<String> {
+    if let Some(data_dir) = path.ancestors().nth(3)
+        && path.ends_with("member/snap/db")
+        && !path.exists()
+        && Layout::of(data_dir) == Layout::Nested
+    {
+        return Some(
+            "only etcd has this file, and this is a data directory of varve: save a snapshot of the \
+             running node, or copy the whole directory `member` of the stopped one and start the copy \
+             with --force-new-cluster"
+                .to_owned(),
+        );
+    }
     let (kind, shown) = (path.metadata().ok()?, path.display());
     if kind.is_dir() {
-        let member = path.join(MEMBER_FILE);
-        return Some(match (member.is_file(), member.is_dir()) {
-            (true, _) => format!(
+        let above = path.parent().filter(|_| path.ends_with("member"));
+        let shown = above
+            .filter(|above| *above != Path::new(""))
+            .unwrap_or(path)
+            .display();
+        return Some(match Layout::of(path) {
+            Layout::Empty => "it is a directory, not a snapshot".to_owned(),
+            Layout::Etcd => format!("it is a data directory of etcd: {}", import(path)),
+            _ => format!(
                 "it is a data directory of varve, not a snapshot: start a node with --data-dir \
                  {shown}, or see what is in it with `varvectl inspect check {shown}`"
             ),
-            (_, true) => format!("it is a data directory of etcd: {}", import(path)),
-            _ => "it is a directory, not a snapshot".to_owned(),
         });
     }
     if !kind.is_file() {

@@ -1,5 +1,6 @@
 //! Creates the data directory of a new member, completely or not at all.
 
+use std::ffi::OsString;
 use std::fs::{DirBuilder, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
@@ -9,11 +10,11 @@ use std::sync::Arc;
 use varve_client::url_list::plain;
 use varve_engine::backend::{self, Options};
 use varve_engine::disk::psync::PsyncDisk;
+use varve_engine::disk::psync::create_dirs;
+use varve_raft::layout::{MEMBER_DIR, RESTORING};
 use varve_raft::{Config, InitialCluster, InitialClusterError, Restored, parse_urls};
 
 const DIR_MODE: u32 = 0o700;
-/// Suffix of the directory's name until it is complete.
-const UNFINISHED: &str = ".restore";
 
 /// The member to create.
 #[derive(Debug, Clone)]
@@ -90,9 +91,10 @@ impl NewMember {
         let target = self.target()?;
         let wal_dir = wal_dir.filter(|dir| !dir.as_os_str().is_empty());
         let wal_dir = wal_dir.map(free_wal_dir).transpose()?;
-        let unfinished = self.begin(&target)?;
-        // A directory below the data directory gets its place together with it.
-        let log = wal_dir.map(|dir| match dir.strip_prefix(&target) {
+        let is_new = !target.exists();
+        let (unfinished, member) = (begin(&target)?, target.join(MEMBER_DIR));
+        // A directory below the member's gets its place together with it.
+        let log = wal_dir.map(|dir| match dir.strip_prefix(&member) {
             Ok(below) => unfinished.join(below),
             Err(_) => dir,
         });
@@ -105,17 +107,25 @@ impl NewMember {
             .map_err(E::from)
             .and_then(|config| fill(&config))
             .and_then(|restored| {
-                put_in_place(&unfinished, &target)?;
+                put_in_place(&unfinished, &member)?;
                 Ok(restored)
             });
         if outcome.is_err() {
             // The first error is the one to report.
             let _ = std::fs::remove_dir_all(&unfinished);
-            for file in log
-                .iter()
-                .flat_map(|dir| log_files(dir).unwrap_or_default())
-            {
-                let _ = std::fs::remove_file(file);
+            if let Some(dir) = &log {
+                for file in log_files(dir).unwrap_or_default() {
+                    let _ = std::fs::remove_file(file);
+                }
+                for made in dir
+                    .ancestors()
+                    .take_while(|it| it.starts_with(&target) && *it != target)
+                {
+                    let _ = std::fs::remove_dir(made);
+                }
+            }
+            if is_new {
+                let _ = std::fs::remove_dir(&target);
             }
         }
         outcome
@@ -128,7 +138,7 @@ impl NewMember {
         }
         let target =
             std::path::absolute(&self.data_dir).map_err(io_failed("find", &self.data_dir))?;
-        if target.exists() && !is_empty_dir(&target) {
+        if target.exists() && !is_unused(&target) {
             return Err(NewMemberError::DataDirInUse(self.data_dir.clone()));
         }
         // Errors in the flags are reported before anything is created.
@@ -151,25 +161,18 @@ impl NewMember {
             ..Config::new(directory, disk, Arc::new(open_store))
         })
     }
+}
 
-    /// Creates the temporary directory beside `target`.
-    fn begin(&self, target: &Path) -> Result<PathBuf, NewMemberError> {
-        let mut name = target.to_owned().into_os_string();
-        name.push(UNFINISHED);
-        let unfinished = PathBuf::from(name);
-        let parent = target.parent().unwrap_or(Path::new("/"));
-        DirBuilder::new()
-            .recursive(true)
-            .mode(DIR_MODE)
-            .create(parent)
-            .map_err(io_failed("create", parent))?;
-        match DirBuilder::new().mode(DIR_MODE).create(&unfinished) {
-            Ok(()) => Ok(unfinished),
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                Err(NewMemberError::Unfinished(unfinished))
-            }
-            Err(error) => Err(io_failed("create", &unfinished)(error)),
+/// Creates the temporary directory. It is inside `target`, which may be a mount point.
+fn begin(target: &Path) -> Result<PathBuf, NewMemberError> {
+    create_dirs(target).map_err(io_failed("create", target))?;
+    let unfinished = target.join(RESTORING);
+    match DirBuilder::new().mode(DIR_MODE).create(&unfinished) {
+        Ok(()) => Ok(unfinished),
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+            Err(NewMemberError::Unfinished(unfinished))
         }
+        Err(error) => Err(io_failed("create", &unfinished)(error)),
     }
 }
 
@@ -207,8 +210,15 @@ fn log_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
         .collect()
 }
 
-fn is_empty_dir(path: &Path) -> bool {
-    std::fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none())
+/// Returns whether a directory holds nothing that a restore could replace.
+fn is_unused(path: &Path) -> bool {
+    let is_harmless = |name: OsString| {
+        [RESTORING, "lost+found", "fixtures"]
+            .iter()
+            .any(|it| name == *it)
+    };
+    let entries = std::fs::read_dir(path);
+    entries.is_ok_and(|mut all| all.all(|entry| entry.is_ok_and(|it| is_harmless(it.file_name()))))
 }
 
 fn io_failed(action: &'static str, path: &Path) -> impl Fn(io::Error) -> NewMemberError + use<> {

@@ -184,7 +184,7 @@ fn an_empty_directory_for_the_log_means_none() {
     let arguments = [&arguments[..], &["--new-wal-dir", ""]].concat();
     let arguments: Vec<_> = arguments.into_iter().map(str::to_owned).collect();
     assert_eq!(cli::run(&arguments), Some(ExitCode::SUCCESS));
-    assert!(target.join("wal").is_dir());
+    assert!(target.join("member/wal").is_dir());
 }
 
 #[test]

@@ -30,14 +30,13 @@ impl Request<'_> {
             }
             Self::UserGet(user) => check(Need::UserNamed(&user.name)),
             Self::RoleGet(role) => check(Need::Role(&role.name)),
-            Self::Alarm(alarm) if alarm.action == AlarmAction::Get => check(Need::User),
+            Self::Alarm(alarm) if alarm.action == AlarmAction::Get => probe(check),
+            Self::MemberList(_) | Self::Status(_) => probe(check),
             Self::LeaseGrant(_)
             | Self::LeaseTimeToLive(_)
             // The reply leaves out leases with keys that the user may not read.
             | Self::LeaseList(_)
-            | Self::RevisionAt(_)
-            | Self::MemberList(_)
-            | Self::Status(_) => check(Need::User),
+            | Self::RevisionAt(_) => check(Need::User),
             Self::Alarm(_)
             | Self::AuthChange(_)
             | Self::AuthStatus(_)
@@ -62,6 +61,14 @@ impl Request<'_> {
             | Self::WatchCredit(_)
             | Self::WaitCancel(_) => Ok(()),
         }
+    }
+}
+
+/// Checks a question about health. Any user may ask it, and so may a certificate whose name is no user.
+fn probe(check: &mut Check<'_>) -> Result<(), ApiError> {
+    match check(Need::User) {
+        Err(ApiError::PermissionDenied) => Ok(()),
+        checked => checked,
     }
 }
 

@@ -112,3 +112,5 @@ pub const SNAPSHOT_ACK: u8 = 133;
 pub const PEER_REFUSED: u8 = 134;
 /// Measures how long a member takes to answer. The reply is the same frame.
 pub const PEER_PING: u8 = 135;
+/// Introduces a member as [`PEER_HELLO`] does, and leaves the connection to the other one.
+pub const PEER_OFFER: u8 = 136;

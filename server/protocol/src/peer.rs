@@ -329,7 +329,7 @@ impl<'a> PeerFrame<'a> {
         let mut reader = Reader::new(body);
         let reader = &mut reader;
         let frame = match opcode {
-            opcode::PEER_HELLO => PeerHello::decode(reader).map(Self::Hello),
+            opcode::PEER_HELLO | opcode::PEER_OFFER => PeerHello::decode(reader).map(Self::Hello),
             opcode::PEER_MESSAGES => Messages::decode(reader).map(Self::Messages),
             opcode::SNAPSHOT_BEGIN => SnapshotBegin::decode(reader).map(Self::SnapshotBegin),
             opcode::SNAPSHOT_CHUNK => SnapshotChunk::decode(reader).map(Self::SnapshotChunk),
@@ -357,6 +357,8 @@ macro_rules! peer_encoders {
 peer_encoders! {
     /// Appends a hello frame.
     encode_hello(PeerHello) = opcode::PEER_HELLO;
+    /// Appends the offer of a connection. It decodes as a hello.
+    encode_offer(PeerHello) = opcode::PEER_OFFER;
     /// Appends the start of a snapshot.
     encode_snapshot_begin(SnapshotBegin<'_>) = opcode::SNAPSHOT_BEGIN;
     /// Appends a piece of a snapshot.

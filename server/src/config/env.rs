@@ -74,6 +74,22 @@ pub(super) fn read(variables: impl Iterator<Item = (String, String)>) -> Environ
 }
 
 impl Environment {
+    /// Drops etcd's variables for the settings of a config file, because images export their defaults.
+    /// Returns a warning with those that have another value.
+    pub(super) fn give_way_to(&mut self, file: &[(&str, String)]) -> Option<String> {
+        let [_, etcd] = PREFIXES;
+        let mut ignored = Vec::new();
+        self.settings.retain(|variable| {
+            let set = file.iter().rfind(|(flag, _)| *flag == variable.flag);
+            let set = set.filter(|_| variable.name.starts_with(etcd));
+            if set.is_some_and(|(_, value)| *value != variable.value) {
+                ignored.push(variable.name.clone());
+            }
+            set.is_none()
+        });
+        (!ignored.is_empty()).then(|| format!("the config file overrides {}", ignored.join(", ")))
+    }
+
     /// Returns what the log should say about the variables. `flags` are those of the command line,
     /// which have precedence.
     pub(super) fn warnings(&self, called: Called, flags: &[(&str, String)]) -> Vec<String> {

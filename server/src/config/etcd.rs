@@ -60,8 +60,6 @@ unused! {
         ["grpc-keepalive-min-time"] [];
     "an address can always be used again at once":
         [] ["socket-reuse-address"];
-    "a member's certificate is compared with its peer URLs, not with its address":
-        [] ["peer-skip-client-san-verification"];
     "/v2 and /v3 always have the same keys":
         ["v2-deprecation", "experimental-enable-v2v3"] [];
     "there are no downgrades":
@@ -91,11 +89,16 @@ pub(super) fn flag(name: &str) -> Option<&'static str> {
 fn known(name: &str) -> Option<&'static str> {
     let old = OLD_NAMES.iter().find(|(old, _)| *old == name);
     let name = old.map_or(name, |(_, new)| new);
+    all().find(|flag| *flag == name)
+}
+
+/// Returns today's names of all flags.
+pub(super) fn all() -> impl Iterator<Item = &'static str> {
     let unused = UNUSED
         .iter()
         .flat_map(|row| row.flags.iter().chain(row.switches));
     let settings = options::SETTINGS.iter().map(|setting| setting.name);
-    settings.chain(unused.copied()).find(|flag| *flag == name)
+    settings.chain(unused.copied())
 }
 
 /// Returns whether a flag can be given without a value.

@@ -4,8 +4,11 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
+use serde_saphyr::Spanned;
 
+use super::options::{self, Group};
 use super::{ConfigError, etcd};
 
 /// Size limit of the config file.
@@ -18,8 +21,18 @@ const SECTIONS: [(&str, &str); 4] = [
     ("discovery-config", "discovery-"),
 ];
 
-/// Reads the settings in `path`.
-pub(super) fn read(path: &Path) -> Result<Vec<(&'static str, String)>, ConfigError> {
+/// A key with one of these words is about security.
+const SECURITY_WORDS: [&str; 10] = [
+    "auth", "ca", "cert", "cipher", "crl", "secure", "security", "ssl", "tls", "trusted",
+];
+/// A key with up to so many typing errors resembles a setting.
+const TYPOS: usize = 3;
+
+/// Reads the settings in `path`, and adds a warning for each unknown key.
+pub(super) fn read(
+    path: &Path,
+    warnings: &mut Vec<String>,
+) -> Result<Vec<(&'static str, String)>, ConfigError> {
     let failed = |why: String| ConfigError::File {
         path: path.to_owned(),
         why,
@@ -33,34 +46,178 @@ pub(super) fn read(path: &Path) -> Result<Vec<(&'static str, String)>, ConfigErr
         )));
     }
     let text = std::fs::read_to_string(path).map_err(|error| failed(error.to_string()))?;
-    parse(&text).map_err(failed)
+    parse(&text, warnings).map_err(failed)
 }
 
-pub(super) fn parse(text: &str) -> Result<Vec<(&'static str, String)>, String> {
-    let options = serde_saphyr::options! {
-        duplicate_keys: serde_saphyr::DuplicateKeyPolicy::LastWins,
-        // The setting knows whether `off` is a word or a switch.
-        strict_booleans: true,
-    };
-    let document = serde_saphyr::from_str_with_options(text, options);
-    let document: Option<BTreeMap<String, Value>> = document.map_err(|error| error.to_string())?;
-    let (mut settings, mut sections) = (document.unwrap_or_default(), Vec::new());
+pub(super) fn parse(
+    text: &str,
+    warnings: &mut Vec<String>,
+) -> Result<Vec<(&'static str, String)>, String> {
+    let (mut settings, mut sections) = (document(text)?, Vec::new());
     for (section, prefix) in SECTIONS {
+        let mut flags = Vec::new();
         match settings.remove(section) {
-            Some(Value::Object(entries)) => flatten(prefix, entries, &mut sections),
+            Some(Value::Object(entries)) => flatten(prefix, entries, &mut flags),
             None | Some(Value::Null) => {}
             Some(_) => return Err(format!("section {section:?} has no settings")),
         }
+        let is_about_security = section.ends_with("security");
+        sections.extend(flags.into_iter().map(|flag| (flag, is_about_security)));
     }
-    settings
-        .into_iter()
-        .chain(sections)
-        .filter(|(_, value)| !value.is_null())
-        .map(|(key, value)| {
-            let flag = etcd::flag(&key).ok_or_else(|| format!("unknown setting {key:?}"))?;
-            Ok((flag, scalar(&key, &value)?))
+    let mut known = Vec::new();
+    for ((key, value), is_about_security) in
+        settings.into_iter().map(|it| (it, false)).chain(sections)
+    {
+        if value.is_null() {
+            continue;
+        } else if let Some(flag) = etcd::flag(&key) {
+            known.push((flag, scalar(&key, &value)?));
+            continue;
+        }
+        let unknown = format!(
+            "unknown setting {key:?}; the nearest one is {:?}",
+            nearest(&key).1
+        );
+        // Without such a setting, a port might be open to everybody.
+        if is_about_security || resembles_security(&key, &value) {
+            return Err(unknown);
+        }
+        warnings.push(format!("config file: ignoring the {unknown}"));
+    }
+    Ok(known)
+}
+
+/// Parses the file. Each scalar is the text as it is written, so `007` and `1.10` stay names.
+fn document(text: &str) -> Result<BTreeMap<String, Value>, String> {
+    // Templates print the marker of a further document, which then has nothing.
+    let (mut end, mut at) = (text.len(), text.len());
+    for line in text.split_inclusive('\n').rev() {
+        at -= line.len();
+        match line.split('#').next().unwrap_or_default().trim_end() {
+            "---" | "..." => end = at,
+            "" => {}
+            _ => break,
+        }
+    }
+    let options = serde_saphyr::options! {
+        duplicate_keys: serde_saphyr::DuplicateKeyPolicy::LastWins,
+    };
+    let document = serde_saphyr::from_str_with_options(&text[..end], options);
+    match as_written(document.map_err(|error| error.to_string())?, text) {
+        Value::Object(settings) => Ok(settings.into_iter().collect()),
+        Value::Null => Ok(BTreeMap::new()),
+        _ => Err("expected lines such as `name: n1`".to_owned()),
+    }
+}
+
+/// A value in the file.
+enum Node {
+    Null,
+    Text(String),
+    /// A number or a boolean. Its span has its text.
+    Plain,
+    List(Vec<Spanned<Self>>),
+    Section(Vec<(String, Spanned<Self>)>),
+}
+
+fn as_written(node: Spanned<Node>, text: &str) -> Value {
+    match node.value {
+        Node::Null => Value::Null,
+        Node::Text(text) => text.into(),
+        Node::Plain => {
+            let span = node.defined.span();
+            let bytes = span.byte_offset().zip(span.byte_len());
+            let written =
+                bytes.and_then(|(at, length)| text.get(at as usize..(at + length) as usize));
+            written.unwrap_or_default().into()
+        }
+        Node::List(items) => items.into_iter().map(|it| as_written(it, text)).collect(),
+        Node::Section(entries) => {
+            let entries = entries.into_iter();
+            entries
+                .map(|(key, it)| (key, as_written(it, text)))
+                .collect()
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for Node {
+    fn deserialize<D: Deserializer<'de>>(yaml: D) -> Result<Self, D::Error> {
+        yaml.deserialize_any(Self::Null)
+    }
+}
+
+macro_rules! plain {
+    ($($visit:ident($kind:ty)),+) => {
+        $(fn $visit<E>(self, _: $kind) -> Result<Self, E> {
+            Ok(Self::Plain)
+        })+
+    };
+}
+
+impl<'de> Visitor<'de> for Node {
+    type Value = Self;
+
+    fn expecting(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.write_str("a value, a list or a section")
+    }
+
+    plain!(
+        visit_bool(bool),
+        visit_i64(i64),
+        visit_u64(u64),
+        visit_f64(f64)
+    );
+
+    fn visit_unit<E>(self) -> Result<Self, E> {
+        Ok(Self::Null)
+    }
+
+    fn visit_str<E>(self, text: &str) -> Result<Self, E> {
+        Ok(Self::Text(text.to_owned()))
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Self, A::Error> {
+        let items = std::iter::from_fn(|| items.next_element().transpose());
+        items.collect::<Result<_, _>>().map(Self::List)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Self, A::Error> {
+        let entries = std::iter::from_fn(|| entries.next_entry().transpose());
+        entries.collect::<Result<_, _>>().map(Self::Section)
+    }
+}
+
+/// Returns the flag or section whose name is nearest to a key, and the typing errors between them.
+fn nearest(key: &str) -> (usize, &'static str) {
+    let key: String = key
+        .to_ascii_lowercase()
+        .replace('_', "-")
+        .chars()
+        .take(100)
+        .collect();
+    let names = etcd::all().chain(SECTIONS.map(|(section, _)| section));
+    let distances = names.map(|name| (strsim::osa_distance(&key, name), name));
+    distances.min().unwrap_or_default()
+}
+
+/// Returns whether an unknown key, or one below it, may be meant to protect the node.
+fn resembles_security(key: &str, value: &Value) -> bool {
+    let has_word = |name: &str| {
+        let mut words = name.split(['-', '_', '.']);
+        words.any(|word| {
+            SECURITY_WORDS
+                .iter()
+                .any(|it| word.eq_ignore_ascii_case(it))
         })
-        .collect()
+    };
+    let (typos, name) = nearest(key);
+    let group = options::find(name).map(|setting| setting.group);
+    let protects = has_word(name) || matches!(group, Some(Group::Security | Group::Auth));
+    let mut below = value.as_object().into_iter().flatten();
+    has_word(key)
+        || (typos <= TYPOS && protects)
+        || below.any(|(key, value)| resembles_security(key, value))
 }
 
 /// Collects the flags of a section, also from the sections in it.
@@ -68,6 +225,8 @@ fn flatten(prefix: &str, entries: Map<String, Value>, flags: &mut Vec<(String, V
     for (key, value) in entries {
         match value {
             Value::Object(inner) => flatten(prefix, inner, flags),
+            // The certificates of clients need no host anyway.
+            _ if (prefix, &*key) == ("", "skip-client-san-verification") => {}
             value => flags.push((flag_of(prefix, &key), value)),
         }
     }
@@ -77,7 +236,6 @@ fn flatten(prefix: &str, entries: Map<String, Value>, flags: &mut Vec<(String, V
 fn flag_of(prefix: &str, key: &str) -> String {
     match (prefix, key) {
         ("", "allowed-cn" | "allowed-hostname") => format!("client-cert-{key}"),
-        ("", "skip-client-san-verification") => format!("peer-{key}"),
         ("peer-", "allowed-cn" | "allowed-hostname") => format!("{prefix}cert-{key}"),
         ("discovery-", "username") => "discovery-user".to_owned(),
         _ => format!("{prefix}{key}"),
@@ -88,14 +246,12 @@ fn flag_of(prefix: &str, key: &str) -> String {
 fn scalar(key: &str, value: &Value) -> Result<String, String> {
     match value {
         Value::String(text) => Ok(text.clone()),
-        Value::Number(number) => Ok(number.to_string()),
-        Value::Bool(flag) => Ok(flag.to_string()),
         Value::Array(items) => items
             .iter()
             .map(|item| scalar(key, item))
             .collect::<Result<Vec<_>, _>>()
             .map(|items| items.join(",")),
-        Value::Null | Value::Object(_) => Err(format!(
+        _ => Err(format!(
             "setting {key:?} must be a string, a number or a list"
         )),
     }
@@ -103,7 +259,46 @@ fn scalar(key: &str, value: &Value) -> Result<String, String> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    fn parse(text: &str) -> Result<Vec<(&'static str, String)>, String> {
+        super::parse(text, &mut Vec::new())
+    }
+
+    #[test]
+    fn values_stay_as_they_are_written() {
+        for name in ["007", "1.10", "1e3", "0x1F", "True", "off", "1_000"] {
+            for text in [
+                format!("name: {name}"),
+                format!("---\n# é\nname: [x]\nname: {name}\n--- # the end\n\n# nothing\n"),
+                format!("\u{feff}x: &n {name}\r\nname: *n\r\n---\r\n"),
+            ] {
+                assert_eq!(parse(&text), Ok(vec![("name", name.to_owned())]), "{text}");
+            }
+        }
+        assert!(parse("name: a\n---\nname: b").is_err());
+    }
+
+    #[test]
+    fn an_unknown_key_is_a_warning_unless_it_is_about_security() {
+        let mut warnings = Vec::new();
+        let settings = super::parse("nmae: x\nname: y\nlabels: {a: b}", &mut warnings);
+        assert_eq!(settings, Ok(vec![("name", "y".to_owned())]));
+        let text =
+            "config file: ignoring the unknown setting \"nmae\"; the nearest one is \"name\"";
+        assert_eq!((warnings.len(), &*warnings[1]), (2, text));
+        for text in [
+            "client-transport-securty: {x: 1}",
+            "clientTransportSecurity: {x: 1}",
+            "client_cert_auth: true",
+            "keyfile: k",
+            "mine: {cert-file: c}",
+            "peer-transport-security: {x: 1}",
+        ] {
+            assert!(
+                parse(text).unwrap_err().starts_with("unknown setting"),
+                "{text}"
+            );
+        }
+    }
 
     #[test]
     fn yaml_and_json() {
@@ -148,9 +343,9 @@ mod tests {
         ];
         let expected = expected.map(|(name, value)| (name, value.to_owned()));
         assert_eq!(parse(yaml).unwrap(), expected);
-        let error = parse("peer-transport-security: {x: 1}").unwrap_err();
-        assert_eq!(error, "unknown setting \"peer-x\"");
         assert!(parse("client-transport-security: x").is_err());
+        let of_clients = parse("client-transport-security: {skip-client-san-verification: true}");
+        assert_eq!(of_clients, Ok(Vec::new()));
         let yaml = "socket-options: {reuse-port: true}\ndiscovery-config:\n  token: t\n  client:\n    \
                     endpoints: [a:1, b:2]\n    auth: {username: u}\n    secure: {cacert: c}\n";
         let mut found = parse(yaml).unwrap();
@@ -170,7 +365,6 @@ mod tests {
 
     #[test]
     fn errors_name_the_key() {
-        assert_eq!(parse("nmae: x").unwrap_err(), "unknown setting \"nmae\"");
         assert!(parse("name: {a: b}").unwrap_err().contains("\"name\""));
         assert!(parse("name: [").is_err());
         assert!(parse("just text").is_err());

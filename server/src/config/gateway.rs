@@ -57,14 +57,20 @@ impl GatewayConfig {
         if arguments.is_empty() || arguments.iter().any(is_help) {
             return Ok(None);
         }
-        if arguments[0] != "start" {
-            let why = format!("expected the command start, not {:?}", arguments[0]);
-            return Err(ConfigError::Flag(why));
-        }
-        let mut given = flags::split(&arguments[1..], |name| {
+        let is_switch = |name: &str| {
             let is_known = FLAGS.contains(&format!("\n  --{name} '"));
             is_known.then_some(name == "insecure-discovery")
-        })?;
+        };
+        // Flags may come before the command.
+        let is_command = |at: &usize| {
+            arguments[*at] == "start" && flags::split(&arguments[..*at], is_switch).is_ok()
+        };
+        let Some(command) = (0..arguments.len()).find(is_command) else {
+            let why = format!("expected the command start, not {:?}", arguments[0]);
+            return Err(ConfigError::Flag(why));
+        };
+        let mut given = flags::split(&arguments[..command], is_switch)?;
+        given.extend(flags::split(&arguments[command + 1..], is_switch)?);
         let names_endpoints = |(name, text): &(&str, &str)| {
             *name == "endpoints" || (*name == "discovery-srv" && !text.is_empty())
         };
@@ -110,5 +116,21 @@ impl GatewayConfig {
             _ => return Err("no such flag".to_owned()),
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flags_may_come_before_the_command() {
+        let line = "--endpoints=a:1 --discovery-srv-name start start --endpoints b:1";
+        let arguments: Vec<_> = line.split(' ').map(str::to_owned).collect();
+        let config = GatewayConfig::parse(&arguments).unwrap().unwrap();
+        assert_eq!(
+            (config.endpoints.len(), &*config.discovery_srv_name),
+            (2, "start")
+        );
     }
 }

@@ -206,6 +206,7 @@ pub struct Config {
     pub auto_compaction: AutoCompaction,
     /// History gives way before the quota is used up.
     pub early_compaction: bool,
+    pub(crate) called: Called,
     compacts_by_period: bool,
     compaction_retention: String,
     pub max_request_bytes: u32,
@@ -242,6 +243,11 @@ pub struct Config {
 }
 
 impl Config {
+    /// Returns the directory with all files of the member.
+    pub(crate) fn member_dir(&self) -> PathBuf {
+        self.data_dir.join(varve_raft::layout::MEMBER_DIR)
+    }
+
     /// Returns the timeout of a request. As in etcd, it is 5 s for a queue and a slow
     /// disk, plus two elections.
     pub fn request_timeout(&self) -> Duration {
@@ -280,15 +286,31 @@ pub fn load_as(
     if flags.version {
         return Ok(Invocation::Print(help::version(called)));
     }
-    let environment = env::read(variables);
+    let mut environment = env::read(variables);
     let path = flags.config_file.or(environment.config_file.clone());
     let path = path.map(PathBuf::from);
+    let mut config = Config {
+        called,
+        ..Config::default()
+    };
     let from_file = match &path {
-        Some(path) => file::read(path)?,
+        Some(path) => file::read(path, &mut config.warnings)?,
         None => Vec::new(),
     };
+    config.warnings.extend(environment.give_way_to(&from_file));
+    let variables = environment.settings.iter().map(|it| (it.flag, &it.value));
+    let (file, line) = (from_file.iter(), flags.settings.iter());
+    let mut all = (file.map(|(flag, text)| (*flag, text)).chain(variables))
+        .chain(line.map(|(flag, text)| (*flag, text)));
+    // First, because such a name makes nonsense of `--initial-cluster`.
+    if let Some((_, name)) = all.rfind(|(flag, _)| *flag == "name")
+        && name.contains([',', '='])
+    {
+        return Err(ConfigError::Invalid(format!(
+            "--name {name:?} must have no comma and no =, which separate the parts of --initial-cluster"
+        )));
+    }
 
-    let mut config = Config::default();
     let mut given = Vec::new();
     for setting in options::SETTINGS {
         // A test checks that every default is valid.
@@ -322,6 +344,10 @@ pub fn load_as(
     config.warnings.extend(about_variables);
     config.warnings.extend(etcd::warnings(&given));
     finish(&mut config, &given, called)?;
+    if path.is_some() {
+        // With a config file, etcd does not insist on it.
+        given.push("advertise-client-urls");
+    }
     validate::settings(&mut config, &given)?;
     Ok(Invocation::Run(Box::new(config)))
 }
@@ -460,6 +486,37 @@ mod tests {
         );
     }
 
+    #[test]
+    fn the_file_overrides_the_variables_of_etcd() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let text = "listen-client-urls: https://127.0.0.1:1\nclient-transport-security: \
+                    {auto-tls: true, trusted-ca-file: ca, client-cert-auth: true}\n";
+        std::fs::write(file.path(), text).unwrap();
+        let variables = [
+            ("ETCD_CONFIG_FILE", file.path().to_str().unwrap()),
+            ("ETCD_CLIENT_CERT_AUTH", "false"),
+            ("ETCD_LISTEN_CLIENT_URLS", "http://127.0.0.1:1"),
+            ("ETCD_DATA_DIR", "/data"),
+        ];
+        let config = run_as(Called::Etcd, "", &variables).unwrap();
+        assert!(config.tls.clients.client_cert_auth);
+        assert_eq!(join(&config.listen_client_urls), "https://127.0.0.1:1");
+        assert_eq!(config.data_dir, PathBuf::from("/data"));
+        let ignored = "the config file overrides ETCD_CLIENT_CERT_AUTH, ETCD_LISTEN_CLIENT_URLS";
+        assert_eq!(config.warnings[0], ignored);
+    }
+
+    #[test]
+    fn a_name_with_a_comma_is_refused_as_a_name() {
+        for line in ["--name a,b", "--initial-cluster a,b=http://h:1 --name a,b"] {
+            let error = run(line, &[]).unwrap_err();
+            assert!(
+                error.starts_with("--name \"a,b\" must have no comma"),
+                "{error}"
+            );
+        }
+    }
+
     /// CentOS's unit file passes some of the variables as flags too.
     #[test]
     fn the_files_of_centos() {
@@ -593,8 +650,8 @@ mod tests {
                     Err(_) => refused += 1,
                 }
             }
-            let _ = file::parse(&format!("{}: {value}", setting.name));
-            let _ = file::parse(&value);
+            let _ = file::parse(&format!("{}: {value}", setting.name), &mut Vec::new());
+            let _ = file::parse(&value, &mut Vec::new());
         }
         assert!(
             taken > 1000 && refused > 1000,

@@ -381,6 +381,10 @@ settings! {
     Security "peer-cert-allowed-hostname" = "",
         "List of hosts. The certificate of a member must name one of them.",
         |config, text| config.tls.peers.allowed_hosts = list(text);
+    Security "peer-skip-client-san-verification" = "false",
+        "A member that connects needs no host of its peer URLs in its certificate. Each\n\
+         certificate of --peer-trusted-ca-file can then act as any member.",
+        |config, text| config.tls.members_name_no_host = boolean(text)?;
     Security "peer-auto-tls" = "false",
         "Make a certificate at each start if --peer-cert-file is not set. It encrypts, but proves\n\
          nothing: a program that reaches the peer port can act as a member.",
@@ -567,6 +571,7 @@ pub(super) const SWITCHES: &[&str] = &[
     "auto-tls",
     "peer-client-cert-auth",
     "peer-auto-tls",
+    "peer-skip-client-san-verification",
 ];
 
 /// Parses a list of URLs for clients that may be empty.

@@ -19,6 +19,8 @@ pub struct TlsSettings {
     pub cipher_suites: Vec<String>,
     /// `--self-signed-cert-validity`.
     pub self_signed_years: u16,
+    /// `--peer-skip-client-san-verification`.
+    pub members_name_no_host: bool,
 }
 
 /// The TLS settings of one kind of port. Those for members have flags with `--peer-`.

@@ -6,6 +6,14 @@ use std::time::Duration;
 /// Parses a whole number, also as templates print it: `8.589934592e+09`, `1000.0`, `1_000`.
 pub(super) fn number<T: std::str::FromStr>(text: &str) -> Result<T, String> {
     let mut text = text.trim().replace('_', "");
+    for (prefix, radix) in [("0x", 16), ("0o", 8), ("0b", 2)] {
+        if let Some(Ok(whole)) = text
+            .strip_prefix(prefix)
+            .map(|it| u64::from_str_radix(it, radix))
+        {
+            text = whole.to_string();
+        }
+    }
     // `1.000` may mean a thousand.
     if (text.contains(['e', 'E']) || text.ends_with(".0"))
         && let Ok(float) = text.parse::<f64>()

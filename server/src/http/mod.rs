@@ -78,7 +78,8 @@ pub async fn serve(
         _ => REQUEST_TIMEOUT,
     };
     let peer = Arc::new(Peer::of(&stream, certificate_user));
-    let certificate = MemberCertificate::of(&stream).filter(|_| port == Port::Peer);
+    let certificate =
+        MemberCertificate::of(&stream, &service.dialer).filter(|_| port == Port::Peer);
     let is_plain = matches!(stream, Stream::Plain(_));
     let stream = Observed::new(stream, Some(Stall::new(&service.memory)));
     serve_with(stream, idle, |mut request| {
@@ -250,6 +251,7 @@ async fn route(
             JSON,
             json::to_vec(&own_load(service), Style::Gateway),
         ),
+        "/debug/vars" => reply(StatusCode::OK, JSON, variables(service)),
         "/tokens" => reply(StatusCode::OK, PLAIN, service.login.uses()),
         "/features" => reply(StatusCode::OK, PLAIN, service.wishes.answer()),
         "/members" => members(service, &request).await,
@@ -258,6 +260,26 @@ async fn route(
             None => version(),
         },
     }
+}
+
+/// Returns those variables of etcd's `/debug/vars` that are not about Go. Flags may hold secrets, so the
+/// command line has only the program.
+fn variables(service: &Service) -> String {
+    let status = service.node.status();
+    let leads = status.leader == status.member_id;
+    let variables = serde_json::json!({
+        "cmdline": [std::env::args_os().next().unwrap_or_default().to_string_lossy()],
+        "file_descriptor_limit": rustix::process::getrlimit(rustix::process::Resource::Nofile).current,
+        "raft.status": {
+            "id": format!("{:x}", status.member_id),
+            "term": status.term,
+            "commit": status.commit_index,
+            "lead": format!("{:x}", status.leader),
+            "raftState": if leads { "StateLeader" } else { "StateFollower" },
+            "applied": status.applied_index,
+        },
+    });
+    format!("{variables:#}\n")
 }
 
 /// Lists the members for another node, which may ask whether it can leave or whether the list is
@@ -287,7 +309,8 @@ async fn members(service: &Service, request: &Request<Incoming>) -> Reply {
 
 /// Returns whether a path is for monitoring. It shows no data and changes nothing.
 fn is_monitoring(path: &str) -> bool {
-    matches!(path, "/health" | "/metrics" | "/version") || probes::Probe::of(path).is_some()
+    matches!(path, "/health" | "/metrics" | "/version" | "/debug/vars")
+        || probes::Probe::of(path).is_some()
 }
 
 /// Returns whether a request on the peer port is from this member. Without client certificates

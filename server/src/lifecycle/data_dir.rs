@@ -1,15 +1,18 @@
-//! The data directory. It is created with access for the owner only, and locked while the
-//! process lives, so that two processes never write to one log.
+//! The data directory. It is created with access for the owner only. The member in it is locked while
+//! the process lives, so that two processes never write to one log.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use varve_engine::disk::psync::create_dirs;
+use varve_raft::layout::{LOCK_FILE, Layout, MEMBER_DIR, RESTORING, upgrade_step};
 
-/// The file that is locked. It stays when the process ends, but the lock does not.
-const LOCK_FILE: &str = "lock";
+/// How long a start waits for a process that is still stopping, and how often it looks.
+const PATIENCE: Duration = Duration::from_secs(10);
+const PAUSE: Duration = Duration::from_millis(20);
 const DIR_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
 
@@ -38,7 +41,7 @@ pub enum DataDirError {
     },
     /// The directory belongs to etcd.
     #[error(
-        "cannot use data directory {0}: it contains a \"member\" directory, so it belongs to etcd, \
+        "cannot use data directory {0}: its \"member\" has etcd's files, so it belongs to etcd, \
          and the formats differ; convert it with `varve import --from {0} --data-dir NEW` and start \
          with --data-dir NEW, or choose another directory",
         path.display()
@@ -75,54 +78,108 @@ impl Drop for DataDir {
 }
 
 impl DataDir {
-    /// Creates the directory if it is missing, and locks it.
+    /// Creates the directory if it is missing, upgrades its layout, and locks it.
     pub fn open(path: &Path) -> Result<Self, DataDirError> {
-        let failed = |action| {
-            move |source| DataDirError::Io {
-                path: path.to_owned(),
-                action,
-                source,
+        Self::open_with_log_in(path, None)
+    }
+
+    /// Does the same for a node with this `--wal-dir`. Scripts start a node before the former one has
+    /// ended, because etcd waits for it. So this waits too.
+    pub(crate) async fn wait_for(
+        path: &Path,
+        wal_dir: Option<&Path>,
+    ) -> Result<Self, DataDirError> {
+        let (started, mut is_logged) = (Instant::now(), false);
+        loop {
+            match Self::open_with_log_in(path, wal_dir) {
+                Err(DataDirError::Locked { .. }) if started.elapsed() < PATIENCE => {}
+                outcome => return outcome,
             }
-        };
+            if !std::mem::replace(&mut is_logged, true) {
+                tracing::warn!("waiting for the process that uses {}", path.display());
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    fn open_with_log_in(path: &Path, wal_dir: Option<&Path>) -> Result<Self, DataDirError> {
+        let (owned, member) = (path.to_owned(), path.join(MEMBER_DIR));
         if path.exists() && !path.is_dir() {
-            return Err(DataDirError::NotADirectory {
-                path: path.to_owned(),
-            });
+            return Err(DataDirError::NotADirectory { path: owned });
         }
-        if path.join(varve_raft::MEMBER_FILE).is_dir() {
-            return Err(DataDirError::OfEtcd {
-                path: path.to_owned(),
-            });
+        let is_flat = match Layout::of(path) {
+            Layout::Etcd => return Err(DataDirError::OfEtcd { path: owned }),
+            Layout::Flat | Layout::Upgrading => true,
+            Layout::Empty if path.join(RESTORING).exists() => {
+                let why =
+                    format!("a restore is running or was interrupted; wait, or remove {RESTORING}");
+                return Err(failed(path, "start in it")(io::Error::other(why)));
+            }
+            _ => false,
+        };
+        // An earlier release has its lock here.
+        let flat_lock = path.join(LOCK_FILE);
+        let flat = (is_flat || flat_lock.exists()).then(|| Self::lock(path, path));
+        let flat = flat.transpose()?;
+        if is_flat {
+            while upgrade_step(path, wal_dir).map_err(failed(path, "upgrade it"))? {}
+            tracing::info!("moved the files of the member into {}", member.display());
+        } else if !member.exists() && flat.is_some() {
+            tracing::warn!(
+                "{} is missing, so this member starts without data. Stores and a log beside it are \
+                 of an earlier release and stay unused",
+                member.display()
+            );
         }
-        create_dirs(path).map_err(failed("create it"))?;
+        create_dirs(&member).map_err(failed(path, "create it"))?;
+        let locked = Self::lock(path, &member)?;
+        if flat.is_some() {
+            let _ = std::fs::remove_file(flat_lock);
+        }
+        if wal_dir.is_none() && member.join("wal").is_symlink() {
+            tracing::warn!(
+                "{}/wal is a link, so a copy or removal of the member misses its log",
+                member.display()
+            );
+        }
         warn_if_open_to_others(path);
+        Ok(locked)
+    }
+
+    /// Locks the file in `directory`. It stays when the process ends, but the lock does not.
+    fn lock(path: &Path, directory: &Path) -> Result<Self, DataDirError> {
         let lock = OpenOptions::new()
             .create(true)
             .truncate(false)
             .write(true)
             .mode(FILE_MODE)
-            .open(path.join(LOCK_FILE))
-            .map_err(failed("open its lock file"))?;
+            .open(directory.join(LOCK_FILE))
+            .map_err(failed(path, "open its lock file"))?;
+        let path = path.to_owned();
         match lock.try_lock() {
-            Ok(()) => Ok(Self {
-                path: path.to_owned(),
-                lock,
-            }),
-            Err(TryLockError::WouldBlock) => Err(DataDirError::Locked {
-                path: path.to_owned(),
-            }),
-            Err(TryLockError::Error(source)) => Err(failed("lock it")(source)),
+            Ok(()) => Ok(Self { path, lock }),
+            Err(TryLockError::WouldBlock) => Err(DataDirError::Locked { path }),
+            Err(TryLockError::Error(source)) => Err(failed(&path, "lock it")(source)),
         }
     }
 
     /// Returns whether a member has been created in this directory.
     pub fn has_member(&self) -> bool {
-        self.path.join(varve_raft::MEMBER_FILE).exists()
+        let directory = self.path.join(MEMBER_DIR);
+        directory.join(varve_raft::MEMBER_FILE).exists()
     }
 
     /// Returns the path.
     pub fn path(&self) -> &Path {
         &self.path
+    }
+}
+
+fn failed(path: &Path, action: &'static str) -> impl FnOnce(io::Error) -> DataDirError {
+    move |source| DataDirError::Io {
+        path: path.to_owned(),
+        action,
+        source,
     }
 }
 
@@ -162,7 +219,7 @@ mod tests {
     #[test]
     fn a_directory_of_etcd_is_refused_and_left_alone() {
         let parent = tempfile::tempdir().unwrap();
-        std::fs::create_dir_all(parent.path().join("member/wal")).unwrap();
+        std::fs::create_dir_all(parent.path().join("member/snap")).unwrap();
         let error = DataDir::open(parent.path()).unwrap_err();
         assert!(
             error.to_string().contains("so it belongs to etcd"),
@@ -170,7 +227,111 @@ mod tests {
         );
         let command = format!("`varve import --from {} ", parent.path().display());
         assert!(error.to_string().contains(&command), "{error}");
-        assert!(!parent.path().join(LOCK_FILE).exists());
+        assert_eq!(files(parent.path()), []);
+    }
+
+    /// Returns the path and the text of each file below a directory.
+    fn files(top: &Path) -> Vec<(String, String)> {
+        let (mut found, mut left) = (Vec::new(), vec![top.to_owned()]);
+        while let Some(path) = left.pop() {
+            match std::fs::read_dir(&path) {
+                Ok(entries) => left.extend(entries.map(|entry| entry.unwrap().path())),
+                Err(_) => {
+                    let name = path.strip_prefix(top).unwrap().display().to_string();
+                    found.push((name, std::fs::read_to_string(path).unwrap()));
+                }
+            }
+        }
+        found.sort();
+        found
+    }
+
+    /// Returns a directory with these files. Each has its name as its text.
+    fn flat(names: &[&str]) -> tempfile::TempDir {
+        let top = tempfile::tempdir().unwrap();
+        for name in names {
+            let path = top.path().join(name);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, name).unwrap();
+        }
+        top
+    }
+
+    #[test]
+    fn an_upgrade_goes_on_after_each_of_its_steps() {
+        let running = [
+            "member",
+            "wal/1.wal",
+            "store-000002.db",
+            "tokens",
+            "removed/member",
+        ];
+        let healing = ["healing", "damaged-1/member", "store-000001.db/data"];
+        for names in [&running[..], &healing, &["removed/member"]] {
+            let moved = names
+                .iter()
+                .map(|name| (format!("member/{name}"), (*name).to_owned()));
+            let others = [("member/lock", ""), ("notes", "notes")];
+            let others = others.map(|(name, text)| (name.to_owned(), text.to_owned()));
+            let mut expected: Vec<_> = moved.chain(others).collect();
+            expected.sort();
+            for steps in 0.. {
+                let top = flat(&[names, &["lock", "notes"]].concat());
+                let is_cut = (0..steps).all(|_| upgrade_step(top.path(), None).unwrap());
+                drop(DataDir::open(top.path()).unwrap());
+                assert_eq!(files(top.path()), expected, "after {steps} steps");
+                if !is_cut {
+                    assert!(steps > names.len() + 2);
+                    break;
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_running_earlier_release_keeps_its_files() {
+        let top = flat(&["member", "wal/1.wal", "lock"]);
+        let (before, _running) = (files(top.path()), DataDir::lock(top.path(), top.path()));
+        let opened = DataDir::open(top.path());
+        assert!(matches!(opened, Err(DataDirError::Locked { .. })));
+        assert_eq!(files(top.path()), before);
+    }
+
+    #[test]
+    fn a_log_that_the_flags_name_or_a_link_to_one_keeps_its_place() {
+        let named = flat(&["member", "wal/1.wal"]);
+        DataDir::open_with_log_in(named.path(), Some(&named.path().join("wal"))).unwrap();
+        let linked = flat(&["member", "fast/1.wal"]);
+        std::os::unix::fs::symlink("fast", linked.path().join("wal")).unwrap();
+        DataDir::open(linked.path()).unwrap();
+        for top in [named, linked] {
+            let is_there = |name| top.path().join(name).exists();
+            assert!(is_there("wal/1.wal") && is_there("member/wal/1.wal"));
+        }
+    }
+
+    #[test]
+    fn no_member_starts_during_a_restore() {
+        let top = flat(&["member.restore/store-000002.db"]);
+        let error = DataDir::open(top.path()).unwrap_err().to_string();
+        assert!(error.contains("a restore is running"), "{error}");
+    }
+
+    #[test]
+    fn a_wipe_counts_in_the_flat_layout_too() {
+        let top = flat(&["wal/1.wal", "store-000001.db", "damaged-1/member", "lock"]);
+        assert!(!DataDir::open(top.path()).unwrap().has_member());
+        assert_eq!(files(&top.path().join(MEMBER_DIR)).len(), 1);
+        assert!(top.path().join("store-000001.db").exists());
+    }
+
+    #[tokio::test]
+    async fn a_start_waits_for_the_former_process() {
+        let top = flat(&[]);
+        let former = DataDir::open(top.path()).unwrap();
+        let (opened, ()) =
+            tokio::join!(biased; DataDir::wait_for(top.path(), None), async { drop(former) });
+        opened.unwrap();
     }
 
     #[test]

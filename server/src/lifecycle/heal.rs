@@ -201,7 +201,7 @@ async fn wait_until_replaced(
                     return Err(format!(
                         "member {:x} was damaged ({}), and {why}: it cannot be replaced any more. \
                          Add it again with `varvectl member add`, move everything except the \
-                         damaged-* directories out of the data directory, and start it with \
+                         damaged-* directories out of DATA-DIR/member, and start it with \
                          --initial-cluster-state existing",
                         healing.damaged_id, healing.reason
                     ));

@@ -163,7 +163,8 @@ async fn start_new(config: &Config, ports: &Ports) -> Result<FirstStart, String>
         let conflict = two_clusters(running.iter().map(|(_, report)| report));
         let mut is_restored = false;
         for (id, report) in running {
-            is_restored |= report.cluster_id != cluster_id;
+            is_restored |= report.cluster_id != cluster_id
+                && have_same_founders(report.cluster_id, cluster_id);
             let seen = match &conflict {
                 Some(conflict) => Seen::Unsure(conflict.clone()),
                 None => judge(config, own, cluster_id, &report).await?,
@@ -212,10 +213,19 @@ async fn judge(
     cluster_id: u64,
     report: &MemberReport,
 ) -> Result<Seen, String> {
-    if let Some(start) = added_again(config, own, cluster_id, report).await {
+    // A cluster may be rebuilt in place, member by member, so that one may be replaced soon.
+    if !have_same_founders(report.cluster_id, cluster_id) {
+        return Ok(Seen::Unsure(format!(
+            "cluster ID mismatch: the flags describe cluster {cluster_id:x}, but it belongs to cluster \
+             {:x}; to join that one, add this member with `varvectl member add` and start it with \
+             --initial-cluster-state existing",
+            report.cluster_id
+        )));
+    }
+    if let Some(start) = added_again(config, own, report).await {
         return start.map(Seen::Enough);
     }
-    if let Some(start) = check_own_entry(own, cluster_id, report)? {
+    if let Some(start) = check_own_entry(own, report)? {
         return Ok(Seen::Enough(start));
     }
     let is_restored = report.cluster_id != cluster_id;
@@ -258,11 +268,10 @@ fn two_clusters<'r>(reports: impl Iterator<Item = &'r MemberReport>) -> Option<S
 async fn added_again(
     config: &Config,
     own: &Member,
-    cluster_id: u64,
     report: &MemberReport,
 ) -> Option<Result<FirstStart, String>> {
     let members = &report.members;
-    if !have_same_founders(report.cluster_id, cluster_id) || members.get(own.id).is_some() {
+    if members.get(own.id).is_some() {
         return None;
     }
     let deadline = Instant::now() + peer_hosts::PATIENCE;
@@ -273,24 +282,8 @@ async fn added_again(
 
 /// Checks this member's entry in the membership that a running member reports. Returns
 /// `None` if that member does not show that this one has run before.
-fn check_own_entry(
-    own: &Member,
-    cluster_id: u64,
-    report: &MemberReport,
-) -> Result<Option<FirstStart>, String> {
-    let MemberReport {
-        url,
-        cluster_id: found,
-        members,
-        ..
-    } = report;
-    if !have_same_founders(*found, cluster_id) {
-        return Err(format!(
-            "cluster ID mismatch: the flags describe cluster {cluster_id:x}, but the member at \
-             {url} belongs to cluster {found:x}; to join that one, add this member with \
-             `varvectl member add` and start it with --initial-cluster-state existing"
-        ));
-    }
+fn check_own_entry(own: &Member, report: &MemberReport) -> Result<Option<FirstStart>, String> {
+    let (found, members) = (&report.cluster_id, &report.members);
     // A replacement for a damaged member has another id than the one derived from the
     // flags.
     let mut here = members.members();

@@ -175,7 +175,7 @@ impl RunningNode {
         storage: impl FnOnce(&Config) -> Storage,
         finding: Option<Finding>,
     ) -> Result<Self, NodeError> {
-        let data_dir = DataDir::open(&config.data_dir)?;
+        let data_dir = DataDir::wait_for(&config.data_dir, config.wal_dir.as_deref()).await?;
         // A node that cannot check users must not join a cluster.
         let login = Arc::new(Login::new(config).map_err(NodeError::Login)?);
         let storage = storage(config);
@@ -334,7 +334,7 @@ impl RunningNode {
             limits: request_limits(config),
             wishes: Wishes::of(config),
             election_timeout: Duration::from_millis(config.election_ms),
-            exports: Arc::new(config.data_dir.clone().into()),
+            exports: Arc::new(config.member_dir().into()),
             extensive_metrics: config.extensive_metrics,
             slow_log: SlowLog::new(config.slow_request),
             features: features(config),

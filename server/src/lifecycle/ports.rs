@@ -95,6 +95,7 @@ impl Ports {
             let (socket, tls) = (listener.socket.incoming()?, listener.tls.clone());
             tasks.spawn(Arc::clone(&peer_port).run(socket, tls));
         }
+        tasks.spawn(peer_port.offer());
         Ok(())
     }
 }

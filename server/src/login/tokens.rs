@@ -47,7 +47,7 @@ impl Tokens {
         let ttl = jwt.as_ref().map_or(config.auth_token_ttl, certain);
         Ok(Self {
             jwt,
-            uses: Uses::open(ttl, &config.data_dir),
+            uses: Uses::open(ttl, &config.member_dir()),
             clock: wall_clock,
             log_limit: LogLimit::new(LOG_INTERVAL),
         })

@@ -25,7 +25,7 @@ use varve_client::boot_clock;
 const MAX_SEEN: usize = 100_000;
 /// Most of them that it issues or learns from others, so that there is room for those in use.
 const MAX_LEARNED: usize = MAX_SEEN / 2;
-/// The file in the data directory. After its first line and the time come the lines of
+/// The file in the member's directory. After its first line and the time come the lines of
 /// [`Uses::list`].
 const FILE: &str = "tokens";
 const FIRST_LINE: &str = "varve tokens 1\n";

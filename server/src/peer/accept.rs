@@ -12,11 +12,11 @@ use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{sleep, timeout};
 use varve_client::tls::Stream;
-use varve_protocol::peer::{self, Channel, PeerFrame, Refusal};
+use varve_protocol::peer::{self, Channel, PeerFrame, PeerHello, Refusal};
 use varve_raft::NodeHandle;
 use varve_types::ClusterVersion;
 
-use super::handshake::{FrameReader, PeerError, prepare, refusal_of, welcome, write};
+use super::handshake::{FrameReader, PeerError, prepare, read_hello, refusal_of, welcome, write};
 use super::thread::adopt;
 use super::{Peers, TIMEOUT, TransportState, snapshot_in};
 use crate::admission::{Admission, MAX_UNIDENTIFIED_PEERS, Slot};
@@ -35,7 +35,7 @@ const MAX_SNAPSHOTS: usize = 16;
 
 /// Accepts connections from other members.
 pub struct PeerPort {
-    shared: Arc<TransportState>,
+    pub(super) shared: Arc<TransportState>,
     service: Arc<Service>,
     /// The number of the newest message connection of each member. Only that connection
     /// may deliver messages, and older ones end.
@@ -88,7 +88,7 @@ impl PeerPort {
         }
     }
 
-    fn note(&self, from: &str, error: &PeerError) {
+    pub(super) fn note(&self, from: &str, error: &PeerError) {
         match error {
             PeerError::Replaced => tracing::debug!("peer connection from {from}: {error}"),
             PeerError::Refused(refusal) => {
@@ -123,7 +123,24 @@ impl PeerPort {
             http::serve(Arc::clone(&self.service), stream, Port::Peer, None).await;
             return Ok(());
         }
-        let (hello, follows) = match welcome(&self.shared, &mut stream).await {
+        let greeting = timeout(TIMEOUT, read_hello(&mut stream)).await;
+        let greeting = greeting.unwrap_or(Err(PeerError::Timeout));
+        self.serve_member(stream, greeting, Some(slot)).await
+    }
+
+    /// Serves a connection after its first frame. It holds `slot` until the member is known.
+    pub(super) async fn serve_member(
+        self: &Arc<Self>,
+        mut stream: Stream,
+        greeting: Result<(PeerHello, bool), PeerError>,
+        slot: Option<Slot>,
+    ) -> Result<(), PeerError> {
+        let welcomed = async {
+            let (hello, is_offer) = greeting?;
+            let follows = welcome(&self.shared, &mut stream, (&hello, is_offer)).await?;
+            Ok((hello, is_offer, follows))
+        };
+        let (hello, is_offer, follows) = match welcomed.await {
             Ok(welcomed) => welcomed,
             Err(error) => {
                 refuse(&mut stream, &error).await;
@@ -131,6 +148,11 @@ impl PeerPort {
             }
         };
         drop(slot);
+        if is_offer {
+            // The map is bounded, because only members and a few newcomers get here.
+            self.shared.offered().insert(hello.from, stream);
+            return Ok(());
+        }
         let from = hello.from;
         match hello.channel {
             Channel::Messages => {

@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use varve_client::tls::Stream;
 use varve_protocol::peer::{self, Channel, PeerFrame, PeerHello, Refusal};
-use varve_protocol::{DEFAULT_PEER_LIMIT, Decoder, FrameError, OwnedFrame, RequestError};
+use varve_protocol::{DEFAULT_PEER_LIMIT, Decoder, FrameError, OwnedFrame, RequestError, opcode};
 use varve_raft::identity::have_same_founders;
 use varve_raft::{MAX_URL_BYTES, Membership};
 use varve_types::ClusterVersion;
@@ -143,7 +143,8 @@ pub(super) async fn write(
     Ok(written.map_err(|_| PeerError::Timeout)??)
 }
 
-/// Connects to a member and exchanges hellos. Also returns the highest version that it follows.
+/// Connects to a member and exchanges hellos. Also returns the highest version that it follows. If it
+/// cannot be reached, this takes the connection that it has offered.
 pub(super) async fn connect(
     shared: &TransportState,
     to: u64,
@@ -151,36 +152,57 @@ pub(super) async fn connect(
 ) -> Result<(Stream, ClusterVersion), PeerError> {
     let mut last = PeerError::NoUrl(to);
     for url in shared.urls_of(to) {
-        match timeout(TIMEOUT, connect_to(shared, to, channel, &url)).await {
+        let connecting = async { greet(shared, to, channel, dial(shared, &url).await?).await };
+        match timeout(TIMEOUT, connecting).await {
             Ok(Ok(connected)) => return Ok(connected),
             Ok(Err(error)) => last = error,
             Err(_) => last = PeerError::Timeout,
         }
     }
-    Err(last)
+    let offered = shared.offered().remove(&to);
+    let Some(stream) = offered else {
+        return Err(last);
+    };
+    match timeout(TIMEOUT, greet(shared, to, channel, stream)).await {
+        Ok(Ok(connected)) => {
+            tracing::warn!(
+                "using a connection from member {to:x}, because its peer URLs fail: {last}"
+            );
+            Ok(connected)
+        }
+        _ => Err(last),
+    }
 }
 
-async fn connect_to(
+/// Opens a connection to a peer URL. There is no time limit.
+pub(super) async fn dial(shared: &TransportState, url: &str) -> Result<Stream, PeerError> {
+    let url = Url::parse(url).map_err(PeerError::Other)?;
+    let stream = shared.dialer.connect(&url).await?;
+    prepare(stream.tcp())?;
+    Ok(stream)
+}
+
+/// Returns how this member introduces itself to member `to`.
+pub(super) fn own_hello(shared: &TransportState, to: u64, channel: Channel) -> PeerHello {
+    PeerHello {
+        cluster_id: shared.cluster_id(),
+        from: shared.member_id(),
+        to,
+        channel,
+        server_version: ClusterVersion::NEWEST.tag(VERSION),
+        peer_urls: shared.own_urls(),
+    }
+}
+
+/// Sends a hello, and checks the answer.
+async fn greet(
     shared: &TransportState,
     to: u64,
     channel: Channel,
-    url: &str,
+    mut stream: Stream,
 ) -> Result<(Stream, ClusterVersion), PeerError> {
-    let url = Url::parse(url).map_err(PeerError::Other)?;
-    let mut stream = shared.dialer.connect(&url).await?;
-    prepare(stream.tcp())?;
     let mut hello = Vec::new();
-    peer::encode_hello(
-        &mut hello,
-        &PeerHello {
-            cluster_id: shared.cluster_id(),
-            from: shared.member_id(),
-            to,
-            channel,
-            server_version: ClusterVersion::NEWEST.tag(VERSION),
-            peer_urls: shared.own_urls(),
-        },
-    );
+    peer::encode_hello(&mut hello, &own_hello(shared, to, channel));
     write(&mut stream, &hello, TIMEOUT).await?;
     let mut reader = FrameReader::with_limit(&mut stream, HELLO_LIMIT);
     let frame = reader
@@ -245,54 +267,46 @@ fn check_cluster(shared: &TransportState, hello: &PeerHello) -> Result<(), PeerE
     }))
 }
 
-/// Reads the hello of a connecting member, checks it and replies. Also returns the highest version
-/// that the member follows.
+/// Reads the first frame of the other side, without a time limit. Also returns whether it is an offer.
+pub(super) async fn read_hello(stream: &mut Stream) -> Result<(PeerHello, bool), PeerError> {
+    let mut reader = FrameReader::with_limit(stream, HELLO_LIMIT);
+    let frame = reader
+        .next()
+        .await?
+        .ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?;
+    // A peer must not send anything before it gets the reply to its hello.
+    if reader.buffered() > 0 {
+        return Err(PeerError::Unexpected(frame.header.opcode));
+    }
+    match PeerFrame::decode(frame.header.opcode, &frame.body)? {
+        PeerFrame::Hello(hello) => Ok((hello, frame.header.opcode == opcode::PEER_OFFER)),
+        _ => Err(PeerError::Unexpected(frame.header.opcode)),
+    }
+}
+
+/// Checks a hello, and replies unless it is an offer. Returns the highest version that the member
+/// follows.
 pub(super) async fn welcome(
     shared: &TransportState,
     stream: &mut Stream,
-) -> Result<(PeerHello, ClusterVersion), PeerError> {
-    let greeting = async {
-        let mut reader = FrameReader::with_limit(&mut *stream, HELLO_LIMIT);
-        let frame = reader
-            .next()
-            .await?
-            .ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?;
-        // A peer must not send anything before it gets the reply to its hello.
-        if reader.buffered() > 0 {
-            return Err(PeerError::Unexpected(frame.header.opcode));
-        }
-        match PeerFrame::decode(frame.header.opcode, &frame.body)? {
-            PeerFrame::Hello(hello) => Ok(hello),
-            _ => Err(PeerError::Unexpected(frame.header.opcode)),
-        }
-    };
-    let hello = timeout(TIMEOUT, greeting)
-        .await
-        .map_err(|_| PeerError::Timeout)??;
-    check_cluster(shared, &hello)?;
+    (hello, is_offer): (&PeerHello, bool),
+) -> Result<ClusterVersion, PeerError> {
+    check_cluster(shared, hello)?;
     if hello.to != shared.member_id() {
         return Err(PeerError::Refused(Refusal::MemberMismatch {
             ours: shared.member_id(),
             wanted: hello.to,
         }));
     }
-    let certificate = MemberCertificate::of(stream);
-    check_member(shared, &hello, certificate.as_ref()).await?;
-    let follows = check_release(shared, &hello).await?;
-    let mut answer = Vec::new();
-    peer::encode_hello(
-        &mut answer,
-        &PeerHello {
-            cluster_id: shared.cluster_id(),
-            from: shared.member_id(),
-            to: hello.from,
-            channel: hello.channel,
-            server_version: ClusterVersion::NEWEST.tag(VERSION),
-            peer_urls: shared.own_urls(),
-        },
-    );
-    write(stream, &answer, TIMEOUT).await?;
-    Ok((hello, follows))
+    let certificate = MemberCertificate::of(stream, &shared.dialer);
+    check_member(shared, hello, certificate.as_ref()).await?;
+    let follows = check_release(shared, hello).await?;
+    if !is_offer {
+        let mut answer = Vec::new();
+        peer::encode_hello(&mut answer, &own_hello(shared, hello.from, hello.channel));
+        write(stream, &answer, TIMEOUT).await?;
+    }
+    Ok(follows)
 }
 
 /// Accepts members of the cluster. Also accepts a limited number of unknown members,
@@ -365,7 +379,8 @@ async fn check_identity(
     Err(PeerError::Refused(match known {
         None => Refusal::UnknownMember { member },
         Some(urls) => Refusal::Other(format!(
-            "certificate mismatch: that of member {member:x} names no host of its peer URLs {}",
+            "certificate mismatch: that of member {member:x} names no host of its peer URLs {}, \
+             which only --peer-skip-client-san-verification allows",
             urls.join(", ")
         )),
     }))

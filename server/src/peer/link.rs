@@ -113,7 +113,8 @@ impl Link {
         loop {
             match connect_elsewhere(shared, to).await {
                 Ok(connected) => {
-                    tracing::info!("connected to member {to:x}");
+                    // etcd's words: Bitnami's start script waits for them.
+                    tracing::info!("established TCP streaming connection with remote peer {to:x}");
                     (pause, reported) = (FIRST_PAUSE, String::new());
                     let open = Open::new(&self.peer.connections);
                     let ended = self.serve(shared, to, connected).await;

@@ -2,7 +2,8 @@
 //!
 //! Each member opens one connection to every other member for its messages, and one for
 //! each snapshot that it sends. So messages do not wait behind a snapshot, and messages
-//! to one member keep their order.
+//! to one member keep their order. Each member also *offers* an idle connection to every other one,
+//! which takes it if it cannot open its own. So it is enough that one of two members reaches the other.
 //!
 //! Invariants:
 //! - Messages to a member arrive in order or not at all. Unsent messages of a broken
@@ -17,6 +18,7 @@
 mod accept;
 mod handshake;
 mod link;
+mod offer;
 mod pace;
 mod snapshot_in;
 mod snapshot_out;
@@ -29,6 +31,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
+use varve_client::tls::Stream;
 use varve_protocol::peer::Refusal;
 use varve_raft::{Membership, NodeHandle, SnapshotStream, Transport};
 use varve_types::ClusterVersion;
@@ -66,6 +69,8 @@ pub(crate) struct TransportState {
     snapshot_pace: Pace,
     /// Peer URLs of connecting members that are not in the membership yet.
     newcomers: Mutex<HashMap<u64, Vec<String>>>,
+    /// The connection that each member has offered last.
+    offered: Mutex<HashMap<u64, Stream>>,
     /// Counts changes of the membership.
     changes: watch::Sender<u64>,
 }
@@ -107,6 +112,10 @@ impl TransportState {
 
     fn newcomers(&self) -> MutexGuard<'_, HashMap<u64, Vec<String>>> {
         self.newcomers.lock().unwrap_or_else(|e| e.into_inner())
+    }
+
+    fn offered(&self) -> MutexGuard<'_, HashMap<u64, Stream>> {
+        self.offered.lock().unwrap_or_else(|e| e.into_inner())
     }
 
     /// Records that member `by` refused this one. The reason may be that this one was
@@ -154,6 +163,7 @@ impl Peers {
                 log_limit: LogLimit::new(LOG_INTERVAL),
                 snapshot_pace: Pace::new(snapshot_bytes_per_second),
                 newcomers: Mutex::default(),
+                offered: Mutex::default(),
                 changes: watch::Sender::new(0),
             }),
         }
@@ -218,6 +228,9 @@ impl Transport for Outgoing {
         self.shared
             .newcomers()
             .retain(|id, _| members.get(*id).is_none() && !members.is_removed(*id));
+        self.shared
+            .offered()
+            .retain(|id, _| !members.is_removed(*id));
         self.shared.changes.send_modify(|count| *count += 1);
     }
 

@@ -19,7 +19,7 @@ use varve_client::tls::{Stream, TlsError, TlsPolicy, Trust, explain};
 
 use super::identity::{AllowedNames, ClientVerifier, common_name};
 use super::self_signed;
-use crate::config::{Config, Port, PortTls, Url};
+use crate::config::{Called, Config, Port, PortTls, Url};
 use crate::log_limit::LogLimit;
 
 /// How long a client may take for the handshake.
@@ -76,7 +76,18 @@ impl Acceptor {
             true => {
                 let hosts = urls.map(|url: &Url| url.host().to_owned()).collect();
                 let years = config.tls.self_signed_years;
-                let made = self_signed::certificate(hosts, years, &policy.provider());
+                // Scripts for etcd use these files.
+                let directory = match (config.called, port) {
+                    (Called::Etcd, Port::Client) => Some(config.data_dir.join("fixtures/client")),
+                    (Called::Etcd, Port::Peer) => Some(config.data_dir.join("fixtures/peer")),
+                    _ => None,
+                };
+                let made = self_signed::certificate(
+                    hosts,
+                    years,
+                    directory.as_deref(),
+                    &policy.provider(),
+                );
                 Some(made.map_err(Error::General)?)
             }
             false => None,

@@ -17,6 +17,8 @@ use crate::config::{Config, Scheme, Url};
 pub(crate) struct Dialer {
     tls: Option<Arc<Connector>>,
     names: AllowedNames,
+    /// The certificates with which members connect need not name their hosts.
+    pub(super) members_name_no_host: bool,
     /// The address to connect to, whatever the URL says.
     address: Option<SocketAddr>,
 }
@@ -43,6 +45,7 @@ impl Dialer {
         Ok(Self {
             tls: Some(connector?),
             names: AllowedNames::new(settings),
+            members_name_no_host: config.tls.members_name_no_host,
             address: None,
         })
     }
@@ -84,7 +87,11 @@ impl Dialer {
 
 /// Warns if other members will refuse this one, because its certificate is for another host.
 fn check_own(config: &Config, files: &TlsFiles) -> Result<(), TlsError> {
-    let Some(path) = &files.cert else {
+    let Some(path) = files
+        .cert
+        .as_ref()
+        .filter(|_| !config.tls.members_name_no_host)
+    else {
         return Ok(());
     };
     let urls = config.advertise_peer_urls.iter();
@@ -94,7 +101,8 @@ fn check_own(config: &Config, files: &TlsFiles) -> Result<(), TlsError> {
     let is_own = |own| MemberCertificate::new(own).is_for(&urls);
     if !urls.is_empty() && !chain.first().is_some_and(|own| is_own(own)) {
         tracing::warn!(
-            "other members will refuse this one: {} names no host of {}",
+            "other members will refuse this one: {} names no host of {}. They would need \
+             --peer-skip-client-san-verification",
             path.display(),
             urls.join(", ")
         );

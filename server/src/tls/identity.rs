@@ -15,6 +15,7 @@ use tokio_rustls::rustls::{DigitallySignedStruct, DistinguishedName, Error, Sign
 use varve_client::tls::{Stream, Trust, readable};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
+use super::Dialer;
 use crate::config::{PortTls, Url};
 
 /// Returns the common name of the subject of a certificate in DER. As in etcd, the last one counts.
@@ -38,27 +39,38 @@ fn is_for_host(certificate: &[u8], host: &str) -> bool {
 
 /// The verified certificate of another member.
 #[derive(Debug, Clone)]
-pub(crate) struct MemberCertificate(Arc<[u8]>);
+pub(crate) struct MemberCertificate {
+    der: Arc<[u8]>,
+    /// It counts for every host.
+    is_for_all: bool,
+}
 
 impl MemberCertificate {
     pub(super) fn new(der: &[u8]) -> Self {
-        Self(der.into())
+        Self {
+            der: der.into(),
+            is_for_all: false,
+        }
     }
 
     /// Returns the certificate of the other side, if it has shown one.
-    pub(crate) fn of(stream: &Stream) -> Option<Self> {
-        stream.peer_certificate().map(Self::new)
+    pub(crate) fn of(stream: &Stream, dialer: &Dialer) -> Option<Self> {
+        let (der, is_for_all) = (
+            stream.peer_certificate()?.into(),
+            dialer.members_name_no_host,
+        );
+        Some(Self { der, is_for_all })
     }
 
     /// Returns its common name.
     pub(crate) fn common_name(&self) -> Option<String> {
-        common_name(&self.0)
+        common_name(&self.der)
     }
 
     /// Returns whether it names the host of one of these URLs.
     pub(crate) fn is_for(&self, urls: &[String]) -> bool {
         let mut urls = urls.iter().filter_map(|url| Url::parse(url).ok());
-        urls.any(|url| is_for_host(&self.0, url.host()))
+        urls.any(|url| self.is_for_all || is_for_host(&self.der, url.host()))
     }
 }
 
@@ -178,14 +190,14 @@ mod tests {
     #[test]
     fn only_listed_names_are_allowed() {
         let own = certificate("n1", &["n1.example"]);
-        assert_eq!(common_name(&own.0).as_deref(), Some("n1"));
+        assert_eq!(common_name(&own.der).as_deref(), Some("n1"));
         let allows = |names: &[&str], hosts: &[&str]| {
             let texts = |list: &[&str]| list.iter().map(|text| (*text).to_owned()).collect();
             let names = AllowedNames {
                 common_names: texts(names),
                 hosts: texts(hosts),
             };
-            names.allow(&own.0)
+            names.allow(&own.der)
         };
         assert!(allows(&[], &[]) && allows(&["n2", "n1"], &[]) && allows(&[], &["n1.example"]));
         assert!(!allows(&["n2"], &[]) && !allows(&[], &["n1"]));

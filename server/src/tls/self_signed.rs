@@ -1,8 +1,10 @@
 //! The certificate that a node makes for itself with `--auto-tls` and `--peer-auto-tls`.
 //!
 //! It encrypts, but proves nothing: other nodes and clients cannot tell it from that of an
-//! attacker. It lives in memory, and each start makes a new one.
+//! attacker. Each start makes a new one.
 
+use std::io::{self, Write};
+use std::path::Path;
 use std::sync::Arc;
 
 use jiff::{Timestamp, ToSpan, tz::TimeZone};
@@ -10,11 +12,15 @@ use rcgen::{CertificateParams, DnType, KeyPair, date_time_ymd};
 use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use tokio_rustls::rustls::sign::CertifiedKey;
+use varve_engine::disk::psync::create_dirs;
+use varve_migrate::output::Output;
 
-/// Makes a certificate for the given hosts, which is valid for some years.
+/// Makes a certificate for the given hosts, which is valid for some years. Writes it and its key
+/// into `directory`, if there is one.
 pub(super) fn certificate(
     hosts: Vec<String>,
     years: u16,
+    directory: Option<&Path>,
     provider: &CryptoProvider,
 ) -> Result<Arc<CertifiedKey>, String> {
     let failed = |error: &dyn std::fmt::Display| format!("cannot make a certificate: {error}");
@@ -27,8 +33,27 @@ pub(super) fn certificate(
     params.not_after = date_time_ymd(last.year().into(), month, day);
     let key = KeyPair::generate().map_err(|error| failed(&error))?;
     let certificate = params.self_signed(&key).map_err(|error| failed(&error))?;
+    if let Some(directory) = directory {
+        for (name, text) in [
+            ("cert.pem", certificate.pem()),
+            ("key.pem", key.serialize_pem()),
+        ] {
+            let path = directory.join(name);
+            let written = create_dirs(directory).and_then(|()| write(&path, &text));
+            // The node itself does not need them.
+            if let Err(error) = written {
+                tracing::warn!("cannot write {}: {error}", path.display());
+            }
+        }
+    }
     let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key.serialize_der()));
     CertifiedKey::from_der(vec![certificate.der().clone()], key, provider)
         .map(Arc::new)
         .map_err(|error| failed(&error))
+}
+
+fn write(path: &Path, text: &str) -> io::Result<()> {
+    let output = Output::create(path, 0o600)?;
+    output.file().write_all(text.as_bytes())?;
+    output.finish()
 }

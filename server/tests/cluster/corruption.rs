@@ -71,7 +71,7 @@ async fn a_modified_store_is_found_and_named() {
     let bad = (leader + 1) % 3;
     let bad_id = id_of(&cluster.members[bad]).await;
     assert!(cluster.members[bad].signal("TERM").success());
-    edit(&cluster.members[bad].data_dir, b"k7", b"tampered");
+    edit(&cluster.members[bad].files(), b"k7", b"tampered");
     common::run_varvectl(&["version"]); // may have to be built first
     let started = Instant::now();
     cluster.spawn(bad);
@@ -142,7 +142,7 @@ async fn a_member_that_differs_heals() {
     let bad = (cluster.leader().await + 1) % 3;
     let bad_id = id_of(&cluster.members[bad]).await;
     assert!(cluster.members[bad].signal("TERM").success());
-    edit(&cluster.members[bad].data_dir, b"k7", b"tampered");
+    edit(&cluster.members[bad].files(), b"k7", b"tampered");
     let started = Instant::now();
     cluster.spawn(bad);
     let endpoints = cluster.endpoints();
@@ -163,7 +163,7 @@ async fn a_member_that_differs_heals() {
         "{log}"
     );
     // The damaged files are kept.
-    let names = std::fs::read_dir(&cluster.members[bad].data_dir).unwrap();
+    let names = std::fs::read_dir(cluster.members[bad].files()).unwrap();
     let mut names = names.map(|entry| entry.unwrap().file_name().into_string().unwrap());
     assert!(names.any(|name| name.starts_with("damaged-")));
 }
@@ -179,7 +179,7 @@ async fn a_store_with_a_wrong_hash_is_not_served() {
     assert!(cluster.members[0].signal("TERM").success());
     let log = cluster.members[0].log();
     assert!(log.contains("initial corruption checking passed"), "{log}");
-    let backend = open_store(&cluster.members[0].data_dir);
+    let backend = open_store(&cluster.members[0].files());
     let snapshot = backend.snapshot().unwrap();
     let mut record = snapshot.get(LATEST, b"k").unwrap().unwrap().into_owned();
     assert!(record.ends_with(b"value"));
@@ -201,7 +201,7 @@ async fn without_a_majority_no_member_is_blamed() {
     let mut cluster = Cluster::start(2, &[]);
     put(&cluster.client(), "k", "v").await.unwrap();
     assert!(cluster.members[1].signal("TERM").success());
-    edit(&cluster.members[1].data_dir, b"k", b"w");
+    edit(&cluster.members[1].files(), b"k", b"w");
     cluster.spawn(1);
     let endpoints = cluster.endpoints();
     wait_until("the alarm is on", || {

@@ -93,7 +93,7 @@ async fn fill(cluster: &Cluster) {
 /// Flips a bit of a value in the store of a stopped member. The file can hold further
 /// copies in pages that are free by now, so all of them are damaged.
 fn damage_value(cluster: &Cluster, index: usize, number: u32) {
-    let store = &files(&cluster.members[index].data_dir, ".db")[0];
+    let store = &files(&cluster.members[index].files(), ".db")[0];
     let mut bytes = fs::read(store).unwrap();
     let wanted = large_value(number).into_bytes();
     let copies = bytes.windows(wanted.len()).enumerate();
@@ -301,7 +301,7 @@ async fn two_damaged_members_of_three_wait() {
 
     // A member that is killed while it heals continues under the same new id.
     let fresh_id = |cluster: &Cluster| {
-        let file = cluster.members[2].data_dir.join("healing");
+        let file = cluster.members[2].files().join("healing");
         let text = fs::read_to_string(file).unwrap();
         text.lines()
             .find(|line| line.starts_with("fresh "))
@@ -365,7 +365,7 @@ async fn a_damaged_member_of_two_says_what_to_do() {
     for part in [
         "has been removed from the cluster: it cannot be replaced any more",
         "Add it again with `varvectl member add`, move everything except the damaged-* \
-         directories out of the data directory, and start it with --initial-cluster-state \
+         directories out of DATA-DIR/member, and start it with --initial-cluster-state \
          existing",
     ] {
         assert!(log.contains(part), "{part:?} is not in {log}");
@@ -374,8 +374,7 @@ async fn a_damaged_member_of_two_says_what_to_do() {
     let url = cluster.members[0].peer_url();
     let client = cluster.members[1].client();
     client.member_add(&[url], false).await.unwrap();
-    let data_dir = &cluster.members[0].data_dir;
-    for entry in fs::read_dir(data_dir).unwrap() {
+    for entry in fs::read_dir(cluster.members[0].files()).unwrap() {
         let path = entry.unwrap().path();
         if !path.to_string_lossy().contains("/damaged-") {
             let name = path.file_name().unwrap().to_owned();

@@ -39,7 +39,7 @@ impl Damaged {
         load.more(60).await;
         let written = load.end().await.written;
         end_all(&mut cluster, stop);
-        what(&cluster.members[index].data_dir);
+        what(&cluster.members[index].files());
         Self {
             cluster,
             index,
@@ -119,7 +119,7 @@ async fn a_lost_segment_in_the_middle_of_the_log_heals() {
             .is_err()
         {}
         let mut members = cluster.members.iter();
-        if members.all(|member| segments(&member.data_dir).len() >= 3) {
+        if members.all(|member| segments(&member.files()).len() >= 3) {
             break;
         }
         assert!(number < 1000, "the log has no three segments");
@@ -167,8 +167,8 @@ async fn with_old_stores() -> Cluster {
     drop(load.end().await);
     end_all(&mut cluster, "TERM");
     for member in &cluster.members {
-        let store = &files(&member.data_dir, ".db")[0];
-        fs::copy(store, member.data_dir.with_extension("old")).unwrap();
+        let store = &files(&member.files(), ".db")[0];
+        fs::copy(store, member.files().with_extension("old")).unwrap();
     }
     for index in 0..3 {
         cluster.spawn(index);
@@ -183,7 +183,7 @@ async fn with_old_stores() -> Cluster {
             });
         }
         let mut members = cluster.members.iter();
-        members.all(|member| begins_after(&member.data_dir) > 100)
+        members.all(|member| begins_after(&member.files()) > 100)
     });
     cluster
 }

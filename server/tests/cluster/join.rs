@@ -199,7 +199,7 @@ async fn a_cluster_scales_and_loses_volumes_without_a_command() {
     cluster.spawn(3);
     let four = wait_voters(&cluster, &[0, 1, 2, 3]).await;
     assert_ne!(four[3], five[3]);
-    assert!(cluster.members[3].data_dir.join("removed/member").exists());
+    assert!(cluster.members[3].files().join("removed/member").exists());
     step("the end");
 
     let (written, times) = writes.end().await;
@@ -326,7 +326,7 @@ async fn a_member_file_that_cannot_be_read_heals() {
     (0..3).for_each(|index| cluster.spawn(index));
     let before = wait_voters(&cluster, &[0, 1, 2]).await;
     cluster.members[1].kill();
-    flip(&cluster.members[1].data_dir.join("member"), 20, 4);
+    flip(&cluster.members[1].files().join("member"), 20, 4);
     cluster.spawn(1);
     let started = Instant::now();
     while wait_voters(&cluster, &[0, 1, 2]).await[1] == before[1] {

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::common::load::{Load, assert_nothing_lost};
-use crate::common::{self, Cluster, client, put, run_to_end, wait_until};
+use crate::common::{self, Cluster, client, get, put, run_to_end, wait_until};
 use varve_protocol::{Member, WatchRequest};
 use varve_types::ApiError;
 
@@ -459,12 +459,13 @@ async fn a_member_unknown_to_the_cluster_does_not_start() {
     // It would form a second cluster.
     cluster.members[3].joins = None;
     cluster.flags = vec!["--initial-cluster".to_owned(), urls[..4].join(",")];
-    let text = run(&cluster, 3);
-    assert!(text.contains("cluster ID mismatch"), "{text}");
-    assert!(
-        text.contains(&format!("belongs to cluster {cluster_id:x}")),
-        "{text}"
-    );
+    cluster.spawn(3);
+    wait_until("it names the other cluster", || {
+        let log = cluster.members[3].log();
+        log.contains("cluster ID mismatch")
+            && log.contains(&format!("belongs to cluster {cluster_id:x}"))
+    });
+    cluster.members[3].kill();
     cluster.flags.clear();
 
     // A member that has lost its data directory must not start as if it still had it.
@@ -534,6 +535,27 @@ async fn learners_are_promoted_once_they_have_caught_up() {
     let outcome = load.end().await;
     assert_eq!(outcome.failed, Vec::<String>::new());
     assert_nothing_lost(&cluster, &outcome.written).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_is_rebuilt_in_place_with_a_new_token() {
+    let mut cluster = Cluster::start(3, &[]);
+    put(&cluster.client(), "old", "v").await.unwrap();
+    cluster.flags = vec!["--initial-cluster-token=new".to_owned()];
+    for index in 0..3 {
+        cluster.members[index].kill();
+        std::fs::remove_dir_all(cluster.members[index].files()).unwrap();
+        cluster.spawn(index);
+        wait_until(
+            "the first one waits, and two are a cluster",
+            || match index {
+                0 => cluster.members[0].log().contains("cluster ID mismatch"),
+                _ => cluster.members[index].get("/health").0.contains(" 200 "),
+            },
+        );
+    }
+    cluster.wait_healthy();
+    assert_eq!(get(&cluster.client(), "old").await, None);
 }
 
 /// The only member goes on alone if the new one never starts.

@@ -68,7 +68,7 @@ fn a_member_of_three_that_finds_damage_heals() {
     wait_until("a clean pass", || {
         member.metric("varve_scrub_passes_total") >= 1.0
     });
-    let store = store_of(&member.data_dir);
+    let store = store_of(&member.files());
     damage(&store);
     wait_until("the member to heal", || {
         member.log().contains("has replaced the damaged member")
@@ -93,7 +93,7 @@ fn a_value_changed_under_a_running_node_is_found_and_served_no_more() {
     // The pass that runs now may have begun before the put.
     wait_until("a pass over the value", || passes() >= before + 2.0);
 
-    let path = store_of(&member.data_dir);
+    let path = store_of(&member.files());
     let file = File::options().write(true).open(&path).unwrap();
     let bytes = std::fs::read(&path).unwrap();
     for at in 0..bytes.len() {
@@ -143,7 +143,7 @@ fn damage_that_no_request_reads_is_found_and_reported() {
     assert_eq!(member.metric("varve_damaged_places"), 0.0);
     assert!(member.get("/health").0.contains("200"));
 
-    let path = store_of(&member.data_dir);
+    let path = store_of(&member.files());
     damage(&path);
     wait_until("the damage to be found", || {
         member.metric("varve_damaged_places") > 2.0

@@ -11,7 +11,7 @@ use varve_client::tls::{ClientTls, Connector, TlsFiles};
 use varve_client::{Client, ClientConfig};
 
 use crate::common::certificates::{self, Authority, connector, https_get, replace};
-use crate::common::{Cluster, Member, PATIENCE, free_port, get, put, wait_until};
+use crate::common::{Cluster, Member, PATIENCE, free_port, get, put, run_varvectl, wait_until};
 
 fn host(index: usize) -> String {
     format!("127.0.0.{}", 11 + index)
@@ -216,6 +216,38 @@ async fn a_certificate_is_good_for_one_member_only() {
     cluster.spawn(1);
     cluster.wait_healthy();
     cluster.assert_same_state().await;
+}
+
+#[tokio::test]
+async fn members_and_probes_may_have_certificates_without_hosts_and_users() {
+    let (mut cluster, authority) = prepare(2, 2);
+    let files = authority.certify("member", &[]);
+    let (cert, key) = (files.cert.as_ref().unwrap(), files.key.as_ref().unwrap());
+    cluster.flags = vec![
+        format!("--peer-client-cert-file={}", cert.display()),
+        format!("--peer-client-key-file={}", key.display()),
+        "--experimental-peer-skip-client-san-verification".to_owned(),
+    ];
+    cluster.spawn(0);
+    cluster.spawn(1);
+    cluster.wait_healthy();
+    let log = cluster.members[1].log();
+    assert!(log.contains("established TCP streaming connection with remote peer"));
+    let plain = format!("--endpoints={}", cluster.members[0].endpoint());
+    for line in [
+        "user add root:secret",
+        "user grant-role root root",
+        "auth enable",
+    ] {
+        let arguments: Vec<_> = [&*plain].into_iter().chain(line.split(' ')).collect();
+        let (_, error, code) = run_varvectl(&arguments);
+        assert_eq!(code, Some(0), "{error}");
+    }
+    let probe = client(&cluster, &connector(files));
+    probe.member_list(true).await.unwrap();
+    probe.alarm_list().await.unwrap();
+    let denied = probe.get(b"health").await.unwrap_err();
+    assert!(denied.to_string().contains("permission denied"), "{denied}");
 }
 
 /// Clients that send requests all the time, on one connection and on new ones.

@@ -59,6 +59,18 @@ async fn one_behind(mut cluster: Cluster, behind: usize, mebibytes: usize) -> (C
     (cluster, leader)
 }
 
+/// A pod is in DNS only once it is ready. This member listens on another port instead.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_nobody_reaches_gets_messages_and_the_store() {
+    let (mut cluster, _) = one_behind(Cluster::start(3, &FLAGS), 2, 8).await;
+    let elsewhere = format!("--listen-peer-urls=http://127.0.0.1:{}", free_port());
+    cluster.members[2].extra = vec![elsewhere];
+    cluster.spawn(2);
+    cluster.wait_healthy();
+    put(&cluster.members[2].client(), "k", "v").await.unwrap();
+    assert!(cluster.members[2].metric(RECEIVED) > MIB);
+}
+
 /// Returns the 99th percentile of small puts by eight clients while `run` returns true.
 async fn put_p99(member: &Member, mut run: impl FnMut() -> bool) -> (usize, Duration) {
     let stop = Arc::new(AtomicBool::new(false));

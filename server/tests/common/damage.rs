@@ -39,7 +39,7 @@ pub fn written(path: &Path) -> u64 {
 
 /// Flips bytes in the middle of a member's log, so that intact records follow.
 pub fn damage_log(cluster: &Cluster, index: usize) {
-    let segments = files(&cluster.members[index].data_dir.join("wal"), ".wal");
+    let segments = files(&cluster.members[index].files().join("wal"), ".wal");
     // The oldest segment. Later ones may be recycled and contain old records.
     let segment = &segments[0];
     let end = written(segment);
@@ -124,7 +124,7 @@ pub fn assert_three_started_voters(cluster: &Cluster) {
 
 /// Returns how many sets of damaged files a member has. None may be empty.
 pub fn set_aside(cluster: &Cluster, index: usize) -> usize {
-    let entries = fs::read_dir(&cluster.members[index].data_dir).unwrap();
+    let entries = fs::read_dir(cluster.members[index].files()).unwrap();
     let names = entries.map(|entry| entry.unwrap().path());
     let sets: Vec<_> = names
         .filter(|path| path.to_string_lossy().contains("/damaged-"))

@@ -121,6 +121,11 @@ impl Member {
         format!("127.0.0.1:{}", self.client_port)
     }
 
+    /// Returns the directory with the member's files.
+    pub fn files(&self) -> PathBuf {
+        self.data_dir.join("member")
+    }
+
     pub fn log_path(&self) -> PathBuf {
         self.data_dir.with_extension("log")
     }

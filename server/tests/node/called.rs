@@ -73,6 +73,56 @@ impl Installed {
 }
 
 #[test]
+fn scripts_find_the_files_and_pages_of_etcd() {
+    let installed = Installed::new();
+    let url = |scheme, port| format!("{scheme}://127.0.0.1:{port}");
+    let (https, http) = (url("https", free_port()), url("http", installed.client));
+    let mut etcd = installed.command("etcd");
+    etcd.args([
+        "--auto-tls",
+        "--listen-client-urls",
+        &format!("{https},{http}"),
+    ])
+    .args(["--advertise-client-urls", &https])
+    .args(["--listen-peer-urls", &url("http", installed.peer)]);
+    let mut node = etcd.stderr(Stdio::null()).spawn().unwrap();
+    wait_until("the node serves", || {
+        http_get(installed.client, "/health").0.contains(" 200 ")
+    });
+    let (_, variables) = http_get(installed.client, "/debug/vars");
+    let mut health = installed.command("etcdctl");
+    health
+        .args(["--endpoints", &https, "--insecure-skip-tls-verify"])
+        .arg("--cert=default.etcd/fixtures/client/cert.pem")
+        .arg("--key=default.etcd/fixtures/client/key.pem");
+    let health = health.args(["endpoint", "health"]).output().unwrap();
+    let mut save = installed.command("etcdctl");
+    let save = save
+        .args(["--endpoints=a:1,b:2", "snapshot", "save", "x"])
+        .output()
+        .unwrap();
+    node.kill().and_then(|()| node.wait()).unwrap();
+    assert!(health.status.success(), "{health:?}");
+    assert!(
+        variables.contains(r#""raftState": "StateLeader""#),
+        "{variables}"
+    );
+    let refusal =
+        b"Error: snapshot must be requested to one selected node, not multiple [a:1 b:2]\n";
+    assert_eq!(
+        (&save.stderr[..], save.status.code()),
+        (&refusal[..], Some(5))
+    );
+    let mut help = installed.command("etcdctl");
+    let help = help.env("ETCDCTL_API", "2").arg("--help").output().unwrap();
+    assert!(
+        String::from_utf8(help.stdout)
+            .unwrap()
+            .contains("--version")
+    );
+}
+
+#[test]
 fn a_node_called_etcd_behaves_like_it() {
     let installed = Installed::new();
     let version = installed.output("etcd", &["--version"]);

@@ -176,7 +176,7 @@ async fn tidy(client: Client, endpoint: String, seed: u64, end: Arc<AtomicBool>)
 
 /// Runs the full check on the store of a stopped node.
 fn check(cluster: &Cluster, place: &str) {
-    let files = std::fs::read_dir(&cluster.members[0].data_dir).unwrap();
+    let files = std::fs::read_dir(cluster.members[0].files()).unwrap();
     let files = files.map(|file| file.unwrap().path());
     let stores: Vec<PathBuf> = files
         .filter(|path| path.extension().is_some_and(|end| end == "db"))

@@ -41,7 +41,7 @@ async fn data_leaves_a_killed_or_running_node_and_comes_back() {
     let (status, said) = run_to_end(&["export", "--from", &source, "--to", "x"], &directory);
     assert!(status == Some(1) && said.contains("is in use"), "{said}");
     cluster.members[0].kill();
-    std::fs::remove_file(Path::new(&source).join("lock")).unwrap();
+    std::fs::remove_file(Path::new(&source).join("member/lock")).unwrap();
     let before = files(Path::new(&source));
     run(
         &["export", "--from", &source, "--to", &path("killed")],

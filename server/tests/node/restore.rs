@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::common::{Cluster, get, put, run_to_end, run_varvectl, varvectl, wait_until};
+use crate::common::{Cluster, free_port, get, put, run_to_end, run_varvectl, varvectl, wait_until};
 
 /// A node that had its log in a directory of its own, and a snapshot that lacks its last write.
 struct Lost {
@@ -89,8 +89,57 @@ async fn a_restore_puts_the_log_where_the_node_expects_it() {
     assert!(!lost.cluster.members[0].data_dir.exists());
     fs::remove_dir_all(&lost.wal_dir).unwrap();
     assert_eq!(lost.restore(&["--wal-dir", &wal_dir]), None);
-    assert!(!lost.cluster.members[0].data_dir.join("wal").exists());
+    assert!(!lost.cluster.members[0].files().join("wal").exists());
     lost.assert_restored().await;
+}
+
+/// The steps of etcd's runbooks.
+#[tokio::test]
+async fn the_directory_member_is_the_member() {
+    let mut cluster = Cluster::start(1, &[]);
+    let (member, endpoint) = (cluster.members[0].files(), cluster.members[0].endpoint());
+    let at = |name| cluster.path().join(name).display().to_string();
+    let (snapshot, copy, restored) = (at("snapshot"), at("copy"), at("restored"));
+    put(&cluster.client(), "k", "saved").await.unwrap();
+    let endpoints = format!("--endpoints=127.0.0.1:{},{endpoint}", free_port());
+    let mut save = varvectl();
+    save.args([&endpoints, "snapshot", "save", "-"]);
+    let saved = save.output().unwrap();
+    assert!(saved.status.success(), "{saved:?}");
+    fs::write(&snapshot, saved.stdout).unwrap();
+    let of_etcd = member.join("snap/db").display().to_string();
+    let (_, error, _) = run_varvectl(&["snapshot", "status", &of_etcd]);
+    assert!(error.contains("only etcd has this file"), "{error}");
+    put(&cluster.client(), "k", "copied").await.unwrap();
+    cluster.members[0].kill();
+    fs::rename(&member, &copy).unwrap();
+    let restore_to = |data_dir: &Path| {
+        let data_dir = format!("--data-dir={}", data_dir.display());
+        let (_, error, code) = run_varvectl(&["snapshot", "restore", &snapshot, &data_dir]);
+        assert_eq!(code, Some(0), "{error}");
+    };
+    let steps: [(&dyn Fn(), _); 4] = [
+        (&|| {}, None),
+        (&|| fs::rename(&copy, &member).unwrap(), Some("copied")),
+        (&|| restore_to(member.parent().unwrap()), Some("saved")),
+        (
+            &|| {
+                restore_to(Path::new(&restored));
+                fs::rename(format!("{restored}/member"), &member).unwrap();
+            },
+            Some("saved"),
+        ),
+    ];
+    for (step, value) in steps {
+        let data_dir = &cluster.members[0].data_dir;
+        assert_eq!(fs::read_dir(data_dir).unwrap().count(), 0);
+        step();
+        cluster.spawn(0);
+        cluster.wait_healthy();
+        assert_eq!(get(&cluster.client(), "k").await.as_deref(), value);
+        cluster.members[0].kill();
+        fs::remove_dir_all(&member).unwrap();
+    }
 }
 
 #[tokio::test]
@@ -111,7 +160,7 @@ async fn a_failed_restore_leaves_no_log() {
 async fn a_restore_is_not_undone_by_a_log_that_is_left_over() {
     let lost = Lost::node().await;
     assert_eq!(lost.restore(&[]), None);
-    let own = lost.cluster.members[0].data_dir.join("wal");
+    let own = lost.cluster.members[0].files().join("wal");
     for _ in 0..2 {
         let text = lost.refusal();
         let (own, used) = (own.display(), lost.wal_dir.display());
@@ -153,14 +202,14 @@ async fn the_log_of_another_member_is_left_alone() {
     other.members[0].kill();
     fs::remove_dir_all(&lost.wal_dir).unwrap();
     lost.restore(&[]);
-    let wal_dir = other.members[0].data_dir.join("wal");
+    let wal_dir = other.members[0].files().join("wal");
     lost.cluster.flags.clear();
     lost.cluster.spawn(0);
     lost.cluster.wait_healthy();
     lost.cluster.members[0].kill();
     lost.cluster.flags = vec!["--wal-dir".to_owned(), wal_dir.display().to_string()];
     let text = lost.refusal();
-    let data_dir = lost.cluster.members[0].data_dir.display();
+    let data_dir = lost.cluster.members[0].files().display().to_string();
     assert!(
         text.contains(&format!("{data_dir} belongs to member ")),
         "{text}"

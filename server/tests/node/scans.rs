@@ -78,7 +78,7 @@ async fn full_scans_at_one_time_add_little_memory() {
         let bytes = scan.await.unwrap();
         assert!(bytes > keys * VALUE_BYTES, "{bytes} bytes are not all");
     }
-    let files = std::fs::read_dir(&cluster.members[0].data_dir).unwrap();
+    let files = std::fs::read_dir(cluster.members[0].files()).unwrap();
     let blocks = files.map(|file| file.unwrap().metadata().unwrap().blocks());
     println!(
         "{SCANS} scans of {} MiB ({} MiB on disk) in {:.1} s: {:.1} MiB more of memory",

@@ -186,27 +186,45 @@ fn a_port_in_use_and_a_directory_in_use() {
 }
 
 #[tokio::test]
-async fn the_directory_of_another_cluster() {
+async fn the_flags_of_the_first_start_do_not_count_later() {
     let mut cluster = Cluster::start(1, &[]);
     put(&cluster.client(), "k", "v").await.unwrap();
-    assert!(cluster.members[0].signal("TERM").success());
+    let moved = format!("http://127.0.0.1:{}", free_port());
+    for (flags, warning) in [
+        (
+            "--initial-cluster-token=other".to_owned(),
+            "It was created with other members or another token".to_owned(),
+        ),
+        (
+            format!("--initial-advertise-peer-urls={moved} --initial-cluster=n1={moved}"),
+            format!("Its peer URL stays {}", cluster.members[0].peer_url()),
+        ),
+    ] {
+        assert!(cluster.members[0].signal("TERM").success());
+        cluster.members[0].extra = flags.split(' ').map(str::to_owned).collect();
+        cluster.spawn(0);
+        cluster.wait_healthy();
+        assert_eq!(get(&cluster.client(), "k").await.as_deref(), Some("v"));
+        let log = cluster.members[0].log();
+        assert!(log.contains(&warning), "{log}");
+    }
+}
 
-    let mut arguments = cluster.arguments(0);
-    arguments.extend(["--initial-cluster-token".to_owned(), "other".to_owned()]);
+#[test]
+fn a_copy_of_another_member_is_refused() {
+    let mut cluster = Cluster::start(2, &[]);
+    for member in &mut cluster.members {
+        member.kill();
+    }
+    let mut arguments = cluster.arguments(1);
+    arguments.push(format!(
+        "--data-dir={}",
+        cluster.members[0].data_dir.display()
+    ));
     let arguments: Vec<_> = arguments.iter().map(String::as_str).collect();
     let (status, said) = run_to_end(&arguments, cluster.path());
     assert_eq!(status, Some(1), "{said}");
-    assert!(
-        said.contains("this data directory belongs to member")
-            && said.contains("but the flags describe member")
-            && said.contains("use another --data-dir"),
-        "{said}"
-    );
-
-    // The original flags still work, and so does a start without cluster flags.
-    cluster.spawn(0);
-    cluster.wait_healthy();
-    assert_eq!(get(&cluster.client(), "k").await.as_deref(), Some("v"));
+    assert!(said.contains("but the flags describe member"), "{said}");
 }
 
 #[tokio::test]
@@ -358,7 +376,7 @@ async fn the_log_in_a_directory_of_its_own() {
         let mode = std::fs::metadata(&path).unwrap().permissions().mode();
         assert_eq!(mode & 0o077, 0, "{}", path.display());
     }
-    assert!(!cluster.members[0].data_dir.join("wal").exists());
+    assert!(!cluster.members[0].files().join("wal").exists());
     cluster.spawn(0);
     cluster.wait_healthy();
     assert_eq!(get(&cluster.client(), "k").await.as_deref(), Some("v"));

@@ -29,7 +29,7 @@ async fn compact(client: &Client, compaction: &CompactionRequest) {
 
 /// Returns the path of the store's file.
 fn store(cluster: &Cluster) -> PathBuf {
-    let files = std::fs::read_dir(&cluster.members[0].data_dir).unwrap();
+    let files = std::fs::read_dir(cluster.members[0].files()).unwrap();
     let mut files = files.map(|file| file.unwrap().path());
     let store = files.find(|path| path.extension().is_some_and(|end| end == "db"));
     store.expect("a store")

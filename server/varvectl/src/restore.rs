@@ -73,7 +73,6 @@ pub(crate) fn open_snapshot(
         path: path.to_owned(),
         source,
     };
-    let bytes = path.metadata().map_err(failed)?.len();
     // Opening a pipe could take forever.
     if !path.is_file()
         && let Some(what) = mistaken::describe(path)
@@ -81,6 +80,7 @@ pub(crate) fn open_snapshot(
         let path = path.to_owned();
         return Err(RestoreError::Mistaken { path, what });
     }
+    let bytes = path.metadata().map_err(failed)?.len();
     let file = File::open(path).map_err(failed)?;
     SnapshotFileReader::new(io::BufReader::new(file), bytes).map_err(|source| {
         let path = path.to_owned();

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use varve_client::{Client, ClientConfig, ClientError, Credentials, SrvLookup, url_list};
 
+use crate::called::Called;
 use crate::cli::Global;
 use crate::failure::{EXIT_BAD_FEATURE, EXIT_ERROR, Failure};
 use crate::go_format::{parse_bool, parse_duration, quote};
@@ -150,7 +151,12 @@ impl Settings {
 
     /// Creates a client for the endpoints.
     pub(crate) fn client(&self) -> Result<Client, Failure> {
-        Client::new(&self.endpoints, self.config()?).map_err(Failure::bad_args)
+        let client = Client::new(&self.endpoints, self.config()?).map_err(Failure::bad_args)?;
+        // Scripts for etcd start a node and let etcdctl wait for it.
+        Ok(match (Called::now(), self.given_timeout) {
+            (Called::Varvectl, None) => client.expecting_a_node(),
+            _ => client,
+        })
     }
 
     /// Returns the settings of a client. Asks for the user's password if it is missing.

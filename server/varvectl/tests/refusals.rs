@@ -19,14 +19,6 @@ fn varvectl(arguments: &[&str]) -> (String, Option<i32>) {
 fn snapshot_save_refuses_as_etcdctl_does() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("x").display().to_string();
-    let (error, code) = varvectl(&["--endpoints", "a:1,b:2", "snapshot", "save", &path]);
-    assert_eq!(
-        (error.as_str(), code),
-        (
-            "Error: snapshot must be requested to one selected node, not multiple [a:1 b:2]\n",
-            Some(5)
-        )
-    );
     let (error, code) = varvectl(&["snapshot", "save"]);
     assert_eq!(
         (error.as_str(), code),

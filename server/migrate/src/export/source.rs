@@ -11,6 +11,7 @@ use varve_engine::btree;
 use varve_engine::disk::frozen::FrozenDisk;
 use varve_engine::disk::psync::PsyncDisk;
 use varve_engine::mvcc::{SnapshotFileReader, SnapshotSink, Store};
+use varve_raft::layout::{LOCK_FILE, Layout, member_dir};
 use varve_raft::{Config, MEMBER_FILE, engine_of, open_stopped};
 
 use crate::error::{MigrateError, io_failed};
@@ -18,8 +19,6 @@ use crate::progress;
 
 type Result<T> = std::result::Result<T, MigrateError>;
 
-/// The file that a running node locks.
-const LOCK_FILE: &str = "lock";
 /// Bytes of a snapshot between two checkpoints. This bounds the changed pages in memory.
 const CHECKPOINT_BYTES: usize = 64 << 20;
 
@@ -64,23 +63,20 @@ impl Source {
 }
 
 fn stopped(path: &Path, wal_dir: Option<&Path>, scratch: &Path) -> Result<Opened> {
-    if !path.join(MEMBER_FILE).is_file() {
-        return Err(MigrateError::Refused(format!(
-            "{} is no data directory of varve",
-            path.display()
-        )));
+    let refused = |why| Err(MigrateError::Refused(format!("{} {why}", path.display())));
+    if Layout::of(path) == Layout::Upgrading {
+        return refused("is half upgraded: start the node once");
+    } else if !member_dir(path).join(MEMBER_FILE).is_file() {
+        return refused("is no data directory of varve");
     }
-    let lock_file = path.join(LOCK_FILE);
+    let lock_file = member_dir(path).join(LOCK_FILE);
     // A copy may have no such file.
     let lock = lock_file.exists().then(|| File::open(&lock_file));
     let lock = lock.transpose().map_err(io_failed("open", &lock_file))?;
     match lock.as_ref().map_or(Ok(()), File::try_lock_shared) {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
-            return Err(MigrateError::Refused(format!(
-                "{} is in use: export from the running node with --endpoints",
-                path.display()
-            )));
+            return refused("is in use: export from the running node with --endpoints");
         }
         Err(TryLockError::Error(source)) => return Err(io_failed("lock", &lock_file)(source)),
     }

@@ -192,7 +192,7 @@ impl Import {
             return Ok((database, self.wal_dir.clone()));
         }
         let member = from.join("member");
-        if member.is_file() {
+        if member.is_file() || member.join(varve_raft::MEMBER_FILE).is_file() {
             return Err(MigrateError::Refused(format!(
                 "{} is a data directory of varve already",
                 from.display()

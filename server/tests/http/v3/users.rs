@@ -85,7 +85,7 @@ fn a_token_in_use_is_good_at_all_members() {
     outlive_login(&cluster.members[0], &token, Duration::from_secs(4));
     // This one has nothing of its own to tell tokens by.
     cluster.members[1].kill();
-    let _ = std::fs::remove_file(cluster.members[1].data_dir.join("tokens"));
+    let _ = std::fs::remove_file(cluster.members[1].files().join("tokens"));
     cluster.spawn(1);
     wait_until("the second member is back", || {
         assert_eq!(use_token(&cluster.members[0], &token), 200);

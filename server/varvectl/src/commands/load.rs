@@ -156,13 +156,22 @@ impl Load {
 
     /// Returns what is wrong, each with its remedy.
     pub(super) fn problems(&self) -> Vec<(String, String)> {
-        let mut problems = Vec::new();
+        let voters = self
+            .members
+            .iter()
+            .filter(|member| member["isLearner"] != true);
+        let (lost, left): (Vec<_>, Vec<_>) =
+            voters.partition(|member| member["unreachable"].is_string());
+        let (mut problems, has_quorum) = (Vec::new(), left.len() > lost.len());
         for member in &self.members {
             if member["unreachable"].is_string() {
-                let remedy = format!(
-                    "wait if it restarts, or start it; if it is lost for good: varvectl member remove {:x}",
-                    number(member, "ID")
-                );
+                let remedy = match has_quorum {
+                    true => format!("varvectl member remove {:x}", number(member, "ID")),
+                    false => "the others have no quorum, so see \"A lost quorum\" in recovery.md"
+                        .to_owned(),
+                };
+                let remedy =
+                    format!("wait if it restarts, or start it; if it is lost for good: {remedy}");
                 problems.push((presence(member), remedy));
             }
             for error in member["errors"].as_array().into_iter().flatten() {
@@ -255,7 +264,10 @@ mod tests {
 
     #[test]
     fn problems_have_remedies() {
-        let problems = load(1, [0; 4]).problems();
+        let mut load = load(1, [0; 4]);
+        assert!(load.problems()[1].1.ends_with("in recovery.md"));
+        load.members.push(serde_json::json!({ "ID": "9" }));
+        let problems = load.problems();
         assert_eq!(problems[0].0, "memberID:7 alarm:NOSPACE");
         assert!(problems[0].1.starts_with("varvectl compaction 9"));
         assert!(problems[1].1.ends_with("varvectl member remove 8"));

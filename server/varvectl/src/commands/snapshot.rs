@@ -1,5 +1,6 @@
 //! `snapshot save`, `snapshot status`, `snapshot restore`.
 
+use std::ffi::OsStr;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
@@ -40,16 +41,22 @@ async fn save(args: &SnapshotSaveArgs, settings: &Settings) -> Result<(), Failur
     let [path] = args.args.as_slice() else {
         return Err(Failure::bad_args("snapshot save expects one argument"));
     };
-    let [endpoint] = settings.endpoints.as_slice() else {
-        return Err(Failure::new(
-            EXIT_INTERRUPTED,
-            format!(
-                "snapshot must be requested to one selected node, not multiple [{}]",
-                settings.endpoints.join(" ")
-            ),
-        ));
+    let endpoint = match settings.endpoints.as_slice() {
+        [endpoint] => endpoint,
+        several if Called::now() == Called::Varvectl => healthiest(several, settings).await?,
+        several => {
+            let several = several.join(" ");
+            let why = format!(
+                "snapshot must be requested to one selected node, not multiple [{several}]"
+            );
+            return Err(failed(why));
+        }
     };
-    let path = Path::new(path);
+    let path = Path::new(if path == "-" {
+        "/dev/stdout".as_ref()
+    } else {
+        OsStr::new(path)
+    });
     let older = args.since.as_ref().map(Path::new);
     let base = older.map(|older| base_of(older, path)).transpose()?;
     let cannot_write = |error| failed(format!("could not write {} ({error})", path.display()));
@@ -64,6 +71,30 @@ async fn save(args: &SnapshotSaveArgs, settings: &Settings) -> Result<(), Failur
         false => to_stdout(format!("{saved}\n").as_bytes())?,
     }
     Ok(())
+}
+
+/// Returns the endpoint whose member is best for a backup: one with a leader, then one without a problem,
+/// then the one that has applied the most.
+async fn healthiest<'a>(
+    endpoints: &'a [String],
+    settings: &Settings,
+) -> Result<&'a String, Failure> {
+    let (client, mut ranked) = (settings.client()?, Vec::new());
+    let mut last = failed("there is no endpoint");
+    for endpoint in endpoints {
+        match client.status(endpoint).await.map(|answer| answer.body) {
+            Ok(it) => ranked.push((
+                (it.leader != 0, it.errors.is_empty(), it.raft_applied_index),
+                endpoint,
+            )),
+            Err(error) => last = error.into(),
+        }
+    }
+    ranked
+        .into_iter()
+        .max()
+        .map(|(_, endpoint)| endpoint)
+        .ok_or(last)
 }
 
 /// Identifies the snapshot `older`, which the file `new` is to continue.

@@ -90,7 +90,7 @@ async fn node_of(
     endpoints: &[String],
     client: &Client,
 ) -> Result<(String, u64), Failure> {
-    let path = data_dir.join("member");
+    let path = varve_raft::layout::member_dir(data_dir).join(varve_raft::MEMBER_FILE);
     let text = std::fs::read_to_string(&path);
     let text = text.map_err(|error| failed(format!("read {}: {error}", path.display())))?;
     let id = |name: &str| {

@@ -19,7 +19,7 @@ use crate::tls::path;
     arg_required_else_help = true,
     // The headings of etcdctl.
     help_template = "{about}\n\nUSAGE:\n  {usage}\n\nCOMMANDS:\n{subcommands}\n\n\
-        GLOBAL OPTIONS:\n{options}"
+        GLOBAL OPTIONS:\n{options}\n  -v, --version\n          Print the version"
 )]
 pub(super) struct OldCli {
     #[command(flatten)]

@@ -7,13 +7,11 @@ use std::path::{Path, PathBuf};
 use varve_engine::disk::frozen::FrozenDisk;
 use varve_engine::wal::inspect::{Item, walk};
 use varve_raft::inspect::summary;
+use varve_raft::layout::{LOCK_FILE, Layout, member_dir};
 
 use super::{TargetArgs, failed};
 use crate::failure::Failure;
 use crate::output::to_stderr;
-
-/// A process that uses the data directory locks this file.
-const LOCK_FILE: &str = "lock";
 
 /// The files of a data directory, or one store file.
 pub(super) struct Target {
@@ -28,7 +26,13 @@ pub(super) struct Target {
 
 impl Target {
     pub(super) fn find(args: &TargetArgs) -> Result<Self, Failure> {
-        let path = &args.path;
+        let path = &member_dir(&args.path);
+        if Layout::of(&args.path) == Layout::Upgrading {
+            let path = args.path.display();
+            return Err(failed(format!(
+                "{path} is half upgraded: start the node once"
+            )));
+        }
         if !path.exists() {
             return Err(failed(format!(
                 "{}: no such file or directory",

@@ -1,0 +1,168 @@
+//! The place of a member's files in a data directory.
+//!
+//! As in etcd, all of them are in `DATA/member`, so that directory can be copied, moved and removed as
+//! a whole. In the flat layout of earlier releases they are in `DATA` itself, and `DATA/member` is the
+//! member file.
+//!
+//! The upgrade only renames. Each step follows from what is on the disk, so a start after a crash goes on
+//! with the next one. Earlier releases refuse the directory from step 3 on, before any data has moved.
+//!
+//! 1. Create `member.upgrade/upgrading`.
+//! 2. Move the member file into `member.upgrade`.
+//! 3. Rename `member.upgrade` to `member`.
+//! 4. Move one of the other files into `member`, until none is left.
+//! 5. Remove `member/upgrading`.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind::CrossesDevices, ErrorKind::ResourceBusy};
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+
+use varve_engine::disk::psync::{PsyncDisk, create_dirs};
+
+use crate::data_dir::heal::{HEALING_FILE, REMOVED, SET_ASIDE};
+use crate::data_dir::member_file::{self, MEMBER_FILE};
+
+/// Name of the directory with all files of a member.
+pub const MEMBER_DIR: &str = "member";
+/// The file that a process locks, beside the member file.
+pub const LOCK_FILE: &str = "lock";
+/// The name of [`MEMBER_DIR`] until a restore is complete.
+pub const RESTORING: &str = "member.restore";
+/// The name of [`MEMBER_DIR`] until the member file has made room for it.
+const STAGED: &str = "member.upgrade";
+/// This file exists until all files have moved.
+const UPGRADING: &str = "upgrading";
+
+/// The content of a data directory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Layout {
+    /// No member. The directory may be missing.
+    Empty,
+    /// The directory [`MEMBER_DIR`] of Varve.
+    Nested,
+    /// A member's files themselves: it is of an earlier release, or it is a [`MEMBER_DIR`].
+    Flat,
+    /// A flat layout whose upgrade has begun.
+    Upgrading,
+    /// A member of etcd.
+    Etcd,
+}
+
+impl Layout {
+    /// Looks at a directory. It changes nothing.
+    pub fn of(data_dir: &Path) -> Self {
+        let member = data_dir.join(MEMBER_DIR);
+        if data_dir.join(STAGED).exists() || member.join(UPGRADING).exists() {
+            return Self::Upgrading;
+        }
+        if member.is_dir() {
+            // etcd names a segment after two numbers.
+            let has_its_log = names(&member.join("wal")).any(|name| name.contains('-'));
+            let has_its_store = member.join("snap").exists() && !member.join(MEMBER_FILE).exists();
+            return match has_its_log || has_its_store {
+                true => Self::Etcd,
+                false => Self::Nested,
+            };
+        }
+        // A log and a store without a member file were wiped by the removal of `member`.
+        let is_wiped = names(data_dir).any(|name| name.starts_with("store-"));
+        let had_member = !is_wiped && names(data_dir).any(|name| is_set_aside(&name));
+        match member.exists() || data_dir.join(HEALING_FILE).exists() || had_member {
+            true => Self::Flat,
+            false => Self::Empty,
+        }
+    }
+}
+
+/// Returns the directory that has the member's files, in either layout.
+pub fn member_dir(data_dir: &Path) -> PathBuf {
+    let member = data_dir.join(MEMBER_DIR);
+    match member.is_dir() {
+        true => member,
+        false => data_dir.to_owned(),
+    }
+}
+
+/// Takes the next step from the flat layout to the nested one, durably. Returns whether there was one.
+/// The caller holds the lock in `data_dir`. `wal_dir` is the directory for the log that the flags name.
+pub fn upgrade_step(data_dir: &Path, wal_dir: Option<&Path>) -> io::Result<bool> {
+    if !matches!(Layout::of(data_dir), Layout::Flat | Layout::Upgrading) {
+        return Ok(false);
+    }
+    let (member, staged) = (data_dir.join(MEMBER_DIR), data_dir.join(STAGED));
+    let is_left =
+        |name: &String| is_flat_file(name) && member.join(name).symlink_metadata().is_err();
+    if member.is_dir() && staged.exists() {
+        let why = format!("both {MEMBER_DIR} and {STAGED} exist; remove the one that is left over");
+        return Err(io::Error::other(why));
+    } else if member.is_dir() {
+        // After an error of the listing, files would stay behind.
+        let all = fs::read_dir(data_dir)?.collect::<io::Result<Vec<_>>>()?;
+        let all = all
+            .iter()
+            .filter_map(|entry| entry.file_name().into_string().ok());
+        match all.filter(is_left).min() {
+            Some(name) => move_below(data_dir, &name, wal_dir)?,
+            None => fs::remove_file(member.join(UPGRADING))?,
+        }
+    } else if !staged.join(UPGRADING).exists() {
+        create_dirs(&staged)?;
+        File::create(staged.join(UPGRADING))?;
+    } else if !member.exists() {
+        fs::rename(&staged, &member)?;
+    } else if !staged.join(MEMBER_FILE).exists() || is_in_use(&member) {
+        fs::rename(&member, staged.join(MEMBER_FILE))?;
+    } else {
+        // An earlier release has made one from its flags after step 2, and then refused the log.
+        fs::remove_file(&member)?;
+    }
+    // The new name first: otherwise a power loss could lose the file.
+    for directory in [&staged, &member, data_dir] {
+        if directory.is_dir() {
+            File::open(directory)?.sync_all()?;
+        }
+    }
+    Ok(true)
+}
+
+/// Returns whether a member has run or healed with this member file.
+fn is_in_use(path: &Path) -> bool {
+    let owner = member_file::read(&PsyncDisk::new(), path);
+    owner.is_ok_and(|owner| owner.has_begun || owner.healed.is_some() || owner.is_removed)
+}
+
+/// Moves a file or directory into `member`. It gets a link there instead if it must keep its place: as
+/// `--wal-dir`, as a link that may be relative, or because it is on another file system.
+fn move_below(data_dir: &Path, name: &str, wal_dir: Option<&Path>) -> io::Result<()> {
+    let (from, to) = (data_dir.join(name), data_dir.join(MEMBER_DIR).join(name));
+    let link = || symlink(Path::new("..").join(name), &to);
+    let wal_dir = wal_dir.and_then(|dir| dir.canonicalize().ok());
+    if from.is_symlink()
+        || wal_dir.is_some_and(|dir| from.canonicalize().is_ok_and(|it| dir.starts_with(it)))
+    {
+        return link();
+    }
+    match fs::rename(&from, &to) {
+        Err(error) if matches!(error.kind(), ResourceBusy | CrossesDevices) => link(),
+        moved => moved,
+    }
+}
+
+/// Returns whether a name in the flat layout belongs to the member, beside the member file and the lock.
+fn is_flat_file(name: &str) -> bool {
+    ["wal", "tokens", HEALING_FILE].contains(&name)
+        || name.starts_with("store-")
+        || is_set_aside(name)
+}
+
+fn is_set_aside(name: &str) -> bool {
+    name == REMOVED || name.starts_with(SET_ASIDE)
+}
+
+/// Returns the names in a directory. One that cannot be read has none.
+fn names(directory: &Path) -> impl Iterator<Item = String> + use<> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().into_string().ok())
+}

@@ -1,0 +1,92 @@
+//! Offers a connection to each other member, for the case that it cannot reach this one.
+//!
+//! A restarted pod, for example, is in DNS only once it is ready. The other member begins on an offered
+//! connection with its hello, as on one that it has opened. This one then offers the next.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{sleep, timeout};
+use varve_client::tls::Stream;
+use varve_protocol::peer::{self, Channel, PeerHello};
+use varve_types::ClusterVersion;
+
+use super::handshake::{PeerError, dial, own_hello, read_hello, write};
+use super::{PeerPort, TIMEOUT, TransportState};
+use crate::members::peer_client;
+
+/// Pause after an offer has failed. The member's link logs the reason.
+const PAUSE: Duration = Duration::from_secs(1);
+
+impl PeerPort {
+    /// Keeps offers open to all other members, until the node stops.
+    pub(crate) async fn offer(self: Arc<Self>) {
+        let mut changes = self.shared.changes.subscribe();
+        let (mut tasks, mut offers) = (JoinSet::new(), HashMap::<u64, AbortHandle>::new());
+        while let Some(node) = self.shared.node.get() {
+            let members = node.members();
+            for (_, offer) in offers.extract_if(|id, _| members.get(*id).is_none()) {
+                offer.abort();
+            }
+            while tasks.try_join_next().is_some() {}
+            for other in members.members().filter(|it| it.id != node.member_id()) {
+                let start = || tasks.spawn(Arc::clone(&self).offer_to(other.id));
+                offers.entry(other.id).or_insert_with(start);
+            }
+            if changes.changed().await.is_err() {
+                break;
+            }
+        }
+    }
+
+    async fn offer_to(self: Arc<Self>, to: u64) {
+        let mut taken = JoinSet::new();
+        loop {
+            for url in self.shared.urls_of(to) {
+                while let Ok((stream, hello)) = offer_at(&self.shared, to, &url).await {
+                    while taken.try_join_next().is_some() {}
+                    let port = Arc::clone(&self);
+                    taken.spawn(async move {
+                        if let Err(error) =
+                            port.serve_member(stream, Ok((hello, false)), None).await
+                        {
+                            port.note(&format!("member {to:x}"), &error);
+                        }
+                    });
+                    // Whatever answers at the URL cannot make this loop spin.
+                    sleep(PAUSE / 10).await;
+                }
+            }
+            sleep(PAUSE).await;
+        }
+    }
+}
+
+/// Offers a connection, and waits until the member takes it.
+async fn offer_at(
+    shared: &TransportState,
+    to: u64,
+    url: &str,
+) -> Result<(Stream, PeerHello), PeerError> {
+    let version = shared
+        .node
+        .get()
+        .map(|node| node.members().cluster_version());
+    if version <= Some(ClusterVersion::SECOND) {
+        let answer = peer_client::features(&shared.dialer, &[url.to_owned()]).await;
+        if answer.map_or(ClusterVersion::FIRST, |it| it.follows()) <= ClusterVersion::SECOND {
+            return Err(PeerError::Other("its release knows no offers".to_owned()));
+        }
+    }
+    let dialed = timeout(TIMEOUT, dial(shared, url)).await;
+    let mut stream = dialed.unwrap_or(Err(PeerError::Timeout))?;
+    let mut offer = Vec::new();
+    peer::encode_offer(&mut offer, &own_hello(shared, to, Channel::Messages));
+    write(&mut stream, &offer, TIMEOUT).await?;
+    match read_hello(&mut stream).await? {
+        (hello, false) if hello.from == to => Ok((stream, hello)),
+        _ => Err(PeerError::Other("another member answers".to_owned())),
+    }
+}
