@@ -116,8 +116,8 @@ async fn a_stopping_member_sends_clients_away_and_answers_their_calls() {
     assert!(stop.join().unwrap().success());
 }
 
-/// Starts the second member as a new one. Its leader reaches it unless `is_cut_off`.
-async fn join(cluster: &mut Cluster, is_learner: bool, is_cut_off: bool) {
+/// Starts the second member as a new one.
+async fn join(cluster: &mut Cluster, is_learner: bool) {
     let [first, second] = [0, 1].map(|at| cluster.members[at].peer_url());
     let add = MemberAddRequest {
         peer_urls: vec![second.clone()],
@@ -127,17 +127,13 @@ async fn join(cluster: &mut Cluster, is_learner: bool, is_cut_off: bool) {
     grpc.put("a", "1").await.unwrap();
     grpc.call::<()>("Cluster/MemberAdd", add).await.unwrap();
     cluster.members[1].joins = Some(format!("n1={first},n2={second}"));
-    if is_cut_off {
-        let port = crate::common::free_port();
-        (cluster.members[1].extra).push(format!("--listen-peer-urls=http://127.0.0.1:{port}"));
-    }
     cluster.spawn(1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_learner_refuses_with_the_code_that_its_caller_repeats() {
     let mut cluster = Cluster::found(1, 2, &[]);
-    join(&mut cluster, true, false).await;
+    join(&mut cluster, true).await;
     cluster.wait_healthy();
     let learner = Grpc::to(&cluster.members[1]).await;
     for (version, code) in [("3.5", 14), ("3.6", 9)] {
@@ -155,7 +151,7 @@ async fn a_learner_refuses_with_the_code_that_its_caller_repeats() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_member_takes_writes_as_soon_as_it_invites_calls() {
     let mut cluster = Cluster::found(1, 2, &[]);
-    join(&mut cluster, false, false).await;
+    join(&mut cluster, false).await;
     wait_until_alive(&cluster.members[1]);
     next_frame(&mut greet(&cluster.members[1]).await).await;
     assert_eq!(
@@ -166,8 +162,13 @@ async fn a_new_member_takes_writes_as_soon_as_it_invites_calls() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_joining_member_tells_no_outdated_revision() {
-    let mut cluster = Cluster::found(1, 2, &[]);
-    join(&mut cluster, false, true).await;
+    // The store takes half a minute to arrive.
+    let mut cluster = Cluster::found(1, 2, &["--snapshot-rate-limit-mib=1"]);
+    let (leader, value) = (Grpc::to(&cluster.members[0]).await, "v".repeat(1 << 20));
+    for number in 0..30 {
+        leader.put(&number.to_string(), &value).await.unwrap();
+    }
+    join(&mut cluster, false).await;
     let member = &cluster.members[1];
     wait_until_alive(member);
     let grpc = Grpc::to(member).await;
