@@ -428,6 +428,7 @@ pub fn corpus() -> Vec<u8> {
     encode_snapshot_part(&mut out, 13, &header, b"chunk", false);
     encode_snapshot_part(&mut out, 13, &header, b"chunk", true);
     peer::encode_hello(&mut out, &PeerHello::default());
+    peer::encode_offer(&mut out, &PeerHello::default());
     peer::encode_snapshot_begin(&mut out, &SnapshotBegin::default());
     let chunk = SnapshotChunk {
         data: b"chunk",
