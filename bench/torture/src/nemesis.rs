@@ -135,9 +135,14 @@ impl Nemesis {
                 all.into_iter().try_for_each(|index| cluster.spawn(index))
             }
             Fault::LateWrite => {
-                let _slow = cluster.slow_writes(victim)?;
+                let slow = cluster.slow_writes(victim)?;
                 self.pause(1500).await;
-                cluster.kill(victim).await;
+                // A process cannot end inside a sync, and a large one would take minutes.
+                let killed = tokio::time::timeout(Duration::from_secs(5), cluster.kill(victim));
+                if killed.await.is_err() {
+                    slow.lift()?;
+                    cluster.wait_for_exit(victim).await?;
+                }
                 cluster.spawn(victim)
             }
             Fault::PowerLoss => self.lose_power(cluster, &[victim]).await,

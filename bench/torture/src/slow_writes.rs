@@ -37,6 +37,16 @@ impl SlowWrites {
         let slow = Self { group };
         limited.map(|()| slow)
     }
+
+    /// Ends the limit.
+    pub(crate) fn lift(&self) -> Result<(), String> {
+        let file = self.group.join("blkio.throttle.write_bps_device");
+        let lifted = fs::read_to_string(&file).and_then(|limit| {
+            let disk = limit.split(' ').next().unwrap_or_default();
+            fs::write(&file, format!("{disk} 0"))
+        });
+        lifted.map_err(|error| format!("{}: {error}", file.display()))
+    }
 }
 
 impl Drop for SlowWrites {
