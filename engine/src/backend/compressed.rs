@@ -45,6 +45,8 @@ pub enum Compression {
 pub const MIN_PLAIN_BYTES: usize = 1024;
 /// Longer values are stored uncompressed.
 pub const MAX_PLAIN_BYTES: usize = 8 << 20;
+/// The bytes of [`MAX_PLAIN_BYTES`] in LEB128. A longer length is damage.
+const MAX_LENGTH_BYTES: usize = MAX_PLAIN_BYTES.ilog2() as usize / 7 + 1;
 /// Compression must save at least this part of a value: an eighth.
 const MIN_SAVED_PART: usize = 8;
 
@@ -133,9 +135,10 @@ fn decode<'v>(mut stored: &'v [u8], out: &'v mut Vec<u8>) -> Option<&'v [u8]> {
     let last = match stored {
         [] | [..LZ4, ..] => stored,
         [ESCAPED, value @ ..] => value,
-        [LZ4, block @ ..] => {
-            let (mut block, start) = (block, out.len());
+        [LZ4, rest @ ..] => {
+            let (mut block, start) = (rest, out.len());
             let length = varint::take_usize(&mut block)
+                .filter(|_| rest.len() - block.len() <= MAX_LENGTH_BYTES)
                 .filter(|length| (MIN_PLAIN_BYTES..=MAX_PLAIN_BYTES).contains(length))?;
             out.resize(start + length, 0);
             let written = lz4_flex::block::decompress_into(block, &mut out[start..]).ok()?;
@@ -426,6 +429,17 @@ mod tests {
             lz4_flex::block::decompress(&zeros[3..], 2000).unwrap(),
             [7; 2000]
         );
+    }
+
+    #[test]
+    fn a_length_of_more_than_four_bytes_is_damage() {
+        let whole = stored(&[7; 2000]);
+        for bytes in 3..=10 {
+            let padding = vec![0x80; bytes - 3];
+            let padded = [&[LZ4, 0xd0, 0x8f], &padding[..], &[0], &whole[3..]].concat();
+            let is_read = decode(&padded, &mut Vec::new()).is_some();
+            assert_eq!(is_read, bytes <= 4, "{bytes} bytes");
+        }
     }
 
     #[test]
