@@ -30,8 +30,20 @@ pub struct LeaseTime {
     pub millis_left: u64,
 }
 
-message!(LeaseTime { ttl, millis_left });
-nested!(LeaseTime, 16);
+// `message!` would make the encoding part of this public type's API.
+impl Field<'_> for LeaseTime {
+    const LEAST_SIZE: usize = 16;
+
+    fn encode_field(&self, out: &mut Vec<u8>) {
+        self.ttl.encode_field(out);
+        self.millis_left.encode_field(out);
+    }
+
+    fn decode_field(reader: &mut Reader<'_>, _: &str) -> Result<Self, DecodeError> {
+        let (ttl, millis_left) = (reader.i64("ttl")?, reader.u64("millis_left")?);
+        Ok(Self { ttl, millis_left })
+    }
+}
 
 /// Which request or round a message belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
