@@ -73,11 +73,20 @@ impl SpawnArgs {
             TargetKind::Other(_) => None,
         });
         let binary = given.map_or_else(|| target.installed(), Ok)?;
-        Ok(Program { target, binary })
+        Ok(Program::new(target, binary))
     }
 
+    /// Finds all programs. Those of the same system get numbers: `varve-1`, `varve-2`.
     pub(crate) fn find_all(&self, systems: &[System]) -> Result<Vec<Program>> {
-        systems.iter().map(|system| self.find(system)).collect()
+        let programs = systems.iter().enumerate().map(|(at, system)| {
+            let mut program = self.find(system)?;
+            let same = |all: &[System]| all.iter().filter(|it| it.target == system.target).count();
+            if same(systems) > 1 {
+                program.name = format!("{}-{}", program.name, same(&systems[..=at])).leak();
+            }
+            Ok(program)
+        });
+        programs.collect()
     }
 }
 
@@ -141,7 +150,7 @@ impl Cluster {
 
     /// Starts the process of a node, whose data lies beside its log.
     fn spawn(&self, index: usize, initial_cluster_state: &str) -> Result<Child> {
-        let (Program { target, binary }, ports) = (&self.program, &self.ports);
+        let (Program { target, binary, .. }, ports) = (&self.program, &self.ports);
         let name = &format!("n{}", index + 1);
         let (folder, log) = (&self.path().join(name), self.log(index));
         let limited = self.cgroups.get(index).map(|it| it.command(binary));
@@ -319,6 +328,14 @@ impl Drop for Cluster {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn two_builds_of_a_system_have_two_names() {
+        let systems = ["varve=old", "etcd=etcd", "varve=new"].map(|it| it.parse().unwrap());
+        let programs = SpawnArgs::default().find_all(&systems).unwrap();
+        let names: Vec<_> = programs.iter().map(|it| it.name).collect();
+        assert_eq!(names, ["varve-1", "etcd", "varve-2"]);
+    }
 
     #[tokio::test]
     async fn a_node_that_exits_is_reported_with_its_log() {

@@ -53,13 +53,13 @@ impl CompareArgs {
             systems.retain(|it| it.target.can_run(self.nodes) && self.spawn.find(it).is_ok());
             systems.push(TargetKind::Varve.into());
         }
-        let sides = systems.iter().map(|system| {
+        let ops = systems.iter().map(|system| {
             let mut ops = self.op.clone();
             ops.retain(|op| !self.installed || system.target.lacks(*op).is_none());
-            system.target.check(&ops, &self.shape)?;
-            Ok((self.spawn.find(system)?, ops))
+            system.target.check(&ops, &self.shape).map(|()| ops)
         });
-        sides.collect()
+        let ops = ops.collect::<Result<Vec<_>>>()?;
+        Ok(std::iter::zip(self.spawn.find_all(&systems)?, ops).collect())
     }
 }
 
@@ -70,7 +70,7 @@ pub(crate) async fn run(args: &CompareArgs) -> Result<bool> {
     println!("{nodes} node(s) of each system, one after the other:");
     let (mut all, mut systems, mut measured) = (Vec::new(), Vec::new(), Ok(()));
     for (program, ops) in &sides {
-        let (name, settings) = (program.target.name(), program.target.settings());
+        let (name, settings) = (program.name, program.target.settings());
         let (binary, version) = (program.binary.display(), program.version());
         println!("- {name}: {binary} ({version}); {settings}");
         for op in &args.op {

@@ -140,9 +140,10 @@ async fn measure(
     drop(load);
     let copies = puts.measured as f64 * args.nodes as f64;
     let put_bytes = copies * (KEY_SIZE as f64 + shape.value_size.mean());
-    let store = engine.unwrap_or(program.target.name());
+    let system = program.target.name();
+    let store = program.name.replacen(system, engine.unwrap_or(system), 1);
     Ok(Point {
-        store: store.to_owned(),
+        store: store.clone(),
         puts: session.run(OpMix::Put, &shape, &puts),
         gets: session.run(OpMix::Get, &brief, &gets),
         written_per_byte: written.map(|(after, before)| (after - before) as f64 / put_bytes),
@@ -151,7 +152,7 @@ async fn measure(
             None => None,
         },
         peak_heap_bytes,
-        is_right: session.verify(store, &shape).await? && puts.measured > 0,
+        is_right: session.verify(&store, &shape).await? && puts.measured > 0,
     })
 }
 

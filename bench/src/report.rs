@@ -11,7 +11,6 @@ use varve_harness::machine::{Machine, commit};
 use crate::generator::verify::Verdict;
 use crate::sweep::{KEEPS_UP, LATE_MICROS};
 use crate::table::{Table, grouped};
-use crate::target::system::TargetKind;
 use crate::usage::name_of;
 use crate::workload::choice::OpMix;
 use crate::workload::counts::{Counts, latency_histogram};
@@ -142,7 +141,7 @@ const SHARES: [f64; 10] = [0.1, 0.25, 0.5, 0.75, 0.9, 0.95, 0.99, 0.999, 0.9999,
 
 impl Run {
     pub(crate) fn new(
-        target: TargetKind,
+        target: &'static str,
         nodes: usize,
         op: OpMix,
         shape: &LoadShape,
@@ -154,7 +153,7 @@ impl Run {
         let operation = |class| Operation::new(&counts.timeline, class, seconds);
         let operations: Vec<_> = counts.timeline.classes().map(operation).collect();
         Self {
-            target: target.name(),
+            target,
             nodes,
             op: name_of(op),
             conns: shape.conns,

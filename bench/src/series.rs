@@ -70,7 +70,7 @@ impl Series {
         mut cluster: Option<Cluster>,
         loads: &[Load],
     ) -> Result<()> {
-        let target = session.target.name();
+        let target = session.name;
         for (op, shape) in loads {
             let (first, mut shape, mut name) = (self.runs.len(), shape.clone(), name_of(*op));
             if self.is_compared {

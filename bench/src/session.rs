@@ -32,6 +32,8 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 /// One cluster under load.
 pub(crate) struct Session {
     pub(crate) target: TargetKind,
+    /// The name of the system in results.
+    pub(crate) name: &'static str,
     members: Vec<String>,
     /// The members that get the load.
     loaded: Vec<String>,
@@ -72,6 +74,7 @@ impl Session {
         };
         Ok(Self {
             target,
+            name: target.name(),
             members,
             loaded,
             memory,
@@ -84,7 +87,9 @@ impl Session {
 
     /// Opens a session with a cluster that gets no other writes.
     pub(crate) async fn alone(cluster: &Cluster, shape: &LoadShape) -> Result<Self> {
-        Self::open(cluster.program.target, cluster.endpoints(), shape, true).await
+        let (target, name) = (cluster.program.target, cluster.program.name);
+        let session = Self::open(target, cluster.endpoints(), shape, true).await?;
+        Ok(Self { name, ..session })
     }
 
     /// Writes every key once. Does nothing the second time.
@@ -97,7 +102,7 @@ impl Session {
         if counts.violations > 0 || counts.completed < keys {
             let done = counts.completed;
             let what = format!("prefill stopped after {done} of {keys} keys: see above");
-            return Err(Error::failed(self.target.name(), what));
+            return Err(Error::failed(self.name, what));
         }
         self.is_filled = true;
         if let Some(time) = self.peer_warmup() {
@@ -132,7 +137,7 @@ impl Session {
 
     /// Sums up a measurement of this cluster.
     pub(crate) fn run(&self, op: OpMix, shape: &LoadShape, counts: &Counts) -> Run {
-        Run::new(self.target, self.members.len(), op, shape, counts)
+        Run::new(self.name, self.members.len(), op, shape, counts)
     }
 
     /// Traces puts and gets at the rate of `shape` for as long as `job` runs. Operations that were due
@@ -220,7 +225,7 @@ impl Session {
 
     async fn phase(&mut self, work: Work, shape: &LoadShape, label: &str) -> Result<Counts> {
         let phase = Phase::new(self.target, &self.loaded, shape, work);
-        let label = format!("{} {label}", self.target.name());
+        let label = format!("{} {label}", self.name);
         let counts = phase.show(&label, &mut self.memory).boxed_local().await?;
         report::print_trouble(&label, &counts);
         self.violations += counts.violations;

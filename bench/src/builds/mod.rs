@@ -67,7 +67,7 @@ pub(crate) async fn run(args: &BuildsArgs) -> Result<bool> {
     target.check(&args.op, &args.shape)?;
     let (old, new) = (&args.builds[0], &args.builds[1]);
     let binaries = [binary::resolve(old)?, binary::resolve(new)?];
-    let programs = binaries.map(|binary| Program { target, binary });
+    let programs = binaries.map(|binary| Program::new(target, binary));
     let mut runner = Runner::of_load(Some(&args.spawn), &args.output, &args.shape, nodes)?;
     runner.document["parameters"]["builds"] = json!(args.builds);
     println!("old: {old}, new: {new}; {nodes} node(s) each, {repeats} rounds");

@@ -101,7 +101,7 @@ pub(crate) async fn run(
             .or(next_size(&trials[first..]).filter(|_| args.search))
         {
             let mut trial = Trial {
-                system: program.target.name(),
+                system: program.name,
                 cluster_nodes: size,
                 ..Trial::default()
             };

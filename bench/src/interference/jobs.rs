@@ -314,7 +314,7 @@ impl JobSite<'_> {
 
     /// Returns `snapshot save` of the tool beside the node.
     fn tool(&self) -> Command {
-        let Program { target, binary } = &self.subject.program;
+        let Program { target, binary, .. } = &self.subject.program;
         let mut command = Command::new(tool_beside(*target, binary));
         command.args(["--endpoints", &self.ballast.endpoint, "snapshot", "save"]);
         command

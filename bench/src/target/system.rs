@@ -178,9 +178,19 @@ impl std::str::FromStr for System {
 pub(crate) struct Program {
     pub(crate) target: TargetKind,
     pub(crate) binary: PathBuf,
+    /// Its name in tables, plots and JSON.
+    pub(crate) name: &'static str,
 }
 
 impl Program {
+    pub(crate) fn new(target: TargetKind, binary: PathBuf) -> Self {
+        Self {
+            target,
+            binary,
+            name: target.name(),
+        }
+    }
+
     /// Returns the first line that the program prints about its version.
     pub(crate) fn version(&self) -> String {
         let peer = self.target.peer();

@@ -95,7 +95,7 @@ impl<'a> Fanout<'a> {
     /// Puts at one rate, and waits for the events.
     pub(super) async fn measure(&mut self, rate: f64) -> Result<WatchRun> {
         let (args, worker, cluster) = (self.args, &self.worker, &mut self.cluster);
-        let (target, cpu_before) = (cluster.program.target.name(), cluster.cpu_nanos());
+        let (target, cpu_before) = (cluster.program.name, cluster.cpu_nanos());
         let (label, start) = (
             format!("{target}, {} puts/s", grouped(rate)),
             Instant::now(),
