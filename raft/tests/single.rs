@@ -130,6 +130,24 @@ fn a_checkpoint_allows_the_deletion_of_old_log_segments() {
 }
 
 #[test]
+fn the_only_member_keeps_little_log_for_followers() {
+    let cluster = Cluster::start(1, |config| {
+        config.snapshot_catchup_bytes = 16 << 20;
+        config.wal_segment_bytes = 1 << 20;
+    });
+    let node = cluster.handle("n0");
+    for _ in 0..100 {
+        put(&node, b"k", &[7; 100 << 10]).unwrap();
+    }
+    let segments = &node.wal_stats().segments;
+    wait("the deletion of segments", || {
+        put(&node, b"nudge", b"").unwrap();
+        node.checkpoint().unwrap();
+        (segments.load(std::sync::atomic::Ordering::Relaxed) <= 4).then_some(())
+    });
+}
+
+#[test]
 fn a_member_publishes_itself() {
     let mut cluster = Cluster::start(1, |_| {});
     let node = cluster.handle("n0");

@@ -16,6 +16,10 @@ const HOLD_ELECTION_TIMEOUTS: u64 = 120;
 /// How many times more log is kept for transfers than for slow followers.
 const TRANSFER_CATCHUPS: u64 = 16;
 
+/// The only member keeps this part of the bytes for followers: a new one gets a snapshot, and a start
+/// reads the whole log. The rest serves a store that has to open at the checkpoint before its last.
+const LONE_PART: u64 = 16;
+
 struct Transfer {
     /// The member has, or is being sent, everything up to this entry.
     index: u64,
@@ -79,9 +83,13 @@ impl Transfers {
             .min(raft.applied)
             .min(raft.raw.raft.raft_log.applied);
         let (log, settings) = (raft.raw.store(), &raft.settings);
+        let part = match raft.membership.members().count() {
+            1 => LONE_PART,
+            _ => 1,
+        };
         let for_followers = durable
             .saturating_sub(settings.catchup_entries)
-            .max(log.index_with_bytes(durable, settings.catchup_bytes));
+            .max(log.index_with_bytes(durable, settings.catchup_bytes / part));
         if !raft.is_leader() {
             self.by_member.clear();
         }
