@@ -1,13 +1,15 @@
 //! The value log: updates in place, and the sweep.
 
-use std::ops::Bound;
+use std::io::Read;
+use std::ops::{Bound, ControlFlow};
+use std::path::Path;
 use std::time::Duration;
 
 use varve_engine::backend::conformance::{Model, Random, compare_all};
-use varve_engine::backend::{Applied, Backend, Batch, Result, TreeId, VacuumExtent};
+use varve_engine::backend::{Applied, Backend, Batch, Direction, Result, TreeId, VacuumExtent};
 use varve_engine::btree::Btree;
 use varve_engine::btree::inspect::{Inspector, Payload};
-use varve_engine::disk::SimDisk;
+use varve_engine::disk::{Disk, OpenMode, SimDisk};
 
 use crate::crash::{Acknowledged, visit};
 use crate::{check, new_disk, open, path};
@@ -29,19 +31,33 @@ fn key(number: usize) -> Vec<u8> {
 
 impl Bench {
     fn new(keys: usize, recording: bool) -> Self {
-        let disk = new_disk(recording);
-        let (store, model) = (open(&disk).unwrap(), Model::default());
-        let mut bench = Self {
+        let mut bench = Self::on(new_disk(recording), keys);
+        for first in (0..keys).step_by(500) {
+            bench.write(first..keys.min(first + 500), |_| ()).unwrap();
+        }
+        bench
+    }
+
+    /// Opens the store on `disk`, and takes its content as the model.
+    fn on(disk: SimDisk, keys: usize) -> Self {
+        let (store, mut model) = (open(&disk).unwrap(), Model::default());
+        let snapshot = store.snapshot().unwrap();
+        model.applied = snapshot.applied();
+        for (tree, entries) in (0..).map(TreeId).zip(&mut model.trees) {
+            let note = &mut |key: &[u8], value: &[u8]| {
+                entries.insert(key.to_vec(), value.to_vec());
+                ControlFlow::Continue(())
+            };
+            let all = (Bound::Unbounded, Bound::Unbounded);
+            snapshot.scan(tree, all, Direction::Forward, note).unwrap();
+        }
+        Self {
             disk,
             store,
             model,
             random: Random::new(1),
             keys,
-        };
-        for first in (0..keys).step_by(500) {
-            bench.write(first..keys.min(first + 500), |_| ()).unwrap();
         }
-        bench
     }
 
     /// Puts values of 100 to 1,000 bytes. Calls `before_publish` while the batch is open.
@@ -204,6 +220,46 @@ fn a_crash_at_any_write_or_sync_leaves_a_checkpoint() {
     crash_anywhere(1).unwrap();
 }
 
+/// Returns a disk with a file of version 2, which has no segments.
+fn released_disk() -> SimDisk {
+    let fixture = include_bytes!("../released/6837613.tar.gz");
+    let mut archive = tar::Archive::new(flate2::read::GzDecoder::new(&fixture[..]));
+    let mut entries = archive.entries().unwrap().map(|entry| entry.unwrap());
+    let tree = entries.find(|entry| entry.path().unwrap() == Path::new("db/tree.btree"));
+    let mut bytes = Vec::new();
+    tree.unwrap().read_to_end(&mut bytes).unwrap();
+    assert_eq!(bytes[8], 2);
+    let disk = new_disk(true);
+    let file = disk.open(path(), OpenMode::Create).unwrap();
+    file.write_at(&bytes, 0).unwrap();
+    file.sync().unwrap();
+    disk.sync_dir(path().parent().unwrap()).unwrap();
+    disk
+}
+
+#[test]
+fn a_file_of_version_2_survives_a_crash_while_it_gets_segments() {
+    let disk = released_disk();
+    let (start, mut bench) = (disk.op_count(), Bench::on(disk, 100));
+    assert!(!bench.model.tree(1).is_empty());
+    let mut acknowledged = vec![Acknowledged {
+        operations: start,
+        model: bench.model.clone(),
+    }];
+    // Both meta pages change their version.
+    for _ in 0..3 {
+        bench.update(80).unwrap();
+        bench.store.checkpoint().unwrap();
+        let (operations, model) = (bench.disk.op_count(), bench.model.clone());
+        acknowledged.push(Acknowledged { operations, model });
+    }
+    for place in start..=bench.disk.op_count() {
+        for seed in 0..3 {
+            visit(&bench.disk, &acknowledged, place, seed).unwrap();
+        }
+    }
+}
+
 /// Returns whether values that only extend the tail are durable, although no new page is near.
 fn is_tail_durable() -> bool {
     let mut bench = Bench::new(8000, false);
@@ -250,6 +306,18 @@ fn overwrites_alone_keep_the_file_below_twice_its_content() {
     assert!(file < 2 * live + (6 << 20));
     assert!(moved < 600 * 400 * 550 * 3 / 2);
     bench.verify();
+}
+
+#[test]
+fn dead_values_do_not_count_as_used() {
+    let mut bench = Bench::new(40_000, false);
+    bench.update(10_000).unwrap();
+    bench.store.checkpoint().unwrap();
+    drop(bench.store.begin());
+    let (live, dead) = (bench.live_bytes(), bench.store.value_stats().dead_bytes);
+    let used = bench.store.stats().used_bytes;
+    assert!(dead > live / 6, "{dead} bytes are dead");
+    assert!((live..live + live / 8).contains(&used), "{used} for {live}");
 }
 
 #[test]

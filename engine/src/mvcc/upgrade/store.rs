@@ -146,6 +146,8 @@ pub(super) fn upgrade_by(backend: &dyn Backend, step_bytes: usize) -> Result<()>
         batch.publish(applied)?;
         if steps % STEPS_PER_CHECKPOINT == 0 {
             backend.checkpoint()?;
+            let done = (steps * step_bytes as u64) >> 20;
+            tracing::info!("upgrading the store: {done} MiB of its history are done");
         }
     }
     backend.checkpoint()?;
