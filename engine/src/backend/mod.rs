@@ -379,7 +379,7 @@ pub trait Batch: Read {
     /// are stored on pages of their own. Works best with some hundred keys at a time.
     fn read_ahead(&mut self, _tree: TreeId, _keys: &[&[u8]], _whole: bool) {}
 
-    /// Does one step of a vacuum, about 1 MiB. Returns whether there is more to do. Changes
+    /// Does one step of a vacuum, a few MiB. Returns whether there is more to do. Changes
     /// no entry.
     ///
     /// # Errors

@@ -355,7 +355,8 @@ settings! {
             text => text.to_owned(),
         };
     Storage "snapshot-count" = "10000" => snapshot_count: positive,
-        "Number of applied entries between two checkpoints of the store.";
+        "Number of applied entries after which a checkpoint of the store is due, once 10 seconds have\n\
+         passed and it is worth its writes.";
     Storage "checkpoint-max-log-mib" = "1024" => checkpoint_max_log_mib: positive,
         "Most MiB of log between two checkpoints. More makes heavy writes to a large store faster,\n\
          less makes the start after a crash faster.";
@@ -363,7 +364,7 @@ settings! {
         "Keep the whole store in memory, so that the kernel cannot evict its pages. The store must\n\
          fit into the memory, and into the limit `ulimit -l`.";
     Storage "snapshot-catchup-entries" = "5000" => snapshot_catchup_entries: number,
-        "Number of log entries kept for slow followers after a checkpoint.";
+        "Number of log entries kept for slow followers after a checkpoint, up to 256 MiB.";
     Storage "snapshot-rate-limit-mib" = "0",
         "Maximum rate (in MiB per second) of all snapshots to other members together.\n\
          0 means no limit.",

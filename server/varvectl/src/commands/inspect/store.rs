@@ -11,7 +11,7 @@ use super::target::Target;
 use super::{Out, PageArgs, TargetArgs, TreeArgs, json_bytes};
 use crate::failure::{Outcome, bail_args, exit_unless, failed};
 
-/// Names of the trees in a node's store. An embedded database has only tree 0.
+/// Names of the trees in a node's store. A `Kv` has its keys in tree 0 and its named tables in tree 7.
 const TREES: [&str; 7] = ["meta", "latest", "dead", "log", "leases", "leased", "times"];
 /// How many bytes of a value are shown.
 const SHOWN_BYTES: usize = 32;
