@@ -3,11 +3,12 @@
 use std::cell::Cell;
 
 use bytes::Bytes;
+use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
-use varve_types::KeyValueRef;
+use varve_types::{EventRef, KeyValueRef};
 
 use crate::json::MAX_ELEMENTS;
-use crate::{Body, Field};
+use crate::{Body, Enum, Event, Field, WatchResponse};
 
 thread_local! {
     /// The elements that the lists of a request may still have. `prost` passes no such state.
@@ -35,23 +36,66 @@ pub fn read_request<M: Body>(bytes: Bytes) -> Result<M, String> {
 
 /// Appends a key of a [`RangeResponse`](crate::RangeResponse), without building the message first.
 pub fn range_key(kv: KeyValueRef<'_>, out: &mut Vec<u8>) {
-    let numbers = [
+    append_key(2, kv, key_len(kv), out);
+}
+
+/// Appends an event of a [`WatchResponse`] in the same way.
+pub fn watch_event(event: EventRef<'_>, out: &mut Vec<u8>) {
+    let kind = Some(Enum::of(event.kind)).filter(|it| !it.is_default());
+    let keys = [(2, Some(event.kv)), (3, event.prev_kv)];
+    let keys = keys.map(|(tag, kv)| kv.map(|kv| (tag, kv, key_len(kv))));
+    let lengths = keys.iter().flatten().map(|(.., it)| delimited_len(*it));
+    let length = kind.map_or(0, |it| it.field_len(1)) + lengths.sum::<usize>();
+    out.reserve(delimited_len(length));
+    delimit(11, length, out);
+    kind.inspect(|it| it.encode_field(1, out));
+    for (tag, kv, length) in keys.into_iter().flatten() {
+        append_key(tag, kv, length, out);
+    }
+}
+
+/// Returns the events that [`watch_event`] has appended.
+pub fn watch_events(bytes: Bytes) -> Result<Vec<Event>, String> {
+    let message = WatchResponse::decode(bytes).map_err(|error| error.to_string())?;
+    Ok(message.events)
+}
+
+/// Returns the numbers of a key with their tags. Protobuf leaves out zeros.
+fn numbers(kv: KeyValueRef<'_>) -> impl Iterator<Item = (u32, i64)> {
+    let all = [
         (2, kv.create_revision),
         (3, kv.mod_revision),
         (4, kv.version),
         (6, kv.lease),
     ];
-    let numbers = || numbers.iter().filter(|(_, number)| *number != 0);
-    let strings = [(1, kv.key), (5, kv.value)];
-    let strings = || strings.iter().filter(|(_, bytes)| !bytes.is_empty());
-    let lengths = strings().map(|(_, it)| 1 + encoded_len_varint(it.len() as u64) + it.len());
-    let lengths = lengths.chain(numbers().map(|(tag, number)| number.field_len(*tag)));
-    delimit(2, lengths.sum(), out);
-    for (tag, bytes) in strings() {
-        delimit(*tag, bytes.len(), out);
+    all.into_iter().filter(|(_, number)| *number != 0)
+}
+
+/// Does the same for its strings.
+fn strings(kv: KeyValueRef<'_>) -> impl Iterator<Item = (u32, &[u8])> {
+    let all = [(1, kv.key), (5, kv.value)];
+    all.into_iter().filter(|(_, bytes)| !bytes.is_empty())
+}
+
+fn key_len(kv: KeyValueRef<'_>) -> usize {
+    let numbers = numbers(kv).map(|(tag, number)| number.field_len(tag));
+    let strings = strings(kv).map(|(_, bytes)| delimited_len(bytes.len()));
+    numbers.chain(strings).sum()
+}
+
+/// Appends a key whose [`key_len`] is `length`.
+fn append_key(tag: u32, kv: KeyValueRef<'_>, length: usize, out: &mut Vec<u8>) {
+    delimit(tag, length, out);
+    for (tag, bytes) in strings(kv) {
+        delimit(tag, bytes.len(), out);
         out.extend_from_slice(bytes);
     }
-    numbers().for_each(|(tag, number)| number.encode_field(*tag, out));
+    numbers(kv).for_each(|(tag, number)| number.encode_field(tag, out));
+}
+
+/// Returns the size of a field with so many bytes and a tag below 16.
+fn delimited_len(length: usize) -> usize {
+    1 + encoded_len_varint(length as u64) + length
 }
 
 /// Appends the tag and the length of a field whose bytes follow.

@@ -3,11 +3,12 @@
 use proptest::prelude::*;
 use prost::Message;
 use varve_etcd_api::json::{self, Style};
+use varve_etcd_api::protobuf::{watch_event, watch_events};
 use varve_etcd_api::{
     Body, Compare, Enum, Filter, LeaseGrantRequest, MemberAddRequest, PutRequest, RangeRequest,
     ResponseHeader, ResponseOp, TxnRequest, TxnResponse, WatchCreateRequest, WatchResponse,
 };
-use varve_types::{ApiError, CompareResult, KeyValueRef, SortOrder};
+use varve_types::{Action, ApiError, CompareResult, EventKind, EventRef, KeyValueRef, SortOrder};
 
 fn read<T: Body>(text: &str) -> Result<T, String> {
     let message = json::read_all(text.as_bytes()).next();
@@ -179,7 +180,7 @@ fn json_leaves_out_defaults_and_has_two_styles() {
 #[test]
 fn words_are_written_in_the_gateways_style_alone() {
     let event = varve_etcd_api::Event {
-        kind: Enum::of(varve_types::EventKind::Delete),
+        kind: Enum::of(EventKind::Delete),
         ..Default::default()
     };
     let watch = WatchResponse {
@@ -209,7 +210,7 @@ proptest! {
 
 proptest! {
     #[test]
-    fn a_key_from_a_page_is_that_of_a_message(
+    fn keys_and_events_from_a_page_are_those_of_a_message(
         key: Vec<u8>,
         value in prop::collection::vec(any::<u8>(), 0..300),
         numbers in prop::array::uniform4(prop_oneof![Just(0), any::<i64>()]),
@@ -220,6 +221,13 @@ proptest! {
         varve_etcd_api::protobuf::range_key(kv, &mut out);
         let read = varve_etcd_api::RangeResponse::decode(&out[..]).unwrap();
         prop_assert_eq!(read.kvs, [kv.into()]);
+
+        let prev_kv = Some(KeyValueRef { value: &key, ..kv });
+        let events = [(EventKind::Put, None), (EventKind::Delete, prev_kv)];
+        let events = events.map(|(kind, prev_kv)| EventRef { kind, kv, prev_kv, action: Action::default() });
+        out.clear();
+        events.iter().for_each(|event| watch_event(*event, &mut out));
+        prop_assert_eq!(watch_events(out.into()).unwrap(), events.map(|it| it.to_owned().into()));
     }
 }
 

@@ -12,7 +12,7 @@ use varve_etcd_api::protobuf::range_key;
 use varve_etcd_api::{HealthRequest, HealthResponse, RangeRequest, RangeStreamResponse};
 
 use crate::connection::Link;
-use crate::replies::{PREFIX_BYTES, framed};
+use crate::replies::{PREFIX_BYTES, append_fields, framed};
 use crate::requests::Incoming;
 
 /// Values of [`HealthResponse::status`].
@@ -113,7 +113,8 @@ macro_rules! call {
         })
     }};
     ($asked:ident, |$gate:ident, $incoming:ident, $out:ident| $run:block) => {{
-        let ($out, messages) = Out::charging($asked.link.session.account.clone(), framed);
+        let (mut $out, messages) = Out::charging($asked.link.session.account.clone(), framed);
+        $out.pass_protobuf(append_fields);
         let ($gate, mut $incoming) = ($asked.gate, $asked.incoming);
         tokio::spawn(async move {
             let method = async {

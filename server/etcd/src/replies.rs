@@ -38,6 +38,14 @@ pub(crate) fn framed(message: &impl Message) -> Vec<u8> {
     out
 }
 
+/// Adds encoded fields to a [`framed`] message.
+pub(crate) fn append_fields(message: &mut Vec<u8>, fields: &[u8]) {
+    message.reserve_exact(fields.len());
+    message.extend_from_slice(fields);
+    let length = (message.len() - PREFIX_BYTES) as u32;
+    message[1..PREFIX_BYTES].copy_from_slice(&length.to_be_bytes());
+}
+
 /// Returns the outcome of a call whose client is gone.
 pub(crate) fn gone<T>(_: T) -> Failure {
     Failure::new(code::CANCELED, "context canceled")

@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
+use varve_etcd_api::WatchResponse;
+use varve_etcd_api::protobuf::watch_events;
 use varve_protocol::WireError;
 
 use super::{Failure, code};
@@ -18,10 +20,14 @@ const SHORT_BYTES: usize = 1 << 10;
 /// The messages of a client on a stream.
 pub type Requests<M> = mpsc::Receiver<M>;
 
+/// Adds fields in protobuf to an encoded message.
+type Append = fn(&mut Vec<u8>, &[u8]);
+
 /// Takes the replies of a stream, and encodes them.
 pub struct Out<M> {
     pub(super) account: Arc<Account>,
     encode: fn(&M) -> Vec<u8>,
+    append: Option<Append>,
     pieces: mpsc::Sender<Result<Bytes, Failure>>,
 }
 
@@ -57,9 +63,15 @@ impl<M> Out<M> {
         let out = Self {
             account,
             encode,
+            append: None,
             pieces,
         };
         (out, receiver)
+    }
+
+    /// Lets events stay in protobuf: `append` adds such fields to an encoded message.
+    pub fn pass_protobuf(&mut self, append: Append) {
+        self.append = Some(append);
     }
 
     /// Sends a message once the client has read the earlier ones. Fails if it is long, and the node has
@@ -100,5 +112,27 @@ impl<M> Out<M> {
             // The client may be gone.
             let _ = self.pieces.send(Err(failure)).await;
         }
+    }
+}
+
+impl Out<WatchResponse> {
+    /// Sends a message with these events in protobuf. Both have their memory already.
+    pub(super) async fn send_events(
+        &self,
+        charge: Charge,
+        mut message: WatchResponse,
+        events: Vec<u8>,
+    ) -> Result<(), WireError> {
+        let turn = self.turn().await;
+        let bytes = if let Some(append) = self.append {
+            let mut bytes = (self.encode)(&message);
+            append(&mut bytes, &events);
+            bytes
+        } else {
+            message.events = watch_events(events.into()).map_err(WireError::internal)?;
+            (self.encode)(&message)
+        };
+        turn.send(Ok(charge.hold(bytes)));
+        Ok(())
     }
 }

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::sleep;
+use varve_etcd_api::protobuf::watch_event;
 use varve_etcd_api::{Enum, Event, Filter, WatchCreateRequest, WatchRequest, WatchResponse};
 use varve_protocol::{self as protocol, Request, WireError};
 use varve_types::{ApiError, EventRef};
@@ -296,6 +297,9 @@ impl OpenWatch {
             drop(out.turn().await);
             let mut draft = Draft {
                 events: Vec::new(),
+                count: 0,
+                last: None,
+                before_last: (0, 0),
                 bytes: 0,
                 sent,
                 charge: out.account.wait(wanted).await,
@@ -304,8 +308,7 @@ impl OpenWatch {
             let is_cut = matches!(end, End::NoMemory(_)) && self.cursor.is_partial();
             if is_cut && !self.fragments {
                 self.cursor.repeat_partial();
-                let whole = self.cursor.revision();
-                draft.events.retain(|event| revision_of(event) <= whole);
+                draft.cut_after(self.cursor.revision());
             }
             let is_fragment = end == End::Fragment || (is_cut && self.fragments);
             match end {
@@ -317,11 +320,11 @@ impl OpenWatch {
                 End::NoMemory(_) => return Err(ApiError::TooManyRequests.into()),
                 _ => return Ok(end == End::Complete && self.cursor.settle()),
             }
-            add(&service.metrics.events_sent, draft.events.len() as u64);
+            add(&service.metrics.events_sent, draft.count as u64);
             let mut next = message(service, self.cursor.revision().min(last), id);
-            (next.events, next.fragment, self.is_quiet) = (draft.events, is_fragment, false);
+            (next.fragment, self.is_quiet) = (is_fragment, false);
             sent += draft.bytes;
-            out.send_within(draft.charge, next).await;
+            out.send_events(draft.charge, next, draft.events).await?;
             if !is_fragment {
                 return Ok(end == End::Complete && self.cursor.settle());
             }
@@ -343,8 +346,8 @@ impl OpenWatch {
             let mut end = None;
             let is_complete = self.cursor.read(|event| {
                 let (revision, size) = (event.kv.mod_revision, size_of_event(&event));
-                let before = draft.events.last().map(revision_of);
-                let is_history = revision <= self.created && draft.events.len() < HISTORY.0;
+                let before = draft.last;
+                let is_history = revision <= self.created && draft.count < HISTORY.0;
                 let limit = if is_history {
                     most_bytes.1
                 } else {
@@ -359,14 +362,14 @@ impl OpenWatch {
                 } else if bytes > draft.charge.bytes() && draft.charge.cover(bytes).is_err() {
                     Some(End::NoMemory(bytes))
                 } else {
-                    draft.events.push(event.to_owned().into());
+                    draft.push(event);
                     draft.bytes = bytes;
                     return ControlFlow::Continue(());
                 };
                 ControlFlow::Break(())
             })?;
             // The read has scanned its share. A few events wait for the next ones.
-            let is_enough = !(1..HISTORY.0).contains(&draft.events.len());
+            let is_enough = !(1..HISTORY.0).contains(&draft.count);
             match end {
                 Some(end) => return Ok(end),
                 None if is_complete => return Ok(End::Complete),
@@ -379,11 +382,35 @@ impl OpenWatch {
 
 /// The events of a message or fragment, their size, and their memory.
 struct Draft {
-    events: Vec<Event>,
+    /// In protobuf, which costs a copy and no allocation for each event.
+    events: Vec<u8>,
+    count: usize,
+    /// The revision of the last event, and the length and count of the events before that revision.
+    last: Option<i64>,
+    before_last: (usize, usize),
     bytes: usize,
     charge: Charge,
     /// The size of the earlier fragments.
     sent: usize,
+}
+
+impl Draft {
+    fn push(&mut self, event: EventRef<'_>) {
+        let revision = Some(event.kv.mod_revision);
+        if self.last != revision {
+            (self.last, self.before_last) = (revision, (self.events.len(), self.count));
+        }
+        watch_event(event, &mut self.events);
+        self.count += 1;
+    }
+
+    /// Removes the events of the last revision, if that is later than this one.
+    fn cut_after(&mut self, revision: i64) {
+        if self.last > Some(revision) {
+            self.events.truncate(self.before_last.0);
+            self.count = self.before_last.1;
+        }
+    }
 }
 
 /// Why a message gets no further events.
@@ -400,10 +427,6 @@ enum End {
 
 fn size_of_event(event: &EventRef<'_>) -> usize {
     size_of::<Event>() + event.encoded_len()
-}
-
-fn revision_of(event: &Event) -> i64 {
-    event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }
 
 /// Returns a message of a watch.
