@@ -76,6 +76,12 @@ pub trait Watchers: Send {
     /// they are [`LiveEvents::ReadFromStore`], and the first revisions may be compacted.
     fn notify(&mut self, events: LiveEvents, view: Arc<View>);
 
+    /// Calls `answer_all`, which answers the proposals of a batch. Their clients can be woken together
+    /// after that.
+    fn answer(&mut self, answer_all: &mut dyn FnMut()) {
+        answer_all();
+    }
+
     /// Takes a membership change that this member asked for, while no caller waits for it: the
     /// promotion of a learner that has caught up, or a change whose caller has given up.
     fn members_changed(&mut self, _change: &Change, _outcome: Result<(), ApiError>) {}

@@ -351,19 +351,21 @@ impl StateMachine {
         self.metrics
             .proposals_applied
             .fetch_add(self.answers.len() as u64, Ordering::Relaxed);
-        for Answer { position, replies } in self.answers.drain(..) {
-            let (entry, proposal) = position;
-            let stages = done[entry].stages;
-            if let Some(responder) =
-                (done[entry].responders.get_mut(proposal)).and_then(Option::take)
-            {
-                responder.respond(Ok(Replies {
-                    term,
-                    replies,
-                    stages: stages.map(|stages| Stages { applied, ..stages }),
-                }));
+        self.watchers.answer(&mut || {
+            for Answer { position, replies } in self.answers.drain(..) {
+                let (entry, proposal) = position;
+                let stages = done[entry].stages;
+                if let Some(responder) =
+                    (done[entry].responders.get_mut(proposal)).and_then(Option::take)
+                {
+                    responder.respond(Ok(Replies {
+                        term,
+                        replies,
+                        stages: stages.map(|stages| Stages { applied, ..stages }),
+                    }));
+                }
             }
-        }
+        });
         if !matches!(events, LiveEvents::None) {
             self.watchers.notify(events, view);
         }

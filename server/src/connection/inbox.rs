@@ -14,6 +14,7 @@ use super::reads::Reads;
 use super::tasks::TaskReply;
 use super::writes::Asked;
 use crate::service::Committed;
+use crate::wakes;
 use crate::watch::Subscriber;
 
 /// The share of a connection's limits that requests hold until they are answered.
@@ -99,7 +100,7 @@ impl Inbox {
         let waker = state.waker.take();
         drop(state);
         if let Some(waker) = waker {
-            waker.wake();
+            wakes::soon(|| waker.wake());
         }
     }
 

@@ -27,6 +27,7 @@ use varve_types::{
 use super::{Guarded, Service, ask, too_long};
 use crate::memory::{NO_ROOM_FOR_REPLY, Place, Share};
 use crate::metrics::{Kind, Kinds, add};
+use crate::wakes;
 
 /// A batch of this size takes no further writes, and a write of this size joins no batch.
 const BATCH_BYTES: usize = 1 << 20;
@@ -184,7 +185,7 @@ impl<W: Send + 'static> Batch<W> {
     pub(super) async fn commit(self) -> Result<Committed, ApiError> {
         let (sender, receiver) = oneshot::channel();
         // The caller may have given up.
-        let respond = |_, committed| drop(sender.send(committed));
+        let respond = |_, committed| wakes::soon(|| drop(sender.send(committed)));
         self.propose(respond).await;
         receiver.await.map_err(|_| ApiError::Stopped)
     }

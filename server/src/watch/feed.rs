@@ -5,6 +5,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tokio::runtime::Handle;
 use varve_engine::mvcc::{LiveEvents, View};
 use varve_raft::{Change, Watchers};
 use varve_types::ApiError;
@@ -12,6 +13,7 @@ use varve_types::ApiError;
 use super::Hub;
 use crate::audit::AuditLog;
 use crate::paging::Paging;
+use crate::wakes;
 
 /// The least time between two looks at all readers.
 const LEAST_PAUSE: Duration = Duration::from_millis(10);
@@ -21,6 +23,7 @@ pub(crate) struct Feed {
     hub: Arc<Hub>,
     paging: Arc<Paging>,
     audit: Option<Arc<AuditLog>>,
+    runtime: Handle,
     /// The compacted revision and the oldest revision in use at the last look.
     last_look: (i64, i64),
     next_look: Option<Instant>,
@@ -32,6 +35,7 @@ impl Feed {
             hub,
             paging,
             audit,
+            runtime: Handle::current(),
             last_look: (0, 0),
             next_look: None,
         }
@@ -45,6 +49,10 @@ impl Watchers for Feed {
 
     fn notify(&mut self, events: LiveEvents, _view: Arc<View>) {
         self.hub.take(events);
+    }
+
+    fn answer(&mut self, answer_all: &mut dyn FnMut()) {
+        wakes::together(&self.runtime, answer_all);
     }
 
     fn members_changed(&mut self, change: &Change, outcome: Result<(), ApiError>) {
