@@ -17,20 +17,20 @@ use crate::new_engine::{self, NewEngineArgs};
 use crate::origin::{self, RepeatArgs};
 use crate::paper::{self, PaperArgs};
 use crate::suite::{self, ReportArgs};
-use crate::watch::args::WatchArgs;
+use crate::watch::args::WatchLoadArgs;
 use crate::{engines, idle_flags, leases, watch};
 
 /// Measures Varve and etcd under load, and checks every answer.
 #[derive(Debug, Parser)]
 #[command(name = "varve-bench", version)]
 #[command(after_help = "Example: varve-bench load --nodes 3 --op put,get")]
-pub(crate) struct Cli {
+pub(crate) struct BenchCli {
     #[command(subcommand)]
-    pub(crate) command: Command,
+    pub(crate) command: BenchCommand,
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Command {
+pub(crate) enum BenchCommand {
     /// Measure throughput and latency of puts and gets on one cluster.
     ///
     /// Each client waits for an answer before its next operation, unless --rate is given. At the
@@ -102,7 +102,7 @@ pub(crate) enum Command {
     /// with the right value.
     #[command(after_help = "Example: varve-bench watch etcd varve\n         \
         varve-bench watch --keys 100 --rate 2000 --sweep 2")]
-    Watch(WatchArgs),
+    Watch(WatchLoadArgs),
     /// Measure the load of Kubernetes on etcd and varve-etcd, over gRPC, and print the ratios.
     ///
     /// Puts, update transactions and gets from 1,000 clients and from one, lists of 10,000 objects,
@@ -135,7 +135,7 @@ const QUESTIONS: [(&str, &str); 6] = [
 ];
 
 fn grouped_help() -> clap::Command {
-    let cli = Cli::command();
+    let cli = BenchCli::command();
     let mut help = "{about}\n\n{usage-heading} {usage}\n".to_owned();
     for (question, names) in QUESTIONS {
         help += &format!("\n{question}\n");
@@ -147,7 +147,7 @@ fn grouped_help() -> clap::Command {
     cli.help_template(help + "\nOptions:\n{options}{after-help}")
 }
 
-impl Command {
+impl BenchCommand {
     /// Reads the command line, notes it for the results, and warns about flags without an effect.
     pub(crate) fn of_process() -> Self {
         let cli = grouped_help();
@@ -196,13 +196,13 @@ mod tests {
 
     #[test]
     fn command_line_is_consistent() {
-        Cli::command().debug_assert();
+        BenchCli::command().debug_assert();
     }
 
     #[test]
     fn help_has_every_command_and_they_share_their_flags() {
         let help = grouped_help().render_help().to_string();
-        for command in Cli::command().get_subcommands() {
+        for command in BenchCli::command().get_subcommands() {
             let name = command.get_name();
             assert!(help.contains(&format!("\n  {name} ")), "{name}");
             let has = |flag| {
@@ -253,7 +253,7 @@ mod tests {
         }
         assert!(old > 40 && lines.len() > old + 20);
         for line in lines {
-            let parsed = Cli::command()
+            let parsed = BenchCli::command()
                 .no_binary_name(true)
                 .try_get_matches_from(&line);
             assert!(parsed.is_ok(), "{line:?}: {}", parsed.unwrap_err());
@@ -274,7 +274,7 @@ mod tests {
             ),
             ("watch --etcd-arg a", "--etcd-arg"),
         ] {
-            let matches = Cli::command()
+            let matches = BenchCli::command()
                 .no_binary_name(true)
                 .try_get_matches_from(line.split(' '))
                 .unwrap();
@@ -288,7 +288,8 @@ mod tests {
     #[test]
     fn ranges_are_refused_without_order() {
         let arguments = ["varve-bench", "load", "--op", "get,ycsb-e"];
-        let Command::Load(mut args) = Cli::try_parse_from(arguments).unwrap().command else {
+        let BenchCommand::Load(mut args) = BenchCli::try_parse_from(arguments).unwrap().command
+        else {
             panic!("not load")
         };
         let check = |args: &LoadArgs, name: &str| {
@@ -306,8 +307,8 @@ mod tests {
 
     #[test]
     fn compare_defaults_are_the_targets() {
-        let cli = Cli::try_parse_from(["varve-bench", "compare", "--nodes", "3"]).unwrap();
-        let Command::Compare(args) = cli.command else {
+        let cli = BenchCli::try_parse_from(["varve-bench", "compare", "--nodes", "3"]).unwrap();
+        let BenchCommand::Compare(args) = cli.command else {
             panic!("not compare")
         };
         assert_eq!(

@@ -14,7 +14,7 @@ use crate::plot::{Axis, Plot};
 use crate::report::{self, Run};
 use crate::results::OutputArgs;
 use crate::runner::Runner;
-use crate::session::Session;
+use crate::session::LoadSession;
 use crate::table::{Table, figure};
 use crate::target::system::{Program, System, TargetKind};
 use crate::usage::some;
@@ -118,7 +118,7 @@ async fn measure(
     let flag = engine.map(|engine| format!("--engine={engine}"));
     runner.spawn.varve_arg = args.spawn.varve_arg.iter().cloned().chain(flag).collect();
     let mut cluster = runner.start(program, args.nodes).await?;
-    let mut session = Session::alone(&cluster, &shape).await?;
+    let mut session = LoadSession::alone(&cluster, &shape).await?;
     let written = async {
         tokio::time::sleep(shape.warmup).await;
         let before = device_bytes_written(cluster.path());

@@ -18,7 +18,7 @@ use crate::table::{Table, grouped};
 use crate::target::system::{Program, TargetKind};
 use crate::usage::{require, some, some_time};
 use crate::watch;
-use crate::watch::args::WatchArgs;
+use crate::watch::args::WatchLoadArgs;
 use crate::workload::choice::OpMix;
 use crate::workload::shape::LoadShape;
 use crate::workload::value::MIN_VALUE_SIZE;
@@ -68,14 +68,14 @@ impl KubernetesArgs {
         ]
     }
 
-    fn watch(&self, keys: usize) -> WatchArgs {
-        WatchArgs {
+    fn watch(&self, keys: usize) -> WatchLoadArgs {
+        WatchLoadArgs {
             keys,
             nodes: self.nodes,
             duration: self.duration,
             value_size: self.value_size.into(),
 
-            ..WatchArgs::parse_from(WATCHES.split(' '))
+            ..WatchLoadArgs::parse_from(WATCHES.split(' '))
         }
     }
 }
@@ -142,12 +142,12 @@ fn row(load: &str, clients: usize, figure: &str, [etcd, varve]: [f64; 2]) -> Vec
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::{Cli, Command};
+    use crate::cli::{BenchCli, BenchCommand};
 
     #[test]
     fn every_part_is_a_valid_command_with_the_given_flags() {
         let line = "varve-bench kubernetes --nodes 3 --etcd true --varve-etcd false";
-        let Command::Kubernetes(args) = Cli::parse_from(line.split(' ')).command else {
+        let BenchCommand::Kubernetes(args) = BenchCli::parse_from(line.split(' ')).command else {
             panic!("not kubernetes")
         };
         let sides = args.spawn.find_all(&args.whole.systems).unwrap();

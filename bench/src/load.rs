@@ -10,7 +10,7 @@ use crate::report;
 use crate::results::OutputArgs;
 use crate::runner::Runner;
 use crate::series::Series;
-use crate::session::Session;
+use crate::session::LoadSession;
 use crate::target::system::System;
 use crate::workload::choice::OpMix;
 use crate::workload::shape::LoadShape;
@@ -62,7 +62,7 @@ pub(crate) async fn run(args: &LoadArgs) -> Result<bool> {
             let started = runner.start(&spawn.find(system)?, nodes).await?;
             members = cluster.insert(started).endpoints();
         }
-        let session = Session::open(system.target, members, shape, cluster.is_some()).await?;
+        let session = LoadSession::open(system.target, members, shape, cluster.is_some()).await?;
         let loads: Vec<_> = args.op.iter().map(|op| (*op, shape.clone())).collect();
         series.measure(&mut runner, session, cluster, &loads).await
     };

@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use varve_harness::machine::{Machine, commit};
 
-use crate::generator::verify::Verdict;
+use crate::generator::verify::Verification;
 use crate::sweep::{KEEPS_UP, LATE_MICROS};
 use crate::table::{Table, grouped};
 use crate::usage::name_of;
@@ -51,12 +51,12 @@ pub(crate) struct Run {
     pub(crate) percentiles_us: Vec<(f64, f64)>,
     /// Whether the system answered at the requested rate.
     pub(crate) keeps_up: bool,
-    operations: Vec<Operation>,
+    operations: Vec<OpReport>,
 }
 
 /// The answers to one kind of operation in a run. The field names are those of the JSON.
 #[derive(Debug, Clone, Serialize)]
-struct Operation {
+struct OpReport {
     name: &'static str,
     ops: u64,
     ops_per_sec: f64,
@@ -67,12 +67,12 @@ struct Operation {
     p99_us: f64,
     p999_us: f64,
     max_us: f64,
-    timeline: Vec<Moment>,
+    timeline: Vec<IntervalReport>,
 }
 
 /// One interval. It has no latencies if it has no answer.
 #[derive(Debug, Clone, Serialize)]
-struct Moment {
+struct IntervalReport {
     /// Its end.
     second: f64,
     ops_per_sec: f64,
@@ -91,7 +91,7 @@ pub(crate) fn micros(latency: &Histogram<u64>, quantile: f64) -> f64 {
 
 /// Returns the 95 % margin of the sum of rates in percent, judging from the tenths of the run. It does
 /// not cover what stays the same for the whole run, such as the machine's speed that day.
-fn margin_percent<'a>(timelines: impl IntoIterator<Item = &'a Vec<Moment>>) -> f64 {
+fn margin_percent<'a>(timelines: impl IntoIterator<Item = &'a Vec<IntervalReport>>) -> f64 {
     /// Quantile of Student's t distribution for nine degrees of freedom.
     const STUDENT_95: f64 = 2.262;
     let mut sums = [0.0; 10];
@@ -106,12 +106,12 @@ fn margin_percent<'a>(timelines: impl IntoIterator<Item = &'a Vec<Moment>>) -> f
     tenths(STUDENT_95 * error / mean.max(f64::MIN_POSITIVE) * 100.0)
 }
 
-impl Operation {
+impl OpReport {
     fn new(source: &Timeline, class: Class, seconds: f64) -> Self {
         let (mut all, mut timeline) = (latency_histogram(), Vec::new());
         for (number, latency) in (1..).zip(source.histograms(class)) {
             let at = |quantile| (!latency.is_empty()).then(|| micros(&latency, quantile));
-            timeline.push(Moment {
+            timeline.push(IntervalReport {
                 second: (source.step * number).as_secs_f64(),
                 ops_per_sec: tenths(latency.len() as f64 / source.step.as_secs_f64()),
                 p50_us: at(0.5),
@@ -150,7 +150,7 @@ impl Run {
         let seconds = shape.duration.as_secs_f64();
         let quantile = |quantile| micros(&counts.latency, quantile);
         let ops_per_sec = counts.measured as f64 / seconds;
-        let operation = |class| Operation::new(&counts.timeline, class, seconds);
+        let operation = |class| OpReport::new(&counts.timeline, class, seconds);
         let operations: Vec<_> = counts.timeline.classes().map(operation).collect();
         Self {
             target,
@@ -300,7 +300,7 @@ pub(crate) fn print_trouble(label: &str, counts: &Counts) {
 }
 
 /// Prints the result of the verification.
-pub(crate) fn print_verdict(label: &str, verdict: &Verdict) {
+pub(crate) fn print_verdict(label: &str, verdict: &Verification) {
     let judgement = if verdict.is_clean() {
         "every acknowledged write is there".to_owned()
     } else {
@@ -330,7 +330,7 @@ mod tests {
 
     #[test]
     fn a_steady_rate_has_no_margin() {
-        let moment = |ops_per_sec| Moment {
+        let moment = |ops_per_sec| IntervalReport {
             second: 0.0,
             ops_per_sec,
             p50_us: None,

@@ -9,7 +9,7 @@ use crate::cluster::Cluster;
 use crate::plot::{Axis, Estimate, Plot};
 use crate::report::Run;
 use crate::runner::Runner;
-use crate::session::Session;
+use crate::session::LoadSession;
 use crate::target::system::Program;
 use crate::usage::name_of;
 use crate::wal_syncs::{LogActivity, LogCounters};
@@ -57,7 +57,7 @@ impl Series {
     ) -> Result<()> {
         self.is_compared = true;
         let cluster = runner.start(program, nodes).await?;
-        let session = Session::alone(&cluster, &loads[0].1).await?;
+        let session = LoadSession::alone(&cluster, &loads[0].1).await?;
         let measured = self.measure(runner, session, Some(cluster), loads);
         measured.boxed_local().await
     }
@@ -66,7 +66,7 @@ impl Series {
     pub(crate) async fn measure(
         &mut self,
         runner: &mut Runner,
-        mut session: Session,
+        mut session: LoadSession,
         mut cluster: Option<Cluster>,
         loads: &[Load],
     ) -> Result<()> {
@@ -110,7 +110,7 @@ impl Series {
     /// Measures one phase. Of an own cluster it also takes the processor time and the syncs.
     async fn once(
         &mut self,
-        session: &mut Session,
+        session: &mut LoadSession,
         cluster: &mut Option<Cluster>,
         op: OpMix,
         shape: &LoadShape,

@@ -8,8 +8,8 @@ use futures_util::FutureExt;
 use varve_harness::{Error, Result};
 
 use crate::cluster::Cluster;
-use crate::generator::verify::{Baseline, Verdict, verify};
-use crate::generator::{Memory, Phase, Work};
+use crate::generator::verify::{Baseline, Verification, verify};
+use crate::generator::{LoadPhase, Memory, Work};
 use crate::report::{self, Run};
 use crate::target::system::TargetKind;
 use crate::target::{Admin, Chore, REVISION};
@@ -30,7 +30,7 @@ const LONGEST_JOB: Duration = Duration::from_secs(24 * 3600);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// One cluster under load.
-pub(crate) struct Session {
+pub(crate) struct LoadSession {
     pub(crate) target: TargetKind,
     /// The name of the system in results.
     pub(crate) name: &'static str,
@@ -45,7 +45,7 @@ pub(crate) struct Session {
     violations: u64,
 }
 
-impl Session {
+impl LoadSession {
     /// Reads the state of the cluster before the load. `is_only_writer` says that nothing else
     /// writes to the cluster, which allows stricter checks.
     pub(crate) async fn open(
@@ -150,7 +150,7 @@ impl Session {
         self.fill(shape).await?;
         let mut shape = shape.clone();
         (shape.warmup, shape.duration) = (Duration::ZERO, LONGEST_JOB);
-        let phase = Phase::new(self.target, &self.loaded, &shape, Work::Trace);
+        let phase = LoadPhase::new(self.target, &self.loaded, &shape, Work::Trace);
         let job = async {
             let started = Instant::now();
             let done = job.await;
@@ -193,7 +193,7 @@ impl Session {
         Ok(self.violations == 0 && verdict.is_clean())
     }
 
-    async fn verdict(&mut self, shape: &LoadShape) -> Result<Verdict> {
+    async fn verdict(&mut self, shape: &LoadShape) -> Result<Verification> {
         if !self.target.speaks_etcd() {
             return self.read_back(shape).await;
         }
@@ -209,22 +209,22 @@ impl Session {
     }
 
     /// Reads every key once. Other systems than etcd and Varve have no ranges that could show more.
-    async fn read_back(&mut self, shape: &LoadShape) -> Result<Verdict> {
+    async fn read_back(&mut self, shape: &LoadShape) -> Result<Verification> {
         let counts = self.phase(Work::ReadBack, shape, "verify").await?;
         let (issued, acknowledged) = self.memory.ledger.totals();
-        Ok(Verdict {
+        Ok(Verification {
             members: 1,
             keys: counts.completed,
             acknowledged,
             unacknowledged: issued - acknowledged,
             lost: counts.violations,
             examples: counts.examples,
-            ..Verdict::default()
+            ..Verification::default()
         })
     }
 
     async fn phase(&mut self, work: Work, shape: &LoadShape, label: &str) -> Result<Counts> {
-        let phase = Phase::new(self.target, &self.loaded, shape, work);
+        let phase = LoadPhase::new(self.target, &self.loaded, shape, work);
         let label = format!("{} {label}", self.name);
         let counts = phase.show(&label, &mut self.memory).boxed_local().await?;
         report::print_trouble(&label, &counts);

@@ -28,7 +28,7 @@ pub(crate) struct Ratio {
 
 /// The conclusion from a [`Ratio`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum RatioVerdict {
     Higher,
     Lower,
     /// The data show no difference, or one of less than 1 %.
@@ -58,13 +58,13 @@ impl Ratio {
         }
     }
 
-    pub(crate) fn verdict(&self) -> Verdict {
+    pub(crate) fn verdict(&self) -> RatioVerdict {
         if self.low > 1.0 + SMALLEST {
-            Verdict::Higher
+            RatioVerdict::Higher
         } else if self.high < 1.0 - SMALLEST {
-            Verdict::Lower
+            RatioVerdict::Lower
         } else {
-            Verdict::Same
+            RatioVerdict::Same
         }
     }
 }
@@ -156,9 +156,9 @@ mod tests {
             let trials = (0..1000).map(|_| Ratio::of(&pairs(&mut random, 20, ratio, 0.015)));
             trials.filter(|change| change.verdict() == verdict).count()
         };
-        assert!(count(1.0, Verdict::Same) > 990);
-        assert!(count(0.95, Verdict::Lower) > 850);
-        assert!(count(1.08, Verdict::Higher) > 990);
+        assert!(count(1.0, RatioVerdict::Same) > 990);
+        assert!(count(0.95, RatioVerdict::Lower) > 850);
+        assert!(count(1.08, RatioVerdict::Higher) > 990);
     }
 
     #[test]

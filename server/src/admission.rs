@@ -25,11 +25,11 @@ pub struct Admission {
     users: &'static str,
     limit: usize,
     log_limit: LogLimit,
-    open: Mutex<Open>,
+    open: Mutex<OpenConnections>,
 }
 
 #[derive(Debug, Default)]
-struct Open {
+struct OpenConnections {
     count: usize,
     last_number: u64,
     /// The tasks of unidentified connections, oldest first. `None` until the task has started.

@@ -3,7 +3,7 @@
 //! A large range is answered in pieces, and many clients also split it into requests with a limit,
 //! all at the revision of the first reply. Such a revision stays readable for its reader when it
 //! is compacted, as long as the reader makes progress. Each reader holds it for itself: a reply
-//! with its [`Position`], and a client between two pages with a [`Bookmark`].
+//! with its [`ReplyProgress`], and a client between two pages with a [`Bookmark`].
 
 use std::collections::HashMap;
 use std::ops::ControlFlow;
@@ -23,7 +23,7 @@ const MAX_KEY_BYTES: usize = 2 * (varve_types::MAX_LONG_KEY_BYTES + 1);
 
 /// The progress of one reply.
 #[derive(Default)]
-pub(crate) struct Position {
+pub(crate) struct ReplyProgress {
     pub(crate) cursor: RangeCursor,
     /// The revision that it reads. 0 before the first step.
     revision: i64,
@@ -144,7 +144,7 @@ impl Paging {
     }
 
     /// Holds the revision of a reply that is not complete.
-    fn hold(&self, position: &mut Position, now: Instant) {
+    fn hold(&self, position: &mut ReplyProgress, now: Instant) {
         match &position.read_at {
             Some(read_at) if Arc::weak_count(read_at) > 0 => *read_at.lock() = now,
             _ => {
@@ -167,7 +167,7 @@ impl Paging {
         &self,
         view: &Arc<View>,
         request: &RangeRequest<'_>,
-        position: &mut Position,
+        position: &mut ReplyProgress,
         visit: &mut dyn FnMut(KeyValueRef<'_>) -> ControlFlow<()>,
     ) -> Result<Option<RangeEnd>, MvccError> {
         let is_new = position.revision == 0;
@@ -300,9 +300,9 @@ mod tests {
         }
 
         let [first, mut second] = [(); 2].map(|()| {
-            let mut reply = Position {
+            let mut reply = ReplyProgress {
                 revision: 7,
-                ..Position::default()
+                ..ReplyProgress::default()
             };
             paging.hold(&mut reply, now);
             reply

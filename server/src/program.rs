@@ -219,8 +219,8 @@ async fn serve(config: &Config) -> Result<Option<SignalKind>, NodeError> {
             }
         };
         match serve_until(config, node, &mut signals, waiting.abort_handle()).await? {
-            End::Asked(signal) => return Ok(signal),
-            End::Useless(what) => found = Some(what),
+            StopReason::Asked(signal) => return Ok(signal),
+            StopReason::Useless(what) => found = Some(what),
         }
     }
 }
@@ -249,7 +249,7 @@ impl Signals {
 }
 
 /// Why a node stopped serving.
-enum End {
+enum StopReason {
     /// This signal asked for it, or the member was removed from the cluster.
     Asked(Option<SignalKind>),
     /// The node cannot go on with its files.
@@ -261,7 +261,7 @@ async fn serve_until(
     mut node: RunningNode,
     signals: &mut Signals,
     waiting: AbortHandle,
-) -> Result<End, NodeError> {
+) -> Result<StopReason, NodeError> {
     let handle = node.handle().clone();
     let publish = RunningNode::publish(
         handle.clone(),
@@ -313,7 +313,7 @@ async fn serve_until(
         if let Err(error) = node.stop().await {
             tracing::warn!("{error}");
         }
-        return Ok(End::Useless(found));
+        return Ok(StopReason::Useless(found));
     }
     systemd::notify(systemd::STOPPING);
     tokio::select! {
@@ -327,7 +327,7 @@ async fn serve_until(
     match failure {
         None => {
             tracing::info!("stopped");
-            Ok(End::Asked(asked_by))
+            Ok(StopReason::Asked(asked_by))
         }
         Some(reason) => Err(varve_raft::RaftError::Stopped(reason).into()),
     }

@@ -52,11 +52,11 @@ impl BoundSocket {
     }
 
     /// Returns a copy that accepts connections on the current runtime.
-    pub(crate) fn incoming(self: &Arc<Self>) -> io::Result<Incoming> {
+    pub(crate) fn incoming(self: &Arc<Self>) -> io::Result<Arrivals> {
         let copy = self.socket.try_clone()?;
         Ok(match self.file {
-            None => Incoming::Tcp(TcpListener::from_std(copy.into())?),
-            Some(_) => Incoming::Unix(UnixListener::from_std(copy.into())?, Arc::clone(self)),
+            None => Arrivals::Tcp(TcpListener::from_std(copy.into())?),
+            Some(_) => Arrivals::Unix(UnixListener::from_std(copy.into())?, Arc::clone(self)),
         })
     }
 }
@@ -73,12 +73,12 @@ impl Drop for BoundSocket {
 }
 
 /// The new connections of a [`BoundSocket`].
-pub(crate) enum Incoming {
+pub(crate) enum Arrivals {
     Tcp(TcpListener),
     Unix(UnixListener, Arc<BoundSocket>),
 }
 
-impl Incoming {
+impl Arrivals {
     /// Waits for a connection, and returns it with its [`peer_name`].
     pub(crate) async fn accept(&self) -> io::Result<(TcpStream, String)> {
         match self {

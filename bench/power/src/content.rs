@@ -29,7 +29,7 @@ const PIECE_BYTES: u64 = 1 << 20;
 
 /// One file.
 #[derive(Debug)]
-pub(super) struct Content {
+pub(super) struct FileContent {
     file: File,
     past: Mutex<Past>,
 }
@@ -67,9 +67,9 @@ impl ContentChange {
 
 /// The point between two changes up to which a sync reaches.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Mark(u64);
+pub(super) struct SyncMark(u64);
 
-impl Content {
+impl FileContent {
     /// Creates the file. Fails if it exists.
     pub(super) fn create(path: &Path) -> io::Result<Self> {
         Ok(Self {
@@ -92,7 +92,7 @@ impl Content {
     }
 
     /// Writes `data` and returns the mark after this change.
-    pub(super) fn write(&self, offset: u64, data: &[u8]) -> io::Result<Mark> {
+    pub(super) fn write(&self, offset: u64, data: &[u8]) -> io::Result<SyncMark> {
         let mut past = self.past.lock();
         let length = self.file.metadata()?.len();
         // Bytes beyond the end read as zero.
@@ -160,13 +160,13 @@ impl Content {
     }
 
     /// Returns the mark up to which a sync that begins now reaches.
-    pub(super) fn mark(&self) -> Mark {
-        Mark(self.past.lock().next)
+    pub(super) fn mark(&self) -> SyncMark {
+        SyncMark(self.past.lock().next)
     }
 
     /// Makes all changes before the mark durable. `if_on` decides: it gets the action and runs
     /// it only while there is power.
-    pub(super) fn synced(&self, mark: Mark, if_on: impl FnOnce(&mut dyn FnMut())) {
+    pub(super) fn synced(&self, mark: SyncMark, if_on: impl FnOnce(&mut dyn FnMut())) {
         let mut past = self.past.lock();
         if_on(&mut || {
             while past.pending.front().is_some_and(|c| c.number < mark.0) {
@@ -179,7 +179,7 @@ impl Content {
     /// the length and blocks that are needed to read them. `if_on` is as in [`Self::synced`].
     pub(super) fn range_synced(
         &self,
-        mark: Mark,
+        mark: SyncMark,
         range: &Range<u64>,
         if_on: impl FnOnce(&mut dyn FnMut()),
     ) {
@@ -234,7 +234,7 @@ impl Past {
         former: Vec<(u64, Vec<u8>)>,
         former_length: Option<u64>,
         reshaped: Option<Range<u64>>,
-    ) -> Mark {
+    ) -> SyncMark {
         let change = ContentChange {
             number: self.next,
             former,
@@ -247,7 +247,7 @@ impl Past {
         while self.former_bytes > MAX_FORMER_BYTES {
             self.forget_oldest();
         }
-        Mark(self.next)
+        SyncMark(self.next)
     }
 
     fn forget_oldest(&mut self) {
@@ -256,7 +256,7 @@ impl Past {
         }
     }
 
-    fn range_synced(&mut self, mark: Mark, range: &Range<u64>) {
+    fn range_synced(&mut self, mark: SyncMark, range: &Range<u64>) {
         // The bytes are readable only with all earlier changes of length and blocks.
         let mut durable = vec![range.clone()];
         for change in self.pending.iter_mut().rev() {

@@ -49,7 +49,7 @@ pub(super) fn mount(
 type Listing = Vec<(u64, FileType, OsString)>;
 
 #[derive(Debug, Default)]
-struct Open {
+struct OpenHandles {
     next: u64,
     listings: BTreeMap<u64, Listing>,
     /// Handles and threads whose last write was an O_DSYNC write. The kernel sends an fsync of the
@@ -60,7 +60,7 @@ struct Open {
 #[derive(Debug)]
 struct Server {
     image: Arc<Image>,
-    open: Mutex<Open>,
+    open: Mutex<OpenHandles>,
 }
 
 impl Server {

@@ -11,7 +11,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use rustix::io::Errno;
 use varve_engine::disk::sim::Rng;
 
-use super::content::{Content, Mark};
+use super::content::{FileContent, SyncMark};
 use super::names::{Name, Names};
 use super::{Keeps, Lost};
 
@@ -85,7 +85,7 @@ pub(super) struct Attributes {
 pub(super) struct Image {
     folder: PathBuf,
     names: Mutex<Names>,
-    files: Mutex<BTreeMap<u64, Arc<Content>>>,
+    files: Mutex<BTreeMap<u64, Arc<FileContent>>>,
     /// Lock order: names, files, the content of a file, power.
     power: Power,
 }
@@ -114,7 +114,7 @@ impl Image {
         self.names.lock()
     }
 
-    pub(super) fn file(&self, inode: u64) -> io::Result<Arc<Content>> {
+    pub(super) fn file(&self, inode: u64) -> io::Result<Arc<FileContent>> {
         let file = self.files.lock().get(&inode).cloned();
         file.ok_or_else(|| match self.names().directory_mode(inode) {
             Some(_) => Errno::ISDIR.into(),
@@ -160,7 +160,7 @@ impl Image {
     pub(super) fn create(&self, parent: u64, name: &OsStr, mode: u32) -> io::Result<u64> {
         let inode = self.names().next_inode();
         let path = self.path(inode);
-        let file = self.retry_with_space(|| Content::create(&path))?;
+        let file = self.retry_with_space(|| FileContent::create(&path))?;
         let mode = std::fs::Permissions::from_mode(mode & 0o7777);
         file.file().set_permissions(mode)?;
         // Under one lock, so that the name and the file appear together.
@@ -236,7 +236,7 @@ impl Image {
         inode: u64,
         offset: u64,
         length: u64,
-        mark: Mark,
+        mark: SyncMark,
     ) -> io::Result<()> {
         let file = self.file(inode)?;
         file.file().sync_data()?;

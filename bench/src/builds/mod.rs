@@ -18,8 +18,8 @@ use crate::cluster::SpawnArgs;
 use crate::plot::{Axis, Estimate, Plot};
 use crate::results::OutputArgs;
 use crate::runner::Runner;
-use crate::session::Session;
-use crate::statistics::{Ratio, Verdict};
+use crate::session::LoadSession;
+use crate::statistics::{Ratio, RatioVerdict};
 use crate::table::Table;
 use crate::target::system::{Program, TargetKind};
 use crate::usage::name_of;
@@ -91,7 +91,7 @@ async fn measure(
     (shape.duration, shape.prefill) = (SLICE, !shape.no_prefill);
     for program in programs {
         let cluster = runner.start(program, args.nodes).await?;
-        let mut session = Session::alone(&cluster, &shape).await?;
+        let mut session = LoadSession::alone(&cluster, &shape).await?;
         session.prepare(OpMix::Put, &shape).await?;
         sides.push((session, cluster));
     }
@@ -142,8 +142,8 @@ fn publish(runner: &mut Runner, ops: &[OpMix], rounds: &[Round]) -> Result<()> {
             table.cell(&op).cell(name).cell(percent(mean));
             table.cell(format!("{} to {}", percent(low), percent(high)));
             table.cell(match (change.verdict(), at) {
-                (Verdict::Same, _) => "no difference found",
-                (Verdict::Higher, 0) | (Verdict::Lower, 1..) => "better",
+                (RatioVerdict::Same, _) => "no difference found",
+                (RatioVerdict::Higher, 0) | (RatioVerdict::Lower, 1..) => "better",
                 _ => "WORSE",
             });
             plot.add_bar(name, &op, Estimate::new(mean, low, high));

@@ -21,7 +21,7 @@ use varve_etcd_api::{
 use varve_types::KeyRange;
 
 use super::channel::{Channel, next_chunk};
-use super::objects::{ChangeSum, Kind, Objects, Write};
+use super::objects::{ChangeSum, ObjectKind, ObjectWrite, Objects};
 use crate::target::etcd::{COMPACT, RANGE, TXN, WATCH, next_events};
 
 /// An API server watches so many types of objects, each on its own connection.
@@ -34,15 +34,15 @@ const HOPELESS: Duration = Duration::from_secs(5);
 
 type Outcome<T = ()> = Result<T, String>;
 
-/// The size of a cluster of Kubernetes. The arrays are by [`Kind`].
+/// The size of a cluster of Kubernetes. The arrays are by [`ObjectKind`].
 #[derive(Clone, Copy)]
-pub(super) struct Model {
+pub(super) struct ClusterSize {
     objects: [usize; 3],
     writes_per_second: [f64; 3],
     servers: usize,
 }
 
-impl Model {
+impl ClusterSize {
     /// Returns the load of so many nodes. `papers/control-plane.md` has the sources.
     pub(super) fn new(nodes: u32, is_full_size: bool) -> Self {
         let (count, nodes) = (nodes as usize, f64::from(nodes));
@@ -59,8 +59,9 @@ impl Model {
     }
 
     pub(super) fn bytes_per_second(&self) -> f64 {
-        let bytes = |kind: Kind| self.writes_per_second[kind as usize] * kind.value_bytes() as f64;
-        Kind::ALL.map(bytes).iter().sum()
+        let bytes =
+            |kind: ObjectKind| self.writes_per_second[kind as usize] * kind.value_bytes() as f64;
+        ObjectKind::ALL.map(bytes).iter().sum()
     }
 }
 
@@ -71,10 +72,11 @@ struct Resource {
 }
 
 pub(super) struct ApiServers {
-    model: Model,
+    model: ClusterSize,
     endpoints: Vec<String>,
     objects: [RefCell<Objects>; 3],
-    /// By server, then by type. The first types are those of [`Kind`], and the others never change.
+    /// By server, then by type. The first types are those of [`ObjectKind`], and the others never
+    /// change.
     resources: Vec<Vec<Resource>>,
     /// The newest revision that a write has made.
     revision: Cell<i64>,
@@ -88,7 +90,7 @@ pub(super) struct ApiServers {
 
 impl ApiServers {
     /// Creates all objects.
-    pub(super) async fn fill(model: Model, endpoints: Vec<String>) -> Outcome<Self> {
+    pub(super) async fn fill(model: ClusterSize, endpoints: Vec<String>) -> Outcome<Self> {
         let resources = |server| {
             let resource = |_| Resource {
                 channel: Channel::new(&endpoints, server),
@@ -99,7 +101,7 @@ impl ApiServers {
         let latencies = Histogram::new_with_max(3_600_000_000, 2).map_err(|it| it.to_string())?;
         let mut all = Self {
             model,
-            objects: Kind::ALL.map(|it| Objects::new(it, model.objects[it as usize]).into()),
+            objects: ObjectKind::ALL.map(|it| Objects::new(it, model.objects[it as usize]).into()),
             resources: (0..model.servers).map(resources).collect(),
             endpoints,
             revision: Cell::new(0),
@@ -127,7 +129,7 @@ impl ApiServers {
         let watches = resources.map(|(kind, resource)| self.watch(kind, resource, revision));
         let mut watches: FuturesUnordered<_> = watches.collect();
         let work = async {
-            let writes = try_join_all(Kind::ALL.map(|kind| self.update(kind, time)));
+            let writes = try_join_all(ObjectKind::ALL.map(|kind| self.update(kind, time)));
             tokio::try_join!(writes, self.list(time))?;
             self.await_events().await
         };
@@ -139,7 +141,7 @@ impl ApiServers {
         }
     }
 
-    async fn write(&self, kind: usize, turn: usize, write: Write) -> Outcome {
+    async fn write(&self, kind: usize, turn: usize, write: ObjectWrite) -> Outcome {
         let channel = &self.resources[turn % self.model.servers][kind].channel;
         let mut answer: TxnResponse = channel.call(TXN, &write.txn).await?;
         let mut revision = answer.header.map_or(0, |header| header.revision);
@@ -158,7 +160,7 @@ impl ApiServers {
     }
 
     /// Writes objects of one kind at their rate.
-    async fn update(&self, kind: Kind, time: Duration) -> Outcome {
+    async fn update(&self, kind: ObjectKind, time: Duration) -> Outcome {
         let rate = self.model.writes_per_second[kind as usize];
         let due_at = |turn| Duration::from_secs_f64(turn as f64 / rate);
         let (mut running, mut turn) = (FuturesUnordered::new(), 0);
@@ -175,7 +177,7 @@ impl ApiServers {
             }
             tokio::select! {
                 biased;
-                Some(due) = running.next() => self.record(due?, (kind == Kind::Lease).then_some(&self.leases))?,
+                Some(due) = running.next() => self.record(due?, (kind == ObjectKind::Lease).then_some(&self.leases))?,
                 () = sleep_until((self.start + due_at(turn)).into()), if due_at(turn) < time => {}
                 else => return Ok(()),
             }
@@ -198,14 +200,14 @@ impl ApiServers {
         resource: &Resource,
         mut revision: i64,
     ) -> Outcome<Infallible> {
-        let prefix = Kind::ALL.get(kind).map(|it| it.prefix().to_owned());
+        let prefix = ObjectKind::ALL.get(kind).map(|it| it.prefix().to_owned());
         let prefix = Bytes::from(prefix.unwrap_or(format!("/registry/resource-{kind}/")));
         loop {
             let create = WatchCreateRequest {
                 key: prefix.clone(),
                 range_end: KeyRange::prefix_end(&prefix).into(),
                 // Reports of progress keep the quiet watches of a real server up to date.
-                start_revision: if kind < Kind::ALL.len() {
+                start_revision: if kind < ObjectKind::ALL.len() {
                     revision + 1
                 } else {
                     0
@@ -295,7 +297,7 @@ impl ApiServers {
 
 /// Reads all pages at the revision of the first. Fails unless they have as many pods as that one counts.
 async fn list_pods(channel: &Channel) -> Outcome {
-    let prefix = Kind::Pod.prefix();
+    let prefix = ObjectKind::Pod.prefix();
     let mut request = RangeRequest {
         key: prefix.into(),
         range_end: KeyRange::prefix_end(prefix.as_bytes()).into(),
@@ -314,7 +316,7 @@ async fn list_pods(channel: &Channel) -> Outcome {
                 page.merge(input.split_to(length).freeze())
                     .map_err(|it| it.to_string())?;
                 if let Some(pod) = page.kvs.pop() {
-                    missing -= i64::from(pod.value.len() == Kind::Pod.value_bytes());
+                    missing -= i64::from(pod.value.len() == ObjectKind::Pod.value_bytes());
                     request.key = [&pod.key[..], b"\0"].concat().into();
                 }
             }

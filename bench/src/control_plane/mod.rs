@@ -14,7 +14,7 @@ use varve_harness::Result;
 use varve_harness::duration::parse_duration;
 use varve_harness::interrupt::unless_interrupted;
 
-use self::load::{ApiServers, Model};
+use self::load::{ApiServers, ClusterSize};
 use crate::cluster::{Cluster, SpawnArgs};
 use crate::plot::{Axis, Plot};
 use crate::results::OutputArgs;
@@ -154,7 +154,7 @@ impl Trial {
         kills: bool,
     ) -> std::result::Result<(), String> {
         let members = cluster.endpoints().len();
-        let model = Model::new(self.cluster_nodes, members > 1);
+        let model = ClusterSize::new(self.cluster_nodes, members > 1);
         let servers = ApiServers::fill(model, cluster.endpoints()).await?;
         let (mut settled_bytes, mut cpu, mut busy) = (0, cluster.cpu_nanos(), 0);
         let observe = async {

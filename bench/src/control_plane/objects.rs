@@ -16,13 +16,13 @@ const TEXT_BYTES: usize = 1 << 20;
 
 /// A type of object.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum ObjectKind {
     Lease,
     Node,
     Pod,
 }
 
-impl Kind {
+impl ObjectKind {
     pub(super) const ALL: [Self; 3] = [Self::Lease, Self::Node, Self::Pod];
 
     pub(super) fn prefix(self) -> &'static str {
@@ -36,7 +36,7 @@ impl Kind {
 
 /// The place of one object. A deleted pod leaves it to one with another name.
 #[derive(Clone, Copy, Default)]
-struct Slot {
+struct ObjectSlot {
     /// 0 if the object does not exist.
     revision: i64,
     writes: u32,
@@ -46,7 +46,7 @@ struct Slot {
 }
 
 /// A write on its way.
-pub(super) struct Write {
+pub(super) struct ObjectWrite {
     slot: usize,
     pub(super) txn: TxnRequest,
     /// `None` in a deletion.
@@ -71,8 +71,8 @@ impl ChangeSum {
 
 /// All objects of one kind.
 pub(super) struct Objects {
-    kind: Kind,
-    slots: Vec<Slot>,
+    kind: ObjectKind,
+    slots: Vec<ObjectSlot>,
     turn: usize,
     random: Random,
     text: Vec<u8>,
@@ -82,22 +82,22 @@ pub(super) struct Objects {
 
 impl Objects {
     /// Plans `count` objects, none of which exists yet.
-    pub(super) fn new(kind: Kind, count: usize) -> Self {
+    pub(super) fn new(kind: ObjectKind, count: usize) -> Self {
         let mut random = Random::new(kind as u64);
         let byte = |at: usize| match at % 128 {
             ..RANDOM_BYTES => random.next_u64() as u8,
             fixed => fixed as u8,
         };
         let text = (0..TEXT_BYTES + kind.value_bytes()).map(byte).collect();
-        let mut slots = vec![Slot::default(); count];
-        if kind == Kind::Pod {
+        let mut slots = vec![ObjectSlot::default(); count];
+        if kind == ObjectKind::Pod {
             // Equally many pods are at each stage of their lives, and as many are deleted.
             let stages = (0..POD_WRITES - 1).cycle();
             slots
                 .iter_mut()
                 .zip(stages)
                 .for_each(|(it, at)| it.writes = at);
-            slots.resize(count + count / 4, Slot::default());
+            slots.resize(count + count / 4, ObjectSlot::default());
         }
         Self {
             kind,
@@ -113,7 +113,7 @@ impl Objects {
     pub(super) fn choose(&mut self) -> Option<usize> {
         let count = self.slots.len();
         self.turn = match self.kind {
-            Kind::Pod => self.random.below(count as u32) as usize,
+            ObjectKind::Pod => self.random.below(count as u32) as usize,
             _ => (self.turn + 1) % count,
         };
         (self.turn..count)
@@ -122,8 +122,8 @@ impl Objects {
     }
 
     /// Begins the next write of a slot, as an API server sends it.
-    pub(super) fn begin(&mut self, slot: usize, due: Duration) -> Write {
-        let (state, is_pod) = (&mut self.slots[slot], self.kind == Kind::Pod);
+    pub(super) fn begin(&mut self, slot: usize, due: Duration) -> ObjectWrite {
+        let (state, is_pod) = (&mut self.slots[slot], self.kind == ObjectKind::Pod);
         let life = u64::from(is_pod) * u64::from(state.writes / POD_WRITES);
         let name = hash(life << 32 | slot as u64);
         let key = format!(
@@ -159,11 +159,11 @@ impl Objects {
             success: vec![write],
             failure: vec![read],
         };
-        Write { slot, txn, value }
+        ObjectWrite { slot, txn, value }
     }
 
     /// Notes that a write has made `revision`.
-    pub(super) fn end(&mut self, write: &Write, revision: i64) {
+    pub(super) fn end(&mut self, write: &ObjectWrite, revision: i64) {
         let state = &mut self.slots[write.slot];
         self.written.add(write.slot, state.revision);
         (state.revision, state.is_busy) = (write.value.as_ref().map_or(0, |_| revision), false);
@@ -199,7 +199,7 @@ mod tests {
 
     #[test]
     fn a_lost_event_or_previous_value_changes_the_sum() {
-        let (mut pods, mut events) = (Objects::new(Kind::Pod, 1), Vec::<Event>::new());
+        let (mut pods, mut events) = (Objects::new(ObjectKind::Pod, 1), Vec::<Event>::new());
         for revision in 2..8 {
             let write = pods.begin(0, Duration::ZERO);
             assert_eq!(pods.choose(), None);

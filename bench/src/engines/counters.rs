@@ -16,12 +16,12 @@ const PIECE_BYTES: u64 = 1 << 20;
 /// The counters of the disk under a folder. `/proc/self/io` is no substitute: it counts a whole folio
 /// of the page cache when one of its blocks is written.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Disk {
+pub(super) struct DiskCounters {
     pub(super) bytes: Option<u64>,
     pub(super) flushes: Option<u64>,
 }
 
-impl Disk {
+impl DiskCounters {
     pub(super) fn now(folder: &Path) -> Self {
         Self {
             bytes: device_bytes_written(folder),
@@ -57,12 +57,12 @@ impl Calibration {
         let failed = Error::io("write a file in", folder);
         let mut file = tempfile::tempfile_in(folder).map_err(&failed)?;
         let piece = vec![1; PIECE_BYTES as usize];
-        let before = Disk::settled(folder)?;
+        let before = DiskCounters::settled(folder)?;
         for _ in 0..PIECES {
             let written = file.write_all(&piece).and_then(|()| file.sync_data());
             written.map_err(&failed)?;
         }
-        let counted = Disk::now(folder).since(before);
+        let counted = DiskCounters::now(folder).since(before);
         Ok(Self {
             bytes: counted.bytes.unwrap_or(0) as f64 / (PIECES * PIECE_BYTES) as f64,
             syncs: counted.flushes.unwrap_or(0) as f64 / PIECES as f64,

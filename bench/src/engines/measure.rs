@@ -8,10 +8,10 @@ use varve_harness::machine::proc_bytes;
 use varve_harness::{Error, Result};
 
 use super::args::EnginesArgs;
-use super::counters::Disk;
+use super::counters::DiskCounters;
 use super::data::{self, Key, Values, key, shuffle};
 use super::results::{Case, Outcome, Rate};
-use super::stores::{self, Change, Engine, Reads, Snapshot};
+use super::stores::{self, BenchStore, Change, Reads, Snapshot};
 use super::workers::{Latencies, StepQueue};
 use super::wrong_answer;
 use crate::noise::Neighbours;
@@ -95,7 +95,7 @@ impl<'a> TrialPlan<'a> {
         Ok(self.outcome)
     }
 
-    fn open(&self) -> Result<Box<dyn Engine>> {
+    fn open(&self) -> Result<Box<dyn BenchStore>> {
         let mut settings = self.args.data.store.clone();
         settings.cache_mib = self.args.cache_mib();
         if !self.case.pipelined {
@@ -134,15 +134,15 @@ impl<'a> TrialPlan<'a> {
     fn measure_writes(
         &mut self,
         step: &str,
-        store: &mut dyn Engine,
-        work: impl FnOnce(&mut Self, &mut dyn Engine, &mut Latencies) -> Result<(usize, Duration)>,
+        store: &mut dyn BenchStore,
+        work: impl FnOnce(&mut Self, &mut dyn BenchStore, &mut Latencies) -> Result<(usize, Duration)>,
     ) -> Result<()> {
-        let (before, mut latencies) = (Disk::settled(self.folder)?, Latencies::new());
+        let (before, mut latencies) = (DiskCounters::settled(self.folder)?, Latencies::new());
         let (count, time) = work(self, store, &mut latencies)?;
-        let flushes = Disk::now(self.folder).since(before).flushes;
+        let flushes = DiskCounters::now(self.folder).since(before).flushes;
         let start = Instant::now();
         store.checkpoint()?;
-        let bytes = Disk::settled(self.folder)?.since(before).bytes;
+        let bytes = DiskCounters::settled(self.folder)?.since(before).bytes;
         let payload = count * (data::KEY_BYTES + self.values.size());
         let batches = latencies.count();
         let flushes = flushes.filter(|_| batches > 0);
@@ -156,7 +156,7 @@ impl<'a> TrialPlan<'a> {
         self.verify(step, store)
     }
 
-    fn bulk_load(&mut self, store: &mut dyn Engine) -> Result<()> {
+    fn bulk_load(&mut self, store: &mut dyn BenchStore) -> Result<()> {
         self.touch_memory();
         self.measure_writes("bulk", store, |plan, store, _| {
             let start = Instant::now();
@@ -172,7 +172,7 @@ impl<'a> TrialPlan<'a> {
     fn write(
         &mut self,
         step: &str,
-        store: &mut dyn Engine,
+        store: &mut dyn BenchStore,
         rounds: impl IntoIterator<Item = Option<u16>>,
         limit: Option<Duration>,
     ) -> Result<()> {
@@ -202,7 +202,7 @@ impl<'a> TrialPlan<'a> {
     /// threads that this took.
     fn write_round(
         &self,
-        store: &mut dyn Engine,
+        store: &mut dyn BenchStore,
         queue: &StepQueue,
         round: Option<u16>,
         latencies: &mut Latencies,
@@ -249,7 +249,7 @@ impl<'a> TrialPlan<'a> {
     }
 
     /// Measures gets and scans. The check after the updates has warmed the caches.
-    fn read(&mut self, store: &dyn Engine, has_revisions: bool) -> Result<()> {
+    fn read(&mut self, store: &dyn BenchStore, has_revisions: bool) -> Result<()> {
         shuffle(&mut self.order, u64::MAX - 1);
         let keys = self.order.len();
         // If time ended the updates, the keys have values of two rounds.
@@ -322,7 +322,7 @@ impl<'a> TrialPlan<'a> {
         }
     }
 
-    fn compact(&mut self, store: &mut dyn Engine) -> Result<()> {
+    fn compact(&mut self, store: &mut dyn BenchStore) -> Result<()> {
         let start = Instant::now();
         if let Some(method) = store.compact()? {
             self.outcome.compaction_seconds = start.elapsed().as_secs_f64();
@@ -334,7 +334,7 @@ impl<'a> TrialPlan<'a> {
     }
 
     /// Fails unless a full scan returns exactly the expected keys and values, in order.
-    fn verify(&self, step: &str, store: &dyn Engine) -> Result<()> {
+    fn verify(&self, step: &str, store: &dyn BenchStore) -> Result<()> {
         store.read(&mut |snapshot| {
             let with_round = |number: &u32| Some((*number, self.rounds[*number as usize]?));
             let mut expected = self.sorted.iter().filter_map(with_round);

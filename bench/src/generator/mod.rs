@@ -29,9 +29,9 @@ use crate::workload::choice::{OpMix, Workload};
 use crate::workload::counts::Counts;
 use crate::workload::ledger::Ledger;
 use crate::workload::operation::OpKind;
-use crate::workload::pace::{Pace, Schedule, Window};
+use crate::workload::pace::{OpPace, Schedule, TimeWindow};
 use crate::workload::shape::LoadShape;
-use crate::workload::slots::{Plan, Slot, Worker};
+use crate::workload::slots::{ClientSlot, OpPlan, Worker};
 use progress::Total;
 
 /// How long to try to connect before the run fails.
@@ -90,7 +90,7 @@ pub(crate) enum Work {
 
 /// One phase of load.
 #[derive(Clone)]
-pub(crate) struct Phase {
+pub(crate) struct LoadPhase {
     pub(crate) target: TargetKind,
     /// The connections go to these in turn.
     pub(crate) endpoints: Vec<String>,
@@ -107,7 +107,7 @@ pub(crate) struct Memory {
     pub(crate) sequence: u64,
 }
 
-impl Phase {
+impl LoadPhase {
     pub(crate) fn new(target: TargetKind, to: &[String], shape: &LoadShape, work: Work) -> Self {
         Self {
             target,
@@ -167,8 +167,8 @@ impl Phase {
         let (shape, ledger) = (&self.shape, memory.ledger.for_worker());
         let (own, threads) = (thread as u64, shape.threads as u64);
         let edge = |part| (u64::from(ledger.end()) * part / threads) as u32;
-        let each = |kind| Plan::Each(kind, (edge(own)..edge(own + 1)).rev().collect());
-        let random = |mix| Plan::Random(Workload::new(mix, shape, &ledger, thread));
+        let each = |kind| OpPlan::Each(kind, (edge(own)..edge(own + 1)).rev().collect());
+        let random = |mix| OpPlan::Random(Workload::new(mix, shape, &ledger, thread));
         let plan = match self.work {
             Work::Fill => each(OpKind::Put { is_new: true }),
             Work::ReadBack => each(OpKind::Get {
@@ -176,7 +176,7 @@ impl Phase {
             }),
             Work::Measure(mix) => random(mix),
             Work::Trace => random(OpMix::Mixed),
-            Work::Script(_, count) => Plan::Scripted(count.unwrap_or(u64::MAX)),
+            Work::Script(_, count) => OpPlan::Scripted(count.unwrap_or(u64::MAX)),
         };
         let (seed, sequence) = (shape.seed.wrapping_add(own), memory.sequence + own);
         let mut worker = Worker::new(plan, seed, shape.value_size, sequence, threads, ledger);
@@ -207,7 +207,7 @@ impl Phase {
         barrier.wait().await;
         let (shape, start) = (&self.shape, *self.control.start.get_or_init(Instant::now));
         let is_timed = matches!(self.total(&worker.borrow().ledger), Total::Time(_));
-        let window = Window {
+        let window = TimeWindow {
             measure_from: start + shape.warmup,
             stop_at: start + shape.warmup + shape.duration,
         };
@@ -216,10 +216,10 @@ impl Phase {
         }
         let mut tasks = JoinSet::new();
         for (number, link) in opened? {
-            let (phase, worker, mut pace) = (self.clone(), Rc::clone(worker), Pace::Closed);
+            let (phase, worker, mut pace) = (self.clone(), Rc::clone(worker), OpPace::Closed);
             if is_timed && shape.rate > 0.0 {
                 let schedule = Schedule::new(shape.rate, number, shape.conns, start, window);
-                pace = Pace::Open(schedule.map_err(Error::io("make timer", Path::new("load")))?);
+                pace = OpPace::Open(schedule.map_err(Error::io("make timer", Path::new("load")))?);
             }
             tasks.spawn_local(async move { phase.drive(number, link, pace, &worker).await });
         }
@@ -261,11 +261,11 @@ impl Phase {
         &self,
         mut number: usize,
         link: LoadLink,
-        mut pace: Pace,
+        mut pace: OpPace,
         worker: &RefCell<Worker>,
     ) -> Result<()> {
         let clients = (self.shape.clients - number).div_ceil(self.shape.conns);
-        let (mut slots, mut link) = (vec![Slot::idle(); clients], Ok(link));
+        let (mut slots, mut link) = (vec![ClientSlot::idle(); clients], Ok(link));
         loop {
             let driven = match link {
                 Ok(mut link) => link.drive(&mut slots, &mut pace, worker).await,
@@ -297,7 +297,7 @@ async fn supervise(
     tasks: &mut JoinSet<Result<()>>,
     worker: &RefCell<Worker>,
     mut deadline: Option<Instant>,
-    phase: &Phase,
+    phase: &LoadPhase,
 ) -> Result<()> {
     let (control, mut shown) = (&phase.control, (0, 0));
     let mut moved_at = Instant::now();

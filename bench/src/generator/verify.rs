@@ -62,7 +62,7 @@ impl Baseline {
 
 /// The result of the verification.
 #[derive(Debug, Default)]
-pub(crate) struct Verdict {
+pub(crate) struct Verification {
     /// Members that could not be read, and why.
     pub(crate) unreachable: Vec<String>,
     /// Members that were read.
@@ -81,7 +81,7 @@ pub(crate) struct Verdict {
     pub(crate) examples: Vec<String>,
 }
 
-impl Verdict {
+impl Verification {
     /// Returns whether there is no problem.
     pub(crate) fn is_clean(&self) -> bool {
         self.lost == 0 && self.mismatched == 0
@@ -97,12 +97,12 @@ pub(crate) async fn verify(
     ledger: &Ledger,
     baseline: &Baseline,
     is_only_writer: bool,
-) -> Result<Verdict> {
+) -> Result<Verification> {
     let (issued, acknowledged) = ledger.totals();
-    let mut verdict = Verdict {
+    let mut verdict = Verification {
         acknowledged,
         unacknowledged: issued - acknowledged,
-        ..Verdict::default()
+        ..Verification::default()
     };
     for endpoint in endpoints {
         let mut checker = Checker {
@@ -139,7 +139,7 @@ struct Checker<'a> {
     baseline: &'a Baseline,
     /// The first key that was not checked yet.
     next: usize,
-    verdict: &'a mut Verdict,
+    verdict: &'a mut Verification,
 }
 
 impl Checker<'_> {
@@ -271,7 +271,7 @@ mod tests {
 
     /// Returns the lost writes and the mismatches of a member that has only key 3.
     fn judge_all(kv: Option<KeyValue>, is_only_writer: bool, ledger: &Ledger) -> (u64, u64) {
-        let mut verdict = Verdict::default();
+        let mut verdict = Verification::default();
         let mut checker = Checker {
             endpoint: "e",
             value_size: 64.into(),

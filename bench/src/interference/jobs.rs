@@ -16,12 +16,12 @@ use varve_harness::process::{ended, log_tail, start_logged};
 use varve_harness::{Error, Result};
 
 use super::ballast::Ballast;
-use super::outcome::{Done, Job, Outcome};
+use super::outcome::{BigJob, Done, JobOutcome};
 use super::{InterferenceArgs, Subject};
 use crate::cluster::Cluster;
 use crate::report;
 use crate::runner::Runner;
-use crate::session::Session;
+use crate::session::LoadSession;
 use crate::target::system::{Program, TargetKind};
 use crate::target::{Chore, REVISION};
 use crate::usage::name_of;
@@ -59,16 +59,17 @@ pub(super) async fn measure(
     args: &InterferenceArgs,
     runner: &mut Runner,
     subject: &Subject,
-    jobs: &[Job],
-    outcomes: &mut Vec<Outcome>,
+    jobs: &[BigJob],
+    outcomes: &mut Vec<JobOutcome>,
 ) -> Result<()> {
     let (program, usual) = (
         &subject.program,
-        if jobs[0] < Job::Overload { 1 } else { 3 },
+        if jobs[0] < BigJob::Overload { 1 } else { 3 },
     );
     let cluster = runner.start(program, args.nodes.unwrap_or(usual)).await?;
     let steady = shape(&format!("{STEADY} --rate {}", args.rate));
-    let mut session = Session::open(program.target, cluster.endpoints(), &steady, false).await?;
+    let mut session =
+        LoadSession::open(program.target, cluster.endpoints(), &steady, false).await?;
     let mut site = JobSite {
         args,
         subject,
@@ -102,10 +103,10 @@ impl JobSite<'_> {
     /// Measures the steady load before and beside a job. Returns `None` if the store cannot do it.
     async fn measure(
         &mut self,
-        job: Job,
-        session: &mut Session,
+        job: BigJob,
+        session: &mut LoadSession,
         steady: &LoadShape,
-    ) -> Result<Option<Outcome>> {
+    ) -> Result<Option<JobOutcome>> {
         if !self.prepare(job).boxed_local().await? {
             return Ok(None);
         }
@@ -116,7 +117,7 @@ impl JobSite<'_> {
             let quiet = began..Instant::now();
             let mut done = self.run(job).await?;
             sleep(AFTER).await;
-            if matches!(job, Job::Compact | Job::Defrag) {
+            if matches!(job, BigJob::Compact | BigJob::Defrag) {
                 done.figures.extend(self.megabytes().await?);
             }
             Ok((quiet, done))
@@ -124,16 +125,16 @@ impl JobSite<'_> {
         let (counts, (quiet, done)) = session.beside(steady, work.boxed_local()).await?;
         let name = &self.subject.name;
         report::print_trouble(&format!("{name} {}", name_of(job)), &counts);
-        Ok(Some(Outcome::new(job, name, &quiet, done, &counts)))
+        Ok(Some(JobOutcome::new(job, name, &quiet, done, &counts)))
     }
 
     /// Brings the store into the state that a job needs. Returns whether it can do the job.
-    async fn prepare(&mut self, job: Job) -> Result<bool> {
+    async fn prepare(&mut self, job: BigJob) -> Result<bool> {
         match job {
-            Job::Snapshot if !self.tool_knows("save") => return Ok(false),
-            Job::Incremental if !self.tool_knows("--since") => return Ok(false),
-            Job::Snapshot | Job::Delete | Job::Crash => self.fill().await?,
-            Job::Incremental => {
+            BigJob::Snapshot if !self.tool_knows("save") => return Ok(false),
+            BigJob::Incremental if !self.tool_knows("--since") => return Ok(false),
+            BigJob::Snapshot | BigJob::Delete | BigJob::Crash => self.fill().await?,
+            BigJob::Incremental => {
                 self.fill().await?;
                 if !self.file("full").exists() {
                     self.save("full", None).await?;
@@ -141,40 +142,40 @@ impl JobSite<'_> {
                 let changes = self.live.len() / 100;
                 self.ballast.overwrite(self.live.clone(), changes).await?;
             }
-            Job::Join => tokio::join!(self.fill(), sleep(CONNECTED)).0?,
-            Job::Revoke => {
+            BigJob::Join => tokio::join!(self.fill(), sleep(CONNECTED)).0?,
+            BigJob::Revoke => {
                 self.fill().await?;
                 self.ballast.perform(Chore::Grant(LEASE)).await?;
                 let keys = self.live.end..self.live.end + self.subject.keys / 10;
                 self.ballast.write(keys, LEASE).await?;
             }
-            Job::Compact | Job::Defrag | Job::Stop if self.deletion.is_none() => {
+            BigJob::Compact | BigJob::Defrag | BigJob::Stop if self.deletion.is_none() => {
                 self.fill().await?;
                 self.delete().await?;
             }
-            Job::Compact | Job::Defrag | Job::Stop | Job::Overload => {}
+            BigJob::Compact | BigJob::Defrag | BigJob::Stop | BigJob::Overload => {}
         }
         Ok(true)
     }
 
-    async fn run(&mut self, job: Job) -> Result<Done> {
+    async fn run(&mut self, job: BigJob) -> Result<Done> {
         match job {
-            Job::Snapshot => self.save("full", None).await,
-            Job::Incremental => self.save("changes", Some("full")).await,
-            Job::Revoke => Done::of(self.ballast.perform(Chore::Revoke(LEASE))).await,
-            Job::Delete => Done::of(self.delete()).await,
-            Job::Compact => Done::of(self.compact()).await,
-            Job::Defrag => {
+            BigJob::Snapshot => self.save("full", None).await,
+            BigJob::Incremental => self.save("changes", Some("full")).await,
+            BigJob::Revoke => Done::of(self.ballast.perform(Chore::Revoke(LEASE))).await,
+            BigJob::Delete => Done::of(self.delete()).await,
+            BigJob::Compact => Done::of(self.compact()).await,
+            BigJob::Defrag => {
                 self.compact().await?;
                 let started = Instant::now();
                 let defrag = self.ballast.perform(Chore::Defragment);
                 let answer = timeout(self.args.patience, defrag).await.ok().transpose()?;
                 Ok(Done::since(started, answer.is_some()))
             }
-            Job::Stop => self.stop().await,
-            Job::Crash => self.crash().await,
-            Job::Overload => self.overload().await,
-            Job::Join => self.join().await,
+            BigJob::Stop => self.stop().await,
+            BigJob::Crash => self.crash().await,
+            BigJob::Overload => self.overload().await,
+            BigJob::Join => self.join().await,
         }
     }
 
@@ -245,7 +246,7 @@ impl JobSite<'_> {
         };
         let (clients, duration) = (self.args.clients, self.args.duration);
         let (flood, members) = (load(clients, duration), self.cluster.endpoints());
-        let mut session = Session::open(self.ballast.target, members, &flood, false).await?;
+        let mut session = LoadSession::open(self.ballast.target, members, &flood, false).await?;
         let (mut best, mut early_errors, mut violations) = (0.0_f64, 0, 0);
         for few in [clients / 100, clients / 10] {
             let few = load(few, duration / 3);

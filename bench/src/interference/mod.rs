@@ -16,7 +16,7 @@ use varve_harness::Result;
 use varve_harness::duration::parse_duration;
 use varve_harness::interrupt::unless_interrupted;
 
-use self::outcome::Job;
+use self::outcome::BigJob;
 use crate::cluster::SpawnArgs;
 use crate::results::OutputArgs;
 use crate::runner::Runner;
@@ -33,7 +33,7 @@ pub(crate) struct InterferenceArgs {
     systems: Vec<System>,
     /// The jobs [default: all].
     #[arg(long, value_enum, value_delimiter = ',')]
-    jobs: Vec<Job>,
+    jobs: Vec<BigJob>,
     /// Nodes of each cluster [default: 3 for overload and join, else 1].
     #[arg(long)]
     nodes: Option<usize>,
@@ -109,7 +109,7 @@ pub(crate) async fn run(args: &InterferenceArgs) -> Result<bool> {
         "clients": args.clients,
     });
     let mut runner = Runner::new(Some(&args.spawn), &args.output, parameters)?;
-    let mut jobs = Job::value_variants().to_vec();
+    let mut jobs = BigJob::value_variants().to_vec();
     jobs.retain(|job| args.jobs.is_empty() || args.jobs.contains(job));
     let mut outcomes = Vec::new();
     let measured = async {
@@ -118,7 +118,7 @@ pub(crate) async fn run(args: &InterferenceArgs) -> Result<bool> {
             let (size, rate) = (args.value_size, grouped(args.rate.into()));
             println!("{name}: {keys} keys of {size} bytes, beside {rate} operations a second");
             // The overload and each job after it get a fresh cluster.
-            for jobs in jobs.chunk_by(|_, next| *next < Job::Overload) {
+            for jobs in jobs.chunk_by(|_, next| *next < BigJob::Overload) {
                 // A store that fails leaves the results so far, and those of the others.
                 let measured = jobs::measure(args, &mut runner, subject, jobs, &mut outcomes);
                 if let Err(error) = measured.await {

@@ -20,7 +20,7 @@ const MOMENTS: u32 = 350;
 /// A big job. They run in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Job {
+pub(super) enum BigJob {
     /// `snapshot save` to the disk of the store.
     Snapshot,
     /// `snapshot save --since`, after 1 % of the keys have changed.
@@ -72,8 +72,8 @@ impl Done {
 
 /// The results of one job on one store. The field names are those of the JSON.
 #[derive(Serialize)]
-pub(super) struct Outcome {
-    pub(super) job: Job,
+pub(super) struct JobOutcome {
+    pub(super) job: BigJob,
     store: String,
     /// The seconds of `timeline` in which the job ran.
     span: Range<f64>,
@@ -83,7 +83,7 @@ pub(super) struct Outcome {
     errors: u64,
     pub(super) is_right: bool,
     figures: Vec<(&'static str, f64)>,
-    timeline: Vec<Moment>,
+    timeline: Vec<LatencyPeak>,
 }
 
 /// Latencies of the steady load. An operation that failed counts with the time of its error.
@@ -96,7 +96,7 @@ struct Latencies {
 
 /// The longest latencies of the operations that were due in a short time.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize)]
-struct Moment {
+struct LatencyPeak {
     second: f64,
     put_ms: Option<f64>,
     get_ms: Option<f64>,
@@ -128,10 +128,10 @@ impl Latencies {
     }
 }
 
-impl Outcome {
+impl JobOutcome {
     /// Judges the trace in `counts`. The load ran alone in the time `quiet`.
     pub(super) fn new(
-        job: Job,
+        job: BigJob,
         store: &str,
         quiet: &Range<Instant>,
         done: Done,
@@ -142,11 +142,11 @@ impl Outcome {
         let last = trace.iter().map(|sample| sample.due).fold(end, Ord::max);
         let second = |time: Instant| time.duration_since(quiet.start).as_secs_f64();
         let step = second(last) / f64::from(MOMENTS);
-        let moment = |number| Moment {
+        let moment = |number| LatencyPeak {
             second: f64::from(number) * step,
-            ..Moment::default()
+            ..LatencyPeak::default()
         };
-        let mut timeline: Vec<Moment> = (0..=MOMENTS).map(moment).collect();
+        let mut timeline: Vec<LatencyPeak> = (0..=MOMENTS).map(moment).collect();
         for sample in trace {
             let moment = &mut timeline[(second(sample.due) / step) as usize];
             moment.errors += u64::from(sample.is_failed);
@@ -185,7 +185,7 @@ impl Outcome {
 }
 
 /// Returns the table of the latencies, and that of the figures that only some jobs have.
-pub(super) fn tables(outcomes: &[Outcome]) -> [Table; 2] {
+pub(super) fn tables(outcomes: &[JobOutcome]) -> [Table; 2] {
     let mut times = Table::new("job,store", "job s,put p99 ms,get p99 ms,longest ms,errors");
     let mut figures = Table::new("job,store,figure", "value");
     for it in outcomes {
@@ -205,11 +205,11 @@ pub(super) fn tables(outcomes: &[Outcome]) -> [Table; 2] {
 }
 
 /// Returns the latency over time of all stores beside one job.
-pub(super) fn plot(outcomes: &[Outcome]) -> Plot {
+pub(super) fn plot(outcomes: &[JobOutcome]) -> Plot {
     let mut caption = "Each point is the slowest put or get that was due at its time. \
         The strips mark the job."
         .to_owned();
-    for Outcome { store, span, .. } in outcomes {
+    for JobOutcome { store, span, .. } in outcomes {
         caption += &format!(" {store}: {:.2} to {:.2} s.", span.start, span.end);
     }
     let title = format!("A steady load beside the job {}", name_of(outcomes[0].job));
@@ -250,8 +250,8 @@ mod tests {
         (counts.trace, counts.errors) = (Some((0..=7_000).map(sample).collect()), 1);
         let mut done = Done::since(start, true);
         done.span = at(3_000)..at(3_500);
-        let outcomes = [Outcome::new(
-            Job::Delete,
+        let outcomes = [JobOutcome::new(
+            BigJob::Delete,
             "a<b",
             &(start..at(3_000)),
             done,

@@ -14,7 +14,7 @@ use crate::cluster::SpawnArgs;
 use crate::report::Run;
 use crate::results::OutputArgs;
 use crate::runner::Runner;
-use crate::session::Session;
+use crate::session::LoadSession;
 use crate::table::{Table, grouped};
 use crate::target::REVISION;
 use crate::target::system::TargetKind;
@@ -92,7 +92,7 @@ async fn measure(args: &UpkeepArgs, runner: &mut Runner) -> Result<Vec<Run>> {
     let (target, shape) = (TargetKind::Varve, &args.shape);
     let program = args.spawn.find(&target.into())?;
     let mut cluster = runner.start(&program, args.nodes).await?;
-    let mut session = Session::open(target, cluster.endpoints(), shape, false).await?;
+    let mut session = LoadSession::open(target, cluster.endpoints(), shape, false).await?;
     let ballast = Ballast::new(&cluster, BALLAST_VALUE_BYTES);
     let mut fast = shape.clone();
     (fast.rate, fast.prefill) = (0.0, !shape.no_prefill);

@@ -15,7 +15,7 @@ use varve_types::KeyRange;
 use super::args::LeasesArgs;
 use super::requests::Puts;
 use crate::cluster::Cluster;
-use crate::generator::{Memory, Phase, Work};
+use crate::generator::{LoadPhase, Memory, Work};
 use crate::report;
 use crate::table::grouped;
 use crate::target::script::SharedScript;
@@ -89,7 +89,7 @@ impl<'a> LeaseTrial<'a> {
         shape: &LoadShape,
         work: Work,
     ) -> Result<(Counts, f64)> {
-        let phase = Phase::new(TargetKind::Varve, &self.cluster.endpoints(), shape, work);
+        let phase = LoadPhase::new(TargetKind::Varve, &self.cluster.endpoints(), shape, work);
         let memory = &mut Memory::default();
         let mut counts = phase.show(label, memory).boxed_local().await?;
         let unanswered = counts.messages.remove(UNANSWERED).unwrap_or(0);

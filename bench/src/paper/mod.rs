@@ -16,8 +16,8 @@ use varve_harness::files::target_folder;
 use varve_harness::machine::work_tree_commit;
 use varve_harness::{Error, Result};
 
-use self::page::Page;
-use self::table::Table;
+use self::page::PaperPage;
+use self::table::PaperTable;
 use crate::table::print_table;
 use crate::usage::require;
 
@@ -70,7 +70,7 @@ pub(crate) fn run(args: &PaperArgs) -> Result<bool> {
             failed.push(&step.command[..]);
         }
     }
-    let measured = Table::read_all(&output).map_err(|error| Error::failed(name, error))?;
+    let measured = PaperTable::read_all(&output).map_err(|error| Error::failed(name, error))?;
     println!();
     if !page.tables.is_empty() {
         print_table(&page.comparison(&measured), 2);
@@ -105,7 +105,7 @@ fn repository() -> Result<PathBuf> {
 fn names(root: &Path) -> Result<Vec<(String, String)>> {
     let path = root.join(INDEX);
     let text = std::fs::read_to_string(&path).map_err(Error::io("read", &path))?;
-    let tables = Table::read_all(&text).map_err(|error| Error::failed(INDEX, error))?;
+    let tables = PaperTable::read_all(&text).map_err(|error| Error::failed(INDEX, error))?;
     let pages = tables
         .into_iter()
         .flat_map(|table| table.rows)
@@ -120,10 +120,10 @@ fn file(root: &Path, name: &str) -> PathBuf {
     root.join(format!("papers/{name}.md"))
 }
 
-fn read(root: &Path, name: &str) -> Result<Page> {
+fn read(root: &Path, name: &str) -> Result<PaperPage> {
     let path = file(root, name);
     let text = std::fs::read_to_string(&path).map_err(Error::io("read", &path))?;
-    Page::read(text).map_err(|error| Error::failed(path.display().to_string(), error))
+    PaperPage::read(text).map_err(|error| Error::failed(path.display().to_string(), error))
 }
 
 fn print_list(root: &Path, names: &[(String, String)]) -> Result<()> {
@@ -176,7 +176,7 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::cli::Cli;
+    use crate::cli::BenchCli;
 
     /// Checks that a command of a page would start: its arguments, package, target or script.
     fn check(command: &str, root: &Path) -> std::result::Result<(), String> {
@@ -185,7 +185,7 @@ mod tests {
         let words: Vec<&str> = words.skip_while(is_variable).collect();
         let parse = |arguments: &[&str]| {
             let all = ["varve-bench"].iter().chain(arguments);
-            let parsed = Cli::try_parse_from(all);
+            let parsed = BenchCli::try_parse_from(all);
             parsed.map(|_| ()).map_err(|error| error.to_string())
         };
         let exists = |path: PathBuf| match path.exists() {

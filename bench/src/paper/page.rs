@@ -1,13 +1,13 @@
 //! A page of `papers/`: its commands, its tables, and the commit that it names.
 
-use super::table::{Table, numbers};
+use super::table::{PaperTable, numbers};
 
 /// The sentence that names the commit of a page's figures begins with one of these.
 const ORIGINS: [&str; 2] = ["Measured with ", "Recorded with "];
 
 /// A command of a page, with the comment behind it.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Step {
+pub(super) struct PageStep {
     pub(super) command: String,
     /// About how long it takes, if the comment begins with that.
     pub(super) minutes: Option<f64>,
@@ -17,23 +17,23 @@ pub(super) struct Step {
 
 /// A page and its parts.
 #[derive(Debug, Clone)]
-pub(super) struct Page {
+pub(super) struct PaperPage {
     text: String,
-    pub(super) steps: Vec<Step>,
+    pub(super) steps: Vec<PageStep>,
     /// The tables that have figures. Others only explain.
-    pub(super) tables: Vec<Table>,
+    pub(super) tables: Vec<PaperTable>,
 }
 
-impl Page {
+impl PaperPage {
     /// Reads the text of a page. Fails if it has no command, or a table that is no table.
     pub(super) fn read(text: String) -> Result<Self, String> {
         let block = text.lines().filter_map(|line| line.strip_prefix("    "));
         let block = block.collect::<Vec<_>>().join("\n").replace("\\\n", " ");
-        let steps: Vec<Step> = block.lines().map(Step::read).collect();
+        let steps: Vec<PageStep> = block.lines().map(PageStep::read).collect();
         if steps.is_empty() {
             return Err("no command: indent one by four spaces".into());
         }
-        let mut tables = Table::read_all(&text)?;
+        let mut tables = PaperTable::read_all(&text)?;
         tables.retain(|table| table.is_figure.contains(&true));
         Ok(Self {
             text,
@@ -58,7 +58,7 @@ impl Page {
     }
 
     /// Returns a table with the old and the new value of each figure, and their ratio.
-    pub(super) fn comparison(&self, measured: &[Table]) -> Vec<[String; 5]> {
+    pub(super) fn comparison(&self, measured: &[PaperTable]) -> Vec<[String; 5]> {
         let header = ["row", "figure", "old", "new", "new / old"];
         let mut lines = vec![header.map(str::to_owned)];
         for table in &self.tables {
@@ -85,7 +85,11 @@ impl Page {
     }
 
     /// Returns the page with new figures and their commit. Fails if a figure was not measured.
-    pub(super) fn rewritten(&self, measured: &[Table], commit: &str) -> Result<String, String> {
+    pub(super) fn rewritten(
+        &self,
+        measured: &[PaperTable],
+        commit: &str,
+    ) -> Result<String, String> {
         let mut lines: Vec<String> = self.text.lines().map(str::to_owned).collect();
         for table in &self.tables {
             let new = table.refilled(measured);
@@ -119,7 +123,7 @@ impl Page {
     }
 }
 
-impl Step {
+impl PageStep {
     fn read(line: &str) -> Self {
         let (command, comment) = line.split_once(" # ").unwrap_or((line, ""));
         let (time, needs) = comment.split_once(", ").unwrap_or((comment, ""));
@@ -172,23 +176,23 @@ mod tests {
 | none | 42 |
 ";
 
-    fn measured(output: &str) -> Vec<Table> {
-        Table::read_all(output).unwrap()
+    fn measured(output: &str) -> Vec<PaperTable> {
+        PaperTable::read_all(output).unwrap()
     }
 
     #[test]
     fn commands_say_how_long_they_take() {
-        let page = Page::read(PAGE.to_owned()).unwrap();
+        let page = PaperPage::read(PAGE.to_owned()).unwrap();
         let commands: Vec<_> = page.steps.iter().map(|step| &step.command[..]).collect();
         let load = "varve-bench load --clients 1 --duration 1m";
         assert_eq!(commands, [load, "varve-bench big"]);
         assert_eq!(page.effort(), "3.5 min, as root");
-        assert!(Page::read("# Empty\n".to_owned()).is_err());
+        assert!(PaperPage::read("# Empty\n".to_owned()).is_err());
     }
 
     #[test]
     fn old_and_new_figures_stand_side_by_side() {
-        let page = Page::read(PAGE.to_owned()).unwrap();
+        let page = PaperPage::read(PAGE.to_owned()).unwrap();
         let output = "\
 | disk | in flight | writes/s | p50 / p99, us |
 | ---- | --------: | -------: | ------------: |
@@ -206,7 +210,7 @@ mod tests {
 
     #[test]
     fn a_page_takes_new_figures_only_if_none_is_missing() {
-        let page = Page::read(PAGE.to_owned()).unwrap();
+        let page = PaperPage::read(PAGE.to_owned()).unwrap();
         let old = "| disk | writes/s |\n|---|--:|\n| old | 1 |\n";
         let error = page.rewritten(&measured(old), "def5678").unwrap_err();
         assert_eq!(error, "there is no new value for `120 / 400`");

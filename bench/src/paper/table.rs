@@ -2,7 +2,7 @@
 
 /// A table. Its right-aligned columns hold figures, the others name the rows.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Table {
+pub(super) struct PaperTable {
     /// The position of the first row in the lines of the text.
     pub(super) first_line: usize,
     pub(super) header: Vec<String>,
@@ -10,7 +10,7 @@ pub(super) struct Table {
     pub(super) rows: Vec<Vec<String>>,
 }
 
-impl Table {
+impl PaperTable {
     /// Reads all tables of a text. Fails if one has no line of dashes below its header, or rows of
     /// different lengths.
     pub(super) fn read_all(text: &str) -> Result<Vec<Self>, String> {
@@ -142,8 +142,8 @@ text
 | 1    | b  |   9 |
 ";
         let page = page.replace("**op**", "op");
-        let table = &Table::read_all(&page).unwrap()[0];
-        let new = table.refilled(&Table::read_all(output).unwrap());
+        let table = &PaperTable::read_all(&page).unwrap()[0];
+        let new = table.refilled(&PaperTable::read_all(output).unwrap());
         assert_eq!(table.first_line, 3);
         assert_eq!(
             new.rows,
@@ -161,10 +161,10 @@ text
                 "line 1: this table has 2 columns, but 1",
             ),
         ] {
-            let error = Table::read_all(text).unwrap_err();
+            let error = PaperTable::read_all(text).unwrap_err();
             assert!(error.starts_with(reason), "{error}");
         }
-        let escaped = Table::read_all("| a \\| b |\n|---|\n").unwrap();
+        let escaped = PaperTable::read_all("| a \\| b |\n|---|\n").unwrap();
         assert_eq!(escaped[0].header, ["a \\| b"]);
     }
 

@@ -56,14 +56,14 @@ pub(crate) struct ReportArgs {
 
 /// A command of this program, and how long it takes.
 #[derive(Clone)]
-struct Step {
+struct SuiteStep {
     /// The section of the page that shows its results.
     section: &'static str,
     arguments: Vec<String>,
     seconds: f64,
 }
 
-impl Step {
+impl SuiteStep {
     fn new(section: &'static str, seconds: f64, arguments: &str) -> Self {
         let arguments = arguments.split_whitespace().map(str::to_owned).collect();
         Self {
@@ -94,7 +94,7 @@ fn node_engines() -> Vec<&'static str> {
 }
 
 /// Returns the steps of the suite. Peers take part if they are installed.
-fn steps(quick: bool, rounds: u8) -> Vec<Step> {
+fn steps(quick: bool, rounds: u8) -> Vec<SuiteStep> {
     let (seconds, keys, factor) = match quick {
         true => (1.5, 20_000, 2.0),
         false => (10.0, 100_000, 1.4),
@@ -106,11 +106,15 @@ fn steps(quick: bool, rounds: u8) -> Vec<Step> {
     let mut steps = Vec::new();
     if is_there(&TargetKind::Etcd) && is_there(&TargetKind::VarveEtcd) {
         let arguments = format!("kubernetes --keys {keys} --duration {seconds}s");
-        steps.push(Step::new("kubernetes", seconds * 20.0 + 40.0, &arguments));
+        steps.push(SuiteStep::new(
+            "kubernetes",
+            seconds * 20.0 + 40.0,
+            &arguments,
+        ));
     }
     let mut load = |section, time: f64, keys: u32, flags: String| {
         let arguments = format!("load {flags} --keys {keys} --no-verify --duration {seconds}s");
-        steps.push(Step::new(section, time, &arguments));
+        steps.push(SuiteStep::new(section, time, &arguments));
     };
     let (both, time) = ("--op put,get --warmup 500ms", seconds * 2.0 + 4.0);
     for nodes in [1, 3] {
@@ -144,8 +148,8 @@ fn steps(quick: bool, rounds: u8) -> Vec<Step> {
         let flags = "--nodes 1 --prefill --op put,get".into();
         load("sizes", time + f64::from(*size) / 80_000.0, *size, flags);
     }
-    let is_repeated = |step: &&Step| !["kubernetes", "rates"].contains(&step.section);
-    let round: Vec<Step> = steps.iter().filter(is_repeated).cloned().collect();
+    let is_repeated = |step: &&SuiteStep| !["kubernetes", "rates"].contains(&step.section);
+    let round: Vec<SuiteStep> = steps.iter().filter(is_repeated).cloned().collect();
     steps.extend((1..rounds).flat_map(|_| round.clone()));
     steps.push(interference(quick, is_there(&TargetKind::Etcd)));
     let (keys, rest) = if quick { (50_000, 0) } else { (1_000_000, 5) };
@@ -156,11 +160,11 @@ fn steps(quick: bool, rounds: u8) -> Vec<Step> {
         keys / 10
     );
     let engines = engines::stores::names().len() as f64;
-    steps.push(Step::new("engines", each * engines * 2.0, &arguments));
+    steps.push(SuiteStep::new("engines", each * engines * 2.0, &arguments));
     steps
 }
 
-fn interference(quick: bool, has_etcd: bool) -> Step {
+fn interference(quick: bool, has_etcd: bool) -> SuiteStep {
     let (seconds, flags) = match quick {
         true => (15.0, "--keys 50000 --before 1s --jobs snapshot,delete"),
         false => (180.0, "--keys 500000"),
@@ -169,7 +173,7 @@ fn interference(quick: bool, has_etcd: bool) -> Step {
         true => (seconds * 2.0, "etcd varve"),
         false => (seconds, "varve"),
     };
-    Step::new(
+    SuiteStep::new(
         "interference",
         seconds,
         &format!("interference {systems} {flags}"),
@@ -202,7 +206,7 @@ fn resume(path: &Path, new: &Value) -> Result<Value> {
 }
 
 /// Removes one step for each of the results.
-fn skip_finished(steps: &mut Vec<Step>, results: &[Value]) {
+fn skip_finished(steps: &mut Vec<SuiteStep>, results: &[Value]) {
     for result in results {
         if let Some(index) = steps
             .iter()
@@ -301,7 +305,11 @@ pub(crate) async fn run(args: &ReportArgs) -> Result<bool> {
 }
 
 /// Runs a step and returns the document that it writes. At `interrupt` it stops the step.
-async fn measure(step: &Step, folder: &Path, interrupt: impl Future<Output = ()>) -> Result<Value> {
+async fn measure(
+    step: &SuiteStep,
+    folder: &Path,
+    interrupt: impl Future<Output = ()>,
+) -> Result<Value> {
     let (file, log) = (folder.join("result.json"), folder.join("step.log"));
     let mut command = child::this_program()?;
     command.args(&step.arguments);
@@ -331,13 +339,13 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::cli::Cli;
+    use crate::cli::BenchCli;
 
     #[test]
     fn every_step_is_a_valid_command() {
         for quick in [true, false] {
             for step in steps(quick, 1) {
-                let parsed = Cli::try_parse_from(step.command().split(' '));
+                let parsed = BenchCli::try_parse_from(step.command().split(' '));
                 assert!(parsed.is_ok(), "{}", parsed.unwrap_err());
             }
         }
@@ -351,7 +359,9 @@ mod tests {
         let old = json!({"commit": "1", "steps": [done, failed]});
         std::fs::write(&file, old.to_string()).unwrap();
         let all = resume(file.path(), &json!({"commit": "1"})).unwrap();
-        let mut steps = ["a", "b", "a"].map(|it| Step::new("", 0.0, it)).to_vec();
+        let mut steps = ["a", "b", "a"]
+            .map(|it| SuiteStep::new("", 0.0, it))
+            .to_vec();
         skip_finished(&mut steps, list(&all["steps"]));
         assert!(steps.iter().map(|step| &step.arguments[0]).eq(["b", "a"]));
         let refused = resume(file.path(), &json!({"commit": "2"})).unwrap_err();

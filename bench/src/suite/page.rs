@@ -16,12 +16,12 @@ const RATE: &str = "operations per second";
 /// A run, and the names of its bar: series and group.
 type Bar<'a> = (String, String, &'a Value);
 
-struct Report<'a> {
+struct SuiteReport<'a> {
     steps: &'a [Value],
     machine: String,
 }
 
-impl<'a> Report<'a> {
+impl<'a> SuiteReport<'a> {
     fn steps(&self, section: &str) -> impl Iterator<Item = &'a Value> {
         self.steps.iter().filter(move |it| it["section"] == section)
     }
@@ -252,7 +252,7 @@ fn table(title: &str, rows: &[Vec<String>]) -> String {
 
 /// Writes the page, and each plot into `folder`, which is beside it, and into `copies`.
 pub(super) fn write(all: &Value, page: &Path, folder: &Path, copies: Option<&Path>) -> Result<()> {
-    let report = Report {
+    let report = SuiteReport {
         steps: list(&all["steps"]),
         machine: figures::machine(&all["machine"]),
     };

@@ -18,8 +18,8 @@ use varve_etcd_api::{
 use varve_harness::http::authority;
 
 use super::wire::Answers;
-use super::{Chore, LEASE_SECONDS, Notice, Page};
-use crate::workload::operation::{Entry, Op, OpKind, Reply};
+use super::{Chore, ChorePage, LEASE_SECONDS, Notice};
+use crate::workload::operation::{LoadOp, OpKind, OpReply, RangeEntry};
 use crate::workload::value::KEYS_END;
 
 pub(crate) const PUT: &str = "/etcdserverpb.KV/Put";
@@ -71,7 +71,7 @@ pub(crate) async fn open(endpoint: &str) -> Result<(SendRequest<Bytes>, Http2), 
 }
 
 /// One HTTP/2 connection.
-pub(crate) struct Link {
+pub(crate) struct EtcdLink {
     send: SendRequest<Bytes>,
     connection: Http2,
     authority: String,
@@ -79,7 +79,7 @@ pub(crate) struct Link {
     watches: Option<(SendStream<Bytes>, RecvStream, BytesMut)>,
 }
 
-impl Link {
+impl EtcdLink {
     pub(crate) async fn connect(endpoint: &str) -> Result<Self, String> {
         let (send, connection) = open(endpoint).await?;
         let authority = authority(endpoint).to_owned();
@@ -91,7 +91,7 @@ impl Link {
         })
     }
 
-    pub(crate) async fn perform(&mut self, chore: Chore<'_>) -> Result<Page, String> {
+    pub(crate) async fn perform(&mut self, chore: Chore<'_>) -> Result<ChorePage, String> {
         let (path, body) = match chore {
             Chore::Put { pairs, lease } => {
                 let mut txn = TxnRequest::default();
@@ -190,9 +190,9 @@ async fn carry<T>(connection: &mut Http2, work: impl Future<Output = T>) -> Resu
     }
 }
 
-fn page(chore: Chore<'_>, answer: &Bytes) -> Result<Page, prost::DecodeError> {
+fn page(chore: Chore<'_>, answer: &Bytes) -> Result<ChorePage, prost::DecodeError> {
     let header = EmptyResponse::decode(&answer[..])?.header;
-    let (header, mut page) = (header.unwrap_or_default(), Page::default());
+    let (header, mut page) = (header.unwrap_or_default(), ChorePage::default());
     page.revision = header.revision;
     if let Chore::Range(..) = chore {
         let range = RangeResponse::decode(answer.clone())?;
@@ -226,7 +226,7 @@ fn notices(input: &mut BytesMut, take: &mut impl FnMut(Notice<'_>)) -> Result<()
 }
 
 /// Returns the path and the message of a call.
-pub(super) fn call_of(op: &Op<'_>) -> (&'static str, Bytes) {
+pub(super) fn call_of(op: &LoadOp<'_>) -> (&'static str, Bytes) {
     match op.kind {
         OpKind::Put { .. } => (PUT, put_request(op.key, op.value)),
         OpKind::Get { serializable } => (RANGE, range_request(op.key, b"", 0, serializable)),
@@ -388,7 +388,7 @@ pub(super) fn complete(
 ) -> Result<(), String> {
     let message = match answer {
         Ok(message) => message,
-        Err(CallError::Status(what)) => return answers.take(slot, Reply::Failed(&what)),
+        Err(CallError::Status(what)) => return answers.take(slot, OpReply::Failed(&what)),
         Err(CallError::Broken(what)) => return Err(what),
     };
     let malformed = |error: prost::DecodeError| format!("malformed answer: {error}");
@@ -396,13 +396,13 @@ pub(super) fn complete(
     if let OpKind::Put { .. } = kind {
         let put = PutResponse::decode(message).map_err(malformed)?;
         let revision = put.header.map_or(0, |header| header.revision);
-        return answers.take(slot, Reply::Put(revision));
+        return answers.take(slot, OpReply::Put(revision));
     }
     let range = if let OpKind::Update { .. } = kind {
         let mut txn = TxnResponse::decode(message).map_err(malformed)?;
         if txn.succeeded {
             let revision = txn.header.map_or(0, |header| header.revision);
-            return answers.take(slot, Reply::Put(revision));
+            return answers.take(slot, OpReply::Put(revision));
         }
         let read = txn.responses.pop().and_then(|op| op.response_range);
         *read.unwrap_or_default()
@@ -413,20 +413,20 @@ pub(super) fn complete(
         (OpKind::Range { .. }, _) => {
             let revision = range.header.map_or(0, |header| header.revision);
             for kv in &range.kvs {
-                let entry = Entry {
+                let entry = RangeEntry {
                     key: &kv.key,
                     mod_revision: kv.mod_revision,
                     value: &kv.value,
                 };
                 answers.entry(slot, &entry, revision)?;
             }
-            Reply::RangeEnd {
+            OpReply::RangeEnd {
                 revision,
                 more: range.more,
             }
         }
-        (_, Some(kv)) => Reply::Found(kv.mod_revision, &kv.value),
-        (_, None) => Reply::Absent,
+        (_, Some(kv)) => OpReply::Found(kv.mod_revision, &kv.value),
+        (_, None) => OpReply::Absent,
     };
     answers.take(slot, reply)
 }

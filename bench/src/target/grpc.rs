@@ -11,9 +11,9 @@ use loona_hpack::Decoder;
 use varve_harness::http::authority;
 
 use super::etcd::{self, CallError};
-use super::pipe::{Codec, Message};
+use super::pipe::{Codec, PipeMessage};
 use super::wire::Answers;
-use crate::workload::operation::Op;
+use crate::workload::operation::LoadOp;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const HEAD_BYTES: usize = 9;
@@ -224,7 +224,7 @@ impl Codec for Grpc {
         (out, 0)
     }
 
-    fn encode(&mut self, slot: usize, op: &Op<'_>, out: &mut Vec<u8>) -> Result<(), String> {
+    fn encode(&mut self, slot: usize, op: &LoadOp<'_>, out: &mut Vec<u8>) -> Result<(), String> {
         if self.is_closing {
             return Err("the connection takes no more calls".to_owned());
         }
@@ -239,7 +239,7 @@ impl Codec for Grpc {
         input: &[u8],
         answers: Option<&mut Answers<'_>>,
         out: &mut Vec<u8>,
-    ) -> Result<Option<Message>, String> {
+    ) -> Result<Option<PipeMessage>, String> {
         let Some(mut head) = input.get(..HEAD_BYTES) else {
             return Ok(None);
         };
@@ -263,7 +263,7 @@ impl Codec for Grpc {
             is_answer = true;
         }
         self.send(out);
-        Ok(Some(Message { length, is_answer }))
+        Ok(Some(PipeMessage { length, is_answer }))
     }
 }
 
@@ -310,7 +310,7 @@ mod tests {
                 _ => OpKind::Put { is_new: true },
             };
             let (key, value) = (b"key", &vec![7; length]);
-            let op = Op { kind, key, value };
+            let op = LoadOp { kind, key, value };
             codec.encode(slot, &op, &mut out).unwrap();
             let (path, message) = etcd::call_of(&op);
             expected.push((path.to_owned(), message.len()));

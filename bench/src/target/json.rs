@@ -20,11 +20,11 @@ use varve_harness::http::authority;
 use super::UNSUPPORTED;
 use super::stream::open;
 use super::wire::{Answers, Wire, drive};
-use crate::workload::operation::{Op, OpKind, Reply};
-use crate::workload::pace::Pace;
-use crate::workload::slots::{Slot, Worker};
+use crate::workload::operation::{LoadOp, OpKind, OpReply};
+use crate::workload::pace::OpPace;
+use crate::workload::slots::{ClientSlot, Worker};
 
-pub(crate) struct Link {
+pub(crate) struct JsonLink {
     endpoint: String,
 }
 
@@ -48,7 +48,7 @@ struct Found {
     value: String,
 }
 
-impl Link {
+impl JsonLink {
     pub(crate) async fn connect(endpoint: &str) -> Result<Self, String> {
         connect(endpoint).await?;
         let endpoint = endpoint.to_owned();
@@ -56,14 +56,18 @@ impl Link {
     }
 
     /// See [`super::LoadLink::drive`]. Each client sends after each answer.
-    pub(crate) async fn drive(&self, all: &mut [Slot], by: &RefCell<Worker>) -> Result<(), String> {
+    pub(crate) async fn drive(
+        &self,
+        all: &mut [ClientSlot],
+        by: &RefCell<Worker>,
+    ) -> Result<(), String> {
         let clients = all.chunks_mut(1).map(|slot| async {
             let mut wire = JsonWire {
                 sender: connect(&self.endpoint).await?,
                 authority: authority(&self.endpoint),
                 request: Request::default(),
             };
-            drive(&mut wire, slot, &mut Pace::Closed, by).await
+            drive(&mut wire, slot, &mut OpPace::Closed, by).await
         });
         try_join_all(clients).await.map(drop)
     }
@@ -86,12 +90,12 @@ impl Wire for JsonWire<'_> {
         // The time to decode the answer is no part of its latency.
         answers.now();
         if !head.status.is_success() {
-            return answers.take(0, Reply::Failed(&text()));
+            return answers.take(0, OpReply::Failed(&text()));
         }
         complete(answers, &body).map_err(|error| format!("malformed reply: {error}: {}", text()))
     }
 
-    fn queue(&mut self, _: usize, op: &Op<'_>, _: Instant) -> Result<(), String> {
+    fn queue(&mut self, _: usize, op: &LoadOp<'_>, _: Instant) -> Result<(), String> {
         let key = BASE64.encode(op.key);
         let (path, body) = match op.kind {
             OpKind::Put { .. } => {
@@ -125,11 +129,11 @@ fn complete(answers: &mut Answers<'_>, body: &[u8]) -> Result<(), Box<dyn std::e
     let answer: Answer = serde_json::from_slice(body)?;
     let value;
     let reply = match (answers.kind(0)?, answer.kvs.first()) {
-        (OpKind::Put { .. }, _) => Reply::Put(answer.header.revision.parse()?),
-        (_, None) => Reply::Absent,
+        (OpKind::Put { .. }, _) => OpReply::Put(answer.header.revision.parse()?),
+        (_, None) => OpReply::Absent,
         (_, Some(found)) => {
             value = BASE64.decode(&found.value)?;
-            Reply::Found(found.mod_revision.parse()?, &value)
+            OpReply::Found(found.mod_revision.parse()?, &value)
         }
     };
     Ok(answers.take(0, reply)?)

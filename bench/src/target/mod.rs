@@ -20,10 +20,10 @@ use varve_harness::{Error, Result};
 use varve_types::KeyValue;
 
 use self::script::SharedScript;
-use self::system::{Peer, TargetKind};
-use crate::workload::pace::Pace;
+use self::system::{PeerSystem, TargetKind};
+use crate::workload::pace::OpPace;
 use crate::workload::shape::Protocol;
-use crate::workload::slots::{Slot, Worker};
+use crate::workload::slots::{ClientSlot, Worker};
 use pipe::Pipe;
 use wire::drive;
 
@@ -35,9 +35,9 @@ type Outcome<T> = std::result::Result<T, String>;
 
 /// A connection that carries load.
 pub(crate) enum LoadLink {
-    Varve(varve::Link),
-    Scripted(varve::Link, SharedScript),
-    Json(json::Link),
+    Varve(varve::VarveLink),
+    Scripted(varve::VarveLink, SharedScript),
+    Json(json::JsonLink),
     Pipe(Pipe),
 }
 
@@ -45,22 +45,22 @@ impl LoadLink {
     pub(crate) async fn connect(target: TargetKind, over: Protocol, to: &str) -> Outcome<Self> {
         Ok(match (target, over) {
             (TargetKind::Other(it), _) => Self::Pipe(Pipe::connect(to, (it.codec)(None)).await?),
-            (_, Protocol::Json) => Self::Json(json::Link::connect(to).await?),
-            (TargetKind::Varve, _) => Self::Varve(varve::Link::connect(to).await?),
+            (_, Protocol::Json) => Self::Json(json::JsonLink::connect(to).await?),
+            (TargetKind::Varve, _) => Self::Varve(varve::VarveLink::connect(to).await?),
             _ => Self::Pipe(Pipe::connect(to, Box::new(grpc::Grpc::new(to))).await?),
         })
     }
 
     pub(crate) async fn scripted(script: SharedScript, to: &str) -> Outcome<Self> {
-        Ok(Self::Scripted(varve::Link::connect(to).await?, script))
+        Ok(Self::Scripted(varve::VarveLink::connect(to).await?, script))
     }
 
     /// Sends the operations of all slots at the given pace until the end of the phase, and waits
     /// for the last answers. Fails if the connection breaks.
     pub(crate) async fn drive(
         &mut self,
-        slots: &mut [Slot],
-        pace: &mut Pace,
+        slots: &mut [ClientSlot],
+        pace: &mut OpPace,
         worker: &RefCell<Worker>,
     ) -> Outcome<()> {
         match self {
@@ -80,14 +80,14 @@ impl LoadLink {
 }
 
 /// Makes a node of a peer ready for load. Fails if it does not serve yet.
-pub(crate) async fn prepare(peer: &Peer, endpoint: &str, nodes: usize) -> Outcome<()> {
+pub(crate) async fn prepare(peer: &PeerSystem, endpoint: &str, nodes: usize) -> Outcome<()> {
     let codec = (peer.codec)(Some(nodes));
     Pipe::connect(endpoint, codec).await.map(drop)
 }
 
 /// The answer to a [`Chore`].
 #[derive(Debug, Default)]
-pub(crate) struct Page {
+pub(crate) struct ChorePage {
     pub(crate) kvs: Vec<KeyValue>,
     /// Whether there are more keys than the limit.
     pub(crate) more: bool,
@@ -138,8 +138,8 @@ pub(crate) enum Notice<'a> {
 }
 
 enum AdminLink {
-    Varve(varve::Link),
-    Etcd(etcd::Link),
+    Varve(varve::VarveLink),
+    Etcd(etcd::EtcdLink),
 }
 
 /// A connection to a system with etcd's requests, for chores or else for watches.
@@ -151,9 +151,11 @@ pub(crate) struct Admin {
 impl Admin {
     pub(crate) async fn connect(target: TargetKind, endpoint: &str) -> Result<Self> {
         let link = match target {
-            TargetKind::Varve => varve::Link::connect(endpoint).await.map(AdminLink::Varve),
+            TargetKind::Varve => varve::VarveLink::connect(endpoint)
+                .await
+                .map(AdminLink::Varve),
             TargetKind::Other(peer) => Err(format!("{} has no such requests", peer.name)),
-            _ => etcd::Link::connect(endpoint).await.map(AdminLink::Etcd),
+            _ => etcd::EtcdLink::connect(endpoint).await.map(AdminLink::Etcd),
         };
         let link = link.map_err(|what| Error::failed(endpoint, what))?;
         let endpoint = endpoint.to_owned();
@@ -165,11 +167,11 @@ impl Admin {
         target: TargetKind,
         endpoint: &'a str,
         chore: Chore<'a>,
-    ) -> LocalBoxFuture<'a, Result<Page>> {
+    ) -> LocalBoxFuture<'a, Result<ChorePage>> {
         Box::pin(async move { Self::connect(target, endpoint).await?.perform(chore).await })
     }
 
-    pub(crate) async fn perform(&mut self, chore: Chore<'_>) -> Result<Page> {
+    pub(crate) async fn perform(&mut self, chore: Chore<'_>) -> Result<ChorePage> {
         let answer = match &mut self.link {
             AdminLink::Varve(link) => link.perform(chore).await,
             AdminLink::Etcd(link) => link.perform(chore).await,

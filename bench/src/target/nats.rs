@@ -12,17 +12,17 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use serde::Deserialize;
 
 use super::UNSUPPORTED;
-use super::pipe::{Codec, Message, line, number};
-use super::system::{Peer, PeerSite};
+use super::pipe::{Codec, PipeMessage, line, number};
+use super::system::{PeerSite, PeerSystem};
 use super::wire::Answers;
-use crate::workload::operation::{Op, OpKind, Reply};
+use crate::workload::operation::{LoadOp, OpKind, OpReply};
 
 /// The stream of the bucket `bench`, and the start of its subjects.
 const STREAM: &str = "KV_bench";
 const SUBJECT: &str = "$KV.bench.";
 const NOT_FOUND: u32 = 404;
 
-pub(super) const PEER: Peer = Peer {
+pub(super) const PEER: PeerSystem = PeerSystem {
     name: "nats",
     programs: &["nats-server"],
     version_argument: "--version",
@@ -107,15 +107,15 @@ fn complete(
     let status = headers.lines().next().unwrap_or_default();
     if let Some(problem) = status.strip_prefix("NATS/1.0 ") {
         return match problem.starts_with("404") {
-            true => answers.take(slot, Reply::Absent),
-            false => answers.take(slot, Reply::Failed(problem)),
+            true => answers.take(slot, OpReply::Absent),
+            false => answers.take(slot, OpReply::Failed(problem)),
         };
     }
     let direct = headers
         .lines()
         .find_map(|line| line.strip_prefix("Nats-Sequence:"));
     if let Some(sequence) = direct {
-        let found = Reply::Found(number(sequence.as_bytes())?, body);
+        let found = OpReply::Found(number(sequence.as_bytes())?, body);
         return answers.take(slot, found);
     }
     let malformed =
@@ -124,13 +124,15 @@ fn complete(
         serde_json::from_slice(body).map_err(|error| malformed(error.to_string()))?;
     let is_get = matches!(answers.kind(slot)?, OpKind::Get { .. });
     match (answer.error, answer.seq, answer.message) {
-        (Some(error), ..) if is_get && error.code == NOT_FOUND => answers.take(slot, Reply::Absent),
-        (Some(error), ..) => answers.take(slot, Reply::Failed(&error.description)),
-        (_, Some(revision), _) if !is_get => answers.take(slot, Reply::Put(revision)),
+        (Some(error), ..) if is_get && error.code == NOT_FOUND => {
+            answers.take(slot, OpReply::Absent)
+        }
+        (Some(error), ..) => answers.take(slot, OpReply::Failed(&error.description)),
+        (_, Some(revision), _) if !is_get => answers.take(slot, OpReply::Put(revision)),
         (_, _, Some(stored)) if is_get => {
             let value = BASE64.decode(&stored.data);
             let value = value.map_err(|error| malformed(error.to_string()))?;
-            answers.take(slot, Reply::Found(stored.seq, &value))
+            answers.take(slot, OpReply::Found(stored.seq, &value))
         }
         _ => Err(malformed("no number".to_owned())),
     }
@@ -160,7 +162,7 @@ impl Codec for Nats {
         (out, 1)
     }
 
-    fn encode(&mut self, slot: usize, op: &Op<'_>, out: &mut Vec<u8>) -> Result<(), String> {
+    fn encode(&mut self, slot: usize, op: &LoadOp<'_>, out: &mut Vec<u8>) -> Result<(), String> {
         let (answer, key) = (slot.to_string(), String::from_utf8_lossy(op.key));
         match op.kind {
             OpKind::Put { .. } => {
@@ -185,14 +187,14 @@ impl Codec for Nats {
         input: &[u8],
         answers: Option<&mut Answers<'_>>,
         out: &mut Vec<u8>,
-    ) -> Result<Option<Message>, String> {
+    ) -> Result<Option<PipeMessage>, String> {
         let Some((head, start)) = line(input) else {
             return Ok(None);
         };
         let head = String::from_utf8_lossy(head);
         let mut words = head.split_whitespace();
         let verb = words.next().unwrap_or_default();
-        let notice = |length, is_answer| Ok(Some(Message { length, is_answer }));
+        let notice = |length, is_answer| Ok(Some(PipeMessage { length, is_answer }));
         self.is_clustered |= verb == "INFO" && head.contains("\"cluster\":");
         match verb {
             "MSG" | "HMSG" => {}

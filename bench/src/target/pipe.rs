@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWrite};
 use varve_client::tls::Stream;
 
 use super::wire::{Answers, Wire};
-use crate::workload::operation::Op;
+use crate::workload::operation::LoadOp;
 
 /// Space for one read.
 const READ_BYTES: usize = 256 * 1024;
@@ -23,7 +23,7 @@ pub(crate) trait Codec {
     fn greet(&mut self, port: u16) -> (Vec<u8>, usize);
 
     /// Appends the request of a slot. Fails if the system has no such request.
-    fn encode(&mut self, slot: usize, op: &Op<'_>, out: &mut Vec<u8>) -> Result<(), String>;
+    fn encode(&mut self, slot: usize, op: &LoadOp<'_>, out: &mut Vec<u8>) -> Result<(), String>;
 
     /// Reads the first message of `input`, and passes it on if it answers a slot. Returns its
     /// length, or `None` if it is not complete yet. May queue bytes to send.
@@ -32,11 +32,11 @@ pub(crate) trait Codec {
         input: &[u8],
         answers: Option<&mut Answers<'_>>,
         out: &mut Vec<u8>,
-    ) -> Result<Option<Message>, String>;
+    ) -> Result<Option<PipeMessage>, String>;
 }
 
 /// A message that was read.
-pub(crate) struct Message {
+pub(crate) struct PipeMessage {
     pub(crate) length: usize,
     /// Whether it answers a request, and is no notice of the server.
     pub(crate) is_answer: bool,
@@ -108,7 +108,7 @@ impl Pipe {
 }
 
 impl Wire for Pipe {
-    fn queue(&mut self, slot: usize, op: &Op<'_>, _: Instant) -> Result<(), String> {
+    fn queue(&mut self, slot: usize, op: &LoadOp<'_>, _: Instant) -> Result<(), String> {
         self.codec.encode(slot, op, &mut self.output)
     }
 

@@ -6,12 +6,12 @@ use std::collections::VecDeque;
 use std::process::Command;
 
 use super::UNSUPPORTED;
-use super::pipe::{Codec, Message, line, number};
-use super::system::{Peer, PeerSite};
+use super::pipe::{Codec, PipeMessage, line, number};
+use super::system::{PeerSite, PeerSystem};
 use super::wire::Answers;
-use crate::workload::operation::{NO_REVISION, Op, OpKind, Reply};
+use crate::workload::operation::{LoadOp, NO_REVISION, OpKind, OpReply};
 
-pub(super) const PEER: Peer = Peer {
+pub(super) const PEER: PeerSystem = PeerSystem {
     name: "redis",
     programs: &["redis-server", "valkey-server"],
     version_argument: "--version",
@@ -53,7 +53,7 @@ impl Codec for Redis {
         (out, 1)
     }
 
-    fn encode(&mut self, slot: usize, op: &Op<'_>, out: &mut Vec<u8>) -> Result<(), String> {
+    fn encode(&mut self, slot: usize, op: &LoadOp<'_>, out: &mut Vec<u8>) -> Result<(), String> {
         self.waiting.push_back(slot);
         match op.kind {
             OpKind::Put { .. } => command(out, &[b"SET", op.key, op.value]),
@@ -68,23 +68,23 @@ impl Codec for Redis {
         input: &[u8],
         answers: Option<&mut Answers<'_>>,
         _: &mut Vec<u8>,
-    ) -> Result<Option<Message>, String> {
+    ) -> Result<Option<PipeMessage>, String> {
         let Some((head, mut length)) = line(input) else {
             return Ok(None);
         };
         let text = String::from_utf8_lossy(&head[1.min(head.len())..]);
         let reply = match head.first() {
-            Some(b'+') => Reply::Put(NO_REVISION),
-            Some(b'-') => Reply::Failed(&text),
+            Some(b'+') => OpReply::Put(NO_REVISION),
+            Some(b'-') => OpReply::Failed(&text),
             Some(b'$') => match usize::try_from(number(&head[1..])?) {
-                Err(_) => Reply::Absent,
+                Err(_) => OpReply::Absent,
                 Ok(size) => {
                     let start = length;
                     length = start + size + 2;
                     if input.len() < length {
                         return Ok(None);
                     }
-                    Reply::Found(NO_REVISION, &input[start..start + size])
+                    OpReply::Found(NO_REVISION, &input[start..start + size])
                 }
             },
             _ => return Err(format!("malformed reply: \"{}\"", head.escape_ascii())),
@@ -94,10 +94,10 @@ impl Codec for Redis {
                 let slot = self.waiting.pop_front();
                 answers.take(slot.ok_or("a reply without a request")?, reply)?;
             }
-            None if matches!(reply, Reply::Failed(_)) => return Err(text.into_owned()),
+            None if matches!(reply, OpReply::Failed(_)) => return Err(text.into_owned()),
             None => {}
         }
         let is_answer = true;
-        Ok(Some(Message { length, is_answer }))
+        Ok(Some(PipeMessage { length, is_answer }))
     }
 }

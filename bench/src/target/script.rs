@@ -7,9 +7,9 @@ use parking_lot::Mutex;
 use varve_client::RawConnection;
 use varve_protocol::Flags;
 
-use super::varve::{Link, error_text};
+use super::varve::{VarveLink, error_text};
 use super::wire::{Answers, Wire};
-use crate::workload::operation::{Op, Reply};
+use crate::workload::operation::{LoadOp, OpReply};
 
 /// Makes requests and checks their answers.
 pub(crate) trait Script: Send + 'static {
@@ -29,14 +29,14 @@ pub(crate) type SharedScript = Arc<Mutex<dyn Script>>;
 
 /// A connection with the requests of a script.
 pub(super) struct ScriptWire<'a> {
-    pub(super) link: &'a mut Link,
+    pub(super) link: &'a mut VarveLink,
     pub(super) script: &'a SharedScript,
     /// The number of each slot's request.
     pub(super) numbers: Vec<i64>,
 }
 
 impl Wire for ScriptWire<'_> {
-    fn queue(&mut self, slot: usize, _: &Op<'_>, due: Instant) -> Result<(), String> {
+    fn queue(&mut self, slot: usize, _: &LoadOp<'_>, due: Instant) -> Result<(), String> {
         let mut script = self.script.lock();
         self.numbers[slot] = script.send(slot as u64, due, &mut self.link.raw);
         Ok(())
@@ -51,10 +51,10 @@ impl Wire for ScriptWire<'_> {
             answers.kind(slot)?;
             if frame.header.flags.has(Flags::ERROR) {
                 script.refused(self.numbers[slot]);
-                return answers.take(slot, Reply::Failed(&error_text(frame.body)));
+                return answers.take(slot, OpReply::Failed(&error_text(frame.body)));
             }
             let checked = script.check(self.numbers[slot], frame.body, answers.now());
-            answers.take(slot, Reply::Checked(checked.err().as_deref()))
+            answers.take(slot, OpReply::Checked(checked.err().as_deref()))
         });
         received.await
     }

@@ -15,7 +15,7 @@ use crate::workload::shape::{LoadShape, Protocol};
 
 /// A system without etcd's requests. Its file has one of these, and [`TargetKind::ALL`] lists it.
 #[derive(Debug)]
-pub(crate) struct Peer {
+pub(crate) struct PeerSystem {
     pub(super) name: &'static str,
     /// The names of its program, the usual one first.
     pub(super) programs: &'static [&'static str],
@@ -31,7 +31,7 @@ pub(crate) struct Peer {
     pub(super) codec: fn(Option<usize>) -> Box<dyn Codec>,
 }
 
-impl PartialEq for Peer {
+impl PartialEq for PeerSystem {
     fn eq(&self, other: &Self) -> bool {
         self.name == other.name
     }
@@ -56,7 +56,7 @@ pub(crate) enum TargetKind {
     VarveEtcd,
     /// etcd v3, over gRPC.
     Etcd,
-    Other(&'static Peer),
+    Other(&'static PeerSystem),
 }
 
 impl TargetKind {
@@ -79,7 +79,7 @@ impl TargetKind {
         }
     }
 
-    pub(crate) fn peer(self) -> Option<&'static Peer> {
+    pub(crate) fn peer(self) -> Option<&'static PeerSystem> {
         match self {
             Self::Other(peer) => Some(peer),
             _ => None,

@@ -15,19 +15,19 @@ use varve_types::{
 
 use super::stream::open;
 use super::wire::{Answers, Wire};
-use super::{Chore, LEASE_SECONDS, Notice, Page, UNSUPPORTED};
-use crate::workload::operation::{Entry, Op, OpKind, Reply};
+use super::{Chore, ChorePage, LEASE_SECONDS, Notice, UNSUPPORTED};
+use crate::workload::operation::{LoadOp, OpKind, OpReply, RangeEntry};
 use crate::workload::value::KEYS_END;
 
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The request id of requests outside a load.
 const ADMIN_ID: u64 = 1;
 
-pub(crate) struct Link {
+pub(crate) struct VarveLink {
     pub(super) raw: RawConnection,
 }
 
-impl Link {
+impl VarveLink {
     pub(crate) async fn connect(endpoint: &str) -> Result<Self, String> {
         let opened = tokio::time::timeout(DIAL_TIMEOUT, open(endpoint, "varve")).await;
         let stream = opened.map_err(|_| format!("no connection within {DIAL_TIMEOUT:?}"))??;
@@ -35,7 +35,7 @@ impl Link {
         Ok(Self { raw })
     }
 
-    pub(crate) async fn perform(&mut self, chore: Chore<'_>) -> Result<Page, String> {
+    pub(crate) async fn perform(&mut self, chore: Chore<'_>) -> Result<ChorePage, String> {
         let request = match chore {
             Chore::Put { pairs, lease } => {
                 let puts = pairs.iter().map(|(key, value)| PutRequest {
@@ -67,7 +67,7 @@ impl Link {
             }),
         };
         self.raw.queue(ADMIN_ID, &request);
-        let (mut page, mut goes_on) = (Page::default(), true);
+        let (mut page, mut goes_on) = (ChorePage::default(), true);
         while goes_on {
             let received = self.frames(|frame| {
                 let (header, _) = opened(frame)?;
@@ -121,9 +121,9 @@ fn range<'a>(from: &'a [u8], end: &'a [u8], limit: i64) -> Request<'a> {
     })
 }
 
-impl Wire for Link {
+impl Wire for VarveLink {
     /// The request id is the number of the slot.
-    fn queue(&mut self, slot: usize, op: &Op<'_>, _: Instant) -> Result<(), String> {
+    fn queue(&mut self, slot: usize, op: &LoadOp<'_>, _: Instant) -> Result<(), String> {
         let id = slot as u64;
         match op.kind {
             OpKind::Put { .. } => self.raw.queue_put(id, op.key, op.value),
@@ -147,7 +147,7 @@ fn take(frame: &Frame<'_>, answers: &mut Answers<'_>) -> Result<(), String> {
         let text = error_text(frame.body);
         return match header.opcode {
             opcode::CONNECTION => Err(text),
-            _ => answers.take(slot, Reply::Failed(&text)),
+            _ => answers.take(slot, OpReply::Failed(&text)),
         };
     }
     let reply = match header.opcode {
@@ -165,7 +165,7 @@ fn take_range(frame: &Frame<'_>, answers: &mut Answers<'_>) -> Result<(), String
     let part = decode_reply::<RangeResponse>(frame.body);
     let (ResponseHeader { revision, .. }, part) = part.map_err(malformed)?;
     for kv in &part.kvs {
-        let entry = Entry {
+        let entry = RangeEntry {
             key: &kv.key,
             mod_revision: kv.mod_revision,
             value: &kv.value,
@@ -176,7 +176,7 @@ fn take_range(frame: &Frame<'_>, answers: &mut Answers<'_>) -> Result<(), String
         return Ok(());
     }
     let more = part.more;
-    answers.take(slot, Reply::RangeEnd { revision, more })
+    answers.take(slot, OpReply::RangeEnd { revision, more })
 }
 
 fn malformed(error: DecodeError) -> String {
@@ -191,23 +191,23 @@ pub(crate) fn error_text(body: &[u8]) -> String {
     )
 }
 
-fn put_reply(body: &[u8]) -> Result<Reply<'_>, DecodeError> {
+fn put_reply(body: &[u8]) -> Result<OpReply<'_>, DecodeError> {
     let header = ResponseHeader::decode(&mut Reader::new(body))?;
-    Ok(Reply::Put(header.revision))
+    Ok(OpReply::Put(header.revision))
 }
 
 /// Decodes the first key of a reply without copying the value, as `RangeResponse` would.
-fn get_reply(body: &[u8]) -> Result<Reply<'_>, DecodeError> {
+fn get_reply(body: &[u8]) -> Result<OpReply<'_>, DecodeError> {
     let mut reader = Reader::new(body);
     ResponseHeader::decode(&mut reader)?;
     reader.u8("range flags")?;
     reader.i64("count")?;
     if reader.count(KeyValue::LEAST_SIZE, "key count")? == 0 {
-        return Ok(Reply::Absent);
+        return Ok(OpReply::Absent);
     }
     let (mod_revision, value) = key_value(&mut reader)?;
     reader.finish()?;
-    Ok(Reply::Found(mod_revision, value))
+    Ok(OpReply::Found(mod_revision, value))
 }
 
 /// Returns the mod revision and the value of the next key.
@@ -281,10 +281,10 @@ mod tests {
         };
         let mut out = Vec::new();
         encode_put_reply(&mut out, 4, &header);
-        assert!(matches!(put_reply(body(&out)), Ok(Reply::Put(9))));
+        assert!(matches!(put_reply(body(&out)), Ok(OpReply::Put(9))));
         out.clear();
         encode_get_reply(&mut out, 4, &header, None);
-        assert!(matches!(get_reply(body(&out)), Ok(Reply::Absent)));
+        assert!(matches!(get_reply(body(&out)), Ok(OpReply::Absent)));
         out.clear();
         let kv = KeyValueRef {
             key: b"k",
@@ -293,7 +293,7 @@ mod tests {
             ..KeyValueRef::default()
         };
         encode_get_reply(&mut out, 4, &header, Some(kv));
-        assert!(matches!(get_reply(body(&out)), Ok(Reply::Found(7, b"v"))));
+        assert!(matches!(get_reply(body(&out)), Ok(OpReply::Found(7, b"v"))));
         assert!(get_reply(&body(&out)[..60]).is_err());
     }
 

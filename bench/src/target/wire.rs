@@ -5,14 +5,14 @@ use std::cell::RefCell;
 use std::time::Instant;
 
 use crate::workload::BACK_OFF;
-use crate::workload::operation::{Entry, Op, OpKind, Reply};
-use crate::workload::pace::Pace;
-use crate::workload::slots::{Slot, Worker};
+use crate::workload::operation::{LoadOp, OpKind, OpReply, RangeEntry};
+use crate::workload::pace::OpPace;
+use crate::workload::slots::{ClientSlot, Worker};
 
 /// A connection that can have many requests under way.
 pub(crate) trait Wire {
     /// Queues the request of a slot. Fails if the system has no such request.
-    fn queue(&mut self, slot: usize, op: &Op<'_>, due: Instant) -> Result<(), String>;
+    fn queue(&mut self, slot: usize, op: &LoadOp<'_>, due: Instant) -> Result<(), String>;
 
     /// Sends the queue, and passes the answers that arrive together to `answers`. Waits for at least
     /// one. Cancel-safe.
@@ -23,8 +23,8 @@ pub(crate) trait Wire {
 /// last answers. Fails if the connection breaks.
 pub(super) async fn drive(
     wire: &mut impl Wire,
-    slots: &mut [Slot],
-    pace: &mut Pace,
+    slots: &mut [ClientSlot],
+    pace: &mut OpPace,
     worker: &RefCell<Worker>,
 ) -> Result<(), String> {
     let mut ready = Ready::default();
@@ -76,11 +76,11 @@ impl Ready {
     #[inline(always)]
     fn next<'w>(
         &mut self,
-        slots: &mut [Slot],
-        pace: &mut Pace,
+        slots: &mut [ClientSlot],
+        pace: &mut OpPace,
         worker: &'w mut Worker,
         now: Instant,
-    ) -> Option<(usize, Op<'w>)> {
+    ) -> Option<(usize, LoadOp<'w>)> {
         if let Some(index) = self.halfway.pop() {
             let write = worker.issue(&mut slots[index], now, now);
             return write.map(|op| (index, op));
@@ -106,7 +106,7 @@ impl Ready {
 pub(crate) struct Answers<'a> {
     /// The arrival time of all of them.
     arrived: Option<Instant>,
-    slots: &'a mut [Slot],
+    slots: &'a mut [ClientSlot],
     worker: &'a RefCell<Worker>,
     ready: &'a mut Ready,
     /// Whether the server refused an operation.
@@ -134,7 +134,7 @@ impl Answers<'_> {
     pub(super) fn entry(
         &mut self,
         slot: usize,
-        entry: &Entry<'_>,
+        entry: &RangeEntry<'_>,
         revision: i64,
     ) -> Result<(), String> {
         self.kind(slot)?;
@@ -149,9 +149,9 @@ impl Answers<'_> {
     }
 
     /// Passes the answer of a slot on, or its end if it is a range.
-    pub(super) fn take(&mut self, slot: usize, reply: Reply<'_>) -> Result<(), String> {
+    pub(super) fn take(&mut self, slot: usize, reply: OpReply<'_>) -> Result<(), String> {
         self.kind(slot)?;
-        self.refused |= matches!(reply, Reply::Failed(_));
+        self.refused |= matches!(reply, OpReply::Failed(_));
         let now = self.now();
         let mut worker = self.worker.borrow_mut();
         worker.complete(&mut self.slots[slot], reply, now);

@@ -9,10 +9,10 @@ use std::time::Duration;
 use bytes::{Buf, BufMut};
 
 use super::UNSUPPORTED;
-use super::pipe::{Codec, Message};
-use super::system::{Peer, PeerSite};
+use super::pipe::{Codec, PipeMessage};
+use super::system::{PeerSite, PeerSystem};
 use super::wire::Answers;
-use crate::workload::operation::{Op, OpKind, Reply};
+use crate::workload::operation::{LoadOp, OpKind, OpReply};
 use crate::workload::value::KEY_PREFIX;
 
 const CREATE: i32 = 1;
@@ -29,7 +29,7 @@ const IGNORED: i32 = i32::MAX;
 const SESSION_MILLIS: i32 = 60_000;
 const ALL_PERMISSIONS: i32 = 31;
 
-pub(super) const PEER: Peer = Peer {
+pub(super) const PEER: PeerSystem = PeerSystem {
     name: "zookeeper",
     programs: &["zkServer.sh", "/usr/share/zookeeper/bin/zkServer.sh"],
     version_argument: "version",
@@ -101,9 +101,9 @@ fn create(out: &mut Vec<u8>, (id, kind): (i32, i32), key: &[u8], value: &[u8]) {
 }
 
 /// Reads the fields of an answer.
-struct Fields<'a>(&'a [u8]);
+struct FieldReader<'a>(&'a [u8]);
 
-impl<'a> Fields<'a> {
+impl<'a> FieldReader<'a> {
     fn bytes(&mut self, count: usize) -> Result<&'a [u8], String> {
         Ok(self.0.split_off(..count).ok_or("a reply is too short")?)
     }
@@ -144,7 +144,7 @@ impl Codec for ZooKeeper {
         (out, 2)
     }
 
-    fn encode(&mut self, slot: usize, op: &Op<'_>, out: &mut Vec<u8>) -> Result<(), String> {
+    fn encode(&mut self, slot: usize, op: &LoadOp<'_>, out: &mut Vec<u8>) -> Result<(), String> {
         let id = slot as i32;
         match op.kind {
             OpKind::Put { is_new: true } => {
@@ -174,7 +174,7 @@ impl Codec for ZooKeeper {
         input: &[u8],
         answers: Option<&mut Answers<'_>>,
         _: &mut Vec<u8>,
-    ) -> Result<Option<Message>, String> {
+    ) -> Result<Option<PipeMessage>, String> {
         let Some((head, rest)) = input.split_first_chunk::<4>() else {
             return Ok(None);
         };
@@ -184,9 +184,9 @@ impl Codec for ZooKeeper {
         };
         let message = |is_answer| {
             let length = length + 4;
-            Ok(Some(Message { length, is_answer }))
+            Ok(Some(PipeMessage { length, is_answer }))
         };
-        let mut fields = Fields(body);
+        let mut fields = FieldReader(body);
         if !self.is_open {
             self.is_open = true;
             return message(true);
@@ -212,16 +212,16 @@ impl Codec for ZooKeeper {
                     fields.buffer()?; // the path
                 }
                 let revision = fields.changed_at()?;
-                answers.take(slot, Reply::Put(revision))?;
+                answers.take(slot, OpReply::Put(revision))?;
             }
             (0, OpKind::Get { .. }) => {
                 let value = fields.buffer()?;
                 let mod_revision = fields.changed_at()?;
-                let found = Reply::Found(mod_revision, value);
+                let found = OpReply::Found(mod_revision, value);
                 answers.take(slot, found)?;
             }
-            (NO_NODE, OpKind::Get { .. }) => answers.take(slot, Reply::Absent)?,
-            (error, _) => answers.take(slot, Reply::Failed(&format!("error {error}")))?,
+            (NO_NODE, OpKind::Get { .. }) => answers.take(slot, OpReply::Absent)?,
+            (error, _) => answers.take(slot, OpReply::Failed(&format!("error {error}")))?,
         }
         message(true)
     }

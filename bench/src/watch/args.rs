@@ -15,7 +15,7 @@ use crate::workload::value::MIN_VALUE_SIZE;
 
 /// Arguments of `watch`.
 #[derive(Debug, Clone, Parser)]
-pub(crate) struct WatchArgs {
+pub(crate) struct WatchLoadArgs {
     /// The systems: varve, varve-etcd or etcd, or NAME=PATH of its program.
     #[arg(default_value = "varve", value_name = "SYSTEM")]
     pub(crate) systems: Vec<System>,
@@ -55,7 +55,7 @@ pub(crate) struct WatchArgs {
     pub(crate) output: OutputArgs,
 }
 
-impl WatchArgs {
+impl WatchLoadArgs {
     pub(super) fn systems(&self) -> &[System] {
         self.target.as_ref().unwrap_or(&self.systems)
     }

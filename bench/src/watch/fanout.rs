@@ -9,7 +9,7 @@ use futures_util::future::try_join_all;
 use serde::Serialize;
 use varve_harness::{Error, Result};
 
-use super::args::WatchArgs;
+use super::args::WatchLoadArgs;
 use crate::cluster::Cluster;
 use crate::generator::progress::{self, Total};
 use crate::report::{self, micros};
@@ -17,9 +17,9 @@ use crate::table::grouped;
 use crate::target::{Admin, LoadLink, Notice};
 use crate::workload::deliveries::Deliveries;
 use crate::workload::ledger::Ledger;
-use crate::workload::pace::{Pace, Schedule, Window};
+use crate::workload::pace::{OpPace, Schedule, TimeWindow};
 use crate::workload::shape::Protocol;
-use crate::workload::slots::{Plan, Slot, Worker};
+use crate::workload::slots::{ClientSlot, OpPlan, Worker};
 use crate::workload::value::key_bytes;
 
 /// Puts without an answer that the writer may have.
@@ -61,7 +61,7 @@ pub(crate) struct WatchRun {
 
 /// A cluster with all its watches.
 pub(super) struct Fanout<'a> {
-    args: &'a WatchArgs,
+    args: &'a WatchLoadArgs,
     links: Vec<Admin>,
     /// The writer, which also has the state of the watchers.
     worker: RefCell<Worker>,
@@ -72,7 +72,7 @@ pub(super) struct Fanout<'a> {
 }
 
 impl<'a> Fanout<'a> {
-    pub(super) async fn open(args: &'a WatchArgs, cluster: Cluster) -> Result<Self> {
+    pub(super) async fn open(args: &'a WatchLoadArgs, cluster: Cluster) -> Result<Self> {
         let (target, empty) = (cluster.program.target, cluster.memory_bytes());
         let endpoints = cluster.endpoints();
         let links = endpoints.iter().cycle().take(args.conns);
@@ -81,7 +81,7 @@ impl<'a> Fanout<'a> {
         let opened = try_join_all(opened.map(|(number, link)| open(args, number, link))).await;
         opened.map_err(|what| Error::failed(target.name(), what))?;
         let deliveries = Deliveries::new(args.watchers, args.keys, args.value_size);
-        let (plan, size) = (Plan::Watched(deliveries.into()), args.value_size.into());
+        let (plan, size) = (OpPlan::Watched(deliveries.into()), args.value_size.into());
         Ok(Self {
             args,
             links,
@@ -136,7 +136,7 @@ impl<'a> Fanout<'a> {
 }
 
 /// Opens the watches of a connection.
-async fn open(args: &WatchArgs, number: usize, link: &mut Admin) -> Outcome<()> {
+async fn open(args: &WatchLoadArgs, number: usize, link: &mut Admin) -> Outcome<()> {
     let with_key = |watcher| (watcher, key_bytes((watcher % args.keys) as u32).to_vec());
     let watchers: Vec<_> = args.watchers_of(number).map(with_key).collect();
     link.watch(&watchers).await?;
@@ -170,16 +170,21 @@ async fn follow(link: &mut Admin, worker: &RefCell<Worker>) -> Outcome<Infallibl
 
 /// Puts at a steady rate until the time is over, and waits for the last answers and events. Fails if
 /// a put does.
-async fn deliver(args: &WatchArgs, rate: f64, to: &Cluster, by: &RefCell<Worker>) -> Outcome<()> {
+async fn deliver(
+    args: &WatchLoadArgs,
+    rate: f64,
+    to: &Cluster,
+    by: &RefCell<Worker>,
+) -> Outcome<()> {
     let mut link = LoadLink::connect(to.program.target, Protocol::Own, &to.endpoints()[0]).await?;
-    let (mut slots, start) = (vec![Slot::idle(); MOST_UNANSWERED], Instant::now());
-    let window = Window {
+    let (mut slots, start) = (vec![ClientSlot::idle(); MOST_UNANSWERED], Instant::now());
+    let window = TimeWindow {
         measure_from: start,
         stop_at: start + args.duration,
     };
     by.borrow_mut().open_window(window);
     let schedule = Schedule::new(rate, 0, 1, start, window);
-    let mut pace = Pace::Open(schedule.map_err(|error| format!("timer: {error}"))?);
+    let mut pace = OpPace::Open(schedule.map_err(|error| format!("timer: {error}"))?);
     let puts = link.drive(&mut slots, &mut pace, by);
     let puts = tokio::time::timeout(args.duration + args.patience, puts).await;
     let unanswered = by.borrow_mut().deliveries().unanswered;

@@ -15,14 +15,14 @@ use crate::runner::Runner;
 use crate::sweep::{self, KEEPS_UP, LATE_MICROS};
 use crate::table::{Table, grouped};
 use crate::target::system::Program;
-use args::WatchArgs;
+use args::WatchLoadArgs;
 use fanout::{Fanout, WatchRun};
 
 /// The goal for the p99 of a delivery to 10,000 watchers.
 const GOAL: Duration = Duration::from_millis(50);
 
 /// Returns the next rate of `--sweep`, unless events were wrong, or late or slow in all tries.
-fn next_rate(args: &WatchArgs, runs: &[WatchRun]) -> Option<f64> {
+fn next_rate(args: &WatchLoadArgs, runs: &[WatchRun]) -> Option<f64> {
     let tried = runs.iter().map(|run| {
         let wanted = run.rate * args.watchers as f64 / args.keys as f64;
         let keeps_up = run.events_per_sec >= wanted * KEEPS_UP && run.p99_us <= LATE_MICROS;
@@ -33,7 +33,7 @@ fn next_rate(args: &WatchArgs, runs: &[WatchRun]) -> Option<f64> {
 
 /// Measures each system in turn and prints the results. Returns whether every watcher got every
 /// event once and in order.
-pub(crate) async fn run(args: &WatchArgs) -> Result<bool> {
+pub(crate) async fn run(args: &WatchLoadArgs) -> Result<bool> {
     args.check()?;
     let programs = args.spawn.find_all(args.systems())?;
     let parameters = json!({
@@ -64,7 +64,7 @@ pub(crate) async fn run(args: &WatchArgs) -> Result<bool> {
 /// Measures a fresh cluster of each program at each rate, and adds the results to `runs`.
 pub(crate) async fn measure(
     runner: &mut Runner,
-    args: &WatchArgs,
+    args: &WatchLoadArgs,
     programs: &[Program],
     runs: &mut Vec<WatchRun>,
 ) -> Result<()> {
@@ -127,8 +127,8 @@ mod tests {
     use super::*;
     use clap::Parser;
 
-    fn args(line: &str) -> WatchArgs {
-        WatchArgs::parse_from(line.split(' '))
+    fn args(line: &str) -> WatchLoadArgs {
+        WatchLoadArgs::parse_from(line.split(' '))
     }
 
     #[test]
@@ -167,7 +167,7 @@ mod tests {
             assert_eq!(next_rate(&args, &tries[1..]), Some(10.0));
             assert_eq!(next_rate(&args, &tries), None);
         }
-        let once = WatchArgs {
+        let once = WatchLoadArgs {
             sweep: None,
             ..args
         };

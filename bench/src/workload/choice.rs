@@ -78,15 +78,15 @@ impl Distribution {
 
 /// An operation of a workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Action {
+pub(super) struct OpChoice {
     pub(super) kind: OpKind,
     /// Whether a write of the same key follows the read.
     pub(super) then_writes: bool,
 }
 
 /// Returns the operations of a load with their shares in percent.
-fn shares(mix: OpMix, shape: &LoadShape) -> Vec<(Action, u8)> {
-    let action = |kind| Action {
+fn shares(mix: OpMix, shape: &LoadShape) -> Vec<(OpChoice, u8)> {
+    let action = |kind| OpChoice {
         kind,
         then_writes: false,
     };
@@ -99,7 +99,7 @@ fn shares(mix: OpMix, shape: &LoadShape) -> Vec<(Action, u8)> {
     let range = action(OpKind::Range {
         limit: shape.range_limit,
     });
-    let modify = Action {
+    let modify = OpChoice {
         then_writes: true,
         ..get
     };
@@ -123,7 +123,7 @@ fn shares(mix: OpMix, shape: &LoadShape) -> Vec<(Action, u8)> {
 #[derive(Debug, Clone)]
 pub(crate) struct Workload {
     /// One for each percent.
-    actions: Vec<Action>,
+    actions: Vec<OpChoice>,
     distribution: Distribution,
     ranks: Ranks,
     /// The popular keys are below this number. Some of them may not exist yet.
@@ -139,10 +139,10 @@ impl Workload {
     pub(crate) fn new(mix: OpMix, shape: &LoadShape, ledger: &Ledger, thread: usize) -> Self {
         let shares = shares(mix, shape).into_iter();
         let actions = shares.flat_map(|(action, percent)| vec![action; percent.into()]);
-        let actions: Vec<Action> = actions.collect();
+        let actions: Vec<OpChoice> = actions.collect();
         // Popular keys must stay the same while keys are inserted. So YCSB expects a number of new
         // ones, and chooses again if a key does not exist yet.
-        let inserts = |action: &Action| action.kind == (OpKind::Put { is_new: true });
+        let inserts = |action: &OpChoice| action.kind == (OpKind::Put { is_new: true });
         let growth = if actions.iter().any(inserts) { 2 } else { 1 };
         Self {
             actions,
@@ -157,7 +157,7 @@ impl Workload {
 
     /// Chooses the next operation and its key.
     #[inline]
-    pub(super) fn choose(&mut self, random: &mut Random, ledger: &Ledger) -> (Action, u32) {
+    pub(super) fn choose(&mut self, random: &mut Random, ledger: &Ledger) -> (OpChoice, u32) {
         let mut action = self.actions[random.below(100) as usize];
         match &mut action.kind {
             OpKind::Put { is_new: true } => {
@@ -326,7 +326,7 @@ mod tests {
         let ledger = Ledger::new(100);
         let shape = LoadShape::of("--keys 100 --threads 2 --conns 2 --range-limit 10");
         let mut random = Random::new(1);
-        let mut count = |mix, is_counted: fn(Action, u32) -> bool| {
+        let mut count = |mix, is_counted: fn(OpChoice, u32) -> bool| {
             let mut workload = Workload::new(mix, &shape, &ledger, 1);
             let choices = (0..10_000).map(|_| workload.choose(&mut random, &ledger));
             choices
@@ -334,17 +334,17 @@ mod tests {
                 .count()
                 / 100
         };
-        let writes = |action: Action, _| matches!(action.kind, OpKind::Put { .. });
+        let writes = |action: OpChoice, _| matches!(action.kind, OpKind::Put { .. });
         assert!((49..=51).contains(&count(OpMix::YcsbA, writes)));
         assert!((4..=6).contains(&count(OpMix::YcsbB, writes)));
         assert_eq!(count(OpMix::YcsbC, writes), 0);
         assert!((49..=51).contains(&count(OpMix::YcsbF, |action, _| action.then_writes)));
-        let short = |action: Action, _| matches!(action.kind, OpKind::Range { limit: 1..=5 });
+        let short = |action: OpChoice, _| matches!(action.kind, OpKind::Range { limit: 1..=5 });
         assert!(
             (46..=49).contains(&count(OpMix::YcsbE, short)),
             "half of 95 %"
         );
-        let odd = |_: Action, key: u32| key > 100 && key % 2 == 1;
+        let odd = |_: OpChoice, key: u32| key > 100 && key % 2 == 1;
         assert!((4..=6).contains(&count(OpMix::YcsbE, odd)), "thread 1 of 2");
     }
 }

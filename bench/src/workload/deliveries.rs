@@ -36,7 +36,7 @@ impl Tally {
 }
 
 #[derive(Clone, Default)]
-struct Watcher {
+struct WatcherTally {
     /// The revision of its newest event.
     revision: i64,
     /// Events that came in order.
@@ -70,7 +70,7 @@ impl Put {
 pub(crate) struct Deliveries {
     keys: usize,
     value_size: usize,
-    watchers: Vec<Watcher>,
+    watchers: Vec<WatcherTally>,
     puts: Vec<Put>,
     /// Puts without an answer.
     pub(crate) unanswered: usize,
@@ -84,7 +84,7 @@ impl Deliveries {
         Self {
             keys,
             value_size,
-            watchers: vec![Watcher::default(); watchers],
+            watchers: vec![WatcherTally::default(); watchers],
             puts: Vec::new(),
             unanswered: 0,
             undelivered: 0,

@@ -23,7 +23,7 @@ pub(crate) enum OpKind {
 
 /// A request to send.
 #[derive(Debug)]
-pub(crate) struct Op<'a> {
+pub(crate) struct LoadOp<'a> {
     pub(crate) kind: OpKind,
     pub(crate) key: &'a [u8],
     /// Empty for a read.
@@ -32,7 +32,7 @@ pub(crate) struct Op<'a> {
 
 /// The parts of an answer that are checked.
 #[derive(Debug)]
-pub(crate) enum Reply<'a> {
+pub(crate) enum OpReply<'a> {
     /// The put was acknowledged at this revision.
     Put(i64),
     /// The key was found: the revision of its last change, and its value.
@@ -54,7 +54,7 @@ pub(crate) enum Reply<'a> {
 
 /// An entry in the answer to a range.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Entry<'a> {
+pub(crate) struct RangeEntry<'a> {
     pub(crate) key: &'a [u8],
     pub(crate) mod_revision: i64,
     pub(crate) value: &'a [u8],

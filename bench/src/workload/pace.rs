@@ -16,7 +16,7 @@ use tokio::io::unix::AsyncFd;
 
 /// The measured part of a phase.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Window {
+pub(crate) struct TimeWindow {
     /// The end of the warm-up.
     pub(crate) measure_from: Instant,
     /// The end of the measurement. No operation starts later.
@@ -24,14 +24,14 @@ pub(crate) struct Window {
 }
 
 /// The due times of the operations of one connection.
-pub(crate) enum Pace {
+pub(crate) enum OpPace {
     /// Each operation is due as soon as a client is free.
     Closed,
     /// Operations are due at a steady rate.
     Open(Schedule),
 }
 
-impl Pace {
+impl OpPace {
     /// Returns the due time of the next operation, or `None` if that is later than `now`. At the end of
     /// the phase it is due as well, so that the connection notices the end.
     pub(crate) fn due(&self, now: Instant) -> Option<Instant> {
@@ -80,7 +80,7 @@ impl Schedule {
         number: usize,
         connections: usize,
         start: Instant,
-        window: Window,
+        window: TimeWindow,
     ) -> std::io::Result<Self> {
         let turn = Duration::from_secs_f64(1.0 / rate);
         Ok(Self {
@@ -128,8 +128,8 @@ impl Timer {
 mod tests {
     use super::*;
 
-    fn window(start: Instant, seconds: u64) -> Window {
-        Window {
+    fn window(start: Instant, seconds: u64) -> TimeWindow {
+        TimeWindow {
             measure_from: start,
             stop_at: start + Duration::from_secs(seconds),
         }
@@ -139,7 +139,7 @@ mod tests {
     async fn connections_take_turns_and_fall_behind_without_skipping() {
         let start = Instant::now();
         let window = window(start, 100);
-        let mut second = Pace::Open(Schedule::new(10.0, 1, 4, start, window).unwrap());
+        let mut second = OpPace::Open(Schedule::new(10.0, 1, 4, start, window).unwrap());
         let at = |millis| start + Duration::from_millis(millis);
         assert_eq!(second.due(at(99)), None);
         assert_eq!(second.due(at(100)), Some(at(100)));
@@ -151,17 +151,18 @@ mod tests {
         assert_eq!(second.due(at(1_000)), Some(at(900)));
         second.issued();
         assert_eq!(second.due(at(1_000)), None);
-        assert_eq!(Pace::Closed.due(at(7)), Some(at(7)));
+        assert_eq!(OpPace::Closed.due(at(7)), Some(at(7)));
     }
 
     #[tokio::test]
     async fn waits_until_it_is_due_or_the_phase_ends() {
         let start = Instant::now();
-        let mut often = Pace::Open(Schedule::new(100.0, 3, 4, start, window(start, 100)).unwrap());
+        let mut often =
+            OpPace::Open(Schedule::new(100.0, 3, 4, start, window(start, 100)).unwrap());
         often.wait().await.unwrap();
         assert!(start.elapsed() >= Duration::from_millis(30));
         assert!(often.due(Instant::now()).is_some());
-        let mut seldom = Pace::Open(Schedule::new(0.001, 1, 4, start, window(start, 0)).unwrap());
+        let mut seldom = OpPace::Open(Schedule::new(0.001, 1, 4, start, window(start, 0)).unwrap());
         seldom.wait().await.unwrap();
         assert!(seldom.due(Instant::now()).is_some());
     }

@@ -1,8 +1,9 @@
 //! The clients of one generator thread.
 //!
-//! A client has one outstanding operation, so it is just a [`Slot`] of its connection: operations
-//! need no task, channel or allocation. A connection gets the next operation of a free slot from
-//! [`Worker::issue`] and passes the answer to [`Worker::complete`], which measures and checks it.
+//! A client has one outstanding operation, so it is just a [`ClientSlot`] of its connection:
+//! operations need no task, channel or allocation. A connection gets the next operation of a free
+//! slot from [`Worker::issue`] and passes the answer to [`Worker::complete`], which measures and
+//! checks it.
 
 use std::time::Instant;
 
@@ -10,8 +11,8 @@ use super::choice::Workload;
 use super::counts::{Counts, Sample, UNANSWERED};
 use super::deliveries::Deliveries;
 use super::ledger::Ledger;
-use super::operation::{Entry, NO_REVISION, Op, OpKind, Reply};
-use super::pace::Window;
+use super::operation::{LoadOp, NO_REVISION, OpKind, OpReply, RangeEntry};
+use super::pace::TimeWindow;
 use super::range::Rest;
 use super::timeline::{Class, Recorder};
 use super::value::{self, KEY_SIZE, ValueSize};
@@ -19,7 +20,7 @@ use crate::random::Random;
 
 /// One client, with its outstanding or last operation.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Slot {
+pub(crate) struct ClientSlot {
     pub(crate) kind: OpKind,
     class: Class,
     key: u32,
@@ -37,7 +38,7 @@ pub(crate) struct Slot {
     is_halfway: bool,
 }
 
-impl Slot {
+impl ClientSlot {
     /// Returns a client without an operation.
     pub(crate) fn idle() -> Self {
         Self {
@@ -66,7 +67,7 @@ impl Slot {
 }
 
 /// The operations of a phase.
-pub(crate) enum Plan {
+pub(crate) enum OpPlan {
     /// Read or write each of these keys once, beginning with the last.
     Each(OpKind, Vec<u32>),
     /// Choose operations until the end of the phase.
@@ -79,7 +80,7 @@ pub(crate) enum Plan {
 
 /// The state of one generator thread, shared by its connections.
 pub(crate) struct Worker {
-    plan: Plan,
+    plan: OpPlan,
     random: Random,
     value_size: ValueSize,
     /// Above all used sequence numbers.
@@ -99,7 +100,7 @@ impl Worker {
     /// Makes a worker that uses every `sequence_step`th sequence number from `sequence` on, so that
     /// no two workers use the same.
     pub(crate) fn new(
-        plan: Plan,
+        plan: OpPlan,
         seed: u64,
         value_size: ValueSize,
         sequence: u64,
@@ -124,7 +125,7 @@ impl Worker {
     }
 
     /// Sets the measured time. A fill has none.
-    pub(crate) fn open_window(&mut self, window: Window) {
+    pub(crate) fn open_window(&mut self, window: TimeWindow) {
         self.recorder = Some(Recorder::new(window));
     }
 
@@ -138,10 +139,10 @@ impl Worker {
         self.is_stopped || matches!(&self.recorder, Some(it) if now >= it.window.stop_at)
     }
 
-    /// Returns the state of the watchers. The plan must be [`Plan::Watched`].
+    /// Returns the state of the watchers. The plan must be [`OpPlan::Watched`].
     pub(crate) fn deliveries(&mut self) -> &mut Deliveries {
         match &mut self.plan {
-            Plan::Watched(deliveries) => deliveries,
+            OpPlan::Watched(deliveries) => deliveries,
             _ => unreachable!("the load has no watchers"),
         }
     }
@@ -150,10 +151,10 @@ impl Worker {
     /// counts from `since`. If the slot is halfway, returns its write.
     pub(crate) fn issue(
         &mut self,
-        slot: &mut Slot,
+        slot: &mut ClientSlot,
         since: Instant,
         now: Instant,
-    ) -> Option<Op<'_>> {
+    ) -> Option<LoadOp<'_>> {
         if slot.is_halfway {
             slot.is_halfway = false;
             slot.kind = OpKind::Put { is_new: false };
@@ -163,16 +164,16 @@ impl Worker {
                 return None;
             }
             (slot.kind, slot.key, slot.then_writes) = match &mut self.plan {
-                Plan::Each(kind, keys) => (*kind, keys.pop()?, false),
-                Plan::Random(workload) => {
+                OpPlan::Each(kind, keys) => (*kind, keys.pop()?, false),
+                OpPlan::Random(workload) => {
                     let (action, key) = workload.choose(&mut self.random, &self.ledger);
                     (action.kind, key, action.then_writes)
                 }
-                Plan::Scripted(left) => {
+                OpPlan::Scripted(left) => {
                     *left = left.checked_sub(1)?;
                     (OpKind::Scripted, 0, false)
                 }
-                Plan::Watched(all) => (OpKind::Put { is_new: false }, all.put(since).1, false),
+                OpPlan::Watched(all) => (OpKind::Put { is_new: false }, all.put(since).1, false),
             };
             slot.class = match slot.kind {
                 _ if slot.then_writes => Class::ReadModifyWrite,
@@ -204,7 +205,7 @@ impl Worker {
                 slot.rest = Rest::new(slot.key, limit);
             }
         }
-        Some(Op {
+        Some(LoadOp {
             kind: slot.kind,
             key: &self.key,
             value: &self.value,
@@ -212,9 +213,9 @@ impl Worker {
     }
 
     /// Measures and checks the answer to the operation of `slot`.
-    pub(crate) fn complete(&mut self, slot: &mut Slot, reply: Reply<'_>, now: Instant) {
+    pub(crate) fn complete(&mut self, slot: &mut ClientSlot, reply: OpReply<'_>, now: Instant) {
         debug_assert!(slot.is_busy, "the slot has an operation");
-        let is_failed = matches!(reply, Reply::Failed(_));
+        let is_failed = matches!(reply, OpReply::Failed(_));
         slot.is_halfway = std::mem::take(&mut slot.then_writes) && !is_failed;
         slot.is_busy = slot.is_halfway;
         self.outstanding -= u64::from(!slot.is_halfway);
@@ -228,36 +229,38 @@ impl Worker {
         }
         let (key, floor) = (slot.key, slot.floor);
         let checked = match (slot.kind, reply) {
-            (_, Reply::Failed(message)) => {
+            (_, OpReply::Failed(message)) => {
                 self.counts.error(message, 1);
-                if let Plan::Each(_, keys) = &mut self.plan {
+                if let OpPlan::Each(_, keys) = &mut self.plan {
                     keys.push(key);
                 }
                 return;
             }
-            (OpKind::Put { .. }, Reply::Put(NO_REVISION)) => {
+            (OpKind::Put { .. }, OpReply::Put(NO_REVISION)) => {
                 self.ledger.exists(key);
                 Ok(())
             }
-            (OpKind::Put { .. }, Reply::Put(revision)) => {
-                if let Plan::Watched(deliveries) = &mut self.plan {
+            (OpKind::Put { .. }, OpReply::Put(revision)) => {
+                if let OpPlan::Watched(deliveries) = &mut self.plan {
                     deliveries.answer(slot.sequence as usize, revision);
                 }
                 self.ledger.acknowledged(key, revision, slot.sequence)
             }
-            (OpKind::Get { .. }, Reply::Found(at, value)) => self.check_read(key, floor, at, value),
-            (OpKind::Get { .. }, Reply::Absent) if floor > 0 => Err(format!(
+            (OpKind::Get { .. }, OpReply::Found(at, value)) => {
+                self.check_read(key, floor, at, value)
+            }
+            (OpKind::Get { .. }, OpReply::Absent) if floor > 0 => Err(format!(
                 "absent, though revision {floor} of it was acknowledged"
             )),
-            (OpKind::Get { .. }, Reply::Absent) | (_, Reply::Checked(None)) => Ok(()),
-            (OpKind::Range { .. }, Reply::RangeEnd { revision, .. }) if revision < floor => Err(
+            (OpKind::Get { .. }, OpReply::Absent) | (_, OpReply::Checked(None)) => Ok(()),
+            (OpKind::Range { .. }, OpReply::RangeEnd { revision, .. }) if revision < floor => Err(
                 format!("stale: a range at revision {revision} after {floor} was known"),
             ),
-            (OpKind::Range { .. }, Reply::RangeEnd { revision, more }) => {
+            (OpKind::Range { .. }, OpReply::RangeEnd { revision, more }) => {
                 slot.rest.end(more, revision, &self.ledger)
             }
             (OpKind::Update { expected }, reply) => self.check_update(slot, expected, &reply),
-            (_, Reply::Checked(Some(what))) => return self.counts.wrong(what.into()),
+            (_, OpReply::Checked(Some(what))) => return self.counts.wrong(what.into()),
             (kind, reply) => Err(format!("{kind:?} was answered with {reply:?}")),
         };
         if let Err(what) = checked {
@@ -288,7 +291,12 @@ impl Worker {
     }
 
     /// Checks the next entry in the answer to the range of `slot`. `revision` is that of the answer.
-    pub(crate) fn check_entry(&mut self, slot: &mut Slot, entry: &Entry<'_>, revision: i64) {
+    pub(crate) fn check_entry(
+        &mut self,
+        slot: &mut ClientSlot,
+        entry: &RangeEntry<'_>,
+        revision: i64,
+    ) {
         match slot.rest.take(entry.key, revision, &self.ledger) {
             Ok(Some((key, _))) if entry.mod_revision > revision => {
                 let newer = entry.mod_revision;
@@ -308,12 +316,12 @@ impl Worker {
     /// Checks that an update wrote if its key had the `expected` revision, and read a newer one if not.
     fn check_update(
         &mut self,
-        slot: &Slot,
+        slot: &ClientSlot,
         expected: i64,
-        reply: &Reply<'_>,
+        reply: &OpReply<'_>,
     ) -> Result<(), String> {
         match *reply {
-            Reply::Put(revision) if revision > expected => {
+            OpReply::Put(revision) if revision > expected => {
                 let known = self.ledger.known_revision(slot.key);
                 self.ledger
                     .acknowledged(slot.key, revision, slot.sequence)?;
@@ -323,7 +331,7 @@ impl Worker {
                     ));
                 }
             }
-            Reply::Found(mod_revision, value) if mod_revision != expected => {
+            OpReply::Found(mod_revision, value) if mod_revision != expected => {
                 self.ledger.rejected(slot.key);
                 self.check_read(slot.key, expected, mod_revision, value)?;
             }
@@ -346,9 +354,9 @@ impl Worker {
     }
 
     /// Counts the outstanding operations of a lost connection as errors. They may have taken effect.
-    pub(crate) fn lost(&mut self, slots: &mut [Slot], why: &str, now: Instant) {
+    pub(crate) fn lost(&mut self, slots: &mut [ClientSlot], why: &str, now: Instant) {
         for slot in slots.iter_mut().filter(|slot| slot.is_busy) {
-            self.complete(slot, Reply::Failed(why), now);
+            self.complete(slot, OpReply::Failed(why), now);
         }
     }
 
@@ -381,13 +389,13 @@ mod tests {
     use crate::workload::shape::LoadShape;
     use std::time::Duration;
 
-    fn worker(plan: Plan, keys: u32) -> Worker {
+    fn worker(plan: OpPlan, keys: u32) -> Worker {
         Worker::new(plan, 1, 32.into(), 100, 1, Ledger::new(keys))
     }
 
     fn random(mix: OpMix, keys: u32) -> Worker {
         let workload = Workload::new(mix, &LoadShape::of(""), &Ledger::new(keys), 0);
-        worker(Plan::Random(workload), keys)
+        worker(OpPlan::Random(workload), keys)
     }
 
     fn value(key: u32, sequence: u64) -> Vec<u8> {
@@ -399,17 +407,17 @@ mod tests {
     #[test]
     fn fill_writes_each_key_once_and_failed_ones_again() {
         let put = OpKind::Put { is_new: true };
-        let mut worker = worker(Plan::Each(put, vec![2, 1, 0]), 3);
-        let (mut slot, now) = (Slot::idle(), Instant::now());
+        let mut worker = worker(OpPlan::Each(put, vec![2, 1, 0]), 3);
+        let (mut slot, now) = (ClientSlot::idle(), Instant::now());
         let mut keys = Vec::new();
         let mut revision = 1;
         while let Some(op) = worker.issue(&mut slot, now, now) {
             keys.push(value::key_number(op.key).unwrap());
             let reply = if keys.len() == 2 {
-                Reply::Failed("no")
+                OpReply::Failed("no")
             } else {
                 revision += 1;
-                Reply::Put(revision)
+                OpReply::Put(revision)
             };
             worker.complete(&mut slot, reply, now);
         }
@@ -421,21 +429,21 @@ mod tests {
     #[test]
     fn wrong_answers_are_violations() {
         let mut worker = random(OpMix::Get, 1);
-        let (mut slot, now) = (Slot::idle(), Instant::now());
+        let (mut slot, now) = (ClientSlot::idle(), Instant::now());
         worker.ledger.acknowledged(0, 10, 5).unwrap();
-        let mut ask = |worker: &mut Worker, reply: Reply<'_>| {
+        let mut ask = |worker: &mut Worker, reply: OpReply<'_>| {
             worker.issue(&mut slot, now, now).unwrap();
             worker.complete(&mut slot, reply, now);
             worker.counts.violations
         };
         let (right, other) = (value(0, 5), value(0, 6));
-        let found = Reply::Found;
+        let found = OpReply::Found;
         assert_eq!(ask(&mut worker, found(10, &right)), 0);
         assert_eq!(ask(&mut worker, found(9, &right)), 1, "stale");
-        assert_eq!(ask(&mut worker, Reply::Absent), 2, "lost");
+        assert_eq!(ask(&mut worker, OpReply::Absent), 2, "lost");
         assert_eq!(ask(&mut worker, found(10, b"short")), 3, "damaged");
         assert_eq!(
-            ask(&mut worker, Reply::Put(3)),
+            ask(&mut worker, OpReply::Put(3)),
             4,
             "the answer to another request"
         );
@@ -449,12 +457,12 @@ mod tests {
     #[test]
     fn stale_and_missing_entries_of_a_range_are_violations() {
         let mut worker = random(OpMix::Range, 1);
-        let (mut slot, now) = (Slot::idle(), Instant::now());
+        let (mut slot, now) = (ClientSlot::idle(), Instant::now());
         worker.ledger.acknowledged(0, 10, 5).unwrap();
         let mut ask = |revision, entries: &[(i64, u64)]| {
             worker.issue(&mut slot, now, now).unwrap();
             for (mod_revision, sequence) in entries {
-                let entry = Entry {
+                let entry = RangeEntry {
                     key: &value::key_bytes(0),
                     mod_revision: *mod_revision,
                     value: &value(0, *sequence),
@@ -462,7 +470,7 @@ mod tests {
                 worker.check_entry(&mut slot, &entry, revision);
             }
             let more = false;
-            let end = Reply::RangeEnd { revision, more };
+            let end = OpReply::RangeEnd { revision, more };
             worker.complete(&mut slot, end, now);
             worker.counts.violations
         };
@@ -477,21 +485,21 @@ mod tests {
     #[test]
     fn an_update_writes_exactly_if_its_revision_is_the_newest() {
         let (old, new) = (value(0, 5), value(0, 100));
-        let put = Reply::Put;
-        let found = Reply::Found;
+        let put = OpReply::Put;
+        let found = OpReply::Found;
         // Two clients update revision 10, and the first one writes revision 11.
         for (second, violations, writes) in [
             (found(11, &new), 0, 1),
             (found(11, &old), 1, 1),
             (found(9, &old), 1, 1),
             (found(10, &old), 1, 2),
-            (Reply::Absent, 1, 2),
+            (OpReply::Absent, 1, 2),
             (put(10), 1, 2),
             (put(12), 1, 2),
         ] {
             let mut worker = random(OpMix::Txn, 1);
             worker.ledger.observed(0, 10, 5).unwrap();
-            let (mut slots, now) = ([Slot::idle(); 2], Instant::now());
+            let (mut slots, now) = ([ClientSlot::idle(); 2], Instant::now());
             for slot in &mut slots {
                 let op = worker.issue(slot, now, now).unwrap();
                 assert_eq!(op.kind, OpKind::Update { expected: 10 });
@@ -507,7 +515,7 @@ mod tests {
     #[test]
     fn a_list_reads_all_keys() {
         let (mut worker, now) = (random(OpMix::List, 100_000), Instant::now());
-        let op = worker.issue(&mut Slot::idle(), now, now).unwrap();
+        let op = worker.issue(&mut ClientSlot::idle(), now, now).unwrap();
         assert_eq!(op.kind, OpKind::Range { limit: 100_000 });
         assert_eq!(op.key, value::key_bytes(0));
     }
@@ -517,25 +525,25 @@ mod tests {
         let mut worker = random(OpMix::YcsbF, 1);
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
-        worker.open_window(Window {
+        worker.open_window(TimeWindow {
             measure_from: start,
             stop_at: at(100),
         });
-        let mut slot = Slot::idle();
+        let mut slot = ClientSlot::idle();
         while !slot.then_writes {
             worker.issue(&mut slot, start, start).unwrap();
             if !slot.then_writes {
-                worker.complete(&mut slot, Reply::Absent, start);
+                worker.complete(&mut slot, OpReply::Absent, start);
             }
         }
         let before = worker.counts.completed;
-        worker.complete(&mut slot, Reply::Absent, at(30));
+        worker.complete(&mut slot, OpReply::Absent, at(30));
         assert!(slot.is_halfway() && !slot.is_waiting());
         assert_eq!(worker.counts.completed, before);
         // Its write is sent even after the end.
         let write = worker.issue(&mut slot, at(100), at(100)).unwrap();
         assert_eq!(write.kind, OpKind::Put { is_new: false });
-        worker.complete(&mut slot, Reply::Put(2), at(40));
+        worker.complete(&mut slot, OpReply::Put(2), at(40));
         assert_eq!(worker.counts.completed, before + 1);
         assert_eq!((worker.outstanding, worker.counts.violations), (0, 0));
         worker.finish();
@@ -549,11 +557,11 @@ mod tests {
         let mut worker = random(OpMix::Put, 4);
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
-        worker.open_window(Window {
+        worker.open_window(TimeWindow {
             measure_from: at(10),
             stop_at: at(20),
         });
-        let mut slot = Slot::idle();
+        let mut slot = ClientSlot::idle();
         for (revision, (issued, answered)) in [(1, 5), (5, 12), (12, 19), (19, 25)]
             .into_iter()
             .enumerate()
@@ -562,7 +570,7 @@ mod tests {
             let due = at(issued - 1);
             assert!(worker.issue(&mut slot, due, at(issued)).is_some());
             let revision = revision as i64 + 2;
-            worker.complete(&mut slot, Reply::Put(revision), at(answered));
+            worker.complete(&mut slot, OpReply::Put(revision), at(answered));
         }
         assert!(worker.issue(&mut slot, at(19), at(20)).is_none());
         assert_eq!((worker.counts.measured, worker.counts.completed), (2, 4));

@@ -10,7 +10,7 @@ use hdrhistogram::serialization::interval_log::IntervalLogWriterBuilder;
 use hdrhistogram::serialization::{Deserializer, Serializer, V2DeflateSerializer, V2Serializer};
 
 use super::counts::latency_histogram;
-use super::pace::Window;
+use super::pace::TimeWindow;
 
 /// The kinds of operations that YCSB reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,7 +38,7 @@ impl Class {
 
 /// The latencies of one class in one interval on one thread.
 #[derive(Debug)]
-struct Part {
+struct ThreadLatencies {
     class: Class,
     interval: u32,
     packed: Vec<u8>,
@@ -50,7 +50,7 @@ pub(crate) struct Timeline {
     start: Option<SystemTime>,
     pub(crate) step: Duration,
     intervals: u32,
-    parts: Vec<Part>,
+    parts: Vec<ThreadLatencies>,
 }
 
 impl Timeline {
@@ -69,7 +69,8 @@ impl Timeline {
     pub(crate) fn histograms(&self, class: Class) -> impl Iterator<Item = Histogram<u64>> {
         (0..self.intervals).map(move |interval| {
             let mut all = latency_histogram();
-            let is_wanted = |part: &&Part| part.class == class && part.interval == interval;
+            let is_wanted =
+                |part: &&ThreadLatencies| part.class == class && part.interval == interval;
             for part in self.parts.iter().filter(is_wanted) {
                 let one = Deserializer::new().deserialize(&mut &part.packed[..]);
                 let one: Histogram<u64> = one.expect("the recorder packed it");
@@ -101,7 +102,7 @@ impl Timeline {
 /// Fills the timeline of one thread.
 #[derive(Debug)]
 pub(super) struct Recorder {
-    pub(super) window: Window,
+    pub(super) window: TimeWindow,
     timeline: Timeline,
     interval: u32,
     interval_end: Instant,
@@ -110,7 +111,7 @@ pub(super) struct Recorder {
 
 impl Recorder {
     /// Cuts the window into intervals of about 100 ms, but into at most 1,000.
-    pub(super) fn new(window: Window) -> Self {
+    pub(super) fn new(window: TimeWindow) -> Self {
         let length = window.stop_at - window.measure_from;
         let intervals = 10 * length.as_secs_f64().round().clamp(1.0, 100.0) as u32;
         let warmup = window
@@ -158,7 +159,7 @@ impl Recorder {
             let written = V2Serializer::new().serialize(latency, &mut packed);
             written.expect("a Vec takes all writes");
             latency.reset();
-            self.timeline.parts.push(Part {
+            self.timeline.parts.push(ThreadLatencies {
                 class,
                 interval,
                 packed,
@@ -186,7 +187,7 @@ mod tests {
         let at = |millis| start + Duration::from_millis(millis);
         let thread = || {
             let (measure_from, stop_at) = (start, at(1000));
-            let mut recorder = Recorder::new(Window {
+            let mut recorder = Recorder::new(TimeWindow {
                 measure_from,
                 stop_at,
             });

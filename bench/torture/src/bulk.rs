@@ -11,7 +11,7 @@ use varve_raft::simulation::script::Step;
 use varve_types::DEFAULT_MAX_TXN_OPS;
 
 use crate::clients::perform;
-use crate::record::Record;
+use crate::record::RunRecord;
 
 /// A node announces the deletion of more keys than this, and writes most of them out afterwards.
 pub(crate) const LARGE: i64 = 4000;
@@ -24,7 +24,7 @@ const PAUSE: Duration = Duration::from_secs(8);
 /// Repeats this until `stopped` changes.
 pub(crate) async fn delete_ranges(
     client: Client,
-    record: Arc<Record>,
+    record: Arc<RunRecord>,
     mut rng: Rng,
     mut stopped: watch::Receiver<bool>,
 ) {

@@ -18,7 +18,7 @@ use varve_types::{ApiError, Command, RangeRequest};
 use crate::args::TortureArgs;
 use crate::bulk;
 use crate::cluster::Cluster;
-use crate::record::Record;
+use crate::record::RunRecord;
 
 /// The start of their keys.
 const PREFIX: &str = "t/";
@@ -40,12 +40,12 @@ pub(crate) struct Clients {
     tasks: JoinSet<()>,
 }
 
-pub(crate) fn start(args: &TortureArgs, cluster: &Cluster, record: &Arc<Record>) -> Clients {
+pub(crate) fn start(args: &TortureArgs, cluster: &Cluster, record: &Arc<RunRecord>) -> Clients {
     let (stop, stopped) = watch::channel(false);
     let mut tasks = JoinSet::new();
     for number in 0..args.clients {
         let timeout = Duration::from_millis([1000, 2500, 6000][number % 3]);
-        let task = Task {
+        let task = ClientTask {
             client: cluster.client(number, timeout),
             record: record.clone(),
             rng: Rng::new(args.seed ^ (number as u64 + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15)),
@@ -71,9 +71,9 @@ impl Clients {
     }
 }
 
-struct Task {
+struct ClientTask {
     client: Client,
-    record: Arc<Record>,
+    record: Arc<RunRecord>,
     rng: Rng,
     /// The last version of each key that this client read.
     seen: HashMap<Vec<u8>, Version>,
@@ -83,7 +83,7 @@ struct Task {
     compacts_at: Option<Instant>,
 }
 
-impl Task {
+impl ClientTask {
     async fn run(mut self, stopped: watch::Receiver<bool>) {
         while !*stopped.borrow() {
             let choice = self.choose();
@@ -167,7 +167,7 @@ impl Task {
 /// Sends the request that `choice` makes of its number, and records it with its outcome.
 pub(crate) async fn perform(
     client: &Client,
-    record: &Record,
+    record: &RunRecord,
     choice: impl FnOnce(u64) -> Action,
 ) -> (Action, Outcome) {
     let (number, action) = record.begin(choice);

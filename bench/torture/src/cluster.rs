@@ -29,7 +29,7 @@ const QUOTA_BYTES: u64 = 4 << 20;
 const QUOTA_BYTES_PER_SECOND: u64 = 256;
 
 /// One member.
-pub(crate) struct Member {
+pub(crate) struct MemberProcess {
     pub(crate) name: String,
     pub(crate) place: Addresses,
     pub(crate) data_dir: PathBuf,
@@ -44,7 +44,7 @@ pub(crate) struct Member {
 /// All members, with their network and disks. Dropping it stops the processes and removes
 /// everything. The fields are dropped in their order, so a mount goes before the disk below it.
 pub(crate) struct Cluster {
-    pub(crate) members: Vec<Member>,
+    pub(crate) members: Vec<MemberProcess>,
     /// Empty if this machine does not allow power losses.
     power: Vec<Arc<PowerDisk>>,
     /// Empty if this machine does not allow them.
@@ -100,20 +100,23 @@ impl Cluster {
             format!("{}=http://{}", name(index), place.advertised_peer)
         };
         let urls: Vec<String> = places.iter().enumerate().map(url).collect();
-        let members = places.into_iter().enumerate().map(|(index, place)| Member {
-            name: name(index),
-            place,
-            data_dir: match (power.get(index), disks.get(index)) {
-                (Some(disk), _) => disk.data_dir(),
-                (None, Some(disk)) => disk.path().join("data"),
-                (None, None) => path.join(name(index)),
-            },
-            initial_cluster: urls.join(","),
-            initial_cluster_state: "new",
-            log: path.join(format!("{}.log", name(index))),
-            counters: Vec::new(),
-            child: None,
-        });
+        let members = places
+            .into_iter()
+            .enumerate()
+            .map(|(index, place)| MemberProcess {
+                name: name(index),
+                place,
+                data_dir: match (power.get(index), disks.get(index)) {
+                    (Some(disk), _) => disk.data_dir(),
+                    (None, Some(disk)) => disk.path().join("data"),
+                    (None, None) => path.join(name(index)),
+                },
+                initial_cluster: urls.join(","),
+                initial_cluster_state: "new",
+                log: path.join(format!("{}.log", name(index))),
+                counters: Vec::new(),
+                child: None,
+            });
         let mut cluster = Self {
             members: members.collect(),
             power,

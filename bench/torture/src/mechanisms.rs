@@ -8,7 +8,7 @@ use varve_harness::http::Metrics;
 use varve_raft::simulation::history::Operation;
 use varve_raft::simulation::script::{Found, Step};
 
-use self::Source::*;
+use self::CountSource::*;
 use crate::args::TortureArgs;
 use crate::bulk::LARGE;
 use crate::cluster::Cluster;
@@ -18,7 +18,7 @@ use crate::record::Progress;
 /// A run of this length must reach every mechanism.
 const LONG_RUN: Duration = Duration::from_secs(300);
 
-enum Source {
+enum CountSource {
     /// A counter of the members.
     Metric(&'static str),
     /// Lines with this text in their logs.
@@ -29,7 +29,7 @@ enum Source {
 
 /// Each mechanism, and the faults that make sure of it. Without any, every run reaches it.
 #[rustfmt::skip]
-const MECHANISMS: &[(&str, &[Fault], Source)] = &[
+const MECHANISMS: &[(&str, &[Fault], CountSource)] = &[
     ("new leader seen", &[], Log(": leader is ")),
     ("membership changed", &[ReplaceMember], Log("membership changed at entry")),
     ("snapshot installed", &[ReplaceMember], Log("replaced store ")),
@@ -50,7 +50,7 @@ pub(crate) type Counters = BTreeMap<&'static str, u64>;
 
 /// Returns the counters of mechanisms on a page of metrics.
 pub(crate) fn counters(page: &Metrics) -> Counters {
-    let counter = |(name, _, source): &(&'static str, _, Source)| match source {
+    let counter = |(name, _, source): &(&'static str, _, CountSource)| match source {
         Metric(metric) => Some((*name, page.find(metric)? as u64)),
         _ => None,
     };
@@ -64,7 +64,7 @@ pub(crate) fn count(cluster: &Cluster, progress: &Progress, operations: &[Operat
     let logs = members().map(|member| std::fs::read(&member.log).unwrap_or_default());
     let logs = logs.collect::<Vec<_>>().concat();
     let logs = String::from_utf8_lossy(&logs);
-    let times = |(name, needs, source): &(&'static str, &[Fault], Source)| {
+    let times = |(name, needs, source): &(&'static str, &[Fault], CountSource)| {
         let times = match source {
             Metric(_) => {
                 let processes = members().flat_map(|member| &member.counters);

@@ -11,7 +11,7 @@ use varve_types::ApiError;
 use crate::args::TortureArgs;
 use crate::cluster::Cluster;
 use crate::fault::Fault;
-use crate::record::Record;
+use crate::record::RunRecord;
 
 /// How long the cluster may refuse a membership change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -19,7 +19,7 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Inflicts faults in an order that depends on the seed.
 pub(crate) struct Nemesis {
     rng: Rng,
-    record: Arc<Record>,
+    record: Arc<RunRecord>,
     is_verbose: bool,
     started: Instant,
     /// The only kinds that the user wants; empty for all.
@@ -27,7 +27,7 @@ pub(crate) struct Nemesis {
 }
 
 impl Nemesis {
-    pub(crate) fn new(args: &TortureArgs, record: Arc<Record>) -> Self {
+    pub(crate) fn new(args: &TortureArgs, record: Arc<RunRecord>) -> Self {
         Self {
             rng: Rng::new(args.seed),
             record,

@@ -10,8 +10,8 @@ use varve_raft::simulation::history::{Action, Ledger, Operation, Outcome};
 
 /// The record, shared by all tasks of a run.
 #[derive(Default)]
-pub(crate) struct Record {
-    history: Mutex<History>,
+pub(crate) struct RunRecord {
+    history: Mutex<OpHistory>,
     pub(crate) ledger: Mutex<Ledger>,
     pub(crate) progress: Mutex<Progress>,
     /// Wakes its waiters just before each fault.
@@ -21,19 +21,19 @@ pub(crate) struct Record {
 /// All operations by their number. The clock counts their starts and ends, so that no two have
 /// the same time.
 #[derive(Default)]
-struct History {
+struct OpHistory {
     operations: Vec<Operation>,
     clock: u64,
 }
 
-impl History {
+impl OpHistory {
     fn tick(&mut self) -> u64 {
         self.clock += 1;
         self.clock
     }
 }
 
-/// The time between two calls of [`Record::beat`].
+/// The time between two calls of [`RunRecord::beat`].
 pub(crate) const BEAT: Duration = Duration::from_millis(50);
 /// If no beat came for this long, this program itself was stopped.
 const MISSED_BEATS: Duration = Duration::from_secs(1);
@@ -82,7 +82,7 @@ impl Progress {
     }
 }
 
-impl Record {
+impl RunRecord {
     /// Records the start of an operation. `action` makes it from its number.
     pub(crate) fn begin(&self, action: impl FnOnce(u64) -> Action) -> (usize, Action) {
         let mut history = self.history.lock();

@@ -11,8 +11,8 @@ use varve_raft::simulation::history::{Operation, Outcome};
 use crate::args::TortureArgs;
 use crate::cluster::Cluster;
 use crate::mechanisms::{self, Counters};
-use crate::record::Record;
-use crate::verdict::Verdict;
+use crate::record::RunRecord;
+use crate::verdict::RunVerdict;
 
 /// The text shows only the start of a violation, because a history may be long.
 const SHOWN_CHARS: usize = 4000;
@@ -33,7 +33,7 @@ struct FaultCount {
 
 /// The result. The field names are those of the JSON.
 #[derive(Debug, Serialize)]
-pub(crate) struct Report {
+pub(crate) struct RunReport {
     commit: String,
     machine: Machine,
     seed: u64,
@@ -57,15 +57,15 @@ pub(crate) struct Report {
     /// Time during which this program itself was stopped. It does not count as pauses.
     stopped_ms: u64,
     #[serde(flatten)]
-    verdict: Verdict,
+    verdict: RunVerdict,
 }
 
-impl Report {
+impl RunReport {
     pub(crate) fn new(
         args: &TortureArgs,
         cluster: &Cluster,
-        record: &Record,
-        verdict: Verdict,
+        record: &RunRecord,
+        verdict: RunVerdict,
     ) -> Self {
         let progress = record.progress.lock();
         let (pause, during) = progress.longest();
@@ -113,7 +113,7 @@ impl Report {
     }
 }
 
-impl Display for Report {
+impl Display for RunReport {
     fn fmt(&self, out: &mut Formatter<'_>) -> std::fmt::Result {
         writeln!(
             out,

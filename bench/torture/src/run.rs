@@ -13,8 +13,8 @@ use varve_harness::process::varve_binary;
 use crate::args::TortureArgs;
 use crate::cluster::Cluster;
 use crate::nemesis::Nemesis;
-use crate::record::{BEAT, Record};
-use crate::report::Report;
+use crate::record::{BEAT, RunRecord};
+use crate::report::RunReport;
 use crate::{clients, verdict, watchers};
 
 /// Runs `torture` and prints the report. Returns whether the cluster passed. Fails if the
@@ -35,10 +35,10 @@ pub async fn run(args: TortureArgs) -> Result<bool, Error> {
     Ok(report.is_passed())
 }
 
-async fn torture(args: &TortureArgs, binary: &Path) -> Result<Report, String> {
+async fn torture(args: &TortureArgs, binary: &Path) -> Result<RunReport, String> {
     let mut cluster = Cluster::start(args, binary).await?;
     cluster.describe(args);
-    let record = Arc::new(Record::default());
+    let record = Arc::new(RunRecord::default());
     let beats = beat(record.clone());
     let watchers = watchers::start(&cluster, &record);
     let clients = clients::start(args, &cluster, &record);
@@ -56,7 +56,7 @@ async fn torture(args: &TortureArgs, binary: &Path) -> Result<Report, String> {
     cluster.read_counters().await;
 
     let verdict = verdict::judge(&cluster, &record, watchers, outcome).await;
-    let report = Report::new(args, &cluster, &record, verdict);
+    let report = RunReport::new(args, &cluster, &record, verdict);
     if args.keep || !report.is_passed() {
         println!("logs of the nodes are in {}", cluster.keep_logs().display());
     }
@@ -64,7 +64,7 @@ async fn torture(args: &TortureArgs, binary: &Path) -> Result<Report, String> {
 }
 
 /// Records that this program is running, until the returned set is dropped.
-fn beat(record: Arc<Record>) -> JoinSet<()> {
+fn beat(record: Arc<RunRecord>) -> JoinSet<()> {
     let mut beats = JoinSet::new();
     beats.spawn(async move {
         loop {

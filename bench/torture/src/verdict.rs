@@ -7,7 +7,7 @@ use varve_raft::simulation::requests::all_keys;
 use varve_raft::simulation::single_key;
 
 use crate::cluster::Cluster;
-use crate::record::Record;
+use crate::record::RunRecord;
 use crate::watchers::Watchers;
 
 /// How long members may take to reach the same revision.
@@ -15,7 +15,7 @@ const AGREE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The judgement of a run. The field names are those of the JSON.
 #[derive(Debug, serde::Serialize)]
-pub(crate) struct Verdict {
+pub(crate) struct RunVerdict {
     #[serde(skip)]
     pub(crate) operations: Vec<Operation>,
     pub(crate) events_watched: u64,
@@ -33,10 +33,10 @@ pub(crate) struct Verdict {
 /// Judges the run. `outcome` is the result of the nemesis.
 pub(crate) async fn judge(
     cluster: &Cluster,
-    record: &Record,
+    record: &RunRecord,
     watchers: Watchers,
     outcome: Result<(), String>,
-) -> Verdict {
+) -> RunVerdict {
     let mut violations = Vec::new();
     violations.extend(outcome.err());
     let agreed = agreed_revision(cluster).await;
@@ -63,7 +63,7 @@ pub(crate) async fn judge(
     let keys_given_up = *by_key.as_ref().unwrap_or(&0);
     violations.extend(by_revision.err());
     violations.extend(by_key.err());
-    Verdict {
+    RunVerdict {
         events_watched,
         violations,
         linearizable,

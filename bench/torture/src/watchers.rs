@@ -11,7 +11,7 @@ use varve_raft::simulation::history::{Event, Version};
 use varve_types::EventKind;
 
 use crate::cluster::Cluster;
-use crate::record::Record;
+use crate::record::RunRecord;
 
 /// How long the last events may take once every fault is repaired.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -27,7 +27,7 @@ pub(crate) struct Watchers {
     events: Arc<AtomicU64>,
 }
 
-pub(crate) fn start(cluster: &Cluster, record: &Arc<Record>) -> Watchers {
+pub(crate) fn start(cluster: &Cluster, record: &Arc<RunRecord>) -> Watchers {
     let positions = (0..cluster.count()).map(|_| AtomicI64::new(FIRST_REVISION));
     let next: Arc<Vec<AtomicI64>> = Arc::new(positions.collect());
     let events = Arc::new(AtomicU64::new(0));
@@ -77,7 +77,7 @@ pub(crate) fn start(cluster: &Cluster, record: &Arc<Record>) -> Watchers {
 
 /// Compares the events of one revision with those that other watchers got, or records them if
 /// this watcher is the first.
-fn check_events(record: &Record, events: &[varve_types::Event]) -> Result<(), String> {
+fn check_events(record: &RunRecord, events: &[varve_types::Event]) -> Result<(), String> {
     let mut ledger = record.ledger.lock();
     let revision = events[0].kv.mod_revision;
     let events = events.iter().map(|event| Event {

@@ -11,18 +11,18 @@ use std::sync::MutexGuard;
 use super::batch_pages::BatchPages;
 use super::bulk;
 use super::leaf::{MAX_SHORT_BYTES, Value};
-use super::page::{MAX_INLINE_ENTRY_BYTES, MAX_KEY_BYTES, MAX_VALUE_BYTES, Page};
-use super::path::Cursor;
+use super::page::{MAX_INLINE_ENTRY_BYTES, MAX_KEY_BYTES, MAX_VALUE_BYTES, TreePage};
+use super::path::TreeCursor;
 use super::prefetch;
 use super::read;
 use super::slotted::NewCell;
 use super::snapshot::root_of;
 use super::space::Claim;
 use super::state::{Root, StoreState};
-use super::store::Store;
+use super::store::TreeStore;
 use super::sums;
 use super::vacuum::{STEP_BYTES, VacuumPass};
-use super::write::{Writer, check_length};
+use super::write::{TreeWriter, check_length};
 use crate::backend::{
     Applied, BackendError, Batch, Bounds, Direction, Entry, Keep, MAX_TREES, Peek, PeekVisitor,
     Read, Result, Sums, TreeId, Visitor, put_with_copy,
@@ -33,12 +33,12 @@ const MAX_NEAR_BYTES: usize = 512;
 
 #[derive(Debug)]
 pub(super) struct WriteBatch<'b> {
-    store: &'b Store,
+    store: &'b TreeStore,
     _writer: MutexGuard<'b, ()>,
     state: StoreState,
     pages: BatchPages<'b>,
     /// The last position in each tree.
-    cursors: [RefCell<Cursor>; MAX_TREES],
+    cursors: [RefCell<TreeCursor>; MAX_TREES],
     /// The payload of a value that moves to another entry.
     kept: Vec<u8>,
     /// The error that made the batch unusable.
@@ -47,7 +47,7 @@ pub(super) struct WriteBatch<'b> {
 
 impl<'b> WriteBatch<'b> {
     /// Starts a batch, after the steps of the sweep that are due.
-    pub(super) fn begin(store: &'b Store) -> Result<Self> {
+    pub(super) fn begin(store: &'b TreeStore) -> Result<Self> {
         const MOST_STEPS: usize = 16;
         for _ in 0..MOST_STEPS {
             let mut batch = Self::new(store)?;
@@ -65,7 +65,7 @@ impl<'b> WriteBatch<'b> {
         Self::new(store)
     }
 
-    fn new(store: &'b Store) -> Result<Self> {
+    fn new(store: &'b TreeStore) -> Result<Self> {
         let writer = store.writer();
         store.check_writable()?;
         store.recycle();
@@ -84,7 +84,7 @@ impl<'b> WriteBatch<'b> {
     /// Returns whether the sums of a tree are those of its root page, if that can be read.
     fn has_sums(&self, root: &Root) -> bool {
         let view = self.pages.view();
-        let sums = |page: &Page| match page.is_leaf() {
+        let sums = |page: &TreePage| match page.is_leaf() {
             true => view.leaf_sums(page, 0..page.count()),
             false => page.own_sums(),
         };
@@ -105,12 +105,12 @@ impl<'b> WriteBatch<'b> {
     fn write<T>(
         &mut self,
         tree: TreeId,
-        operation: impl FnOnce(&mut Writer<'_, 'b>) -> Result<T>,
+        operation: impl FnOnce(&mut TreeWriter<'_, 'b>) -> Result<T>,
     ) -> Result<T> {
         self.check_broken()?;
         let index = usize::from(tree.0);
         root_of(&self.state.roots, tree)?;
-        let done = operation(&mut Writer {
+        let done = operation(&mut TreeWriter {
             pages: &mut self.pages,
             tree: index,
             root: &mut self.state.roots[index],

@@ -12,14 +12,14 @@ use super::leaf::{
     payload_len,
 };
 use super::meta::META_PAGES;
-use super::page::{Kind, MAX_INLINE_ENTRY_BYTES, Page};
-use super::page_file::{BatchToken, PageFile, View, run_pages};
+use super::page::{Kind, MAX_INLINE_ENTRY_BYTES, TreePage};
+use super::page_file::{BatchToken, PageFile, StateView, run_pages};
 use super::path::{Path, PathStep};
-use super::segment::{MAX_SEGMENT_VALUE_BYTES, Position, extent_of};
+use super::segment::{MAX_SEGMENT_VALUE_BYTES, ValuePlace, extent_of};
 use super::slotted::{NewCell, joined};
 use super::space::{Claim, Extent, Freed, Leftovers, Space};
 use super::state::{Root, StoreState};
-use super::store::Store;
+use super::store::TreeStore;
 use super::updates::Updates;
 use crate::backend::{BackendError, Result};
 
@@ -31,7 +31,7 @@ const MOST_INLINED_BYTES: usize = 8 << 10;
 
 #[derive(Debug)]
 pub(super) struct BatchPages<'b> {
-    store: &'b Store,
+    store: &'b TreeStore,
     token: BatchToken,
     /// Allocated pages that are not in use. The next one to use is the last.
     pool: Vec<u64>,
@@ -46,7 +46,7 @@ pub(super) struct BatchPages<'b> {
 }
 
 impl<'b> BatchPages<'b> {
-    pub(super) fn new(store: &'b Store, birth: u64) -> Self {
+    pub(super) fn new(store: &'b TreeStore, birth: u64) -> Self {
         let mut pages = Self {
             store,
             token: BatchToken::new(birth),
@@ -82,11 +82,11 @@ impl<'b> BatchPages<'b> {
         self.token.birth()
     }
 
-    pub(super) fn view(&self) -> View<'_> {
+    pub(super) fn view(&self) -> StateView<'_> {
         self.page_file().working(&self.token)
     }
 
-    pub(super) fn page(&self, number: u64) -> Result<&Page> {
+    pub(super) fn page(&self, number: u64) -> Result<&TreePage> {
         self.view().page(number)
     }
 
@@ -116,7 +116,7 @@ impl<'b> BatchPages<'b> {
         self.store.reads_values()
     }
 
-    pub(super) fn is_sealed(&self, page: &Page) -> bool {
+    pub(super) fn is_sealed(&self, page: &TreePage) -> bool {
         page.birth() <= self.sealed
     }
 
@@ -125,8 +125,8 @@ impl<'b> BatchPages<'b> {
         &mut self,
         tree: usize,
         leaf: PathStep,
-        old: Position,
-        new: Position,
+        old: ValuePlace,
+        new: ValuePlace,
     ) -> Result<bool> {
         let page = self.page(leaf.page)?;
         let may_change = !self.is_sealed(page) && page.birth() < self.birth();
@@ -137,7 +137,7 @@ impl<'b> BatchPages<'b> {
     }
 
     /// Returns a copy of a page in memory, with its updates.
-    pub(super) fn updated(&self, number: u64) -> Result<Page> {
+    pub(super) fn updated(&self, number: u64) -> Result<TreePage> {
         let page = self.page(number)?.clone();
         self.token.updates.store(number, &page);
         Ok(page)
@@ -159,7 +159,7 @@ impl<'b> BatchPages<'b> {
     }
 
     /// Returns a page that this batch made, to be changed.
-    pub(super) fn page_mut(&mut self, number: u64) -> &mut Page {
+    pub(super) fn page_mut(&mut self, number: u64) -> &mut TreePage {
         self.store.page_file().page_mut(&mut self.token, number)
     }
 
@@ -358,7 +358,7 @@ impl<'b> BatchPages<'b> {
 
     /// Appends a value to the tail, or to a new segment.
     #[inline]
-    pub(super) fn append(&mut self, value: &[u8]) -> Result<Position> {
+    pub(super) fn append(&mut self, value: &[u8]) -> Result<ValuePlace> {
         self.make_room(value)?;
         Ok(self.token.appender.push(value))
     }

@@ -3,7 +3,7 @@
 //! It has the child's page number (u64, the top bit set if leaves below may refer to values outside them), then
 //! the number of entries below the child and their bytes (u64 each).
 
-use super::page::Page;
+use super::page::TreePage;
 use crate::backend::Sums;
 
 pub(super) const CHILD_BYTES: usize = 24;
@@ -75,7 +75,7 @@ impl Child {
     }
 }
 
-impl Page {
+impl TreePage {
     pub(super) fn child_page(&self, index: usize) -> u64 {
         self.u64_at(self.payload_range(index).start) & !OVERFLOW_BIT
     }

@@ -14,11 +14,11 @@ use super::leaf::payload_len;
 use super::page::{BODY_BYTES, Kind, SLOT_BYTES};
 use super::slotted::{NewCell, common_prefix};
 use super::split::{self, Split};
-use super::write::{Writer, check_length};
+use super::write::{TreeWriter, check_length};
 use crate::backend::{Entry, Result, Sums};
 
 /// Puts `entries`. Any order is correct; ascending keys behind the end of the tree are fast.
-pub(super) fn append(writer: &mut Writer<'_, '_>, entries: &[Entry<'_>]) -> Result<()> {
+pub(super) fn append(writer: &mut TreeWriter<'_, '_>, entries: &[Entry<'_>]) -> Result<()> {
     // Checked before anything changes.
     for (key, value) in entries {
         check_length(key, value)?;
@@ -26,7 +26,7 @@ pub(super) fn append(writer: &mut Writer<'_, '_>, entries: &[Entry<'_>]) -> Resu
     let mut edge = Edge {
         writer,
         leaf: None,
-        pending: Pending::default(),
+        pending: LeafChanges::default(),
     };
     let mut last: Option<&[u8]> = None;
     for (index, (key, value)) in entries.iter().enumerate() {
@@ -47,17 +47,17 @@ pub(super) fn append(writer: &mut Writer<'_, '_>, entries: &[Entry<'_>]) -> Resu
 
 /// Changes of the open leaf that its parents do not know yet.
 #[derive(Debug, Default)]
-struct Pending {
+struct LeafChanges {
     sums: Sums,
     has_overflow: bool,
 }
 
 /// The last leaf of a tree that is being filled.
 struct Edge<'e, 'w, 'b> {
-    writer: &'e mut Writer<'w, 'b>,
+    writer: &'e mut TreeWriter<'w, 'b>,
     /// The last leaf while entries can be appended to it. The writer's cursor points to it.
     leaf: Option<u64>,
-    pending: Pending,
+    pending: LeafChanges,
 }
 
 impl Edge<'_, '_, '_> {
@@ -120,7 +120,7 @@ impl Edge<'_, '_, '_> {
             has_overflow: cell.overflow,
             sums: Sums { entries: 1, bytes },
         };
-        let Pending { sums, has_overflow } = std::mem::take(&mut self.pending);
+        let LeafChanges { sums, has_overflow } = std::mem::take(&mut self.pending);
         let split = Split { separator, right };
         writer.propagate(Delta::added(sums), Some(split), has_overflow)?;
         writer.cursor.valid = false;
@@ -131,7 +131,7 @@ impl Edge<'_, '_, '_> {
     /// Updates the parents of the open leaf and closes it.
     fn close(&mut self) -> Result<()> {
         if self.leaf.take().is_some() {
-            let Pending { sums, has_overflow } = std::mem::take(&mut self.pending);
+            let LeafChanges { sums, has_overflow } = std::mem::take(&mut self.pending);
             self.writer
                 .propagate(Delta::added(sums), None, has_overflow)?;
             self.writer.cursor.valid = false;

@@ -6,8 +6,8 @@
 use std::ops::Range;
 
 use super::leaf::Place;
-use super::page::{PAGE_BYTES, Page};
-use super::page_file::View;
+use super::page::{PAGE_BYTES, TreePage};
+use super::page_file::StateView;
 
 const LINE_BYTES: usize = 64;
 /// Lines with the header and 140 slots. A binary search would wait for them one after another.
@@ -17,7 +17,7 @@ pub(super) const PAGE_LINES: usize = PAGE_BYTES / LINE_BYTES;
 /// The most lines to prefetch of a value. The processor finds the following ones by itself.
 const VALUE_LINES: usize = 8;
 
-impl View<'_> {
+impl StateView<'_> {
     /// Prefetches the first `lines` cache lines of a page.
     #[inline]
     pub(super) fn prefetch(&self, number: u64, lines: usize) {
@@ -41,7 +41,7 @@ impl View<'_> {
 /// Prefetches the start of each cell in a range of slots, before a scan visits them. Cells lie
 /// in the page in any order.
 #[inline]
-pub(super) fn prefetch_cells(page: &Page, slots: Range<usize>) {
+pub(super) fn prefetch_cells(page: &TreePage, slots: Range<usize>) {
     let start = std::ptr::from_ref(page).cast::<u8>();
     for index in slots {
         prefetch(start.wrapping_add(page.cell_offset(index)), 1);

@@ -4,7 +4,7 @@
 use std::cmp::Ordering;
 use std::ops::Range;
 
-use super::page::{BODY_BYTES, Page, SLOT_BYTES, validate};
+use super::page::{BODY_BYTES, SLOT_BYTES, TreePage, validate};
 use super::slotted::{KeyParts, NewCell, common_prefix, joined, truncate};
 
 /// The most cells that two leaves and a new one can have.
@@ -12,9 +12,9 @@ const MAX_CELLS: usize = 2 * (BODY_BYTES / (SLOT_BYTES + 2)) + 2;
 
 /// A sequence of cells.
 pub(super) struct Cells<'c> {
-    first: &'c Page,
+    first: &'c TreePage,
     /// The page after `first`, and how many of its first cells to skip.
-    second: Option<(&'c Page, usize)>,
+    second: Option<(&'c TreePage, usize)>,
     /// The index of the new cell.
     at: usize,
     new: &'c NewCell<'c>,
@@ -23,20 +23,20 @@ pub(super) struct Cells<'c> {
     ends: [u32; MAX_CELLS],
 }
 
-enum Source<'c> {
-    Page(&'c Page, usize),
+enum CellSource<'c> {
+    Page(&'c TreePage, usize),
     New,
 }
 
 impl<'c> Cells<'c> {
-    pub(super) fn of_page(page: &'c Page, at: usize, new: &'c NewCell<'c>) -> Self {
+    pub(super) fn of_page(page: &'c TreePage, at: usize, new: &'c NewCell<'c>) -> Self {
         Self::new(page, None, at, new)
     }
 
     /// `at` counts from the first cell of `left`.
     pub(super) fn of_leaves(
-        left: &'c Page,
-        right: &'c Page,
+        left: &'c TreePage,
+        right: &'c TreePage,
         at: usize,
         new: &'c NewCell<'c>,
     ) -> Self {
@@ -44,13 +44,13 @@ impl<'c> Cells<'c> {
     }
 
     /// All cells of two pages. `new` replaces the first cell of `right`.
-    pub(super) fn of_merged(left: &'c Page, right: &'c Page, new: &'c NewCell<'c>) -> Self {
+    pub(super) fn of_merged(left: &'c TreePage, right: &'c TreePage, new: &'c NewCell<'c>) -> Self {
         Self::new(left, Some((right, 1)), left.count(), new)
     }
 
     fn new(
-        first: &'c Page,
-        second: Option<(&'c Page, usize)>,
+        first: &'c TreePage,
+        second: Option<(&'c TreePage, usize)>,
         at: usize,
         new: &'c NewCell<'c>,
     ) -> Self {
@@ -83,33 +83,33 @@ impl<'c> Cells<'c> {
         self.first.is_branch()
     }
 
-    fn source(&self, index: usize) -> Source<'c> {
+    fn source(&self, index: usize) -> CellSource<'c> {
         let index = match index.cmp(&self.at) {
             Ordering::Less => index,
-            Ordering::Equal => return Source::New,
+            Ordering::Equal => return CellSource::New,
             Ordering::Greater => index - 1,
         };
         match self.second {
             Some((second, skip)) if index >= self.first.count() => {
-                Source::Page(second, index - self.first.count() + skip)
+                CellSource::Page(second, index - self.first.count() + skip)
             }
-            _ => Source::Page(self.first, index),
+            _ => CellSource::Page(self.first, index),
         }
     }
 
     pub(super) fn key(&self, index: usize) -> KeyParts<'c> {
         match self.source(index) {
-            Source::Page(page, index) => page.key_parts(index),
-            Source::New => (self.new.key, &[]),
+            CellSource::Page(page, index) => page.key_parts(index),
+            CellSource::New => (self.new.key, &[]),
         }
     }
 
     /// Returns the bytes of a cell with its whole key and its slot.
     fn cost(&self, index: usize) -> usize {
         let cell = match self.source(index) {
-            Source::Page(page, index) if index < page.first_key() => page.cell_len(index),
-            Source::Page(page, index) => page.cell_len(index) + page.prefix_len(),
-            Source::New => 2 + self.new.key.len() + self.new.payload.len(),
+            CellSource::Page(page, index) if index < page.first_key() => page.cell_len(index),
+            CellSource::Page(page, index) => page.cell_len(index) + page.prefix_len(),
+            CellSource::New => 2 + self.new.key.len() + self.new.payload.len(),
         };
         SLOT_BYTES + cell
     }
@@ -168,7 +168,7 @@ impl<'c> Cells<'c> {
     }
 
     /// Fills `page` with a range of the cells.
-    pub(super) fn fill(&self, page: &mut Page, range: Range<usize>) {
+    pub(super) fn fill(&self, page: &mut TreePage, range: Range<usize>) {
         page.format_like(self.first);
         let prefix_len = self.prefix_len(&range);
         if prefix_len > 0 {
@@ -177,8 +177,8 @@ impl<'c> Cells<'c> {
         for index in range.clone() {
             let keyless = self.is_branch() && index == range.start;
             match self.source(index) {
-                Source::Page(from, index) => page.append_from(from, index, keyless),
-                Source::New => page.append_new(self.new, keyless),
+                CellSource::Page(from, index) => page.append_from(from, index, keyless),
+                CellSource::New => page.append_new(self.new, keyless),
             }
         }
         page.note_overflow_below();

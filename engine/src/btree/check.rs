@@ -8,18 +8,18 @@
 use super::bitmap::Bitmap;
 use super::leaf::Place;
 use super::meta::{META_PAGES, Meta};
-use super::page::{PAGE_BYTES, Page, validate};
-use super::page_file::{PageFile, View, disk_error};
+use super::page::{PAGE_BYTES, TreePage, validate};
+use super::page_file::{PageFile, StateView, disk_error};
 use super::path::{MAX_DEPTH, PageLink};
 use super::segment::{Segments, extent_of};
 use super::slotted::joined;
 use super::space::{Extent, Space};
 use super::state::StoreState;
-use super::store::Store;
+use super::store::TreeStore;
 use crate::backend::{BackendError, CheckReport, Result, Sums};
 
 /// Verifies everything. Returns what it counted, or the first fault.
-pub(super) fn check(store: &Store) -> Result<CheckReport> {
+pub(super) fn check(store: &TreeStore) -> Result<CheckReport> {
     // The lock keeps checkpoints away, so the free map does not change.
     let last = store.last_checkpoint();
     check_meta(store.page_file(), &last.meta)?;
@@ -64,7 +64,7 @@ fn check_meta(page_file: &PageFile, meta: &Meta) -> Result<()> {
 }
 
 struct Checker<'v> {
-    view: View<'v>,
+    view: StateView<'v>,
     /// The state of the last checkpoint. Pages born up to it have checksums.
     durable: u64,
     /// One bit per page that was visited.
@@ -116,7 +116,7 @@ impl<'v> Checker<'v> {
     }
 
     /// Returns a page. Fails if its number, birth or checksum is wrong.
-    fn page(&mut self, number: u64, parent_birth: u64) -> Result<&'v Page> {
+    fn page(&mut self, number: u64, parent_birth: u64) -> Result<&'v TreePage> {
         let page = self.view.page(number)?;
         self.report.pages += 1;
         self.identity(page, number, parent_birth)?;
@@ -126,7 +126,7 @@ impl<'v> Checker<'v> {
         Ok(page)
     }
 
-    fn identity(&self, page: &Page, number: u64, parent_birth: u64) -> Result<()> {
+    fn identity(&self, page: &TreePage, number: u64, parent_birth: u64) -> Result<()> {
         if page.number() != number {
             return Err(self.wrong(number, format!("has the number of page {}", page.number())));
         }
@@ -139,7 +139,7 @@ impl<'v> Checker<'v> {
 
     /// Verifies that all keys lie between the parent's separators. `validate` has checked their
     /// order.
-    fn keys(&self, page: &Page, (low, high): Separators<'_>) -> Result<()> {
+    fn keys(&self, page: &TreePage, (low, high): Separators<'_>) -> Result<()> {
         for index in [page.first_key(), page.count().saturating_sub(1)] {
             if index < page.first_key() || index >= page.count() {
                 continue;
@@ -153,7 +153,12 @@ impl<'v> Checker<'v> {
         Ok(())
     }
 
-    fn branch(&mut self, page: &Page, link: PageLink, (low, high): Separators<'_>) -> Result<bool> {
+    fn branch(
+        &mut self,
+        page: &TreePage,
+        link: PageLink,
+        (low, high): Separators<'_>,
+    ) -> Result<bool> {
         let mut has_overflow = false;
         let has_key = |index| 0 < index && index < page.count();
         let key = |index| has_key(index).then(|| joined(page.key_parts(index)));
@@ -172,7 +177,7 @@ impl<'v> Checker<'v> {
         Ok(has_overflow)
     }
 
-    fn leaf(&mut self, page: &'v Page) -> Result<bool> {
+    fn leaf(&mut self, page: &'v TreePage) -> Result<bool> {
         let has_overflow = (0..page.count()).any(|index| page.payload_is_overflow(index));
         if has_overflow && !page.has_overflow() {
             return Err(self.wrong(page.number(), "has long values, but not the overflow flag"));

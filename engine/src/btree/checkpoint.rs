@@ -12,9 +12,9 @@
 use super::bitmap::bits_of;
 use super::meta::{META_PAGES, Meta, SECTOR_BYTES};
 use super::page::PAGE_BYTES;
-use super::page_file::{PageFile, View, disk_error};
+use super::page_file::{PageFile, StateView, disk_error};
 use super::space::{Extent, NewPages, STRETCH_PAGES};
-use super::store::Store;
+use super::store::TreeStore;
 use super::truncation;
 use crate::backend::{Applied, BackendError, Result};
 
@@ -23,7 +23,7 @@ const FEW_STRETCHES: usize = 32;
 
 /// If a checkpoint panics, the pages that it took over are never written. So the store becomes
 /// read-only.
-struct StopWritesOnPanic<'s>(&'s Store);
+struct StopWritesOnPanic<'s>(&'s TreeStore);
 
 impl Drop for StopWritesOnPanic<'_> {
     fn drop(&mut self) {
@@ -38,7 +38,7 @@ impl Drop for StopWritesOnPanic<'_> {
 
 /// Makes the newest published state durable. Returns the last log entry applied in the durable
 /// state, which is still the older one if a store in a hurry gave up.
-pub(super) fn checkpoint(store: &Store) -> Result<Applied> {
+pub(super) fn checkpoint(store: &TreeStore) -> Result<Applied> {
     let mut last = store.last_checkpoint();
     store.check_writable()?;
     let _guard = StopWritesOnPanic(store);
@@ -129,7 +129,7 @@ pub(super) fn checkpoint(store: &Store) -> Result<Applied> {
 /// evicted some of them, so many are read at a time.
 fn fill_checksums(
     page_file: &PageFile,
-    view: View<'_>,
+    view: StateView<'_>,
     without_checksum: &[u64],
     is_cold: bool,
 ) -> Result<()> {
@@ -151,7 +151,7 @@ fn fill_checksums(
 
 /// Writes back the new pages in stretches. So writes of the log wait for one stretch at most,
 /// and the sync after it has little to do. Returns false if it gave up, because the store is in a hurry.
-fn write_back(store: &Store, new_pages: &NewPages) -> Result<bool> {
+fn write_back(store: &TreeStore, new_pages: &NewPages) -> Result<bool> {
     let stretches: Vec<u64> = bits_of(&new_pages.stretches).collect();
     for (done, stretch) in stretches.iter().enumerate() {
         if store.is_out_of_time() && stretches.len() - done > FEW_STRETCHES {
@@ -166,7 +166,7 @@ fn write_back(store: &Store, new_pages: &NewPages) -> Result<bool> {
 
 /// Syncs `new_pages` and everything else that `meta` leads to, then writes and syncs `meta`. Returns
 /// false if it gave up before.
-fn make_durable(store: &Store, meta: &Meta, new_pages: &NewPages) -> Result<bool> {
+fn make_durable(store: &TreeStore, meta: &Meta, new_pages: &NewPages) -> Result<bool> {
     if !write_back(store, new_pages)? {
         return Ok(false);
     }
@@ -191,7 +191,7 @@ fn write_meta(page_file: &PageFile, meta: &Meta) -> Result<()> {
         .map_err(disk_error)
 }
 
-fn release(store: &Store, pages: &[u64]) {
+fn release(store: &TreeStore, pages: &[u64]) {
     let mut space = store.space();
     for page in pages {
         space.release(Extent::one(*page));

@@ -8,15 +8,15 @@ use std::ops::Bound;
 
 use super::branch::{Child, Delta, plus};
 use super::merge;
-use super::page::Page;
+use super::page::TreePage;
 use super::path::MAX_DEPTH;
-use super::write::Writer;
+use super::write::TreeWriter;
 use crate::backend::{Bounds, Result, Sums};
 
 /// The root of the rest of a subtree, if anything is left, and the sums of what was removed.
 type Cut = (Option<u64>, Sums);
 
-impl Writer<'_, '_> {
+impl TreeWriter<'_, '_> {
     /// Removes the entries within `bounds`. Returns how many there were.
     pub(super) fn delete_range(&mut self, bounds: Bounds<'_>) -> Result<u64> {
         let inside = super::sums::within(self.pages.view(), self.root, bounds)?;
@@ -131,7 +131,7 @@ impl Writer<'_, '_> {
             self.pages.free_without_reading(child.page, 0);
             return Ok(());
         }
-        let page: Page = self.pages.page(child.page)?.clone();
+        let page: TreePage = self.pages.page(child.page)?.clone();
         for index in 0..page.count() {
             self.drop_child(page.child(index), level - 1, page.birth())?;
         }

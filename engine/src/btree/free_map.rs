@@ -13,8 +13,8 @@ use std::sync::Arc;
 
 use super::bitmap::{CHUNK_PAGES, CHUNK_WORDS, ChunkWords};
 use super::meta::Meta;
-use super::page::{BODY_BYTES, Kind, Page};
-use super::page_file::{BatchToken, PageFile, View};
+use super::page::{BODY_BYTES, Kind, TreePage};
+use super::page_file::{BatchToken, PageFile, StateView};
 use super::segment::{SEGMENT_PAGES, Segment};
 use super::space::{Extent, Space, set_used};
 use crate::backend::{BackendError, Result};
@@ -37,7 +37,7 @@ pub(super) struct FreeMap {
 
 impl FreeMap {
     /// Reads the free map of a checkpoint. A new store has none.
-    pub(super) fn load(view: View<'_>, meta: &Meta) -> Result<Self> {
+    pub(super) fn load(view: StateView<'_>, meta: &Meta) -> Result<Self> {
         let read = |number| view.page(number).cloned();
         let wrong = |number, what: &str| view.damaged(number, what);
         let (directory, bitmaps) =
@@ -224,7 +224,7 @@ impl FreeMap {
 pub(super) fn read_chain(
     mut next: u64,
     most: u64,
-    read: impl Fn(u64) -> Result<Page>,
+    read: impl Fn(u64) -> Result<TreePage>,
     damaged: impl Fn(u64, &str) -> BackendError,
 ) -> Result<(Vec<u64>, Vec<u64>)> {
     let (mut pages, mut entries) = (Vec::new(), Vec::new());
@@ -244,16 +244,16 @@ pub(super) fn read_chain(
 }
 
 /// Whether a bitmap page has the bit of page `index` of its chunk.
-pub(super) fn is_bit_set(bitmap: &Page, index: u64) -> bool {
+pub(super) fn is_bit_set(bitmap: &TreePage, index: u64) -> bool {
     word(bitmap, (index / 64) as usize) >> (index % 64) & 1 == 1
 }
 
-fn word(page: &Page, index: usize) -> u64 {
+fn word(page: &TreePage, index: usize) -> u64 {
     let words = page.body().as_chunks::<8>().0;
     words.get(index).map_or(0, |word| u64::from_le_bytes(*word))
 }
 
-fn put_words(page: &mut Page, words: impl Iterator<Item = u64>) {
+fn put_words(page: &mut TreePage, words: impl Iterator<Item = u64>) {
     let body = page.body_mut();
     body.fill(0);
     for (field, word) in body.as_chunks_mut::<8>().0.iter_mut().zip(words) {

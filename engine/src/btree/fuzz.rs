@@ -4,8 +4,8 @@
 use std::ops::Bound;
 
 use super::leaf::LongValue;
-use super::meta::{Found, Meta};
-use super::page::{self, PAGE_BYTES, Page, validate};
+use super::meta::{FoundMeta, Meta};
+use super::page::{self, PAGE_BYTES, TreePage, validate};
 
 /// Decodes `data` as a page and as a meta page. Returns whether it is a valid page.
 pub fn decode(data: &[u8]) -> bool {
@@ -15,14 +15,14 @@ pub fn decode(data: &[u8]) -> bool {
     let mut bytes = [0; PAGE_BYTES];
     let length = data.len().min(PAGE_BYTES);
     bytes[..length].copy_from_slice(&data[..length]);
-    if let Found::Valid(meta) = Meta::decode(&bytes, u64::from(bytes[0])) {
+    if let FoundMeta::Valid(meta) = Meta::decode(&bytes, u64::from(bytes[0])) {
         assert_eq!(
             Meta::decode(&meta.encode(), meta.page()),
-            Found::Valid(meta)
+            FoundMeta::Valid(meta)
         );
     }
     // Ignores the checksum, which random bytes never have.
-    let mut page = Page::parse(&bytes);
+    let mut page = TreePage::parse(&bytes);
     let valid = validate(&page).is_ok();
     if valid {
         exercise(&mut page, &data[..length.min(20)]);
@@ -31,7 +31,7 @@ pub fn decode(data: &[u8]) -> bool {
 }
 
 /// Uses a valid page in all the ways that the engine does.
-fn exercise(page: &mut Page, key: &[u8]) {
+fn exercise(page: &mut TreePage, key: &[u8]) {
     if page.is_branch() {
         let index = page.child_for(key);
         page.child(index);

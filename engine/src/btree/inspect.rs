@@ -8,8 +8,8 @@ use super::bitmap::{Bitmap, CHUNK_PAGES};
 use super::branch::plus;
 use super::free_map::{is_bit_set, read_chain};
 use super::leaf::{OverflowRef, Place};
-use super::meta::{Found, META_PAGES, Meta};
-use super::page::{self, BODY_BYTES, Kind, PAGE_BYTES, Page, validate};
+use super::meta::{FoundMeta, META_PAGES, Meta};
+use super::page::{self, BODY_BYTES, Kind, PAGE_BYTES, TreePage, validate};
 use super::page_file::{damaged, disk_error, run_pages};
 use super::path::{MAX_DEPTH, PageLink};
 use super::segment::{SEGMENT_PAGES, Segment, extent_of};
@@ -192,7 +192,7 @@ impl Inspector {
     pub fn meta(&self) -> Result<[MetaPage; 2]> {
         let found = self.found()?;
         Ok(found.map(|found| match found {
-            Found::Valid(meta) => MetaPage::Valid(Box::new(MetaFields {
+            FoundMeta::Valid(meta) => MetaPage::Valid(Box::new(MetaFields {
                 sequence: meta.sequence,
                 state: meta.state.number,
                 applied: meta.state.applied,
@@ -200,18 +200,18 @@ impl Inspector {
                 directory: meta.directory,
                 roots: meta.state.roots.map(|root| (root.page, root.sums)),
             })),
-            Found::Blank => MetaPage::Blank,
-            Found::Invalid(what) => MetaPage::Invalid(what),
-            Found::Foreign(what) | Found::Version(what) => MetaPage::Foreign(what),
+            FoundMeta::Blank => MetaPage::Blank,
+            FoundMeta::Invalid(what) => MetaPage::Invalid(what),
+            FoundMeta::Foreign(what) | FoundMeta::Version(what) => MetaPage::Foreign(what),
         }))
     }
 
-    fn found(&self) -> Result<[Found; 2]> {
-        let read = |page| -> Result<Found> {
+    fn found(&self) -> Result<[FoundMeta; 2]> {
+        let read = |page| -> Result<FoundMeta> {
             let mut bytes = [0; PAGE_BYTES];
             let read = self.file.read_at(&mut bytes, page * PAGE_BYTES as u64);
             Ok(match read.map_err(disk_error)? {
-                0 => Found::Invalid("the file ends before it".to_owned()),
+                0 => FoundMeta::Invalid("the file ends before it".to_owned()),
                 _ => Meta::decode(&bytes, page),
             })
         };
@@ -220,7 +220,7 @@ impl Inspector {
 
     /// Returns the meta page that a store would be opened with.
     fn newest(&self) -> Result<Meta> {
-        let newest = Found::newest(&self.found()?);
+        let newest = FoundMeta::newest(&self.found()?);
         newest.ok_or_else(|| self.damaged(0, "and page 1 are not valid meta pages"))
     }
 
@@ -246,10 +246,10 @@ impl Inspector {
 
     /// Reads a page, or a run of `pages` pages, of which it returns the first. Fails if it is
     /// damaged.
-    fn valid(&self, number: u64, pages: u64) -> Result<Page> {
+    fn valid(&self, number: u64, pages: u64) -> Result<TreePage> {
         let bytes = self.read(number, pages)?;
         page::decode(&bytes, number).map_err(|what| self.damaged(number, what))?;
-        Ok(Page::parse(&bytes))
+        Ok(TreePage::parse(&bytes))
     }
 
     /// Reads a page that is not a meta page.
@@ -279,7 +279,7 @@ impl Inspector {
                 slots: Vec::new(),
             });
         }
-        let page = Page::parse(&bytes);
+        let page = TreePage::parse(&bytes);
         // The length in a damaged page may be anything.
         if page.kind() == Some(Kind::Overflow) && page.run_length() <= page::MAX_VALUE_BYTES {
             let pages = run_pages(page.run_length());
@@ -321,7 +321,7 @@ impl Inspector {
     }
 
     /// Visits the bitmap pages of the free map, each with the first page that it describes.
-    fn bitmaps(&self, visit: &mut dyn FnMut(u64, &Page)) -> Result<()> {
+    fn bitmaps(&self, visit: &mut dyn FnMut(u64, &TreePage)) -> Result<()> {
         let meta = self.newest()?;
         let bitmaps = self.chain(meta.directory, meta.end.div_ceil(CHUNK_PAGES))?;
         for (index, bitmap) in (0..).zip(bitmaps) {
@@ -350,7 +350,7 @@ impl Inspector {
         checked.map_err(|what| self.damaged(extent.page, what))
     }
 
-    fn whole(&self, number: u64, kind: Kind) -> Result<Page> {
+    fn whole(&self, number: u64, kind: Kind) -> Result<TreePage> {
         let page = self.valid(number, 1)?;
         if page.kind() != Some(kind) {
             return Err(self.damaged(number, format!("is not a {} page", name_of(kind))));
@@ -422,7 +422,7 @@ fn name_of(kind: Kind) -> &'static str {
     }
 }
 
-fn slots(page: &Page) -> Vec<(Vec<u8>, Payload)> {
+fn slots(page: &TreePage) -> Vec<(Vec<u8>, Payload)> {
     let payload = |index| match page.is_branch() {
         true => {
             let child = page.child(index);
@@ -503,7 +503,7 @@ impl TreeWalk<'_> {
         sums
     }
 
-    fn tree_page(&mut self, link: PageLink) -> Result<Page> {
+    fn tree_page(&mut self, link: PageLink) -> Result<TreePage> {
         let (inspector, number) = (self.inspector, link.page);
         let damaged = |what: &str| Err(inspector.damaged(number, what));
         if link.depth == MAX_DEPTH {

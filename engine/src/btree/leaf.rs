@@ -3,7 +3,7 @@
 //! | value | lies in | payload |
 //! |---|---|---|
 //! | up to 64 bytes | the leaf | the value |
-//! | below 1 KiB | a segment | its [`Position`], which an update replaces in place |
+//! | below 1 KiB | a segment | its [`ValuePlace`], which an update replaces in place |
 //! | up to 16 KiB | a segment | its position, and its beginning |
 //! | longer | a run of pages | the run's first page (8 bytes), birth (8) and bytes (4), and its beginning |
 //!
@@ -15,9 +15,9 @@
 
 use std::ops::Range;
 
-use super::page::{Kind, Page};
+use super::page::{Kind, TreePage};
 use super::page_file::run_pages;
-use super::segment::{MAX_SEGMENT_VALUE_BYTES, Position};
+use super::segment::{MAX_SEGMENT_VALUE_BYTES, ValuePlace};
 use super::space::Extent;
 use crate::backend::Sums;
 
@@ -46,7 +46,7 @@ pub(super) struct OverflowRef {
 /// The place of bytes outside the leaf.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Place {
-    Segment(Position),
+    Segment(ValuePlace),
     Run(OverflowRef),
 }
 
@@ -63,7 +63,7 @@ pub(super) struct LongValue<'p> {
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Value<'p> {
     Inline(&'p [u8]),
-    Apart(Position),
+    Apart(ValuePlace),
     Long(LongValue<'p>),
 }
 
@@ -89,7 +89,7 @@ impl OverflowRef {
     }
 
     /// Fails if `page` is not the first page of this run.
-    pub(super) fn check_start(self, page: &Page) -> Result<(), String> {
+    pub(super) fn check_start(self, page: &TreePage) -> Result<(), String> {
         let is_it = page.kind() == Some(Kind::Overflow)
             && page.number() == self.page
             && page.birth() == self.birth
@@ -173,10 +173,12 @@ impl<'p> LongValue<'p> {
     pub(super) fn decode(payload: &'p [u8]) -> Option<Self> {
         let (first, mut rest) = payload.split_first_chunk()?;
         let page = u64::from_le_bytes(*first);
-        let place = if Position(page).is_valid() {
-            Place::Segment(Position(page))
+        let place = if ValuePlace(page).is_valid() {
+            Place::Segment(ValuePlace(page))
         } else {
-            let (birth, after) = rest.split_first_chunk().filter(|_| page < Position::MARK)?;
+            let (birth, after) = rest
+                .split_first_chunk()
+                .filter(|_| page < ValuePlace::MARK)?;
             let (length, after) = after.split_first_chunk()?;
             rest = after;
             let (birth, length) = (u64::from_le_bytes(*birth), u32::from_le_bytes(*length));
@@ -238,22 +240,22 @@ impl<'p> Value<'p> {
 }
 
 /// These read a leaf as it is now. If an update in place can have come since a state, its readers use
-/// [`View::value`](super::page_file::View::value).
-impl Page {
+/// [`StateView::value`](super::page_file::StateView::value).
+impl TreePage {
     #[inline]
     pub(super) fn value(&self, index: usize) -> Value<'_> {
         let payload = self.payload_range(index);
         if !self.payload_is_overflow(index) {
             Value::Inline(self.span(payload))
         } else if payload.len() == POSITION_BYTES {
-            Value::Apart(Position(self.load_word(payload.start)))
+            Value::Apart(ValuePlace(self.load_word(payload.start)))
         } else {
             Value::Long(LongValue::decode(self.span(payload)).expect("the page is validated"))
         }
     }
 
     /// Replaces the position of a [`Value::Apart`].
-    pub(super) fn set_position(&self, index: usize, position: Position) {
+    pub(super) fn set_position(&self, index: usize, position: ValuePlace) {
         self.store_word(self.payload_range(index).start, position.0);
     }
 

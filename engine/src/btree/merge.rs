@@ -7,7 +7,7 @@
 use super::batch_pages::BatchPages;
 use super::branch::{Child, plus};
 use super::cells::Cells;
-use super::page::{BODY_BYTES, Page};
+use super::page::{BODY_BYTES, TreePage};
 use super::slotted::{NewCell, joined};
 use crate::backend::Result;
 
@@ -17,7 +17,7 @@ const UNDERFULL_BYTES: usize = BODY_BYTES / 4;
 /// not split it again.
 const MERGED_BYTES: usize = BODY_BYTES - BODY_BYTES / 8;
 
-pub(super) fn is_underfull(page: &Page) -> bool {
+pub(super) fn is_underfull(page: &TreePage) -> bool {
     page.count() == 0 || page.used() < UNDERFULL_BYTES
 }
 
@@ -72,7 +72,7 @@ fn try_merge(pages: &mut BatchPages<'_>, parent: u64, index: usize) -> Result<bo
     if cells.needed_bytes(&all) > MERGED_BYTES {
         return Ok(false);
     }
-    let mut page = Page::zeroed();
+    let mut page = TreePage::zeroed();
     cells.fill(&mut page, all);
     let number = pages.writable(children.0.page)?;
     pages.page_mut(number).copy_content(&page);

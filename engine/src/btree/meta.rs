@@ -53,7 +53,7 @@ pub(super) struct Meta {
 
 /// The result of reading a meta page.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Found {
+pub(super) enum FoundMeta {
     Valid(Box<Meta>),
     /// Never written by a checkpoint.
     Blank,
@@ -65,7 +65,7 @@ pub(super) enum Found {
     Version(String),
 }
 
-impl Found {
+impl FoundMeta {
     /// Returns the meta page that counts: the valid one with the higher sequence number.
     pub(super) fn newest(found: &[Self; 2]) -> Option<Meta> {
         let valid = found.iter().filter_map(Self::valid);
@@ -114,7 +114,7 @@ impl Meta {
         bytes
     }
 
-    pub(super) fn decode(bytes: &[u8; PAGE_BYTES], page: u64) -> Found {
+    pub(super) fn decode(bytes: &[u8; PAGE_BYTES], page: u64) -> FoundMeta {
         let has_second_sector = bytes[SECTOR_BYTES..].starts_with(&MAGIC);
         let own = if has_second_sector {
             SECTOR_BYTES
@@ -122,25 +122,29 @@ impl Meta {
             PAGE_BYTES
         };
         if bytes[..own].iter().all(|byte| *byte == 0) {
-            return Found::Blank;
+            return FoundMeta::Blank;
         }
         let u32_at = |at: usize| u32::from_le_bytes(bytes.as_chunks().0[at / 4]);
         // Without the magic, the file is foreign and not damaged.
         if bytes[..8] != MAGIC {
-            return Found::Foreign("it does not start with this engine's magic number".to_owned());
+            return FoundMeta::Foreign(
+                "it does not start with this engine's magic number".to_owned(),
+            );
         }
         let (crc, stored) = (crc32c::crc32c(&bytes[..CRC]), u32_at(CRC));
         if crc != stored {
-            return Found::Invalid(format!("checksum is {crc:08x}, the page says {stored:08x}"));
+            return FoundMeta::Invalid(format!(
+                "checksum is {crc:08x}, the page says {stored:08x}"
+            ));
         }
         if !(OLDEST_VERSION..=VERSION).contains(&u32_at(8)) {
-            return Found::Version(format!(
+            return FoundMeta::Version(format!(
                 "it has format version {}, this program reads versions {OLDEST_VERSION} to {VERSION}",
                 u32_at(8)
             ));
         }
         if u32_at(12) as usize != PAGE_BYTES {
-            return Found::Version(format!(
+            return FoundMeta::Version(format!(
                 "it has pages of {} bytes, this program reads pages of {PAGE_BYTES}",
                 u32_at(12)
             ));
@@ -167,9 +171,9 @@ impl Meta {
         }
         meta.segments = next();
         if meta.page() == page {
-            Found::Valid(Box::new(meta))
+            FoundMeta::Valid(Box::new(meta))
         } else {
-            Found::Invalid(format!(
+            FoundMeta::Invalid(format!(
                 "has sequence number {}, which is the other page's",
                 meta.sequence
             ))

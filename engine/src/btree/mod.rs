@@ -101,7 +101,7 @@ static MEMORY_BYTES: LazyLock<usize> = LazyLock::new(memory_bytes);
 /// An open store. Clones share it.
 #[derive(Debug, Clone)]
 pub struct Btree {
-    store: Arc<store::Store>,
+    store: Arc<store::TreeStore>,
     memory_bytes: u64,
     memory_lock: Arc<memory_lock::MemoryLock>,
 }
@@ -135,7 +135,7 @@ impl Btree {
         Ok(Self::new(store))
     }
 
-    fn new(store: store::Store) -> Self {
+    fn new(store: store::TreeStore) -> Self {
         Self {
             memory_lock: Arc::default(),
             store: Arc::new(store),

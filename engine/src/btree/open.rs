@@ -16,11 +16,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::free_map::FreeMap;
-use super::meta::{Found, META_PAGES, Meta};
+use super::meta::{FoundMeta, META_PAGES, Meta};
 use super::page::PAGE_BYTES;
 use super::page_file::{BatchToken, PageFile, damaged, disk_error};
 use super::space::Space;
-use super::store::{LastCheckpoint, Store};
+use super::store::{LastCheckpoint, TreeStore};
 use crate::backend::{BackendError, Result};
 use crate::disk::{self, AlignedBuf, Disk, File, OpenMode};
 
@@ -48,7 +48,7 @@ pub(super) fn open(
     path: &Path,
     options: Options,
     first_bytes: usize,
-) -> Result<Store> {
+) -> Result<TreeStore> {
     let file = disk.open(path, OpenMode::Create).map_err(disk_error)?;
     let found = [read_meta(&*file, 0)?, read_meta(&*file, 1)?];
     let chosen = choose(&*file, &found)?;
@@ -86,7 +86,7 @@ pub(super) fn open(
     let space = Space::new(page_file.end(), META_PAGES, content, |page| {
         free_map.is_used(page)
     });
-    Ok(Store::new(
+    Ok(TreeStore::new(
         page_file,
         space,
         LastCheckpoint { meta, free_map },
@@ -106,7 +106,7 @@ fn write_meta_again(file: &dyn File, meta: Meta) -> disk::Result<Meta> {
     Ok(meta)
 }
 
-fn read_meta(file: &dyn File, page: u64) -> Result<Found> {
+fn read_meta(file: &dyn File, page: u64) -> Result<FoundMeta> {
     let mut bytes = [0; PAGE_BYTES];
     file.read_at(&mut bytes, page * PAGE_BYTES as u64)
         .map_err(disk_error)?;
@@ -114,19 +114,19 @@ fn read_meta(file: &dyn File, page: u64) -> Result<Found> {
 }
 
 /// Returns the meta page that counts, or `None` if a new store is to be created.
-fn choose(file: &dyn File, found: &[Found; 2]) -> Result<Option<Meta>> {
+fn choose(file: &dyn File, found: &[FoundMeta; 2]) -> Result<Option<Meta>> {
     for found in found {
         // The other page may be valid, but older.
-        if let Found::Version(what) = found {
+        if let FoundMeta::Version(what) = found {
             return Err(BackendError::Version {
                 path: file.path().to_owned(),
                 what: what.clone(),
             });
         }
     }
-    if let Some(meta) = Found::newest(found) {
+    if let Some(meta) = FoundMeta::newest(found) {
         for (page, found) in found.iter().enumerate() {
-            if let Found::Invalid(what) | Found::Foreign(what) = found {
+            if let FoundMeta::Invalid(what) | FoundMeta::Foreign(what) = found {
                 tracing::warn!(
                     "{}: page {page} is damaged: {what}; a power loss interrupted the \
                      write, or the disk damaged it later; using the checkpoint in the other meta page",
@@ -137,12 +137,12 @@ fn choose(file: &dyn File, found: &[Found; 2]) -> Result<Option<Meta>> {
         return Ok(Some(meta));
     }
     for (page, found) in found.iter().enumerate() {
-        if let Found::Invalid(what) = found {
+        if let FoundMeta::Invalid(what) = found {
             return Err(damaged(file, page as u64, what.clone()));
         }
     }
     for found in found {
-        if let Found::Foreign(what) = found {
+        if let FoundMeta::Foreign(what) = found {
             return Err(BackendError::Foreign {
                 path: file.path().to_owned(),
                 what: what.clone(),

@@ -27,7 +27,7 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU8, AtomicU32, Ordering};
 
 use super::leaf::{COPIED_BYTES, LongValue, OVERFLOW_REF_BYTES, POSITION_BYTES};
-use super::segment::Position;
+use super::segment::ValuePlace;
 
 /// Bytes of a page.
 pub const PAGE_BYTES: usize = 4096;
@@ -66,7 +66,7 @@ const NUMBER: usize = 24;
 const _: () = {
     assert!(NUMBER + 8 == HEADER_BYTES);
     assert!(PAGE_BYTES <= u16::MAX as usize);
-    assert!(size_of::<Page>() == PAGE_BYTES);
+    assert!(size_of::<TreePage>() == PAGE_BYTES);
     // Two cells of the largest size fit a leaf.
     assert!(2 * (SLOT_BYTES + CELL_LENGTH_BYTES + MAX_INLINE_ENTRY_BYTES) <= BODY_BYTES);
     assert!(MAX_KEY_BYTES + OVERFLOW_REF_BYTES + COPIED_BYTES <= MAX_INLINE_ENTRY_BYTES);
@@ -96,18 +96,18 @@ pub enum Kind {
 /// One page. The checksum is a field of its own, because a checkpoint fills it in while readers
 /// use the page.
 #[repr(C, align(8))]
-pub(super) struct Page {
+pub(super) struct TreePage {
     crc: AtomicU32,
     rest: UnsafeCell<[u8; PAGE_BYTES - CRC_BYTES]>,
 }
 
-impl Clone for Page {
+impl Clone for TreePage {
     fn clone(&self) -> Self {
         Self::of(self.span(CRC_BYTES..PAGE_BYTES))
     }
 }
 
-impl Page {
+impl TreePage {
     pub(super) const fn zeroed() -> Self {
         Self {
             crc: AtomicU32::new(0),
@@ -184,7 +184,7 @@ impl Page {
 
     /// Copies the content of `from`, a page of a tree. Checksum, birth and number stay, and the
     /// free bytes between slots and cells are not copied.
-    pub(super) fn copy_content(&mut self, from: &Page) {
+    pub(super) fn copy_content(&mut self, from: &TreePage) {
         let heap = from.heap();
         let slots_end = heap - from.contiguous_free();
         for range in [KIND..BIRTH, HEADER_BYTES..slots_end, heap..PAGE_BYTES] {
@@ -334,7 +334,7 @@ impl Page {
 
 /// Returns the header of an overflow run at page `number` that holds `value`.
 pub(super) fn run_head(birth: u64, number: u64, value: &[u8]) -> [u8; HEADER_BYTES] {
-    let mut page = Page::zeroed();
+    let mut page = TreePage::zeroed();
     page.identify(birth, number);
     page.format_run(value.len() as u32);
     let mut head = [0; HEADER_BYTES];
@@ -372,7 +372,7 @@ pub fn decode(bytes: &[u8], number: u64) -> Result<(), String> {
     if bytes.len() < PAGE_BYTES {
         return Err(format!("has {} bytes only", bytes.len()));
     }
-    let page = Page::parse(bytes);
+    let page = TreePage::parse(bytes);
     let length = checked_bytes(bytes);
     let Some(checked) = bytes.get(..length) else {
         return Err(format!(
@@ -393,7 +393,7 @@ pub fn decode(bytes: &[u8], number: u64) -> Result<(), String> {
 }
 
 /// Verifies that all fields and cells lie inside the page and that its keys are in order.
-pub(super) fn validate(page: &Page) -> Result<(), String> {
+pub(super) fn validate(page: &TreePage) -> Result<(), String> {
     match page.kind() {
         Some(Kind::Leaf) if page.level() == 0 => validate_slotted(page),
         Some(Kind::Branch) if page.level() > 0 => validate_slotted(page),
@@ -405,12 +405,12 @@ pub(super) fn validate(page: &Page) -> Result<(), String> {
 
 fn is_reference(payload: &[u8]) -> bool {
     match <[u8; POSITION_BYTES]>::try_from(payload) {
-        Ok(position) => Position(u64::from_le_bytes(position)).is_valid(),
+        Ok(position) => ValuePlace(u64::from_le_bytes(position)).is_valid(),
         Err(_) => LongValue::decode(payload).is_some(),
     }
 }
 
-fn validate_slotted(page: &Page) -> Result<(), String> {
+fn validate_slotted(page: &TreePage) -> Result<(), String> {
     let (count, heap, prefix_len) = (page.count(), page.heap(), page.prefix_len());
     let slots_end = page.slot_offset(count);
     if prefix_len > MAX_KEY_BYTES || heap > PAGE_BYTES || slots_end > heap {

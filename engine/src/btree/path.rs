@@ -2,8 +2,8 @@
 
 use super::cache_hints::SLOT_LINES;
 use super::leaf::Value;
-use super::page::Page;
-use super::page_file::View;
+use super::page::TreePage;
+use super::page_file::StateView;
 use super::state::Root;
 use crate::backend::{Result, Sums};
 
@@ -36,7 +36,7 @@ impl PageLink {
     }
 
     /// Returns the link to a child of `branch`, which is the page of this link.
-    pub(super) fn child(self, branch: &Page, index: usize) -> Self {
+    pub(super) fn child(self, branch: &TreePage, index: usize) -> Self {
         Self {
             page: branch.child_page(index),
             birth: branch.birth(),
@@ -47,7 +47,7 @@ impl PageLink {
     }
 
     /// Tells whether `page` is a tree page of the right level.
-    pub(super) fn fits(self, page: &Page) -> bool {
+    pub(super) fn fits(self, page: &TreePage) -> bool {
         (page.is_leaf() || page.is_branch()) && self.level.is_none_or(|level| level == page.level())
     }
 
@@ -94,7 +94,7 @@ impl Path {
         self.steps[self.depth.saturating_sub(1)]
     }
 
-    fn push(&mut self, view: View<'_>, page: u64, index: usize) -> Result<()> {
+    fn push(&mut self, view: StateView<'_>, page: u64, index: usize) -> Result<()> {
         let Some(step) = self.steps.get_mut(self.depth) else {
             return Err(view.too_deep(page));
         };
@@ -104,7 +104,7 @@ impl Path {
     }
 
     /// Moves to `key`, or to where it belongs. Returns whether it exists.
-    pub(super) fn descend(&mut self, view: View<'_>, root: u64, key: &[u8]) -> Result<bool> {
+    pub(super) fn descend(&mut self, view: StateView<'_>, root: u64, key: &[u8]) -> Result<bool> {
         self.depth = 0;
         let mut number = root;
         loop {
@@ -122,7 +122,7 @@ impl Path {
     }
 
     /// Whether the leaf is the last of the tree.
-    pub(super) fn is_rightmost(&self, view: View<'_>) -> Result<bool> {
+    pub(super) fn is_rightmost(&self, view: StateView<'_>) -> Result<bool> {
         for step in &self.steps[..self.depth.saturating_sub(1)] {
             if step.index + 1 != view.page(step.page)?.count() {
                 return Ok(false);
@@ -135,7 +135,7 @@ impl Path {
 /// The last position in one tree. The next operation on the same key or leaf need not start at
 /// the root.
 #[derive(Debug, Default)]
-pub(super) struct Cursor {
+pub(super) struct TreeCursor {
     pub(super) path: Path,
     /// Whether `path` is still right.
     pub(super) valid: bool,
@@ -144,9 +144,9 @@ pub(super) struct Cursor {
     pub(super) found: bool,
 }
 
-impl Cursor {
+impl TreeCursor {
     /// Moves to `key`, or to where it belongs.
-    pub(super) fn seek(&mut self, view: View<'_>, root: u64, key: &[u8]) -> Result<()> {
+    pub(super) fn seek(&mut self, view: StateView<'_>, root: u64, key: &[u8]) -> Result<()> {
         if self.valid && self.key == key {
             return Ok(());
         }
@@ -161,11 +161,11 @@ impl Cursor {
         Ok(())
     }
 
-    /// Moves like [`Cursor::seek`], and returns the value of `key`.
+    /// Moves like [`TreeCursor::seek`], and returns the value of `key`.
     #[inline]
     pub(super) fn value<'v>(
         &mut self,
-        view: View<'v>,
+        view: StateView<'v>,
         root: u64,
         key: &[u8],
     ) -> Result<Option<Value<'v>>> {
@@ -179,8 +179,8 @@ impl Cursor {
 
     /// Moves to `key` if it certainly belongs to the current leaf: between two of its keys, or
     /// after the last key of the tree.
-    fn seek_in_leaf(&mut self, view: View<'_>, key: &[u8]) -> Result<bool> {
-        let leaf: &Page = view.page(self.path.leaf().page)?;
+    fn seek_in_leaf(&mut self, view: StateView<'_>, key: &[u8]) -> Result<bool> {
+        let leaf: &TreePage = view.page(self.path.leaf().page)?;
         let found = leaf.find(key);
         if let Err(index) = found {
             let belongs = index > 0 && (index < leaf.count() || self.path.is_rightmost(view)?);

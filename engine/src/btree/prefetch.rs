@@ -8,8 +8,8 @@
 use super::batch_pages::BatchPages;
 use super::cache_hints::{PAGE_LINES, SLOT_LINES, prefetch_cells};
 use super::leaf::{Place, Value};
-use super::page::Page;
-use super::page_file::View;
+use super::page::TreePage;
+use super::page_file::StateView;
 use super::read::read_place;
 use super::space::Extent;
 use super::state::Root;
@@ -54,7 +54,7 @@ pub(super) fn leaves(pages: &BatchPages<'_>, root: &Root, keys: &[&[u8]]) {
     }
 }
 
-fn top_of<'v>(view: View<'v>, root: &Root) -> Option<&'v Page> {
+fn top_of<'v>(view: StateView<'v>, root: &Root) -> Option<&'v TreePage> {
     (root.page != 0).then(|| view.page(root.page).ok())?
 }
 
@@ -106,7 +106,7 @@ pub(super) fn read_ahead(pages: &BatchPages<'_>, root: &Root, keys: &[&[u8]], wh
 }
 
 /// Moves one level down. Stays at a damaged page, because the operation itself will report it.
-fn go_down(view: View<'_>, lane: &mut u64, key: &[u8]) {
+fn go_down(view: StateView<'_>, lane: &mut u64, key: &[u8]) {
     if let Ok(page) = view.page(*lane)
         && page.is_branch()
     {

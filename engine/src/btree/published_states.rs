@@ -14,7 +14,7 @@ use std::ops::Deref;
 use std::sync::atomic::Ordering::{Acquire, Release};
 use std::sync::{OnceLock, PoisonError};
 
-use super::segment::Position;
+use super::segment::ValuePlace;
 use super::state::StoreState;
 use super::updates::Updates;
 use crate::mutations::{Mutation, is_on};
@@ -57,7 +57,7 @@ impl PublishedState {
     /// Returns the position that a slot had in this state. `seen` was just read from the slot, and
     /// may be a mixture of several positions.
     #[inline]
-    pub(super) fn position(&self, leaf: u64, slot: usize, seen: Position) -> Position {
+    pub(super) fn position(&self, leaf: u64, slot: usize, seen: ValuePlace) -> ValuePlace {
         fence(Acquire);
         let later = &self.later[..self.count.load(Acquire) as usize];
         let first = later.iter().find_map(|it| it.get()?.find(leaf, slot));

@@ -5,15 +5,15 @@ use std::ops::{Bound, ControlFlow};
 
 use super::cache_hints::{SLOT_LINES, prefetch_cells};
 use super::leaf::{Place, Value};
-use super::page::Page;
-use super::page_file::View;
+use super::page::TreePage;
+use super::page_file::StateView;
 use super::path::MAX_DEPTH;
 use super::space::Extent;
 use super::state::Root;
 use crate::backend::{Bounds, Direction, Peek, PeekVisitor, Result, Visitor, is_empty};
 
 /// Finds the value of `key`.
-pub(super) fn find<'v>(view: View<'v>, root: &Root, key: &[u8]) -> Result<Option<Value<'v>>> {
+pub(super) fn find<'v>(view: StateView<'v>, root: &Root, key: &[u8]) -> Result<Option<Value<'v>>> {
     if root.page == 0 {
         return Ok(None);
     }
@@ -34,7 +34,7 @@ pub(super) fn find<'v>(view: View<'v>, root: &Root, key: &[u8]) -> Result<Option
 
 /// Returns the beginning of a value if the leaf has it, and otherwise all.
 #[inline]
-pub(super) fn peek<'v>(view: View<'v>, value: Value<'v>) -> Result<Peek<'v>> {
+pub(super) fn peek<'v>(view: StateView<'v>, value: Value<'v>) -> Result<Peek<'v>> {
     Ok(match value {
         Value::Long(long) => Peek {
             bytes: Cow::Borrowed(long.beginning),
@@ -46,10 +46,10 @@ pub(super) fn peek<'v>(view: View<'v>, value: Value<'v>) -> Result<Peek<'v>> {
 
 /// A position in a scan: a leaf and the branches above it.
 struct LeafWalk<'v> {
-    view: View<'v>,
+    view: StateView<'v>,
     direction: Direction,
     /// The branches from the root down, and the child taken in each.
-    branches: Vec<(&'v Page, usize)>,
+    branches: Vec<(&'v TreePage, usize)>,
     /// Leaves to go until the next check whether the following ones are in memory.
     until_look: usize,
 }
@@ -65,7 +65,7 @@ const VALUES_AHEAD: usize = 8;
 
 impl<'v> LeafWalk<'v> {
     /// Descends from `root` to the leaf where the scan begins.
-    fn start(&mut self, root: u64, bounds: Bounds<'_>) -> Result<&'v Page> {
+    fn start(&mut self, root: u64, bounds: Bounds<'_>) -> Result<&'v TreePage> {
         let direction = self.direction;
         self.descend(root, |page| {
             let (first, last) = page.children_within(bounds);
@@ -76,7 +76,11 @@ impl<'v> LeafWalk<'v> {
         })
     }
 
-    fn descend(&mut self, number: u64, choose: impl Fn(&Page) -> usize) -> Result<&'v Page> {
+    fn descend(
+        &mut self,
+        number: u64,
+        choose: impl Fn(&TreePage) -> usize,
+    ) -> Result<&'v TreePage> {
         let mut page = self.view.page(number)?;
         while page.is_branch() {
             if self.branches.len() == MAX_DEPTH {
@@ -133,7 +137,7 @@ impl<'v> LeafWalk<'v> {
     }
 
     /// Moves to the next leaf, in the direction of the scan.
-    fn next(&mut self) -> Result<Option<&'v Page>> {
+    fn next(&mut self) -> Result<Option<&'v TreePage>> {
         while let Some((page, index)) = self.branches.pop() {
             let next = match self.direction {
                 Direction::Forward if index + 1 < page.count() => index + 1,
@@ -142,7 +146,7 @@ impl<'v> LeafWalk<'v> {
             };
             self.branches.push((page, next));
             let forward = self.direction == Direction::Forward;
-            let edge = |page: &Page| if forward { 0 } else { page.count() - 1 };
+            let edge = |page: &TreePage| if forward { 0 } else { page.count() - 1 };
             return self.descend(page.child_page(next), edge).map(Some);
         }
         Ok(None)
@@ -151,7 +155,7 @@ impl<'v> LeafWalk<'v> {
 
 /// Visits the entries within `bounds` in order.
 pub(super) fn scan(
-    view: View<'_>,
+    view: StateView<'_>,
     root: &Root,
     bounds: Bounds<'_>,
     direction: Direction,
@@ -174,7 +178,7 @@ pub(super) fn scan(
 /// Like [`scan`], but reads values as [`peek`] does. Such scans are expected to be long if they go
 /// past one leaf.
 pub(super) fn peek_scan(
-    view: View<'_>,
+    view: StateView<'_>,
     root: &Root,
     bounds: Bounds<'_>,
     direction: Direction,
@@ -186,7 +190,7 @@ pub(super) fn peek_scan(
 }
 
 fn walk<'v>(
-    view: View<'v>,
+    view: StateView<'v>,
     root: &Root,
     bounds: Bounds<'_>,
     (direction, is_whole): (Direction, bool),

@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::leaf::Place;
-use super::page_file::View;
+use super::page_file::StateView;
 use super::path::MAX_DEPTH;
 use super::space::Extent;
 
@@ -48,7 +48,7 @@ impl Misses {
     }
 }
 
-impl View<'_> {
+impl StateView<'_> {
     /// Returns whether a get of `key` below page `number` needs the disk. Reads only pages in memory.
     pub(super) fn is_absent(&self, mut number: u64, key: &[u8]) -> bool {
         for _ in 0..if number == 0 { 0 } else { MAX_DEPTH } {

@@ -20,12 +20,12 @@
 use super::checkpoint::checkpoint;
 use super::leaf::{OverflowRef, Place};
 use super::meta::Meta;
-use super::page::{self, CRC_BYTES, HEADER_BYTES, Kind, PAGE_BYTES, Page};
+use super::page::{self, CRC_BYTES, HEADER_BYTES, Kind, PAGE_BYTES, TreePage};
 use super::page_file::{PageFile, disk_error};
 use super::path::{MAX_DEPTH, PageLink};
 use super::segment::{Segment, extent_of};
 use super::slotted::joined;
-use super::store::{LastCheckpoint, Store};
+use super::store::{LastCheckpoint, TreeStore};
 use crate::backend::{MAX_TREES, ScrubStep};
 use crate::disk::AlignedBuf;
 
@@ -50,7 +50,7 @@ pub(super) enum ScrubPosition {
 }
 
 /// Continues the pass until `budget` bytes are read or the pass ends.
-pub(super) fn step(store: &Store, budget: u64) -> ScrubStep {
+pub(super) fn step(store: &TreeStore, budget: u64) -> ScrubStep {
     let mut position = store.scrub();
     if *position == ScrubPosition::Start {
         // If it fails, the pass covers the checkpoint before. The next batch or checkpoint
@@ -176,7 +176,7 @@ impl Scrubber<'_> {
 
     /// Reads a leaf or a branch. Returns `None` if it is damaged or not the page that belongs
     /// there.
-    fn tree_page(&mut self, link: PageLink) -> Option<Page> {
+    fn tree_page(&mut self, link: PageLink) -> Option<TreePage> {
         let page = self.page(link.page, link.birth)?;
         let what = if link.depth == MAX_DEPTH {
             format!("lies more than {MAX_DEPTH} levels deep")
@@ -193,7 +193,7 @@ impl Scrubber<'_> {
 
     /// Verifies the runs of a leaf, from the key `from` on. Returns the key to continue
     /// at if the budget is used up.
-    fn long_values(&mut self, page: &Page, from: &[u8]) -> Option<Vec<u8>> {
+    fn long_values(&mut self, page: &TreePage, from: &[u8]) -> Option<Vec<u8>> {
         let start = page.find(from).unwrap_or_else(|index| index);
         for index in start..page.count() {
             let Some(Place::Run(run)) = page.value(index).place() else {
@@ -222,7 +222,7 @@ impl Scrubber<'_> {
             left -= bytes.len();
             is_shown &= self.page_file.shows(first + done, bytes);
             if done == 0 {
-                let head = Page::parse(&self.buffer);
+                let head = TreePage::parse(&self.buffer);
                 stored = page::stored_checksum(bytes);
                 bytes = &bytes[CRC_BYTES..];
                 if let Err(what) = overflow.check_start(&head) {
@@ -241,11 +241,11 @@ impl Scrubber<'_> {
     }
 
     /// Reads and verifies a single page.
-    fn page(&mut self, number: u64, parent_birth: u64) -> Option<Page> {
+    fn page(&mut self, number: u64, parent_birth: u64) -> Option<TreePage> {
         if !self.read(number, 1) {
             return None;
         }
-        let page = Page::parse(&self.buffer);
+        let page = TreePage::parse(&self.buffer);
         if let Err(what) = page::decode(&self.buffer, number) {
             self.damaged(number, what);
             return None;

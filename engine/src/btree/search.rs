@@ -7,7 +7,7 @@
 
 use std::cmp::Ordering;
 
-use super::page::{Page, SLOT_BYTES};
+use super::page::{SLOT_BYTES, TreePage};
 
 /// Returns the first four bytes, padded with zeroes, as a number that orders like them.
 pub(super) fn head_of(suffix: &[u8]) -> u32 {
@@ -23,7 +23,7 @@ fn slot_head(slot: &[u8; SLOT_BYTES]) -> u32 {
     u32::from_le_bytes([slot[0], slot[1], slot[2], slot[3]])
 }
 
-impl Page {
+impl TreePage {
     /// Returns the slot of `key`, or as an error the slot where it would be inserted.
     pub(super) fn find(&self, key: &[u8]) -> Result<usize, usize> {
         self.find_from(0, key)

@@ -1,6 +1,6 @@
 //! The value log: segments of the file, to which values are appended without a header.
 //!
-//! A leaf has the [`Position`] of a value, and the table of [`Segments`] has the checksum.
+//! A leaf has the [`ValuePlace`] of a value, and the table of [`Segments`] has the checksum.
 //!
 //! Invariants:
 //! - Published bytes of a segment never change. Only the *tail*, the newest segment, grows.
@@ -26,9 +26,9 @@ const _: () = assert!(CAPACITY as u64 + 1 == SEGMENT_BYTES);
 
 /// The place of a value: its offset in the file (48 bits), its length (15 bits), and a set bit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Position(pub(super) u64);
+pub(super) struct ValuePlace(pub(super) u64);
 
-impl Position {
+impl ValuePlace {
     /// Tells a position from the page number of a run.
     pub(super) const MARK: u64 = 1 << 63;
 
@@ -209,7 +209,7 @@ pub(super) struct Appender {
     offset: u64,
     /// The segments after each write.
     written: Vec<(usize, Segment)>,
-    removed: Vec<Position>,
+    removed: Vec<ValuePlace>,
     /// Bytes of all appended values.
     pub(super) bytes: u64,
 }
@@ -235,8 +235,8 @@ impl Appender {
     }
 
     /// Appends a value for which the tail has room.
-    pub(super) fn push(&mut self, value: &[u8]) -> Position {
-        let position = Position::new(self.offset + self.buffer.len() as u64, value.len());
+    pub(super) fn push(&mut self, value: &[u8]) -> ValuePlace {
+        let position = ValuePlace::new(self.offset + self.buffer.len() as u64, value.len());
         if self.buffer.capacity() == 0 {
             self.buffer.reserve(SEGMENT_BYTES as usize);
         }
@@ -245,12 +245,12 @@ impl Appender {
         position
     }
 
-    pub(super) fn remove(&mut self, position: Position) {
+    pub(super) fn remove(&mut self, position: ValuePlace) {
         self.removed.push(position);
     }
 
     /// Returns a value if it is still in the buffer.
-    pub(super) fn buffered(&self, position: Position) -> Option<&[u8]> {
+    pub(super) fn buffered(&self, position: ValuePlace) -> Option<&[u8]> {
         let start = position.offset().checked_sub(self.offset)? as usize;
         self.buffer.get(start..start + position.len())
     }

@@ -4,9 +4,9 @@
 //! key order. Cells fill the page from its end down, in any order. A cell is `payload length
 //! u16, key suffix, payload`. The top bit of the length says that the payload refers to a
 //! value outside the leaf. The first child of a branch has no key, because it covers everything below the
-//! second child's separator: see [`Page::first_key`].
+//! second child's separator: see [`TreePage::first_key`].
 
-use super::page::{HEADER_BYTES, Kind, PAGE_BYTES, Page, SLOT_BYTES};
+use super::page::{HEADER_BYTES, Kind, PAGE_BYTES, SLOT_BYTES, TreePage};
 use super::search::head_of;
 
 const OVERFLOW_BIT: u16 = 0x8000;
@@ -22,7 +22,7 @@ pub(super) struct NewCell<'c> {
     pub(super) overflow: bool,
 }
 
-impl Page {
+impl TreePage {
     pub(super) fn slots(&self) -> &[[u8; SLOT_BYTES]] {
         let start = self.slot_offset(0);
         let end = start + self.count() * SLOT_BYTES;
@@ -159,7 +159,7 @@ impl Page {
         self.remove_cells(index..index + 1);
     }
 
-    /// Removes a range of cells, like [`Page::remove_cell`].
+    /// Removes a range of cells, like [`TreePage::remove_cell`].
     pub(super) fn remove_cells(&mut self, range: std::ops::Range<usize>) {
         let count = self.count();
         let freed: usize = range.clone().map(|index| self.cell_len(index)).sum();
@@ -190,7 +190,7 @@ impl Page {
 
     /// Appends cell `index` of `from`, without its key if `keyless`. The key must start with
     /// this page's prefix, and the cell must fit.
-    pub(super) fn append_from(&mut self, from: &Page, index: usize, keyless: bool) {
+    pub(super) fn append_from(&mut self, from: &TreePage, index: usize, keyless: bool) {
         let (prefix, suffix) = from.key_parts(index);
         let cut = self.prefix_len();
         let parts = if keyless || suffix.is_empty() && index < from.first_key() {
@@ -208,7 +208,7 @@ impl Page {
         );
     }
 
-    /// Appends a new cell, like [`Page::append_from`].
+    /// Appends a new cell, like [`TreePage::append_from`].
     pub(super) fn append_new(&mut self, cell: &NewCell<'_>, keyless: bool) {
         let suffix = if keyless {
             &[][..]
@@ -231,7 +231,7 @@ impl Page {
     }
 
     /// Makes this an empty page of the same kind and level as `model`.
-    pub(super) fn format_like(&mut self, model: &Page) {
+    pub(super) fn format_like(&mut self, model: &TreePage) {
         let kind = if model.is_branch() {
             Kind::Branch
         } else {
@@ -240,7 +240,7 @@ impl Page {
         self.format(kind, model.level());
     }
 
-    /// Returns what [`Page::used`] would be with a prefix of `prefix_len` bytes.
+    /// Returns what [`TreePage::used`] would be with a prefix of `prefix_len` bytes.
     pub(super) fn used_with_prefix(&self, prefix_len: usize) -> usize {
         let keys = self.count() - self.first_key().min(self.count());
         self.used() + keys * self.prefix_len() - keys * prefix_len + prefix_len - self.prefix_len()

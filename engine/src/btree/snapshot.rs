@@ -3,11 +3,11 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use super::page_file::View;
+use super::page_file::StateView;
 use super::published_states::Pin;
 use super::read;
 use super::state::Root;
-use super::store::Store;
+use super::store::TreeStore;
 use super::sums;
 use crate::backend::{
     Applied, Bounds, Direction, Peek, PeekVisitor, Read, Result, Snapshot, Sums, TreeId, Visitor,
@@ -16,19 +16,19 @@ use crate::backend::{
 /// A pinned state. Its pages are not reused until this is dropped.
 #[derive(Debug)]
 pub(super) struct BtreeSnapshot {
-    store: Arc<Store>,
+    store: Arc<TreeStore>,
     pin: Pin,
 }
 
 impl BtreeSnapshot {
-    pub(super) fn new(store: &Arc<Store>) -> Self {
+    pub(super) fn new(store: &Arc<TreeStore>) -> Self {
         Self {
             store: Arc::clone(store),
             pin: store.published().pin(),
         }
     }
 
-    fn tree(&self, tree: TreeId) -> Result<(View<'_>, &Root)> {
+    fn tree(&self, tree: TreeId) -> Result<(StateView<'_>, &Root)> {
         let view = self.store.page_file().pinned(&self.pin);
         Ok((view, root_of(&self.pin.roots, tree)?))
     }
@@ -93,7 +93,7 @@ impl Snapshot for BtreeSnapshot {
         let Some((tree, key)) = get else {
             return misses.are_recent();
         };
-        let is_absent = |(view, root): (View<'_>, &Root)| view.is_absent(root.page, key);
+        let is_absent = |(view, root): (StateView<'_>, &Root)| view.is_absent(root.page, key);
         misses.is_worth_a_look() && self.tree(tree).is_ok_and(is_absent)
     }
 }

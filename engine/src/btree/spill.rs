@@ -5,7 +5,7 @@
 use super::batch_pages::BatchPages;
 use super::branch::Child;
 use super::cells::Cells;
-use super::page::{BODY_BYTES, Page};
+use super::page::{BODY_BYTES, TreePage};
 use super::path::PathStep;
 use super::slotted::NewCell;
 use super::split::try_insert;
@@ -72,7 +72,7 @@ fn refill(
     range: std::ops::Range<usize>,
 ) -> Result<Child> {
     let number = pages.replacement_for(number)?;
-    let page: &mut Page = pages.page_mut(number);
+    let page: &mut TreePage = pages.page_mut(number);
     cells.fill(page, range);
     Ok(page.as_child(number))
 }

@@ -7,7 +7,7 @@
 use super::batch_pages::BatchPages;
 use super::branch::Child;
 use super::cells::Cells;
-use super::page::{BODY_BYTES, Kind, Page, SLOT_BYTES};
+use super::page::{BODY_BYTES, Kind, SLOT_BYTES, TreePage};
 use super::slotted::{NewCell, common_prefix};
 use crate::backend::Result;
 
@@ -21,7 +21,7 @@ pub(super) struct Split {
 
 /// Inserts a cell, and compacts the page or shortens its prefix if necessary. Returns false if
 /// there is no room.
-pub(super) fn try_insert(page: &mut Page, index: usize, cell: &NewCell<'_>) -> bool {
+pub(super) fn try_insert(page: &mut TreePage, index: usize, cell: &NewCell<'_>) -> bool {
     let prefix = page.prefix_len();
     if !cell.key.starts_with(page.prefix()) {
         let shared = common_prefix((&[], page.prefix()), (&[], cell.key));
@@ -45,7 +45,13 @@ pub(super) fn try_insert(page: &mut Page, index: usize, cell: &NewCell<'_>) -> b
 }
 
 /// Returns the index of the first cell of the right half.
-fn split_point(cells: &Cells<'_>, old: &Page, at: usize, new: &NewCell<'_>, append: bool) -> usize {
+fn split_point(
+    cells: &Cells<'_>,
+    old: &TreePage,
+    at: usize,
+    new: &NewCell<'_>,
+    append: bool,
+) -> usize {
     let last = cells.count() - 1;
     if append && at == last {
         return last;

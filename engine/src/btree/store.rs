@@ -25,7 +25,7 @@ const HURRY: Duration = Duration::from_millis(200);
 /// Lock order: `scrub`, then `writer` (held while a batch is open) or `last_checkpoint` (held
 /// during a checkpoint or a scrub step), then `space` (held briefly). Readers take no lock.
 #[derive(Debug)]
-pub(super) struct Store {
+pub(super) struct TreeStore {
     page_file: PageFile,
     readers: PublishedStates,
     writer: Mutex<()>,
@@ -56,7 +56,7 @@ pub(super) struct LastCheckpoint {
     pub(super) free_map: FreeMap,
 }
 
-impl Store {
+impl TreeStore {
     pub(super) fn new(page_file: PageFile, space: Space, last_checkpoint: LastCheckpoint) -> Self {
         let state = last_checkpoint.meta.state;
         Self {

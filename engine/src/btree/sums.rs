@@ -3,13 +3,13 @@
 use std::ops::{Bound, Range};
 
 use super::branch::{minus, plus};
-use super::page::Page;
-use super::page_file::View;
+use super::page::TreePage;
+use super::page_file::StateView;
 use super::path::MAX_DEPTH;
 use super::state::Root;
 use crate::backend::{Bounds, Result, Sums, is_empty};
 
-impl Page {
+impl TreePage {
     /// Returns the first slot of a leaf that is not before `start`.
     pub(super) fn lower_slot(&self, start: Bound<&[u8]>) -> usize {
         match start {
@@ -48,15 +48,15 @@ impl Page {
     }
 }
 
-impl<'v> View<'v> {
+impl<'v> StateView<'v> {
     /// Returns the sums that a range of a leaf's entries has in this state.
-    pub(super) fn leaf_sums(&self, leaf: &'v Page, slots: Range<usize>) -> Sums {
+    pub(super) fn leaf_sums(&self, leaf: &'v TreePage, slots: Range<usize>) -> Sums {
         leaf.sums_of(slots, |slot| self.value(leaf, slot))
     }
 }
 
 /// Returns the sums over the entries within `bounds`, in O(height).
-pub(super) fn within(view: View<'_>, root: &Root, bounds: Bounds<'_>) -> Result<Sums> {
+pub(super) fn within(view: StateView<'_>, root: &Root, bounds: Bounds<'_>) -> Result<Sums> {
     if root.page == 0 || is_empty(bounds) {
         return Ok(Sums::default());
     }
@@ -74,7 +74,7 @@ pub(super) fn within(view: View<'_>, root: &Root, bounds: Bounds<'_>) -> Result<
 }
 
 /// Returns the sums over the entries before `start`.
-fn before(view: View<'_>, root: u64, start: Bound<&[u8]>) -> Result<Sums> {
+fn before(view: StateView<'_>, root: u64, start: Bound<&[u8]>) -> Result<Sums> {
     let mut sums = Sums::default();
     let mut number = root;
     for _ in 0..MAX_DEPTH {

@@ -11,11 +11,11 @@
 //!   a failed checkpoint has released.
 
 use super::page::PAGE_BYTES;
-use super::store::Store;
+use super::store::TreeStore;
 use crate::backend::Result;
 
 /// Lets the vacuum go on after a checkpoint, whose lock the caller holds.
-pub(super) fn after_checkpoint(store: &Store) -> Result<()> {
+pub(super) fn after_checkpoint(store: &TreeStore) -> Result<()> {
     let is_stepwise = {
         let mut space = store.space();
         space.checkpointed();
@@ -26,7 +26,7 @@ pub(super) fn after_checkpoint(store: &Store) -> Result<()> {
 }
 
 /// Truncates the file by up to `max_bytes`. Returns false if there was nothing to cut off.
-pub(super) fn step(store: &Store, max_bytes: u64) -> Result<bool> {
+pub(super) fn step(store: &TreeStore, max_bytes: u64) -> Result<bool> {
     if !store.space().cut_in_steps() {
         return Ok(false);
     }
@@ -35,7 +35,7 @@ pub(super) fn step(store: &Store, max_bytes: u64) -> Result<bool> {
     cut(store, (max_bytes / PAGE_BYTES as u64).max(1))
 }
 
-fn cut(store: &Store, pages: u64) -> Result<bool> {
+fn cut(store: &TreeStore, pages: u64) -> Result<bool> {
     // Releases the space's lock before the truncation, because batches need it to allocate pages.
     let cut = store.space().cut(store.page_file(), pages);
     let Some(cut) = cut else {

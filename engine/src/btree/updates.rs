@@ -5,9 +5,9 @@
 
 use rustc_hash::FxHashMap;
 
-use super::page::Page;
+use super::page::TreePage;
 use super::path::PathStep;
-use super::segment::Position;
+use super::segment::ValuePlace;
 
 /// A leaf with more updates in one batch is copied, which keeps the lookups short.
 const MOST_PER_LEAF: usize = 16;
@@ -16,8 +16,8 @@ const MOST_PER_LEAF: usize = 16;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Update {
     slot: u16,
-    pub(super) old: Position,
-    pub(super) new: Position,
+    pub(super) old: ValuePlace,
+    pub(super) new: ValuePlace,
     /// The index of the update before it in the same leaf.
     earlier: Option<u32>,
 }
@@ -62,7 +62,7 @@ impl Updates {
     }
 
     /// Stores the new positions of `leaf` in `page`: the leaf itself, or a copy of the writer's.
-    pub(super) fn store(&self, leaf: u64, page: &Page) {
+    pub(super) fn store(&self, leaf: u64, page: &TreePage) {
         for update in self.of(leaf) {
             page.set_position(update.slot.into(), update.new);
         }
@@ -73,8 +73,8 @@ impl Updates {
         &mut self,
         tree: usize,
         leaf: PathStep,
-        old: Position,
-        new: Position,
+        old: ValuePlace,
+        new: ValuePlace,
     ) -> bool {
         let (slot, mut count) = (leaf.index as u16, 0);
         let mut known = self.indexes(leaf.page).inspect(|_| count += 1);

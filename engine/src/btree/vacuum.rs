@@ -48,12 +48,12 @@ enum Visited {
 }
 
 /// The rest of a step's budget, in bytes.
-struct Budget {
+struct VacuumBudget {
     moves: u64,
     visits: u64,
 }
 
-impl Budget {
+impl VacuumBudget {
     fn is_spent(&self) -> bool {
         self.moves == 0 || self.visits == 0
     }
@@ -99,7 +99,7 @@ impl VacuumPass {
             pages.expect_absent();
         }
         let moves = if self.is_sweep() { bytes } else { bytes / 4 };
-        let mut budget = Budget {
+        let mut budget = VacuumBudget {
             moves,
             visits: bytes,
         };
@@ -125,7 +125,7 @@ impl VacuumPass {
         &self,
         pages: &mut BatchPages<'_>,
         root: &mut Root,
-        budget: &mut Budget,
+        budget: &mut VacuumBudget,
     ) -> Result<Visited> {
         if root.page == 0 {
             return Ok(Visited::End);
@@ -224,7 +224,7 @@ impl VacuumPass {
         pages: &mut BatchPages<'_>,
         mut number: u64,
         has_overflow: bool,
-        budget: &mut Budget,
+        budget: &mut VacuumBudget,
     ) -> Result<u64> {
         if (has_overflow || number >= self.cut) && pages.page(number).is_err() {
             return Ok(number);

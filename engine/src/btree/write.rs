@@ -11,8 +11,8 @@ use super::branch::{Child, Delta, minus};
 use super::leaf::{MAX_SHORT_BYTES, Place, Value, is_bare};
 use super::merge;
 use super::page::{Kind, MAX_KEY_BYTES, MAX_VALUE_BYTES};
-use super::path::{Cursor, Path, PathStep};
-use super::segment::Position;
+use super::path::{Path, PathStep, TreeCursor};
+use super::segment::ValuePlace;
 use super::slotted::NewCell;
 use super::spill;
 use super::split::{self, Split};
@@ -20,11 +20,11 @@ use super::state::Root;
 use crate::backend::{BackendError, Result, Sums};
 
 /// One tree that the open batch changes.
-pub(super) struct Writer<'w, 'b> {
+pub(super) struct TreeWriter<'w, 'b> {
     pub(super) pages: &'w mut BatchPages<'b>,
     pub(super) tree: usize,
     pub(super) root: &'w mut Root,
-    pub(super) cursor: &'w mut Cursor,
+    pub(super) cursor: &'w mut TreeCursor,
 }
 
 /// Fails if the key or the value is too long. Called before anything changes.
@@ -44,7 +44,7 @@ pub(super) fn check_length(key: &[u8], value: &[u8]) -> Result<()> {
     Ok(())
 }
 
-impl Writer<'_, '_> {
+impl TreeWriter<'_, '_> {
     /// Sets `key` to `value`.
     pub(super) fn put(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
         check_length(key, value)?;
@@ -94,7 +94,7 @@ impl Writer<'_, '_> {
         self.cursor.value(self.pages.view(), self.root.page, key)
     }
 
-    fn replace_position(&mut self, old: Position, value: &[u8]) -> Result<()> {
+    fn replace_position(&mut self, old: ValuePlace, value: &[u8]) -> Result<()> {
         let new = self.pages.append(value)?;
         let bytes = new.len() as i64 - old.len() as i64;
         if !self

@@ -5,14 +5,14 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use super::error::{DbError, Result};
 use crate::sync::lock;
 
-struct Slot<T> {
+struct AnswerSlot<T> {
     answer: Mutex<Option<Result<T>>>,
     answered: Condvar,
 }
 
 /// A submitted batch. Dropping this does not cancel it.
 #[must_use = "only `wait` says whether the batch is durable"]
-pub struct Pending<T>(Arc<Slot<T>>);
+pub struct Pending<T>(Arc<AnswerSlot<T>>);
 
 impl<T> Pending<T> {
     /// Waits until the batch is durable and visible to readers.
@@ -46,14 +46,14 @@ impl<T> std::fmt::Debug for Pending<T> {
 /// Sends the answer to a [`Pending`]. If it is dropped without one, it answers
 /// [`DbError::Stopped`], so that no caller waits forever.
 pub(super) struct Waiter<T> {
-    slot: Arc<Slot<T>>,
+    slot: Arc<AnswerSlot<T>>,
     /// Whether the writer wants the replies to the batch's commands.
     pub(super) wants_replies: bool,
 }
 
 impl<T> Waiter<T> {
     pub(super) fn new(wants_replies: bool) -> (Self, Pending<T>) {
-        let slot = Arc::new(Slot {
+        let slot = Arc::new(AnswerSlot {
             answer: Mutex::new(None),
             answered: Condvar::new(),
         });

@@ -20,7 +20,7 @@ const SLOTS: usize = 256;
 const PAGE_BYTES: usize = 4096;
 
 /// One mapped range. `base` is 0 while the slot is free, and is set last.
-struct Slot {
+struct MappedRange {
     base: AtomicUsize,
     length: AtomicUsize,
     /// The descriptor of the guard's file.
@@ -30,8 +30,8 @@ struct Slot {
     name: AtomicPtr<String>,
 }
 
-static RANGES: [Slot; SLOTS] = [const {
-    Slot {
+static RANGES: [MappedRange; SLOTS] = [const {
+    MappedRange {
         base: AtomicUsize::new(0),
         length: AtomicUsize::new(0),
         file: AtomicI32::new(-1),

@@ -10,9 +10,9 @@ use super::error::{MvccError, Result};
 use super::hash::record_hash;
 use super::history::{decode, decode_change, scan, version_at};
 use super::keys::Revision;
-use super::record::{ChangeKind, LogEntry, Record, anchor_depth};
+use super::record::{ChangeKind, LogEntry, VersionRecord, anchor_depth};
 use super::state::MvccState;
-use super::times::Mark;
+use super::times::TimeMark;
 use super::usage::{entry_bytes, history_after, lease_bytes, leased_bytes};
 use super::{DEAD, LATEST, LEASED, LEASES, LOG, TIMES, lease};
 use crate::backend::{ALL_KEYS, Direction, Read, TreeId};
@@ -175,7 +175,7 @@ impl Check<'_> {
         let mut time_before = i64::MIN;
         self.each(TIMES, &mut |key, value| {
             let rule = rules_of(TIMES, key);
-            let mark = Mark::decode(key, value)?;
+            let mark = TimeMark::decode(key, value)?;
             let is_known = (2..=self.state.revision).contains(&mark.revision);
             rule(is_known, "a time of an unknown revision")?;
             let ascends = std::mem::replace(&mut time_before, mark.time) < mark.time;
@@ -196,7 +196,13 @@ impl Check<'_> {
     }
 
     /// Checks the newest version of a key and its entry in LOG.
-    fn head(&self, tree: TreeId, key: &[u8], record: &Record<'_>, kind: ChangeKind) -> Result<()> {
+    fn head(
+        &self,
+        tree: TreeId,
+        key: &[u8],
+        record: &VersionRecord<'_>,
+        kind: ChangeKind,
+    ) -> Result<()> {
         let rule = rules_of(tree, key);
         let modified = record.modified;
         let is_known = modified.main <= self.state.revision;
@@ -218,7 +224,7 @@ impl Check<'_> {
         )
     }
 
-    fn marks(&self, tree: TreeId, key: &[u8], record: &Record<'_>) -> Result<()> {
+    fn marks(&self, tree: TreeId, key: &[u8], record: &VersionRecord<'_>) -> Result<()> {
         let rule = rules_of(tree, key);
         rule(record.depth >= 1, "depth 0")?;
         if record.live {
@@ -349,8 +355,8 @@ fn sums_follow(
     log_key: &[u8],
     change: &LogEntry<'_>,
     before: RunningSums,
-    new: &Record<'_>,
-    old: Option<&Record<'_>>,
+    new: &VersionRecord<'_>,
+    old: Option<&VersionRecord<'_>>,
 ) -> Result<()> {
     let rule = rules_of(LOG, log_key);
     let gone = old.map_or(0, |old| record_hash(change.key, old));

@@ -31,7 +31,7 @@ use super::keys::{LogKey, Revision};
 use super::record::{ChangeKind, LogEntry};
 use super::state::MvccState;
 use super::times::drop_marks;
-use super::write::Writer;
+use super::write::BatchWriter;
 use super::{DEAD, LOG};
 use crate::backend::{Batch, Bounds, Direction, Read};
 
@@ -54,7 +54,7 @@ pub(super) fn compact(read: &dyn Read, state: &mut MvccState, revision: i64) -> 
 /// Removes some compacted history, but none from revision `needed` on. Counts the changes in
 /// `removed`, and returns whether there is more to remove.
 pub(super) fn step(
-    writer: &mut Writer<'_>,
+    writer: &mut BatchWriter<'_>,
     needed: i64,
     budget: &mut StepBudget,
     removed: &mut u64,

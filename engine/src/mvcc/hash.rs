@@ -12,7 +12,7 @@
 
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::record::Record;
+use super::record::VersionRecord;
 
 /// Main, sub, create, version and lease, then the hash of the value.
 const FIELDS_BYTES: usize = 8 + 4 + 8 + 8 + 8 + 16;
@@ -33,12 +33,12 @@ pub(super) fn stores_hash(key: &[u8], value: &[u8]) -> bool {
 
 /// Returns the hash of a record. Reads the value only if the record does not store its
 /// hash.
-pub(super) fn known_hash(key: &[u8], record: &Record<'_>) -> u128 {
+pub(super) fn known_hash(key: &[u8], record: &VersionRecord<'_>) -> u128 {
     record.hash.unwrap_or_else(|| record_hash(key, record))
 }
 
 /// Returns what a record adds to the state hash. A tombstone adds 0.
-pub(super) fn record_hash(key: &[u8], record: &Record<'_>) -> u128 {
+pub(super) fn record_hash(key: &[u8], record: &VersionRecord<'_>) -> u128 {
     if !record.live {
         return 0;
     }
@@ -82,7 +82,7 @@ mod tests {
             }),
         };
         version.encode(None, &mut bytes).unwrap();
-        record_hash(key, &Record::decode(&bytes).unwrap())
+        record_hash(key, &VersionRecord::decode(&bytes).unwrap())
     }
 
     #[test]

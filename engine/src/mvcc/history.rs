@@ -25,7 +25,7 @@ use super::budget::StepBudget;
 use super::deletion::unswept;
 use super::error::{MvccError, Result};
 use super::keys::Revision;
-use super::record::{LogEntry, Record};
+use super::record::{LogEntry, VersionRecord};
 use super::{DEAD, LATEST, LOG};
 use crate::backend::{Bounds, Direction, Peek, Read, Sums, TreeId};
 
@@ -37,14 +37,14 @@ pub(super) struct Version<'r> {
 
 impl Version<'_> {
     /// Returns the record. It was decoded once before, so this succeeds.
-    pub(super) fn record(&self) -> Option<Record<'_>> {
-        Record::decode(self.bytes.get(self.record_at..)?)
+    pub(super) fn record(&self) -> Option<VersionRecord<'_>> {
+        VersionRecord::decode(self.bytes.get(self.record_at..)?)
     }
 }
 
 /// Decodes `bytes`, the value of `key` in `tree`.
-pub(super) fn decode<'a>(tree: TreeId, key: &[u8], bytes: &'a [u8]) -> Result<Record<'a>> {
-    Record::decode(bytes).ok_or_else(|| MvccError::damaged(tree, key, "not a record"))
+pub(super) fn decode<'a>(tree: TreeId, key: &[u8], bytes: &'a [u8]) -> Result<VersionRecord<'a>> {
+    VersionRecord::decode(bytes).ok_or_else(|| MvccError::damaged(tree, key, "not a record"))
 }
 
 /// Decodes `bytes`, the LOG entry of `revision`.
@@ -72,7 +72,7 @@ pub(super) fn newest_change<T>(
 }
 
 /// Returns a stored key in the form that answers have.
-pub(super) fn key_value<'a>(key: &'a [u8], record: &Record<'a>) -> KeyValueRef<'a> {
+pub(super) fn key_value<'a>(key: &'a [u8], record: &VersionRecord<'a>) -> KeyValueRef<'a> {
     KeyValueRef {
         key,
         create_revision: record.create,
@@ -128,7 +128,7 @@ fn from_head<'r>(
 pub(super) fn older_version<'r>(
     read: &'r dyn Read,
     key: &[u8],
-    newer: &Record<'_>,
+    newer: &VersionRecord<'_>,
     target: Revision,
 ) -> Result<Option<Version<'r>>> {
     let mut step = next_step(newer, target)
@@ -160,7 +160,7 @@ pub(super) fn older_version<'r>(
 
 /// Returns the oldest change that `record` names and that is newer than `target`. The
 /// record itself must be newer than `target`.
-fn next_step(record: &Record<'_>, target: Revision) -> Option<Revision> {
+fn next_step(record: &VersionRecord<'_>, target: Revision) -> Option<Revision> {
     let anchors = record.anchors()?;
     let farthest = anchors
         .as_slice()
@@ -171,7 +171,8 @@ fn next_step(record: &Record<'_>, target: Revision) -> Option<Revision> {
 }
 
 /// Called for each key with its record, until it returns `Break`.
-pub(super) type VersionVisitor<'v> = dyn FnMut(&[u8], &Record<'_>) -> Result<ControlFlow<()>> + 'v;
+pub(super) type VersionVisitor<'v> =
+    dyn FnMut(&[u8], &VersionRecord<'_>) -> Result<ControlFlow<()>> + 'v;
 
 /// Calls `visit` for the live keys of `range` after `after`, in order and within `budget`. If the
 /// budget ran out, returns the key to continue after.
@@ -243,7 +244,7 @@ pub(super) fn whole_unless<'f>(
 
 /// Whether the first bytes of a record hold everything but the value.
 pub(super) fn has_metadata(beginning: &[u8]) -> bool {
-    Record::decode(beginning).is_some_and(|record| !record.live || record.hash.is_some())
+    VersionRecord::decode(beginning).is_some_and(|record| !record.live || record.hash.is_some())
 }
 
 /// Whether the first bytes of a LOG entry hold everything but the value.
@@ -368,7 +369,7 @@ pub(super) fn walk_at(
 }
 
 /// Returns the record of a version, unless it is a tombstone.
-pub(super) fn live_record<'v>(version: Option<&'v Version<'_>>) -> Option<Record<'v>> {
+pub(super) fn live_record<'v>(version: Option<&'v Version<'_>>) -> Option<VersionRecord<'v>> {
     version?.record().filter(|record| record.live)
 }
 
@@ -477,7 +478,7 @@ impl OldWalk<'_, '_> {
     }
 
     /// Counts a key, and visits it if it was live. Returns whether the walk goes on.
-    fn pass(&mut self, key: &[u8], record: Option<Record<'_>>) -> Result<ControlFlow<()>> {
+    fn pass(&mut self, key: &[u8], record: Option<VersionRecord<'_>>) -> Result<ControlFlow<()>> {
         let value_bytes = record.map_or(0, |record| record.value.len());
         self.budget.spend(key.len() + value_bytes);
         if let Some(record) = record

@@ -15,7 +15,7 @@ use super::record::{ChangeKind, LogEntry, NewVersion};
 use super::reply::ReplyBudget;
 use super::store::WriteTxn;
 use super::usage::entry_bytes;
-use super::write::{Scratch, Special, Writer};
+use super::write::{BatchWriter, Scratch, Special};
 use super::{DEAD, LATEST, LEASED, LOG};
 use crate::backend::{Direction, first_key};
 
@@ -94,7 +94,7 @@ fn check(event: &EventRef<'_>, before: i64) -> std::result::Result<(), &'static 
     }
 }
 
-impl Writer<'_> {
+impl BatchWriter<'_> {
     /// Returns create revision and version of a live key.
     fn life(&self, key: &[u8]) -> Result<Option<(i64, i64)>> {
         let Some(found) = peek(&*self.batch, LATEST, key, has_metadata)? else {

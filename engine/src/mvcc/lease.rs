@@ -23,7 +23,7 @@ use super::history::scan;
 use super::reply::ReplyBudget;
 use super::usage::{lease_bytes, leased_bytes};
 use super::view::View;
-use super::write::Writer;
+use super::write::BatchWriter;
 use super::{LEASED, LEASES};
 use crate::backend::{ALL_KEYS, Direction, Read};
 
@@ -136,7 +136,7 @@ pub(super) fn key_from(read: &dyn Read, id: i64, from: &[u8]) -> Result<Option<V
     Ok(found)
 }
 
-impl Writer<'_> {
+impl BatchWriter<'_> {
     /// Moves `key` from one lease to another. 0 is no lease. Ends the former lease if it
     /// belongs to the key.
     pub(super) fn move_key(&mut self, key: &[u8], from: i64, to: i64) -> Result<()> {

@@ -4,9 +4,9 @@ use varve_types::{KeyValue, PutRequest, in_order_key};
 
 use super::error::Result;
 use super::reply::ReplyBudget;
-use super::write::{Special, Writer};
+use super::write::{BatchWriter, Special};
 
-impl Writer<'_> {
+impl BatchWriter<'_> {
     /// Writes a key with the additions of `/v2`.
     pub(super) fn put_node(
         &mut self,

@@ -35,7 +35,7 @@ const MAX_ANCHORS: usize = 10;
 
 /// A version of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Record<'a> {
+pub(super) struct VersionRecord<'a> {
     /// False for a tombstone.
     pub(super) live: bool,
     /// The change that wrote it.
@@ -88,7 +88,7 @@ pub(super) fn anchor_depth(depth: u64, level: usize) -> u64 {
     depth >> bits << bits
 }
 
-impl<'a> Record<'a> {
+impl<'a> VersionRecord<'a> {
     /// Reads a record that takes up all of `input`.
     #[inline]
     pub(super) fn decode(mut input: &'a [u8]) -> Option<Self> {
@@ -179,8 +179,8 @@ pub(super) struct LiveFields<'a> {
 
 impl<'a> LiveFields<'a> {
     /// Returns the record, without depth and anchors.
-    pub(super) fn record(&self, modified: Revision) -> Record<'a> {
-        Record {
+    pub(super) fn record(&self, modified: Revision) -> VersionRecord<'a> {
+        VersionRecord {
             live: true,
             modified,
             depth: 0,
@@ -197,7 +197,11 @@ impl<'a> LiveFields<'a> {
 impl NewVersion<'_> {
     /// Appends the encoded record, which replaces `replaced`. Returns `None` if that one
     /// is damaged.
-    pub(super) fn encode(&self, replaced: Option<&Record<'_>>, out: &mut Vec<u8>) -> Option<()> {
+    pub(super) fn encode(
+        &self,
+        replaced: Option<&VersionRecord<'_>>,
+        out: &mut Vec<u8>,
+    ) -> Option<()> {
         let depth = replaced.map_or(0, |record| record.depth).checked_add(1)?;
         let anchors = if depth >> ANCHOR_BITS == 0 {
             Anchors::default()
@@ -240,7 +244,7 @@ impl NewVersion<'_> {
         Some(())
     }
 
-    fn anchors(&self, depth: u64, replaced: &Record<'_>) -> Option<Anchors> {
+    fn anchors(&self, depth: u64, replaced: &VersionRecord<'_>) -> Option<Anchors> {
         let previous = replaced.anchors()?;
         let mut anchors = Anchors::default();
         for level in 0..MAX_ANCHORS {
@@ -323,11 +327,11 @@ impl<'a> LogEntry<'a> {
     /// Returns the record that it replaced: `Some(None)` if there was none, `None` if it
     /// is damaged.
     #[allow(clippy::option_option)]
-    pub(super) fn replaced(&self) -> Option<Option<Record<'a>>> {
+    pub(super) fn replaced(&self) -> Option<Option<VersionRecord<'a>>> {
         if self.undo.is_empty() {
             return Some(None);
         }
-        Record::decode(self.undo).map(Some)
+        VersionRecord::decode(self.undo).map(Some)
     }
 
     /// Writes the entry to `out`, up to the replaced record, which the caller appends.
@@ -351,7 +355,7 @@ impl<'a> LogEntry<'a> {
 mod tests {
     use super::*;
 
-    fn live(main: i64, replaced: Option<&Record<'_>>, value: &[u8]) -> Vec<u8> {
+    fn live(main: i64, replaced: Option<&VersionRecord<'_>>, value: &[u8]) -> Vec<u8> {
         let mut out = Vec::new();
         let version = NewVersion {
             modified: Revision { main, sub: 1 },
@@ -397,14 +401,14 @@ mod tests {
         expected.extend_from_slice(&[0; 14]);
         expected.push(b'v');
         assert_eq!(hashed, expected);
-        assert_eq!(Record::decode(&hashed).unwrap().hash, Some(0x0102));
+        assert_eq!(VersionRecord::decode(&hashed).unwrap().hash, Some(0x0102));
 
         let mut tombstone = Vec::new();
         let version = NewVersion {
             modified: Revision { main: 301, sub: 0 },
             live: None,
         };
-        let replaced = Record::decode(&out).unwrap();
+        let replaced = VersionRecord::decode(&out).unwrap();
         version.encode(Some(&replaced), &mut tombstone).unwrap();
         assert_eq!(tombstone, b"\x00\xad\x02\x00\x02");
 
@@ -432,7 +436,7 @@ mod tests {
     fn golden_anchors() {
         let mut record = live(10, None, b"");
         for main in 11..=27 {
-            record = live(main, Some(&Record::decode(&record).unwrap()), b"x");
+            record = live(main, Some(&VersionRecord::decode(&record).unwrap()), b"x");
         }
         // Depth 18: the newest version at a multiple of 8 is depth 16, revision 25.
         assert_eq!(record, b"\x05\x1b\x01\x12\x19\x03\x02\x02\x01x");
@@ -442,10 +446,10 @@ mod tests {
     fn anchors_name_the_multiples() {
         let mut record = Vec::new();
         for depth in 1..=1200u64 {
-            let replaced = (depth > 1).then(|| Record::decode(&record).unwrap());
+            let replaced = (depth > 1).then(|| VersionRecord::decode(&record).unwrap());
             let next = live(depth as i64 * 3, replaced.as_ref(), b"v");
             record = next;
-            let decoded = Record::decode(&record).unwrap();
+            let decoded = VersionRecord::decode(&record).unwrap();
             assert_eq!(decoded.depth, depth);
             let anchors = decoded.anchors().unwrap();
             for (level, anchor) in anchors.as_slice().iter().enumerate() {
@@ -461,10 +465,10 @@ mod tests {
     fn damage_is_an_error() {
         let whole = live(400, None, b"");
         for cut in 0..whole.len() {
-            assert_eq!(Record::decode(&whole[..cut]), None, "{cut}");
+            assert_eq!(VersionRecord::decode(&whole[..cut]), None, "{cut}");
         }
-        assert_eq!(Record::decode(b"\xf0"), None);
-        assert_eq!(Record::decode(b"\x00\x01\x00\x01trailing"), None);
+        assert_eq!(VersionRecord::decode(b"\xf0"), None);
+        assert_eq!(VersionRecord::decode(b"\x00\x01\x00\x01trailing"), None);
         assert_eq!(LogEntry::decode(&[0; 16]), None);
         assert_eq!(LogEntry::decode(&[0x0e; 40]), None);
         // No history, and a key that is too long.

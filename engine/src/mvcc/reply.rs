@@ -15,7 +15,7 @@ use super::LATEST;
 use super::budget::StepBudget;
 use super::error::Result;
 use super::history::{decode, has_metadata, key_value, peek_range, range_sums, whole_unless};
-use super::record::Record;
+use super::record::VersionRecord;
 use super::state::MvccState;
 use super::txn::Path;
 use crate::backend::{Read, break_if};
@@ -48,7 +48,7 @@ impl ReplyBudget {
         &mut self,
         asked: bool,
         key: &[u8],
-        record: Option<&Record<'_>>,
+        record: Option<&VersionRecord<'_>>,
     ) -> Option<KeyValue> {
         if !asked || !self.wanted {
             return None;

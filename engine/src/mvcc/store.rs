@@ -20,12 +20,12 @@ use super::long_keys;
 use super::options::{BatchOptions, CommandLimits, CompactBudget};
 use super::reply::{self, PreviousValues, ReplyBudget};
 use super::state::MvccState;
-use super::times::Mark;
+use super::times::TimeMark;
 use super::txn;
 use super::upgrade;
 use super::validate::check_shape;
 use super::view::View;
-use super::write::{Scratch, Writer};
+use super::write::{BatchWriter, Scratch};
 use super::{LATEST, META};
 use crate::backend::{Applied, Backend, Lookahead, Upkeep};
 
@@ -260,7 +260,7 @@ impl Store {
             let view = View::new(long_keys::snapshot(&*self.backend)?, self.state);
             self.newest.store(Arc::new(view));
         }
-        let writer = Writer {
+        let writer = BatchWriter {
             batch: MaskedBatch::new(batch, self.state.has_pieces),
             state: self.state,
             scratch: &mut self.scratch,
@@ -307,7 +307,7 @@ impl Store {
 ///
 /// If a method returns an error, the caller must drop the batch: it may be half done.
 pub struct WriteTxn<'s> {
-    pub(super) writer: Writer<'s>,
+    pub(super) writer: BatchWriter<'s>,
     published: &'s mut MvccState,
     /// Gets the survey back if the batch is published.
     survey: &'s mut Survey,
@@ -545,7 +545,7 @@ impl WriteTxn<'_> {
     /// # Errors
     /// Those [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn publish(self, applied: Applied) -> Result<Published> {
-        let Writer {
+        let BatchWriter {
             mut batch,
             mut state,
             collector,
@@ -560,7 +560,7 @@ impl WriteTxn<'_> {
             && state.revision > self.published.revision
         {
             let revision = self.published.revision + 1;
-            Mark { revision, time }.store(&mut *batch)?;
+            TimeMark { revision, time }.store(&mut *batch)?;
             state.last_mark = time;
         }
         state.has_pieces = batch.is_on;

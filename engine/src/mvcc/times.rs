@@ -23,7 +23,7 @@ use crate::backend::{Batch, Bounds, Direction, Read};
 
 /// An entry of TIMES.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Mark {
+pub(super) struct TimeMark {
     pub(super) revision: i64,
     /// Seconds since 1970.
     pub(super) time: i64,
@@ -33,7 +33,7 @@ fn mark_key(revision: i64) -> [u8; 8] {
     revision.to_be_bytes()
 }
 
-impl Mark {
+impl TimeMark {
     pub(super) fn decode(key: &[u8], value: &[u8]) -> Result<Self> {
         let fields = key.try_into().ok().zip(value.try_into().ok());
         let (revision, time) =
@@ -51,7 +51,7 @@ impl Mark {
 }
 
 /// Returns the newest mark that is not above `revision`.
-pub(super) fn newest_mark(read: &dyn Read, revision: i64) -> Result<Option<Mark>> {
+pub(super) fn newest_mark(read: &dyn Read, revision: i64) -> Result<Option<TimeMark>> {
     let (last, mut found) = (mark_key(revision), None);
     let bounds: Bounds<'_> = (Bound::Unbounded, Bound::Included(&last));
     scan(
@@ -60,7 +60,7 @@ pub(super) fn newest_mark(read: &dyn Read, revision: i64) -> Result<Option<Mark>
         bounds,
         Direction::Backward,
         &mut |key, value| {
-            found = Some(Mark::decode(key, value)?);
+            found = Some(TimeMark::decode(key, value)?);
             Ok(ControlFlow::Break(()))
         },
     )?;

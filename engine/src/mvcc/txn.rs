@@ -20,7 +20,7 @@ use super::lease;
 use super::range::{self, ReadAt};
 use super::reply::{PreviousValues, ReplyBudget};
 use super::state::MvccState;
-use super::write::Writer;
+use super::write::BatchWriter;
 use crate::backend::{Peek, Read, break_if};
 
 /// The chosen branch of the transaction, then those of the nested transactions in that
@@ -253,7 +253,7 @@ pub(super) fn reply_size(
 
 /// Applies a transaction. If it returns an API error, nothing was written.
 pub(super) fn apply(
-    writer: &mut Writer<'_>,
+    writer: &mut BatchWriter<'_>,
     txn: &TxnRequest<'_>,
     budget: &mut ReplyBudget,
 ) -> Result<TxnResponse> {
@@ -280,7 +280,7 @@ pub(super) fn apply(
 }
 
 fn execute(
-    writer: &mut Writer<'_>,
+    writer: &mut BatchWriter<'_>,
     txn: &TxnRequest<'_>,
     steps: &mut Steps<'_>,
     budget: &mut ReplyBudget,

@@ -19,7 +19,7 @@ use varve_types::{Command, PutRequest, RequestOp, TxnRequest};
 use super::compaction::compact;
 use super::error::Result;
 use super::history::newest_change;
-use super::record::{ChangeKind, LogEntry, Record};
+use super::record::{ChangeKind, LogEntry, VersionRecord};
 use super::{View, WriteTxn};
 use crate::backend::Read;
 
@@ -114,7 +114,11 @@ impl Usage {
 }
 
 /// Returns the bytes of history after `change`, which replaced the live record `old`.
-pub(super) fn history_after(history: u64, change: &LogEntry<'_>, old: Option<&Record<'_>>) -> u64 {
+pub(super) fn history_after(
+    history: u64,
+    change: &LogEntry<'_>,
+    old: Option<&VersionRecord<'_>>,
+) -> u64 {
     let (key, old) = (change.key.len(), old.map(|old| old.value.len()));
     let mut usage = Usage::default();
     match change.kind {

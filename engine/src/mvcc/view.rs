@@ -16,7 +16,7 @@ use super::history::{decode, key_value, live_record, newest_change, range_sums, 
 use super::keys::Revision;
 use super::options::{RangeEnd, RangeLimits};
 use super::range::{self, OnBreak, RangeCursor, ReadAt};
-use super::record::{LogEntry, Record};
+use super::record::{LogEntry, VersionRecord};
 use super::reply::PreviousValues;
 use super::state::MvccState;
 use super::{LATEST, META, txn};
@@ -236,7 +236,7 @@ impl View {
     ) -> Result<()> {
         let at = ReadAt::new(revision, &self.state, false)?;
         let (read, budget) = (self.read(), &mut StepBudget::unbounded());
-        let visit = &mut |key: &[u8], record: &Record<'_>| Ok(visit(key_value(key, record)));
+        let visit = &mut |key: &[u8], record: &VersionRecord<'_>| Ok(visit(key_value(key, record)));
         range::walk(read, at, range, None, direction, budget, visit).map(|_| ())
     }
 

@@ -16,7 +16,7 @@ use super::history::{decode, has_metadata, whole_unless};
 use super::keys::Revision;
 use super::lease::LeaseChange;
 use super::options::CompactBudget;
-use super::record::{ChangeKind, LiveFields, LogEntry, NewVersion, Record};
+use super::record::{ChangeKind, LiveFields, LogEntry, NewVersion, VersionRecord};
 use super::reply::ReplyBudget;
 use super::state::MvccState;
 use super::usage::{Usage, growth_of_put};
@@ -60,7 +60,7 @@ impl<'b> OldVersion<'b> {
     }
 
     /// Returns the length of the value in `record`, which was decoded from these bytes.
-    fn value_length(&self, record: &Record<'_>) -> usize {
+    fn value_length(&self, record: &VersionRecord<'_>) -> usize {
         self.found.length - self.found.bytes.len() + record.value.len()
     }
 }
@@ -69,7 +69,7 @@ impl<'b> OldVersion<'b> {
 fn new_fields<'a>(
     put: &PutRequest<'a>,
     modified: Revision,
-    current: Option<&Record<'a>>,
+    current: Option<&VersionRecord<'a>>,
 ) -> LiveFields<'a> {
     LiveFields {
         create: current.map_or(modified.main, |current| current.create),
@@ -96,7 +96,7 @@ pub(super) struct Special {
 }
 
 /// The writing side of an open batch.
-pub(super) struct Writer<'b> {
+pub(super) struct BatchWriter<'b> {
     pub(super) batch: MaskedBatch<'b>,
     pub(super) state: MvccState,
     pub(super) scratch: &'b mut Scratch,
@@ -120,7 +120,7 @@ pub(super) struct Writer<'b> {
     pub(super) put_bytes: u64,
 }
 
-impl Writer<'_> {
+impl BatchWriter<'_> {
     /// Whether the current command has changed something.
     pub(super) fn wrote(&self) -> bool {
         self.changes > 0

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::record::{self, Flaw, HEADER_BYTES as RECORD_HEADER_BYTES, Header, KIND_SEAL};
 use super::recovery::{self, Recovered};
-use super::scan::Window;
+use super::scan::ScanWindow;
 pub use super::segment::SegmentHeader;
 use super::segment::{Segment, SegmentFile, number_of, segment_path};
 use super::{Identity, Lsn, Result};
@@ -98,7 +98,7 @@ fn walk_segment(
     mut prev_crc: u32,
     visit: &mut dyn FnMut(Item<'_>) -> ControlFlow<()>,
 ) -> Result<ControlFlow<(), Option<u32>>> {
-    let mut window = Window::new(segment);
+    let mut window = ScanWindow::new(segment);
     let mut lsn = segment.base_lsn;
     while lsn < segment.limit_lsn() {
         let (whole, group) = match window.group(lsn, Some(prev_crc))? {

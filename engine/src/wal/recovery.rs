@@ -29,7 +29,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::record::{self, Flaw, KIND_SEAL};
-use super::scan::{self, Window, user_records};
+use super::scan::{self, ScanWindow, user_records};
 use super::segment::{
     HEADER_BYTES, NEWEST_VERSION, Segment, SegmentFile, SegmentHeader, VERSION, number_of,
     read_header, segment_path,
@@ -334,8 +334,8 @@ impl<'s> LogWalk<'s> {
         self.last_kind = 0;
         // Sealed segments can be a gigabyte that is never read again.
         let mut window = match next {
-            Some(_) => Window::direct(segment),
-            None => Window::new(segment),
+            Some(_) => ScanWindow::direct(segment),
+            None => ScanWindow::new(segment),
         };
         let mut sealed = false;
         while !sealed && self.lsn < segment.limit_lsn() {
@@ -371,7 +371,7 @@ impl<'s> LogWalk<'s> {
         &self,
         segment: &Segment,
         next: Option<&Segment>,
-        window: &mut Window<'_>,
+        window: &mut ScanWindow<'_>,
         bad: Lsn,
     ) -> Result<()> {
         let evidence = window.find_evidence(bad + 1, bad)?;
@@ -408,7 +408,7 @@ fn cut_tail(last: &Segment, walk: &LogWalk<'_>) -> Result<(Case, u64)> {
     if walk.last_kind == KIND_SEAL {
         return Ok((Case::CleanEnd, 0));
     }
-    let leftover = Window::new(last).leftover(walk.lsn)?;
+    let leftover = ScanWindow::new(last).leftover(walk.lsn)?;
     let (from, to) = match leftover.records {
         Some(records) => records,
         // No record has this position, so these bytes can never be mistaken for one.

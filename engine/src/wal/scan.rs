@@ -17,7 +17,7 @@ const WINDOW_BYTES: usize = 4 << 20;
 const SCRUB_WINDOW_BYTES: usize = 256 << 10;
 
 /// A part of a segment in memory.
-pub(super) struct Window<'s> {
+pub(super) struct ScanWindow<'s> {
     segment: &'s Segment,
     /// The offset in the file of the first byte in `bytes`.
     start: u64,
@@ -28,7 +28,7 @@ pub(super) struct Window<'s> {
     at_once: usize,
 }
 
-impl<'s> Window<'s> {
+impl<'s> ScanWindow<'s> {
     pub(super) fn new(segment: &'s Segment) -> Self {
         Self {
             segment,
@@ -172,7 +172,7 @@ impl<'s> Window<'s> {
 /// Returns its offset and position.
 pub(super) fn find_any_record(file: &Segment, least: Lsn) -> Result<Option<(u64, Lsn)>> {
     // The base of the segment is unknown, so each record is checked against its own position.
-    let mut window = Window::new(file);
+    let mut window = ScanWindow::new(file);
     for offset in (HEADER_BYTES..file.file_bytes).step_by(BLOCK_BYTES) {
         let head = window.at(offset, RECORD_HEADER_BYTES)?;
         if head.len() < RECORD_HEADER_BYTES {

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use super::record::KIND_SEAL;
-use super::scan::Window;
+use super::scan::ScanWindow;
 use super::segment::{HEADER_BYTES, Segment, SegmentHeader};
 use super::{Lsn, WalError, WalReader};
 use crate::disk::AlignedBuf;
@@ -80,7 +80,7 @@ impl LogScrub {
                 header(segment)?.prev_crc
             }
         };
-        let mut window = Window::for_scrub(segment);
+        let mut window = ScanWindow::for_scrub(segment);
         // Each step reads at least one group, whatever the budget. So a pass ends.
         loop {
             let group = window.group(self.lsn, Some(prev_crc));

@@ -190,7 +190,7 @@ fn fill(file: &dyn File, bytes: u64, stop: &AtomicBool) -> Result<u64> {
     Ok(bytes)
 }
 
-enum Job {
+enum PoolJob {
     Prepare {
         number: u64,
         reply: Sender<Result<Segment>>,
@@ -215,7 +215,7 @@ pub(super) struct SegmentPool {
     stop: Arc<AtomicBool>,
     /// `None` if the thread has it.
     files: Option<SegmentFiles>,
-    thread: Option<(Sender<Job>, JoinHandle<SegmentFiles>)>,
+    thread: Option<(Sender<PoolJob>, JoinHandle<SegmentFiles>)>,
 }
 
 impl SegmentPool {
@@ -257,7 +257,7 @@ impl SegmentPool {
             self.arrived(result, end);
         } else if let Some((jobs, _)) = &self.thread {
             let (reply, receiver) = bounded(1);
-            if jobs.send(Job::Prepare { number, reply }).is_ok() {
+            if jobs.send(PoolJob::Prepare { number, reply }).is_ok() {
                 self.next = NextSegment::Pending(receiver);
             }
         }
@@ -317,7 +317,7 @@ impl SegmentPool {
                 (Some(files), _) => files.prepare(number, bytes),
                 (None, Some((jobs, _))) => {
                     let (reply, receiver) = bounded(1);
-                    jobs.send(Job::Prepare { number, reply })
+                    jobs.send(PoolJob::Prepare { number, reply })
                         .map_err(|_| WalError::Closed)?;
                     receiver.recv().unwrap_or(Err(WalError::Closed))
                 }
@@ -338,7 +338,7 @@ impl SegmentPool {
             files.dispose_or_warn(self.config.spare_segments);
         } else if let Some((jobs, _)) = &self.thread {
             // If the thread has ended, the next start finds the files.
-            let _ = jobs.send(Job::Dispose(released));
+            let _ = jobs.send(PoolJob::Dispose(released));
         }
     }
 
@@ -371,13 +371,13 @@ impl Drop for SegmentPool {
     }
 }
 
-fn run(mut files: SegmentFiles, queue: &Receiver<Job>) -> SegmentFiles {
+fn run(mut files: SegmentFiles, queue: &Receiver<PoolJob>) -> SegmentFiles {
     loop {
         match queue.recv_timeout(BUSY_TIME) {
-            Ok(Job::Prepare { number, reply }) => {
+            Ok(PoolJob::Prepare { number, reply }) => {
                 let _ = reply.send(files.prepare(number, 0));
             }
-            Ok(Job::Dispose(released)) => {
+            Ok(PoolJob::Dispose(released)) => {
                 files.released.extend(released);
                 files.dispose_or_warn(usize::MAX);
             }

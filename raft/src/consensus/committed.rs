@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use raft::eraftpb::Entry;
 
-use super::io::{ApplyJob, EntryData, Output, ToApply, ToChange};
+use super::io::{ApplyJob, EntryData, ToApply, ToChange, TurnOutput};
 use super::proposals::Responders;
 use super::stopwatch::Stages;
 use crate::log::RaftLog;
@@ -123,7 +123,7 @@ impl CommittedEntries {
     }
 
     /// Moves the jobs to `out`.
-    pub(super) fn take(&mut self, out: &mut Output) {
+    pub(super) fn take(&mut self, out: &mut TurnOutput) {
         out.apply.append(&mut self.jobs);
     }
 }

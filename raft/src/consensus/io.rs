@@ -12,7 +12,7 @@ use varve_types::ApiError;
 use crate::consensus::leases::{LeaseRequest, LeaseTable};
 use crate::consensus::proposals::Responders;
 use crate::consensus::reconfiguration::AppliedChange;
-use crate::consensus::state_comparison::{Mark, StateHash};
+use crate::consensus::state_comparison::{StateHash, StateMark};
 use crate::consensus::stopwatch::Stages;
 use crate::consensus::wire;
 use crate::error::RaftError;
@@ -24,7 +24,7 @@ use crate::snapshot::incoming::LoadedStore;
 use crate::snapshot::outgoing::Offer;
 
 /// An input of a replica: a request, a message, or a result of earlier output.
-pub(crate) enum Input {
+pub(crate) enum TurnInput {
     /// A proposal of a client, or without one of the member itself.
     Propose(Option<u64>, Proposal),
     Read(Responder<ReadView>),
@@ -56,7 +56,7 @@ pub(crate) enum Input {
     /// This member's answer to the leader's state comparison.
     Compared {
         to: u64,
-        mark: Mark,
+        mark: StateMark,
         /// Whether it differs from the leader's state.
         differs: bool,
     },
@@ -104,7 +104,7 @@ pub(crate) enum AppliedLeases {
     Replaced(Box<LeaseTable>),
 }
 
-/// A log write to submit. [`Input::Persisted`] reports its completion.
+/// A log write to submit. [`TurnInput::Persisted`] reports its completion.
 pub(crate) struct LogWrite {
     pub(crate) ticket: u64,
     pub(crate) group: Group,
@@ -148,7 +148,7 @@ pub(crate) enum ApplyJob {
     /// Replaces the store by one that another member sent.
     Install(Box<LoadedStore>),
     /// Compares this member's state with the leader's once it has applied the same index.
-    Compare { from: u64, mark: Mark },
+    Compare { from: u64, mark: StateMark },
     /// Answers when compacted history is physically removed.
     AwaitCompaction(Responder<()>),
     /// Answers when the keys of all announced deletions are read.
@@ -162,7 +162,7 @@ pub(crate) enum ApplyJob {
 /// The outputs of a turn. `writes` and `apply` are in order. The fields are independent of each
 /// other.
 #[derive(Default)]
-pub(crate) struct Output {
+pub(crate) struct TurnOutput {
     pub(crate) writes: Vec<LogWrite>,
     pub(crate) messages: Vec<(u64, Vec<Bytes>)>,
     pub(crate) apply: Vec<ApplyJob>,
@@ -177,7 +177,7 @@ pub(crate) struct Output {
     pub(crate) discard: Vec<LoadedStore>,
 }
 
-impl Output {
+impl TurnOutput {
     pub(crate) fn send(&mut self, message: &Message) {
         self.send_bytes(message.to, wire::encode(message));
     }

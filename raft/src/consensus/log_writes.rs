@@ -13,7 +13,7 @@ use raft::eraftpb::{Entry, HardState, Message, MessageType};
 use varve_engine::mutations::{Mutation, is_on};
 use varve_engine::wal::{Committed, Group, Lsn};
 
-use super::io::{LogWrite, Output};
+use super::io::{LogWrite, TurnOutput};
 use super::raft_node::RaftNode;
 use crate::error::RaftError;
 use crate::log::RaftLog;
@@ -28,7 +28,7 @@ const SPARE_GROUPS: usize = 8;
 
 /// One log write that is not durable yet, and what waits for it.
 #[derive(Default)]
-pub(super) struct Write {
+pub(super) struct PendingWrite {
     ticket: u64,
     /// Index, term and offset in the group of each entry.
     entries: Vec<(u64, u64, u64)>,
@@ -45,7 +45,7 @@ pub(super) struct Write {
     compacted: Option<(u64, Option<Lsn>)>,
 }
 
-impl Write {
+impl PendingWrite {
     /// Returns a write without records. Once it is durable, so is the [`raft::Ready`] with this
     /// number, and the messages may leave.
     pub(super) fn new(ready: u64, messages: Vec<Message>) -> Self {
@@ -60,7 +60,7 @@ impl Write {
 /// The writes of one replica.
 #[derive(Default)]
 pub(crate) struct LogWrites {
-    writes: VecDeque<Write>,
+    writes: VecDeque<PendingWrite>,
     next_ticket: u64,
     spare: Vec<Group>,
     /// Written but not yet taken by [`LogWrites::take`].
@@ -103,7 +103,7 @@ impl LogWrites {
     }
 
     /// Moves what is to be done now to `out`.
-    pub(super) fn take(&mut self, log: &RaftLog, out: &mut Output) {
+    pub(super) fn take(&mut self, log: &RaftLog, out: &mut TurnOutput) {
         out.writes.append(&mut self.submitted);
         let released = std::mem::take(&mut self.released);
         self.send(log, released, out);
@@ -113,7 +113,7 @@ impl LogWrites {
     }
 
     /// Sends messages of raft-rs. All of them leave here.
-    pub(super) fn send(&self, log: &RaftLog, messages: Vec<Message>, out: &mut Output) {
+    pub(super) fn send(&self, log: &RaftLog, messages: Vec<Message>, out: &mut TurnOutput) {
         for message in &messages {
             debug_assert!(
                 self.is_backed(log, message),
@@ -167,7 +167,7 @@ impl LogWrites {
         self.spare.pop().unwrap_or_default()
     }
 
-    pub(super) fn submit(&mut self, mut write: Write, group: Group) {
+    pub(super) fn submit(&mut self, mut write: PendingWrite, group: Group) {
         write.ticket = self.next_ticket;
         self.next_ticket += 1;
         self.submitted.push(LogWrite {
@@ -179,7 +179,7 @@ impl LogWrites {
 
     /// Makes what needs no write of its own wait for the writes that are out. Returns it if
     /// there are none.
-    pub(super) fn after_all(&mut self, write: Write) -> Option<Write> {
+    pub(super) fn after_all(&mut self, write: PendingWrite) -> Option<PendingWrite> {
         let Some(last) = self.writes.back_mut() else {
             return Some(write);
         };
@@ -193,7 +193,7 @@ impl LogWrites {
         &mut self,
         log: &mut RaftLog,
         entries: &[Entry],
-        write: &mut Write,
+        write: &mut PendingWrite,
         group: &mut Group,
     ) -> Result<(), RaftError> {
         let first = entries.first().map(|entry| entry.index);
@@ -203,10 +203,10 @@ impl LogWrites {
             if !group.is_empty() && group.bytes() + entry.data.len() > GROUP_TARGET_BYTES {
                 let next = self.group();
                 let full = std::mem::replace(group, next);
-                let part = Write {
+                let part = PendingWrite {
                     entries: std::mem::take(&mut write.entries),
                     replaces: write.replaces,
-                    ..Write::default()
+                    ..PendingWrite::default()
                 };
                 self.submit(part, full);
             }
@@ -219,7 +219,7 @@ impl LogWrites {
     /// Adds the hard state, if it has changed.
     pub(super) fn push_hard_state(
         &mut self,
-        write: &mut Write,
+        write: &mut PendingWrite,
         group: &mut Group,
     ) -> Result<(), RaftError> {
         if self.newest == self.written {
@@ -242,9 +242,9 @@ impl LogWrites {
         let offset = record::push_marker(&mut group, marker)?;
         record::push_hard_state(&mut group, &self.written)?;
         let compacted = Some((offset, first));
-        let write = Write {
+        let write = PendingWrite {
             compacted,
-            ..Write::default()
+            ..PendingWrite::default()
         };
         self.submit(write, group);
         Ok(())
@@ -257,7 +257,7 @@ impl LogWrites {
         ticket: u64,
         committed: Committed,
         mut group: Group,
-    ) -> Result<Write, RaftError> {
+    ) -> Result<PendingWrite, RaftError> {
         let oldest = self.writes.pop_front();
         let Some(mut write) = oldest.filter(|write| write.ticket == ticket) else {
             return Err(RaftError::Inconsistent(format!(
@@ -293,7 +293,7 @@ impl LogWrites {
 
     /// Releases the messages that waited for a write. Returns whether the write settled the
     /// commit of a membership change.
-    pub(super) fn release(&mut self, log: &RaftLog, write: &mut Write) -> bool {
+    pub(super) fn release(&mut self, log: &RaftLog, write: &mut PendingWrite) -> bool {
         self.released.append(&mut write.messages);
         let Some(state) = write.hard_state.take() else {
             return false;
@@ -359,7 +359,8 @@ impl LogWrites {
     /// Returns whether every entry of the log is durable.
     pub(super) fn is_log_durable(&self, raft: &RaftNode) -> bool {
         let log = &raft.raw.raft.raft_log;
-        let has_entries = |write: &Write| !write.entries.is_empty() || write.install.is_some();
+        let has_entries =
+            |write: &PendingWrite| !write.entries.is_empty() || write.install.is_some();
         log.persisted == log.last_index() && !self.writes.iter().any(has_entries)
     }
 

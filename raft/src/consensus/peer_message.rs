@@ -12,7 +12,7 @@ use super::io::ApplyJob;
 use super::message_check;
 use super::raft_node::RaftNode;
 use super::replica::Replica;
-use super::state_comparison::Mark;
+use super::state_comparison::StateMark;
 use super::{leases, wire};
 use crate::membership::change::Tagged;
 
@@ -52,7 +52,7 @@ impl Replica {
                 self.reconfiguration.refused(number, error);
             }
             Some(&wire::STATE) => {
-                let mark = Mark::decode(bytes).map_err(unreadable)?;
+                let mark = StateMark::decode(bytes).map_err(unreadable)?;
                 if from == self.raft.leader() {
                     self.committed.push_job(ApplyJob::Compare { from, mark });
                 }

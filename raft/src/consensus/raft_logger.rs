@@ -27,16 +27,16 @@ impl Drain for ToTracing {
 }
 
 fn line(record: &Record<'_>, values: &OwnedKVList) -> String {
-    let mut fields = Fields(record.msg().to_string());
+    let mut fields = LogFields(record.msg().to_string());
     // Writing to a string does not fail.
     let _ = record.kv().serialize(record, &mut fields);
     let _ = values.serialize(record, &mut fields);
     fields.0
 }
 
-struct Fields(String);
+struct LogFields(String);
 
-impl Serializer for Fields {
+impl Serializer for LogFields {
     fn emit_arguments(&mut self, key: slog::Key, value: &fmt::Arguments<'_>) -> slog::Result {
         write!(self.0, ", {key}: {value}")?;
         Ok(())

@@ -5,8 +5,8 @@ use varve_engine::backend::Applied;
 use varve_engine::wal::{Committed, Group};
 use varve_types::opcode;
 
-use super::io::{ApplyJob, Output, ToChange};
-use super::log_writes::Write;
+use super::io::{ApplyJob, ToChange, TurnOutput};
+use super::log_writes::PendingWrite;
 use super::proposals::Responders;
 use super::raft_node::RaftNode;
 use super::replica::Replica;
@@ -20,7 +20,7 @@ const PREPARED_COMMANDS: usize = 64;
 
 impl Replica {
     /// Handles one [`raft::Ready`], top to bottom as raft-rs demands.
-    pub(super) fn handle_ready(&mut self, out: &mut Output) -> Result<(), RaftError> {
+    pub(super) fn handle_ready(&mut self, out: &mut TurnOutput) -> Result<(), RaftError> {
         let mut ready = self.raft.raw.ready();
         self.note_leader();
         for state in ready.take_read_states() {
@@ -56,7 +56,7 @@ impl Replica {
         let snapshot = ready.snapshot().get_metadata().clone();
         let must_sync = ready.must_sync() || self.writes.must_settle(self.raft.raw.store());
 
-        let mut write = Write::new(ready.number(), waiting);
+        let mut write = PendingWrite::new(ready.number(), waiting);
         if must_sync || !entries.is_empty() || snapshot.index != 0 {
             let mut group = self.writes.group();
             if snapshot.index != 0 {
@@ -109,7 +109,7 @@ impl Replica {
         &mut self,
         index: u64,
         term: u64,
-        write: &mut Write,
+        write: &mut PendingWrite,
         group: &mut Group,
     ) -> Result<(), RaftError> {
         let Some((loaded, marker)) = self.install.record(index, term) else {
@@ -143,7 +143,7 @@ impl Replica {
     }
 
     /// Does what waited for a write to be durable.
-    fn durable(&mut self, mut write: Write) {
+    fn durable(&mut self, mut write: PendingWrite) {
         let is_newly_settled = self.writes.release(self.raft.raw.store(), &mut write);
         if is_newly_settled && self.raft.is_leader() {
             self.raft.raw.raft.bcast_append(); // now the others may learn of the change

@@ -19,7 +19,7 @@ use super::admission::Admission;
 use super::committed::CommittedEntries;
 use super::disk_watch::DiskWatch;
 use super::elections;
-use super::io::{AppliedLeases, Input, Output};
+use super::io::{AppliedLeases, TurnInput, TurnOutput};
 use super::leases::{LeaseTable, Lessor};
 use super::log_writes::LogWrites;
 use super::proposals::Proposals;
@@ -27,7 +27,7 @@ use super::raft_node::{RaftNode, Settings};
 use super::read_index::ReadIndex;
 use super::reconfiguration::{AppliedChange, Reconfiguration};
 use super::snapshot_install::SnapshotInstall;
-use super::state_comparison::{Mark, StateComparison};
+use super::state_comparison::{StateComparison, StateMark};
 use super::stopwatch::Stopwatch;
 use super::transfers::Transfers;
 use crate::error::RaftError;
@@ -128,22 +128,22 @@ impl Replica {
     }
 
     /// Takes an input.
-    pub(crate) fn step(&mut self, input: Input) -> Result<(), RaftError> {
+    pub(crate) fn step(&mut self, input: TurnInput) -> Result<(), RaftError> {
         match input {
-            Input::Propose(client, proposal) => self.propose(client, proposal),
-            Input::Read(responder) => self.read(responder),
-            Input::Leases(request) => match self.refusal() {
+            TurnInput::Propose(client, proposal) => self.propose(client, proposal),
+            TurnInput::Read(responder) => self.read(responder),
+            TurnInput::Leases(request) => match self.refusal() {
                 Some(error) => request.responder.refuse(error),
                 None => self.lessor.request(&self.raft, request),
             },
-            Input::Peer { from, bytes } => self.peer_message(from, &bytes),
-            Input::Unreachable(id) => self.raft.unreachable(id),
-            Input::Persisted {
+            TurnInput::Peer { from, bytes } => self.peer_message(from, &bytes),
+            TurnInput::Unreachable(id) => self.raft.unreachable(id),
+            TurnInput::Persisted {
                 ticket,
                 committed,
                 group,
             } => self.persisted(ticket, committed, group)?,
-            Input::Applied {
+            TurnInput::Applied {
                 index,
                 membership,
                 changes,
@@ -156,30 +156,30 @@ impl Replica {
                     }
                     AppliedLeases::Replaced(leases) => self.lessor.replaced(*leases),
                 }
-                self.comparison.applied(Mark { index, state });
+                self.comparison.applied(StateMark { index, state });
                 self.applied(index, membership, &changes);
             }
-            Input::Compared { to, mark, differs } => {
+            TurnInput::Compared { to, mark, differs } => {
                 self.comparison.differs = differs;
                 self.raft.outbox.push((to, mark.answer()));
             }
-            Input::Change(change, responder) => {
+            TurnInput::Change(change, responder) => {
                 self.reconfiguration.request(&self.raft, change, responder);
             }
-            Input::MoveLeader(to, responder) => {
+            TurnInput::MoveLeader(to, responder) => {
                 let raft = &mut self.raft;
                 self.reconfiguration.move_leader(raft, to, responder);
             }
-            Input::Removed { by } => self.told_removed(by),
-            Input::Checkpointed(index) => self.release_log(index)?,
-            Input::Tick => self.tick(),
-            Input::Fetched { low, entries } => {
+            TurnInput::Removed { by } => self.told_removed(by),
+            TurnInput::Checkpointed(index) => self.release_log(index)?,
+            TurnInput::Tick => self.tick(),
+            TurnInput::Fetched { low, entries } => {
                 if let Some(context) = self.raft.raw.mut_store().fetched(low, entries) {
                     self.raft.raw.on_entries_fetched(context);
                 }
             }
-            Input::SnapshotLoaded(loaded) => self.install.push(*loaded),
-            Input::SnapshotSent { to, delivered, .. } => {
+            TurnInput::SnapshotLoaded(loaded) => self.install.push(*loaded),
+            TurnInput::SnapshotSent { to, delivered, .. } => {
                 self.transfers.ended(to, self.raft.tick);
                 let status = match delivered {
                     true => SnapshotStatus::Finish,
@@ -187,10 +187,10 @@ impl Replica {
                 };
                 self.raft.raw.report_snapshot(to, status);
             }
-            Input::ForApplier(job) => self.committed.push_job(job),
-            Input::HandOver => self.raft.hand_over(),
-            Input::LogFailed(error) => return Err(error),
-            Input::Stop => {} // the core ends instead
+            TurnInput::ForApplier(job) => self.committed.push_job(job),
+            TurnInput::HandOver => self.raft.hand_over(),
+            TurnInput::LogFailed(error) => return Err(error),
+            TurnInput::Stop => {} // the core ends instead
         }
         Ok(())
     }
@@ -368,7 +368,7 @@ impl Replica {
     }
 
     /// Collects what is to be done.
-    pub(crate) fn poll(&mut self, out: &mut Output) -> Result<(), RaftError> {
+    pub(crate) fn poll(&mut self, out: &mut TurnOutput) -> Result<(), RaftError> {
         loop {
             self.send_queued();
             self.reconfiguration.decide_all(&mut self.raft);

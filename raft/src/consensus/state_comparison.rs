@@ -51,12 +51,12 @@ message!(StateHash {
 
 /// The state after an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Mark {
+pub(crate) struct StateMark {
     pub(crate) index: u64,
     pub(crate) state: StateHash,
 }
 
-impl Mark {
+impl StateMark {
     /// Returns the message that answers the leader with this mark.
     pub(super) fn answer(&self) -> Bytes {
         self.encode(wire::STATE_ANSWER)
@@ -81,13 +81,13 @@ impl Mark {
 /// One comparison.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Round {
-    mark: Mark,
+    mark: StateMark,
     answers: BTreeMap<u64, StateHash>,
 }
 
 /// The result of a round.
 #[derive(Debug, PartialEq, Eq)]
-enum Verdict {
+enum RoundVerdict {
     /// All answers are the same.
     Same,
     /// These members differ from a majority of the voters.
@@ -103,7 +103,7 @@ pub(super) struct StateComparison {
     /// 0 for no comparisons.
     interval_ticks: u64,
     /// The newest state of this member.
-    newest: Mark,
+    newest: StateMark,
     rounds: VecDeque<Round>,
     /// Rounds in a row that ended without a majority.
     unclear_rounds: u32,
@@ -126,7 +126,7 @@ impl StateComparison {
     }
 
     /// Notes the newest state of this member.
-    pub(super) fn applied(&mut self, mark: Mark) {
+    pub(super) fn applied(&mut self, mark: StateMark) {
         debug_assert!(
             mark.index >= self.newest.index,
             "{mark:?} after {:?}",
@@ -147,12 +147,12 @@ impl StateComparison {
         // minority.
         let ended = self.rounds.back().filter(|ended| ended.answers.len() > 1);
         let undecided = match ended.map(|ended| judge(&ended.answers, voters)) {
-            Some(Verdict::Unclear { .. }) => {
+            Some(RoundVerdict::Unclear { .. }) => {
                 self.unclear_rounds += 1;
                 let ended = self.rounds.back().cloned();
                 ended.filter(|_| self.unclear_rounds >= UNNAMED_ROUNDS)
             }
-            Some(Verdict::Same | Verdict::Differ(_)) => {
+            Some(RoundVerdict::Same | RoundVerdict::Differ(_)) => {
                 self.unclear_rounds = 0;
                 None
             }
@@ -168,11 +168,11 @@ impl StateComparison {
 }
 
 /// Judges the answers of a round. `voters` names all voters; learners may have answered too.
-fn judge(states: &BTreeMap<u64, StateHash>, voters: &[u64]) -> Verdict {
+fn judge(states: &BTreeMap<u64, StateHash>, voters: &[u64]) -> RoundVerdict {
     let mut found = states.values();
     let first = found.next();
     if found.all(|state| Some(state) == first) {
-        return Verdict::Same;
+        return RoundVerdict::Same;
     }
     let of_voters = || voters.iter().filter_map(|id| states.get(id));
     let majority = of_voters().find(|state| {
@@ -182,9 +182,9 @@ fn judge(states: &BTreeMap<u64, StateHash>, voters: &[u64]) -> Verdict {
     match majority {
         Some(state) => {
             let others = states.iter().filter(|(_, other)| *other != state);
-            Verdict::Differ(others.map(|(id, _)| *id).collect())
+            RoundVerdict::Differ(others.map(|(id, _)| *id).collect())
         }
-        None => Verdict::Unclear {
+        None => RoundVerdict::Unclear {
             is_final: of_voters().count() == voters.len(),
         },
     }
@@ -226,7 +226,7 @@ impl StateComparison {
         from: u64,
         bytes: &[u8],
     ) -> Result<Vec<Proposal>, DecodeError> {
-        let answer = Mark::decode(bytes)?;
+        let answer = StateMark::decode(bytes)?;
         if !raft.is_leader() || raft.membership.get(from).is_none() {
             return Ok(Vec::new());
         }
@@ -237,18 +237,18 @@ impl StateComparison {
         round.answers.insert(from, answer.state);
         let (mark, states) = (round.mark, round.answers.clone());
         let verdict = judge(&states, &voter_ids(raft));
-        if verdict != Verdict::Same {
+        if verdict != RoundVerdict::Same {
             self.mismatches += 1;
         }
         let suspects = match verdict {
-            Verdict::Differ(members) => {
+            RoundVerdict::Differ(members) => {
                 self.unclear_rounds = 0;
                 self.differs = members.contains(&raft.own_id());
                 members
             }
-            Verdict::Unclear { is_final: true } => vec![0],
+            RoundVerdict::Unclear { is_final: true } => vec![0],
             // More answers may come.
-            Verdict::Same | Verdict::Unclear { is_final: false } => Vec::new(),
+            RoundVerdict::Same | RoundVerdict::Unclear { is_final: false } => Vec::new(),
         };
         let alarms = suspects.into_iter();
         Ok(alarms
@@ -261,7 +261,7 @@ impl StateComparison {
         &mut self,
         raft: &RaftNode,
         member_id: u64,
-        mark: Mark,
+        mark: StateMark,
         states: &BTreeMap<u64, StateHash>,
     ) -> Option<Proposal> {
         let kind = AlarmKind::Corrupt;
@@ -319,22 +319,28 @@ mod tests {
     fn members_that_differ_from_the_majority_are_named() {
         let voters = [1, 2, 3];
         let judge = |list: &[(u64, u128)]| judge(&states(list), &voters);
-        assert_eq!(judge(&[(1, 7), (2, 7), (3, 7)]), Verdict::Same);
-        assert_eq!(judge(&[(1, 7)]), Verdict::Same);
+        assert_eq!(judge(&[(1, 7), (2, 7), (3, 7)]), RoundVerdict::Same);
+        assert_eq!(judge(&[(1, 7)]), RoundVerdict::Same);
         assert_eq!(
             judge(&[(1, 7), (2, 8)]),
-            Verdict::Unclear { is_final: false }
+            RoundVerdict::Unclear { is_final: false }
         );
-        assert_eq!(judge(&[(1, 7), (2, 8), (3, 8)]), Verdict::Differ(vec![1]));
+        assert_eq!(
+            judge(&[(1, 7), (2, 8), (3, 8)]),
+            RoundVerdict::Differ(vec![1])
+        );
         assert_eq!(
             judge(&[(1, 7), (2, 8), (3, 9)]),
-            Verdict::Unclear { is_final: true }
+            RoundVerdict::Unclear { is_final: true }
         );
         // A learner does not count, but is named.
-        assert_eq!(judge(&[(1, 7), (2, 7), (4, 9)]), Verdict::Differ(vec![4]));
+        assert_eq!(
+            judge(&[(1, 7), (2, 7), (4, 9)]),
+            RoundVerdict::Differ(vec![4])
+        );
         assert_eq!(
             judge(&[(1, 7), (4, 9)]),
-            Verdict::Unclear { is_final: false }
+            RoundVerdict::Unclear { is_final: false }
         );
     }
 
@@ -343,9 +349,9 @@ mod tests {
     fn unnamed(rounds: u64, voters: &[u64], answers: &[(u64, u128)]) -> usize {
         let mut comparison = StateComparison::new(1);
         let round = |index, answers: &[(u64, u128)]| Round {
-            mark: Mark {
+            mark: StateMark {
                 index,
-                ..Mark::default()
+                ..StateMark::default()
             },
             answers: states(answers),
         };
@@ -377,7 +383,7 @@ mod tests {
 
     #[test]
     fn marks_come_back() {
-        let mark = Mark {
+        let mark = StateMark {
             index: 3,
             state: StateHash {
                 revision: 4,
@@ -386,9 +392,9 @@ mod tests {
             },
         };
         let bytes = mark.encode(wire::STATE);
-        assert_eq!(Mark::decode(&bytes), Ok(mark));
+        assert_eq!(StateMark::decode(&bytes), Ok(mark));
         for cut in 0..bytes.len() {
-            assert!(Mark::decode(&bytes[..cut]).is_err());
+            assert!(StateMark::decode(&bytes[..cut]).is_err());
         }
     }
 }

@@ -231,7 +231,7 @@ pub fn had_member(config: &Config) -> Result<bool, RaftError> {
 }
 
 /// One kind of a member's files, and where they go.
-struct Part {
+struct FileGroup {
     from: PathBuf,
     to: PathBuf,
     has: fn(&str) -> bool,
@@ -239,9 +239,9 @@ struct Part {
 
 /// Returns the parts of a member. The member file is last, so that it never exists without the
 /// other files.
-fn parts(config: &Config, directory: &str) -> [Part; 3] {
+fn parts(config: &Config, directory: &str) -> [FileGroup; 3] {
     let target = config.data_dir.join(directory);
-    let log = Part {
+    let log = FileGroup {
         from: data_dir::wal_dir(config),
         to: match &config.wal_dir {
             Some(dir) => dir.join(directory),
@@ -249,7 +249,7 @@ fn parts(config: &Config, directory: &str) -> [Part; 3] {
         },
         has: |name| name.ends_with(".wal") || name.ends_with(".spare"),
     };
-    let in_data_dir = |has| Part {
+    let in_data_dir = |has| FileGroup {
         from: config.data_dir.clone(),
         to: target.clone(),
         has,
@@ -291,7 +291,7 @@ fn known_members(config: &Config) -> Vec<Membership> {
 }
 
 /// Moves the files with matching names durably.
-fn move_files(disk: &dyn Disk, Part { from, to, has }: &Part) -> Result<(), RaftError> {
+fn move_files(disk: &dyn Disk, FileGroup { from, to, has }: &FileGroup) -> Result<(), RaftError> {
     if !disk.exists(from)? {
         return Ok(());
     }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::error::RaftError;
 use crate::log::entry;
-use crate::log::record::{self, Record};
+use crate::log::record::{self, LogRecord};
 
 /// A short description of a log record.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,7 +29,7 @@ pub struct RecordSummary {
 pub fn summary(lsn: u64, kind: u8, payload: &[u8]) -> Result<RecordSummary, RaftError> {
     let record = record::decode(lsn, kind, Bytes::copy_from_slice(payload))?;
     Ok(match record {
-        Record::Entry(entry) => {
+        LogRecord::Entry(entry) => {
             let is_change = entry.get_entry_type() != raft::eraftpb::EntryType::EntryNormal;
             RecordSummary {
                 kind: if is_change { "config change" } else { "entry" },
@@ -42,14 +42,14 @@ pub fn summary(lsn: u64, kind: u8, payload: &[u8]) -> Result<RecordSummary, Raft
                 store: None,
             }
         }
-        Record::HardState(state) => RecordSummary {
+        LogRecord::HardState(state) => RecordSummary {
             kind: "hard state",
             index: None,
             term: state.term,
             detail: format!("vote {:x}, commit {}", state.vote, state.commit),
             store: None,
         },
-        Record::Marker(marker) => RecordSummary {
+        LogRecord::Marker(marker) => RecordSummary {
             kind: "marker",
             index: Some(marker.index),
             term: marker.term,

@@ -36,7 +36,7 @@ use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 use varve_engine::wal::{Lsn, WalReader};
 
 use crate::error::RaftError;
-use crate::log::record::Record;
+use crate::log::record::LogRecord;
 use crate::membership::change;
 
 /// Bytes that each entry counts in addition to its data.
@@ -47,7 +47,7 @@ const MAX_FETCHED: usize = 16;
 
 /// Term, position and size of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Slot {
+pub(crate) struct EntrySlot {
     /// Its term.
     pub(crate) term: u64,
     /// Position of its record. 0 until the record is durable.
@@ -71,7 +71,7 @@ pub(crate) struct RaftLog {
     first: u64,
     /// Term of the entry before `first`.
     before_term: u64,
-    slots: VecDeque<Slot>,
+    slots: VecDeque<EntrySlot>,
     cache: VecDeque<Entry>,
     cache_bytes: usize,
     cache_limit: usize,
@@ -139,7 +139,7 @@ impl RaftLog {
         self.first + self.slots.len() as u64 - 1
     }
 
-    pub(crate) fn slot(&self, index: u64) -> Option<Slot> {
+    pub(crate) fn slot(&self, index: u64) -> Option<EntrySlot> {
         let offset = usize::try_from(index.checked_sub(self.first)?).ok()?;
         self.slots.get(offset).copied()
     }
@@ -174,7 +174,7 @@ impl RaftLog {
 
     /// Adds the next entry after a restart. Without `entry` it stays on disk only. That is not
     /// allowed after an entry that is in memory.
-    pub(super) fn push_recovered(&mut self, slot: Slot, entry: Option<Entry>) {
+    pub(super) fn push_recovered(&mut self, slot: EntrySlot, entry: Option<Entry>) {
         match entry {
             Some(entry) => self.push(entry, slot.lsn),
             None => {
@@ -204,7 +204,7 @@ impl RaftLog {
     }
 
     fn push(&mut self, entry: Entry, lsn: Lsn) {
-        self.slots.push_back(Slot {
+        self.slots.push_back(EntrySlot {
             term: entry.term,
             lsn,
             bytes: entry.data.len() as u32,
@@ -383,7 +383,7 @@ impl RaftLog {
 pub(crate) fn read_entry(reader: &WalReader, lsn: Lsn, index: u64) -> Result<Entry, RaftError> {
     let (kind, payload) = reader.read(lsn)?;
     match record::decode(lsn, kind, Bytes::from(payload))? {
-        Record::Entry(entry) if entry.index == index => Ok(entry),
+        LogRecord::Entry(entry) if entry.index == index => Ok(entry),
         _ => Err(RaftError::Inconsistent(format!(
             "entry {index} is not at {lsn}"
         ))),

@@ -50,7 +50,7 @@ pub(crate) struct Marker {
 
 /// A decoded record.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Record {
+pub(crate) enum LogRecord {
     Entry(Entry),
     HardState(HardState),
     Marker(Marker),
@@ -82,14 +82,14 @@ pub(crate) fn push_marker(group: &mut Group, marker: &Marker) -> Result<u64, Raf
 }
 
 /// Decodes the record at `lsn`.
-pub(crate) fn decode(lsn: Lsn, kind: u8, payload: Bytes) -> Result<Record, RaftError> {
+pub(crate) fn decode(lsn: Lsn, kind: u8, payload: Bytes) -> Result<LogRecord, RaftError> {
     let wrap = |source| RaftError::Record { lsn, kind, source };
     match kind {
-        KIND_ENTRY => decode_entry(payload).map(Record::Entry).map_err(wrap),
+        KIND_ENTRY => decode_entry(payload).map(LogRecord::Entry).map_err(wrap),
         KIND_HARD_STATE => decode_hard_state(&payload)
-            .map(Record::HardState)
+            .map(LogRecord::HardState)
             .map_err(wrap),
-        KIND_MARKER => decode_marker(&payload).map(Record::Marker).map_err(wrap),
+        KIND_MARKER => decode_marker(&payload).map(LogRecord::Marker).map_err(wrap),
         _ => Err(RaftError::Version(format!(
             "the log record at {lsn} has kind {kind}, this version reads kinds 1 to 3"
         ))),

@@ -11,14 +11,14 @@ use varve_engine::wal::{Lsn, WalReader};
 
 use crate::error::RaftError;
 use crate::log::entry;
-use crate::log::record::{self, Marker, Record};
-use crate::log::{RaftLog, Slot};
+use crate::log::record::{self, LogRecord, Marker};
+use crate::log::{EntrySlot, RaftLog};
 use crate::membership::change;
 
 /// Collects the records of a log in order.
 #[derive(Debug, Default)]
 pub(crate) struct Replay {
-    slots: Vec<(Slot, Option<Entry>)>,
+    slots: Vec<(EntrySlot, Option<Entry>)>,
     cached_bytes: usize,
     cache_limit: usize,
     first: u64,
@@ -51,8 +51,8 @@ impl Replay {
             return;
         }
         match record::decode(lsn, kind, Bytes::copy_from_slice(payload)) {
-            Ok(Record::HardState(state)) => self.hard_state = state,
-            Ok(Record::Entry(entry)) => match entry::unknown_format(&entry) {
+            Ok(LogRecord::HardState(state)) => self.hard_state = state,
+            Ok(LogRecord::Entry(entry)) => match entry::unknown_format(&entry) {
                 None => self.entry(lsn, entry),
                 Some(format) => {
                     let what = format!(
@@ -62,7 +62,7 @@ impl Replay {
                     self.error = Some(RaftError::Version(what));
                 }
             },
-            Ok(Record::Marker(marker)) => self.marker(marker),
+            Ok(LogRecord::Marker(marker)) => self.marker(marker),
             Err(error) => self.error = Some(error),
         }
     }
@@ -84,7 +84,7 @@ impl Replay {
         if change::is_change(&entry) {
             self.newest_change = index;
         }
-        let slot = Slot {
+        let slot = EntrySlot {
             term: entry.term,
             lsn,
             bytes: entry.data.len() as u32,

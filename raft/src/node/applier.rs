@@ -10,7 +10,7 @@ use varve_engine::backend::Backend;
 use varve_engine::pipeline::Machine;
 use varve_types::ApiError;
 
-use crate::consensus::io::{ApplyJob, Input};
+use crate::consensus::io::{ApplyJob, TurnInput};
 use crate::data_dir::meta;
 use crate::error::RaftError;
 use crate::node::responder::Responder;
@@ -22,7 +22,7 @@ use crate::snapshot::incoming::LoadedStore;
 const READER_TIME: Duration = Duration::from_secs(1);
 
 /// The state machine, with the callers that wait for its upkeep.
-pub(crate) struct Member {
+pub(crate) struct AppliedMember {
     pub(crate) state_machine: StateMachine,
     shared: Arc<Shared>,
     /// Callers waiting to propose a large deletion.
@@ -40,7 +40,7 @@ pub(crate) struct Member {
     next_vacuum: Vec<Responder<()>>,
 }
 
-impl Member {
+impl AppliedMember {
     pub(crate) fn new(state_machine: StateMachine, shared: Arc<Shared>) -> Self {
         Self {
             state_machine,
@@ -59,7 +59,7 @@ impl Member {
         for (responder, outcome) in batch.answers {
             responder.respond(outcome.map(|()| self.shared.membership.load_full()));
         }
-        self.shared.input(Input::Applied {
+        self.shared.input(TurnInput::Applied {
             index: batch.index,
             membership: batch.membership,
             changes: batch.changes,
@@ -120,7 +120,7 @@ impl Member {
     }
 }
 
-impl Machine for Member {
+impl Machine for AppliedMember {
     type Job = ApplyJob;
     type Error = RaftError;
 

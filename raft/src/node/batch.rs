@@ -21,7 +21,7 @@ use crate::log::{entry, read_entry};
 use crate::membership::Membership;
 use crate::membership::change::{Change, Tagged};
 use crate::node::metrics::{Metrics, OPERATIONS};
-use crate::node::state_machine::{Answer, ChangeOutcome};
+use crate::node::state_machine::{ChangeOutcome, ProposalReplies};
 
 /// Successful and refused commands by operation.
 pub(super) type Operations = [[u32; 2]; OPERATIONS.len()];
@@ -40,14 +40,14 @@ fn operation(opcode: u8) -> usize {
 }
 
 /// A batch while its entries are applied.
-pub(super) struct Batch<'a> {
+pub(super) struct ApplyBatch<'a> {
     pub(super) membership: &'a Membership,
     /// The new membership, if an entry changed it.
     pub(super) changed: Option<Membership>,
     pub(super) auth: &'a Auth,
     /// The new users and roles, if an entry changed them.
     pub(super) changed_auth: Option<Auth>,
-    pub(super) answers: &'a mut Vec<Answer>,
+    pub(super) answers: &'a mut Vec<ProposalReplies>,
     /// The term of the current entry.
     pub(super) term: u64,
     /// The number of commands applied.
@@ -60,11 +60,11 @@ pub(super) struct Batch<'a> {
     pub(super) outcomes: Vec<(usize, ChangeOutcome)>,
 }
 
-impl<'a> Batch<'a> {
+impl<'a> ApplyBatch<'a> {
     pub(super) fn new(
         membership: &'a Membership,
         auth: &'a Auth,
-        answers: &'a mut Vec<Answer>,
+        answers: &'a mut Vec<ProposalReplies>,
         metrics: &'a Metrics,
     ) -> Self {
         Self {
@@ -128,7 +128,7 @@ impl<'a> Batch<'a> {
                 let mut replies = Vec::with_capacity(count as usize);
                 self.apply_commands(txn, commands, &mut ahead, Some(&mut replies))?;
                 let position = (entry_position, proposal);
-                self.answers.push(Answer { position, replies });
+                self.answers.push(ProposalReplies { position, replies });
             } else {
                 self.apply_commands(txn, commands, &mut ahead, None)?;
             }

@@ -14,7 +14,7 @@ use raft::eraftpb::Message;
 use varve_engine::pipeline::{Next, Task};
 use varve_engine::wal::LogQueue;
 
-use crate::consensus::io::{ApplyJob, Input, Output};
+use crate::consensus::io::{ApplyJob, TurnInput, TurnOutput};
 use crate::consensus::replica::Replica;
 use crate::error::RaftError;
 use crate::log::Fetch;
@@ -48,8 +48,8 @@ pub(crate) struct Outlets {
 pub(crate) struct Core {
     pub(crate) replica: Replica,
     /// Collected by [`Core::poll`] for [`Core::carry_out`].
-    pub(crate) output: Output,
-    pub(crate) inputs: Receiver<Input>,
+    pub(crate) output: TurnOutput,
+    pub(crate) inputs: Receiver<TurnInput>,
     outlets: Outlets,
     shared: Arc<Shared>,
     /// The replica's unit of time.
@@ -68,7 +68,7 @@ impl Core {
         config: &Config,
         incarnation: u64,
         replica: Replica,
-        inputs: Receiver<Input>,
+        inputs: Receiver<TurnInput>,
         outlets: Outlets,
         shared: Arc<Shared>,
     ) -> Self {
@@ -76,7 +76,7 @@ impl Core {
         shared.set_status(&replica.status(), tick);
         Self {
             replica,
-            output: Output::default(),
+            output: TurnOutput::default(),
             inputs,
             outlets,
             shared,
@@ -89,24 +89,24 @@ impl Core {
     }
 
     /// Passes an input to the replica, after the bookkeeping that is the core's.
-    pub(crate) fn step(&mut self, mut input: Input) -> Result<(), RaftError> {
+    pub(crate) fn step(&mut self, mut input: TurnInput) -> Result<(), RaftError> {
         match &mut input {
-            Input::Applied {
+            TurnInput::Applied {
                 membership: Some(members),
                 ..
             } => self.outlets.transport.members_changed(members),
-            Input::Propose(_, proposal) => {
+            TurnInput::Propose(_, proposal) => {
                 let bytes = proposal.commands.len();
                 self.shared
                     .proposal_bytes
                     .fetch_sub(bytes, Ordering::Relaxed);
             }
-            Input::Peer { bytes, .. } => {
+            TurnInput::Peer { bytes, .. } => {
                 self.shared
                     .peer_bytes
                     .fetch_sub(bytes.len(), Ordering::Relaxed);
             }
-            Input::SnapshotSent { to, broken, .. } => {
+            TurnInput::SnapshotSent { to, broken, .. } => {
                 if let Some(offer) = broken.take() {
                     let ticks = KEEP_OFFER.as_nanos() / self.tick.as_nanos().max(1);
                     let until = self.replica.raft.tick + u64::try_from(ticks).unwrap_or(u64::MAX);
@@ -114,7 +114,7 @@ impl Core {
                     self.release(replaced);
                 }
             }
-            Input::Tick => {
+            TurnInput::Tick => {
                 let now = self.replica.raft.tick;
                 let expired = self.offers.extract_if(|_, (_, until)| *until <= now);
                 let expired: Vec<_> = expired.map(|(_, offer)| offer).collect();
@@ -182,7 +182,7 @@ impl Core {
             Ok(offer) => offer,
             Err(error) => {
                 tracing::warn!("cannot send a snapshot to member {to:x}: {error}");
-                return self.shared.input(Input::SnapshotSent {
+                return self.shared.input(TurnInput::SnapshotSent {
                     to,
                     delivered: false,
                     broken: None,
@@ -198,7 +198,7 @@ impl Core {
             if outcome != SnapshotOutcome::Delivered {
                 metrics.snapshots_failed.fetch_add(1, Ordering::Relaxed);
             }
-            shared.input(Input::SnapshotSent {
+            shared.input(TurnInput::SnapshotSent {
                 to,
                 delivered: outcome == SnapshotOutcome::Delivered,
                 broken: (outcome == SnapshotOutcome::Broken).then_some(offer),
@@ -239,7 +239,7 @@ impl Core {
             if now < next {
                 return Ok(next);
             }
-            self.step(Input::Tick)?;
+            self.step(TurnInput::Tick)?;
             next += self.tick;
         }
         if now >= next && self.replica.raft.is_leader() {
@@ -251,10 +251,10 @@ impl Core {
 }
 
 impl Task for Core {
-    type Message = Input;
+    type Message = TurnInput;
     type Error = RaftError;
 
-    fn queue(&self) -> &Receiver<Input> {
+    fn queue(&self) -> &Receiver<TurnInput> {
         &self.inputs
     }
 
@@ -262,7 +262,7 @@ impl Task for Core {
         self.replica.stopwatch.now = Some(now);
         for _ in 0..MAX_INPUTS_PER_TURN {
             match self.inputs.try_recv() {
-                Ok(Input::Stop) | Err(TryRecvError::Disconnected) => return Ok(Next::End),
+                Ok(TurnInput::Stop) | Err(TryRecvError::Disconnected) => return Ok(Next::End),
                 Ok(input) => self.step(input)?,
                 Err(TryRecvError::Empty) => break,
             }

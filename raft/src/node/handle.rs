@@ -10,7 +10,7 @@ use varve_engine::wal::WalStats;
 use varve_types::ApiError;
 
 use crate::auth::Auth;
-use crate::consensus::io::{ApplyJob, Input};
+use crate::consensus::io::{ApplyJob, TurnInput};
 use crate::consensus::leases::{LeaseRequest, LeaseTime};
 use crate::consensus::removal;
 use crate::error::RaftError;
@@ -22,7 +22,7 @@ use crate::node::shared::Shared;
 use crate::node::status::Status;
 use crate::node::transport::SnapshotAnnouncement;
 use crate::node::upkeep;
-use crate::snapshot::incoming::Incoming;
+use crate::snapshot::incoming::IncomingSnapshot;
 use crate::snapshot::receiver::SnapshotReceiver;
 
 /// How many bytes of other members' messages may wait for the core. Further ones are dropped,
@@ -68,7 +68,7 @@ impl NodeHandle {
             shared.proposal_bytes.fetch_sub(bytes, Ordering::Relaxed);
             return proposal.responder.refuse(ApiError::TooManyRequests);
         }
-        shared.input(Input::Propose(client, proposal));
+        shared.input(TurnInput::Propose(client, proposal));
     }
 
     /// Answers with a view for linearizable reads: it contains every write that any member
@@ -76,7 +76,7 @@ impl NodeHandle {
     pub fn read(&self, responder: Responder<ReadView>) {
         match self.read_alone() {
             Some(read) => responder.respond(Ok(read)),
-            None => self.shared.input(Input::Read(responder)),
+            None => self.shared.input(TurnInput::Read(responder)),
         }
     }
 
@@ -95,7 +95,7 @@ impl NodeHandle {
     /// Renews leases if `renew` is set, and answers how long each of them lives. The answer comes
     /// from the leader, after a quorum has noted the renewals.
     pub fn leases(&self, ids: Vec<i64>, renew: bool, responder: Responder<Vec<LeaseTime>>) {
-        self.shared.input(Input::Leases(LeaseRequest {
+        self.shared.input(TurnInput::Leases(LeaseRequest {
             renew,
             ids,
             responder,
@@ -111,21 +111,21 @@ impl NodeHandle {
     /// Answers once this member has physically removed all compacted history.
     pub fn await_compaction(&self, responder: Responder<()>) {
         let job = ApplyJob::AwaitCompaction(responder);
-        self.shared.input(Input::ForApplier(job));
+        self.shared.input(TurnInput::ForApplier(job));
     }
 
     /// Answers once this member is ready for the deletions whose
     /// [`announcement`](varve_engine::mvcc::announcement) it has applied.
     pub fn await_survey(&self, responder: Responder<()>) {
         let job = ApplyJob::AwaitSurvey(responder);
-        self.shared.input(Input::ForApplier(job));
+        self.shared.input(TurnInput::ForApplier(job));
     }
 
     /// Returns the free space of this member's store to the file system, while reads and writes
     /// continue. Answers when this is done. Space that open views need is not returned.
     pub fn defragment(&self, responder: Responder<()>) {
         let job = ApplyJob::Vacuum(responder);
-        self.shared.input(Input::ForApplier(job));
+        self.shared.input(TurnInput::ForApplier(job));
     }
 
     /// Returns the storage engine in use. A snapshot from another member replaces it.
@@ -145,14 +145,14 @@ impl NodeHandle {
                 shared.peer_bytes.fetch_sub(length, Ordering::Relaxed);
                 continue;
             }
-            shared.input(Input::Peer { from, bytes });
+            shared.input(TurnInput::Peer { from, bytes });
         }
     }
 
     /// Takes the transport's report that a member is unreachable, or that messages to it were
     /// dropped.
     pub fn peer_unreachable(&self, id: u64) {
-        self.shared.input(Input::Unreachable(id));
+        self.shared.input(TurnInput::Unreachable(id));
     }
 
     /// Starts to receive the snapshot that member `from` announces, or resumes it. Fails with
@@ -172,7 +172,7 @@ impl NodeHandle {
             )));
         }
         let applied = shared.metrics.applied_index.load(Ordering::Relaxed);
-        let incoming = Incoming::begin(
+        let incoming = IncomingSnapshot::begin(
             (from, announcement.id),
             &announcement.message,
             (shared.identity.member_id, applied),
@@ -331,14 +331,14 @@ impl NodeHandle {
     /// Asks the leader to change the membership. Answers with the new membership once this
     /// member has applied the change, or with the leader's refusal.
     pub fn change(&self, change: Change, responder: Responder<Arc<Membership>>) {
-        self.shared.input(Input::Change(change, responder));
+        self.shared.input(TurnInput::Change(change, responder));
     }
 
     /// Transfers leadership to member `id`, and answers when it leads. Refuses with
     /// [`ApiError::NotLeader`] if this member does not lead, and with
     /// [`ApiError::BadLeaderTransferee`] if `id` is not a voter.
     pub fn move_leader(&self, id: u64, responder: Responder<Arc<Membership>>) {
-        self.shared.input(Input::MoveLeader(id, responder));
+        self.shared.input(TurnInput::MoveLeader(id, responder));
     }
 
     /// Returns whether the CORRUPT alarm names this member. It must not serve requests then.
@@ -355,7 +355,7 @@ impl NodeHandle {
     /// Takes the word of member `by` that this one was removed from the cluster. It counts if this
     /// member's log or most of the other voters confirm it.
     pub fn told_removed(&self, by: u64) {
-        self.shared.input(Input::Removed { by });
+        self.shared.input(TurnInput::Removed { by });
     }
 
     /// Returns whether this member was removed from the cluster. The process should then exit,

@@ -7,7 +7,7 @@ use crossbeam::channel::{Receiver, TryRecvError};
 use varve_engine::pipeline::{NO_TIMEOUT, Next, Task};
 use varve_engine::wal::WalReader;
 
-use crate::consensus::io::Input;
+use crate::consensus::io::TurnInput;
 use crate::error::RaftError;
 use crate::log::{self, Fetch};
 use crate::node::shared::Shared;
@@ -37,7 +37,7 @@ impl LogReader {
             }
         }
         let low = fetch.low;
-        self.shared.input(Input::Fetched { low, entries });
+        self.shared.input(TurnInput::Fetched { low, entries });
     }
 }
 

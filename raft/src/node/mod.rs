@@ -4,7 +4,7 @@
 //! |---|---|---|---|
 //! | core | [`core::Core`] | the replica | inputs, the next tick |
 //! | log | [`LogWriter`](varve_engine::wal::LogWriter) | the write-ahead log | log writes, the disk |
-//! | apply | [`applier::Member`] | the store's writer | committed entries, page faults |
+//! | apply | [`applier::AppliedMember`] | the store's writer | committed entries, page faults |
 //! | upkeep | [`upkeep::Upkeep`] | the checkpoint schedule | time, the disk |
 //! | log reader | [`log_reader::LogReader`] | nothing; reads old entries for followers that lag | the disk |
 //! | scrub | [`Scrub`] | the progress of the scrub | time, the disk |
@@ -47,7 +47,7 @@ use varve_engine::pipeline::{self, Scrub, Task};
 use varve_engine::wal::{Wal, WalConfig};
 use varve_types::ApiError;
 
-use crate::consensus::io::Input;
+use crate::consensus::io::TurnInput;
 use crate::consensus::raft_node::Settings;
 use crate::data_dir;
 use crate::error::RaftError;
@@ -193,7 +193,7 @@ impl Node {
         if is_only_voter || is_stopped || shared.leader() != own_id {
             return;
         }
-        shared.input(Input::HandOver);
+        shared.input(TurnInput::HandOver);
         self.wait_while(|| [own_id, 0].contains(&shared.leader()));
     }
 
@@ -221,7 +221,7 @@ impl Node {
         };
         let shared = &self.handle.shared;
         shared.current.load().backend.hurry();
-        shared.input(Input::Stop);
+        shared.input(TurnInput::Stop);
         drop(threads.stop_scrub);
         // The core drops the senders of the other threads' queues, which ends these threads.
         let _ = threads.core.recv();

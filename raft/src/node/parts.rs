@@ -8,14 +8,14 @@ use crossbeam::channel;
 use varve_engine::pipeline::Applier;
 use varve_engine::wal::{Completion, LogWriter, WalConfig};
 
-use crate::consensus::io::Input;
+use crate::consensus::io::TurnInput;
 use crate::consensus::leases::LeaseTable;
 use crate::consensus::raft_node::Settings;
 use crate::consensus::replica::Replica;
 use crate::data_dir::{self, meta};
 use crate::error::RaftError;
 use crate::node::Watchers;
-use crate::node::applier::Member;
+use crate::node::applier::AppliedMember;
 use crate::node::config::Config;
 use crate::node::core::{Core, Outlets};
 use crate::node::handle::NodeHandle;
@@ -33,7 +33,7 @@ const LOG_IDLE: Duration = Duration::from_millis(500);
 pub(crate) struct Parts {
     pub(crate) core: Core,
     pub(crate) log: LogWriter,
-    pub(crate) applier: Applier<Member>,
+    pub(crate) applier: Applier<AppliedMember>,
     pub(crate) upkeep: Upkeep,
     pub(crate) log_reader: LogReader,
 }
@@ -126,7 +126,7 @@ impl Parts {
         let parts = Self {
             core,
             log,
-            applier: Applier::new(Member::new(state_machine, Arc::clone(&shared)), jobs),
+            applier: Applier::new(AppliedMember::new(state_machine, Arc::clone(&shared)), jobs),
             upkeep: upkeep::task(Arc::clone(&shared), upkeep_jobs, config, now),
             log_reader: LogReader {
                 shared,
@@ -138,13 +138,13 @@ impl Parts {
     }
 }
 
-fn persisted(completion: Completion) -> Input {
+fn persisted(completion: Completion) -> TurnInput {
     match completion.result {
-        Ok(committed) => Input::Persisted {
+        Ok(committed) => TurnInput::Persisted {
             ticket: completion.tag,
             committed,
             group: completion.group,
         },
-        Err(error) => Input::LogFailed(error.into()),
+        Err(error) => TurnInput::LogFailed(error.into()),
     }
 }

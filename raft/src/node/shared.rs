@@ -14,7 +14,7 @@ use varve_engine::wal::{Identity, WalStats};
 use varve_types::ApiError;
 
 use crate::auth::Auth;
-use crate::consensus::io::Input;
+use crate::consensus::io::TurnInput;
 use crate::data_dir::Started;
 use crate::data_dir::store_files::StoreFiles;
 use crate::error::RaftError;
@@ -48,7 +48,7 @@ pub type WakeCore = Arc<dyn Fn() + Send + Sync>;
 pub(crate) struct Shared {
     pub(crate) identity: Identity,
     /// The core's queue.
-    inputs: Sender<Input>,
+    inputs: Sender<TurnInput>,
     wake_core: WakeCore,
     /// Replaced by the applier when it installs a snapshot.
     pub(crate) current: ArcSwap<Current>,
@@ -101,7 +101,7 @@ impl Shared {
         config: &Config,
         started: &Started,
         auth: Auth,
-        inputs: Sender<Input>,
+        inputs: Sender<TurnInput>,
         wake_core: WakeCore,
     ) -> Self {
         let number = started.replayed.marker.store;
@@ -131,7 +131,7 @@ impl Shared {
 
     /// Queues an input for the core. If the core has ended, the input is dropped, and its
     /// responder answers [`ApiError::Stopped`].
-    pub(crate) fn input(&self, input: Input) {
+    pub(crate) fn input(&self, input: TurnInput) {
         let _ = self.inputs.send(input);
         (self.wake_core)();
     }
@@ -265,7 +265,7 @@ impl Shared {
     pub(crate) fn fail(&self, reason: String) {
         tracing::error!("stopping the node: {reason}");
         let _ = self.failure.set(reason);
-        self.input(Input::Stop);
+        self.input(TurnInput::Stop);
     }
 
     /// Stops the node after a panic in `part`.

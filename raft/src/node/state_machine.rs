@@ -21,16 +21,16 @@ use varve_engine::wal::WalReader;
 use varve_types::{AlarmKind, ApiError};
 
 use crate::auth::Auth;
-use crate::consensus::io::{AppliedLeases, ApplyJob, Input, ToApply};
+use crate::consensus::io::{AppliedLeases, ApplyJob, ToApply, TurnInput};
 use crate::consensus::leases::LeaseTable;
 use crate::consensus::reconfiguration::AppliedChange;
-use crate::consensus::state_comparison::{Mark, StateHash};
+use crate::consensus::state_comparison::{StateHash, StateMark};
 use crate::consensus::stopwatch::Stages;
 use crate::data_dir::meta;
 use crate::error::RaftError;
 use crate::membership::Membership;
 use crate::node::Watchers;
-use crate::node::batch::{Batch, Operations};
+use crate::node::batch::{ApplyBatch, Operations};
 use crate::node::commit_wait::is_committed;
 use crate::node::metrics::Metrics;
 use crate::node::responder::{Replies, Responder};
@@ -76,9 +76,9 @@ pub(crate) struct StateMachine {
     /// may have applied them, at an unknown time.
     replayed: u64,
     /// Replies to send once the batch is published. Kept to reuse the memory.
-    answers: Vec<Answer>,
+    answers: Vec<ProposalReplies>,
     /// The leader and its state, until this store can be compared with it.
-    to_compare: Option<(u64, Mark)>,
+    to_compare: Option<(u64, StateMark)>,
     /// This member, or 0 if its own changes are not reported.
     pub(crate) member_id: u64,
     /// See [`Config::slow_apply`](crate::Config::slow_apply).
@@ -93,7 +93,7 @@ pub(crate) struct StateMachine {
 pub(crate) type WallClock = Box<dyn Fn() -> i64 + Send>;
 
 /// The replies to one proposal of a batch.
-pub(super) struct Answer {
+pub(super) struct ProposalReplies {
     /// The position of the entry in the batch, and of the proposal in the entry.
     pub(super) position: (usize, usize),
     pub(super) replies: Vec<Reply>,
@@ -214,7 +214,7 @@ impl StateMachine {
         self.answers.clear();
         let mut txn = self.store.begin(options)?;
         let (members, auth) = (&self.membership, &self.auth);
-        let mut batch = Batch::new(members, auth, &mut self.answers, &self.metrics);
+        let mut batch = ApplyBatch::new(members, auth, &mut self.answers, &self.metrics);
         let (mut count, mut is_awaited) = (0, false);
         if let Some(ApplyJob::Prepare(entry, data)) = prepared {
             batch.term = entry.term;
@@ -248,7 +248,7 @@ impl StateMachine {
             batch.apply_committed(&mut txn, entry, position, &self.reader)?;
             is_awaited |= !entry.responders.is_empty();
         }
-        let Batch {
+        let ApplyBatch {
             changed,
             changed_auth,
             commands,
@@ -352,7 +352,7 @@ impl StateMachine {
             .proposals_applied
             .fetch_add(self.answers.len() as u64, Ordering::Relaxed);
         self.watchers.answer(&mut || {
-            for Answer { position, replies } in self.answers.drain(..) {
+            for ProposalReplies { position, replies } in self.answers.drain(..) {
                 let (entry, proposal) = position;
                 let stages = done[entry].stages;
                 if let Some(responder) =
@@ -414,8 +414,8 @@ impl StateMachine {
 
     /// Keeps the leader's state to compare it with this store's at the same index. Ignores it
     /// while a comparison at an earlier index waits.
-    pub(crate) fn compare(&mut self, from: u64, mark: Mark) {
-        let waits = |(_, waiting): &(u64, Mark)| waiting.index < mark.index;
+    pub(crate) fn compare(&mut self, from: u64, mark: StateMark) {
+        let waits = |(_, waiting): &(u64, StateMark)| waiting.index < mark.index;
         if !self.to_compare.as_ref().is_some_and(waits) {
             self.to_compare = Some((from, mark));
         }
@@ -423,7 +423,7 @@ impl StateMachine {
 
     /// Compares this store with the leader's state, once it has applied the same index. Returns
     /// nothing if that revision is compacted or damaged.
-    pub(crate) fn compared(&mut self) -> Option<Input> {
+    pub(crate) fn compared(&mut self) -> Option<TurnInput> {
         let applied = self.applied.index;
         let (to, mark) = self.to_compare.take_if(|(_, mark)| mark.index <= applied)?;
         let view = self.store.view();
@@ -438,9 +438,9 @@ impl StateMachine {
                 unversioned,
             };
         }
-        Some(Input::Compared {
+        Some(TurnInput::Compared {
             to,
-            mark: Mark { state, ..mark },
+            mark: StateMark { state, ..mark },
             differs: state != mark.state,
         })
     }

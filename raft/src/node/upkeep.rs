@@ -9,7 +9,7 @@ use varve_engine::backend::{Backend, memory};
 use varve_engine::pipeline::{CheckpointPolicy, Checkpointer, Position, StoreOwner, UpkeepTask};
 use varve_types::ApiError;
 
-use crate::consensus::io::{ApplyJob, Input};
+use crate::consensus::io::{ApplyJob, TurnInput};
 use crate::error::RaftError;
 use crate::node::config::Config;
 use crate::node::shared::Shared;
@@ -95,7 +95,7 @@ impl StoreOwner for NodeOwner {
     fn note_if_full(&self, error: &RaftError) -> bool {
         if error.is_no_space() {
             let refusal = ApplyJob::RefuseVacuums(ApiError::NoSpace);
-            self.0.input(Input::ForApplier(refusal));
+            self.0.input(TurnInput::ForApplier(refusal));
         }
         error.is_no_space()
     }
@@ -114,7 +114,7 @@ pub(crate) fn checkpoint(shared: &Shared) -> Result<u64, RaftError> {
     duration.observe(started.elapsed());
     // The memory engine starts empty, so it needs the whole log at the next start.
     if current.backend.name() != memory::NAME {
-        shared.input(Input::Checkpointed(index));
+        shared.input(TurnInput::Checkpointed(index));
     }
     Ok(index)
 }

@@ -3,10 +3,10 @@
 use raft::eraftpb::MessageType;
 
 use super::network::Packet;
-use super::node::{Node, Stream};
+use super::node::{SimNode, SimTransfer};
 use super::nonsense::MAX_OVERHEARD;
 use super::world::{Event, World};
-use crate::consensus::io::Input;
+use crate::consensus::io::TurnInput;
 use crate::consensus::wire;
 use crate::node::transport::SnapshotStream;
 
@@ -33,7 +33,7 @@ impl World {
         let (plan, rng) = (&self.plan, &mut self.rng);
         let arrivals = self.network.send(plan, rng, now, link, may_repeat);
         if arrivals.is_empty() && self.network.is_cut(link) && self.rng.chance(5) {
-            self.input(id, Input::Unreachable(to));
+            self.input(id, TurnInput::Unreachable(to));
         }
         for at in arrivals {
             self.schedule.at(at, Event::Arrival(packet.clone()));
@@ -48,9 +48,9 @@ impl World {
         if is_stale || !self.is_alive(to, packet.lives.1) || !self.network.arrives(&packet) {
             return;
         }
-        let knows_removal = |node: &Node| node.replica().raft.membership.is_removed(from);
+        let knows_removal = |node: &SimNode| node.replica().raft.membership.is_removed(from);
         if self.node(to).is_some_and(knows_removal) {
-            return self.input(from, Input::Removed { by: to });
+            return self.input(from, TurnInput::Removed { by: to });
         }
         self.with_node(to, |node| node.handle.peer_messages(from, [packet.bytes]));
     }
@@ -58,7 +58,7 @@ impl World {
     /// Begins a snapshot transfer.
     pub(super) fn send_snapshot(&mut self, id: u64, to: u64, stream: Box<dyn SnapshotStream>) {
         let ends = self.node(id).zip(self.node(to));
-        if let Some(stream) = ends.and_then(|(from, to)| Stream::new(from, to, stream)) {
+        if let Some(stream) = ends.and_then(|(from, to)| SimTransfer::new(from, to, stream)) {
             self.next_stream += 1;
             self.streams.insert(self.next_stream, stream);
             self.after_about(self.plan.latency_us, Event::Stream(self.next_stream));
@@ -75,7 +75,7 @@ impl World {
             self.is_alive(link.0, stream.from_life) && self.is_alive(link.1, stream.to_life);
         let is_lost = self.network.is_cut(link) || self.rng.chance(3);
         let stream = self.streams.get_mut(&number);
-        if both_run && !is_lost && stream.is_some_and(Stream::advance) {
+        if both_run && !is_lost && stream.is_some_and(SimTransfer::advance) {
             return self.after_about(4 * self.plan.latency_us, Event::Stream(number));
         }
         // A stream that is dropped early tells its sender that the connection broke.

@@ -11,7 +11,7 @@ use super::node::Planned;
 use super::plan::Profile;
 use super::schedule::{Micros, SECOND};
 use super::world::{Event, World};
-use crate::consensus::io::Input;
+use crate::consensus::io::TurnInput;
 
 /// Space that a full disk has left.
 const SPACE_LEFT_BYTES: u64 = 8 << 10;
@@ -163,7 +163,7 @@ impl World {
             }
             10 => {
                 self.count_fault("leadership handed over");
-                self.input(id, Input::HandOver);
+                self.input(id, TurnInput::HandOver);
             }
             _ => self.pause(id),
         }

@@ -12,8 +12,8 @@ use varve_engine::disk::sim::{Fault, FaultOn, Rng};
 use varve_engine::disk::{Disk, SimDisk};
 use varve_engine::mvcc::{LATEST, LOG};
 
-use super::node::{Inbox, Node};
-use super::plan::Plan;
+use super::node::{Inbox, SimNode};
+use super::plan::RunPlan;
 use super::schedule::Micros;
 use crate::data_dir::store_files::StoreOpener;
 use crate::error::RaftError;
@@ -32,7 +32,7 @@ pub(super) enum Condition {
 }
 
 /// A member's storage engine.
-enum Engine {
+enum SimEngine {
     Btree,
     /// In memory. Checkpoints survive a restart.
     Memory(TestStores),
@@ -41,7 +41,7 @@ enum Engine {
 pub(super) struct Host {
     config: Config,
     pub(super) disk: SimDisk,
-    engine: Engine,
+    engine: SimEngine,
     /// The engines that it has opened, below their compression.
     opened: Inbox<Weak<dyn Backend>>,
     /// Its wall clock.
@@ -49,7 +49,7 @@ pub(super) struct Host {
     seed: u64,
     /// Number of starts.
     pub(super) lives: u64,
-    pub(super) node: Option<Node>,
+    pub(super) node: Option<SimNode>,
     pub(super) condition: Condition,
     /// Length of a tick by its clock, which may be wrong.
     pub(super) tick_us: Micros,
@@ -77,15 +77,15 @@ impl Host {
     pub(super) fn new(
         initial: &InitialCluster,
         member: &membership::Member,
-        plan: &Plan,
+        plan: &RunPlan,
         seed: u64,
         join: Option<Joining>,
     ) -> Self {
         let mut rng = Rng::new(seed ^ member.id);
         let disk = SimDisk::new();
         let engine = match rng.chance(plan.btree_percent) {
-            true => Engine::Btree,
-            false => Engine::Memory(TestStores::default()),
+            true => SimEngine::Btree,
+            false => SimEngine::Memory(TestStores::default()),
         };
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
         let mut config = Config::new("/data", shared.clone(), opener(&engine, shared));
@@ -129,7 +129,7 @@ impl Host {
     }
 
     /// Starts the member from its disk. Each start decides anew whether it compresses values.
-    pub(super) fn start(&mut self, plan: &Plan, now: Instant) -> Result<(), RaftError> {
+    pub(super) fn start(&mut self, plan: &RunPlan, now: Instant) -> Result<(), RaftError> {
         self.lives += 1;
         self.had_disk_fault = self.has_disk_fault;
         let life = self.seed ^ self.lives.wrapping_mul(0x9E37_79B9_7F4A_7C15);
@@ -139,7 +139,7 @@ impl Host {
             _ => Compression::Lz4,
         });
         let clock = Arc::clone(&self.clock);
-        let node = Node::start(&self.config, plan, self.lives, incarnation, clock, now)?;
+        let node = SimNode::start(&self.config, plan, self.lives, incarnation, clock, now)?;
         self.node = Some(node);
         self.condition = Condition::Running;
         (self.paused_until, self.missed_ticks) = (0, 0);
@@ -182,7 +182,7 @@ impl Host {
 
     /// Notes that a sync of the files with `path` in their name will fail.
     pub(super) fn note_sync_failure(&mut self, on: FaultOn, path: &str) {
-        let is_mapped = matches!(self.engine, Engine::Btree) && path != "wal";
+        let is_mapped = matches!(self.engine, SimEngine::Btree) && path != "wal";
         self.must_reboot |= is_mapped && on == FaultOn::Sync;
     }
 
@@ -206,8 +206,8 @@ impl Host {
         self.node = None;
         self.condition = Condition::Down;
         // Copied, so that leftovers of this life cannot change the stores of the next one.
-        if let Engine::Memory(stores) = &self.engine {
-            self.engine = Engine::Memory(stores.after_power_loss());
+        if let SimEngine::Memory(stores) = &self.engine {
+            self.engine = SimEngine::Memory(stores.after_power_loss());
         }
     }
 
@@ -254,7 +254,7 @@ impl Host {
 }
 
 /// Returns the length of a tick for a clock with a random error.
-pub(super) fn drifted(plan: &Plan, rng: &mut Rng) -> Micros {
+pub(super) fn drifted(plan: &RunPlan, rng: &mut Rng) -> Micros {
     let percent = 100 - plan.drift_percent + rng.below(2 * plan.drift_percent + 1);
     plan.tick_us * percent / 100
 }
@@ -276,10 +276,10 @@ pub(super) fn fault(on: FaultOn, after: u64, path_contains: &str, errno: i32) ->
     }
 }
 
-fn opener(engine: &Engine, disk: Arc<dyn Disk>) -> StoreOpener {
+fn opener(engine: &SimEngine, disk: Arc<dyn Disk>) -> StoreOpener {
     match engine {
-        Engine::Memory(stores) => stores.opener(disk),
-        Engine::Btree => Arc::new(move |path| {
+        SimEngine::Memory(stores) => stores.opener(disk),
+        SimEngine::Btree => Arc::new(move |path| {
             let map_bytes = 64 << 20;
             let tree = Btree::open(&*disk, path, btree::Options { map_bytes })?;
             Ok(Arc::new(tree))

@@ -10,9 +10,9 @@ use varve_engine::backend::Applied;
 use varve_engine::wal::Group;
 use varve_types::{AlarmKind, ClusterVersion};
 
-use super::node::Node;
-use crate::consensus::io::{ApplyJob, EntryData, Output, ToApply};
-use crate::log::record::{self, Record};
+use super::node::SimNode;
+use crate::consensus::io::{ApplyJob, EntryData, ToApply, TurnOutput};
+use crate::log::record::{self, LogRecord};
 
 /// Log entries by index and term: the hash of the data, and the previous entry's term.
 type Entries = BTreeMap<(u64, u64), (u64, Option<u64>)>;
@@ -52,7 +52,7 @@ impl Invariants {
     }
 
     /// Checks a replica and its output after each turn.
-    pub(super) fn after_turn(&mut self, node: &Node, output: &Output) -> Result<(), String> {
+    pub(super) fn after_turn(&mut self, node: &SimNode, output: &TurnOutput) -> Result<(), String> {
         self.commit(node)?;
         self.leader(node)?;
         for job in &output.apply {
@@ -72,11 +72,11 @@ impl Invariants {
     /// Checks log matching: entries with the same index and term are equal, and so are their
     /// predecessors. This covers durable and sent entries only. No member can know an entry that
     /// was lost before that.
-    pub(super) fn durable(&mut self, node: &Node, group: &Group) -> Result<(), String> {
+    pub(super) fn durable(&mut self, node: &SimNode, group: &Group) -> Result<(), String> {
         let log = node.replica().raft.raw.store();
         for (_, kind, payload) in group.iter() {
             let payload = Bytes::copy_from_slice(payload);
-            let Ok(Record::Entry(entry)) = record::decode(0, kind, payload) else {
+            let Ok(LogRecord::Entry(entry)) = record::decode(0, kind, payload) else {
                 continue;
             };
             let is_still_there = log.term_at(entry.index) == Some(entry.term);
@@ -121,7 +121,7 @@ impl Invariants {
     }
 
     /// Checks state machine safety: a committed entry never changes.
-    fn commit(&mut self, node: &Node) -> Result<(), String> {
+    fn commit(&mut self, node: &SimNode) -> Result<(), String> {
         let log = node.replica().raft.raw.store();
         let commit = node.replica().raft.raw.raft.raft_log.committed;
         let seen = self.seen_commit.entry((node.id, node.life)).or_default();
@@ -146,7 +146,7 @@ impl Invariants {
 
     /// Checks election safety (one leader per term) and leader completeness (it has all committed
     /// entries).
-    fn leader(&mut self, node: &Node) -> Result<(), String> {
+    fn leader(&mut self, node: &SimNode) -> Result<(), String> {
         let status = node.replica().status();
         if !status.is_leader {
             return Ok(());
@@ -176,7 +176,7 @@ impl Invariants {
     }
 
     /// Checks that an entry is committed, and durable in this member's log, before it is applied.
-    fn to_apply(&self, node: &Node, entry: &ToApply) -> Result<(), String> {
+    fn to_apply(&self, node: &SimNode, entry: &ToApply) -> Result<(), String> {
         let (index, term) = (entry.index, entry.term);
         let fail = |what: String| {
             let id = node.id;
@@ -205,7 +205,7 @@ impl Invariants {
 
     /// Checks that members with the same applied index have the same state, and that history has
     /// given way if it must.
-    pub(super) fn after_apply(&mut self, node: &Node) -> Result<(), String> {
+    pub(super) fn after_apply(&mut self, node: &SimNode) -> Result<(), String> {
         let view = node.view();
         let index = view.applied().index;
         if index == 0 {

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use varve_types::KeyRange;
 
 use super::Report;
-use super::node::Node;
+use super::node::SimNode;
 use super::plan::Profile::{self, *};
 use super::world::World;
 
@@ -23,12 +23,12 @@ const PEERS: Profiles =
 const OUTAGES: Profiles = &[Everything, Membership, Disks, Network, BitRot, StuckDisks];
 
 /// Reads a number from a member's metrics or state.
-type Gauge = fn(&Node) -> u64;
+type Gauge = fn(&SimNode) -> u64;
 
 /// Mechanisms that have run if a task's turn has raised their gauge. `!` turns a fall into a rise.
 #[rustfmt::skip]
 const GAUGED: &[(&str, Profiles, Gauge)] = &[
-    ("snapshots installed", OUTAGES, Node::installed),
+    ("snapshots installed", OUTAGES, SimNode::installed),
     ("snapshots resumed", OUTAGES, |node| get(&node.metrics().snapshots_resumed)),
     ("learner promoted", &[Membership, BitRot], |node| get(&node.metrics().promotions)),
     ("states compared", PEERS, |node| get(&node.metrics().state_checks)),
@@ -82,7 +82,7 @@ fn get(counter: &AtomicU64) -> u64 {
 }
 
 /// Returns the values of a member's gauges.
-pub(super) fn gauges(node: &Node) -> Vec<u64> {
+pub(super) fn gauges(node: &SimNode) -> Vec<u64> {
     GAUGED.iter().map(|(.., gauge)| gauge(node)).collect()
 }
 

@@ -9,14 +9,14 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use varve_engine::disk::sim::Rng;
 
-use super::plan::Plan;
+use super::plan::RunPlan;
 use super::schedule::Micros;
 
 /// Sender and receiver.
 pub(super) type Link = (u64, u64);
 
 #[derive(Default)]
-struct Connection {
+struct SimConnection {
     /// Arrival time of the newest message.
     last_arrival: Micros,
     /// How many times it has broken.
@@ -27,7 +27,7 @@ struct Connection {
 
 #[derive(Default)]
 pub(super) struct Network {
-    connections: BTreeMap<Link, Connection>,
+    connections: BTreeMap<Link, SimConnection>,
     /// Number of partitions that cut each link.
     cut: BTreeMap<Link, u32>,
     pub(super) sent: u64,
@@ -59,7 +59,7 @@ impl Network {
     /// Sends a message. Returns when it arrives: once, twice, or not at all.
     pub(super) fn send(
         &mut self,
-        plan: &Plan,
+        plan: &RunPlan,
         rng: &mut Rng,
         now: Micros,
         link: Link,

@@ -14,9 +14,9 @@ use varve_types::ApiError;
 
 use super::invariants::Invariants;
 use super::mechanisms;
-use super::plan::Plan;
-use super::readers::Reader;
-use crate::consensus::io::Input;
+use super::plan::RunPlan;
+use super::readers::OpenRead;
+use crate::consensus::io::TurnInput;
 use crate::consensus::raft_node::Settings;
 use crate::consensus::replica::Replica;
 use crate::error::RaftError;
@@ -77,23 +77,23 @@ impl Watchers for Feed {
 }
 
 /// A transmission from one member to another.
-pub(super) enum Payload {
+pub(super) enum Transmission {
     Messages(Vec<Bytes>),
     Snapshot(Box<dyn SnapshotStream>),
 }
 
 /// Receives what a member sends, with the receiver's id.
-struct Outbox(Inbox<(u64, Payload)>);
+struct Outbox(Inbox<(u64, Transmission)>);
 
 impl Transport for Outbox {
     fn send(&mut self, to: u64, messages: Vec<Bytes>) {
-        self.0.push((to, Payload::Messages(messages)));
+        self.0.push((to, Transmission::Messages(messages)));
     }
 
     fn members_changed(&mut self, _members: &Membership) {}
 
     fn send_snapshot(&mut self, to: u64, stream: Box<dyn SnapshotStream>) {
-        self.0.push((to, Payload::Snapshot(stream)));
+        self.0.push((to, Transmission::Snapshot(stream)));
     }
 }
 
@@ -105,7 +105,7 @@ pub(super) struct Planned {
     pub(super) fetch: bool,
 }
 
-pub(super) struct Node {
+pub(super) struct SimNode {
     pub(super) id: u64,
     /// Number of this start. Events of an earlier life are void.
     pub(super) life: u64,
@@ -115,12 +115,12 @@ pub(super) struct Node {
     /// Whether a log write is in progress.
     pub(super) is_syncing: bool,
     notifications: Inbox<Notification>,
-    sent: Inbox<(u64, Payload)>,
+    sent: Inbox<(u64, Transmission)>,
     /// Idle watchers have all events below this revision.
     pub(super) watch_position: i64,
     /// Ticks since a log write last completed, if one is in progress.
     pub(super) stuck_ticks: u64,
-    pub(super) reader: Option<Reader>,
+    pub(super) reader: Option<OpenRead>,
     /// The revision of the reader, or `i64::MAX`.
     pub(super) held: Arc<AtomicI64>,
     pub(super) is_defragmenting: bool,
@@ -129,10 +129,10 @@ pub(super) struct Node {
     pub(super) gauges: Vec<u64>,
 }
 
-impl Node {
+impl SimNode {
     pub(super) fn start(
         config: &Config,
-        plan: &Plan,
+        plan: &RunPlan,
         life: u64,
         incarnation: u64,
         clock: Arc<AtomicI64>,
@@ -211,7 +211,7 @@ impl Node {
     }
 
     /// Puts an input into the core's queue.
-    pub(super) fn input(&self, input: Input) {
+    pub(super) fn input(&self, input: TurnInput) {
         self.handle.shared.input(input);
     }
 
@@ -228,11 +228,11 @@ impl Node {
     }
 
     /// Runs the core on all queued inputs. Checks the invariants on its inputs and outputs.
-    pub(super) fn turn(&mut self, invariants: &mut Invariants) -> Result<(), Failure> {
-        use Failure::{Member, Violation};
+    pub(super) fn turn(&mut self, invariants: &mut Invariants) -> Result<(), TurnFailure> {
+        use TurnFailure::{Member, Violation};
         self.planned.core = false;
         while let Ok(input) = self.parts.core.inputs.try_recv() {
-            if let Input::Persisted { group, .. } = &input {
+            if let TurnInput::Persisted { group, .. } = &input {
                 invariants.durable(self, group).map_err(Violation)?;
             }
             self.parts.core.step(input).map_err(Member)?;
@@ -246,7 +246,7 @@ impl Node {
     }
 
     /// Returns what the core has sent since the last call.
-    pub(super) fn take_sent(&self) -> Vec<(u64, Payload)> {
+    pub(super) fn take_sent(&self) -> Vec<(u64, Transmission)> {
         self.sent.take()
     }
 
@@ -337,7 +337,7 @@ impl Node {
 
 /// Why a turn of the core failed.
 #[derive(Debug)]
-pub(super) enum Failure {
+pub(super) enum TurnFailure {
     /// The member stops with this error.
     Member(RaftError),
     /// An invariant does not hold.
@@ -345,7 +345,7 @@ pub(super) enum Failure {
 }
 
 /// A snapshot transfer in progress.
-pub(super) struct Stream {
+pub(super) struct SimTransfer {
     pub(super) from: u64,
     pub(super) from_life: u64,
     pub(super) to: u64,
@@ -354,9 +354,13 @@ pub(super) struct Stream {
     ends: Option<(Box<dyn SnapshotStream>, SnapshotReceiver)>,
 }
 
-impl Stream {
+impl SimTransfer {
     /// Returns `None` if the receiver refuses it. The stream tells the sender.
-    pub(super) fn new(from: &Node, to: &Node, mut stream: Box<dyn SnapshotStream>) -> Option<Self> {
+    pub(super) fn new(
+        from: &SimNode,
+        to: &SimNode,
+        mut stream: Box<dyn SnapshotStream>,
+    ) -> Option<Self> {
         let announcement = stream.announcement();
         let receiver = match to.handle.snapshot_receiver(from.id, &announcement) {
             Ok(receiver) => receiver,

@@ -53,7 +53,7 @@ impl Profile {
 
 /// The parameters of one run.
 #[derive(Debug, Clone)]
-pub(super) struct Plan {
+pub(super) struct RunPlan {
     pub(super) profile: Profile,
     pub(super) members: usize,
     pub(super) heartbeat_ticks: u64,
@@ -88,7 +88,7 @@ pub(super) struct Plan {
     pub(super) max_pending_bytes: usize,
 }
 
-impl Plan {
+impl RunPlan {
     pub(super) fn new(profile: Profile, rng: &mut Rng) -> Self {
         let mut pick = |choices: &[u64]| choices[rng.below(choices.len() as u64) as usize];
         let heartbeat_ticks = pick(&[1, 2, 5]);

@@ -13,7 +13,7 @@ use super::world::World;
 
 /// A read in progress. A member has at most one, and it ends with the process.
 #[derive(Default)]
-pub(super) struct Reader {
+pub(super) struct OpenRead {
     revision: i64,
     /// Snapshots that the member had installed when the read began.
     installed: u64,
@@ -34,10 +34,10 @@ impl World {
         let (view, installed) = (node.view(), node.installed());
         // A snapshot from another member lacks the history that this one has held.
         let reader = node.reader.take().filter(|it| it.installed == installed);
-        let mut reader = reader.unwrap_or_else(|| Reader {
+        let mut reader = reader.unwrap_or_else(|| OpenRead {
             revision: view.revision(),
             installed,
-            ..Reader::default()
+            ..OpenRead::default()
         });
         let revision = reader.revision;
         let visit = &mut |kv: KeyValueRef<'_>| {

@@ -35,7 +35,7 @@ const LATE_AFTER_FAULTS_US: Micros = 4 * SECOND;
 
 /// The next step of a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-enum Phase {
+enum ClientPhase {
     #[default]
     Grant,
     Enqueue,
@@ -47,27 +47,27 @@ enum Phase {
 }
 
 #[derive(Debug, Default)]
-struct Session {
+struct SimSession {
     /// 0 if it has none.
     lease: i64,
     /// The member that gets its renewals, until one fails.
     member: u64,
-    phase: Phase,
+    phase: ClientPhase,
     /// Whether a request of this phase has no answer yet.
     is_waiting: bool,
 }
 
 /// An answer of a member to a session.
 #[derive(Debug)]
-pub(super) struct Answer {
+pub(super) struct MemberAnswer {
     session: usize,
     lease: i64,
     sent: Micros,
-    result: Reply,
+    result: SessionReply,
 }
 
 #[derive(Debug)]
-enum Reply {
+enum SessionReply {
     Renewed(Result<LeaseTime, ApiError>),
     Written(Result<CommandResponse, ApiError>),
     Queue(Result<QueuePosition, ApiError>),
@@ -82,8 +82,8 @@ struct QueuePosition {
 
 #[derive(Default)]
 pub(super) struct Sessions {
-    all: Vec<Session>,
-    answers: Inbox<Answer>,
+    all: Vec<SimSession>,
+    answers: Inbox<MemberAnswer>,
     pub(super) promises: Promises,
 }
 
@@ -98,35 +98,35 @@ impl Sessions {
         match self.promises.leases.get_mut(&session.lease) {
             Some(promise) if revokes => {
                 promise.is_revoked = true;
-                session.phase = Phase::Revoke;
+                session.phase = ClientPhase::Revoke;
             }
-            _ => *session = Session::default(),
+            _ => *session = SimSession::default(),
         }
     }
 
     /// Takes an answer. Fails if it breaks a promise about the lease. At least `percent` of a time
     /// to live are certain.
-    fn take(&mut self, now: Micros, percent: u64, answer: Answer) -> Result<(), String> {
+    fn take(&mut self, now: Micros, percent: u64, answer: MemberAnswer) -> Result<(), String> {
         let (lease, sent, result) = (answer.lease, answer.sent, answer.result);
         let promises = &mut self.promises;
         let is_gone = match &result {
-            Reply::Renewed(Ok(time)) => time.ttl == 0,
-            Reply::Written(result) => matches!(result, Err(ApiError::LeaseNotFound)),
+            SessionReply::Renewed(Ok(time)) => time.ttl == 0,
+            SessionReply::Written(result) => matches!(result, Err(ApiError::LeaseNotFound)),
             _ => false,
         };
         if is_gone {
             promises.is_gone(lease, now)?;
         }
-        let is_renewal = matches!(result, Reply::Renewed(_));
+        let is_renewal = matches!(result, SessionReply::Renewed(_));
         if is_renewal && let Some(promise) = promises.leases.get_mut(&lease) {
             promise.open -= 1;
         }
         match &result {
-            Reply::Written(Ok(CommandResponse::LeaseGrant(_))) => {
+            SessionReply::Written(Ok(CommandResponse::LeaseGrant(_))) => {
                 promises.lives(lease, sent, percent)?;
                 promises.answered(lease, now);
             }
-            Reply::Renewed(renewed) => {
+            SessionReply::Renewed(renewed) => {
                 if renewed.is_ok() && !is_gone {
                     promises.lives(lease, sent, percent)?;
                 }
@@ -139,35 +139,37 @@ impl Sessions {
             session.is_waiting &= is_renewal;
             match session.next_phase(result).filter(|_| !is_gone) {
                 Some(phase) => session.phase = phase,
-                None => *session = Session::default(),
+                None => *session = SimSession::default(),
             }
         }
         Ok(())
     }
 }
 
-impl Session {
+impl SimSession {
     /// Returns the phase after an answer, or `None` if the session begins again.
-    fn next_phase(&mut self, result: Reply) -> Option<Phase> {
+    fn next_phase(&mut self, result: SessionReply) -> Option<ClientPhase> {
         match (self.phase, result) {
-            (phase, Reply::Renewed(renewed)) => {
+            (phase, SessionReply::Renewed(renewed)) => {
                 if renewed.is_err() {
                     self.member = 0;
                 }
                 Some(phase)
             }
-            (Phase::Grant, Reply::Written(Ok(_))) => Some(Phase::Enqueue),
+            (ClientPhase::Grant, SessionReply::Written(Ok(_))) => Some(ClientPhase::Enqueue),
             // Nobody knows whether the lease exists.
-            (Phase::Grant, _) => None,
-            (Phase::Enqueue, Reply::Written(Ok(_))) => Some(Phase::Wait),
-            (Phase::Wait, Reply::Queue(Ok(place))) => match place.own {
-                Some(own) if place.first == Some(own) => Some(Phase::Own(own)),
-                own => own.map(|_| Phase::Wait),
+            (ClientPhase::Grant, _) => None,
+            (ClientPhase::Enqueue, SessionReply::Written(Ok(_))) => Some(ClientPhase::Wait),
+            (ClientPhase::Wait, SessionReply::Queue(Ok(place))) => match place.own {
+                Some(own) if place.first == Some(own) => Some(ClientPhase::Own(own)),
+                own => own.map(|_| ClientPhase::Wait),
             },
-            (Phase::Own(_), Reply::Written(Ok(CommandResponse::Txn(txn)))) if !txn.succeeded => {
+            (ClientPhase::Own(_), SessionReply::Written(Ok(CommandResponse::Txn(txn))))
+                if !txn.succeeded =>
+            {
                 None
             }
-            (Phase::Revoke, Reply::Written(Ok(_))) => None,
+            (ClientPhase::Revoke, SessionReply::Written(Ok(_))) => None,
             (phase, _) => Some(phase),
         }
     }
@@ -175,7 +177,7 @@ impl Session {
 
 impl World {
     pub(super) fn add_session(&mut self, number: usize) {
-        self.sessions.all.push(Session::default());
+        self.sessions.all.push(SimSession::default());
         self.after_about(TURN_US, Event::Session(number));
     }
 
@@ -213,11 +215,11 @@ impl World {
     }
 
     fn renew(&mut self, number: usize, member: u64) {
-        let Session { lease, phase, .. } = self.sessions.all[number];
+        let SimSession { lease, phase, .. } = self.sessions.all[number];
         let Some(promise) = self.sessions.promises.leases.get_mut(&lease) else {
             return;
         };
-        if matches!(phase, Phase::Grant | Phase::Revoke) {
+        if matches!(phase, ClientPhase::Grant | ClientPhase::Revoke) {
             return;
         }
         promise.open += 1;
@@ -225,18 +227,18 @@ impl World {
         self.with_node(member, |node| {
             let responder = Responder::new(move |times: Result<Vec<LeaseTime>, _>| {
                 let time = times.map(|times| times.first().copied().unwrap_or_default());
-                answer(Reply::Renewed(time));
+                answer(SessionReply::Renewed(time));
             });
             node.handle.leases(vec![lease], true, responder);
         });
     }
 
     /// Returns the function that takes the answer to a request that a session sends now.
-    fn answer_to(&self, session: usize) -> impl FnOnce(Reply) + use<> {
+    fn answer_to(&self, session: usize) -> impl FnOnce(SessionReply) + use<> {
         let (answers, sent) = (self.sessions.answers.clone(), self.schedule.now());
         let lease = self.sessions.all[session].lease;
         move |result| {
-            answers.push(Answer {
+            answers.push(MemberAnswer {
                 session,
                 lease,
                 sent,
@@ -247,10 +249,10 @@ impl World {
 
     /// Sends the request of the session's phase.
     fn advance(&mut self, number: usize, member: u64) {
-        let Session { lease, phase, .. } = self.sessions.all[number];
+        let SimSession { lease, phase, .. } = self.sessions.all[number];
         let key = queue_key(lease);
         match phase {
-            Phase::Grant => {
+            ClientPhase::Grant => {
                 let ttl = 1 + self.rng.below(3);
                 let id = self.sessions.promises.begin(ttl * SECOND);
                 self.sessions.all[number].lease = id;
@@ -258,19 +260,19 @@ impl World {
                 let grant = Command::LeaseGrant(LeaseGrantRequest { id, ttl });
                 self.write(number, member, &grant);
             }
-            Phase::Enqueue => {
+            ClientPhase::Enqueue => {
                 self.write(number, member, &put_if(&key, 0, (&key, b"", lease)));
             }
-            Phase::Wait => self.look_at_queue(number, member),
-            Phase::Own(_) if self.rng.chance(15) => {
+            ClientPhase::Wait => self.look_at_queue(number, member),
+            ClientPhase::Own(_) if self.rng.chance(15) => {
                 let revokes = self.rng.chance(50);
                 self.sessions.leave(number, revokes);
             }
-            Phase::Own(token) => {
+            ClientPhase::Own(token) => {
                 let value = token.to_be_bytes();
                 self.write(number, member, &put_if(&key, token, (GUARDED, &value, 0)));
             }
-            Phase::Revoke => {
+            ClientPhase::Revoke => {
                 let revoke = LeaseRevokeRequest { id: lease };
                 self.write(number, member, &Command::LeaseRevoke(revoke));
             }
@@ -283,7 +285,7 @@ impl World {
         self.with_node(member, |node| {
             requests::propose(&node.handle, command, move |replies| {
                 let reply = replies.and_then(|mut replies| replies.replies.remove(0).result);
-                answer(Reply::Written(reply));
+                answer(SessionReply::Written(reply));
             });
         });
     }
@@ -295,7 +297,9 @@ impl World {
         self.with_node(member, |node| {
             node.handle
                 .read(Responder::new(move |read: Result<ReadView, _>| {
-                    answer(Reply::Queue(read.and_then(|read| place(&read.view, &own))));
+                    answer(SessionReply::Queue(
+                        read.and_then(|read| place(&read.view, &own)),
+                    ));
                 }));
         });
     }
@@ -307,7 +311,7 @@ impl World {
         let percent = 100 - self.plan.drift_percent;
         for answer in self.sessions.answers.take() {
             self.trace(|_| format!("{answer:?}"));
-            if let Reply::Written(Ok(_)) = &answer.result {
+            if let SessionReply::Written(Ok(_)) = &answer.result {
                 self.sessions.promises.served(now, term);
             }
             let checked = self.sessions.take(now, percent, answer);

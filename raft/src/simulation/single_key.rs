@@ -32,7 +32,7 @@ enum Effect {
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Entry {
+struct KeyOp {
     number: usize,
     invoked: u64,
     returned: u64,
@@ -41,7 +41,7 @@ struct Entry {
 
 /// The result of a search.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Verdict {
+enum SearchResult {
     Linearizable,
     NotLinearizable,
     /// There were too many states.
@@ -51,7 +51,7 @@ enum Verdict {
 /// Checks the history of each key. Returns for how many keys the search gave up. Fails at the first
 /// key whose history is not linearizable.
 pub fn judge(operations: &[Operation]) -> Result<u64, String> {
-    let mut keys: BTreeMap<&[u8], Vec<Entry>> = BTreeMap::new();
+    let mut keys: BTreeMap<&[u8], Vec<KeyOp>> = BTreeMap::new();
     let mut known = BTreeSet::new();
     for (number, operation) in operations.iter().enumerate() {
         let effects = effects(number, operation, &BTreeSet::new());
@@ -59,7 +59,7 @@ pub fn judge(operations: &[Operation]) -> Result<u64, String> {
     }
     for (number, operation) in operations.iter().enumerate() {
         for (key, effect) in effects(number, operation, &known) {
-            keys.entry(key).or_default().push(Entry {
+            keys.entry(key).or_default().push(KeyOp {
                 number,
                 invoked: operation.invoked,
                 returned: match operation.outcome {
@@ -74,9 +74,9 @@ pub fn judge(operations: &[Operation]) -> Result<u64, String> {
     for (key, entries) in keys {
         let entries = without_unseen(entries);
         match search(&entries) {
-            Verdict::Linearizable => {}
-            Verdict::GivenUp => given_up += 1,
-            Verdict::NotLinearizable => {
+            SearchResult::Linearizable => {}
+            SearchResult::GivenUp => given_up += 1,
+            SearchResult::NotLinearizable => {
                 let text: Vec<String> = entries.iter().map(|entry| format!("{entry:?}")).collect();
                 return Err(format!(
                     "the history of key {key:?} is not linearizable:\n{}",
@@ -175,7 +175,7 @@ fn effects<'a>(
 
 /// Removes unknown puts whose value no client saw. The others ended before a client saw their
 /// value.
-fn without_unseen(entries: Vec<Entry>) -> Vec<Entry> {
+fn without_unseen(entries: Vec<KeyOp>) -> Vec<KeyOp> {
     let mut seen: BTreeMap<u64, u64> = BTreeMap::new();
     for entry in &entries {
         if let Effect::Put(_, Some(Some(value)))
@@ -186,7 +186,7 @@ fn without_unseen(entries: Vec<Entry>) -> Vec<Entry> {
             *first = entry.returned.min(*first);
         }
     }
-    let if_seen = |mut entry: Entry| {
+    let if_seen = |mut entry: KeyOp| {
         if let Effect::Put(own, None) = entry.effect {
             entry.returned = *seen.get(&own)?;
         }
@@ -205,8 +205,8 @@ fn after(effect: Effect, state: Writer) -> Option<Writer> {
     }
 }
 
-fn search(entries: &[Entry]) -> Verdict {
-    let mut order: Vec<&Entry> = entries.iter().collect();
+fn search(entries: &[KeyOp]) -> SearchResult {
+    let mut order: Vec<&KeyOp> = entries.iter().collect();
     order.sort_unstable_by_key(|entry| (entry.invoked, entry.number));
     let mut done = vec![0u64; order.len().div_ceil(64)];
     let is_done = |done: &[u64], at: usize| done[at / 64] >> (at % 64) & 1 == 1;
@@ -221,7 +221,7 @@ fn search(entries: &[Entry]) -> Verdict {
             first_open += 1;
         }
         if first_open == order.len() {
-            return Verdict::Linearizable;
+            return SearchResult::Linearizable;
         }
         // The next operation must have begun before any other open one ended.
         let mut deadline = u64::MAX;
@@ -250,7 +250,7 @@ fn search(entries: &[Entry]) -> Verdict {
             }
         }
         if tried.len() > MAX_STATES {
-            return Verdict::GivenUp;
+            return SearchResult::GivenUp;
         }
         match chosen {
             Some((at, next)) => {
@@ -260,7 +260,7 @@ fn search(entries: &[Entry]) -> Verdict {
             }
             None => {
                 let Some((at, before)) = path.pop() else {
-                    return Verdict::NotLinearizable;
+                    return SearchResult::NotLinearizable;
                 };
                 done[at / 64] &= !(1 << (at % 64));
                 state = before;

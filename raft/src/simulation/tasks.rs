@@ -7,10 +7,10 @@ use varve_engine::pipeline::Next;
 use varve_types::AlarmKind;
 
 use super::invariants::hash_of;
-use super::node::{Failure, Payload};
+use super::node::{Transmission, TurnFailure};
 use super::schedule::Micros;
 use super::world::{Event, World};
-use crate::consensus::io::Input;
+use crate::consensus::io::TurnInput;
 
 impl World {
     /// Plans a turn for each task that has something in its queue.
@@ -58,7 +58,7 @@ impl World {
         }
         let ticks = 1 + std::mem::take(&mut host.missed_ticks);
         for _ in 0..ticks {
-            self.input(id, Input::Tick);
+            self.input(id, TurnInput::Tick);
         }
         self.with_node(id, |node| node.count_disk_ticks(ticks));
         self.check_disk_watch(id);
@@ -73,18 +73,18 @@ impl World {
         let sent = node.take_sent();
         match turn {
             Ok(()) => {}
-            Err(Failure::Member(error)) => return self.failed(id, &error),
-            Err(Failure::Violation(what)) => self.violation(&what),
+            Err(TurnFailure::Member(error)) => return self.failed(id, &error),
+            Err(TurnFailure::Violation(what)) => self.violation(&what),
         }
         for (to, payload) in sent {
             match payload {
-                Payload::Messages(messages) => {
+                Transmission::Messages(messages) => {
                     for bytes in messages {
                         self.digest.write_u64(hash_of(&bytes));
                         self.send(id, life, to, bytes);
                     }
                 }
-                Payload::Snapshot(stream) => self.send_snapshot(id, to, stream),
+                Transmission::Snapshot(stream) => self.send_snapshot(id, to, stream),
             }
         }
         self.end_if_removed(id);

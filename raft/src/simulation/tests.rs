@@ -6,7 +6,7 @@ use clap::ValueEnum;
 use raft::eraftpb::{Message, MessageType};
 
 use super::*;
-use crate::consensus::io::Input;
+use crate::consensus::io::TurnInput;
 use crate::consensus::wire;
 use crate::snapshot::outgoing::{Offer, Outgoing};
 
@@ -187,7 +187,7 @@ fn seeds_that_failed_once() {
 }
 
 /// Returns member `from`'s store on its way to `to`.
-fn offer(world: &World, from: u64, to: u64) -> Option<node::Stream> {
+fn offer(world: &World, from: u64, to: u64) -> Option<node::SimTransfer> {
     let [from, to] = [from, to].map(|id| world.hosts[&id].node.as_ref().unwrap());
     let mut message = Message {
         from: from.id,
@@ -199,7 +199,7 @@ fn offer(world: &World, from: u64, to: u64) -> Option<node::Stream> {
     message.mut_snapshot().mut_metadata().index = 1;
     let offer = Offer::new(message, from.view(), from.id).unwrap();
     let outgoing = Outgoing::new(Arc::new(offer), 1 << 20, Box::new(|_, _| {}));
-    node::Stream::new(from, to, Box::new(outgoing))
+    node::SimTransfer::new(from, to, Box::new(outgoing))
 }
 
 fn step_until(world: &mut World, holds: impl Fn(&World) -> bool) {
@@ -215,7 +215,7 @@ fn a_store_is_taken_from_the_leader_alone_even_if_another_one_leads_at_the_end()
     let mut world = World::new(1, Profile::Fair, false);
     step_until(&mut world, |world| world.steps == 2000);
     let status = |world: &World, id| {
-        let node: &node::Node = world.hosts[&id].node.as_ref().unwrap();
+        let node: &node::SimNode = world.hosts[&id].node.as_ref().unwrap();
         node.replica().status()
     };
     let leader = world.leader().unwrap();
@@ -231,7 +231,7 @@ fn a_store_is_taken_from_the_leader_alone_even_if_another_one_leads_at_the_end()
     assert!(offer(&world, other, behind).is_none(), "it does not lead");
     let mut transfer = offer(&world, leader, behind).unwrap();
 
-    world.input(leader, Input::HandOver);
+    world.input(leader, TurnInput::HandOver);
     step_until(&mut world, |world| {
         world.leader().is_some_and(|now| now != leader)
     });

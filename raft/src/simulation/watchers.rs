@@ -16,7 +16,7 @@ use super::world::{Event, World};
 
 /// One watcher.
 #[derive(Default)]
-pub(super) struct Watcher {
+pub(super) struct SimWatcher {
     /// `None` watches all keys.
     key: Option<Vec<u8>>,
     /// The member that it is connected to, and that member's life.
@@ -29,7 +29,7 @@ pub(super) struct Watcher {
     pub(super) resumed: u64,
 }
 
-impl Watcher {
+impl SimWatcher {
     fn range(&self) -> KeyRange<'_> {
         match &self.key {
             Some(key) => KeyRange::One(key),
@@ -56,10 +56,10 @@ fn stored_events(view: &Arc<View>, first: i64) -> Option<Vec<Change>> {
 impl World {
     pub(super) fn add_watcher(&mut self, number: usize) {
         let key = (number > 0).then(|| self.random_key());
-        self.watchers.push(Watcher {
+        self.watchers.push(SimWatcher {
             key,
             next: 1,
-            ..Watcher::default()
+            ..SimWatcher::default()
         });
         self.schedule.after(1_000, Event::Watch(number));
     }

@@ -15,14 +15,14 @@ use super::history::{Ledger, Operation, Outcome};
 use super::host::Host;
 use super::invariants::Invariants;
 use super::network::{Network, Packet};
-use super::node::{Node, Stream};
+use super::node::{SimNode, SimTransfer};
 use super::operator::Outcomes;
-use super::plan::{Plan, Profile};
+use super::plan::{Profile, RunPlan};
 use super::requests::Answers;
 use super::schedule::{Micros, SECOND, Schedule};
 use super::sessions::Sessions;
-use super::watchers::Watcher;
-use crate::consensus::io::Input;
+use super::watchers::SimWatcher;
+use crate::consensus::io::TurnInput;
 use crate::membership::initial_cluster::InitialCluster;
 
 /// The result of a check of a store: the store's own error, or a text about wrong data.
@@ -73,7 +73,7 @@ pub(super) enum Event {
 }
 
 #[derive(Default)]
-pub(super) struct Client {
+pub(super) struct SimClient {
     /// The operation that it waits for, and the member that got the request.
     pub(super) waits_for: Option<(usize, u64)>,
     /// Writes that were answered after the faults ended.
@@ -82,7 +82,7 @@ pub(super) struct Client {
 
 pub(super) struct World {
     pub(super) seed: u64,
-    pub(super) plan: Plan,
+    pub(super) plan: RunPlan,
     pub(super) rng: Rng,
     pub(super) schedule: Schedule<Event>,
     base: Instant,
@@ -94,9 +94,9 @@ pub(super) struct World {
     pub(super) network: Network,
     /// The newest messages between members: sender and bytes.
     pub(super) overheard: VecDeque<(u64, Bytes)>,
-    pub(super) streams: BTreeMap<u64, Stream>,
+    pub(super) streams: BTreeMap<u64, SimTransfer>,
     pub(super) next_stream: u64,
-    pub(super) clients: Vec<Client>,
+    pub(super) clients: Vec<SimClient>,
     /// The client of each operation.
     pub(super) client_of: Vec<usize>,
     pub(super) operations: Vec<Operation>,
@@ -105,7 +105,7 @@ pub(super) struct World {
     pub(super) answers: Answers,
     pub(super) outcomes: Outcomes,
     pub(super) sessions: Sessions,
-    pub(super) watchers: Vec<Watcher>,
+    pub(super) watchers: Vec<SimWatcher>,
     pub(super) backup: Option<Store>,
     pub(super) ledger: Ledger,
     pub(super) invariants: Invariants,
@@ -125,7 +125,7 @@ pub(super) struct World {
 impl World {
     pub(super) fn new(seed: u64, profile: Profile, verbose: bool) -> Self {
         let mut rng = Rng::new(seed);
-        let plan = Plan::new(profile, &mut rng);
+        let plan = RunPlan::new(profile, &mut rng);
         let list: Vec<String> = (0..plan.members)
             .map(|i| format!("n{i}=http://10.0.0.{i}:2380"))
             .collect();
@@ -178,7 +178,7 @@ impl World {
             self.start(member.id);
         }
         for client in 0..self.plan.clients {
-            self.clients.push(Client::default());
+            self.clients.push(SimClient::default());
             self.after_about(self.plan.think_us, Event::Client(client));
         }
         for session in 0..self.plan.sessions {
@@ -317,7 +317,7 @@ impl World {
         }
     }
 
-    pub(super) fn with_node(&mut self, id: u64, act: impl FnOnce(&mut Node)) {
+    pub(super) fn with_node(&mut self, id: u64, act: impl FnOnce(&mut SimNode)) {
         if let Some(node) = self.hosts.get_mut(&id).and_then(|host| host.node.as_mut()) {
             act(node);
         }
@@ -328,16 +328,16 @@ impl World {
     }
 
     /// Returns the member if it runs.
-    pub(super) fn node(&self, id: u64) -> Option<&Node> {
+    pub(super) fn node(&self, id: u64) -> Option<&SimNode> {
         self.hosts.get(&id)?.node.as_ref()
     }
 
-    pub(super) fn nodes(&self) -> impl Iterator<Item = &Node> {
+    pub(super) fn nodes(&self) -> impl Iterator<Item = &SimNode> {
         self.hosts.values().filter_map(|host| host.node.as_ref())
     }
 
     /// Puts an input into the queue of a member's core.
-    pub(super) fn input(&mut self, id: u64, input: Input) {
+    pub(super) fn input(&mut self, id: u64, input: TurnInput) {
         self.with_node(id, |node| node.input(input));
     }
 

@@ -1,7 +1,7 @@
 //! The receiver's side of a snapshot transfer.
 //!
-//! 1. [`Incoming`] loads the chunks into a new store file, next to the one in use.
-//! 2. [`Incoming::finish`] checks the new store and makes it durable.
+//! 1. [`IncomingSnapshot`] loads the chunks into a new store file, next to the one in use.
+//! 2. [`IncomingSnapshot::finish`] checks the new store and makes it durable.
 //! 3. The replica gets Raft's message and the store, and writes a marker that names the store.
 //! 4. When the marker is durable, the applier switches to the new store.
 //!
@@ -237,7 +237,7 @@ impl Drop for Permit {
 
 /// A transfer from another member. If it is dropped before its end, the partial store stays and the
 /// next transfer can resume.
-pub(crate) struct Incoming {
+pub(crate) struct IncomingSnapshot {
     message: Message,
     files: StoreFiles,
     loading: Arc<Loading>,
@@ -249,15 +249,15 @@ pub(crate) struct Incoming {
     resumed_at: u64,
 }
 
-impl std::fmt::Debug for Incoming {
+impl std::fmt::Debug for IncomingSnapshot {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Incoming")
+        f.debug_struct("IncomingSnapshot")
             .field("resumed_at", &self.resumed_at)
             .finish_non_exhaustive()
     }
 }
 
-impl Incoming {
+impl IncomingSnapshot {
     /// Begins or resumes the transfer of snapshot `id`, which member `from` announced with
     /// `message`. `applied` is this member's applied index.
     ///
@@ -425,7 +425,7 @@ impl Incoming {
     }
 }
 
-impl Drop for Incoming {
+impl Drop for IncomingSnapshot {
     fn drop(&mut self) {
         if let Some(partial) = self.partial.take() {
             match partial.sink.position().chunks {
@@ -470,7 +470,8 @@ mod tests {
         let bytes = [&[VERSION][..], &wire::encode(&message)].concat();
         for id in 0..3 {
             let (files, loading) = (files.clone(), loading.clone());
-            let incoming = Incoming::begin((2, id), &bytes.clone().into(), (1, 3), files, loading);
+            let incoming =
+                IncomingSnapshot::begin((2, id), &bytes.clone().into(), (1, 3), files, loading);
             let text = incoming.unwrap_err().to_string();
             assert!(text.contains(error), "{text}");
         }

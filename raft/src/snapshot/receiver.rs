@@ -4,21 +4,21 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::consensus::io::Input;
+use crate::consensus::io::TurnInput;
 use crate::error::RaftError;
 use crate::node::shared::Shared;
-use crate::snapshot::incoming::Incoming;
+use crate::snapshot::incoming::IncomingSnapshot;
 
 /// Receives one snapshot. Its methods write to disk, so do not call them on an async worker.
 ///
 /// If it is dropped before [`SnapshotReceiver::finish`], the next transfer can resume.
 pub struct SnapshotReceiver {
-    incoming: Incoming,
+    incoming: IncomingSnapshot,
     shared: Arc<Shared>,
 }
 
 impl SnapshotReceiver {
-    pub(crate) fn new(incoming: Incoming, shared: Arc<Shared>) -> Self {
+    pub(crate) fn new(incoming: IncomingSnapshot, shared: Arc<Shared>) -> Self {
         Self { incoming, shared }
     }
 
@@ -41,7 +41,7 @@ impl SnapshotReceiver {
     pub fn finish(self) -> Result<(), RaftError> {
         let loaded = self.incoming.finish()?;
         let loaded = Box::new(loaded);
-        self.shared.input(Input::SnapshotLoaded(loaded));
+        self.shared.input(TurnInput::SnapshotLoaded(loaded));
         Ok(())
     }
 }

@@ -7,7 +7,7 @@ use raft::eraftpb::{ConfChangeType, Entry, Message, MessageType};
 use varve_types::ApiError;
 
 use super::member::Member;
-use crate::consensus::io::{ApplyJob, Input, Output};
+use crate::consensus::io::{ApplyJob, TurnInput, TurnOutput};
 use crate::consensus::ready::mend_appends;
 use crate::consensus::reconfiguration::{AppliedChange, judge};
 use crate::consensus::wire;
@@ -28,7 +28,7 @@ pub(super) fn member_of_three() -> (Member, u64, [u64; 2]) {
     (Member::new(&initial, own, 1000, 1, None), own.id, others)
 }
 
-fn types(output: &Output) -> Vec<MessageType> {
+fn types(output: &TurnOutput) -> Vec<MessageType> {
     let messages = output.messages.iter().flat_map(|(_, messages)| messages);
     messages
         .map(|bytes| wire::decode(bytes).unwrap().get_msg_type())
@@ -46,8 +46,8 @@ pub(super) fn message(kind: MessageType, from: u64, to: u64, term: u64) -> Messa
     message
 }
 
-pub(super) fn deliver(member: &mut Member, message: &Message) -> Output {
-    member.step(Input::Peer {
+pub(super) fn deliver(member: &mut Member, message: &Message) -> TurnOutput {
+    member.step(TurnInput::Peer {
         from: message.from,
         bytes: wire::encode(message),
     });
@@ -67,10 +67,10 @@ pub(super) fn append(from: u64, to: u64, term: u64) -> Message {
 }
 
 /// Makes the member a candidate in term 2.
-fn candidate(member: &mut Member, own: u64, others: [u64; 2]) -> Output {
-    let mut output = Output::default();
+fn candidate(member: &mut Member, own: u64, others: [u64; 2]) -> TurnOutput {
+    let mut output = TurnOutput::default();
     while !types(&output).contains(&MessageType::MsgRequestPreVote) {
-        member.step(Input::Tick);
+        member.step(TurnInput::Tick);
         output = member.poll();
     }
     deliver(
@@ -79,7 +79,7 @@ fn candidate(member: &mut Member, own: u64, others: [u64; 2]) -> Output {
     )
 }
 
-pub(super) fn leader(member: &mut Member, own: u64, others: [u64; 2]) -> Output {
+pub(super) fn leader(member: &mut Member, own: u64, others: [u64; 2]) -> TurnOutput {
     candidate(member, own, others);
     member.complete_write();
     member.poll();
@@ -233,7 +233,7 @@ fn a_removal_is_announced_and_applied_after_its_commit_is_durable() {
     member.complete_write();
     acknowledge(&mut member);
     for _ in 0..4 {
-        member.step(Input::Tick);
+        member.step(TurnInput::Tick);
         member.poll();
     }
     let change = Tagged {
@@ -241,7 +241,7 @@ fn a_removal_is_announced_and_applied_after_its_commit_is_durable() {
         number: 1,
         change: Change::Remove(others[1]),
     };
-    member.step(Input::Peer {
+    member.step(TurnInput::Peer {
         from: others[1],
         bytes: change.encode(wire::CHANGE).into(),
     });
@@ -256,7 +256,7 @@ fn a_removal_is_announced_and_applied_after_its_commit_is_durable() {
     let status = member.replica.status();
     assert_eq!((status.commit_index, status.last_index), (3, 3));
     for _ in 0..2 {
-        member.step(Input::Tick);
+        member.step(TurnInput::Tick);
         messages.extend(member.poll().messages);
     }
     assert_eq!(newest(&messages), Some(2), "announced before it is durable");
@@ -281,10 +281,10 @@ fn refusal<T>(sender: &Sender<ApiError>) -> Responder<T> {
     })
 }
 
-fn proposal(sender: &Sender<ApiError>) -> Input {
+fn proposal(sender: &Sender<ApiError>) -> TurnInput {
     let mut commands = Vec::new();
     push_command(&mut commands, 1, b"x");
-    Input::Propose(
+    TurnInput::Propose(
         None,
         Proposal {
             commands: commands.into(),
@@ -307,12 +307,12 @@ fn a_leader_whose_disk_hangs_steps_down_until_the_disk_works() {
         member.step(proposal(&sender));
         member.poll();
     }
-    member.step(Input::Read(refusal(&sender)));
+    member.step(TurnInput::Read(refusal(&sender)));
     member.poll();
     // The leader still sends heartbeats and gets answers.
     let mut asked_to_lead = None;
     for tick in 1..=50 {
-        member.step(Input::Tick);
+        member.step(TurnInput::Tick);
         let mut output = member.poll();
         for other in others {
             let beat = message(MessageType::MsgHeartbeatResponse, other, own, 2);
@@ -340,10 +340,10 @@ fn a_leader_whose_disk_hangs_steps_down_until_the_disk_works() {
     assert_eq!(told, [maybe, maybe, not, not]);
     // Until the disk works, it refuses requests and does not become a candidate.
     member.step(proposal(&sender));
-    member.step(Input::Read(refusal(&sender)));
+    member.step(TurnInput::Read(refusal(&sender)));
     assert_eq!(refused.try_iter().collect::<Vec<_>>(), [not, not]);
     for _ in 0..100 {
-        member.step(Input::Tick);
+        member.step(TurnInput::Tick);
         assert_eq!(types(&member.poll()), []);
     }
     assert!(member.replica.status().is_disk_stuck);
@@ -357,9 +357,9 @@ fn a_leader_whose_disk_hangs_steps_down_until_the_disk_works() {
     member.step(proposal(&sender));
     assert_eq!(refused.try_iter().count(), 0, "it takes requests again");
     member.complete_write();
-    let mut output = Output::default();
+    let mut output = TurnOutput::default();
     for _ in 0..60 {
-        member.step(Input::Tick);
+        member.step(TurnInput::Tick);
         output = member.poll();
         if types(&output).contains(&MessageType::MsgRequestPreVote) {
             break;
@@ -395,7 +395,7 @@ fn a_leader_that_was_elected_again_during_a_pause_counts_as_lost() {
     deliver(&mut member, &committed);
     member.settle();
     for _ in 0..6 {
-        member.step(Input::Tick);
+        member.step(TurnInput::Tick);
     }
     assert_eq!(refused.try_recv(), Ok(ApiError::TimeoutLeaderFailure));
 }
@@ -435,7 +435,7 @@ fn a_former_leader_forwards_proposals_under_its_own_id() {
     let mut request = message(MessageType::MsgRequestVote, others[0], own, 5);
     request.context = raft::CAMPAIGN_TRANSFER.into();
     for received in [&request, &proposal, &heartbeat, &proposal] {
-        member.step(Input::Peer {
+        member.step(TurnInput::Peer {
             from: received.from,
             bytes: wire::encode(received),
         });
@@ -499,7 +499,7 @@ fn hostile_messages_change_nothing() {
     let before = member.replica.status();
     let mut masked = append(others[0], own, 100);
     masked.from = others[1];
-    member.step(Input::Peer {
+    member.step(TurnInput::Peer {
         from: others[0],
         bytes: wire::encode(&masked),
     });
@@ -525,7 +525,7 @@ fn hostile_messages_change_nothing() {
         deliver(&mut member, &wrong);
     }
     for garbage in [&b""[..], b"garbage", &[1; 200]] {
-        member.step(Input::Peer {
+        member.step(TurnInput::Peer {
             from: others[0],
             bytes: Bytes::from_static(garbage),
         });
@@ -556,9 +556,9 @@ fn a_connected_member_is_not_replaced() {
     hear(&mut member, damaged);
     hear(&mut member, other);
     assert_eq!(verdict(&member), Err(ApiError::Unhealthy));
-    member.step(Input::Unreachable(damaged));
+    member.step(TurnInput::Unreachable(damaged));
     assert_eq!(verdict(&member), Ok(()));
-    member.step(Input::Unreachable(other));
+    member.step(TurnInput::Unreachable(other));
     assert_eq!(verdict(&member), Err(ApiError::Unhealthy));
     hear(&mut member, other);
     assert_eq!(verdict(&member), Ok(()));

@@ -8,7 +8,7 @@ use varve_engine::disk::sim::Rng;
 use varve_types::{Command, PutRequest};
 
 use super::member::Member;
-use crate::consensus::io::{Input, Output};
+use crate::consensus::io::{TurnInput, TurnOutput};
 use crate::consensus::wire;
 use crate::log::entry::{self, push_command};
 use crate::membership;
@@ -84,7 +84,7 @@ impl Scene {
     }
 
     fn deliver(&mut self, from: u64, bytes: Bytes) {
-        self.member.step(Input::Peer { from, bytes });
+        self.member.step(TurnInput::Peer { from, bytes });
     }
 
     fn send(&mut self, kind: MessageType, from: u64, fill: impl FnOnce(&mut Message)) {
@@ -100,7 +100,7 @@ impl Scene {
     }
 
     /// Gives a request of this member the answer that it hopes for.
-    fn answer(&mut self, output: &Output) {
+    fn answer(&mut self, output: &TurnOutput) {
         for bytes in output.messages.iter().flat_map(|(_, sent)| sent) {
             let Ok(request) = wire::decode(bytes) else {
                 continue;
@@ -121,7 +121,7 @@ impl Scene {
     /// Makes the member a leader.
     fn elect(&mut self) {
         while !self.member.replica.status().is_leader {
-            self.member.step(Input::Tick);
+            self.member.step(TurnInput::Tick);
             let output = self.member.poll();
             self.answer(&output);
             self.member.complete_write();
@@ -301,10 +301,10 @@ impl Scene {
     fn life_goes_on(&mut self) {
         match self.rng.below(20) {
             0 => self.member.crash(self.rng.next_u64()),
-            1..=5 => self.member.step(Input::Tick),
+            1..=5 => self.member.step(TurnInput::Tick),
             6..=8 => self.member.complete_write(),
             9..=11 => self.member.apply(),
-            12 => self.member.step(Input::Read(Responder::new(|_| {}))),
+            12 => self.member.step(TurnInput::Read(Responder::new(|_| {}))),
             13 => self.propose(),
             14 => self.member.settle(),
             15..=17 => drop(self.member.poll()),
@@ -315,7 +315,7 @@ impl Scene {
     fn propose(&mut self) {
         let mut commands = Vec::new();
         push_command(&mut commands, 1, b"x");
-        self.member.step(Input::Propose(
+        self.member.step(TurnInput::Propose(
             None,
             Proposal {
                 commands: commands.into(),

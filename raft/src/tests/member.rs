@@ -7,7 +7,7 @@ use std::sync::Arc;
 use varve_engine::disk::{Disk, SimDisk};
 use varve_engine::wal::{Wal, WalConfig};
 
-use crate::consensus::io::{ApplyJob, Input, LogWrite, Output};
+use crate::consensus::io::{ApplyJob, LogWrite, TurnInput, TurnOutput};
 use crate::consensus::leases::LeaseTable;
 use crate::consensus::raft_node::Settings;
 use crate::consensus::replica::Replica;
@@ -149,13 +149,13 @@ impl Member {
         *self = Self::boot(config, disk, stores, self.boot_seed, self.lives + 1).unwrap();
     }
 
-    pub(crate) fn step(&mut self, input: Input) {
+    pub(crate) fn step(&mut self, input: TurnInput) {
         self.replica.step(input).unwrap();
     }
 
     /// Carries out the replica's outputs, except for messages, which it returns.
-    pub(crate) fn poll(&mut self) -> Output {
-        let mut output = Output::default();
+    pub(crate) fn poll(&mut self) -> TurnOutput {
+        let mut output = TurnOutput::default();
         self.replica.poll(&mut output).unwrap();
         self.writes.extend(output.writes.drain(..));
         self.jobs.extend(output.apply.drain(..));
@@ -172,7 +172,7 @@ impl Member {
                 .zip(fetch.positions)
                 .map_while(|(index, lsn)| log::read_entry(&reader, lsn, index).ok())
                 .collect();
-            self.step(Input::Fetched {
+            self.step(TurnInput::Fetched {
                 low: fetch.low,
                 entries,
             });
@@ -191,7 +191,7 @@ impl Member {
             return;
         };
         let committed = self.wal.commit(&mut group).unwrap();
-        self.step(Input::Persisted {
+        self.step(TurnInput::Persisted {
             ticket,
             committed,
             group,
@@ -215,7 +215,7 @@ impl Member {
                 let Some(batch) = self.state_machine.apply(&mut self.jobs, 0).unwrap() else {
                     continue;
                 };
-                self.step(Input::Applied {
+                self.step(TurnInput::Applied {
                     index: batch.index,
                     membership: batch.membership,
                     changes: batch.changes,

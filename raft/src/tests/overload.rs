@@ -8,7 +8,7 @@ use varve_types::{ApiError, Command, PutRequest};
 
 use super::durability::{append, deliver, leader, member_of_three, message};
 use super::member::Member;
-use crate::consensus::io::{Input, Output};
+use crate::consensus::io::{TurnInput, TurnOutput};
 use crate::consensus::wire;
 use crate::log::entry::{self, push_command};
 use crate::node::responder::{Proposal, Responder};
@@ -32,7 +32,7 @@ fn put(key: &str, value_bytes: usize) -> Vec<u8> {
 }
 
 /// Returns the entries in the messages of this type to one member.
-fn entries(output: &Output, kind: MessageType, to: u64) -> Vec<Entry> {
+fn entries(output: &TurnOutput, kind: MessageType, to: u64) -> Vec<Entry> {
     let to_it = output.messages.iter().filter(|(id, _)| *id == to);
     let messages = to_it.flat_map(|(_, messages)| messages);
     let messages = messages.filter_map(|bytes| wire::decode(bytes).ok());
@@ -68,12 +68,12 @@ impl Follower {
         }
     }
 
-    fn note(&mut self, output: &Output) {
+    fn note(&mut self, output: &TurnOutput) {
         let forwarded = entries(output, MessageType::MsgPropose, self.leader);
         self.forwarded.extend(forwarded);
     }
 
-    fn step(&mut self, input: Input) {
+    fn step(&mut self, input: TurnInput) {
         self.member.step(input);
         let output = self.member.poll();
         self.note(&output);
@@ -88,7 +88,7 @@ impl Follower {
             // At the end of the test there is no receiver.
             responder: Responder::new(move |answer| drop(sender.send((name, answer.map(drop))))),
         };
-        self.step(Input::Propose(client, proposal));
+        self.step(TurnInput::Propose(client, proposal));
     }
 
     fn flood(&mut self, client: u64, count: usize) {
@@ -131,7 +131,7 @@ impl Follower {
             let heartbeat = message(MessageType::MsgHeartbeat, self.leader, self.own, 2);
             let output = deliver(&mut self.member, &heartbeat);
             self.note(&output);
-            self.step(Input::Tick);
+            self.step(TurnInput::Tick);
         }
     }
 
@@ -230,7 +230,7 @@ fn waiting_writes_learn_that_there_is_no_leader() {
     let mut follower = Follower::new();
     follower.flood(1, WINDOW + 1);
     for _ in 0..41 {
-        follower.step(Input::Tick);
+        follower.step(TurnInput::Tick);
     }
     let refused = ("1/005".to_owned(), Err(ApiError::NoLeader));
     assert_eq!(follower.answers(), [refused]);

@@ -6,7 +6,7 @@ use varve_engine::wal::Group;
 
 use super::membership;
 use crate::error::RaftError;
-use crate::log::record::{self, Marker, Record};
+use crate::log::record::{self, LogRecord, Marker};
 
 fn only_record(group: &Group) -> (u8, Vec<u8>) {
     let mut records = group.iter();
@@ -37,7 +37,7 @@ fn an_entry_is_golden_and_round_trips() {
     );
     assert_eq!(
         record::decode(0, kind, payload.into()).unwrap(),
-        Record::Entry(entry)
+        LogRecord::Entry(entry)
     );
 }
 
@@ -60,7 +60,7 @@ fn a_hard_state_is_golden_and_round_trips() {
     assert_eq!(payload, expected);
     assert_eq!(
         record::decode(0, kind, payload.into()).unwrap(),
-        Record::HardState(state)
+        LogRecord::HardState(state)
     );
 }
 
@@ -85,7 +85,7 @@ fn a_marker_is_golden_and_round_trips() {
     assert_eq!(payload, expected);
     assert_eq!(
         record::decode(0, kind, payload.into()).unwrap(),
-        Record::Marker(marker)
+        LogRecord::Marker(marker)
     );
 }
 

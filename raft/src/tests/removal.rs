@@ -6,7 +6,7 @@ use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
 use super::durability::{deliver, message};
 use super::member::Member;
-use crate::consensus::io::Input;
+use crate::consensus::io::TurnInput;
 use crate::consensus::wire;
 use crate::membership::change::{Change, Tagged};
 use crate::membership::initial_cluster::InitialCluster;
@@ -56,14 +56,14 @@ fn append_removal(member: &mut Member, leader: u64, own: u64, removed: u64) {
 fn a_member_goes_only_if_a_quorum_says_so() {
     let (mut member, _, others) = member_of("a=http://a:1,b=http://b:1,c=http://c:1");
     for _ in 0..2 {
-        member.step(Input::Removed { by: others[0] });
+        member.step(TurnInput::Removed { by: others[0] });
         let status = member.replica.status();
         assert_eq!(
             (status.is_removed, status.doubted_remover),
             (false, others[0])
         );
     }
-    member.step(Input::Removed { by: others[1] });
+    member.step(TurnInput::Removed { by: others[1] });
     let status = member.replica.status();
     assert_eq!((status.is_removed, status.doubted_remover), (true, 0));
 }
@@ -73,11 +73,11 @@ fn a_member_goes_only_if_a_quorum_says_so() {
 #[test]
 fn a_member_of_two_goes_only_if_its_log_agrees() {
     let (mut member, own, others) = member_of("a=http://a:1,b=http://b:1");
-    member.step(Input::Removed { by: others[0] });
+    member.step(TurnInput::Removed { by: others[0] });
     assert!(!member.replica.status().is_removed);
     append_removal(&mut member, others[0], own, own);
     assert!(!member.replica.status().is_removed);
-    member.step(Input::Removed { by: others[0] });
+    member.step(TurnInput::Removed { by: others[0] });
     assert!(member.replica.status().is_removed);
 }
 
@@ -105,12 +105,12 @@ fn a_leader_that_commits_its_own_removal_stays_until_another_member_knows() {
     }
     // It cannot stand for election, so it asks.
     let asks = (0..20).any(|_| {
-        member.step(Input::Tick);
+        member.step(TurnInput::Tick);
         let sent = member.poll().messages;
         sent.iter().any(|(_, all)| all[0][..] == [wire::PROBE])
     });
     assert!(asks);
-    member.step(Input::Removed { by: others[0] });
+    member.step(TurnInput::Removed { by: others[0] });
     member.settle();
     let status = member.replica.status();
     assert_eq!((status.applied_index, status.is_removed), (3, true));

@@ -28,10 +28,10 @@ use varve_types::{Command, LeaseGrantRequest, push_command};
 use super::history::{Action, Outcome};
 use super::host::Host;
 use super::invariants::Invariants;
-use super::node::{Inbox, Node, Payload, Stream};
-use super::plan::{Plan, Profile};
+use super::node::{Inbox, SimNode, SimTransfer, Transmission};
+use super::plan::{Profile, RunPlan};
 use super::requests::{self, Answers};
-use crate::consensus::io::Input;
+use crate::consensus::io::TurnInput;
 use crate::consensus::leases::LeaseTime;
 use crate::consensus::{leases, wire};
 use crate::membership::change::Change;
@@ -42,7 +42,7 @@ use crate::node::responder::{Proposal, Replies, Responder};
 
 struct Actor {
     name: String,
-    node: Node,
+    node: SimNode,
     is_disk_hanging: bool,
     /// Leader and applied index, as they were last shown.
     shown: (u64, u64),
@@ -79,13 +79,13 @@ impl Scenario {
     }
 
     fn start(&mut self, member: &Member, name: &str, join: Option<Joining>) {
-        let plan = Plan {
+        let plan = RunPlan {
             heartbeat_ticks: 1,
             tick_us: 100_000,
             catchup_entries: 100,
             btree_percent: 0,
             max_pending_bytes: 1 << 20,
-            ..Plan::new(Profile::Fair, &mut Rng::new(1))
+            ..RunPlan::new(Profile::Fair, &mut Rng::new(1))
         };
         let mut host = Host::new(&first_members().0, member, &plan, 1, join);
         host.start(&plan, self.now).unwrap();
@@ -116,7 +116,7 @@ impl Scenario {
                 for tick in 1..=count.parse().unwrap() {
                     self.title = Some(format!(" tick {tick}\n"));
                     for actor in self.actors.values() {
-                        actor.node.input(Input::Tick);
+                        actor.node.input(TurnInput::Tick);
                     }
                     self.settle();
                 }
@@ -272,24 +272,24 @@ impl Scenario {
         }
     }
 
-    fn deliver(&mut self, from: u64, to: u64, payload: Payload) {
+    fn deliver(&mut self, from: u64, to: u64, payload: Transmission) {
         let (Some(sender), Some(receiver)) = (self.actors.get(&from), self.actors.get(&to)) else {
             return;
         };
         let mut events = Vec::new();
         match payload {
-            Payload::Messages(messages) => {
+            Transmission::Messages(messages) => {
                 let decoded = messages.iter().filter_map(|bytes| wire::decode(bytes).ok());
                 events.extend(decoded.filter_map(|message| describe(&message)));
                 events.extend(messages.iter().filter_map(|bytes| leases::describe(bytes)));
                 match receiver.node.members().is_removed(from) {
-                    true => sender.node.input(Input::Removed { by: to }),
+                    true => sender.node.input(TurnInput::Removed { by: to }),
                     false => receiver.node.handle.peer_messages(from, messages),
                 }
             }
-            Payload::Snapshot(stream) => {
+            Transmission::Snapshot(stream) => {
                 events.push(format!("snapshot of entry {}", stream.announcement().index));
-                let mut stream = Stream::new(&sender.node, &receiver.node, stream).unwrap();
+                let mut stream = SimTransfer::new(&sender.node, &receiver.node, stream).unwrap();
                 while stream.advance() {}
             }
         }

@@ -13,7 +13,7 @@ use varve_types::{ApiError, AuthChange};
 
 use crate::client::{Answer, Client, bare};
 use crate::config::ClientConfig;
-use crate::connection::Connection;
+use crate::connection::NodeConnection;
 use crate::error::ClientError;
 use crate::reply::Joined;
 
@@ -65,7 +65,7 @@ impl Credentials {
 
     /// Says on a new connection who uses it. The password is sent only if there is no token that
     /// the node accepts, because checking a password is expensive.
-    pub(crate) async fn log_in(&self, connection: &Connection) -> Result<(), ClientError> {
+    pub(crate) async fn log_in(&self, connection: &NodeConnection) -> Result<(), ClientError> {
         let mut refused = String::new();
         loop {
             let mut token = self.token.lock().await;
@@ -94,7 +94,7 @@ impl Credentials {
 
 /// Returns the token, or an empty one if the cluster checks no users.
 async fn authenticate(
-    connection: &Connection,
+    connection: &NodeConnection,
     request: AuthenticateRequest,
 ) -> Result<String, ClientError> {
     match connection.call(&Request::Authenticate(request)).await {

@@ -19,8 +19,8 @@ use varve_types::{
 };
 
 use crate::auth::is_refused;
-use crate::connection::{Bodies, CallError, Connection};
-use crate::endpoints::{Endpoints, Slot, dial};
+use crate::connection::{Bodies, CallError, NodeConnection};
+use crate::endpoints::{EndpointSlot, Endpoints, dial};
 use crate::reply::Joined;
 use crate::{ClientConfig, ClientError, Endpoint, Snapshot, Watch};
 
@@ -616,7 +616,7 @@ impl Client {
     async fn exchange(
         &self,
         request: &Request<'_>,
-    ) -> Result<(Arc<Connection>, Bodies), ClientError> {
+    ) -> Result<(Arc<NodeConnection>, Bodies), ClientError> {
         self.check_size(request)?;
         self.sync_if_due();
         let deadline = Instant::now() + self.inner.config.command_timeout;
@@ -664,7 +664,7 @@ impl Client {
         Err(timed_out(last_failure))
     }
 
-    async fn connection(&self, slot: &Slot) -> Result<Arc<Connection>, ClientError> {
+    async fn connection(&self, slot: &EndpointSlot) -> Result<Arc<NodeConnection>, ClientError> {
         let connection = slot.connection(&self.inner.config).await;
         let expects_a_node = &self.inner.expects_a_node;
         if expects_a_node.load(Ordering::Relaxed)
@@ -704,7 +704,7 @@ impl Client {
 
     /// Returns the connection to the current endpoint, or to the next one that can be
     /// reached within the command timeout.
-    pub(crate) async fn any_connection(&self) -> Result<Arc<Connection>, ClientError> {
+    pub(crate) async fn any_connection(&self) -> Result<Arc<NodeConnection>, ClientError> {
         let deadline = Instant::now() + self.inner.config.command_timeout;
         let mut pause = FIRST_PAUSE;
         let mut last_failure = None;

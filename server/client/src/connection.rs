@@ -100,7 +100,7 @@ pub(crate) struct StreamFrame {
 /// The frames that answer one request. After it is dropped, they are ignored.
 #[derive(Debug)]
 pub(crate) struct ReplyStream {
-    pub(crate) connection: Arc<Connection>,
+    pub(crate) connection: Arc<NodeConnection>,
     pub(crate) id: u64,
     frames: mpsc::UnboundedReceiver<Result<StreamFrame, CallError>>,
     /// The request that tells the server when the stream is dropped.
@@ -144,7 +144,7 @@ impl Sink {
 }
 
 #[derive(Debug)]
-struct Waiting {
+struct PendingCall {
     sink: Sink,
     /// Position after this request in the stream of all queued bytes.
     end: u64,
@@ -156,7 +156,7 @@ struct ConnectionState {
     /// How many bytes the writer has removed from `output` in total.
     taken: u64,
     last_id: u64,
-    waiting: HashMap<u64, Waiting>,
+    waiting: HashMap<u64, PendingCall>,
     ended: Option<String>,
     /// The client has credentials.
     logs_in: bool,
@@ -219,12 +219,12 @@ impl ConnectionCore {
 
 /// A connection. Dropping it closes it.
 #[derive(Debug)]
-pub(crate) struct Connection {
+pub(crate) struct NodeConnection {
     shared: Arc<ConnectionCore>,
     tasks: [AbortHandle; 2],
 }
 
-impl Drop for Connection {
+impl Drop for NodeConnection {
     fn drop(&mut self) {
         for task in &self.tasks {
             task.abort();
@@ -245,7 +245,7 @@ impl Drop for Forget<'_> {
     }
 }
 
-impl Connection {
+impl NodeConnection {
     pub(crate) async fn open(
         endpoint: &Endpoint,
         config: &ClientConfig,
@@ -365,7 +365,7 @@ impl Connection {
                 if state.output.len() < MAX_QUEUED_BYTES {
                     let id = state.queue(request);
                     let end = state.taken + state.output.len() as u64;
-                    state.waiting.insert(id, Waiting { sink, end });
+                    state.waiting.insert(id, PendingCall { sink, end });
                     drop(state);
                     self.shared.work.notify_one();
                     return Ok(id);

@@ -6,17 +6,17 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use parking_lot::RwLock;
 use tokio::sync::Mutex;
 
-use crate::connection::Connection;
+use crate::connection::NodeConnection;
 use crate::{ClientConfig, ClientError, Endpoint};
 
 /// An endpoint with its connection, if there is one.
 #[derive(Debug)]
-pub(crate) struct Slot {
+pub(crate) struct EndpointSlot {
     endpoint: Endpoint,
-    connection: Mutex<Option<Arc<Connection>>>,
+    connection: Mutex<Option<Arc<NodeConnection>>>,
 }
 
-impl Slot {
+impl EndpointSlot {
     fn new(endpoint: Endpoint) -> Arc<Self> {
         let connection = Mutex::default();
         Arc::new(Self {
@@ -34,7 +34,7 @@ impl Slot {
     pub(crate) async fn connection(
         &self,
         config: &ClientConfig,
-    ) -> Result<Arc<Connection>, ClientError> {
+    ) -> Result<Arc<NodeConnection>, ClientError> {
         let mut connection = self.connection.lock().await;
         if let Some(open) = connection.as_ref().filter(|open| open.is_open()) {
             return Ok(Arc::clone(open));
@@ -48,8 +48,8 @@ impl Slot {
 pub(crate) async fn dial(
     endpoint: &Endpoint,
     config: &ClientConfig,
-) -> Result<Connection, ClientError> {
-    let opened = Connection::open(endpoint, config).await;
+) -> Result<NodeConnection, ClientError> {
+    let opened = NodeConnection::open(endpoint, config).await;
     let connection = opened.map_err(|error| ClientError::Unreachable {
         endpoint: endpoint.text().to_owned(),
         reason: error.to_string(),
@@ -64,16 +64,16 @@ pub(crate) async fn dial(
 #[derive(Debug)]
 pub(crate) struct Endpoints {
     /// Those that the application gave.
-    given: Vec<Arc<Slot>>,
+    given: Vec<Arc<EndpointSlot>>,
     /// Those that the client tries, in this order.
-    list: RwLock<Arc<[Arc<Slot>]>>,
+    list: RwLock<Arc<[Arc<EndpointSlot>]>>,
     current: AtomicUsize,
 }
 
 impl Endpoints {
     /// Returns `None` if there are no endpoints.
     pub(crate) fn new(given: Vec<Endpoint>) -> Option<Self> {
-        let given: Vec<_> = given.into_iter().map(Slot::new).collect();
+        let given: Vec<_> = given.into_iter().map(EndpointSlot::new).collect();
         (!given.is_empty()).then(|| Self {
             list: RwLock::new(given.clone().into()),
             given,
@@ -81,7 +81,7 @@ impl Endpoints {
         })
     }
 
-    fn list(&self) -> Arc<[Arc<Slot>]> {
+    fn list(&self) -> Arc<[Arc<EndpointSlot>]> {
         Arc::clone(&self.list.read())
     }
 
@@ -96,7 +96,7 @@ impl Endpoints {
     }
 
     /// Returns the endpoint in use, and its index for [`Endpoints::leave`].
-    pub(crate) fn current(&self) -> (usize, Arc<Slot>) {
+    pub(crate) fn current(&self) -> (usize, Arc<EndpointSlot>) {
         let list = self.list();
         let index = self.current.load(Ordering::Relaxed);
         // The list can have become shorter.
@@ -112,7 +112,7 @@ impl Endpoints {
             .compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed);
     }
 
-    pub(crate) fn find(&self, wanted: &Endpoint) -> Option<Arc<Slot>> {
+    pub(crate) fn find(&self, wanted: &Endpoint) -> Option<Arc<EndpointSlot>> {
         let list = self.list();
         let mut list = list.iter();
         list.find(|slot| slot.endpoint.address() == wanted.address())
@@ -134,8 +134,9 @@ impl Endpoints {
         let published = published
             .into_iter()
             .filter(|one| is_local || !is_unix(one));
-        let published = published.map(|one| self.find(&one).unwrap_or_else(|| Slot::new(one)));
-        let mut list = Vec::<Arc<Slot>>::new();
+        let published =
+            published.map(|one| self.find(&one).unwrap_or_else(|| EndpointSlot::new(one)));
+        let mut list = Vec::<Arc<EndpointSlot>>::new();
         for slot in published.chain(self.given.iter().map(Arc::clone)) {
             let address = slot.endpoint.address();
             if list.iter().all(|other| other.endpoint.address() != address) {

@@ -10,7 +10,7 @@ use varve_protocol::{
 };
 use varve_types::{Reader, ResponseHeader};
 
-use crate::connection::{Connection, ReplyStream};
+use crate::connection::{NodeConnection, ReplyStream};
 use crate::endpoints::dial;
 use crate::{ClientConfig, ClientError, Endpoint};
 
@@ -37,7 +37,7 @@ impl Snapshot {
     }
 
     async fn open(
-        connection: Arc<Connection>,
+        connection: Arc<NodeConnection>,
         patience: Duration,
         base: Option<SnapshotBase>,
     ) -> Result<Self, ClientError> {

@@ -19,10 +19,10 @@ use varve::metrics::Call;
 use varve::service::GivesUp;
 use varve_types::ApiError;
 
-use crate::connection::Link;
-use crate::methods::{self, Asked, Reply, Route};
+use crate::connection::CallContext;
+use crate::methods::{self, EncodedReply, Route, UnreadCall};
 use crate::replies::{GRPC, Replies};
-use crate::requests::{CALL_BYTES, Incoming};
+use crate::requests::{CALL_BYTES, CallReceiver};
 
 /// How long the streams of a stopping member go on, for the replies that are on their way.
 const LAST_REPLIES: Duration = Duration::from_millis(200);
@@ -34,7 +34,7 @@ pub(crate) fn is_grpc(request: &Request<RecvStream>) -> bool {
 }
 
 /// The things that a client says about a call.
-struct Metadata<'l> {
+struct CallMetadata<'l> {
     credentials: Credentials,
     /// The user in the certificate, if it counts.
     user: Option<&'l str>,
@@ -42,8 +42,8 @@ struct Metadata<'l> {
     encoding: Option<HeaderValue>,
 }
 
-impl<'l> Metadata<'l> {
-    fn of(link: &'l Link, headers: &HeaderMap, route: Route) -> Self {
+impl<'l> CallMetadata<'l> {
+    fn of(link: &'l CallContext, headers: &HeaderMap, route: Route) -> Self {
         let token = headers.get("token").or(headers.get(AUTHORIZATION));
         // The check of health has no user.
         let token = token.filter(|_| route.method().is_some());
@@ -109,7 +109,7 @@ fn timeout(value: &HeaderValue) -> Option<Duration> {
 
 /// Begins a call, and returns its rest. Its method is dropped as soon as the client is gone.
 pub(crate) fn answer(
-    link: &Link,
+    link: &CallContext,
     request: Request<RecvStream>,
     respond: SendResponse<Bytes>,
 ) -> Option<impl Future<Output = ()>> {
@@ -122,7 +122,7 @@ pub(crate) fn answer(
         }
     };
     let (headers, metrics) = (request.headers(), &link.service.metrics);
-    let metadata = Metadata::of(link, headers, route);
+    let metadata = CallMetadata::of(link, headers, route);
     let caller = Caller {
         is_stream: route.is_endless(),
         is_recent: headers.get("client-api-version").is_some_and(is_recent),
@@ -165,14 +165,20 @@ pub(crate) fn answer(
 
 /// Finds out who calls. Returns the method, and the place of a stream.
 async fn open<'c>(
-    link: &'c Link,
+    link: &'c CallContext,
     (route, call): (Route, Option<&'c Call>),
-    metadata: Metadata<'_>,
+    metadata: CallMetadata<'_>,
     body: RecvStream,
     gives_up: &GivesUp,
-) -> Result<(BoxFuture<'c, Result<Reply, Failure>>, impl Send + use<>), Failure> {
+) -> Result<
+    (
+        BoxFuture<'c, Result<EncodedReply, Failure>>,
+        impl Send + use<>,
+    ),
+    Failure,
+> {
     let (service, method) = (&link.service, route.method());
-    let incoming = Incoming::new(link, body, method, metadata.encoding)?;
+    let incoming = CallReceiver::new(link, body, method, metadata.encoding)?;
     let place = (route
         .is_endless()
         .then(|| service.memory.admit_stream(CALL_BYTES)))
@@ -183,7 +189,7 @@ async fn open<'c>(
     let (credentials, kind) = (metadata.credentials, (method, route.is_unary()));
     let mut gate = link.session.gate(kind, credentials, metadata.user).await?;
     gate.gives_up = gives_up.clone();
-    let asked = Box::new(Asked {
+    let asked = Box::new(UnreadCall {
         link,
         call,
         gate,
@@ -193,15 +199,17 @@ async fn open<'c>(
 }
 
 async fn deliver(
-    link: &Link,
+    link: &CallContext,
     (route, call): (Route, Option<&Call>),
     caller: Caller,
-    reply: Reply,
+    reply: EncodedReply,
     replies: &mut Replies,
 ) -> Result<(), Failure> {
     match reply {
-        Reply::One(first, rest) => send([first].into_iter().chain(rest), call, replies).await,
-        Reply::Stream(messages) => {
+        EncodedReply::One(first, rest) => {
+            send([first].into_iter().chain(rest), call, replies).await
+        }
+        EncodedReply::Stream(messages) => {
             let needs_leader = caller.needs_leader;
             Box::pin(stream(link, (route, call), needs_leader, messages, replies)).await
         }
@@ -210,7 +218,7 @@ async fn deliver(
 
 /// Sends the messages of a stream, until its method ends or the client should go to another member.
 async fn stream(
-    link: &Link,
+    link: &CallContext,
     (route, call): (Route, Option<&Call>),
     needs_leader: bool,
     mut messages: Receiver<Result<Bytes, Failure>>,

@@ -24,7 +24,7 @@ use varve::memory::Stall;
 use varve::service::{Service, Session};
 
 use crate::authority::AnyAuthority;
-use crate::output::Output;
+use crate::output::SocketWriter;
 use crate::requests::CALL_BYTES;
 use crate::{call, own_wakes, pages};
 
@@ -41,7 +41,7 @@ const SHORT_FRAME_BYTES: usize = 16 << 20;
 const METADATA_BYTES: u32 = 16 << 10;
 
 /// The state that the calls of a connection share.
-pub(crate) struct Link {
+pub(crate) struct CallContext {
     pub(crate) service: Arc<Service>,
     pub(crate) peer: Peer,
     pub(crate) session: Arc<Session>,
@@ -62,7 +62,7 @@ async fn run(mut client: Http2Client) -> Result<(), Box<dyn Error>> {
     if *leaving.borrow() {
         return Ok(());
     }
-    let link = Link {
+    let link = CallContext {
         service: Arc::clone(service),
         session: Session::new(service, &client.peer),
         peer: client.peer,
@@ -70,7 +70,7 @@ async fn run(mut client: Http2Client) -> Result<(), Box<dyn Error>> {
         is_plain: client.is_plain,
     };
     let (mut input, output) = tokio::io::split(client.stream);
-    let output = Output::new(output, Stall::new(&service.memory));
+    let output = SocketWriter::new(output, Stall::new(&service.memory));
     let stream = tokio::io::join(AnyAuthority::new(&mut input), &output);
     let mut connection = settings(service).handshake(stream).await?;
     let mut is_ready = pin!(service.ready().fuse());

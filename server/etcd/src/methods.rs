@@ -11,9 +11,9 @@ use varve::metrics::{Call, Method};
 use varve_etcd_api::protobuf::range_key;
 use varve_etcd_api::{HealthRequest, HealthResponse, RangeRequest, RangeStreamResponse};
 
-use crate::connection::Link;
+use crate::connection::CallContext;
 use crate::replies::{PREFIX_BYTES, append_fields, framed};
-use crate::requests::Incoming;
+use crate::requests::CallReceiver;
 
 /// Values of [`HealthResponse::status`].
 const SERVING: u32 = 1;
@@ -67,7 +67,7 @@ impl Route {
 }
 
 /// The encoded reply of a method.
-pub(crate) enum Reply {
+pub(crate) enum EncodedReply {
     /// The first piece of one message, and the others.
     One(Bytes, Vec<Bytes>),
     /// Messages. Dropping the receiver ends the method.
@@ -75,11 +75,11 @@ pub(crate) enum Reply {
 }
 
 /// A call whose request is not read yet.
-pub(crate) struct Asked<'c> {
-    pub(crate) link: &'c Link,
+pub(crate) struct UnreadCall<'c> {
+    pub(crate) link: &'c CallContext,
     pub(crate) call: Option<&'c Call>,
     pub(crate) gate: Gate,
-    pub(crate) incoming: Incoming,
+    pub(crate) incoming: CallReceiver,
 }
 
 /// Reads the request of a method of this kind, and calls it. One with a stream of replies gets a task.
@@ -124,7 +124,7 @@ macro_rules! call {
             };
             $out.run(method).await;
         });
-        Box::pin(async { Ok(Reply::Stream(messages)) })
+        Box::pin(async { Ok(EncodedReply::Stream(messages)) })
     }};
 }
 
@@ -133,8 +133,8 @@ macro_rules! routes {
         /// Reads the request, and calls its method.
         pub(crate) fn answer(
             route: Route,
-            mut asked: Box<Asked<'_>>,
-        ) -> BoxFuture<'_, Result<Reply, Failure>> {
+            mut asked: Box<UnreadCall<'_>>,
+        ) -> BoxFuture<'_, Result<EncodedReply, Failure>> {
             match route {
                 $($(Route::Etcd(Method::$method) => call!($kind api::$f, asked),)+)+
                 Route::RangeStream => call!(stream range_stream, asked),
@@ -151,9 +151,9 @@ fn text_of<T>(outcome: &Result<T, Failure>) -> Option<&str> {
     outcome.as_ref().err().map(|failure| &*failure.message)
 }
 
-impl Asked<'_> {
-    fn encode(self, answer: Answer<impl Message>) -> Result<Reply, Failure> {
-        let Incoming {
+impl UnreadCall<'_> {
+    fn encode(self, answer: Answer<impl Message>) -> Result<EncodedReply, Failure> {
+        let CallReceiver {
             longest,
             mut charge,
             ..
@@ -164,10 +164,10 @@ impl Asked<'_> {
         // A short reply fits into the memory of its request.
         let covered = charge.cover(bytes.len());
         covered.map_err(|_| Failure::no_room(reply.is_write))?;
-        Ok(Reply::One(charge.hold(bytes), Vec::new()))
+        Ok(EncodedReply::One(charge.hold(bytes), Vec::new()))
     }
 
-    async fn range(mut self: Box<Self>) -> Result<Reply, Failure> {
+    async fn range(mut self: Box<Self>) -> Result<EncodedReply, Failure> {
         let (range, link) = (self.incoming.one().await?, self.link);
         let reply = RangeReply::with(&self.gate, range, |reply| whole_range(link, reply)).await;
         self.gate
@@ -177,7 +177,7 @@ impl Asked<'_> {
 }
 
 /// Encodes a range as one message. All of it is in memory, because its length comes first.
-async fn whole_range(link: &Link, mut reply: RangeReply) -> Result<Reply, Failure> {
+async fn whole_range(link: &CallContext, mut reply: RangeReply) -> Result<EncodedReply, Failure> {
     let (mut pieces, mut length) = (Vec::new(), 0);
     let mut out = Vec::with_capacity(512);
     out.resize(PREFIX_BYTES, 0);
@@ -194,7 +194,7 @@ async fn whole_range(link: &Link, mut reply: RangeReply) -> Result<Reply, Failur
             pieces[0].1[1..PREFIX_BYTES].copy_from_slice(&length.to_be_bytes());
             let mut pieces = pieces.into_iter().map(|(charge, bytes)| charge.hold(bytes));
             let first = pieces.next().unwrap_or_default();
-            return Ok(Reply::One(first, pieces.collect()));
+            return Ok(EncodedReply::One(first, pieces.collect()));
         }
         out = Vec::with_capacity(RangeReply::PIECE_CAPACITY);
     }

@@ -9,16 +9,16 @@ use parking_lot::Mutex;
 use tokio::io::AsyncWrite;
 use varve::memory::Stall;
 
-/// So many bytes are written without waiting for [`Output::poll_send`].
+/// So many bytes are written without waiting for [`SocketWriter::poll_send`].
 const GATHERED_BYTES: usize = 64 << 10;
 
 /// Room for the replies to a usual batch.
 const FIRST_BYTES: usize = 8 << 10;
 
-/// The writing half of a socket. It ignores flushes: its owner calls [`Output::poll_send`].
-pub(crate) struct Output<S>(Mutex<(S, BytesMut, Stall)>);
+/// The writing half of a socket. It ignores flushes: its owner calls [`SocketWriter::poll_send`].
+pub(crate) struct SocketWriter<S>(Mutex<(S, BytesMut, Stall)>);
 
-impl<S: AsyncWrite + Unpin> Output<S> {
+impl<S: AsyncWrite + Unpin> SocketWriter<S> {
     pub(crate) fn new(socket: S, stall: Stall) -> Self {
         Self(Mutex::new((socket, BytesMut::new(), stall)))
     }
@@ -46,7 +46,7 @@ impl<S: AsyncWrite + Unpin> Output<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for &Output<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for &SocketWriter<S> {
     fn poll_write(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -11,7 +11,7 @@ use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use varve::api::Failure;
 
-use crate::connection::Link;
+use crate::connection::CallContext;
 use crate::replies::{Replies, gone};
 
 /// Such a request takes about so much memory before its body. One fits beside the budget, so probes
@@ -20,7 +20,7 @@ const REQUEST_BYTES: usize = 24 << 10;
 
 /// Answers a request. It is dropped as soon as the client is gone.
 pub(crate) async fn answer(
-    link: &Link,
+    link: &CallContext,
     request: Request<RecvStream>,
     respond: SendResponse<Bytes>,
 ) {
@@ -38,7 +38,7 @@ pub(crate) async fn answer(
 }
 
 async fn run(
-    link: &Link,
+    link: &CallContext,
     request: Request<RecvStream>,
     replies: &mut Replies,
 ) -> Result<(), Failure> {

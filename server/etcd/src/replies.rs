@@ -17,7 +17,7 @@ use varve::api::{Failure, code};
 use varve::memory::Stall;
 use varve::service::GivesUp;
 
-use crate::connection::Link;
+use crate::connection::CallContext;
 
 /// The content type of requests and replies.
 pub(crate) const GRPC: &str = "application/grpc";
@@ -67,7 +67,7 @@ pub(crate) struct Replies {
 }
 
 impl Replies {
-    pub(crate) fn new(link: &Link, respond: SendResponse<Bytes>) -> Self {
+    pub(crate) fn new(link: &CallContext, respond: SendResponse<Bytes>) -> Self {
         Self {
             respond,
             body: None,

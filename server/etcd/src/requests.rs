@@ -16,7 +16,7 @@ use varve::metrics::{Method, add};
 use varve::service::Service;
 use varve_etcd_api::{Body, protobuf};
 
-use crate::connection::Link;
+use crate::connection::CallContext;
 use crate::replies::{PREFIX_BYTES, gone};
 
 /// A message may exceed `--max-request-bytes` by this much, so that the method refuses it in etcd's
@@ -30,7 +30,7 @@ const COPIES: usize = 2;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The receiving half of a call.
-pub(crate) struct Incoming {
+pub(crate) struct CallReceiver {
     service: Arc<Service>,
     method: Option<Method>,
     body: RecvStream,
@@ -43,10 +43,10 @@ pub(crate) struct Incoming {
     pub(crate) charge: Charge,
 }
 
-impl Incoming {
+impl CallReceiver {
     /// Fails if the node has no memory for another call.
     pub(crate) fn new(
-        link: &Link,
+        link: &CallContext,
         body: RecvStream,
         method: Option<Method>,
         encoding: Option<HeaderValue>,

@@ -17,13 +17,13 @@ use crate::{Export, Exported, Import, Imported, MigrateError, Source};
 /// Moves data between etcd and Varve.
 #[derive(Debug, Parser)]
 #[command(name = "varve", disable_help_subcommand = true)]
-struct Cli {
+struct MigrateCli {
     #[command(subcommand)]
-    command: Command,
+    command: MigrateCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Command {
+enum MigrateCommand {
     /// Creates a data directory from the data of etcd 3.4 to 3.6
     Import(ImportArgs),
     /// Writes a snapshot for `etcdutl snapshot restore`
@@ -102,7 +102,7 @@ pub fn run(arguments: &[String]) -> Option<ExitCode> {
     }
     let program = std::iter::once(OsString::from("varve"));
     let arguments = program.chain(arguments.iter().map(OsString::from));
-    let command = match Cli::try_parse_from(arguments) {
+    let command = match MigrateCli::try_parse_from(arguments) {
         Ok(cli) => cli.command,
         Err(error) => {
             // Nothing can be done if the terminal is gone.
@@ -113,8 +113,8 @@ pub fn run(arguments: &[String]) -> Option<ExitCode> {
     // The report must not end up in the snapshot.
     let mut to_stderr = false;
     let outcome = match command {
-        Command::Import(args) => import(args),
-        Command::Export(args) => {
+        MigrateCommand::Import(args) => import(args),
+        MigrateCommand::Export(args) => {
             to_stderr = matches!(Target::of(&args.to), Ok(Target::Stream(_)));
             export(args)
         }

@@ -9,10 +9,10 @@ use flate2::write::GzEncoder;
 use tar::{Builder, EntryType, Header};
 
 use crate::Result;
-use crate::files::{Content, Entry};
+use crate::files::{EntryContent, PackageEntry};
 
 /// Returns a tar archive of `entries`, with the folders that they are in.
-pub(crate) fn tar(entries: &[Entry], time: u32) -> Result<Vec<u8>> {
+pub(crate) fn tar(entries: &[PackageEntry], time: u32) -> Result<Vec<u8>> {
     let mut archive = Builder::new(Vec::new());
     let mut folders = BTreeSet::new();
     for entry in entries {
@@ -30,15 +30,15 @@ pub(crate) fn tar(entries: &[Entry], time: u32) -> Result<Vec<u8>> {
             }
         }
         match &entry.content {
-            Content::File { bytes, mode } => {
+            EntryContent::File { bytes, mode } => {
                 let mut header = header(EntryType::Regular, *mode, time);
                 header.set_size(bytes.len() as u64);
                 archive.append_data(&mut header, path, &**bytes)?;
             }
-            Content::Link(target) => {
+            EntryContent::Link(target) => {
                 archive.append_link(&mut header(EntryType::Symlink, 0o777, time), path, target)?;
             }
-            Content::Folder { mode } => {
+            EntryContent::Folder { mode } => {
                 folders.insert(path.to_owned());
                 let mut header = header(EntryType::Directory, *mode, time);
                 archive.append_data(&mut header, path, &[][..])?;

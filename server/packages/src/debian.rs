@@ -1,6 +1,6 @@
 //! The Debian package: an `ar` archive with two tar archives; see deb(5).
 
-use crate::files::{self, Content, Entry};
+use crate::files::{self, EntryContent, PackageEntry};
 use crate::{Release, Result, VERSION, archive};
 
 /// Returns the Debian package.
@@ -9,11 +9,11 @@ pub(crate) fn package(release: &Release) -> Result<Vec<u8>> {
     let settings = files.iter().filter(|file| file.is_setting());
     let settings: String = settings.map(|file| format!("/{}\n", file.path)).collect();
     let control = [
-        Entry::file("control", control(release, &files)?),
-        Entry::file("conffiles", settings),
-        Entry::program("postinst", include_bytes!("../system/installed.sh")),
-        Entry::program("prerm", include_bytes!("../system/removing.sh")),
-        Entry::program("postrm", include_bytes!("../system/removed.sh")),
+        PackageEntry::file("control", control(release, &files)?),
+        PackageEntry::file("conffiles", settings),
+        PackageEntry::program("postinst", include_bytes!("../system/installed.sh")),
+        PackageEntry::program("prerm", include_bytes!("../system/removing.sh")),
+        PackageEntry::program("postrm", include_bytes!("../system/removed.sh")),
     ];
     let mut package = b"!<arch>\n".to_vec();
     let mut add = |name: &str, bytes: &[u8]| {
@@ -31,9 +31,9 @@ pub(crate) fn package(release: &Release) -> Result<Vec<u8>> {
     Ok(package)
 }
 
-fn control(release: &Release, files: &[Entry]) -> Result<String> {
+fn control(release: &Release, files: &[PackageEntry]) -> Result<String> {
     let sizes = files.iter().map(|file| match &file.content {
-        Content::File { bytes, .. } => bytes.len().div_ceil(1024),
+        EntryContent::File { bytes, .. } => bytes.len().div_ceil(1024),
         _ => 1,
     });
     let (machine, size) = (release.varve.machine.debian, sizes.sum::<usize>());

@@ -2,7 +2,7 @@
 
 use rpm::{BuildConfig, CompressionType, Dependency, FileOptions, PackageBuilder};
 
-use crate::files::{self, Content};
+use crate::files::{self, EntryContent};
 use crate::{Release, Result, VERSION};
 
 /// Returns the rpm.
@@ -31,15 +31,17 @@ pub(crate) fn package(release: &Release) -> Result<Vec<u8>> {
         let is_setting = file.is_setting();
         let path = format!("/{}", file.path);
         match file.content {
-            Content::File { bytes, mode } => {
+            EntryContent::File { bytes, mode } => {
                 let mut options = FileOptions::new(path).permissions(mode.try_into()?);
                 if is_setting {
                     options = options.config().noreplace();
                 }
                 package.with_file_contents(bytes, options)?
             }
-            Content::Link(target) => package.with_symlink(FileOptions::symlink(path, target))?,
-            Content::Folder { mode } => {
+            EntryContent::Link(target) => {
+                package.with_symlink(FileOptions::symlink(path, target))?
+            }
+            EntryContent::Folder { mode } => {
                 package.with_dir_entry(FileOptions::dir(path).permissions(mode.try_into()?))?
             }
         };

@@ -14,23 +14,23 @@ const BACKUP_UNIT: &str = include_str!("../system/varve-backup.service");
 const SETTINGS: &str = include_str!("../system/etcd.conf");
 
 /// A file, link or folder of a package.
-pub(crate) struct Entry {
+pub(crate) struct PackageEntry {
     /// Without a slash at the beginning.
     pub(crate) path: String,
-    pub(crate) content: Content,
+    pub(crate) content: EntryContent,
 }
 
-pub(crate) enum Content {
+pub(crate) enum EntryContent {
     File { bytes: Vec<u8>, mode: u32 },
     Link(String),
     Folder { mode: u32 },
 }
 
-impl Entry {
+impl PackageEntry {
     pub(crate) fn file(path: impl Into<String>, bytes: impl Into<Vec<u8>>) -> Self {
         Self::new(
             path,
-            Content::File {
+            EntryContent::File {
                 bytes: bytes.into(),
                 mode: 0o644,
             },
@@ -40,7 +40,7 @@ impl Entry {
     pub(crate) fn program(path: impl Into<String>, bytes: &[u8]) -> Self {
         Self::new(
             path,
-            Content::File {
+            EntryContent::File {
                 bytes: bytes.to_vec(),
                 mode: 0o755,
             },
@@ -48,14 +48,14 @@ impl Entry {
     }
 
     pub(crate) fn link(path: impl Into<String>, target: &str) -> Self {
-        Self::new(path, Content::Link(target.to_owned()))
+        Self::new(path, EntryContent::Link(target.to_owned()))
     }
 
     pub(crate) fn folder(path: impl Into<String>, mode: u32) -> Self {
-        Self::new(path, Content::Folder { mode })
+        Self::new(path, EntryContent::Folder { mode })
     }
 
-    fn new(path: impl Into<String>, content: Content) -> Self {
+    fn new(path: impl Into<String>, content: EntryContent) -> Self {
         Self {
             path: path.into(),
             content,
@@ -64,7 +64,7 @@ impl Entry {
 
     /// Returns whether an administrator may change the file, so that an update keeps it.
     pub(crate) fn is_setting(&self) -> bool {
-        self.path.starts_with("etc/") && matches!(self.content, Content::File { .. })
+        self.path.starts_with("etc/") && matches!(self.content, EntryContent::File { .. })
     }
 }
 
@@ -74,50 +74,50 @@ pub(crate) fn repository() -> PathBuf {
 }
 
 /// Returns the programs, and links with the names that etcd's users call.
-pub(crate) fn programs(release: &Release, folder: &str) -> Vec<Entry> {
+pub(crate) fn programs(release: &Release, folder: &str) -> Vec<PackageEntry> {
     vec![
-        Entry::program(format!("{folder}/varve"), &release.varve.bytes),
-        Entry::program(format!("{folder}/varve-etcd"), &release.varve_etcd.bytes),
-        Entry::program(format!("{folder}/varvectl"), &release.varvectl.bytes),
-        Entry::link(format!("{folder}/etcd"), "varve-etcd"),
-        Entry::link(format!("{folder}/etcdctl"), "varvectl"),
-        Entry::link(format!("{folder}/etcdutl"), "varvectl"),
+        PackageEntry::program(format!("{folder}/varve"), &release.varve.bytes),
+        PackageEntry::program(format!("{folder}/varve-etcd"), &release.varve_etcd.bytes),
+        PackageEntry::program(format!("{folder}/varvectl"), &release.varvectl.bytes),
+        PackageEntry::link(format!("{folder}/etcd"), "varve-etcd"),
+        PackageEntry::link(format!("{folder}/etcdctl"), "varvectl"),
+        PackageEntry::link(format!("{folder}/etcdutl"), "varvectl"),
     ]
 }
 
 /// Returns the files that the Debian package and the rpm install.
-pub(crate) fn installed(release: &Release) -> Result<Vec<Entry>> {
+pub(crate) fn installed(release: &Release) -> Result<Vec<PackageEntry>> {
     const UNITS: &str = "usr/lib/systemd/system";
     const DOCS: &str = "usr/share/doc/varve";
     let mut files = docs(DOCS)?;
     files.extend(programs(release, "usr/bin"));
     files.extend([
-        Entry::file(format!("{UNITS}/etcd.service"), UNIT),
-        Entry::file(format!("{UNITS}/varve-backup.service"), BACKUP_UNIT),
-        Entry::link(format!("{UNITS}/varve.service"), "etcd.service"),
-        Entry::folder("etc/etcd", 0o755),
-        Entry::file("etc/etcd/etcd.conf", SETTINGS),
+        PackageEntry::file(format!("{UNITS}/etcd.service"), UNIT),
+        PackageEntry::file(format!("{UNITS}/varve-backup.service"), BACKUP_UNIT),
+        PackageEntry::link(format!("{UNITS}/varve.service"), "etcd.service"),
+        PackageEntry::folder("etc/etcd", 0o755),
+        PackageEntry::file("etc/etcd/etcd.conf", SETTINGS),
         // Debian looks for the licence under this name.
-        Entry::link(format!("{DOCS}/copyright"), "LICENSE"),
+        PackageEntry::link(format!("{DOCS}/copyright"), "LICENSE"),
     ]);
     Ok(files)
 }
 
 /// Returns the files of the tarball. `cp etcd* varve* /usr/local/bin/` installs the programs.
-pub(crate) fn unpacked(release: &Release, folder: &str) -> Result<Vec<Entry>> {
+pub(crate) fn unpacked(release: &Release, folder: &str) -> Result<Vec<PackageEntry>> {
     let mut files = docs(folder)?;
     files.extend(programs(release, folder));
     files.extend([
-        Entry::file(format!("{folder}/system/etcd.service"), UNIT),
-        Entry::file(format!("{folder}/system/varve-backup.service"), BACKUP_UNIT),
-        Entry::file(format!("{folder}/system/etcd.conf"), SETTINGS),
+        PackageEntry::file(format!("{folder}/system/etcd.service"), UNIT),
+        PackageEntry::file(format!("{folder}/system/varve-backup.service"), BACKUP_UNIT),
+        PackageEntry::file(format!("{folder}/system/etcd.conf"), SETTINGS),
     ]);
     Ok(files)
 }
 
 /// Returns the README, and all files that its links lead to in any number of steps, in the same
 /// folders.
-fn docs(folder: &str) -> Result<Vec<Entry>> {
+fn docs(folder: &str) -> Result<Vec<PackageEntry>> {
     let root = repository().canonicalize()?;
     let (mut pages, mut unread) = (BTreeMap::new(), vec![root.join("README.md")]);
     while let Some(path) = unread.pop() {
@@ -138,10 +138,12 @@ fn docs(folder: &str) -> Result<Vec<Entry>> {
         place.trim_end_matches('/').to_owned()
     };
     let folders: BTreeSet<_> = folders.map(place).collect();
-    let folders = folders.into_iter().map(|name| Entry::folder(name, 0o755));
+    let folders = folders
+        .into_iter()
+        .map(|name| PackageEntry::folder(name, 0o755));
     let files = pages
         .into_iter()
-        .map(|(page, bytes)| Entry::file(place(&page), bytes));
+        .map(|(page, bytes)| PackageEntry::file(place(&page), bytes));
     Ok(folders.chain(files).collect())
 }
 

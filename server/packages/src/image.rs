@@ -12,7 +12,7 @@ use jiff::Timestamp;
 use serde_json::{json, to_vec};
 use sha2::{Digest, Sha256};
 
-use crate::files::{self, Entry};
+use crate::files::{self, PackageEntry};
 use crate::program::Program;
 use crate::{Release, Result, VERSION, archive, output};
 
@@ -56,9 +56,9 @@ pub(crate) fn archive(release: &Release, busybox: Option<&Path>) -> Result<Vec<u
         "Layers": ["layer.tar.gz"],
     }]))?;
     let files = [
-        Entry::file("manifest.json", manifest),
-        Entry::file(name, config),
-        Entry::file("layer.tar.gz", archive::gzip(&layer)?),
+        PackageEntry::file("manifest.json", manifest),
+        PackageEntry::file(name, config),
+        PackageEntry::file("layer.tar.gz", archive::gzip(&layer)?),
     ];
     // Not compressed as a whole, because podman 4 would refuse that.
     archive::tar(&files, release.time)
@@ -68,28 +68,30 @@ fn digest(bytes: &[u8]) -> String {
     format!("{:x}", Sha256::digest(bytes))
 }
 
-fn layer(release: &Release, busybox: Option<&Path>) -> Result<Vec<Entry>> {
+fn layer(release: &Release, busybox: Option<&Path>) -> Result<Vec<PackageEntry>> {
     // Any user may write to these folders, and a new volume takes over their mode.
     let open = ["tmp", "var/lib/etcd", "etcd-data"];
-    let mut files: Vec<_> = open.map(|path| Entry::folder(path, 0o1777)).into();
+    let mut files: Vec<_> = open.map(|path| PackageEntry::folder(path, 0o1777)).into();
     files.extend([
-        Entry::file("etc/passwd", USERS),
-        Entry::file("etc/group", GROUPS),
-        Entry::file("etc/nsswitch.conf", "hosts: files dns\n"),
-        Entry::folder("root", 0o700),
+        PackageEntry::file("etc/passwd", USERS),
+        PackageEntry::file("etc/group", GROUPS),
+        PackageEntry::file("etc/nsswitch.conf", "hosts: files dns\n"),
+        PackageEntry::folder("root", 0o700),
     ]);
     files.extend(files::programs(release, "usr/local/bin"));
     let found = CERTIFICATES.iter().find_map(|path| fs::read(path).ok());
-    files.extend(found.map(|bytes| Entry::file(&CERTIFICATES[0][1..], bytes)));
+    files.extend(found.map(|bytes| PackageEntry::file(&CERTIFICATES[0][1..], bytes)));
 
     let mut libraries = BTreeSet::new();
     libraries.extend(release.programs().flat_map(|one| one.libraries.clone()));
     if let Some(path) = busybox {
         let busybox = Program::read(path)?;
-        files.push(Entry::program("bin/busybox", &busybox.bytes));
+        files.push(PackageEntry::program("bin/busybox", &busybox.bytes));
         let commands = output(path, &[OsStr::new("--list")])?;
         let commands = commands.lines().filter(|command| *command != "busybox");
-        files.extend(commands.map(|command| Entry::link(format!("bin/{command}"), "busybox")));
+        files.extend(
+            commands.map(|command| PackageEntry::link(format!("bin/{command}"), "busybox")),
+        );
         libraries.extend(busybox.libraries);
     }
     let folders = libraries.iter().filter(|path| path.ends_with("libc.so.6"));
@@ -102,6 +104,9 @@ fn layer(release: &Release, busybox: Option<&Path>) -> Result<Vec<Entry>> {
         let path = library.to_string_lossy().trim_start_matches('/').to_owned();
         read.insert(path, fs::read(&library)?);
     }
-    files.extend(read.iter().map(|(path, bytes)| Entry::program(path, bytes)));
+    files.extend(
+        read.iter()
+            .map(|(path, bytes)| PackageEntry::program(path, bytes)),
+    );
     Ok(files)
 }

@@ -25,7 +25,7 @@ type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
 /// Writes Varve's packages to target/packages.
 #[derive(Debug, Parser)]
-struct Options {
+struct PackageArgs {
     /// The packages to write.
     #[arg(required = true)]
     formats: Vec<Format>,
@@ -76,7 +76,7 @@ impl Release {
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 fn main() -> ExitCode {
-    match write_all(&Options::parse()) {
+    match write_all(&PackageArgs::parse()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("varve-package: {error}");
@@ -85,7 +85,7 @@ fn main() -> ExitCode {
     }
 }
 
-fn write_all(options: &Options) -> Result<()> {
+fn write_all(options: &PackageArgs) -> Result<()> {
     // This program is in `target/debug` or `target/release`.
     let own = env::current_exe()?;
     let target = own.ancestors().nth(2).ok_or("cannot find target/")?;
@@ -176,7 +176,7 @@ fn time() -> u32 {
         .unwrap_or_else(now)
 }
 
-fn busybox(options: &Options) -> Option<PathBuf> {
+fn busybox(options: &PackageArgs) -> Option<PathBuf> {
     let path = env::var_os("PATH").unwrap_or_default();
     let mut found = env::split_paths(&path).map(|folder| folder.join("busybox"));
     let busybox = options

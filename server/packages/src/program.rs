@@ -12,7 +12,7 @@ use crate::{Result, output};
 
 /// The names of a processor architecture.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Machine {
+pub(crate) struct Architecture {
     /// In Debian and in container images.
     pub(crate) debian: &'static str,
     /// In Fedora.
@@ -22,7 +22,7 @@ pub(crate) struct Machine {
 /// A program without its debug information.
 pub(crate) struct Program {
     pub(crate) bytes: Vec<u8>,
-    pub(crate) machine: Machine,
+    pub(crate) machine: Architecture,
     /// Shared libraries, each with a version of its symbols: `("libc.so.6", "GLIBC_2.34")`.
     pub(crate) needs: Vec<(String, String)>,
     /// The files of these libraries on this machine, and the dynamic loader.
@@ -65,7 +65,7 @@ impl Program {
         }
         Ok(Self {
             bytes: strip(path)?,
-            machine: Machine { debian, fedora },
+            machine: Architecture { debian, fedora },
             needs,
             libraries,
         })

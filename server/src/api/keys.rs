@@ -12,7 +12,7 @@ use varve_types::Command;
 
 use super::{Answer, Failure, replied};
 use crate::metrics::{Kind, Kinds, Metrics};
-use crate::service::{Gate, Outcome};
+use crate::service::{Gate, WriteOutcome};
 
 /// Counts a read. The result is called when its reply begins.
 pub(super) fn counted(metrics: &Metrics, kind: Kind) -> impl FnOnce() {
@@ -60,7 +60,7 @@ pub async fn txn(gate: &Gate, message: TxnRequest) -> Answer<TxnResponse> {
     replied!(written.await?, true, CommandResponse::Txn(txn) => TxnResponse(txn))
 }
 
-async fn read_txn(gate: &Gate, txn: &varve_types::TxnRequest<'_>) -> Result<Outcome, Failure> {
+async fn read_txn(gate: &Gate, txn: &varve_types::TxnRequest<'_>) -> Result<WriteOutcome, Failure> {
     let (service, read) = (gate.read(&Request::Txn(txn.clone()), txn.is_serializable())).await?;
     if !txn.names_ranges() {
         return Ok(service.read_txn(&read.view, txn)?);

@@ -76,7 +76,7 @@ fn reply<T, M>(answer: service::Answer<T>, message: fn(&ResponseHeader, T) -> M)
 /// Returns the outcome of a command as a message, whose body is in this variant of the response.
 macro_rules! replied {
     ($outcome:expr, $is_write:expr, $response:pat => $message:ident($body:expr)) => {{
-        let outcome: $crate::service::Outcome = $outcome;
+        let outcome: $crate::service::WriteOutcome = $outcome;
         let body = match outcome.response {
             $response => $body,
             _ => Default::default(),

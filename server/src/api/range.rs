@@ -12,7 +12,7 @@ use super::Failure;
 use super::keys::counted;
 use crate::memory::Share;
 use crate::metrics::{Kind, add};
-use crate::paging::Position;
+use crate::paging::ReplyProgress;
 use crate::service::{Gate, Guarded, PIECE_BYTES, cold};
 
 /// The reply to a range request.
@@ -23,7 +23,7 @@ pub struct RangeReply {
     /// The view for the first step.
     view: Option<Arc<View>>,
     /// The cursor, and the revision of the reply.
-    position: Position,
+    position: ReplyProgress,
     /// Covers the keys that are collected to be sorted.
     share: Share,
 }

@@ -5,7 +5,7 @@ use varve_etcd_api::{EmptyRequest, SnapshotResponse};
 use varve_protocol::{Request, SnapshotRequest, WireError};
 
 use super::{Failure, Out};
-use crate::service::{Gate, Part};
+use crate::service::{Gate, SnapshotPart};
 
 const REQUEST: Request<'_> = Request::Snapshot(SnapshotRequest { credit: 0 });
 
@@ -18,12 +18,12 @@ pub async fn snapshot(
     let service = gate.admit(&REQUEST).await?;
     let internal = |error: &dyn std::error::Error| WireError::internal(error.to_string());
     let mut writer = SnapshotFileWriter::new(Vec::new()).map_err(|it| internal(&it))?;
-    let send_chunk = |part: Part| {
+    let send_chunk = |part: SnapshotPart| {
         let pushed = writer.push(&part.bytes).map_err(|it| internal(&it));
         let bytes = std::mem::take(writer.output());
         async move {
             pushed?;
-            send(out, Part { bytes, ..part }).await
+            send(out, SnapshotPart { bytes, ..part }).await
         }
     };
     Ok(service.snapshot(None, send_chunk).await?)
@@ -39,7 +39,7 @@ pub async fn etcd_snapshot(
     Ok(service.etcd_snapshot(|part| send(out, part)).await?)
 }
 
-async fn send(out: &Out<SnapshotResponse>, part: Part) -> Result<(), WireError> {
+async fn send(out: &Out<SnapshotResponse>, part: SnapshotPart) -> Result<(), WireError> {
     let charge = out.account.wait(part.bytes.len()).await;
     let message = SnapshotResponse {
         header: Some((&part.header).into()),

@@ -22,7 +22,7 @@ use varve_types::{ApiError, EventRef};
 use super::{Failure, Out, Requests};
 use crate::memory::Charge;
 use crate::metrics::{CODES, Kind, Kinds, add, subtract};
-use crate::service::{Cursor, Gate, Service};
+use crate::service::{Gate, Service, WatchCursor};
 use crate::watch::Subscriber;
 
 /// A message gets no further revisions once it has this size, because many clients refuse more than
@@ -49,7 +49,7 @@ pub async fn watch(
     let any = Request::Watch(protocol::WatchRequest::default());
     let service = gate.admit_if(&any, &|_| Ok(())).await?;
     add(&service.metrics.watch_streams, 1);
-    let mut stream = Stream {
+    let mut stream = WatchCall {
         service,
         out,
         watches: BTreeMap::new(),
@@ -84,7 +84,7 @@ impl Subscriber for Ready {
     }
 }
 
-struct Stream<'s> {
+struct WatchCall<'s> {
     service: &'s Service,
     out: &'s Out<WatchResponse>,
     watches: BTreeMap<i64, OpenWatch>,
@@ -93,7 +93,7 @@ struct Stream<'s> {
     next_id: i64,
 }
 
-impl Stream<'_> {
+impl WatchCall<'_> {
     async fn take(&mut self, gate: &Gate, request: WatchRequest) -> Result<(), WireError> {
         if let Some(create) = request.create_request {
             let mut kinds = Kinds::default();
@@ -174,18 +174,19 @@ impl Stream<'_> {
                 .unwrap_or(0);
             self.next_id = id + 1;
         }
-        let cursor = match Cursor::open(&client, &request, self.ready.clone(), id.cast_unsigned()) {
-            Ok(cursor) => cursor,
-            Err(error) if error.api() == Some(ApiError::Compacted) => {
-                self.out.send(self.created(id, self.revision())).await?;
-                return self
-                    .out
-                    .send(canceled(self.service, id, &error))
-                    .await
-                    .map(Ok);
-            }
-            Err(error) => return Ok(Err(error.message)),
-        };
+        let cursor =
+            match WatchCursor::open(&client, &request, self.ready.clone(), id.cast_unsigned()) {
+                Ok(cursor) => cursor,
+                Err(error) if error.api() == Some(ApiError::Compacted) => {
+                    self.out.send(self.created(id, self.revision())).await?;
+                    return self
+                        .out
+                        .send(canceled(self.service, id, &error))
+                        .await
+                        .map(Ok);
+                }
+                Err(error) => return Ok(Err(error.message)),
+            };
         let created = match create.start_revision {
             0 => cursor.revision(),
             _ => self.revision(),
@@ -266,14 +267,14 @@ impl Stream<'_> {
     }
 }
 
-impl Drop for Stream<'_> {
+impl Drop for WatchCall<'_> {
     fn drop(&mut self) {
         subtract(&self.service.metrics.watch_streams, 1);
     }
 }
 
 struct OpenWatch {
-    cursor: Cursor,
+    cursor: WatchCursor,
     /// The store's revision when the watch was created.
     created: i64,
     /// Whether events may be divided among messages.
@@ -305,20 +306,20 @@ impl OpenWatch {
                 charge: out.account.wait(wanted).await,
             };
             let end = self.fill(service, &mut draft, last).await?;
-            let is_cut = matches!(end, End::NoMemory(_)) && self.cursor.is_partial();
+            let is_cut = matches!(end, MessageEnd::NoMemory(_)) && self.cursor.is_partial();
             if is_cut && !self.fragments {
                 self.cursor.repeat_partial();
                 draft.cut_after(self.cursor.revision());
             }
-            let is_fragment = end == End::Fragment || (is_cut && self.fragments);
+            let is_fragment = end == MessageEnd::Fragment || (is_cut && self.fragments);
             match end {
                 _ if !draft.events.is_empty() => {}
-                End::NoMemory(bytes) if bytes <= most => {
+                MessageEnd::NoMemory(bytes) if bytes <= most => {
                     wanted = (2 * bytes).min(most);
                     continue;
                 }
-                End::NoMemory(_) => return Err(ApiError::TooManyRequests.into()),
-                _ => return Ok(end == End::Complete && self.cursor.settle()),
+                MessageEnd::NoMemory(_) => return Err(ApiError::TooManyRequests.into()),
+                _ => return Ok(end == MessageEnd::Complete && self.cursor.settle()),
             }
             add(&service.metrics.events_sent, draft.count as u64);
             let mut next = message(service, self.cursor.revision().min(last), id);
@@ -326,7 +327,7 @@ impl OpenWatch {
             sent += draft.bytes;
             out.send_events(draft.charge, next, draft.events).await?;
             if !is_fragment {
-                return Ok(end == End::Complete && self.cursor.settle());
+                return Ok(end == MessageEnd::Complete && self.cursor.settle());
             }
         }
     }
@@ -337,7 +338,7 @@ impl OpenWatch {
         service: &Service,
         draft: &mut Draft,
         last: i64,
-    ) -> Result<End, WireError> {
+    ) -> Result<MessageEnd, WireError> {
         let most_bytes = match service.memory.is_scarce() {
             true => (MESSAGE_BYTES.1, MESSAGE_BYTES.1),
             false => (MESSAGE_BYTES.0, HISTORY.1),
@@ -356,11 +357,11 @@ impl OpenWatch {
                 let is_long = before.is_some() && draft.sent + draft.bytes >= limit;
                 let bytes = draft.bytes + size;
                 end = if revision > last || (is_long && before != Some(revision)) {
-                    Some(End::Enough)
+                    Some(MessageEnd::Enough)
                 } else if self.fragments && before.is_some() && bytes > FRAGMENT_BYTES {
-                    Some(End::Fragment)
+                    Some(MessageEnd::Fragment)
                 } else if bytes > draft.charge.bytes() && draft.charge.cover(bytes).is_err() {
-                    Some(End::NoMemory(bytes))
+                    Some(MessageEnd::NoMemory(bytes))
                 } else {
                     draft.push(event);
                     draft.bytes = bytes;
@@ -372,8 +373,8 @@ impl OpenWatch {
             let is_enough = !(1..HISTORY.0).contains(&draft.count);
             match end {
                 Some(end) => return Ok(end),
-                None if is_complete => return Ok(End::Complete),
-                None if is_enough && !self.cursor.is_partial() => return Ok(End::Enough),
+                None if is_complete => return Ok(MessageEnd::Complete),
+                None if is_enough && !self.cursor.is_partial() => return Ok(MessageEnd::Enough),
                 None => tokio::task::yield_now().await,
             }
         }
@@ -415,7 +416,7 @@ impl Draft {
 
 /// Why a message gets no further events.
 #[derive(PartialEq)]
-enum End {
+enum MessageEnd {
     /// There are none.
     Complete,
     /// They belong to the next message, or to the next fragment.

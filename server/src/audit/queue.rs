@@ -12,7 +12,7 @@ const KEPT_BYTES: usize = 1 << 20;
 /// A queue of lines. Adding one waits for nothing but memory.
 #[derive(Default)]
 pub(super) struct AuditQueue {
-    lines: Mutex<Lines>,
+    lines: Mutex<QueuedLines>,
     /// Wakes the thread that writes.
     work: Condvar,
     /// Wakes those who wait until everything is written.
@@ -20,7 +20,7 @@ pub(super) struct AuditQueue {
 }
 
 #[derive(Default)]
-struct Lines {
+struct QueuedLines {
     text: Vec<u8>,
     is_writing: bool,
     has_ended: bool,
@@ -61,7 +61,7 @@ impl AuditQueue {
 
     /// Waits until everything is written, but at most for `patience`.
     pub(super) fn flush(&self, patience: Duration) {
-        let is_busy = |lines: &mut Lines| lines.is_writing || !lines.text.is_empty();
+        let is_busy = |lines: &mut QueuedLines| lines.is_writing || !lines.text.is_empty();
         self.idle
             .wait_while_for(&mut self.lines.lock(), is_busy, patience);
     }

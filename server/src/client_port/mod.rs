@@ -22,9 +22,9 @@ use crate::config::{Config, Port, SERVES_GRPC};
 use crate::connection::Connection;
 use crate::http;
 use crate::log_limit::LogLimit;
-use crate::metrics::{Open, add};
+use crate::metrics::{OpenGuard, add};
 use crate::service::Service;
-use crate::socket::{Incoming, set_options};
+use crate::socket::{Arrivals, set_options};
 use crate::tls::{self, Acceptor};
 
 /// Pause after a failed accept, for example when file descriptors run out.
@@ -148,7 +148,7 @@ impl ClientPort {
     }
 
     /// Accepts connections until the node stops, which also ends them. Encrypts them with `tls`.
-    pub(crate) async fn run(self: Arc<Self>, listener: Incoming, tls: Option<Arc<Acceptor>>) {
+    pub(crate) async fn run(self: Arc<Self>, listener: Arrivals, tls: Option<Arc<Acceptor>>) {
         let mut connections = JoinSet::new();
         loop {
             while connections.try_join_next().is_some() {}
@@ -174,7 +174,7 @@ impl ClientPort {
         let has_room = self.admission.admit(|slot| {
             let port = Arc::clone(self);
             connections.spawn(async move {
-                let _open = Open::new(&port.service.metrics.connections);
+                let _open = OpenGuard::new(&port.service.metrics.connections);
                 if let Err(error) = port.serve(socket, tls, slot).await {
                     tracing::debug!("connection of {from}: {error}");
                 }

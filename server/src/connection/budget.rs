@@ -12,7 +12,7 @@ const LOOK_EVERY: u32 = 16;
 
 /// The remaining budget of one poll.
 #[derive(Debug)]
-pub(super) struct Budget {
+pub(super) struct PollBudget {
     until: Instant,
     /// When the clock was last read.
     now: Instant,
@@ -20,7 +20,7 @@ pub(super) struct Budget {
     spent: bool,
 }
 
-impl Budget {
+impl PollBudget {
     /// Cost of a step that handles one key.
     pub(super) const KEY: u32 = 1;
     /// Cost of a step that may scan many keys.

@@ -12,14 +12,14 @@ use varve_types::ApiError;
 
 use super::reads::Reads;
 use super::tasks::TaskReply;
-use super::writes::Asked;
+use super::writes::BatchRequests;
 use crate::service::Committed;
 use crate::wakes;
 use crate::watch::Subscriber;
 
 /// The share of a connection's limits that requests hold until they are answered.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Load {
+pub(super) struct LimitShare {
     pub(super) requests: usize,
     /// The bytes of their bodies.
     pub(super) bytes: usize,
@@ -27,7 +27,7 @@ pub(super) struct Load {
     pub(super) reply_bytes: usize,
 }
 
-impl Load {
+impl LimitShare {
     /// Adds requests, and returns their share.
     pub(super) fn add(&mut self, requests: usize, bytes: usize, reply_bytes: usize) -> Self {
         self.requests += requests;
@@ -49,7 +49,7 @@ impl Load {
 
 /// A result for a connection.
 pub(super) enum Delivery {
-    Writes(Asked, Committed),
+    Writes(BatchRequests, Committed),
     /// The view for linearizable reads.
     Reads(Reads, Result<ReadView, ApiError>),
     /// So many requests have waited until this member knew every acknowledged change of permissions.
@@ -61,7 +61,7 @@ pub(super) enum Delivery {
 #[derive(Default)]
 pub(super) struct Mail {
     /// Results, each with the requests that are no longer in flight.
-    pub(super) deliveries: Vec<(Load, Delivery)>,
+    pub(super) deliveries: Vec<(LimitShare, Delivery)>,
     /// Watches that have events to send.
     pub(super) watches: Vec<u64>,
 }
@@ -105,7 +105,7 @@ impl Inbox {
     }
 
     /// Leaves a result.
-    pub(super) fn deliver(&self, load: Load, delivery: Delivery) {
+    pub(super) fn deliver(&self, load: LimitShare, delivery: Delivery) {
         self.leave(|mail| mail.deliveries.push((load, delivery)));
     }
 
@@ -183,7 +183,7 @@ mod tests {
         assert!(inbox.wait(&context));
         for error in [ApiError::NoLeader, ApiError::Stopped] {
             let refused = Delivery::Reads(Reads::default(), Err(error));
-            inbox.deliver(Load::default(), refused);
+            inbox.deliver(LimitShare::default(), refused);
         }
         inbox.wake(&[1, 2]);
         assert_eq!(count.0.load(Ordering::Relaxed), 1);

@@ -28,7 +28,7 @@ const LINGER: Duration = Duration::from_secs(1);
 const LINGER_BYTES: usize = 4 << 20;
 
 /// The bytes that a client has sent.
-pub(super) struct Input {
+pub(super) struct InputBuffer {
     decoder: Decoder,
     /// The buffer. Its first `filled` bytes have arrived.
     pub(super) bytes: Vec<u8>,
@@ -37,7 +37,7 @@ pub(super) struct Input {
     pub(super) held: bool,
 }
 
-impl Input {
+impl InputBuffer {
     pub(super) fn new(request_bytes: usize) -> Self {
         Self {
             decoder: Decoder::for_requests(request_bytes),
@@ -135,7 +135,7 @@ impl Connection {
     /// Refuses the request whose first part fills the buffer, because the node has no
     /// memory for the rest.
     fn refuse_unfinished(&mut self) {
-        let Input { decoder, bytes, .. } = &mut self.input;
+        let InputBuffer { decoder, bytes, .. } = &mut self.input;
         if let Some(header) = decoder.skip_unfinished(bytes) {
             add(&self.service.metrics.memory_refusals, 1);
             self.refuse_unread(&header, ApiError::TooManyRequests);

@@ -9,10 +9,10 @@ use varve_protocol::{
 use varve_types::{ApiError, Command, RangeRequest};
 
 use super::Connection;
-use super::inbox::{Delivery, Load};
+use super::inbox::{Delivery, LimitShare};
 use super::reads::Reads;
 use super::watches::WatchSet;
-use super::writes::Asked;
+use super::writes::BatchRequests;
 use crate::audit::Pending;
 use crate::metrics::{Kind, Kinds, add};
 use crate::service::{Writes, encoded};
@@ -23,7 +23,7 @@ const TOKEN_INTERVAL: Duration = Duration::from_millis(250);
 /// The requests of one read of the socket.
 #[derive(Default)]
 pub(super) struct Batches {
-    pub(super) writes: Writes<Asked>,
+    pub(super) writes: Writes<BatchRequests>,
     /// Reads that must see every write that was acknowledged before, and those from the newest local
     /// state.
     reads: [Reads; 2],
@@ -54,7 +54,7 @@ pub(super) struct Unconfirmed {
     body: Vec<u8>,
     /// Its line in the audit log, in case it gets no further.
     pending: Option<Pending>,
-    load: Load,
+    load: LimitShare,
 }
 
 /// Returns whether the connection itself answers such requests. Others get a task.
@@ -133,7 +133,7 @@ impl Connection {
         let count = self.unconfirmed.len();
         tokio::spawn(async move {
             let confirmed = service.confirm_rights().await;
-            inbox.deliver(Load::default(), Delivery::Confirmed(count, confirmed));
+            inbox.deliver(LimitShare::default(), Delivery::Confirmed(count, confirmed));
         });
     }
 

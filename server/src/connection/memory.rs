@@ -28,14 +28,14 @@ const PERIOD: Duration = Duration::from_secs(10);
 const LEAST_BYTES: usize = 64 << 10;
 
 /// The memory that a connection has taken.
-pub(super) struct Held {
+pub(super) struct HeldMemory {
     pub(super) share: Share,
     /// The share covers everything that the connection holds.
     pub(super) is_covered: bool,
     pub(super) patience: Patience,
 }
 
-impl Held {
+impl HeldMemory {
     pub(super) fn new(memory: &Arc<ClientMemory>) -> Self {
         Self {
             share: Share::new(Arc::clone(memory)),

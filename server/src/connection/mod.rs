@@ -10,7 +10,7 @@
 //!   not read its replies slows down only itself.
 //! - Output in memory is bounded by `OUT_ROOM` plus one piece of a reply. Whatever is left
 //!   of it after a write to the socket comes from the node's [`ClientMemory`].
-//! - A poll ends once its `Budget` is spent, and keeps no view afterwards.
+//! - A poll ends once its `PollBudget` is spent, and keeps no view afterwards.
 
 mod budget;
 mod calls;
@@ -33,14 +33,14 @@ use std::time::Instant;
 use varve_client::tls::Stream;
 use varve_protocol::{WireError, encode_error};
 
-use self::budget::Budget;
+use self::budget::PollBudget;
 use self::calls::Calls;
 pub use self::inbox::Inbox;
-use self::inbox::{Delivery, Load, Mail};
-use self::input::Input;
+use self::inbox::{Delivery, LimitShare, Mail};
+use self::input::InputBuffer;
 use self::intake::Unconfirmed;
-use self::memory::{Held, SMALL};
-use self::output::Output;
+use self::memory::{HeldMemory, SMALL};
+use self::output::ReplyBuffer;
 use self::reads::PendingReads;
 use self::tasks::Tasks;
 use self::watches::WatchSet;
@@ -76,8 +76,8 @@ pub struct Connection {
     inbox: Arc<Inbox>,
     /// Swapped with the contents of the inbox.
     mail: Mail,
-    input: Input,
-    in_flight: Load,
+    input: InputBuffer,
+    in_flight: LimitShare,
     /// Batches of writes that cannot be proposed yet. No further input is taken meanwhile.
     queued: VecDeque<RunningBatch>,
     /// Requests that wait until this member knows who may do what.
@@ -85,8 +85,8 @@ pub struct Connection {
     reads: PendingReads,
     watches: Option<WatchSet>,
     tasks: Tasks,
-    out: Output,
-    memory: Held,
+    out: ReplyBuffer,
+    memory: HeldMemory,
     calls: Calls,
     log_limit: Arc<LogLimit>,
     /// A slow request whose reply is not sent yet.
@@ -113,15 +113,15 @@ impl Connection {
             slot,
             inbox: Arc::default(),
             mail: Mail::default(),
-            input: Input::new(service.limits.request_bytes),
-            in_flight: Load::default(),
+            input: InputBuffer::new(service.limits.request_bytes),
+            in_flight: LimitShare::default(),
             queued: VecDeque::new(),
             unconfirmed: Vec::new(),
             reads: PendingReads::default(),
             watches: None,
             tasks: Tasks::default(),
-            out: Output::default(),
-            memory: Held::new(&service.memory),
+            out: ReplyBuffer::default(),
+            memory: HeldMemory::new(&service.memory),
             calls: Calls::default(),
             log_limit,
             slow: None,
@@ -142,7 +142,7 @@ impl Connection {
     }
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut budget = Budget::new();
+        let mut budget = PollBudget::new();
         loop {
             let mut progress = self.take_mail(budget.now());
             self.answer_reads(&mut budget);
@@ -221,7 +221,7 @@ impl Connection {
     }
 
     /// Sends events and notices of watches. Returns whether a notice was due.
-    fn send_events(&mut self, context: &mut Context<'_>, budget: &mut Budget) -> bool {
+    fn send_events(&mut self, context: &mut Context<'_>, budget: &mut PollBudget) -> bool {
         let others = self.held_bytes() - self.out.bytes.len();
         let Some(watches) = &mut self.watches else {
             return false;

@@ -10,7 +10,7 @@ use varve_client::tls::Stream;
 use super::{OUT_KEPT, OUT_ROOM};
 
 /// Encoded replies that are not sent yet.
-pub(super) struct Output {
+pub(super) struct ReplyBuffer {
     pub(super) bytes: Vec<u8>,
     /// The socket has taken so many of the bytes.
     sent: usize,
@@ -18,7 +18,7 @@ pub(super) struct Output {
     pub(super) is_flushed: bool,
 }
 
-impl Default for Output {
+impl Default for ReplyBuffer {
     fn default() -> Self {
         Self {
             bytes: Vec::new(),
@@ -28,7 +28,7 @@ impl Default for Output {
     }
 }
 
-impl Output {
+impl ReplyBuffer {
     /// Returns how many bytes are not sent yet.
     pub(super) fn unsent(&self) -> usize {
         self.bytes.len() - self.sent

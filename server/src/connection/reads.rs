@@ -14,12 +14,12 @@ use varve_raft::{Auth, ReadView, Responder};
 use varve_types::{ApiError, RangeRequest, ResponseHeader};
 
 use super::Connection;
-use super::budget::Budget;
-use super::inbox::{Delivery, Load};
+use super::budget::PollBudget;
+use super::inbox::{Delivery, LimitShare};
 use super::tasks::TASK_BYTES;
 use super::writes::encode_outcome;
 use crate::metrics::{Kind, Kinds, Method};
-use crate::paging::Position;
+use crate::paging::ReplyProgress;
 use crate::service::cold::is_cold_get;
 use crate::slow_log::Subject;
 
@@ -84,13 +84,13 @@ struct PausedRange {
     /// A batch of this request alone.
     request: Reads,
     header: ResponseHeader,
-    position: Position,
+    position: ReplyProgress,
 }
 
 /// Reads that have their view, but no complete reply.
 #[derive(Default)]
 pub(super) struct PendingReads {
-    batches: VecDeque<(Reads, Load)>,
+    batches: VecDeque<(Reads, LimitShare)>,
     ranges: VecDeque<PausedRange>,
     /// The last poll had no budget left for ranges.
     ranges_waited: bool,
@@ -153,7 +153,7 @@ impl Connection {
     }
 
     /// Answers reads while the output has room and `budget` lasts.
-    pub(super) fn answer_reads(&mut self, budget: &mut Budget) {
+    pub(super) fn answer_reads(&mut self, budget: &mut PollBudget) {
         if std::mem::take(&mut self.reads.ranges_waited) && self.has_room() {
             self.resume_range(budget);
         }
@@ -178,7 +178,7 @@ impl Connection {
     }
 
     /// Answers the next request of a batch.
-    fn answer_next(&mut self, reads: &mut Reads, budget: &mut Budget) {
+    fn answer_next(&mut self, reads: &mut Reads, budget: &mut PollBudget) {
         let (service, start) = (&self.service, self.out.bytes.len());
         let source = reads.source.take().unwrap_or_else(|| {
             let view = service.node.view();
@@ -186,7 +186,7 @@ impl Connection {
             (view, header, service.auth())
         });
         let ((view, header, auth), (id, body)) = (&source, reads.get(reads.done));
-        let mut units = Budget::SCAN;
+        let mut units = PollBudget::SCAN;
         match Request::decode(id.1, body) {
             Ok(request) => {
                 let allowed = service.check(auth.as_deref(), view, &|check| request.needs(check));
@@ -197,11 +197,11 @@ impl Connection {
                     }
                     Request::Range(range) => {
                         units = if range.range_end.is_empty() {
-                            Budget::KEY
+                            PollBudget::KEY
                         } else {
                             units
                         };
-                        let mut position = Position::default();
+                        let mut position = ReplyProgress::default();
                         if !self.write_piece((id.0, header), Some(view), range, &mut position)? {
                             let (request, header) = (reads.next_alone(), *header);
                             self.reads.ranges.push_back(PausedRange {
@@ -240,7 +240,7 @@ impl Connection {
         (id, header): (u64, &ResponseHeader),
         first: Option<&Arc<View>>,
         range: &RangeRequest<'_>,
-        position: &mut Position,
+        position: &mut ReplyProgress,
     ) -> Result<bool, WireError> {
         let (start, mut bytes) = (self.out.bytes.len(), 0);
         let mut writer = RangeWriter::new(&mut self.out.bytes, id, *header);
@@ -272,7 +272,7 @@ impl Connection {
 
     /// Continues the first unfinished range. Only one runs at a time, so that only one collects keys for
     /// sorting.
-    fn resume_range(&mut self, budget: &mut Budget) {
+    fn resume_range(&mut self, budget: &mut PollBudget) {
         let Some(mut paused) = self.reads.ranges.pop_front() else {
             return;
         };
@@ -282,7 +282,7 @@ impl Connection {
         };
         let piece = self.write_piece((id.0, &paused.header), None, &range, &mut paused.position);
         paused.request.reply_bytes += self.out.bytes.len() - start;
-        budget.charge(Budget::SCAN);
+        budget.charge(PollBudget::SCAN);
         match piece {
             Ok(false) => self.reads.ranges.push_front(paused),
             Ok(true) => self.finish_reads(&paused.request, None),

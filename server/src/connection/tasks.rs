@@ -20,11 +20,11 @@ use varve_raft::Change;
 use varve_types::ApiError;
 
 use super::Connection;
-use super::inbox::{Delivery, Inbox, Load};
+use super::inbox::{Delivery, Inbox, LimitShare};
 use super::memory::SMALL;
 use super::writes::encode_outcome;
 use crate::metrics::{Call, Method, add};
-use crate::service::{Answer, Gate, GivesUp, Guarded, Part};
+use crate::service::{Answer, Gate, GivesUp, Guarded, SnapshotPart};
 use crate::slow_log::Subject;
 
 /// Limit of waiting requests per connection.
@@ -35,7 +35,7 @@ pub(super) const TASK_BYTES: usize = 2 << 10;
 /// The tasks of a connection.
 pub(super) struct Tasks {
     /// By their ids, the requests that end with the connection. Dropping one ends it.
-    waiting: HashMap<u64, Waiting>,
+    waiting: HashMap<u64, WaitControls>,
     /// The ids of the only login, because the client is who the last one says, and of the only snapshot,
     /// because its view keeps old pages in use.
     login: Option<u64>,
@@ -46,7 +46,7 @@ pub(super) struct Tasks {
     unread: Option<(OwnedSemaphorePermit, usize)>,
 }
 
-struct Waiting {
+struct WaitControls {
     /// The credit that the client has added.
     credit: watch::Sender<u64>,
     gives_up: GivesUp,
@@ -135,7 +135,7 @@ impl Tasks {
         }
         *only = Some(id);
         let ((credit, receiver), gives_up) = (watch::channel(0), gate.gives_up.clone());
-        self.waiting.insert(id, Waiting { credit, gives_up });
+        self.waiting.insert(id, WaitControls { credit, gives_up });
         Ok(Some(receiver))
     }
 }
@@ -155,7 +155,7 @@ pub(super) struct TaskReply {
 }
 
 /// A request in its task.
-struct Task {
+struct RequestTask {
     request: (u64, u8),
     gate: Gate,
     call: Option<Call>,
@@ -170,11 +170,11 @@ impl Connection {
         let gate = Gate::new(self.service.clone());
         let credit = self.tasks.add(request, &gate)?;
         let load = match credit.is_some() && request.1 != opcode::AUTHENTICATE {
-            true => Load::default(),
+            true => LimitShare::default(),
             false => self.in_flight.add(1, TASK_BYTES + body.len(), 0),
         };
         let method = Method::of_request(request.1, body).filter(|method| !method.is_kv());
-        let task = Task {
+        let task = RequestTask {
             request,
             gate,
             call: method.map(|method| Call::begin(&self.service.metrics, method)),
@@ -232,8 +232,8 @@ impl Connection {
     }
 }
 
-impl Task {
-    async fn run(mut self, body: Vec<u8>, load: Load) {
+impl RequestTask {
+    async fn run(mut self, body: Vec<u8>, load: LimitShare) {
         let bytes = body.len();
         let mut reply = TaskReply {
             request: self.request,
@@ -349,7 +349,8 @@ impl Task {
         let mut reply = TaskReply::default();
         (reply.request, reply.turn, reply.frames) = (self.request, Some(turn), frames);
         self.call.as_ref().inspect(|call| call.sent(0));
-        self.inbox.deliver(Load::default(), Delivery::Task(reply));
+        self.inbox
+            .deliver(LimitShare::default(), Delivery::Task(reply));
     }
 
     async fn observe(&self, service: &Guarded, election: &LeaderRequest) -> Result<(), WireError> {
@@ -374,7 +375,7 @@ impl Task {
         reply: &mut TaskReply,
     ) -> Result<(), WireError> {
         let (mut sent, mut last) = (0, Vec::new());
-        let send = |part: Part| {
+        let send = |part: SnapshotPart| {
             let owed = u64::checked_sub(sent, first_credit.into()).filter(|_| first_credit > 0);
             sent += part.bytes.len() as u64;
             let (mut frames, is_last) = (Vec::new(), part.left.is_none());

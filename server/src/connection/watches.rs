@@ -16,10 +16,10 @@ use varve_protocol::{
 };
 use varve_types::ApiError;
 
-use super::{Budget, Inbox, OUT_ROOM};
+use super::{Inbox, OUT_ROOM, PollBudget};
 use crate::memory::PAUSE;
 use crate::metrics::{add, get, subtract};
-use crate::service::{Cursor, Guarded, Service};
+use crate::service::{Guarded, Service, WatchCursor};
 use crate::watch::OwnedRange;
 
 /// Limit of watches per connection. One with long keys counts more.
@@ -36,7 +36,7 @@ const MAX_PROGRESS: usize = 1024;
 const DUPLICATE_ID: &str = "etcdserver: mvcc: duplicate watch ID provided on the WatchStream";
 
 struct Watch {
-    cursor: Cursor,
+    cursor: WatchCursor,
     /// Bytes of frames that the client allows to send.
     credit: i64,
     progress_notify: bool,
@@ -122,7 +122,7 @@ impl WatchSet {
             );
             Err(WireError::new(ErrorCode::TooManyInFlight, text))
         } else {
-            Cursor::open(&self.service, request, self.inbox.clone(), id)
+            WatchCursor::open(&self.service, request, self.inbox.clone(), id)
         };
         let mut header = self.service.own_header();
         let cursor = match opened {
@@ -190,7 +190,7 @@ impl WatchSet {
         &mut self,
         context: &mut Context<'_>,
         (out, room): (&mut Vec<u8>, usize),
-        budget: &mut Budget,
+        budget: &mut PollBudget,
         mut may_grow: impl FnMut(usize) -> bool,
     ) {
         let mut has_memory = true;
@@ -211,7 +211,7 @@ impl WatchSet {
                 Ok(false) => {}
                 Err(error) => self.end(id, error, out),
             }
-            budget.charge(Budget::SCAN);
+            budget.charge(PollBudget::SCAN);
             if budget.is_spent() {
                 break;
             }

@@ -8,13 +8,13 @@ use varve_engine::mvcc::CommandResponse;
 use varve_protocol::{Empty, Frame, Request, WireError, encode_put_reply, encode_reply};
 use varve_types::Command;
 
-use super::inbox::{Delivery, Load};
+use super::inbox::{Delivery, LimitShare};
 use super::intake::Batches;
 use super::{Connection, OUT_KEPT, OUT_READ_LIMIT};
 use crate::audit::Pending;
 use crate::memory::NO_ROOM_FOR_REPLY;
 use crate::metrics::{Method, add};
-use crate::service::{Committed, Outcome, Writes};
+use crate::service::{Committed, WriteOutcome, Writes};
 use crate::slow_log::Subject;
 
 /// The id and the opcode of a request.
@@ -22,12 +22,12 @@ type Id = (u64, u8);
 
 /// The requests of a batch.
 #[derive(Default)]
-pub(super) struct Asked {
+pub(super) struct BatchRequests {
     /// Id and opcode of each, and its line in the audit log.
     requests: Vec<(Id, Option<Box<Pending>>)>,
     /// The keys of the first one.
     subject: Subject,
-    load: Load,
+    load: LimitShare,
 }
 
 impl Connection {
@@ -60,7 +60,7 @@ impl Connection {
     }
 
     /// Proposes the batches in order.
-    pub(super) fn propose(&mut self, writes: &mut Writes<Asked>) {
+    pub(super) fn propose(&mut self, writes: &mut Writes<BatchRequests>) {
         for batch in writes.batches.drain(..) {
             let inbox = Arc::clone(&self.inbox);
             self.queued
@@ -83,7 +83,12 @@ impl Connection {
 
     /// Appends the replies to a batch. If a long one has no room, the client learns that the write was
     /// carried out.
-    pub(super) fn answer_writes(&mut self, asked: Asked, committed: Committed, load: Load) {
+    pub(super) fn answer_writes(
+        &mut self,
+        asked: BatchRequests,
+        committed: Committed,
+        load: LimitShare,
+    ) {
         let (service, before) = (self.service.clone(), self.out.bytes.len());
         let (started, took) = (committed.started, committed.started.elapsed());
         let method = |opcode| Method::of_request(opcode, &[]);
@@ -131,7 +136,7 @@ impl Connection {
 
 /// Appends the reply to a command.
 #[inline]
-pub(super) fn encode_outcome(out: &mut Vec<u8>, (id, opcode): (u64, u8), outcome: &Outcome) {
+pub(super) fn encode_outcome(out: &mut Vec<u8>, (id, opcode): (u64, u8), outcome: &WriteOutcome) {
     let header = &outcome.header;
     match &outcome.response {
         CommandResponse::Put(put) if put.prev_kv.is_none() => encode_put_reply(out, id, header),

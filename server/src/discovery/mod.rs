@@ -83,11 +83,11 @@ pub(crate) async fn find_members(config: &Config) -> Result<Config, DiscoveryErr
         found = patiently(async || dns::find_members(config.clone()).await).await?;
     } else if !flags.url.is_empty() {
         found.initial_cluster_token.clone_from(&flags.url);
-        let registry = v2::Registry::new(flags)?;
+        let registry = v2::V2Registry::new(flags)?;
         found.initial_cluster = join(&registry, &found).await?;
     } else if !flags.endpoints.is_empty() {
         found.initial_cluster_token.clone_from(&flags.token);
-        let registry = v3::Registry::new(flags)?;
+        let registry = v3::V3Registry::new(flags)?;
         found.initial_cluster = join(&registry, &found).await?;
     }
     if flags.is_set() {
@@ -98,7 +98,7 @@ pub(crate) async fn find_members(config: &Config) -> Result<Config, DiscoveryErr
 
 /// A member's entry in a registry.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Entry {
+struct RegistryEntry {
     /// The member's id in hex.
     id: String,
     /// `name=url`, several with commas between them.
@@ -106,29 +106,35 @@ struct Entry {
 }
 
 /// A list of members that another cluster keeps.
-trait Registry {
+trait MemberRegistry {
     /// Returns the number of members that the cluster will have.
     fn size(&self) -> impl Future<Output = Result<usize, DiscoveryError>> + Send;
 
     /// Returns the members in the order in which they were added, and the registry's revision.
-    fn entries(&self) -> impl Future<Output = Result<(Vec<Entry>, u64), DiscoveryError>> + Send;
+    fn entries(
+        &self,
+    ) -> impl Future<Output = Result<(Vec<RegistryEntry>, u64), DiscoveryError>> + Send;
 
     /// Adds a member. Does nothing if its id is there already.
-    fn add(&self, entry: &Entry) -> impl Future<Output = Result<(), DiscoveryError>> + Send;
+    fn add(&self, entry: &RegistryEntry)
+    -> impl Future<Output = Result<(), DiscoveryError>> + Send;
 
     /// Waits for a change after the given revision.
     fn changed(&self, after: u64) -> impl Future<Output = Result<(), DiscoveryError>> + Send;
 }
 
 /// Adds this member to the registry, and waits until the cluster is complete.
-async fn join(registry: &impl Registry, config: &Config) -> Result<InitialCluster, DiscoveryError> {
+async fn join(
+    registry: &impl MemberRegistry,
+    config: &Config,
+) -> Result<InitialCluster, DiscoveryError> {
     let own = config
         .initial_cluster
         .membership(&config.initial_cluster_token);
     let invalid = |_| DiscoveryError::InvalidPeer(config.initial_cluster.to_string());
     let own = own.map_err(invalid)?;
     let id = own.members().next().map_or(0, |member| member.id);
-    let own = Entry {
+    let own = RegistryEntry {
         id: format!("{id:x}"),
         urls: config.initial_cluster.to_string(),
     };
@@ -158,8 +164,8 @@ async fn patiently<T>(
 
 /// Returns the cluster if it is complete. Otherwise adds this member or waits for others.
 async fn step(
-    registry: &impl Registry,
-    own: &Entry,
+    registry: &impl MemberRegistry,
+    own: &RegistryEntry,
 ) -> Result<Option<InitialCluster>, DiscoveryError> {
     let size = registry.size().await?;
     let (mut entries, revision) = registry.entries().await?;

@@ -3,20 +3,20 @@
 use varve_client::http::{HttpClient, Method};
 use varve_client::{V2Client, V2Error, V2Request};
 
-use super::{DiscoveryError, Entry, parse_size};
+use super::{DiscoveryError, RegistryEntry, parse_size};
 use crate::config::Discovery;
 
 const KEYS: &str = "/v2/keys/";
 const KEY_NOT_FOUND: i64 = 100;
 const KEY_EXISTS: i64 = 105;
 
-pub(super) struct Registry {
+pub(super) struct V2Registry {
     client: V2Client,
     /// The cluster's directory.
     directory: String,
 }
 
-impl Registry {
+impl V2Registry {
     pub(super) fn new(flags: &Discovery) -> Result<Self, DiscoveryError> {
         let (server, directory) = flags
             .url
@@ -38,7 +38,7 @@ impl Registry {
     }
 }
 
-impl super::Registry for Registry {
+impl super::MemberRegistry for V2Registry {
     async fn size(&self) -> Result<usize, DiscoveryError> {
         let key = format!("{}/_config/size", self.directory);
         match self.client.get(&key, &[]).await {
@@ -50,20 +50,20 @@ impl super::Registry for Registry {
         }
     }
 
-    async fn entries(&self) -> Result<(Vec<Entry>, u64), DiscoveryError> {
+    async fn entries(&self) -> Result<(Vec<RegistryEntry>, u64), DiscoveryError> {
         let query = [("quorum", "true")];
         let reply = self.client.get(&self.directory, &query).await?;
         // `_config` is hidden.
         let mut nodes = reply.node.nodes.unwrap_or_default();
         nodes.sort_by_key(|node| node.created_index);
-        let entries = nodes.into_iter().map(|node| Entry {
+        let entries = nodes.into_iter().map(|node| RegistryEntry {
             id: node.key.rsplit('/').next().unwrap_or_default().to_owned(),
             urls: node.value,
         });
         Ok((entries.collect(), reply.index))
     }
 
-    async fn add(&self, entry: &Entry) -> Result<(), DiscoveryError> {
+    async fn add(&self, entry: &RegistryEntry) -> Result<(), DiscoveryError> {
         let request = V2Request {
             method: &Method::PUT,
             key: &format!("{}/{}", self.directory, entry.id),
@@ -88,7 +88,7 @@ mod tests {
     use std::io::{BufRead, BufReader, Write};
     use std::net::TcpListener;
 
-    use super::super::Registry as _;
+    use super::super::MemberRegistry as _;
     use super::*;
 
     /// Answers one request after the other, and returns the URL of the cluster's directory.
@@ -111,8 +111,8 @@ mod tests {
         format!("http://{address}/v2/keys/discovery/token/")
     }
 
-    fn registry(url: &str) -> Result<Registry, DiscoveryError> {
-        Registry::new(&Discovery {
+    fn registry(url: &str) -> Result<V2Registry, DiscoveryError> {
+        V2Registry::new(&Discovery {
             url: url.to_owned(),
             dial_timeout: std::time::Duration::from_secs(10),
             ..Discovery::default()
@@ -144,7 +144,7 @@ mod tests {
             Err(DiscoveryError::BadSize)
         ));
         assert_eq!(registry.size().await.unwrap(), 3);
-        let entry = |id: &str, urls: &str| Entry {
+        let entry = |id: &str, urls: &str| RegistryEntry {
             id: id.to_owned(),
             urls: urls.to_owned(),
         };

@@ -5,17 +5,17 @@ use varve_client::tls::Connector;
 use varve_client::{Client, ClientConfig, PutRequest, RangeRequest, TxnRequest, WatchRequest};
 use varve_types::{Compare, CompareTarget, KeyRange, RequestOp};
 
-use super::{DiscoveryError, Entry, parse_size};
+use super::{DiscoveryError, RegistryEntry, parse_size};
 use crate::config::Discovery;
 
-pub(super) struct Registry {
+pub(super) struct V3Registry {
     client: Client,
     size_key: String,
     /// Prefix of the members' keys.
     members: String,
 }
 
-impl Registry {
+impl V3Registry {
     pub(super) fn new(flags: &Discovery) -> Result<Self, DiscoveryError> {
         let tls = flags.tls().map(Connector::new).transpose()?;
         let config = ClientConfig {
@@ -37,28 +37,28 @@ impl Registry {
     }
 }
 
-impl super::Registry for Registry {
+impl super::MemberRegistry for V3Registry {
     async fn size(&self) -> Result<usize, DiscoveryError> {
         let found = self.client.get(self.size_key.as_bytes()).await?;
         let text = found.ok_or(DiscoveryError::NoSize)?.value;
         parse_size(String::from_utf8_lossy(&text).trim())
     }
 
-    async fn entries(&self) -> Result<(Vec<Entry>, u64), DiscoveryError> {
+    async fn entries(&self) -> Result<(Vec<RegistryEntry>, u64), DiscoveryError> {
         let prefix = self.members.as_bytes();
         let end = KeyRange::prefix_end(prefix);
         let answer = self.client.range(&RangeRequest::new(prefix, &end)).await?;
         let mut kvs = answer.body.kvs;
         kvs.sort_by_key(|kv| kv.create_revision);
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
-        let entries = kvs.iter().map(|kv| Entry {
+        let entries = kvs.iter().map(|kv| RegistryEntry {
             id: text(&kv.key[prefix.len()..]),
             urls: text(&kv.value),
         });
         Ok((entries.collect(), answer.header.revision.unsigned_abs()))
     }
 
-    async fn add(&self, entry: &Entry) -> Result<(), DiscoveryError> {
+    async fn add(&self, entry: &RegistryEntry) -> Result<(), DiscoveryError> {
         let key = format!("{}{}", self.members, entry.id);
         let put = PutRequest::new(key.as_bytes(), entry.urls.as_bytes());
         let is_new = Compare::equal(key.as_bytes(), CompareTarget::Version(0));

@@ -23,9 +23,9 @@ const GRACE: Duration = Duration::from_secs(2);
 
 /// A connection that is observed while hyper does not read it. One task uses all its clones.
 #[derive(Clone)]
-pub(super) struct Observed(Arc<Mutex<Input>>);
+pub(super) struct Observed(Arc<Mutex<ClientInput>>);
 
-struct Input {
+struct ClientInput {
     stream: Stream,
     stall: Option<Stall>,
     /// A byte that was read in search of the end.
@@ -36,7 +36,7 @@ struct Input {
 
 impl Observed {
     pub(super) fn new(stream: Stream, stall: Option<Stall>) -> Self {
-        Self(Arc::new(Mutex::new(Input {
+        Self(Arc::new(Mutex::new(ClientInput {
             stream,
             stall,
             ahead: None,
@@ -106,7 +106,7 @@ impl AsyncWrite for Observed {
         context: &mut Context<'_>,
         buffers: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let Input { stream, stall, .. } = &mut *self.0.lock();
+        let ClientInput { stream, stall, .. } = &mut *self.0.lock();
         let written = Pin::new(stream).poll_write_vectored(context, buffers);
         match stall {
             Some(stall) => stall.check(context, written),

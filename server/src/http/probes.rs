@@ -101,7 +101,7 @@ impl Probe {
     /// hanging disk causes only one timeout.
     pub(super) async fn answer(self, service: &Service, query: &str) -> Reply {
         let mut lines = String::new();
-        let options = Options::of(query);
+        let options = ProbeOptions::of(query);
         for check in self.checks {
             let name = check.name();
             if options.excluded.contains(&name) {
@@ -132,12 +132,12 @@ impl Probe {
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Options<'a> {
+struct ProbeOptions<'a> {
     is_verbose: bool,
     excluded: Vec<&'a str>,
 }
 
-impl<'a> Options<'a> {
+impl<'a> ProbeOptions<'a> {
     fn of(query: &'a str) -> Self {
         let mut found = Self::default();
         for pair in query.split('&') {
@@ -168,9 +168,9 @@ mod tests {
 
     #[test]
     fn options() {
-        let found = Options::of("verbose&exclude=disk&exclude=non_learner&x=y");
+        let found = ProbeOptions::of("verbose&exclude=disk&exclude=non_learner&x=y");
         assert!(found.is_verbose);
         assert_eq!(found.excluded, ["disk", "non_learner"]);
-        assert!(!Options::of("").is_verbose);
+        assert!(!ProbeOptions::of("").is_verbose);
     }
 }

@@ -14,7 +14,7 @@ use varve_raft::identity::have_same_founders;
 use varve_raft::{Damaged, InitialCluster, Joining, Member};
 
 use crate::config::{ClusterState, Config};
-use crate::lifecycle::formation::{self, History};
+use crate::lifecycle::formation::{self, EarlierStarts};
 use crate::lifecycle::peer_hosts::{self, with_urls_of};
 use crate::lifecycle::ports::Ports;
 use crate::lifecycle::standby::StandbyPorts;
@@ -59,7 +59,7 @@ pub struct LostMember {
 pub(crate) async fn plan_first_start(
     config: &Config,
     ports: &Ports,
-    history: History,
+    history: EarlierStarts,
 ) -> Result<FirstStart, String> {
     if let Some(directory) = Directory::new(config) {
         return formation::plan_first_start(config, &directory, ports, history).await;

@@ -17,7 +17,7 @@ use crate::audit::{AuditLog, AuditOptions};
 use crate::config::{ClusterState, Config, Url, join};
 use crate::discovery;
 use crate::lifecycle::data_dir::{DataDir, DataDirError};
-use crate::lifecycle::formation::{self, History};
+use crate::lifecycle::formation::{self, EarlierStarts};
 use crate::lifecycle::join::{self, FirstStart};
 use crate::lifecycle::ports::Ports;
 use crate::lifecycle::storage::Storage;
@@ -203,7 +203,8 @@ impl RunningNode {
                 let mut damaged = (Healing::damaged_member(&raft), Vec::new());
                 if damaged.0.is_none() && config.auto_heal {
                     // The other members know this one by its peer URLs.
-                    let start = join::plan_first_start(&listed, &ports, History::Unknown).await;
+                    let start =
+                        join::plan_first_start(&listed, &ports, EarlierStarts::Unknown).await;
                     if let FirstStart::Heal(lost) = start.map_err(NodeError::Join)? {
                         damaged = (Some(lost.damaged), lost.others);
                     }
@@ -537,8 +538,8 @@ async fn plan(
     ports: &Ports,
 ) -> Result<(), NodeError> {
     let history = match varve_raft::had_member(raft)? {
-        true => History::Former,
-        false => History::None,
+        true => EarlierStarts::Former,
+        false => EarlierStarts::None,
     };
     let start = join::plan_first_start(config, ports, history).await;
     match start.map_err(NodeError::Join)? {

@@ -12,9 +12,9 @@ use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
 /// Formats events as lines.
-pub(super) struct Lines;
+pub(super) struct JsonLines;
 
-impl<S, N> FormatEvent<S, N> for Lines
+impl<S, N> FormatEvent<S, N> for JsonLines
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
     N: for<'a> FormatFields<'a> + 'static,
@@ -25,13 +25,13 @@ where
         mut writer: Writer<'_>,
         event: &Event<'_>,
     ) -> fmt::Result {
-        let (metadata, mut fields) = (event.metadata(), Fields::default());
+        let (metadata, mut fields) = (event.metadata(), JsonFields::default());
         event.record(&mut fields);
         let caller = match (metadata.file(), metadata.line()) {
             (Some(file), Some(line)) => format!("{}:{line}", with_folder(file)),
             _ => metadata.target().to_owned(),
         };
-        let Fields { message, others } = fields;
+        let JsonFields { message, others } = fields;
         writer.write_str(&line(*metadata.level(), &caller, &message, &others))
     }
 }
@@ -54,19 +54,19 @@ fn with_folder(file: &str) -> &str {
 }
 
 #[derive(Default)]
-struct Fields {
+struct JsonFields {
     message: String,
     others: String,
 }
 
-impl Fields {
+impl JsonFields {
     fn add(&mut self, field: &Field, value: impl Display) {
         // Writing to a string cannot fail.
         let _ = write!(self.others, ",{}:{value}", Value::from(field.name()));
     }
 }
 
-impl Visit for Fields {
+impl Visit for JsonFields {
     fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
         self.record_str(field, &format!("{value:?}"));
     }
@@ -123,7 +123,7 @@ mod tests {
         let writer = out.clone();
         let log = tracing_subscriber::fmt()
             .with_writer(move || writer.clone())
-            .event_format(Lines)
+            .event_format(JsonLines)
             .finish();
         tracing::subscriber::with_default(log, || {
             let none: Option<u64> = None;

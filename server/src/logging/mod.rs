@@ -58,7 +58,7 @@ impl Log {
             .with_max_level(level)
             .with_ansi(is_terminal);
         match options.is_json {
-            true => log.event_format(json::Lines).init(),
+            true => log.event_format(json::JsonLines).init(),
             false => log.init(),
         }
         std::panic::set_hook(Box::new(|panic| {
@@ -86,21 +86,21 @@ impl Drop for Log {
 struct Outputs(Arc<[OutputQueue]>);
 
 impl<'a> MakeWriter<'a> for Outputs {
-    type Writer = Line<'a>;
+    type Writer = LineWriter<'a>;
 
-    fn make_writer(&'a self) -> Line<'a> {
-        Line(&self.0, Level::INFO)
+    fn make_writer(&'a self) -> LineWriter<'a> {
+        LineWriter(&self.0, Level::INFO)
     }
 
-    fn make_writer_for(&'a self, metadata: &Metadata<'_>) -> Line<'a> {
-        Line(&self.0, *metadata.level())
+    fn make_writer_for(&'a self, metadata: &Metadata<'_>) -> LineWriter<'a> {
+        LineWriter(&self.0, *metadata.level())
     }
 }
 
 /// Takes one line. Writing neither waits nor fails.
-struct Line<'a>(&'a [OutputQueue], Level);
+struct LineWriter<'a>(&'a [OutputQueue], Level);
 
-impl Write for Line<'_> {
+impl Write for LineWriter<'_> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let shared = Arc::<[u8]>::from(line);
         let Self(queues, level) = *self;

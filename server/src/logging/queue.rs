@@ -15,7 +15,7 @@ use crate::rotation::{RotatingFile, start_writer};
 /// Lines that may wait for an output. Further ones are dropped.
 const QUEUED_LINES: usize = 4096;
 
-enum Entry {
+enum QueueEntry {
     Line(Level, Arc<[u8]>),
     /// Answered once all lines before it are written.
     Flush(SyncSender<()>),
@@ -23,7 +23,7 @@ enum Entry {
 
 /// The queue of an output.
 pub(super) struct OutputQueue {
-    entries: SyncSender<Entry>,
+    entries: SyncSender<QueueEntry>,
     dropped: Arc<AtomicU64>,
 }
 
@@ -40,7 +40,7 @@ impl OutputQueue {
         Ok(queue)
     }
 
-    fn new(length: usize) -> (Self, Receiver<Entry>) {
+    fn new(length: usize) -> (Self, Receiver<QueueEntry>) {
         let (entries, receiver) = sync_channel(length);
         let dropped = Arc::default();
         (Self { entries, dropped }, receiver)
@@ -48,7 +48,7 @@ impl OutputQueue {
 
     /// Adds a line, or drops it if too many wait.
     pub(super) fn push(&self, level: Level, line: &Arc<[u8]>) {
-        let entry = Entry::Line(level, Arc::clone(line));
+        let entry = QueueEntry::Line(level, Arc::clone(line));
         if self.entries.try_send(entry).is_err() {
             self.dropped.fetch_add(1, Ordering::Relaxed);
         }
@@ -57,7 +57,7 @@ impl OutputQueue {
     /// Returns a channel that answers once all lines are written. Returns `None` if too many wait.
     pub(super) fn flush(&self) -> Option<Receiver<()>> {
         let (done, written) = sync_channel(1);
-        let sent = self.entries.try_send(Entry::Flush(done));
+        let sent = self.entries.try_send(QueueEntry::Flush(done));
         sent.ok().map(|()| written)
     }
 }
@@ -65,19 +65,19 @@ impl OutputQueue {
 /// Writes the entries until their senders are gone. After an error, a note says how many lines are
 /// missing as soon as the output works again.
 fn write_all(
-    entries: &Receiver<Entry>,
+    entries: &Receiver<QueueEntry>,
     dropped: &AtomicU64,
     note: impl Fn(u64) -> String,
     mut write: impl FnMut(Level, &[u8]) -> io::Result<()>,
 ) {
     for entry in entries {
         match entry {
-            Entry::Line(level, line) if write(level, &line).is_err() => {
+            QueueEntry::Line(level, line) if write(level, &line).is_err() => {
                 dropped.fetch_add(1, Ordering::Relaxed);
                 continue;
             }
-            Entry::Line(..) => {}
-            Entry::Flush(done) => drop(done.send(())),
+            QueueEntry::Line(..) => {}
+            QueueEntry::Flush(done) => drop(done.send(())),
         }
         let missing = dropped.load(Ordering::Relaxed);
         if missing > 0 && write(Level::WARN, note(missing).as_bytes()).is_ok() {

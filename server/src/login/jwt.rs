@@ -7,7 +7,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
 use varve_protocol::WireError;
 
-use super::keys::Keys;
+use super::keys::TokenKeys;
 use crate::config::JwtOptions;
 
 #[derive(Serialize, Deserialize)]
@@ -21,7 +21,7 @@ struct Claims {
 pub(crate) struct Jwt {
     method: String,
     pub(super) ttl: Duration,
-    keys: Keys,
+    keys: TokenKeys,
 }
 
 impl Jwt {
@@ -30,7 +30,7 @@ impl Jwt {
         Ok(Self {
             method: options.method.clone(),
             ttl: options.ttl,
-            keys: Keys::read(options)?,
+            keys: TokenKeys::read(options)?,
         })
     }
 

@@ -50,14 +50,14 @@ fn verify_p521(key: &[u8], text: &[u8], signature: &[u8]) -> bool {
 }
 
 /// The keys of a node.
-pub(super) enum Keys {
+pub(super) enum TokenKeys {
     /// A secret that verifies, and whether it signs too.
     Secret(hmac::Key, bool),
     /// Without the private key, others must issue the tokens.
     Pair(Option<Private>, Verify, Vec<u8>),
 }
 
-impl Keys {
+impl TokenKeys {
     /// Reads the keys. Fails if they do not suit the method, or if others may know the one that
     /// signs.
     pub(super) fn read(options: &JwtOptions) -> Result<Self, String> {
@@ -182,20 +182,24 @@ impl Method {
     }
 
     /// Reads the keys. Returns `None` if there is neither file.
-    fn keys(&self, private: Option<&Path>, public: Option<&Path>) -> Result<Option<Keys>, String> {
+    fn keys(
+        &self,
+        private: Option<&Path>,
+        public: Option<&Path>,
+    ) -> Result<Option<TokenKeys>, String> {
         let private = private.map(|file| self.private_key(file)).transpose()?;
         let own = private.as_ref().and_then(|private| {
             let info = private.key.public_key()?;
             self.public_key_of(&info)
         });
         let Some(file) = public else {
-            return Ok(own.map(|own| Keys::Pair(private, self.verifies, own)));
+            return Ok(own.map(|own| TokenKeys::Pair(private, self.verifies, own)));
         };
         let given = self.public_key(file)?;
         if own.is_some_and(|own| own != given) {
             return Err(problem(file, "it does not belong to the key in priv-key"));
         }
-        Ok(Some(Keys::Pair(private, self.verifies, given)))
+        Ok(Some(TokenKeys::Pair(private, self.verifies, given)))
     }
 
     fn private_key(&self, file: &Path) -> Result<Private, String> {
@@ -292,10 +296,10 @@ mod tests {
 
     use super::*;
 
-    fn keys(method: &str, private: &str, public: &str) -> Result<Keys, String> {
+    fn keys(method: &str, private: &str, public: &str) -> Result<TokenKeys, String> {
         let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/keys");
         let file = |name: &str| (!name.is_empty()).then(|| directory.join(name));
-        Keys::read(&JwtOptions {
+        TokenKeys::read(&JwtOptions {
             public_key: file(public),
             private_key: file(private),
             method: method.to_owned(),

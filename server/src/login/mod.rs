@@ -13,7 +13,7 @@ use varve_types::Caller;
 
 use self::passwords::Passwords;
 pub(crate) use self::passwords::is_hash;
-pub(crate) use self::tokens::Refusal;
+pub(crate) use self::tokens::TokenRefusal;
 use self::tokens::Tokens;
 use crate::config::{Config, MAX_USER_BYTES};
 

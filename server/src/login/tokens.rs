@@ -67,25 +67,25 @@ impl Tokens {
     }
 
     /// Returns the user that a token names.
-    pub(crate) fn open(&self, auth: &Auth, token: &str) -> Result<Caller, Refusal> {
-        let invalid = || Refusal::Invalid(ApiError::InvalidAuthToken);
+    pub(crate) fn open(&self, auth: &Auth, token: &str) -> Result<Caller, TokenRefusal> {
+        let invalid = || TokenRefusal::Invalid(ApiError::InvalidAuthToken);
         let Some(jwt) = &self.jwt else {
             let (mac, caller, issued) = open(auth.secret(), token).ok_or_else(invalid)?;
             let age = (self.clock)().saturating_sub(issued);
             return match self.uses.note(&mac, age, boot_clock()) {
                 true => Ok(caller),
-                false => Err(Refusal::Ended(caller.name)),
+                false => Err(TokenRefusal::Ended(caller.name)),
             };
         };
         let (name, revision, end) = jwt.open(token).ok_or_else(invalid)?;
         if end <= (self.clock)() && !self.uses.has(token.as_bytes(), boot_clock()) {
-            return Err(Refusal::Ended(name));
+            return Err(TokenRefusal::Ended(name));
         }
         let since = auth.user(&name).ok_or_else(invalid)?.since;
         match since <= revision {
             true => Ok(Caller { name, since }),
             // The password has changed since.
-            false => Err(Refusal::Invalid(ApiError::AuthRevisionOld)),
+            false => Err(TokenRefusal::Invalid(ApiError::AuthRevisionOld)),
         }
     }
 
@@ -97,10 +97,10 @@ impl Tokens {
     }
 
     /// Returns the error for the client, and logs the reason that it does not tell.
-    pub(crate) fn refuse(&self, refusal: Refusal) -> ApiError {
+    pub(crate) fn refuse(&self, refusal: TokenRefusal) -> ApiError {
         match refusal {
-            Refusal::Invalid(error) => error,
-            Refusal::Ended(user) => {
+            TokenRefusal::Invalid(error) => error,
+            TokenRefusal::Ended(user) => {
                 if let Some(suppressed) = self.log_limit.pass() {
                     tracing::info!(
                         suppressed,
@@ -115,7 +115,7 @@ impl Tokens {
 }
 
 /// Why a token is refused.
-pub(crate) enum Refusal {
+pub(crate) enum TokenRefusal {
     Invalid(ApiError),
     /// It is a genuine one of this user, but has ended as far as this member knows.
     Ended(String),
@@ -173,7 +173,8 @@ mod tests {
             let token = issuer.issue(&auth, &caller).unwrap();
             let mut ahead = Tokens::new(&config).unwrap();
             ahead.clock = || wall_clock() + 600;
-            let has_ended = |at: &Tokens| matches!(at.open(&auth, &token), Err(Refusal::Ended(_)));
+            let has_ended =
+                |at: &Tokens| matches!(at.open(&auth, &token), Err(TokenRefusal::Ended(_)));
             assert!(has_ended(&ahead) && !has_ended(&issuer));
             let list = issuer.uses.list(boot_clock());
             for (age, expected) in [(300, true), (0, false)] {

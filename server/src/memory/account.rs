@@ -68,12 +68,12 @@ impl Account {
 }
 
 /// Bytes with their memory.
-struct Held(
+struct HeldBytes(
     Vec<u8>,
     #[expect(dead_code, reason = "it is dropped")] Charge,
 );
 
-impl AsRef<[u8]> for Held {
+impl AsRef<[u8]> for HeldBytes {
     fn as_ref(&self) -> &[u8] {
         &self.0
     }
@@ -90,7 +90,7 @@ impl Charge {
         if self.bytes != bytes.capacity() {
             let _ = self.cover(bytes.capacity());
         }
-        Bytes::from_owner(Held(bytes, self))
+        Bytes::from_owner(HeldBytes(bytes, self))
     }
 
     /// Takes or returns memory, so that the charge has this size. Fails and changes nothing if the budget

@@ -12,7 +12,7 @@ use varve_types::ApiError;
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// A limited number of places, and the line of those who wait for some.
-pub(crate) struct Line {
+pub(crate) struct WaitingLine {
     places: Arc<Semaphore>,
     size: u32,
 }
@@ -20,7 +20,7 @@ pub(crate) struct Line {
 /// Holds places until it is dropped.
 pub(crate) type Place = OwnedSemaphorePermit;
 
-impl Line {
+impl WaitingLine {
     /// Creates a line for at least one place.
     pub(super) fn new(places: usize) -> Self {
         let size = u32::try_from(places).unwrap_or(u32::MAX).max(1);

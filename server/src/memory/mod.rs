@@ -4,8 +4,8 @@
 //! - A connection that holds more than `FREE_BYTES` between two polls has taken it from
 //!   the node's budget. It takes whole steps, so small requests never touch the budget.
 //! - Replies to writes are built after the write is committed, when it is too late to
-//!   refuse them. So a write waits in a `Line` until there is room for its reply. If its reply
-//!   would need more than the whole line, it is refused before it is proposed.
+//!   refuse them. So a write waits in a `WaitingLine` until there is room for its reply. If its
+//!   reply would need more than the whole line, it is refused before it is proposed.
 //! - No write or read waits in line behind a client. The budget also holds what
 //!   clients have not sent or read yet, so a request that does not fit is refused.
 //!   Only events and snapshots wait for it, which can stay in the store meanwhile.
@@ -22,7 +22,7 @@ use varve_types::{ApiError, MAX_REPLY_BYTES};
 
 pub(crate) use account::PAUSE;
 pub use account::{Account, Charge};
-pub(crate) use line::{Line, Place};
+pub(crate) use line::{Place, WaitingLine};
 pub(crate) use process::process_bytes;
 pub use stall::Stall;
 pub use varve_engine::disk::memory_bytes;
@@ -55,17 +55,17 @@ pub struct ClientMemory {
     /// The keys and values of one reply that is built as a whole may take this much.
     pub(crate) reply_bytes: usize,
     /// Room, in KiB, for the replies of writes that return a few values.
-    pub(crate) small_replies: Line,
+    pub(crate) small_replies: WaitingLine,
     /// Room, in KiB, for the replies of writes that may return many keys.
-    pub(crate) large_replies: Line,
+    pub(crate) large_replies: WaitingLine,
     /// Places for reads that may take long or build a large reply in one step.
-    pub(crate) long_reads: Line,
+    pub(crate) long_reads: WaitingLine,
     /// Places for gets that wait for the disk.
-    pub(crate) cold_reads: Line,
+    pub(crate) cold_reads: WaitingLine,
     /// Places for reads of the changes that clients of `/v2` wait for.
-    pub(crate) changes: Line,
+    pub(crate) changes: WaitingLine,
     /// Room, in KiB, for streams that stay open. They must leave some of the budget to their messages.
-    streams: Line,
+    streams: WaitingLine,
 }
 
 impl ClientMemory {
@@ -81,12 +81,12 @@ impl ClientMemory {
             limit: total / 2,
             used: AtomicUsize::new(0),
             reply_bytes: replies.min(MAX_REPLY_BYTES),
-            small_replies: Line::new(replies >> 10),
-            large_replies: Line::new(replies.min(4 * MAX_REPLY_BYTES) >> 10),
-            long_reads: Line::new((total / LONG_READ_BYTES).min(MAX_LONG_READS)),
-            cold_reads: Line::new(MAX_COLD_READS),
-            changes: Line::new(replies / CHANGES_BYTES),
-            streams: Line::new((total / 2 / 4 * 3) >> 10),
+            small_replies: WaitingLine::new(replies >> 10),
+            large_replies: WaitingLine::new(replies.min(4 * MAX_REPLY_BYTES) >> 10),
+            long_reads: WaitingLine::new((total / LONG_READ_BYTES).min(MAX_LONG_READS)),
+            cold_reads: WaitingLine::new(MAX_COLD_READS),
+            changes: WaitingLine::new(replies / CHANGES_BYTES),
+            streams: WaitingLine::new((total / 2 / 4 * 3) >> 10),
         })
     }
 

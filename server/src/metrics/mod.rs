@@ -18,7 +18,7 @@ use varve_types::ApiError;
 pub use calls::{CODES, Call, Calls, Method, MethodCounters};
 pub use histogram::{BOUNDS_US, Histogram, HistogramSnapshot};
 pub use nodes::{NodeCounters, NodeRequest, PeerRates, PeerTimes};
-pub(crate) use peers::Open;
+pub(crate) use peers::OpenGuard;
 pub use peers::{Peer, Peers, Transfers};
 
 /// The kind of a request, as a label.

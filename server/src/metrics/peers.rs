@@ -50,7 +50,7 @@ impl Transfers {
     /// Counts a transfer that begins.
     pub(crate) fn begin(&self) -> Transfer<'_> {
         Transfer {
-            _open: Open::new(&self.open),
+            _open: OpenGuard::new(&self.open),
             transfers: self,
             started: Instant::now(),
             is_complete: false,
@@ -60,7 +60,7 @@ impl Transfers {
 
 /// A transfer under way. If it is dropped before it is complete, it has failed.
 pub(crate) struct Transfer<'t> {
-    _open: Open<'t>,
+    _open: OpenGuard<'t>,
     transfers: &'t Transfers,
     started: Instant,
     is_complete: bool,
@@ -86,16 +86,16 @@ impl Drop for Transfer<'_> {
 }
 
 /// Counts something that is open.
-pub(crate) struct Open<'g>(&'g AtomicU64);
+pub(crate) struct OpenGuard<'g>(&'g AtomicU64);
 
-impl<'g> Open<'g> {
+impl<'g> OpenGuard<'g> {
     pub(crate) fn new(gauge: &'g AtomicU64) -> Self {
         add(gauge, 1);
         Self(gauge)
     }
 }
 
-impl Drop for Open<'_> {
+impl Drop for OpenGuard<'_> {
     fn drop(&mut self) {
         subtract(self.0, 1);
     }

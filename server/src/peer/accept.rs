@@ -23,9 +23,9 @@ use super::{Peers, TIMEOUT, TransportState, snapshot_in};
 use crate::admission::{Admission, MAX_UNIDENTIFIED_PEERS, Slot};
 use crate::config::Port;
 use crate::http;
-use crate::metrics::{Open, add};
+use crate::metrics::{OpenGuard, add};
 use crate::service::Service;
-use crate::socket::Incoming;
+use crate::socket::Arrivals;
 use crate::tls::{self, Acceptor};
 
 /// Pause after a failed accept, for example when file descriptors run out.
@@ -62,7 +62,7 @@ impl PeerPort {
     }
 
     /// Accepts connections until the node stops. Encrypts them with `tls`.
-    pub(crate) async fn run(self: Arc<Self>, listener: Incoming, tls: Option<Arc<Acceptor>>) {
+    pub(crate) async fn run(self: Arc<Self>, listener: Arrivals, tls: Option<Arc<Acceptor>>) {
         loop {
             match listener.accept().await {
                 Ok((socket, from)) => {
@@ -204,7 +204,7 @@ impl PeerPort {
             return Ok(());
         };
         let counters = self.shared.metrics.peers.of(from);
-        let _open = Open::new(&counters.connections);
+        let _open = OpenGuard::new(&counters.connections);
         let mut reader = FrameReader::new(stream);
         let mut changes = self.shared.changes.subscribe();
         loop {

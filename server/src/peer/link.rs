@@ -14,7 +14,7 @@ use varve_types::ClusterVersion;
 use super::handshake::{FrameReader, PeerError, connect, write};
 use super::thread::adopt;
 use super::{TIMEOUT, TransportState};
-use crate::metrics::{Open, Peer, add};
+use crate::metrics::{OpenGuard, Peer, add};
 
 /// Limit of queued messages per member, in bytes. The largest entry fits, and heartbeats beside it.
 const MAX_QUEUED_BYTES: usize = varve_raft::MAX_PROPOSAL_BYTES + (2 << 20);
@@ -39,13 +39,13 @@ struct Queue {
 
 /// The queued messages for one member, and the task that sends them.
 #[derive(Debug)]
-pub(super) struct Link {
+pub(super) struct PeerLink {
     queue: Mutex<Queue>,
     wake: Notify,
     peer: Arc<Peer>,
 }
 
-impl Link {
+impl PeerLink {
     /// Starts the task that connects to member `to` and sends.
     pub(super) fn start(shared: &Arc<TransportState>, to: u64) -> Arc<Self> {
         let link = Arc::new(Self {
@@ -116,7 +116,7 @@ impl Link {
                     // etcd's words: Bitnami's start script waits for them.
                     tracing::info!("established TCP streaming connection with remote peer {to:x}");
                     (pause, reported) = (FIRST_PAUSE, String::new());
-                    let open = Open::new(&self.peer.connections);
+                    let open = OpenGuard::new(&self.peer.connections);
                     let ended = self.serve(shared, to, connected).await;
                     drop(open);
                     match ended {
@@ -297,7 +297,7 @@ mod tests {
 
     #[test]
     fn a_full_queue_drops() {
-        let link = Link {
+        let link = PeerLink {
             queue: Mutex::default(),
             wake: Notify::new(),
             peer: Arc::default(),

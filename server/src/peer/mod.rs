@@ -41,8 +41,8 @@ use crate::members::check_follows;
 use crate::metrics::Metrics;
 use crate::tls::Dialer;
 use handshake::PeerError;
-use link::Link;
-use pace::Pace;
+use link::PeerLink;
+use pace::SendPace;
 
 pub use accept::PeerPort;
 pub use thread::{CoreThread, RuntimeThread};
@@ -66,7 +66,7 @@ pub(crate) struct TransportState {
     node: OnceLock<NodeHandle>,
     log_limit: LogLimit,
     /// Limits the rate of all outgoing snapshots together.
-    snapshot_pace: Pace,
+    snapshot_pace: SendPace,
     /// Peer URLs of connecting members that are not in the membership yet.
     newcomers: Mutex<HashMap<u64, Vec<String>>>,
     /// The connection that each member has offered last.
@@ -161,7 +161,7 @@ impl Peers {
                 dialer,
                 node: OnceLock::new(),
                 log_limit: LogLimit::new(LOG_INTERVAL),
-                snapshot_pace: Pace::new(snapshot_bytes_per_second),
+                snapshot_pace: SendPace::new(snapshot_bytes_per_second),
                 newcomers: Mutex::default(),
                 offered: Mutex::default(),
                 changes: watch::Sender::new(0),
@@ -193,7 +193,7 @@ impl Peers {
 /// The half of the transport that the replica uses.
 struct Outgoing {
     shared: Arc<TransportState>,
-    links: HashMap<u64, Arc<Link>>,
+    links: HashMap<u64, Arc<PeerLink>>,
     /// The members' URLs at the last change.
     urls: HashMap<u64, Vec<String>>,
 }
@@ -202,7 +202,7 @@ impl Transport for Outgoing {
     fn send(&mut self, to: u64, messages: Vec<Bytes>) {
         self.links
             .entry(to)
-            .or_insert_with(|| Link::start(&self.shared, to))
+            .or_insert_with(|| PeerLink::start(&self.shared, to))
             .push(messages);
     }
 

@@ -9,14 +9,14 @@ const BURST: Duration = Duration::from_millis(100);
 
 /// Schedules the sending of bytes.
 #[derive(Debug)]
-pub(super) struct Pace {
+pub(super) struct SendPace {
     /// 0 means no limit.
     bytes_per_second: u64,
     /// When everything scheduled so far will have been sent.
     next: Mutex<Option<Instant>>,
 }
 
-impl Pace {
+impl SendPace {
     /// Creates a limit. 0 means no limit.
     pub(super) fn new(bytes_per_second: u64) -> Self {
         Self {
@@ -45,8 +45,8 @@ mod tests {
 
     #[test]
     fn all_together_keep_to_the_rate() {
-        assert_eq!(Pace::new(0).take(1 << 30), None);
-        let pace = Pace::new(1000);
+        assert_eq!(SendPace::new(0).take(1 << 30), None);
+        let pace = SendPace::new(1000);
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         assert_eq!(pace.take_at(500, start), start);

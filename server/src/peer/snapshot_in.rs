@@ -28,7 +28,7 @@ const BUSY_PATIENCE: Duration = Duration::from_secs(15);
 const BUSY_PAUSE: Duration = Duration::from_millis(200);
 
 /// A message from the loading thread.
-enum Loaded {
+enum LoaderOutput {
     /// All parts before this one are loaded.
     Parts(u64),
     /// The snapshot is installed, or loading it failed.
@@ -86,25 +86,25 @@ pub(super) async fn receive(
                         expected += 1;
                         add(&shared.metrics.snapshot_received_bytes, chunk.data.len() as u64);
                         if let Some(parts) = &parts_in {
-                            let part = Part::Data(frame.body.slice_ref(chunk.data));
+                            let part = LoaderInput::Data(frame.body.slice_ref(chunk.data));
                             // If the loader has ended early, it reports the error itself.
                             let _ = parts.send(part).await;
                         }
                     }
                     PeerFrame::SnapshotEnd(end) if end.chunks == expected => {
                         if let Some(parts) = parts_in.take() {
-                            let _ = parts.send(Part::End).await;
+                            let _ = parts.send(LoaderInput::End).await;
                         }
                     }
                     _ => return Err(PeerError::Unexpected(frame.header.opcode)),
                 }
             }
             word = loaded.recv() => match word {
-                Some(Loaded::Parts(next)) => {
+                Some(LoaderOutput::Parts(next)) => {
                     ack.next = next;
                     say(reader.stream(), &ack).await?;
                 }
-                Some(Loaded::End(result)) => {
+                Some(LoaderOutput::End(result)) => {
                     match &result {
                         Ok(()) => {
                             ack.installed = true;
@@ -165,7 +165,7 @@ async fn say(stream: &mut Stream, ack: &SnapshotAck) -> Result<(), PeerError> {
 }
 
 /// Input of the loading thread.
-enum Part {
+enum LoaderInput {
     Data(Bytes),
     /// All parts were received. If this is missing, the transfer broke and nothing is
     /// installed.
@@ -176,23 +176,23 @@ enum Part {
 fn load(
     mut receiver: SnapshotReceiver,
     mut next: u64,
-    mut parts: mpsc::Receiver<Part>,
-    loaded: &mpsc::UnboundedSender<Loaded>,
+    mut parts: mpsc::Receiver<LoaderInput>,
+    loaded: &mpsc::UnboundedSender<LoaderOutput>,
 ) {
     let result = loop {
         match parts.blocking_recv() {
-            Some(Part::Data(bytes)) => match receiver.chunk(&bytes) {
+            Some(LoaderInput::Data(bytes)) => match receiver.chunk(&bytes) {
                 Ok(()) => {
                     next += 1;
                     // The receiver is gone if the connection broke. The loaded parts are
                     // kept anyway.
-                    let _ = loaded.send(Loaded::Parts(next));
+                    let _ = loaded.send(LoaderOutput::Parts(next));
                 }
                 Err(error) => break Err(error),
             },
-            Some(Part::End) => break receiver.finish(),
+            Some(LoaderInput::End) => break receiver.finish(),
             None => return,
         }
     };
-    let _ = loaded.send(Loaded::End(result));
+    let _ = loaded.send(LoaderOutput::End(result));
 }

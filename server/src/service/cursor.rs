@@ -3,8 +3,8 @@
 //! No events are queued: one that cannot be sent now is read later, from the hub's ring or the store.
 //! This also holds within a revision, however many events it has.
 //!
-//! Invariant: the reader has every event up to [`Cursor::revision`]. The header of a message with events
-//! has no later revision, because clients resume after it.
+//! Invariant: the reader has every event up to [`WatchCursor::revision`]. The header of a message
+//! with events has no later revision, because clients resume after it.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::metrics::add;
 use crate::watch::{EventSource, OwnedRange, Subscriber};
 
 /// A watch of a key range. Dropping it ends it.
-pub(crate) struct Cursor {
+pub(crate) struct WatchCursor {
     client: Guarded,
     hub_key: usize,
     pub(crate) range: OwnedRange,
@@ -34,9 +34,10 @@ pub(crate) struct Cursor {
     options: WatchRequest<'static>,
 }
 
-impl Cursor {
-    /// Opens a watch. The subscriber must read it until it [settles](Cursor::settle), and is then woken
-    /// with `id`. Fails if its first revision is compacted or the node has too many watches.
+impl WatchCursor {
+    /// Opens a watch. The subscriber must read it until it [settles](WatchCursor::settle), and is
+    /// then woken with `id`. Fails if its first revision is compacted or the node has too many
+    /// watches.
     pub(crate) fn open(
         client: &Guarded,
         request: &WatchRequest<'_>,
@@ -140,7 +141,7 @@ impl Cursor {
     }
 }
 
-impl Drop for Cursor {
+impl Drop for WatchCursor {
     fn drop(&mut self) {
         self.client.hub.remove(self.hub_key);
     }

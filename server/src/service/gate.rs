@@ -16,7 +16,7 @@ use varve_protocol::{AuthenticateRequest, AuthenticateResponse, Request, WireErr
 use varve_raft::{ReadView, Stages};
 use varve_types::Command;
 
-use super::{Credentials, GivesUp, Guarded, Needs, Outcome, Service, Session};
+use super::{Credentials, GivesUp, Guarded, Needs, Service, Session, WriteOutcome};
 use crate::audit::{Origin, Pending};
 use crate::login::caller_without_password;
 use crate::metrics::{Call, Method, add};
@@ -151,7 +151,7 @@ impl Gate {
     pub(crate) fn write<'g>(
         &'g self,
         command: &Command<'_>,
-    ) -> impl Future<Output = Result<Outcome, WireError>> + use<'g> {
+    ) -> impl Future<Output = Result<WriteOutcome, WireError>> + use<'g> {
         let shared = match &self.session {
             Some(session) => Either::Left(session.write(&self.service, command)),
             None => Either::Right(Box::pin(self.service.write(command))),

@@ -29,9 +29,9 @@ pub(crate) type Needs<'n> = dyn Fn(&mut Check<'_>) -> Result<(), ApiError> + Syn
 
 /// The node for one client, or for the node's own tasks, which may do everything.
 #[derive(Clone)]
-pub(crate) struct Guarded(Arc<Client>);
+pub(crate) struct Guarded(Arc<GuardedClient>);
 
-struct Client {
+struct GuardedClient {
     service: Arc<Service>,
     /// `None` for the node itself.
     caller: Option<Caller>,
@@ -58,7 +58,7 @@ impl Guarded {
             let sender = Command::Caller(caller);
             push_command(&mut command, sender.opcode(), &encoded(&sender));
         }
-        Self(Arc::new(Client {
+        Self(Arc::new(GuardedClient {
             service: Arc::clone(service),
             caller,
             command,

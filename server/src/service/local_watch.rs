@@ -7,7 +7,7 @@ use tokio::sync::Notify;
 use varve_protocol::{WatchRequest, WireError};
 use varve_types::{Action, Event};
 
-use super::{Cursor, Guarded};
+use super::{Guarded, WatchCursor};
 use crate::watch::Subscriber;
 
 /// One read returns no more events once they have this size.
@@ -21,13 +21,13 @@ impl Subscriber for Notify {
 
 /// A watch of a key range. Dropping it ends it.
 pub(crate) struct LocalWatch {
-    pub(crate) cursor: Cursor,
+    pub(crate) cursor: WatchCursor,
     signal: Arc<Notify>,
     is_settled: bool,
 }
 
 impl LocalWatch {
-    /// Opens a watch from a revision on. 0 stands for the next one. Fails as [`Cursor::open`].
+    /// Opens a watch from a revision on. 0 stands for the next one. Fails as [`WatchCursor::open`].
     pub(crate) fn open(
         service: &Guarded,
         (key, range_end): (&[u8], &[u8]),
@@ -43,7 +43,7 @@ impl LocalWatch {
         };
         let signal = Arc::<Notify>::default();
         Ok(Self {
-            cursor: Cursor::open(service, &request, signal.clone(), 0)?,
+            cursor: WatchCursor::open(service, &request, signal.clone(), 0)?,
             signal,
             is_settled: false,
         })
@@ -58,7 +58,7 @@ impl LocalWatch {
     }
 
     /// Returns the next events, if there are any, with their actions for `/v2`. Fails as
-    /// [`Cursor::read`].
+    /// [`WatchCursor::read`].
     pub(crate) fn read(&mut self) -> Result<(Vec<Event>, Vec<Action>), WireError> {
         let (mut events, mut actions, mut bytes) = (Vec::new(), Vec::new(), 0);
         let is_complete = self.cursor.read(|event| {

@@ -2,7 +2,7 @@
 //!
 //! A request passes the [`Gate`], and gets the node as its client may use it (`Guarded`). Writes, ranges
 //! and renewals then go in batches (`writes`, `reads`, `leases`). Every other request is one method that
-//! returns a reply of [`varve_protocol`]. Each watch is a `Cursor`.
+//! returns a reply of [`varve_protocol`]. Each watch is a `WatchCursor`.
 
 pub(crate) mod cold;
 mod coordination;
@@ -50,7 +50,7 @@ use crate::watch::Hub;
 pub use coordination::GivesUp;
 pub(crate) use coordination::Queues;
 pub use credentials::{Credentials, Peer};
-pub(crate) use cursor::Cursor;
+pub(crate) use cursor::WatchCursor;
 pub use gate::Gate;
 pub(crate) use guarded::{Guarded, Needs, recheck_watches};
 pub(crate) use loads::Loads;
@@ -59,9 +59,11 @@ pub use maintenance::space;
 pub(crate) use readiness::get_ready;
 pub(crate) use reads::PIECE_BYTES;
 pub use session::{RunningBatch, Session};
-pub(crate) use snapshots::Part;
+pub(crate) use snapshots::SnapshotPart;
 pub(crate) use token_uses::share_tokens;
-pub(crate) use writes::{Batch, Committed, Outcome, Room, Writes, encoded, propose_own, random_id};
+pub(crate) use writes::{
+    ClientBatch, Committed, Room, WriteOutcome, Writes, encoded, propose_own, random_id,
+};
 
 /// A reply with its header.
 pub(crate) type Answer<T> = Result<(ResponseHeader, T), WireError>;

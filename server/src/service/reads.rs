@@ -10,9 +10,9 @@ use varve_protocol::{Request, WireError, opcode};
 use varve_raft::{ReadView, Responder};
 use varve_types::{Command, KeyValueRef, RangeRequest, TxnRequest};
 
-use super::{Answer, Guarded, Needs, Outcome, Service, ask, cold};
+use super::{Answer, Guarded, Needs, Service, WriteOutcome, ask, cold};
 use crate::metrics::add;
-use crate::paging::Position;
+use crate::paging::ReplyProgress;
 
 /// A piece of a range gets no further keys once it has this size.
 pub(crate) const PIECE_BYTES: usize = 256 << 10;
@@ -88,12 +88,12 @@ impl Guarded {
         &self,
         view: &Arc<View>,
         txn: &TxnRequest<'_>,
-    ) -> Result<Outcome, WireError> {
+    ) -> Result<WriteOutcome, WireError> {
         let command = Command::Txn(txn.clone());
         self.check_command(&command, 0)?;
         self.check_reply(&command, || Arc::clone(view))?;
         let reply = cold::scan(view, || view.read_txn_as_etcd(txn));
-        Ok(Outcome {
+        Ok(WriteOutcome {
             header: self.header(view.revision(), self.term()),
             response: CommandResponse::Txn(reply.map_err(|it| self.wire_error(&it, view))?),
             room: None,
@@ -103,12 +103,15 @@ impl Guarded {
 
     /// Does the same for one that names ranges, from the newest view. Its place among the long reads
     /// is its room.
-    pub(crate) async fn read_long_txn(&self, txn: &TxnRequest<'_>) -> Result<Outcome, WireError> {
+    pub(crate) async fn read_long_txn(
+        &self,
+        txn: &TxnRequest<'_>,
+    ) -> Result<WriteOutcome, WireError> {
         let place = self.memory.long_reads.wait(1).await;
         let room = Some(Arc::new(super::Room::new(self, place)));
         let view = self.next_view(&|check| txn.needs(check))?;
         let outcome = block_in_place(|| self.read_txn(&view, txn))?;
-        Ok(Outcome { room, ..outcome })
+        Ok(WriteOutcome { room, ..outcome })
     }
 
     /// Passes the next keys of a range to `write`, which returns the size of the piece so far. Returns
@@ -122,7 +125,7 @@ impl Guarded {
         &self,
         first: Option<&Arc<View>>,
         request: &RangeRequest<'_>,
-        position: &mut Position,
+        position: &mut ReplyProgress,
         mut write: impl FnMut(KeyValueRef<'_>) -> usize,
     ) -> Result<Option<RangeEnd>, WireError> {
         let view = match first {

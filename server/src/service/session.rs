@@ -12,7 +12,7 @@ use varve_protocol::WireError;
 use varve_raft::ReadView;
 use varve_types::{ApiError, Command};
 
-use super::{Batch, Credentials, Gate, Guarded, Outcome, Peer, Service, Writes};
+use super::{ClientBatch, Credentials, Gate, Guarded, Peer, Service, WriteOutcome, Writes};
 use crate::memory::Account;
 use crate::metrics::Method;
 
@@ -23,7 +23,7 @@ const BATCH_BYTES: usize = 2 << 10;
 const MAX_HINT_BYTES: usize = 64 << 10;
 
 /// The results of a batch. Each write takes its own.
-type Results = Arc<SetOnce<Result<Mutex<Vec<Option<Result<Outcome, WireError>>>>, ApiError>>>;
+type Results = Arc<SetOnce<Result<Mutex<Vec<Option<Result<WriteOutcome, WireError>>>>, ApiError>>>;
 /// A batch on its way. It wakes its requests when it ends.
 pub type RunningBatch = Pin<Box<dyn Future<Output = ()> + Send>>;
 
@@ -80,7 +80,7 @@ impl Session {
         &self,
         client: &Guarded,
         command: &Command<'_>,
-    ) -> Result<impl Future<Output = Result<Outcome, WireError>> + use<>, WireError> {
+    ) -> Result<impl Future<Output = Result<WriteOutcome, WireError>> + use<>, WireError> {
         let OpenBatches { writes, body, .. } = &mut *self.open.lock();
         body.clear();
         command.encode_body(body);
@@ -122,7 +122,7 @@ impl Session {
         batches
     }
 
-    fn commit(&self, client: &Guarded, batch: Batch<Results>) -> RunningBatch {
+    fn commit(&self, client: &Guarded, batch: ClientBatch<Results>) -> RunningBatch {
         // The batch may wait for longer than its calls.
         let charge = self.account.charge(BATCH_BYTES + batch.commands.capacity());
         let (client, results) = (client.clone(), Arc::clone(&batch.waiters));

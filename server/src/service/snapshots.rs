@@ -31,7 +31,7 @@ const LEAST_GROWTH: u64 = 256 << 20;
 const CHECKSUM_BYTES: u64 = 32;
 
 /// A part of a snapshot.
-pub(crate) struct Part {
+pub(crate) struct SnapshotPart {
     pub(crate) header: ResponseHeader,
     pub(crate) bytes: Vec<u8>,
     /// The bytes that remain, or an estimate. `None` in the last part.
@@ -43,7 +43,7 @@ impl Guarded {
     pub(crate) async fn snapshot<F: Future<Output = Result<(), WireError>>>(
         &self,
         base: Option<SnapshotBase>,
-        send: impl FnMut(Part) -> F,
+        send: impl FnMut(SnapshotPart) -> F,
     ) -> Result<(), WireError> {
         let view = self.node.view();
         let header = self.header(view.revision(), self.term());
@@ -81,7 +81,7 @@ impl Guarded {
     /// it is sent.
     pub(crate) async fn etcd_snapshot<F: Future<Output = Result<(), WireError>>>(
         &self,
-        send: impl FnMut(Part) -> F,
+        send: impl FnMut(SnapshotPart) -> F,
     ) -> Result<(), WireError> {
         let directory = Arc::clone(&self.exports).lock_owned().await;
         let view = self.node.view();
@@ -117,7 +117,7 @@ impl Guarded {
         header: ResponseHeader,
         (does_harm, harm): (impl Fn() -> bool, &str),
         mut next: impl FnMut(u64) -> Result<(Vec<u8>, Option<u64>), WireError>,
-        mut send: impl FnMut(Part) -> F,
+        mut send: impl FnMut(SnapshotPart) -> F,
     ) -> Result<(), WireError> {
         let (started, mut sent) = (Instant::now(), 0);
         loop {
@@ -128,7 +128,7 @@ impl Guarded {
             drop(place);
             let due = due(started, Instant::now(), sent);
             sent += bytes.len() as u64;
-            let mut sending = pin!(send(Part {
+            let mut sending = pin!(send(SnapshotPart {
                 header,
                 bytes,
                 left

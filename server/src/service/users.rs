@@ -9,7 +9,7 @@ use varve_types::{ApiError, AuthChange, Caller, Command, MAX_LONG_KEY_BYTES};
 
 use super::{Answer, Guarded, Service};
 use crate::config::MAX_USER_BYTES;
-use crate::login::{Refusal, random_bytes};
+use crate::login::{TokenRefusal, random_bytes};
 
 /// Length of the key that signs tokens.
 const SECRET_BYTES: usize = 32;
@@ -45,15 +45,15 @@ impl Service {
         let find = || {
             let auth = self.node.auth();
             let caller = self.login.tokens.open(&auth, token)?;
-            auth.identify(&caller).map_err(Refusal::Invalid)?;
-            Ok::<_, Refusal>(caller)
+            auth.identify(&caller).map_err(TokenRefusal::Invalid)?;
+            Ok::<_, TokenRefusal>(caller)
         };
         if let Ok(caller) = find() {
             return Ok(caller);
         }
         // This member may lag behind the one that issued the token.
         self.confirm_rights().await?;
-        let has_ended = || matches!(find(), Err(Refusal::Ended(_)));
+        let has_ended = || matches!(find(), Err(TokenRefusal::Ended(_)));
         if has_ended() {
             // Another member may have seen it later, or have issued it by a clock that is behind.
             self.learn_uses(|| !has_ended()).await;

@@ -1,7 +1,7 @@
 //! The path of all writes. Those that arrive together on a connection are one proposal.
 //!
-//! A front adds each write to its [`Writes`], proposes each [`Batch`], and encodes the results of
-//! the [`Committed`].
+//! A front adds each write to its [`Writes`], proposes each [`ClientBatch`], and encodes the
+//! results of the [`Committed`].
 //!
 //! Invariants:
 //! - A write that waits for more than the log has a batch of its own, so it delays no other one.
@@ -40,7 +40,7 @@ const VERSION_PAUSE: Duration = Duration::from_millis(10);
 const DROPPED: ApiError = ApiError::TooManyRequests;
 
 /// The reply to a command.
-pub(crate) struct Outcome {
+pub(crate) struct WriteOutcome {
     pub(crate) header: ResponseHeader,
     pub(crate) response: CommandResponse,
     /// Room for the reply until it is encoded.
@@ -52,13 +52,13 @@ pub(crate) struct Outcome {
 /// notes where the replies go.
 #[derive(Default)]
 pub(crate) struct Writes<W> {
-    pub(crate) batches: Vec<Batch<W>>,
+    pub(crate) batches: Vec<ClientBatch<W>>,
     /// The expected size of the next batch.
     pub(crate) size_hint: usize,
 }
 
 /// Writes of one client that are proposed together.
-pub(crate) struct Batch<W> {
+pub(crate) struct ClientBatch<W> {
     client: Guarded,
     /// `[u32 length][u8 opcode][body]` for the sender and for each write.
     pub(crate) commands: Vec<u8>,
@@ -100,7 +100,7 @@ impl<W: Default> Writes<W> {
         client: &Guarded,
         command: &Command<'_>,
         body: &[u8],
-    ) -> Result<&mut Batch<W>, WireError> {
+    ) -> Result<&mut ClientBatch<W>, WireError> {
         client.check_command(command, body.len())?;
         let reply_bytes = client.check_reply(command, || client.node.view())?;
         let mut steps = ExtraSteps::of(client, command);
@@ -111,7 +111,7 @@ impl<W: Default> Writes<W> {
         if !(may_join && self.batches.last().is_some_and(|last| last.takes(client))) {
             let mut commands = Vec::with_capacity(std::mem::take(&mut self.size_hint));
             commands.extend_from_slice(client.sender());
-            self.batches.push(Batch {
+            self.batches.push(ClientBatch {
                 client: client.clone(),
                 commands,
                 count: 0,
@@ -133,7 +133,7 @@ impl<W: Default> Writes<W> {
     }
 }
 
-impl<W> Batch<W> {
+impl<W> ClientBatch<W> {
     /// Returns whether another write of `client` may join.
     fn takes(&self, client: &Guarded) -> bool {
         self.client.is(client)
@@ -143,7 +143,7 @@ impl<W> Batch<W> {
     }
 }
 
-impl<W: Send + 'static> Batch<W> {
+impl<W: Send + 'static> ClientBatch<W> {
     /// Returns once the batch is proposed or refused. `respond` gets the answer, on any thread.
     pub(crate) async fn propose(mut self, respond: impl FnOnce(W, Committed) + Send + 'static) {
         let (client, count, kinds) = (self.client, self.count, self.kinds);
@@ -196,7 +196,7 @@ impl Committed {
     pub(crate) fn results(
         self,
         service: &Service,
-    ) -> impl Iterator<Item = Result<Outcome, WireError>> {
+    ) -> impl Iterator<Item = Result<WriteOutcome, WireError>> {
         service.metrics.observe(&self.kinds, self.started.elapsed());
         let mut answer = (self.replies).map(|all| (all.replies.into_iter(), all.term, all.stages));
         (0..self.count).map(move |_| {
@@ -211,7 +211,7 @@ impl Committed {
                 }
                 error => error.into(),
             })?;
-            Ok(Outcome {
+            Ok(WriteOutcome {
                 header: service.header(reply.revision, *term),
                 response,
                 room: self.room.clone(),
@@ -400,7 +400,7 @@ impl Guarded {
     pub(crate) fn write<'g>(
         &'g self,
         command: &Command<'_>,
-    ) -> impl Future<Output = Result<Outcome, WireError>> + use<'g> {
+    ) -> impl Future<Output = Result<WriteOutcome, WireError>> + use<'g> {
         let mut writes = Writes::<()>::default();
         let checked = writes.push(self, command, &encoded(command)).map(drop);
         async move {

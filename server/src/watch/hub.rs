@@ -38,7 +38,7 @@ const BATCHES_AT_ONCE: usize = 64;
 
 /// A message from the apply thread.
 #[derive(Debug)]
-enum Incoming {
+enum HubMessage {
     Batch(Arc<EventBatch>, usize),
     /// The events up to this revision are only in the store.
     Lost(i64),
@@ -46,7 +46,7 @@ enum Incoming {
 
 #[derive(Debug, Default)]
 struct Queue {
-    items: Vec<Incoming>,
+    items: Vec<HubMessage>,
     bytes: usize,
 }
 
@@ -56,7 +56,7 @@ enum WatcherState {
     Ready,
 }
 
-struct Watcher {
+struct HubWatcher {
     range: OwnedRange,
     next: i64,
     state: WatcherState,
@@ -67,7 +67,7 @@ struct Watcher {
     waits_since: Option<Instant>,
 }
 
-impl Watcher {
+impl HubWatcher {
     /// Notes that it has sent everything below `next`.
     fn advance(&mut self, next: i64) {
         if next > self.next {
@@ -77,10 +77,10 @@ impl Watcher {
 }
 
 #[derive(Default)]
-struct Table {
+struct WatchTable {
     ring: Ring,
     position: i64,
-    watchers: Slab<Watcher>,
+    watchers: Slab<HubWatcher>,
     /// Sum of the weights of all watched ranges.
     weight: usize,
     interest: Interest,
@@ -90,7 +90,7 @@ struct Table {
 pub struct Hub {
     queue: Mutex<Queue>,
     wake: Notify,
-    table: Mutex<Table>,
+    table: Mutex<WatchTable>,
     count: AtomicUsize,
     max_watches: usize,
 }
@@ -119,7 +119,7 @@ impl Hub {
         self.queue.lock().unwrap_or_else(|e| e.into_inner())
     }
 
-    fn table(&self) -> MutexGuard<'_, Table> {
+    fn table(&self) -> MutexGuard<'_, WatchTable> {
         self.table.lock().unwrap_or_else(|e| e.into_inner())
     }
 
@@ -131,7 +131,7 @@ impl Hub {
     /// Returns how many watchers are not idle.
     pub fn behind(&self) -> usize {
         let table = self.table();
-        let ready = |(_, watcher): &(usize, &Watcher)| watcher.state == WatcherState::Ready;
+        let ready = |(_, watcher): &(usize, &HubWatcher)| watcher.state == WatcherState::Ready;
         table.watchers.iter().filter(ready).count()
     }
 
@@ -160,7 +160,7 @@ impl Hub {
         let key = entry.key();
         // `max_watches` is a `u32`.
         table.interest.insert(key as u32, &range);
-        entry.insert(Watcher {
+        entry.insert(HubWatcher {
             range,
             next,
             state: WatcherState::Ready,
@@ -187,7 +187,7 @@ impl Hub {
     /// watchers that have made no progress for [`PATIENCE`].
     pub(super) fn oldest_unread(&self, now: Instant) -> i64 {
         let mut table = self.table();
-        let waits = |watcher: &mut Watcher| {
+        let waits = |watcher: &mut HubWatcher| {
             let since = *watcher.waits_since.get_or_insert(now);
             now.saturating_duration_since(since) < PATIENCE
         };
@@ -276,12 +276,12 @@ impl Hub {
         let watched = self.watchers() > 0;
         let item = match events {
             LiveEvents::None => return,
-            LiveEvents::ReadFromStore { last, .. } => Incoming::Lost(last),
+            LiveEvents::ReadFromStore { last, .. } => HubMessage::Lost(last),
             LiveEvents::Batch(batch) if watched => {
                 let bytes = batch.bytes();
-                Incoming::Batch(batch, bytes)
+                HubMessage::Batch(batch, bytes)
             }
-            LiveEvents::Batch(batch) => Incoming::Lost(batch.last_revision()),
+            LiveEvents::Batch(batch) => HubMessage::Lost(batch.last_revision()),
         };
         self.queue().push(item);
         if watched {
@@ -302,8 +302,8 @@ impl Hub {
             };
             for item in items {
                 match item {
-                    Incoming::Batch(batch, bytes) => table.take_batch(batch, bytes, &mut woken),
-                    Incoming::Lost(last) => table.skip_to(last, &mut woken),
+                    HubMessage::Batch(batch, bytes) => table.take_batch(batch, bytes, &mut woken),
+                    HubMessage::Lost(last) => table.skip_to(last, &mut woken),
                 }
             }
         }
@@ -311,7 +311,7 @@ impl Hub {
     }
 }
 
-impl Table {
+impl WatchTable {
     fn take_batch(&mut self, batch: Arc<EventBatch>, bytes: usize, woken: &mut Woken) {
         if batch.first_revision() > self.position {
             // After a start or a gap, events before this batch have not been matched.
@@ -365,7 +365,7 @@ struct Woken {
 }
 
 impl Woken {
-    fn add(&mut self, watcher: &Watcher) {
+    fn add(&mut self, watcher: &HubWatcher) {
         self.subscribers
             .entry(Arc::as_ptr(&watcher.subscriber).cast())
             .or_insert_with(|| (Arc::clone(&watcher.subscriber), Vec::new()))
@@ -381,21 +381,21 @@ impl Woken {
 }
 
 impl Queue {
-    fn push(&mut self, item: Incoming) {
+    fn push(&mut self, item: HubMessage) {
         match item {
-            Incoming::Batch(batch, bytes) if self.bytes + bytes <= MAX_INCOMING_BYTES => {
+            HubMessage::Batch(batch, bytes) if self.bytes + bytes <= MAX_INCOMING_BYTES => {
                 self.bytes += bytes;
-                self.items.push(Incoming::Batch(batch, bytes));
+                self.items.push(HubMessage::Batch(batch, bytes));
             }
-            Incoming::Batch(batch, _) => self.lose(batch.last_revision()),
-            Incoming::Lost(last) => self.lose(last),
+            HubMessage::Batch(batch, _) => self.lose(batch.last_revision()),
+            HubMessage::Lost(last) => self.lose(last),
         }
     }
 
     /// A skipped batch also skips all earlier ones, because the ring must not have a gap.
     fn lose(&mut self, last: i64) {
         self.items.clear();
-        self.items.push(Incoming::Lost(last));
+        self.items.push(HubMessage::Lost(last));
         self.bytes = 0;
     }
 }
@@ -521,9 +521,9 @@ mod tests {
         assert!(test.hub.settle(watcher, 2));
         let batch = test.store.put_all(&["b"]);
         let mut queue = test.hub.queue.lock().unwrap();
-        queue.push(Incoming::Batch(Arc::clone(&batch), MAX_INCOMING_BYTES));
-        queue.push(Incoming::Batch(batch, 1));
-        assert!(matches!(queue.items[..], [Incoming::Lost(2)]));
+        queue.push(HubMessage::Batch(Arc::clone(&batch), MAX_INCOMING_BYTES));
+        queue.push(HubMessage::Batch(batch, 1));
+        assert!(matches!(queue.items[..], [HubMessage::Lost(2)]));
         drop(queue);
         assert_eq!(test.woken(), [1]);
         assert!(matches!(

@@ -73,7 +73,7 @@ impl Interest {
             let key = Arc::clone(&range.bytes);
             self.single.entry(key).or_default().insert(watcher);
         } else if !range.range().is_empty() {
-            let node = Node {
+            let node = RangeNode {
                 range: range.clone(),
                 watchers: BTreeSet::from([watcher]),
                 priority: self.priorities.hash_one(range),
@@ -108,12 +108,12 @@ impl Interest {
     }
 }
 
-type Tree = Option<Box<Node>>;
+type Tree = Option<Box<RangeNode>>;
 
-/// A range with its watchers. Nodes are in the order of [`Node::order`], and no node has a
+/// A range with its watchers. Nodes are in the order of [`RangeNode::order`], and no node has a
 /// higher priority than its parent.
 #[derive(Debug)]
-struct Node {
+struct RangeNode {
     range: OwnedRange,
     watchers: BTreeSet<u32>,
     priority: u64,
@@ -123,7 +123,7 @@ struct Node {
     right: Tree,
 }
 
-impl Node {
+impl RangeNode {
     /// Compares `range` with the node's by start, then by end.
     fn order(&self, range: &OwnedRange) -> Ordering {
         let by_start = range.start().cmp(self.range.start());
@@ -140,7 +140,7 @@ impl Node {
     }
 }
 
-fn insert(tree: &mut Tree, mut new: Box<Node>) {
+fn insert(tree: &mut Tree, mut new: Box<RangeNode>) {
     match tree {
         Some(node) if node.range == new.range => node.watchers.append(&mut new.watchers),
         Some(node) if node.priority >= new.priority => {
@@ -316,7 +316,7 @@ mod tests {
 
     /// Returns the number of nodes on the longest path.
     fn depth(tree: &Tree) -> usize {
-        let below = |node: &Node| depth(&node.left).max(depth(&node.right));
+        let below = |node: &RangeNode| depth(&node.left).max(depth(&node.right));
         tree.as_ref().map_or(0, |node| 1 + below(node))
     }
 

@@ -36,11 +36,11 @@ use crate::tls::TlsFlags;
         The commands of etcd 2 (set, mk, mkdir, ls, rm, cluster-health, exec-watch and others) work \
         too. VARVECTL_API=2 selects the old form of get, watch and member, and lists them all."
 )]
-pub(crate) struct Cli {
+pub(crate) struct CtlCli {
     #[command(flatten)]
     pub(crate) global: Global,
     #[command(subcommand)]
-    pub(crate) command: Command,
+    pub(crate) command: CtlCommand,
 }
 
 /// Flags of every command. Missing ones are read from the environment.
@@ -97,7 +97,7 @@ pub(crate) struct Global {
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Command {
+pub(crate) enum CtlCommand {
     /// Gets the key or a range of keys
     Get(GetArgs),
     /// Puts the given key into the store; a missing value is read from standard input
@@ -169,7 +169,7 @@ pub(crate) enum Command {
     Version,
 }
 
-impl Command {
+impl CtlCommand {
     /// Returns whether the command works without a node, and so without its certificates.
     pub(crate) fn is_local(&self) -> bool {
         match self {

@@ -23,7 +23,7 @@ pub(crate) const EXIT_IO: i32 = 6;
 pub(crate) const EXIT_BAD_ARGS: i32 = 128;
 
 /// The result of a command, or of one of its steps.
-pub(crate) type Outcome<T = ()> = Result<T, Failure>;
+pub(crate) type Outcome<T = ()> = Result<T, CtlError>;
 
 /// Returns from the function with a formatted message and [`EXIT_ERROR`].
 macro_rules! bail {
@@ -32,30 +32,30 @@ macro_rules! bail {
 
 /// Returns from the function with a formatted message and [`EXIT_BAD_ARGS`].
 macro_rules! bail_args {
-    ($($text:tt)+) => { return Err($crate::failure::Failure::bad_args(format!($($text)+))) };
+    ($($text:tt)+) => { return Err($crate::failure::CtlError::bad_args(format!($($text)+))) };
 }
 
 /// Returns from the function with a formatted message and [`EXIT_INVALID_INPUT`].
 macro_rules! bail_input {
-    ($($text:tt)+) => { return Err($crate::failure::Failure::invalid_input(format!($($text)+))) };
+    ($($text:tt)+) => { return Err($crate::failure::CtlError::invalid_input(format!($($text)+))) };
 }
 
 pub(crate) use {bail, bail_args, bail_input};
 
 /// Returns a failure with [`EXIT_ERROR`].
-pub(crate) fn failed(message: impl Display) -> Failure {
-    Failure::new(EXIT_ERROR, message)
+pub(crate) fn failed(message: impl Display) -> CtlError {
+    CtlError::new(EXIT_ERROR, message)
 }
 
 /// Fails without a message, for a command that has printed its problems already.
 pub(crate) fn exit_unless(is_ok: bool) -> Outcome {
-    is_ok.then_some(()).ok_or(Failure::silent(EXIT_ERROR))
+    is_ok.then_some(()).ok_or(CtlError::silent(EXIT_ERROR))
 }
 
 /// The exit code and the error text of a failed command.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}", message.as_deref().unwrap_or_default())]
-pub(crate) struct Failure {
+pub(crate) struct CtlError {
     pub(crate) code: i32,
     /// Printed after `Error: `, if present.
     pub(crate) message: Option<String>,
@@ -65,7 +65,7 @@ pub(crate) struct Failure {
     pub(crate) is_unanswered: bool,
 }
 
-impl Failure {
+impl CtlError {
     pub(crate) fn new(code: i32, message: impl Display) -> Self {
         Self {
             message: Some(message.to_string()),
@@ -112,19 +112,19 @@ impl Failure {
     }
 }
 
-impl From<NewMemberError> for Failure {
+impl From<NewMemberError> for CtlError {
     fn from(error: NewMemberError) -> Self {
         failed(error)
     }
 }
 
-impl From<RaftError> for Failure {
+impl From<RaftError> for CtlError {
     fn from(error: RaftError) -> Self {
         failed(error)
     }
 }
 
-impl From<ClientError> for Failure {
+impl From<ClientError> for CtlError {
     fn from(error: ClientError) -> Self {
         let hint = match &error {
             ClientError::Timeout { cause } => cause.clone(),

@@ -1,9 +1,9 @@
 //! varvectl, the command line client of Varve. Its commands, outputs, error texts and
 //! exit codes are etcdctl's.
 //!
-//! [`cli`] parses the arguments into a [`cli::Command`], and [`settings`] the global
+//! [`cli`] parses the arguments into a [`cli::CtlCommand`], and [`settings`] the global
 //! flags. [`commands`] runs the command. [`printer`] formats the replies. A command that
-//! cannot do its work returns a [`failure::Failure`] with the exit code. [`v2`] has the commands
+//! cannot do its work returns a [`failure::CtlError`] with the exit code. [`v2`] has the commands
 //! of etcd 2, with their own flags. Through links, the program is [`called::Called::Etcdctl`] or
 //! `etcdutl`, and then has their names and defaults.
 
@@ -31,7 +31,7 @@ use std::ffi::OsString;
 
 use clap::Parser;
 
-use crate::cli::Cli;
+use crate::cli::CtlCli;
 use crate::failure::{Outcome, failed};
 use crate::settings::Settings;
 
@@ -50,7 +50,7 @@ fn main() {
     }
 }
 
-async fn run(cli: Cli) -> Outcome {
+async fn run(cli: CtlCli) -> Outcome {
     let settings = Settings::new(cli.global, cli.command.is_local()).await?;
     commands::run(cli.command, settings).await
 }

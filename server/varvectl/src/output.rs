@@ -2,7 +2,7 @@
 
 use std::io::{ErrorKind, Write};
 
-use crate::failure::{EXIT_IO, Failure, Outcome};
+use crate::failure::{CtlError, EXIT_IO, Outcome};
 
 /// The exit code that a shell reports for a program killed by SIGPIPE.
 const EXIT_SIGPIPE: i32 = 128 + 13;
@@ -13,8 +13,8 @@ pub(crate) fn to_stdout(bytes: &[u8]) -> Outcome {
     let mut stdout = std::io::stdout().lock();
     match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
         Ok(()) => Ok(()),
-        Err(error) if error.kind() == ErrorKind::BrokenPipe => Err(Failure::silent(EXIT_SIGPIPE)),
-        Err(error) => Err(Failure::new(
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => Err(CtlError::silent(EXIT_SIGPIPE)),
+        Err(error) => Err(CtlError::new(
             EXIT_IO,
             format!("write to standard output: {error}"),
         )),

@@ -5,7 +5,7 @@ use std::io;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use varve_client::Credentials;
 
-use crate::failure::{Failure, Outcome, bail_args};
+use crate::failure::{CtlError, Outcome, bail_args};
 use crate::output::to_stdout;
 
 /// Returns the user that `--user` and `--password` name. Asks for a missing password.
@@ -63,6 +63,6 @@ pub(crate) fn ask(prompt: &str) -> Outcome<String> {
     line
 }
 
-fn failed(error: impl std::fmt::Display) -> Failure {
-    Failure::bad_args(format!("failed to ask password: {error}"))
+fn failed(error: impl std::fmt::Display) -> CtlError {
+    CtlError::bad_args(format!("failed to ask password: {error}"))
 }

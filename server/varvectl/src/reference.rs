@@ -4,7 +4,7 @@ use std::path::Path;
 
 use clap::{Arg, Command, CommandFactory};
 
-use crate::cli::Cli;
+use crate::cli::CtlCli;
 use crate::v2::cli::OldCli;
 
 const UPDATE: &str = "VARVE_UPDATE_DOCS=1 cargo test -p varvectl reference";
@@ -52,7 +52,7 @@ fn describe(command: &Command, path: &str) -> String {
 
 fn page() -> String {
     let (new, old) = (
-        describe(&Cli::command(), ""),
+        describe(&CtlCli::command(), ""),
         describe(&OldCli::command(), ""),
     );
     format!(

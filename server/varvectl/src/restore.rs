@@ -15,7 +15,7 @@ use varve_migrate::paced::Paced;
 use varve_protocol::SnapshotBase;
 use varve_raft::{Loaded, RaftError, Restored, load_increment_until, load_snapshot, restore_with};
 
-use crate::failure::{Failure, Outcome, failed};
+use crate::failure::{CtlError, Outcome, failed};
 
 /// A snapshot holds all keys, so only its owner may read it.
 pub(crate) const FILE_MODE: u32 = 0o600;
@@ -36,7 +36,7 @@ pub(crate) struct RestoreOptions {
 }
 
 /// Returns a function that adds `path` to the error of a snapshot file.
-pub(crate) fn of_file<E: Display>(path: &Path) -> impl Fn(E) -> Failure {
+pub(crate) fn of_file<E: Display>(path: &Path) -> impl Fn(E) -> CtlError {
     |error| failed(format!("snapshot {}: {error}", path.display()))
 }
 
@@ -57,11 +57,11 @@ pub(crate) fn open_snapshot(path: &Path) -> Outcome<SnapshotFileReader<io::BufRe
 }
 
 /// Writes the chunk `first` and the rest of a node's snapshot to a file.
-pub(crate) async fn download<E: From<ClientError> + From<Failure>>(
+pub(crate) async fn download<E: From<ClientError> + From<CtlError>>(
     snapshot: &mut Snapshot,
     first: &[u8],
     file: &File,
-    unwritten: impl Fn(SnapshotFileError) -> Failure,
+    unwritten: impl Fn(SnapshotFileError) -> CtlError,
 ) -> Result<(), E> {
     let mut writer = SnapshotFileWriter::new(Paced::new(file)).map_err(&unwritten)?;
     writer.push(first).map_err(&unwritten)?;

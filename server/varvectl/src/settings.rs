@@ -8,7 +8,7 @@ use varve_client::{Client, ClientConfig, ClientError, Credentials, SrvLookup, ur
 
 use crate::called::Called;
 use crate::cli::Global;
-use crate::failure::{Failure, Outcome, failed};
+use crate::failure::{CtlError, Outcome, failed};
 use crate::go_format::{parse_bool, parse_duration, quote};
 use crate::output::note;
 use crate::password::credentials;
@@ -129,7 +129,7 @@ impl Settings {
         };
         if !is_local {
             if endpoints.is_empty() {
-                return Err(Failure::bad_args(ClientError::NoEndpoints));
+                return Err(CtlError::bad_args(ClientError::NoEndpoints));
             }
             config.tls = tls.connector(&endpoints)?;
         }
@@ -148,7 +148,7 @@ impl Settings {
 
     /// Creates a client for the endpoints.
     pub(crate) fn client(&self) -> Outcome<Client> {
-        let client = Client::new(&self.endpoints, self.config()?).map_err(Failure::bad_args)?;
+        let client = Client::new(&self.endpoints, self.config()?).map_err(CtlError::bad_args)?;
         // Scripts for etcd start a node and let etcdctl wait for it.
         Ok(match (Called::now(), self.given_timeout) {
             (Called::Varvectl, None) => client.expecting_a_node(),
@@ -160,7 +160,7 @@ impl Settings {
     pub(crate) fn client_with(&self, endpoints: &[String], timeout: Duration) -> Outcome<Client> {
         let mut config = self.config()?;
         config.command_timeout = timeout;
-        Client::new(endpoints, config).map_err(Failure::bad_args)
+        Client::new(endpoints, config).map_err(CtlError::bad_args)
     }
 
     /// Returns the settings of a client. Asks for the user's password if it is missing.
@@ -190,7 +190,7 @@ impl Settings {
             "json" | "protobuf" => Format::Json,
             "fields" => Format::Fields,
             "table" => Format::Table,
-            _ => return Err(Failure::unsupported("unsupported output format")),
+            _ => return Err(CtlError::unsupported("unsupported output format")),
         };
         Ok(Printer {
             format,

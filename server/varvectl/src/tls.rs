@@ -9,7 +9,7 @@ use varve_client::socket::is_tls;
 use varve_client::tls::{ClientTls, Connector, TlsFiles};
 
 use crate::cli::GoFlag;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CtlError, Outcome};
 use crate::go_format::parse_bool;
 use crate::settings::resolve;
 
@@ -98,6 +98,6 @@ impl TlsOptions {
             server_name: self.server_name,
             ..ClientTls::default()
         });
-        connector.map(Some).map_err(Failure::bad_args)
+        connector.map(Some).map_err(CtlError::bad_args)
     }
 }

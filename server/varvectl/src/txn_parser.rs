@@ -11,20 +11,20 @@ use crate::cli::{DelArgs, GetArgs, PutArgs};
 use crate::commands::del::DeleteOp;
 use crate::commands::get::GetOp;
 use crate::commands::put::PutOp;
-use crate::failure::{Failure, Outcome, bail_input};
+use crate::failure::{CtlError, Outcome, bail_input};
 use crate::go_format::{parse_int, quote, unquote};
 use crate::words;
 
 /// A compare with owned bytes.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct OwnedCompare {
-    target: Target,
+    target: CompareValue,
     result: CompareResult,
     key: Vec<u8>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Target {
+enum CompareValue {
     Version(i64),
     Create(i64),
     Mod(i64),
@@ -37,11 +37,11 @@ impl OwnedCompare {
         Compare {
             result: self.result,
             target: match &self.target {
-                Target::Version(number) => CompareTarget::Version(*number),
-                Target::Create(number) => CompareTarget::Create(*number),
-                Target::Mod(number) => CompareTarget::Mod(*number),
-                Target::Value(value) => CompareTarget::Value(value),
-                Target::Lease(number) => CompareTarget::Lease(*number),
+                CompareValue::Version(number) => CompareTarget::Version(*number),
+                CompareValue::Create(number) => CompareTarget::Create(*number),
+                CompareValue::Mod(number) => CompareTarget::Mod(*number),
+                CompareValue::Value(value) => CompareTarget::Value(value),
+                CompareValue::Lease(number) => CompareTarget::Lease(*number),
             },
             key: &self.key,
             range_end: &[],
@@ -110,12 +110,13 @@ fn read_block<T>(input: &mut impl BufRead, parse: impl Fn(&str) -> Outcome<T>) -
         let mut line = Vec::new();
         input
             .read_until(b'\n', &mut line)
-            .map_err(Failure::invalid_input)?;
+            .map_err(CtlError::invalid_input)?;
         if line.pop() != Some(b'\n') {
             bail_input!("EOF");
         }
-        let line = String::from_utf8(line)
-            .map_err(|_| Failure::invalid_input("input is not UTF-8; write such bytes as \\xNN"))?;
+        let line = String::from_utf8(line).map_err(|_| {
+            CtlError::invalid_input("input is not UTF-8; write such bytes as \\xNN")
+        })?;
         match line.trim() {
             "" => return Ok(items),
             line => items.push(parse(line)?),
@@ -141,14 +142,14 @@ fn parse_compare(line: &str) -> Outcome<OwnedCompare> {
         std::str::from_utf8(&value)
             .ok()
             .and_then(|text| parse_int(text).ok())
-            .ok_or_else(|| Failure::invalid_input(format!("invalid txn compare request: {line}")))
+            .ok_or_else(|| CtlError::invalid_input(format!("invalid txn compare request: {line}")))
     };
     let target = match target {
-        "ver" | "version" => Target::Version(number()?),
-        "c" | "create" => Target::Create(number()?),
-        "m" | "mod" => Target::Mod(number()?),
-        "val" | "value" => Target::Value(value),
-        "lease" => Target::Lease(number()?),
+        "ver" | "version" => CompareValue::Version(number()?),
+        "c" | "create" => CompareValue::Create(number()?),
+        "m" | "mod" => CompareValue::Mod(number()?),
+        "val" | "value" => CompareValue::Value(value),
+        "lease" => CompareValue::Lease(number()?),
         _ => bail_input!("malformed comparison: {line} (unknown target {target})"),
     };
     let result = match op {
@@ -198,11 +199,11 @@ fn scan(rest: &str) -> Result<Parts<'_>, Partial<'_>> {
 )]
 struct OpLine {
     #[command(subcommand)]
-    op: Op,
+    op: TxnCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Op {
+enum TxnCommand {
     Put(PutArgs),
     Get(GetArgs),
     Del(DelArgs),
@@ -215,14 +216,16 @@ fn parse_op(line: &str) -> Outcome<OwnedOp> {
         bail_input!("invalid txn compare request: {line}");
     }
     let parsed = OpLine::try_parse_from(words)
-        .map_err(|_| Failure::invalid_input(format!("invalid txn request: {line}")))?;
+        .map_err(|_| CtlError::invalid_input(format!("invalid txn request: {line}")))?;
     Ok(match parsed.op {
         // A missing value cannot be read from standard input, which contains the
         // transaction.
-        Op::Put(args) => OwnedOp::Put(PutOp::new(&args, || None)?),
-        Op::Get(args) if args.at.is_some() => bail_input!("`--at` cannot be used in a transaction"),
-        Op::Get(args) => OwnedOp::Get(GetOp::new(&args)?),
-        Op::Del(args) => OwnedOp::Delete(DeleteOp::new(&args)?),
+        TxnCommand::Put(args) => OwnedOp::Put(PutOp::new(&args, || None)?),
+        TxnCommand::Get(args) if args.at.is_some() => {
+            bail_input!("`--at` cannot be used in a transaction")
+        }
+        TxnCommand::Get(args) => OwnedOp::Get(GetOp::new(&args)?),
+        TxnCommand::Del(args) => OwnedOp::Delete(DeleteOp::new(&args)?),
     })
 }
 
@@ -233,7 +236,7 @@ mod tests {
     use super::*;
     use crate::failure::{EXIT_BAD_ARGS, EXIT_INVALID_INPUT};
 
-    fn read(text: &str) -> Result<Script, Failure> {
+    fn read(text: &str) -> Result<Script, CtlError> {
         Script::read(&mut text.as_bytes(), |_| Ok(()))
     }
 
@@ -390,7 +393,7 @@ mod tests {
         ] {
             assert_eq!(
                 read(text).unwrap_err(),
-                Failure::new(code, message),
+                CtlError::new(code, message),
                 "{text:?}"
             );
         }

@@ -65,11 +65,11 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::cli::Cli;
+    use crate::cli::CtlCli;
 
     fn fails(args: &[&str]) -> String {
         let args = ["varvectl"].iter().chain(args);
-        message(&Cli::try_parse_from(args).unwrap_err())
+        message(&CtlCli::try_parse_from(args).unwrap_err())
     }
 
     #[test]
@@ -128,7 +128,7 @@ mod tests {
             ],
         ] {
             let args: Vec<_> = ["varvectl"].iter().chain(args).collect();
-            Cli::try_parse_from(&args).unwrap_or_else(|error| panic!("{args:?}: {error}"));
+            CtlCli::try_parse_from(&args).unwrap_or_else(|error| panic!("{args:?}: {error}"));
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CtlError, Outcome};
 use crate::go_format::unquote;
 
 /// Splits at white space. Words in single quotes are taken literally, and words in double
@@ -16,7 +16,7 @@ pub(crate) fn split(line: &str) -> Outcome<Vec<OsString>> {
             '"' => match end_of_quoted(rest) {
                 Some(end) => {
                     let (bytes, _) = unquote(&rest[..end])
-                        .ok_or_else(|| Failure::invalid_input("invalid syntax"))?;
+                        .ok_or_else(|| CtlError::invalid_input("invalid syntax"))?;
                     words.push(OsString::from_vec(bytes));
                     &rest[end..]
                 }
@@ -85,6 +85,6 @@ mod tests {
             );
         }
         let failure = split(r#"put s "bad\q""#).unwrap_err();
-        assert_eq!(failure, Failure::invalid_input("invalid syntax"));
+        assert_eq!(failure, CtlError::invalid_input("invalid syntax"));
     }
 }

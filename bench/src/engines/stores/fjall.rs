@@ -5,14 +5,14 @@ use std::path::Path;
 use ::fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode, Readable};
 use varve_harness::Result;
 
-use super::{Change, Engine, Reads, Snapshot, Sorted, Store, StoreArgs, failed, wait_while};
+use super::{BenchStore, Change, Reads, Snapshot, Sorted, Store, StoreArgs, failed, wait_while};
 
 struct Fjall {
     keyspace: Keyspace,
     database: Database,
 }
 
-pub(super) fn open(path: &Path, args: &StoreArgs) -> Result<Box<dyn Engine>> {
+pub(super) fn open(path: &Path, args: &StoreArgs) -> Result<Box<dyn BenchStore>> {
     let builder = Database::builder(path).cache_size(args.cache_mib << 20);
     let database = builder.open().map_err(failed("fjall"))?;
     let keyspace = database.keyspace("keyspace", KeyspaceCreateOptions::default);
@@ -20,7 +20,7 @@ pub(super) fn open(path: &Path, args: &StoreArgs) -> Result<Box<dyn Engine>> {
     Ok(Box::new(Fjall { keyspace, database }))
 }
 
-impl Engine for Fjall {
+impl BenchStore for Fjall {
     fn commit(&self, changes: &[Change<'_>]) -> Result<()> {
         let batch = self.database.batch();
         let mut batch = batch.durability(Some(PersistMode::SyncData));
@@ -45,7 +45,7 @@ impl Store for Fjall {
 
     fn read(&self, reads: &mut Reads<'_>) -> Result<()> {
         let snapshot = self.database.snapshot();
-        reads(&Reader {
+        reads(&FjallReader {
             store: self,
             snapshot,
         })
@@ -78,12 +78,12 @@ impl Store for Fjall {
     }
 }
 
-struct Reader<'r> {
+struct FjallReader<'r> {
     store: &'r Fjall,
     snapshot: ::fjall::Snapshot,
 }
 
-impl Snapshot for Reader<'_> {
+impl Snapshot for FjallReader<'_> {
     fn get(&self, key: &[u8], found: &mut dyn FnMut(&[u8])) -> Result<bool> {
         let value = self.snapshot.get(&self.store.keyspace, key);
         let value = value.map_err(failed("fjall"))?;

@@ -11,7 +11,7 @@ use heed::{CommitOrAbort, Database, EnvFlags, EnvOpenOptions, PutFlags, RoTxn, W
 use varve_harness::Result;
 
 use super::{
-    Change, Engine, MAX_THREADS, NOT_DURABLE, Reads, Snapshot, Sorted, Store, failed,
+    BenchStore, Change, MAX_THREADS, NOT_DURABLE, Reads, Snapshot, Sorted, Store, failed,
     write_in_batches,
 };
 
@@ -36,7 +36,7 @@ struct Lmdb {
     mode: Mode,
 }
 
-pub(super) fn open(path: &Path, mode: Mode) -> Result<Box<dyn Engine>> {
+pub(super) fn open(path: &Path, mode: Mode) -> Result<Box<dyn BenchStore>> {
     let io = failed("lmdb");
     std::fs::create_dir_all(path).map_err(&io)?;
     let mut options = EnvOpenOptions::new().read_txn_without_tls();
@@ -66,7 +66,7 @@ pub(super) fn open(path: &Path, mode: Mode) -> Result<Box<dyn Engine>> {
     }))
 }
 
-impl Engine for Lmdb {
+impl BenchStore for Lmdb {
     fn commit(&self, changes: &[Change<'_>]) -> Result<()> {
         let mut txn = self.env.write_txn().map_err(failed("lmdb"))?;
         for change in changes {
@@ -113,7 +113,7 @@ impl Store for Lmdb {
 
     fn read(&self, reads: &mut Reads<'_>) -> Result<()> {
         let txn = self.env.read_txn().map_err(failed("lmdb"))?;
-        reads(&Reader { store: self, txn })
+        reads(&LmdbReader { store: self, txn })
     }
 
     fn close(self: Box<Self>) -> Result<()> {
@@ -124,12 +124,12 @@ impl Store for Lmdb {
     }
 }
 
-struct Reader<'r> {
+struct LmdbReader<'r> {
     store: &'r Lmdb,
     txn: RoTxn<'r, WithoutTls>,
 }
 
-impl Snapshot for Reader<'_> {
+impl Snapshot for LmdbReader<'_> {
     fn get(&self, key: &[u8], found: &mut dyn FnMut(&[u8])) -> Result<bool> {
         let value = self.store.database.get(&self.txn, key);
         let value = value.map_err(failed("lmdb"))?;

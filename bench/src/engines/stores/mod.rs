@@ -130,7 +130,7 @@ pub trait Store {
 }
 
 /// A store that several threads use at a time.
-pub(crate) trait Engine: Store + Sync {
+pub(crate) trait BenchStore: Store + Sync {
     /// Writes a batch and waits until it is durable.
     fn commit(&self, changes: &[Change<'_>]) -> Result<()>;
 
@@ -164,7 +164,7 @@ fn write_in_batches(
 }
 
 /// Opens a store in a folder.
-type Opener = fn(&Path, &StoreArgs) -> Result<Box<dyn Engine>>;
+type Opener = fn(&Path, &StoreArgs) -> Result<Box<dyn BenchStore>>;
 
 /// The engines that are measured as their own users would use them, in the order of the table.
 const ENGINES: &[(&str, Opener)] = &[
@@ -231,7 +231,11 @@ pub fn open(name: &str, path: &Path, args: &StoreArgs) -> Result<Box<dyn Store>>
 }
 
 /// Opens a store as [`open`] does, for several threads.
-pub(crate) fn open_engine(name: &str, path: &Path, args: &StoreArgs) -> Result<Box<dyn Engine>> {
+pub(crate) fn open_engine(
+    name: &str,
+    path: &Path,
+    args: &StoreArgs,
+) -> Result<Box<dyn BenchStore>> {
     check_name(name)?;
     if let Some((_, open)) = ENGINES.iter().find(|(known, _)| *known == name) {
         return open(path, args);

@@ -5,7 +5,7 @@ use std::path::Path;
 use ::redb::{Database, ReadOnlyTable, ReadableDatabase, TableDefinition};
 use varve_harness::Result;
 
-use super::{Change, Engine, Reads, Snapshot, Store, StoreArgs, failed};
+use super::{BenchStore, Change, Reads, Snapshot, Store, StoreArgs, failed};
 
 const TABLE: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("table");
 
@@ -13,7 +13,7 @@ struct Redb {
     database: Database,
 }
 
-pub(super) fn open(path: &Path, args: &StoreArgs) -> Result<Box<dyn Engine>> {
+pub(super) fn open(path: &Path, args: &StoreArgs) -> Result<Box<dyn BenchStore>> {
     std::fs::create_dir_all(path).map_err(failed("redb"))?;
     let mut builder = Database::builder();
     builder.set_cache_size((args.cache_mib << 20) as usize);
@@ -25,7 +25,7 @@ pub(super) fn open(path: &Path, args: &StoreArgs) -> Result<Box<dyn Engine>> {
     Ok(Box::new(Redb { database }))
 }
 
-impl Engine for Redb {
+impl BenchStore for Redb {
     fn commit(&self, changes: &[Change<'_>]) -> Result<()> {
         let txn = self.database.begin_write().map_err(failed("redb"))?;
         {
@@ -53,7 +53,7 @@ impl Store for Redb {
     fn read(&self, reads: &mut Reads<'_>) -> Result<()> {
         let txn = self.database.begin_read().map_err(failed("redb"))?;
         let table = txn.open_table(TABLE).map_err(failed("redb"))?;
-        reads(&Reader { table })
+        reads(&RedbReader { table })
     }
 
     fn compact(&mut self) -> Result<Option<&'static str>> {
@@ -62,11 +62,11 @@ impl Store for Redb {
     }
 }
 
-struct Reader {
+struct RedbReader {
     table: ReadOnlyTable<&'static [u8], &'static [u8]>,
 }
 
-impl Snapshot for Reader {
+impl Snapshot for RedbReader {
     fn get(&self, key: &[u8], found: &mut dyn FnMut(&[u8])) -> Result<bool> {
         let value = self.table.get(key).map_err(failed("redb"))?;
         Ok(value.map(|value| found(value.value())).is_some())

@@ -14,7 +14,7 @@ use std::sync::LazyLock;
 use libloading::Library;
 use varve_harness::{Error, Result};
 
-use super::{Change, Engine, Reads, Snapshot, Sorted, Store, StoreArgs, failed, wait_while};
+use super::{BenchStore, Change, Reads, Snapshot, Sorted, Store, StoreArgs, failed, wait_while};
 
 pub(super) const NAME: &str = "rocksdb";
 
@@ -169,7 +169,7 @@ fn c_string(bytes: &[u8]) -> Result<CString> {
 
 /// Opens a database with the settings that RocksDB's "Setup Options and Basic Tuning" recommends,
 /// except compression, which no other engine here has.
-pub(super) fn open(path: &Path, args: &StoreArgs) -> Result<Box<dyn Engine>> {
+pub(super) fn open(path: &Path, args: &StoreArgs) -> Result<Box<dyn BenchStore>> {
     let api = library()?;
     std::fs::create_dir_all(path).map_err(failed(NAME))?;
     let settings = format!(
@@ -208,7 +208,7 @@ impl Rocks {
     }
 }
 
-impl Engine for Rocks {
+impl BenchStore for Rocks {
     fn commit(&self, changes: &[Change<'_>]) -> Result<()> {
         let api = self.api;
         // SAFETY: the batch copies keys and values.
@@ -285,7 +285,7 @@ impl Store for Rocks {
             let snapshot = (api.create_snapshot)(db);
             let options = Object((api.readoptions_create)(), api.readoptions_destroy);
             (api.readoptions_set_snapshot)(options.0, snapshot);
-            let result = reads(&Reader { api, db, options });
+            let result = reads(&RocksReader { api, db, options });
             (api.release_snapshot)(db, snapshot);
             result
         }
@@ -315,13 +315,13 @@ impl Store for Rocks {
     }
 }
 
-struct Reader {
+struct RocksReader {
     api: &'static Api,
     db: Handle,
     options: Object,
 }
 
-impl Snapshot for Reader {
+impl Snapshot for RocksReader {
     fn get(&self, key: &[u8], found: &mut dyn FnMut(&[u8])) -> Result<bool> {
         let (api, db, options) = (self.api, self.db, self.options.0);
         // SAFETY: the value is pinned until it is destroyed.

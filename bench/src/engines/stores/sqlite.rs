@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use rusqlite::{Connection, OptionalExtension};
 use varve_harness::Result;
 
-use super::{Change, Engine, Reads, Snapshot, Store, StoreArgs, failed};
+use super::{BenchStore, Change, Reads, Snapshot, Store, StoreArgs, failed};
 
 const SETTINGS: &str = "PRAGMA journal_mode = wal; PRAGMA synchronous = full";
 
@@ -25,7 +25,7 @@ fn connect(file: &Path, cache_mib: u64) -> rusqlite::Result<Connection> {
     Ok(connection)
 }
 
-pub(super) fn open(path: &Path, args: &StoreArgs) -> Result<Box<dyn Engine>> {
+pub(super) fn open(path: &Path, args: &StoreArgs) -> Result<Box<dyn BenchStore>> {
     std::fs::create_dir_all(path).map_err(failed("sqlite"))?;
     let file = path.join("data.sqlite");
     let writer = connect(&file, args.cache_mib).map_err(failed("sqlite"))?;
@@ -44,7 +44,7 @@ pub(super) fn open(path: &Path, args: &StoreArgs) -> Result<Box<dyn Engine>> {
     }))
 }
 
-impl Engine for Sqlite {
+impl BenchStore for Sqlite {
     fn commit(&self, changes: &[Change<'_>]) -> Result<()> {
         let commit = |writer: &mut Connection| {
             let transaction = writer.transaction()?;

@@ -12,7 +12,8 @@ use varve_harness::Result;
 use varve_types::KeyRange;
 
 use super::{
-    Change, Engine, Reads, Snapshot, Sorted, Store, StoreArgs, failed, wait_while, write_in_batches,
+    BenchStore, Change, Reads, Snapshot, Sorted, Store, StoreArgs, failed, wait_while,
+    write_in_batches,
 };
 
 const DURABILITY: &str = "log synced";
@@ -41,12 +42,12 @@ fn batch(changes: &[Change<'_>]) -> std::result::Result<WriteBatch, DbError> {
 }
 
 /// The batches in flight, at most `--in-flight`.
-struct Window<T> {
+struct BatchWindow<T> {
     pending: VecDeque<Pending<T>>,
     limit: usize,
 }
 
-impl<T> Window<T> {
+impl<T> BatchWindow<T> {
     fn new(args: &StoreArgs) -> Self {
         Self {
             pending: VecDeque::new(),
@@ -69,19 +70,19 @@ impl<T> Window<T> {
 
 struct MapStore {
     kv: Kv,
-    window: Window<()>,
+    window: BatchWindow<()>,
 }
 
 /// Opens the plain map on an engine.
-pub(super) fn open_map(engine: &str, path: &Path, args: &StoreArgs) -> Result<Box<dyn Engine>> {
+pub(super) fn open_map(engine: &str, path: &Path, args: &StoreArgs) -> Result<Box<dyn BenchStore>> {
     let kv = Kv::open(path, options(engine, args)).map_err(failed("btree"))?;
     Ok(Box::new(MapStore {
         kv,
-        window: Window::new(args),
+        window: BatchWindow::new(args),
     }))
 }
 
-impl Engine for MapStore {
+impl BenchStore for MapStore {
     fn commit(&self, changes: &[Change<'_>]) -> Result<()> {
         let written = batch(changes).and_then(|batch| self.kv.write(&batch));
         written.map_err(failed("btree"))
@@ -167,7 +168,7 @@ fn flow(left: usize) -> ControlFlow<()> {
 
 struct RevisionedStore {
     db: Db,
-    window: Window<varve_engine::db::Written>,
+    window: BatchWindow<varve_engine::db::Written>,
     marked: i64,
 }
 
@@ -176,16 +177,16 @@ pub(super) fn open_revisioned(
     engine: &str,
     path: &Path,
     args: &StoreArgs,
-) -> Result<Box<dyn Engine>> {
+) -> Result<Box<dyn BenchStore>> {
     let db = Db::open(path, options(engine, args)).map_err(failed("varve"))?;
     Ok(Box::new(RevisionedStore {
         db,
-        window: Window::new(args),
+        window: BatchWindow::new(args),
         marked: 0,
     }))
 }
 
-impl Engine for RevisionedStore {
+impl BenchStore for RevisionedStore {
     fn commit(&self, changes: &[Change<'_>]) -> Result<()> {
         let written = batch(changes).and_then(|batch| self.db.write(&batch));
         written.map(drop).map_err(failed("varve"))

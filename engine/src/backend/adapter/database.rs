@@ -118,12 +118,12 @@ pub struct Wrapped<D: Database> {
     /// The error of the first failed sync.
     latch: ErrorLatch,
     held: HeldCount,
-    store: Arc<Store<D>>,
+    store: Arc<OpenDatabase<D>>,
 }
 
 /// The open database. Snapshots keep it open. The fields are dropped in order: the database
 /// closes before the directory is unlocked.
-struct Store<D> {
+struct OpenDatabase<D> {
     database: D,
     dir: StoreDir,
 }
@@ -133,7 +133,7 @@ struct State<D: Database> {
     /// Declared before `store`, so that it is dropped before the database closes.
     view: D::View,
     applied: Applied,
-    store: Arc<Store<D>>,
+    store: Arc<OpenDatabase<D>>,
 }
 
 impl<D: Database> Wrapped<D> {
@@ -149,7 +149,7 @@ impl<D: Database> Wrapped<D> {
         const { assert!(Self::MAX_KEY_BYTES >= varve_types::MAX_STORED_KEY_BYTES) };
         let (dir, checkpoint) = StoreDir::open(D::NAME, path)?;
         let database = D::open(path).map_err(fault::<D>("opening", path))?;
-        let store = Arc::new(Store { database, dir });
+        let store = Arc::new(OpenDatabase { database, dir });
         let state = Arc::new(State::newest(&store)?);
         if let Some(checkpoint) = &checkpoint {
             store.dir.verify(checkpoint, state.applied)?;
@@ -173,7 +173,7 @@ impl<D: Database> Wrapped<D> {
     }
 }
 
-impl<D: Database> Store<D> {
+impl<D: Database> OpenDatabase<D> {
     /// Records that the database is durable up to `applied`.
     fn record(&self, applied: Applied) -> Result<()> {
         self.dir.write(&Checkpoint {
@@ -205,7 +205,7 @@ fn fault<D: Database>(
 }
 
 impl<D: Database> State<D> {
-    fn newest(store: &Arc<Store<D>>) -> Result<Self> {
+    fn newest(store: &Arc<OpenDatabase<D>>) -> Result<Self> {
         let view = store.database.view().map_err(store.fault("reading"))?;
         let value = view.get(APPLIED).map_err(store.fault("reading"))?;
         Ok(Self {

@@ -25,9 +25,9 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use arc_swap::ArcSwap;
 
-use self::view::Reader;
-pub(super) use self::view::View;
-use super::page::{self, HEADER_BYTES, Kind, PAGE_BYTES, Page};
+pub(super) use self::view::StateView;
+use self::view::ViewSource;
+use super::page::{self, HEADER_BYTES, Kind, PAGE_BYTES, TreePage};
 use super::published_states::Pin;
 use super::residency::Misses;
 use super::segment::{Appender, SEGMENT_BYTES, SEGMENT_PAGES, Segment, extent_of};
@@ -236,23 +236,27 @@ impl PageFile {
     }
 
     /// Gives access to the state that `pin` holds.
-    pub(super) fn pinned<'v>(&'v self, pin: &'v Pin) -> View<'v> {
-        View {
+    pub(super) fn pinned<'v>(&'v self, pin: &'v Pin) -> StateView<'v> {
+        StateView {
             page_file: self,
-            reader: Reader::Snapshot(pin),
+            reader: ViewSource::Snapshot(pin),
         }
     }
 
     /// Gives access to the state that the open batch works on.
-    pub(super) fn working<'v>(&'v self, token: &'v BatchToken) -> View<'v> {
-        View {
+    pub(super) fn working<'v>(&'v self, token: &'v BatchToken) -> StateView<'v> {
+        StateView {
             page_file: self,
-            reader: Reader::Batch(token),
+            reader: ViewSource::Batch(token),
         }
     }
 
     /// Returns a page that was made with `token`, to be changed. Panics if it was not.
-    pub(super) fn page_mut<'v>(&'v self, token: &'v mut BatchToken, number: u64) -> &'v mut Page {
+    pub(super) fn page_mut<'v>(
+        &'v self,
+        token: &'v mut BatchToken,
+        number: u64,
+    ) -> &'v mut TreePage {
         assert!(number < self.end(), "page {number} is beyond the file");
         // SAFETY: the page is inside the file, only the holder of the token knows it, and the
         // token is borrowed as long as the page is.
@@ -265,7 +269,7 @@ impl PageFile {
     }
 
     /// Makes the free page `number` one of the token's pages.
-    pub(super) fn adopt<'v>(&'v self, token: &'v mut BatchToken, number: u64) -> &'v mut Page {
+    pub(super) fn adopt<'v>(&'v self, token: &'v mut BatchToken, number: u64) -> &'v mut TreePage {
         assert!(number < self.end(), "page {number} is beyond the file");
         // SAFETY: the page is inside the file, and nobody reads free pages.
         let page = unsafe { &mut *self.address(number) };
@@ -346,9 +350,9 @@ impl PageFile {
     }
 
     #[inline]
-    fn address(&self, number: u64) -> *mut Page {
+    fn address(&self, number: u64) -> *mut TreePage {
         let base = self.base.load(Ordering::Acquire);
-        base.cast::<Page>().wrapping_add(number as usize)
+        base.cast::<TreePage>().wrapping_add(number as usize)
     }
 
     /// Returns the word of `verified` with the bit of a page, if its part exists.
@@ -438,11 +442,11 @@ impl PageFile {
 
     /// Checks the content of a page that has its checksum. `run` says whether it must start a
     /// run.
-    fn check(&self, number: u64, run: bool) -> std::result::Result<&Page, String> {
+    fn check(&self, number: u64, run: bool) -> std::result::Result<&TreePage, String> {
         if number >= self.end() || number < super::meta::META_PAGES {
             return Err("is referred to, but does not exist in the file".to_owned());
         }
-        // SAFETY: inside the file; see `View::page`.
+        // SAFETY: inside the file; see `StateView::page`.
         let page = unsafe { &*self.address(number) };
         let pages = match (run, page.kind()) {
             (false, Some(Kind::Leaf | Kind::Branch | Kind::Bitmap | Kind::Directory)) => 1,
@@ -483,7 +487,7 @@ impl PageFile {
     }
 
     /// Fills in the checksum of a new page. Runs are written with theirs.
-    pub(super) fn fill_checksum(&self, view: View<'_>, number: u64) -> Result<()> {
+    pub(super) fn fill_checksum(&self, view: StateView<'_>, number: u64) -> Result<()> {
         if !self.is_verified(number) {
             return Err(self.damaged(number, "should be new, but was never written"));
         }

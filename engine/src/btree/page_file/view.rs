@@ -5,28 +5,28 @@ use std::borrow::Cow;
 use super::{BatchToken, PageFile};
 use crate::backend::{BackendError, Result};
 use crate::btree::leaf::{OverflowRef, Place, Value};
-use crate::btree::page::{HEADER_BYTES, PAGE_BYTES, Page};
+use crate::btree::page::{HEADER_BYTES, PAGE_BYTES, TreePage};
 use crate::btree::path::MAX_DEPTH;
 use crate::btree::published_states::PublishedState;
 use crate::btree::residency::Misses;
-use crate::btree::segment::{Position, extent_of};
+use crate::btree::segment::{ValuePlace, extent_of};
 use crate::btree::space::Extent;
 
 /// The right to read the pages of one state.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::btree) struct View<'v> {
+pub(in crate::btree) struct StateView<'v> {
     pub(super) page_file: &'v PageFile,
-    pub(super) reader: Reader<'v>,
+    pub(super) reader: ViewSource<'v>,
 }
 
 /// The source of the bytes that a state has, but the file does not show.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Reader<'v> {
+pub(super) enum ViewSource<'v> {
     Snapshot(&'v PublishedState),
     Batch(&'v BatchToken),
 }
 
-impl<'v> View<'v> {
+impl<'v> StateView<'v> {
     /// Returns the address of a page, which need not exist, for [`cache_hints`](super::cache_hints).
     #[inline]
     pub(in crate::btree) fn hint_address(&self, number: u64) -> *const u8 {
@@ -75,7 +75,7 @@ impl<'v> View<'v> {
 
     /// Returns a page of a tree or of the free map. Fails if it is damaged.
     #[inline]
-    pub(in crate::btree) fn page(&self, number: u64) -> Result<&'v Page> {
+    pub(in crate::btree) fn page(&self, number: u64) -> Result<&'v TreePage> {
         if !self.page_file.is_verified(number) {
             self.page_file.verify(number, false)?;
         }
@@ -86,12 +86,12 @@ impl<'v> View<'v> {
 
     /// Returns the value that a slot of a leaf has in this state.
     #[inline]
-    pub(in crate::btree) fn value(&self, leaf: &'v Page, slot: usize) -> Value<'v> {
+    pub(in crate::btree) fn value(&self, leaf: &'v TreePage, slot: usize) -> Value<'v> {
         match (leaf.value(slot), self.reader) {
-            (Value::Apart(seen), Reader::Snapshot(state)) => {
+            (Value::Apart(seen), ViewSource::Snapshot(state)) => {
                 Value::Apart(state.position(leaf.number(), slot, seen))
             }
-            (Value::Apart(old), Reader::Batch(token)) => {
+            (Value::Apart(old), ViewSource::Batch(token)) => {
                 let update = token.updates.find(leaf.number(), slot);
                 Value::Apart(update.map_or(old, |update| update.new))
             }
@@ -101,8 +101,8 @@ impl<'v> View<'v> {
 
     /// Returns a value in a segment. Fails if the segment is damaged.
     #[inline]
-    pub(in crate::btree) fn bytes_at(&self, position: Position) -> Result<&'v [u8]> {
-        if let Reader::Batch(token) = self.reader
+    pub(in crate::btree) fn bytes_at(&self, position: ValuePlace) -> Result<&'v [u8]> {
+        if let ViewSource::Batch(token) = self.reader
             && let Some(bytes) = token.appender.buffered(position)
         {
             return Ok(bytes);
@@ -117,7 +117,7 @@ impl<'v> View<'v> {
     }
 
     /// Returns the first page of an overflow run. Fails if the run is damaged.
-    pub(in crate::btree) fn run(&self, number: u64) -> Result<&'v Page> {
+    pub(in crate::btree) fn run(&self, number: u64) -> Result<&'v TreePage> {
         if !self.page_file.is_verified(number) {
             self.page_file.verify(number, true)?;
         }
@@ -154,7 +154,7 @@ impl<'v> View<'v> {
         Ok(page.run_checksum(self.run_bytes(overflow.page, page)))
     }
 
-    fn run_bytes(&self, number: u64, page: &Page) -> &'v [u8] {
+    fn run_bytes(&self, number: u64, page: &TreePage) -> &'v [u8] {
         // SAFETY: as in `page`. The run's length was verified or written by this process, so it
         // ends inside the file.
         unsafe {

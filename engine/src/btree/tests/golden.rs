@@ -3,8 +3,8 @@
 
 use super::super::branch::Child;
 use super::super::leaf::{LongValue, OverflowRef, Place};
-use super::super::meta::{Found, Meta};
-use super::super::page::{Kind, PAGE_BYTES, Page, decode};
+use super::super::meta::{FoundMeta, Meta};
+use super::super::page::{Kind, PAGE_BYTES, TreePage, decode};
 use super::super::segment::{Appender, Segment};
 use super::super::state::{Root, StoreState};
 use super::{insert, leaf};
@@ -15,13 +15,13 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 /// Returns all bytes of a page with its checksum.
-fn bytes_of(page: &Page) -> Vec<u8> {
+fn bytes_of(page: &TreePage) -> Vec<u8> {
     let mut bytes = page.stored_checksum().to_le_bytes().to_vec();
     bytes.extend_from_slice(page.span(4..PAGE_BYTES));
     bytes
 }
 
-fn sealed(mut page: Page, birth: u64, number: u64) -> Vec<u8> {
+fn sealed(mut page: TreePage, birth: u64, number: u64) -> Vec<u8> {
     page.identify(birth, number);
     page.set_checksum(page.checksum());
     let bytes = bytes_of(&page);
@@ -86,7 +86,7 @@ fn positions_and_the_table_of_segments() {
 
 #[test]
 fn branch_page() {
-    let mut page = Page::zeroed();
+    let mut page = TreePage::zeroed();
     page.format(Kind::Branch, 1);
     let child = |page, has_overflow| Child {
         page,
@@ -117,7 +117,7 @@ fn branch_page() {
 
 #[test]
 fn overflow_page() {
-    let mut page = Page::zeroed();
+    let mut page = TreePage::zeroed();
     page.format_run(0x0001_0203);
     page.identify(7, 9);
     assert_eq!(
@@ -172,10 +172,10 @@ fn meta_page() {
         is_version_2: true,
         ..meta
     });
-    assert_eq!(Meta::decode(&older, 1), Found::Valid(expected));
+    assert_eq!(Meta::decode(&older, 1), FoundMeta::Valid(expected));
     assert!(bytes[512..].iter().all(|byte| *byte == 0));
-    assert_eq!(Meta::decode(&bytes, 1), Found::Valid(Box::new(meta)));
-    assert!(matches!(Meta::decode(&bytes, 0), Found::Invalid(_)));
+    assert_eq!(Meta::decode(&bytes, 1), FoundMeta::Valid(Box::new(meta)));
+    assert!(matches!(Meta::decode(&bytes, 0), FoundMeta::Invalid(_)));
 }
 
 #[test]
@@ -185,20 +185,25 @@ fn meta_pages_of_others_are_told_apart() {
         let crc = crc32c::crc32c(&bytes[..508]);
         bytes[508..512].copy_from_slice(&crc.to_le_bytes());
     };
-    assert!(matches!(Meta::decode(&[0; PAGE_BYTES], 0), Found::Blank));
+    assert!(matches!(
+        Meta::decode(&[0; PAGE_BYTES], 0),
+        FoundMeta::Blank
+    ));
     assert!(matches!(
         Meta::decode(&[b'x'; PAGE_BYTES], 0),
-        Found::Foreign(_)
+        FoundMeta::Foreign(_)
     ));
     bytes[40] ^= 1;
-    assert!(matches!(Meta::decode(&bytes, 0), Found::Invalid(_)));
+    assert!(matches!(Meta::decode(&bytes, 0), FoundMeta::Invalid(_)));
     seal(&mut bytes);
-    assert!(matches!(Meta::decode(&bytes, 0), Found::Valid(_)));
+    assert!(matches!(Meta::decode(&bytes, 0), FoundMeta::Valid(_)));
     bytes[8] = 4;
     seal(&mut bytes);
-    assert!(matches!(Meta::decode(&bytes, 0), Found::Version(what) if what.contains("version 4")));
+    assert!(
+        matches!(Meta::decode(&bytes, 0), FoundMeta::Version(what) if what.contains("version 4"))
+    );
     bytes[8] = 2;
     bytes[13] = 0x20;
     seal(&mut bytes);
-    assert!(matches!(Meta::decode(&bytes, 0), Found::Version(what) if what.contains("8192")));
+    assert!(matches!(Meta::decode(&bytes, 0), FoundMeta::Version(what) if what.contains("8192")));
 }

@@ -9,19 +9,19 @@ mod models_of_updates;
 mod pages;
 mod readers;
 
-use super::page::{Kind, Page};
+use super::page::{Kind, TreePage};
 use super::slotted::{KeyParts, NewCell};
 use super::split::try_insert;
 
 /// An empty leaf with a prefix.
-fn leaf(prefix: &[u8]) -> Page {
-    let mut page = Page::zeroed();
+fn leaf(prefix: &[u8]) -> TreePage {
+    let mut page = TreePage::zeroed();
     page.format(Kind::Leaf, 0);
     page.set_prefix((prefix, &[]));
     page
 }
 
-fn insert(page: &mut Page, key: &[u8], value: &[u8]) -> bool {
+fn insert(page: &mut TreePage, key: &[u8], value: &[u8]) -> bool {
     let cell = NewCell {
         key,
         payload: value,

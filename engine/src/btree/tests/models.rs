@@ -29,7 +29,7 @@ use super::super::updates::Updates;
 /// Pages of the modelled file without the meta pages: so few that they are soon reused.
 const PAGES: u64 = 4;
 
-/// A minimal [`super::super::store::Store`]: a page holds a number, the only tree is one page,
+/// A minimal [`super::super::store::TreeStore`]: a page holds a number, the only tree is one page,
 /// and a sync reads that page.
 struct Store {
     readers: PublishedStates,
@@ -116,7 +116,7 @@ impl Store {
         space.publish(number, leftovers, &Appender::default());
     }
 
-    /// As `Store::recycle` does.
+    /// As `TreeStore::recycle` does.
     fn recycle(&self) {
         let mut space = lock(&self.space);
         let horizon = Horizon::read(&self.readers, &self.durable);

@@ -12,7 +12,7 @@ use loom::thread;
 
 use super::super::path::PathStep;
 use super::super::published_states::{Pin, PublishedStates};
-use super::super::segment::Position;
+use super::super::segment::ValuePlace;
 use super::super::state::StoreState;
 use super::super::updates::Updates;
 
@@ -22,8 +22,8 @@ struct Store {
     leaves: [[AtomicU32; 2]; 4],
 }
 
-fn position(number: u64) -> Position {
-    Position(number << 32 | number)
+fn position(number: u64) -> ValuePlace {
+    ValuePlace(number << 32 | number)
 }
 
 impl Store {
@@ -38,14 +38,14 @@ impl Store {
         store
     }
 
-    fn set(&self, leaf: u64, position: Position) {
+    fn set(&self, leaf: u64, position: ValuePlace) {
         self.leaves[leaf as usize][0].store(position.0 as u32, Relaxed);
         self.leaves[leaf as usize][1].store((position.0 >> 32) as u32, Relaxed);
     }
 
-    fn seen(&self, pin: &Pin) -> Position {
+    fn seen(&self, pin: &Pin) -> ValuePlace {
         let [low, high] = &self.leaves[pin.roots[0].page as usize];
-        Position(u64::from(low.load(Relaxed)) | u64::from(high.load(Relaxed)) << 32)
+        ValuePlace(u64::from(low.load(Relaxed)) | u64::from(high.load(Relaxed)) << 32)
     }
 
     /// As `WriteBatch` does: updates in place, or else copies the leaf.

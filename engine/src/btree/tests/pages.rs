@@ -5,7 +5,7 @@ use std::ops::Bound;
 
 use super::super::branch::Child;
 use super::super::fuzz::decode;
-use super::super::page::{BODY_BYTES, HEADER_BYTES, Kind, PAGE_BYTES, Page, validate};
+use super::super::page::{BODY_BYTES, HEADER_BYTES, Kind, PAGE_BYTES, TreePage, validate};
 use super::{insert, leaf, whole};
 use crate::backend::Sums;
 use crate::backend::conformance::Random;
@@ -21,7 +21,7 @@ fn key(random: &mut Random, prefix: &[u8]) -> Vec<u8> {
     key
 }
 
-fn verify(page: &Page, model: &BTreeMap<Vec<u8>, Vec<u8>>) {
+fn verify(page: &TreePage, model: &BTreeMap<Vec<u8>, Vec<u8>>) {
     if model.is_empty() {
         return;
     }
@@ -93,7 +93,7 @@ fn used_with_another_prefix_is_what_a_rebuild_uses() {
 
 #[test]
 fn a_branch_finds_the_child_and_loses_its_first_key() {
-    let mut page = Page::zeroed();
+    let mut page = TreePage::zeroed();
     page.format(Kind::Branch, 1);
     page.set_prefix((b"k", &[]));
     for number in 0..60_u64 {

@@ -14,14 +14,14 @@ const REGION_BYTES: usize = 16 << 30;
 
 /// The content of a file.
 #[derive(Debug)]
-pub(super) struct Content {
+pub(super) struct SimContent {
     /// The bytes as last recorded. If the file is mapped, programs may have changed them since.
     bytes: Bytes,
     /// The current bytes, in memory shared with programs, if the file is mapped.
     region: Option<Arc<Region>>,
 }
 
-impl Content {
+impl SimContent {
     pub(super) fn new(bytes: Bytes) -> Self {
         Self {
             bytes,

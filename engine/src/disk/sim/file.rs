@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use super::super::{DiskError, File, Map, Result};
 use super::SimDisk;
 use super::fault::FaultOn;
-use super::model::{FileOp, Inode, Op};
+use super::model::{DiskOp, FileOp, Inode};
 
 #[derive(Debug)]
 pub(super) struct SimFile {
@@ -108,7 +108,7 @@ impl File for SimFile {
         let content = &mut state.files[self.inode].content;
         if (content.len() as u64) < end {
             content.resize(end as usize);
-            state.record(Op::File(self.inode, FileOp::Grow(end)));
+            state.record(DiskOp::File(self.inode, FileOp::Grow(end)));
         }
         Ok(())
     }
@@ -122,7 +122,7 @@ impl File for SimFile {
             .map_err(self.fail("truncate", length))?;
         state.take_map_writes_in(self.inode, length..u64::MAX);
         state.files[self.inode].content.resize(length as usize);
-        state.record(Op::File(self.inode, FileOp::Truncate(length)));
+        state.record(DiskOp::File(self.inode, FileOp::Truncate(length)));
         Ok(())
     }
 

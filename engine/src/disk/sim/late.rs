@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::model::{FileOp, Inode, Op};
+use super::model::{DiskOp, FileOp, Inode};
 use super::rng::Rng;
 use super::state::SimState;
 
@@ -49,8 +49,8 @@ impl SimState {
             let range = offset..offset + data.len() as u64;
             if range.end <= self.files[inode].content.len() as u64 {
                 self.files[inode].content.write(&data, offset);
-                self.record(Op::File(inode, FileOp::Write(offset, data)));
-                self.record(Op::File(inode, FileOp::Sync(range)));
+                self.record(DiskOp::File(inode, FileOp::Write(offset, data)));
+                self.record(DiskOp::File(inode, FileOp::Sync(range)));
             }
         }
     }

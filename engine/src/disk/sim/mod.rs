@@ -41,8 +41,8 @@ pub use rng::Rng;
 use bytes::Bytes;
 use fault::Faults;
 use file::SimFile;
-use model::{FileOp, Model, NameChange, Op};
-use state::{History, SimInode, SimState};
+use model::{DiskModel, DiskOp, FileOp, NameChange};
+use state::{DiskHistory, SimInode, SimState};
 
 /// A simulated disk. Clones share it.
 #[derive(Debug, Clone)]
@@ -73,15 +73,15 @@ impl SimDisk {
         dirs: &BTreeSet<PathBuf>,
         recording: bool,
     ) -> Self {
-        let model = Model::durable(images, dirs);
+        let model = DiskModel::durable(images, dirs);
         let history = match recording {
-            true => History::Recorded {
+            true => DiskHistory::Recorded {
                 start: model.clone(),
                 ops: Vec::new(),
                 replayed: 0,
                 replay: model,
             },
-            false => History::Now(model),
+            false => DiskHistory::Now(model),
         };
         let state = SimState {
             names: images.keys().cloned().zip(0..).collect(),
@@ -111,8 +111,8 @@ impl SimDisk {
         let mut state = self.lock();
         state.take_map_writes();
         match &state.history {
-            History::Now(_) => 0,
-            History::Recorded { ops, .. } => ops.len(),
+            DiskHistory::Now(_) => 0,
+            DiskHistory::Recorded { ops, .. } => ops.len(),
         }
     }
 
@@ -121,7 +121,7 @@ impl SimDisk {
     pub fn mark(&self) {
         let mut state = self.lock();
         state.take_map_writes();
-        state.record(Op::Mark);
+        state.record(DiskOp::Mark);
     }
 
     /// Returns the disk as it may be after a power loss that follows the first `prefix`
@@ -133,7 +133,7 @@ impl SimDisk {
         state.take_map_writes();
         // Each prefix gets other choices. The seeds 0 and 1 keep their meaning.
         let seed = match &state.history {
-            History::Recorded { ops, .. } if seed > 1 => {
+            DiskHistory::Recorded { ops, .. } if seed > 1 => {
                 let prefix = prefix.min(ops.len()) as u64;
                 Rng::new(seed ^ prefix.rotate_left(32)).next_u64() | 2
             }
@@ -185,7 +185,7 @@ impl SimDisk {
             .map_err(|e| DiskError::io("corrupt", path, offset, e))?;
         state.take_map_writes();
         state.files[inode].content.corrupt(offset, xor);
-        state.record(Op::File(inode, FileOp::Corrupt(offset, xor)));
+        state.record(DiskOp::File(inode, FileOp::Corrupt(offset, xor)));
         Ok(())
     }
 
@@ -223,7 +223,7 @@ impl Disk for SimDisk {
                 state.files.push(SimInode::new(Bytes::default()));
                 state.names.insert(path.to_owned(), inode);
                 state.take_map_writes();
-                state.record(Op::Name(NameChange::Create(path.to_owned(), inode)));
+                state.record(DiskOp::Name(NameChange::Create(path.to_owned(), inode)));
                 inode
             }
         };
@@ -262,7 +262,7 @@ impl Disk for SimDisk {
         for dir in dir.ancestors() {
             if !state.has_dir(dir) {
                 state.dirs.insert(dir.to_owned());
-                state.record(Op::CreateDir(dir.to_owned()));
+                state.record(DiskOp::CreateDir(dir.to_owned()));
             }
         }
         Ok(())
@@ -286,7 +286,7 @@ impl Disk for SimDisk {
         }
         state.take_map_writes();
         let (from, to) = (from.to_owned(), to.to_owned());
-        state.record(Op::Name(NameChange::Rename { from, to }));
+        state.record(DiskOp::Name(NameChange::Rename { from, to }));
         Ok(())
     }
 
@@ -299,7 +299,7 @@ impl Disk for SimDisk {
         state.names.remove(path);
         state.take_map_writes();
         state.unlink(inode);
-        state.record(Op::Name(NameChange::Remove(path.to_owned())));
+        state.record(DiskOp::Name(NameChange::Remove(path.to_owned())));
         Ok(())
     }
 
@@ -317,7 +317,7 @@ impl Disk for SimDisk {
         }
         state.faults.check(FaultOn::SyncDir, dir).map_err(fail)?;
         state.take_map_writes();
-        state.record(Op::SyncDir(dir.to_owned()));
+        state.record(DiskOp::SyncDir(dir.to_owned()));
         Ok(())
     }
 }

@@ -21,7 +21,7 @@ pub(super) type Inode = usize;
 
 /// One step in the history of a disk.
 #[derive(Debug, Clone)]
-pub(super) enum Op {
+pub(super) enum DiskOp {
     Name(NameChange),
     CreateDir(PathBuf),
     SyncDir(PathBuf),
@@ -58,7 +58,7 @@ pub(super) enum FileOp {
 
 /// A change that is not durable yet.
 #[derive(Debug, Clone)]
-enum Pending {
+enum PendingChange {
     Write {
         offset: u64,
         data: Arc<[u8]>,
@@ -81,19 +81,19 @@ enum WriteStage {
 #[derive(Debug, Clone, Default)]
 struct FileOnDisk {
     durable: Bytes,
-    pending: Vec<Pending>,
+    pending: Vec<PendingChange>,
 }
 
 /// The durable state of the whole disk.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Model {
+pub(super) struct DiskModel {
     files: Vec<FileOnDisk>,
     names: BTreeMap<PathBuf, Inode>,
     pending_names: Vec<NameChange>,
     dirs: BTreeSet<PathBuf>,
 }
 
-impl Model {
+impl DiskModel {
     /// Creates a state in which everything is durable. Inodes are numbered in the order of
     /// `files`.
     pub(super) fn durable(files: &BTreeMap<PathBuf, Bytes>, dirs: &BTreeSet<PathBuf>) -> Self {
@@ -112,9 +112,9 @@ impl Model {
     }
 
     /// Applies one operation.
-    pub(super) fn apply(&mut self, op: &Op) {
+    pub(super) fn apply(&mut self, op: &DiskOp) {
         match op {
-            Op::Name(change) => {
+            DiskOp::Name(change) => {
                 if let Some(inode) = change.created().filter(|inode| *inode >= self.files.len()) {
                     self.files.resize_with(inode + 1, FileOnDisk::default);
                 }
@@ -122,10 +122,10 @@ impl Model {
             }
             // Directories are created once, before anything is stored in them, so their crashes
             // are not modelled.
-            Op::CreateDir(dir) => drop(self.dirs.insert(dir.clone())),
-            Op::SyncDir(dir) => self.sync_dir(dir),
-            Op::File(inode, op) => self.files[*inode].apply(op.clone()),
-            Op::Mark => {}
+            DiskOp::CreateDir(dir) => drop(self.dirs.insert(dir.clone())),
+            DiskOp::SyncDir(dir) => self.sync_dir(dir),
+            DiskOp::File(inode, op) => self.files[*inode].apply(op.clone()),
+            DiskOp::Mark => {}
         }
     }
 
@@ -196,10 +196,10 @@ impl FileOnDisk {
         match op {
             FileOp::Write(offset, data) => {
                 let at = WriteStage::PageCache;
-                self.pending.push(Pending::Write { offset, data, at });
+                self.pending.push(PendingChange::Write { offset, data, at });
             }
-            FileOp::Truncate(length) => self.pending.push(Pending::Truncate(length)),
-            FileOp::Grow(length) => self.pending.push(Pending::Grow(length)),
+            FileOp::Truncate(length) => self.pending.push(PendingChange::Truncate(length)),
+            FileOp::Grow(length) => self.pending.push(PendingChange::Grow(length)),
             FileOp::Sync(range) => self.sync(&range),
             FileOp::WriteBack(range) => self.write_back(&range),
             FileOp::Flush => self.make_durable(|_, at| at == WriteStage::DiskCache),
@@ -218,7 +218,7 @@ impl FileOnDisk {
     fn write_back(&mut self, range: &Range<u64>) {
         split(&mut self.pending, range);
         for change in self.pending.iter_mut().filter(|it| it.overlaps(range)) {
-            if let Pending::Write { at, .. } = change
+            if let PendingChange::Write { at, .. } = change
                 && *at == WriteStage::PageCache
             {
                 *at = WriteStage::DiskCache;
@@ -226,29 +226,29 @@ impl FileOnDisk {
         }
     }
 
-    fn make_durable(&mut self, is_due: impl Fn(&Pending, WriteStage) -> bool) {
+    fn make_durable(&mut self, is_due: impl Fn(&PendingChange, WriteStage) -> bool) {
         let pending = std::mem::take(&mut self.pending);
         for change in pending {
             match &change {
-                Pending::Write { offset, data, at }
+                PendingChange::Write { offset, data, at }
                     if *at != WriteStage::Poisoned && is_due(&change, *at) =>
                 {
                     self.durable.write(data, *offset as usize);
                     clip(&mut self.pending, *offset..offset + data.len() as u64);
                 }
-                Pending::Write { .. } => self.pending.push(change),
-                Pending::Truncate(length) => {
+                PendingChange::Write { .. } => self.pending.push(change),
+                PendingChange::Truncate(length) => {
                     self.durable.resize(*length as usize);
                     clip(&mut self.pending, *length..u64::MAX);
                 }
-                Pending::Grow(length) => self.durable.grow(*length as usize),
+                PendingChange::Grow(length) => self.durable.grow(*length as usize),
             }
         }
     }
 
     fn poison(&mut self) {
         for change in &mut self.pending {
-            if let Pending::Write { at, .. } = change {
+            if let PendingChange::Write { at, .. } = change {
                 *at = WriteStage::Poisoned;
             }
         }
@@ -257,7 +257,7 @@ impl FileOnDisk {
     fn corrupt(&mut self, offset: u64, xor: u8) {
         self.durable.flip(offset as usize, xor);
         for change in &mut self.pending {
-            if let Pending::Write {
+            if let PendingChange::Write {
                 offset: start,
                 data,
                 ..
@@ -274,17 +274,19 @@ impl FileOnDisk {
         let mut bytes = self.durable.clone();
         for change in &self.pending {
             match change {
-                Pending::Write { offset, data, .. } => choice.write(&mut bytes, *offset, data),
-                Pending::Truncate(length) if choice.keeps() => bytes.resize(*length as usize),
-                Pending::Grow(length) if choice.keeps() => bytes.grow(*length as usize),
-                Pending::Truncate(_) | Pending::Grow(_) => {}
+                PendingChange::Write { offset, data, .. } => {
+                    choice.write(&mut bytes, *offset, data)
+                }
+                PendingChange::Truncate(length) if choice.keeps() => bytes.resize(*length as usize),
+                PendingChange::Grow(length) if choice.keeps() => bytes.grow(*length as usize),
+                PendingChange::Truncate(_) | PendingChange::Grow(_) => {}
             }
         }
         bytes
     }
 }
 
-impl Pending {
+impl PendingChange {
     /// Whether this is a write to some of `range`.
     fn overlaps(&self, range: &Range<u64>) -> bool {
         match self {
@@ -297,17 +299,17 @@ impl Pending {
 }
 
 /// Splits pending writes at the start and at the end of `range`.
-fn split(pending: &mut Vec<Pending>, range: &Range<u64>) {
+fn split(pending: &mut Vec<PendingChange>, range: &Range<u64>) {
     for border in [range.start, range.end] {
         for change in std::mem::take(pending) {
             match change {
-                Pending::Write { offset, data, at }
+                PendingChange::Write { offset, data, at }
                     if offset < border && border < offset + data.len() as u64 =>
                 {
                     let (left, right) = data.split_at((border - offset) as usize);
                     for (offset, data) in [(offset, left), (border, right)] {
                         let data = data.into();
-                        pending.push(Pending::Write { offset, data, at });
+                        pending.push(PendingChange::Write { offset, data, at });
                     }
                 }
                 change => pending.push(change),
@@ -317,7 +319,7 @@ fn split(pending: &mut Vec<Pending>, range: &Range<u64>) {
 }
 
 /// Removes the bytes of `range` from all pending writes.
-fn clip(pending: &mut Vec<Pending>, range: Range<u64>) {
+fn clip(pending: &mut Vec<PendingChange>, range: Range<u64>) {
     if pending.iter().any(|change| change.overlaps(&range)) {
         split(pending, &range);
         pending.retain(|change| !change.overlaps(&range));

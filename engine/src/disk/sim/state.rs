@@ -6,10 +6,10 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use super::bytes::Bytes;
-use super::content::Content;
+use super::content::SimContent;
 use super::fault::{FaultOn, Faults};
 use super::late::LateWrite;
-use super::model::{FileOp, Inode, Model, Op};
+use super::model::{DiskModel, DiskOp, FileOp, Inode};
 
 /// Everything behind the disk's lock.
 #[derive(Debug)]
@@ -17,7 +17,7 @@ pub(super) struct SimState {
     pub(super) names: BTreeMap<PathBuf, Inode>,
     pub(super) dirs: BTreeSet<PathBuf>,
     pub(super) files: Vec<SimInode>,
-    pub(super) history: History,
+    pub(super) history: DiskHistory,
     pub(super) faults: Faults,
     pub(super) capacity: Option<u64>,
     pub(super) syncs: u64,
@@ -27,7 +27,7 @@ pub(super) struct SimState {
 /// A file as programs see it.
 #[derive(Debug)]
 pub(super) struct SimInode {
-    pub(super) content: Content,
+    pub(super) content: SimContent,
     pub(super) handles: usize,
     pub(super) linked: bool,
 }
@@ -35,7 +35,7 @@ pub(super) struct SimInode {
 impl SimInode {
     pub(super) fn new(bytes: Bytes) -> Self {
         Self {
-            content: Content::new(bytes),
+            content: SimContent::new(bytes),
             handles: 0,
             linked: true,
         }
@@ -44,16 +44,16 @@ impl SimInode {
 
 /// The durable state, with or without its history.
 #[derive(Debug)]
-pub(super) enum History {
+pub(super) enum DiskHistory {
     /// Only the current state.
-    Now(Model),
+    Now(DiskModel),
     /// All operations since the start, and the state after the first `replayed` ones. Crash
     /// states are mostly requested in order.
     Recorded {
-        start: Model,
-        ops: Vec<Op>,
+        start: DiskModel,
+        ops: Vec<DiskOp>,
         replayed: usize,
-        replay: Model,
+        replay: DiskModel,
     },
 }
 
@@ -69,10 +69,10 @@ impl SimState {
         dir.as_os_str().is_empty() || dir == Path::new("/") || self.dirs.contains(dir)
     }
 
-    pub(super) fn record(&mut self, op: Op) {
+    pub(super) fn record(&mut self, op: DiskOp) {
         match &mut self.history {
-            History::Now(model) => model.apply(&op),
-            History::Recorded { ops, .. } => ops.push(op),
+            DiskHistory::Now(model) => model.apply(&op),
+            DiskHistory::Recorded { ops, .. } => ops.push(op),
         }
     }
 
@@ -88,23 +88,23 @@ impl SimState {
     /// record can take the other writes later.
     pub(super) fn take_map_writes_in(&mut self, inode: Inode, range: Range<u64>) {
         match self.history {
-            History::Recorded { .. } => self.take_map_writes(),
-            History::Now(_) => self.take_map_writes_of(inode, range),
+            DiskHistory::Recorded { .. } => self.take_map_writes(),
+            DiskHistory::Now(_) => self.take_map_writes_of(inode, range),
         }
     }
 
     pub(super) fn take_map_writes_of(&mut self, inode: Inode, range: Range<u64>) {
         for (offset, data) in self.files[inode].content.take_map_writes(range) {
-            self.record(Op::File(inode, FileOp::Write(offset, data)));
+            self.record(DiskOp::File(inode, FileOp::Write(offset, data)));
         }
     }
 
     /// Returns the disk as it was after `prefix` recorded operations, or as it is now if it does
     /// not record.
-    pub(super) fn model_after(&mut self, prefix: usize) -> &Model {
+    pub(super) fn model_after(&mut self, prefix: usize) -> &DiskModel {
         match &mut self.history {
-            History::Now(model) => model,
-            History::Recorded {
+            DiskHistory::Now(model) => model,
+            DiskHistory::Recorded {
                 start,
                 ops,
                 replayed,
@@ -169,7 +169,7 @@ impl SimState {
         };
         if !written.is_empty() {
             self.files[inode].content.write(written, offset);
-            self.record(Op::File(inode, FileOp::Write(offset, written.into())));
+            self.record(DiskOp::File(inode, FileOp::Write(offset, written.into())));
         }
         fault
     }
@@ -183,7 +183,7 @@ impl SimState {
         self.take_map_writes_in(inode, range);
         let fault = self.faults.check(FaultOn::Sync, path);
         let op = fault.as_ref().map_or(FileOp::SyncFailed, |()| done);
-        self.record(Op::File(inode, op));
+        self.record(DiskOp::File(inode, op));
         fault
     }
 
@@ -191,7 +191,7 @@ impl SimState {
     pub(super) fn tidy(&mut self, inode: Inode) {
         let node = &mut self.files[inode];
         if !node.linked && node.handles == 0 {
-            node.content = Content::new(Bytes::default());
+            node.content = SimContent::new(Bytes::default());
         }
     }
 

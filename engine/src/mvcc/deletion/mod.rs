@@ -16,7 +16,7 @@
 //! 1. Seen through the mask, the trees have the same bytes as if the command had moved every key.
 //!    So replies, events, hashes and snapshots do not depend on the limits or on the sweep.
 //! 2. The keys of a piece do not change in LATEST, and no key is added between them. A put first
-//!    splits the piece ([`Writer::settle`]).
+//!    splits the piece ([`BatchWriter::settle`]).
 //! 3. Compaction removes a piece when it gets there, and passes none. It writes no more of the piece
 //!    than must stay, so it needs no room for values.
 //! 4. Neither the command nor the sweep takes the last room on the disk for entries that can wait.
@@ -38,10 +38,10 @@ use super::events::event_of;
 use super::hash::known_hash;
 use super::history::{decode, scan};
 use super::keys::Revision;
-use super::record::{ChangeKind, LogEntry, NewVersion, Record};
+use super::record::{ChangeKind, LogEntry, NewVersion, VersionRecord};
 use super::reply::ReplyBudget;
 use super::usage::Usage;
-use super::write::{Scratch, Writer};
+use super::write::{BatchWriter, Scratch};
 use super::{DEAD, LATEST, LOG};
 use crate::backend::{self, Bounds, Direction, Keep, PackedEntries, break_if, is_empty, successor};
 
@@ -91,7 +91,7 @@ struct Deletion<'a> {
     key: &'a [u8],
     /// The live record, encoded and decoded.
     old: &'a [u8],
-    replaced: Record<'a>,
+    replaced: VersionRecord<'a>,
     revision: Revision,
     action: Action,
     /// The state hash afterwards.
@@ -140,7 +140,7 @@ impl<'a> Deletion<'a> {
     }
 }
 
-impl Writer<'_> {
+impl BatchWriter<'_> {
     /// Deletes the live keys of `range`.
     pub(super) fn delete_range(
         &mut self,
@@ -150,7 +150,7 @@ impl Writer<'_> {
     ) -> Result<DeleteRangeResponse> {
         let prev_kv = prev_kv && budget.wanted;
         let (first_sub, mut prev_kvs) = (self.changes, Vec::new());
-        let mut keep = |key: &[u8], record: &Record<'_>| {
+        let mut keep = |key: &[u8], record: &VersionRecord<'_>| {
             prev_kvs.extend(budget.keep(prev_kv, key, Some(record)));
         };
         let (first, at_once) = match range {
@@ -231,7 +231,7 @@ impl Writer<'_> {
     fn delete_buffer(
         &mut self,
         action: Action,
-        keep: &mut dyn FnMut(&[u8], &Record<'_>),
+        keep: &mut dyn FnMut(&[u8], &VersionRecord<'_>),
     ) -> Result<Option<Vec<u8>>> {
         let (buffer, limits) = (std::mem::take(&mut self.scratch.deletions), self.limits);
         for (key, old) in buffer.iter() {

@@ -10,8 +10,8 @@
 //!
 //! Tallies are only a cache: the command makes those that are missing. Invariants:
 //! - Tallies overlap neither each other nor a piece, and none is empty.
-//! - A tally is exact, because each write to its interval corrects it ([`Writer::recount`]). A batch
-//!   that is dropped takes all tallies with it.
+//! - A tally is exact, because each write to its interval corrects it ([`BatchWriter::recount`]). A
+//!   batch that is dropped takes all tallies with it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Bound, ControlFlow};
@@ -33,7 +33,7 @@ use crate::mvcc::options::RangeLimits;
 use crate::mvcc::state::MvccState;
 use crate::mvcc::usage::{Usage, leased_bytes};
 use crate::mvcc::view::View;
-use crate::mvcc::write::Writer;
+use crate::mvcc::write::BatchWriter;
 
 /// A step ends after this many tallies, or after this many bytes of keys and values.
 const STEP_TALLIES: usize = 64;
@@ -315,7 +315,7 @@ pub(in crate::mvcc) enum Recount {
     Add,
 }
 
-impl Writer<'_> {
+impl BatchWriter<'_> {
     /// Corrects the tally of `key`, if it has one, by its record in LATEST.
     pub(in crate::mvcc) fn recount(&mut self, key: &[u8], recount: Recount) -> Result<()> {
         let (stored, tallies) = (self.batch.stored(), &mut self.survey.tallies);

@@ -8,7 +8,7 @@ use crate::mvcc::budget::StepBudget;
 use crate::mvcc::error::Result;
 use crate::mvcc::keys::{LogKey, Revision};
 use crate::mvcc::lease::leased_key;
-use crate::mvcc::write::Writer;
+use crate::mvcc::write::BatchWriter;
 use crate::mvcc::{DEAD, LATEST, LEASED, LOG};
 
 /// The entries that the keys of a piece leave behind.
@@ -22,7 +22,7 @@ pub(in crate::mvcc) enum Remains {
     Nothing,
 }
 
-impl Writer<'_> {
+impl BatchWriter<'_> {
     /// Takes `key` out of its piece, if it is in one, so that it can be written.
     pub(in crate::mvcc) fn settle(&mut self, key: &[u8]) -> Result<()> {
         if self.batch.is_on

@@ -14,12 +14,12 @@ use crate::mvcc::keys::Revision;
 #[derive(Debug, Default)]
 pub struct EventBatch {
     bytes: Vec<u8>,
-    events: Vec<Entry>,
+    events: Vec<PackedEvent>,
 }
 
 /// An event whose key, value and previous value lie one after another in the buffer.
 #[derive(Debug, Clone, Copy)]
-struct Entry {
+struct PackedEvent {
     kind: EventKind,
     action: Action,
     /// The number of the change in its revision.
@@ -28,19 +28,19 @@ struct Entry {
     key_end: usize,
     value_end: usize,
     prev_end: usize,
-    metadata: Metadata,
-    prev: Option<Metadata>,
+    metadata: KeyMeta,
+    prev: Option<KeyMeta>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Metadata {
+struct KeyMeta {
     create: i64,
     modified: i64,
     version: i64,
     lease: i64,
 }
 
-impl Metadata {
+impl KeyMeta {
     fn new(kv: &KeyValueRef<'_>) -> Self {
         Self {
             create: kv.create_revision,
@@ -62,7 +62,7 @@ impl Metadata {
     }
 }
 
-impl Entry {
+impl PackedEvent {
     fn revision(&self) -> Revision {
         Revision {
             main: self.metadata.modified,
@@ -107,7 +107,7 @@ impl EventBatch {
 
     /// Returns the revision of the event at `index`.
     pub fn revision(&self, index: usize) -> Option<Revision> {
-        self.events.get(index).map(Entry::revision)
+        self.events.get(index).map(PackedEvent::revision)
     }
 
     /// Returns the event at `index`.
@@ -117,10 +117,10 @@ impl EventBatch {
 
     /// Returns the memory that the events take, in bytes.
     pub fn bytes(&self) -> usize {
-        self.bytes.capacity() + self.events.capacity() * size_of::<Entry>()
+        self.bytes.capacity() + self.events.capacity() * size_of::<PackedEvent>()
     }
 
-    fn event(&self, event: &Entry) -> EventRef<'_> {
+    fn event(&self, event: &PackedEvent) -> EventRef<'_> {
         let key = &self.bytes[event.start..event.key_end];
         let value = &self.bytes[event.key_end..event.value_end];
         let prev = &self.bytes[event.value_end..event.prev_end];
@@ -134,7 +134,7 @@ impl EventBatch {
 
     fn push(&mut self, sub: u32, event: &EventRef<'_>) {
         let main = event.kv.mod_revision;
-        let follows = match self.events.last().map(Entry::revision) {
+        let follows = match self.events.last().map(PackedEvent::revision) {
             Some(last) if last.main == main => sub == last.sub + 1,
             last => sub == 0 && last.is_none_or(|last| last.main < main),
         };
@@ -150,7 +150,7 @@ impl EventBatch {
         if let Some(prev) = &event.prev_kv {
             self.bytes.extend_from_slice(prev.value);
         }
-        self.events.push(Entry {
+        self.events.push(PackedEvent {
             kind: event.kind,
             action: event.action,
             sub,
@@ -158,8 +158,8 @@ impl EventBatch {
             key_end,
             value_end,
             prev_end: self.bytes.len(),
-            metadata: Metadata::new(&event.kv),
-            prev: event.prev_kv.as_ref().map(Metadata::new),
+            metadata: KeyMeta::new(&event.kv),
+            prev: event.prev_kv.as_ref().map(KeyMeta::new),
         });
     }
 }

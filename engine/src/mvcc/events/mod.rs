@@ -7,7 +7,7 @@ use varve_types::{Action, EventKind, EventRef, KeyValueRef};
 
 use super::history::key_value;
 use super::keys::Revision;
-use super::record::{ChangeKind, Record};
+use super::record::{ChangeKind, VersionRecord};
 
 pub(super) use live::EventCollector;
 pub use live::{EventBatch, LiveEvents};
@@ -17,8 +17,8 @@ pub(super) fn event_of<'a>(
     (kind, action): (ChangeKind, Action),
     key: &'a [u8],
     modified: Revision,
-    new: Option<&Record<'a>>,
-    replaced: Option<&Record<'a>>,
+    new: Option<&VersionRecord<'a>>,
+    replaced: Option<&VersionRecord<'a>>,
 ) -> EventRef<'a> {
     let deleted = KeyValueRef {
         key,

@@ -18,7 +18,7 @@ use crate::mvcc::budget::StepBudget;
 use crate::mvcc::error::{MvccError, Result};
 use crate::mvcc::history::{has_all_metadata, peek_scan, range_sums, walk_at, whole_unless};
 use crate::mvcc::keys::Revision;
-use crate::mvcc::record::{ChangeKind, LogEntry, Record};
+use crate::mvcc::record::{ChangeKind, LogEntry, VersionRecord};
 use crate::mvcc::{DEAD, LATEST};
 
 /// The number of tombstones differs between members, so a transaction assumes this many.
@@ -58,7 +58,7 @@ impl Count {
             Self::Start => Ok(Some(0)),
             Self::Keys { count, after } => {
                 let (from, forward) = (after.as_deref(), Direction::Forward);
-                let visit = &mut |_: &[u8], _: &Record<'_>| {
+                let visit = &mut |_: &[u8], _: &VersionRecord<'_>| {
                     *count += 1;
                     Ok(ControlFlow::Continue(()))
                 };

@@ -16,7 +16,7 @@ use super::budget::StepBudget;
 use super::error::Result;
 use super::history::{VersionVisitor, key_value, range_sums, walk_at, walk_latest_from};
 use super::options::RangeEnd;
-use super::record::Record;
+use super::record::VersionRecord;
 use super::state::MvccState;
 use crate::backend::{Direction, Read, break_if};
 
@@ -97,7 +97,7 @@ pub(super) fn walk(
 
 /// Tells whether `record` passes the filters by revision. A bound of 0 is none.
 #[inline]
-fn passes(request: &RangeRequest<'_>, record: &Record<'_>) -> bool {
+fn passes(request: &RangeRequest<'_>, record: &VersionRecord<'_>) -> bool {
     let within =
         |value, least, most| (least == 0 || least <= value) && (most == 0 || value <= most);
     let (modified, created) = (record.modified.main, record.create);
@@ -116,7 +116,7 @@ fn passes(request: &RangeRequest<'_>, record: &Record<'_>) -> bool {
 /// that revision was compacted in the meantime.
 #[derive(Default)]
 pub struct RangeCursor {
-    phase: Phase,
+    phase: RangePhase,
     /// The last key that was read.
     after: Option<Vec<u8>>,
     /// Number of keys that the limit still allows.
@@ -130,7 +130,7 @@ pub struct RangeCursor {
 }
 
 #[derive(Default)]
-enum Phase {
+enum RangePhase {
     #[default]
     Start,
     /// Keys are visited in their order.
@@ -159,8 +159,8 @@ impl RangeCursor {
     /// Returns the memory of the keys that are collected to be sorted.
     pub fn held_bytes(&self) -> usize {
         match &self.phase {
-            Phase::Collecting(sorter) => sorter.held_bytes(),
-            Phase::Sorted(_, bytes) => *bytes,
+            RangePhase::Collecting(sorter) => sorter.held_bytes(),
+            RangePhase::Sorted(_, bytes) => *bytes,
             _ => 0,
         }
     }
@@ -179,11 +179,11 @@ impl RangeCursor {
         let range = request.range();
         loop {
             match &mut self.phase {
-                Phase::Start => {
+                RangePhase::Start => {
                     self.left = max_keys(request.limit);
                     self.phase = first_phase(request);
                 }
-                Phase::Keys(direction) => {
+                RangePhase::Keys(direction) => {
                     let direction = *direction;
                     if self.keys(read, at, request, direction, budget, on_break, visit)? {
                         if at == ReadAt::Latest && self.count.is_none() {
@@ -193,15 +193,15 @@ impl RangeCursor {
                         }
                         return Ok(None);
                     }
-                    self.phase = Phase::Counting(Count::default());
+                    self.phase = RangePhase::Counting(Count::default());
                     if !self.more {
                         // No key was cut off, so all were seen.
                         self.count = Some(self.seen);
                     }
                 }
-                Phase::Collecting(sorter) => {
+                RangePhase::Collecting(sorter) => {
                     let (after, seen) = (self.after.take(), &mut self.seen);
-                    let visit = &mut |key: &[u8], record: &Record<'_>| {
+                    let visit = &mut |key: &[u8], record: &VersionRecord<'_>| {
                         *seen += 1;
                         if passes(request, record) {
                             sorter.push(key_value(key, record))?;
@@ -213,15 +213,16 @@ impl RangeCursor {
                     if self.after.is_some() {
                         return Ok(None);
                     }
-                    let full = Phase::Counting(Count::default());
-                    if let Phase::Collecting(sorter) = std::mem::replace(&mut self.phase, full) {
+                    let full = RangePhase::Counting(Count::default());
+                    if let RangePhase::Collecting(sorter) = std::mem::replace(&mut self.phase, full)
+                    {
                         let bytes = sorter.held_bytes();
                         let (kvs, more) = sorter.finish();
                         (self.more, self.count) = (more, Some(self.seen));
-                        self.phase = Phase::Sorted(kvs.into_iter(), bytes);
+                        self.phase = RangePhase::Sorted(kvs.into_iter(), bytes);
                     }
                 }
-                Phase::Sorted(kvs, _) => {
+                RangePhase::Sorted(kvs, _) => {
                     while let Some(kv) = kvs.next() {
                         if visit((&kv).into()).is_break() {
                             if on_break == OnBreak::Pause {
@@ -231,9 +232,9 @@ impl RangeCursor {
                             break;
                         }
                     }
-                    self.phase = Phase::Counting(Count::default());
+                    self.phase = RangePhase::Counting(Count::default());
                 }
-                Phase::Counting(counting) => {
+                RangePhase::Counting(counting) => {
                     if self.count.is_none() {
                         self.count = count_step(read, at, range, counting, budget)?;
                     }
@@ -259,7 +260,7 @@ impl RangeCursor {
         let after = self.after.take();
         let mut broke_at = None;
         let range = request.range();
-        let visit = &mut |key: &[u8], record: &Record<'_>| {
+        let visit = &mut |key: &[u8], record: &VersionRecord<'_>| {
             self.seen += 1;
             if !passes(request, record) {
                 return Ok(ControlFlow::Continue(()));
@@ -293,17 +294,19 @@ impl RangeCursor {
 
 /// Whether a request has to read all keys before it can return the first.
 pub(super) fn sorts(request: &RangeRequest<'_>) -> bool {
-    matches!(first_phase(request), Phase::Collecting(_))
+    matches!(first_phase(request), RangePhase::Collecting(_))
 }
 
-fn first_phase(request: &RangeRequest<'_>) -> Phase {
+fn first_phase(request: &RangeRequest<'_>) -> RangePhase {
     if request.count_only {
-        return Phase::Counting(Count::default());
+        return RangePhase::Counting(Count::default());
     }
     match (request.sort_target, request.sort_order) {
-        (SortTarget::Key, SortOrder::None | SortOrder::Ascend) => Phase::Keys(Direction::Forward),
-        (SortTarget::Key, SortOrder::Descend) => Phase::Keys(Direction::Backward),
-        _ => Phase::Collecting(Sorter::new(request)),
+        (SortTarget::Key, SortOrder::None | SortOrder::Ascend) => {
+            RangePhase::Keys(Direction::Forward)
+        }
+        (SortTarget::Key, SortOrder::Descend) => RangePhase::Keys(Direction::Backward),
+        _ => RangePhase::Collecting(Sorter::new(request)),
     }
 }
 
@@ -330,7 +333,7 @@ pub(super) fn size(
     let mut bytes = 0;
     // Sorting holds up to twice as many keys as it returns.
     let mut left = max_keys(request.limit).saturating_mul(1 + usize::from(sorts(request)));
-    let visit = &mut |key: &[u8], record: &Record<'_>| {
+    let visit = &mut |key: &[u8], record: &VersionRecord<'_>| {
         if passes(request, record) {
             let mut kv = key_value(key, record);
             if request.keys_only {

@@ -10,7 +10,7 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use super::{BODY_AT, KIND_END, ORDER, SnapshotCheck, SnapshotInfo, is_intact, refused};
 use crate::mvcc::TIMES;
 use crate::mvcc::error::MvccError;
-use crate::mvcc::times::Mark;
+use crate::mvcc::times::TimeMark;
 use crate::mvcc::upgrade::StreamUpgrade;
 
 pub(super) const MAGIC: [u8; 8] = *b"varvsnap";
@@ -282,7 +282,7 @@ impl<R: Read> SnapshotFileReader<R> {
         self.chunks(|chunk| {
             check.accept(chunk, &mut |tree, key, value| {
                 if tree == TIMES
-                    && let mark = Mark::decode(key, value)?
+                    && let mark = TimeMark::decode(key, value)?
                     && mark.time > time
                 {
                     revision = revision.min(mark.revision.saturating_sub(1));

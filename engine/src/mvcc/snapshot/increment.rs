@@ -28,9 +28,9 @@ use crate::mvcc::error::{MvccError, Result};
 use crate::mvcc::keys::{RESERVED, Revision};
 use crate::mvcc::lease::{is_stored, key_from, lease_hash};
 use crate::mvcc::reply::ReplyBudget;
-use crate::mvcc::times::Mark;
+use crate::mvcc::times::TimeMark;
 use crate::mvcc::usage::lease_bytes;
-use crate::mvcc::write::{Special, Writer};
+use crate::mvcc::write::{BatchWriter, Special};
 use crate::mvcc::{
     BatchOptions, CompactBudget, EventLimits, LEASES, LOG, META, Store, TIMES, View,
 };
@@ -283,7 +283,7 @@ impl IncrementSink {
             }
             return Ok(SnapshotSource::new(txn.publish(self.older.applied)?.view).info());
         }
-        let Writer { batch, state, .. } = &mut txn.writer;
+        let BatchWriter { batch, state, .. } = &mut txn.writer;
         if (state.revision, state.hash) != (info.revision, info.hash) {
             return Err(refused(format!(
                 "the changes lead to revision {} and hash {:032x}, the source has {} and {:032x}",
@@ -304,7 +304,7 @@ impl IncrementSink {
     }
 }
 
-impl Writer<'_> {
+impl BatchWriter<'_> {
     /// Returns whether a load that ends at revision `until` takes this entry.
     fn needs(&self, tree: TreeId, key: &[u8], until: Option<i64>) -> Result<bool> {
         let (Some(until), read) = (until, &*self.batch) else {
@@ -366,7 +366,7 @@ impl Writer<'_> {
                 state.lease_hash = state.lease_hash.wrapping_add(lease_hash(key, value));
                 state.usage.add_live(lease_bytes());
             }
-            TIMES => match Mark::decode(key, value)?.time {
+            TIMES => match TimeMark::decode(key, value)?.time {
                 // The file before may be of a member with another clock.
                 time if time <= state.last_mark => return Ok(()),
                 time => state.last_mark = time,

@@ -8,7 +8,7 @@ use varve_types::{
 use std::sync::Arc;
 
 use super::super::keys::numbered;
-use super::super::record::{LiveFields, NewVersion, Record};
+use super::super::record::{LiveFields, NewVersion, VersionRecord};
 use super::super::{BatchOptions, LATEST, MvccError, Store};
 use super::engines::Engine;
 use super::{ALL, Bench, all, copy, put, show};
@@ -439,7 +439,7 @@ fn meta_is_kept_with_the_batch() {
 fn with_hash(bench: &mut Bench, key: &[u8], change: impl FnOnce(&mut Option<u128>)) {
     let bytes = bench.store.backend().snapshot().unwrap();
     let bytes = bytes.get(LATEST, key).unwrap().unwrap().into_owned();
-    let record = Record::decode(&bytes).unwrap();
+    let record = VersionRecord::decode(&bytes).unwrap();
     let mut hash = record.hash;
     change(&mut hash);
     let live = LiveFields {

@@ -41,7 +41,7 @@ static VERIFIERS: [Verifier; 3] = [
 pub(super) fn add_to(provider: &mut CryptoProvider) {
     static ALGORITHMS: OnceLock<WebPkiSupportedAlgorithms> = OnceLock::new();
     let known = provider.signature_verification_algorithms;
-    provider.key_provider = &Keys;
+    provider.key_provider = &KeyLoader;
     provider.signature_verification_algorithms = *ALGORITHMS.get_or_init(|| {
         let (mut all, mut mapping) = (known.all.to_vec(), known.mapping.to_vec());
         // Last, so that a key of another curve is not used with SHA-512.
@@ -93,9 +93,9 @@ impl SignatureVerificationAlgorithm for Verifier {
 
 /// Loads ring's kinds of keys, and those of this curve.
 #[derive(Debug)]
-struct Keys;
+struct KeyLoader;
 
-impl KeyProvider for Keys {
+impl KeyProvider for KeyLoader {
     fn load_private_key(&self, der: PrivateKeyDer<'static>) -> Result<Arc<dyn SigningKey>, Error> {
         any_supported_type(&der).or_else(|error| {
             let key = SecretKey::from_der(der.secret_der()).map_err(|_| error)?;

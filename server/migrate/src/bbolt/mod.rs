@@ -21,7 +21,7 @@ mod reader;
 mod writer;
 
 pub(crate) use reader::Database;
-pub(crate) use writer::{BucketWriter, Writer};
+pub(crate) use writer::{BoltWriter, BucketWriter};
 
 const MAGIC: u32 = 0xed0c_daed;
 const VERSION: u32 = 2;
@@ -164,7 +164,7 @@ mod tests {
             })
             .collect();
         let small = vec![(b"a".to_vec(), b"".to_vec())];
-        let mut writer = Writer::new(std::fs::File::create(&path).unwrap()).unwrap();
+        let mut writer = BoltWriter::new(std::fs::File::create(&path).unwrap()).unwrap();
         for (name, content) in [
             ("large", &large),
             ("a small one", &small),
@@ -218,7 +218,7 @@ mod tests {
         ) {
             let dir = tempfile::tempdir().unwrap();
             let path = dir.path().join("db");
-            let mut writer = Writer::new(std::fs::File::create(&path).unwrap()).unwrap();
+            let mut writer = BoltWriter::new(std::fs::File::create(&path).unwrap()).unwrap();
             let mut bucket = writer.bucket(b"keys");
             let mut content = Vec::new();
             for number in 0..count {

@@ -72,13 +72,13 @@ impl Database {
     }
 
     /// Returns a cursor whose keys are the names of the buckets.
-    pub(crate) fn buckets(&self) -> Result<Cursor<'_>> {
-        Cursor::new(self, self.page(self.meta.root)?)
+    pub(crate) fn buckets(&self) -> Result<BucketCursor<'_>> {
+        BucketCursor::new(self, self.page(self.meta.root)?)
     }
 
     /// Returns a cursor at the first entry of a bucket, or `None` if there is no such bucket. Reads
     /// the list of buckets from its start, because etcd has only ten.
-    pub(crate) fn bucket(&self, name: &[u8]) -> Result<Option<Cursor<'_>>> {
+    pub(crate) fn bucket(&self, name: &[u8]) -> Result<Option<BucketCursor<'_>>> {
         let mut buckets = self.buckets()?;
         loop {
             let root = match buckets.element()? {
@@ -90,7 +90,7 @@ impl Database {
                 }) if key == name => {
                     let id = u64_at(value, 0).filter(|_| value.len() >= BUCKET_BYTES);
                     match id.ok_or_else(|| self.damaged("a bucket without a root page"))? {
-                        0 => Page::new(value[BUCKET_BYTES..].to_vec())
+                        0 => BoltPage::new(value[BUCKET_BYTES..].to_vec())
                             .ok_or_else(|| self.damaged("a bucket with an invalid page"))?,
                         id => self.page(id)?,
                     }
@@ -100,7 +100,7 @@ impl Database {
                     continue;
                 }
             };
-            return Cursor::new(self, root).map(Some);
+            return BucketCursor::new(self, root).map(Some);
         }
     }
 
@@ -123,7 +123,7 @@ impl Database {
         damaged(&self.path, what)
     }
 
-    fn page(&self, id: u64) -> Result<Page> {
+    fn page(&self, id: u64) -> Result<BoltPage> {
         let size = u64::from(self.meta.page_bytes);
         let invalid = || self.damaged(format!("page {id} is invalid"));
         if id >= self.meta.pages {
@@ -143,7 +143,7 @@ impl Database {
             bytes.resize(((further + 1) * size) as usize, 0);
             read(&mut bytes[size as usize..], (id + 1) * size)?;
         }
-        let page = Page::new(bytes).ok_or_else(invalid)?;
+        let page = BoltPage::new(bytes).ok_or_else(invalid)?;
         match u64_at(&page.bytes, 0) == Some(id) {
             true => Ok(page),
             false => Err(invalid()),
@@ -153,7 +153,7 @@ impl Database {
 
 /// A branch or leaf.
 #[derive(Debug)]
-struct Page {
+struct BoltPage {
     bytes: Vec<u8>,
     is_leaf: bool,
     count: usize,
@@ -166,7 +166,7 @@ struct Element<'p> {
     value: &'p [u8],
 }
 
-impl Page {
+impl BoltPage {
     fn new(bytes: Vec<u8>) -> Option<Self> {
         let kind = u16_at(&bytes, 8)?;
         let count = usize::from(u16_at(&bytes, 10)?);
@@ -202,16 +202,16 @@ impl Page {
 
 /// Visits the entries of a bucket in order.
 #[derive(Debug)]
-pub(crate) struct Cursor<'d> {
+pub(crate) struct BucketCursor<'d> {
     database: &'d Database,
     /// The pages from the root to a leaf, each with the current element.
-    path: Vec<(Page, usize)>,
+    path: Vec<(BoltPage, usize)>,
     /// How many pages it may still read. A tree has no page twice.
     pages_left: u64,
 }
 
-impl<'d> Cursor<'d> {
-    fn new(database: &'d Database, root: Page) -> Result<Self> {
+impl<'d> BucketCursor<'d> {
+    fn new(database: &'d Database, root: BoltPage) -> Result<Self> {
         let mut cursor = Self {
             database,
             path: vec![(root, 0)],

@@ -18,7 +18,7 @@ const LEAST_CHILDREN: usize = 2;
 
 /// Writes buckets one after another.
 #[derive(Debug)]
-pub(crate) struct Writer {
+pub(crate) struct BoltWriter {
     output: BufWriter<Paced<File>>,
     /// The number of pages written.
     pages: u64,
@@ -26,7 +26,7 @@ pub(crate) struct Writer {
     buckets: Vec<(Vec<u8>, u64)>,
 }
 
-impl Writer {
+impl BoltWriter {
     /// Starts a file, which must be empty.
     pub(crate) fn new(file: File) -> io::Result<Self> {
         let mut output = BufWriter::with_capacity(1 << 20, Paced::cached(file));
@@ -69,7 +69,7 @@ impl Writer {
         for (name, root) in buckets {
             let mut bucket = [0; BUCKET_BYTES];
             bucket[..8].copy_from_slice(&root.to_le_bytes());
-            list.push(&name, Payload::Value(IS_BUCKET, &bucket));
+            list.push(&name, ElementBody::Value(IS_BUCKET, &bucket));
         }
         let root = list.write(&mut self)?;
         let mut file = self.output.into_inner()?.into_file();
@@ -103,7 +103,7 @@ fn header(id: u64, kind: u16, count: usize, places: usize) -> [u8; HEADER_BYTES]
 
 /// The part of an element that follows its key.
 #[derive(Clone, Copy)]
-enum Payload<'a> {
+enum ElementBody<'a> {
     /// In a leaf: the flags and the value.
     Value(u32, &'a [u8]),
     /// In a branch: the page below.
@@ -138,7 +138,7 @@ impl Level {
         Some((self.data.split_off(place), u64_at(&fields, 8)?))
     }
 
-    fn push(&mut self, key: &[u8], payload: Payload<'_>) {
+    fn push(&mut self, key: &[u8], payload: ElementBody<'_>) {
         if self.elements.is_empty() {
             self.first_key = key.to_vec();
         }
@@ -147,13 +147,13 @@ impl Level {
         self.data.extend_from_slice(key);
         let length = (key.len() as u32).to_le_bytes();
         match payload {
-            Payload::Value(flags, value) => {
+            ElementBody::Value(flags, value) => {
                 fields[..4].copy_from_slice(&flags.to_le_bytes());
                 fields[8..12].copy_from_slice(&length);
                 fields[12..].copy_from_slice(&(value.len() as u32).to_le_bytes());
                 self.data.extend_from_slice(value);
             }
-            Payload::Child(id) => {
+            ElementBody::Child(id) => {
                 self.is_branch = true;
                 fields[4..8].copy_from_slice(&length);
                 fields[8..].copy_from_slice(&id.to_le_bytes());
@@ -163,7 +163,7 @@ impl Level {
     }
 
     /// Writes the page, empties it, and returns its id.
-    fn write(&mut self, writer: &mut Writer) -> io::Result<u64> {
+    fn write(&mut self, writer: &mut BoltWriter) -> io::Result<u64> {
         let count = self.elements.len();
         let mut body = Vec::with_capacity(count * ELEMENT_BYTES + self.data.len());
         for (number, (mut fields, place)) in self.elements.drain(..).enumerate() {
@@ -181,7 +181,7 @@ impl Level {
 /// Writes the entries of a bucket, which must come in order.
 #[derive(Debug)]
 pub(crate) struct BucketWriter<'w> {
-    writer: &'w mut Writer,
+    writer: &'w mut BoltWriter,
     name: Vec<u8>,
     /// The leaves first.
     levels: Vec<Level>,
@@ -190,23 +190,23 @@ pub(crate) struct BucketWriter<'w> {
 impl BucketWriter<'_> {
     /// Appends an entry.
     pub(crate) fn put(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
-        self.push(0, key, Payload::Value(0, value))
+        self.push(0, key, ElementBody::Value(0, value))
     }
 
-    fn push(&mut self, number: usize, key: &[u8], payload: Payload<'_>) -> io::Result<()> {
+    fn push(&mut self, number: usize, key: &[u8], payload: ElementBody<'_>) -> io::Result<()> {
         if number == self.levels.len() {
             self.levels.push(Level::default());
         }
         let length = match payload {
-            Payload::Value(_, value) => key.len() + value.len(),
-            Payload::Child(_) => key.len(),
+            ElementBody::Value(_, value) => key.len() + value.len(),
+            ElementBody::Child(_) => key.len(),
         };
         if !self.levels[number].fits(length) {
             // The next page may be the last one, and needs this child to have enough of them.
             let child = self.levels[number].pop_child();
             self.complete(number)?;
             if let Some((key, id)) = child {
-                self.levels[number].push(&key, Payload::Child(id));
+                self.levels[number].push(&key, ElementBody::Child(id));
             }
         }
         self.levels[number].push(key, payload);
@@ -218,7 +218,7 @@ impl BucketWriter<'_> {
         let level = &mut self.levels[number];
         let id = level.write(self.writer)?;
         let first_key = std::mem::take(&mut level.first_key);
-        self.push(number + 1, &first_key, Payload::Child(id))
+        self.push(number + 1, &first_key, ElementBody::Child(id))
     }
 
     /// Writes the unfinished pages.

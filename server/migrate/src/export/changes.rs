@@ -10,9 +10,9 @@ use varve_engine::mvcc::{EventLimits, Revision, View};
 use varve_etcd_api::KeyValue;
 use varve_types::{EventKind, KeyRange, KeyValueRef};
 
-use super::Job;
+use super::ExportJob;
 use super::sort::{Records, Sorter};
-use crate::bbolt::{BucketWriter, Writer};
+use crate::bbolt::{BoltWriter, BucketWriter};
 use crate::error::Result;
 use crate::etcd::{ChangeKey, bucket};
 
@@ -22,7 +22,7 @@ const STEP_BYTES: usize = 2 << 20;
 const KEY_OVERHEAD: usize = 64;
 
 /// Writes the bucket. Returns the number of changes.
-pub(super) fn write(view: &View, writer: &mut Writer, job: &Job<'_>) -> Result<u64> {
+pub(super) fn write(view: &View, writer: &mut BoltWriter, job: &ExportJob<'_>) -> Result<u64> {
     let compacted = view.compacted();
     let mut changes = Changes {
         bucket: writer.bucket(bucket::KEY),
@@ -63,7 +63,7 @@ pub(super) fn write(view: &View, writer: &mut Writer, job: &Job<'_>) -> Result<u
 
 /// Sorts the keys that were live at `compacted` and older than that by their revision. Each record
 /// is a revision and a key.
-fn sort(view: &View, compacted: i64, job: &Job<'_>) -> Result<impl Records + use<>> {
+fn sort(view: &View, compacted: i64, job: &ExportJob<'_>) -> Result<impl Records + use<>> {
     let mut sorter = Sorter::new(job);
     let mut next = b"\0".to_vec();
     loop {
@@ -95,7 +95,7 @@ struct Changes<'w> {
     bucket: BucketWriter<'w>,
     last: Revision,
     count: u64,
-    job: &'w Job<'w>,
+    job: &'w ExportJob<'w>,
 }
 
 impl Changes<'_> {

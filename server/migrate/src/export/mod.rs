@@ -18,7 +18,7 @@ use varve_raft::{Auth, stored_auth, stored_members};
 use varve_types::KeyRange;
 
 pub use self::source::Source;
-use crate::bbolt::Writer;
+use crate::bbolt::BoltWriter;
 use crate::error::{MigrateError, io_failed};
 use crate::etcd::members::{ConfState, Member};
 use crate::etcd::messages::{Lease, Role, User};
@@ -82,7 +82,7 @@ impl Export {
             .map_err(&failed)?;
         let keys = view.live_sums(KeyRange::From(b"\0"))?.keys;
         let revisions = view.revision() - view.compacted().max(1);
-        let job = Job {
+        let job = ExportJob {
             directory: scratch.path(),
             go_on: &|| true,
             bar: progress::of_changes("exporting", keys + revisions.unsigned_abs()),
@@ -119,7 +119,7 @@ pub fn export_view(
     go_on: &dyn Fn() -> bool,
 ) -> Result<File, MigrateError> {
     let bar = ProgressBar::hidden();
-    let job = Job {
+    let job = ExportJob {
         directory,
         go_on,
         bar,
@@ -129,7 +129,7 @@ pub fn export_view(
 }
 
 /// An export under way.
-struct Job<'j> {
+struct ExportJob<'j> {
     /// The place for temporary files.
     directory: &'j Path,
     go_on: &'j dyn Fn() -> bool,
@@ -137,11 +137,11 @@ struct Job<'j> {
     bar: ProgressBar,
 }
 
-impl Job<'_> {
+impl ExportJob<'_> {
     /// Writes the snapshot into an empty file. Returns the file, rewound, and the number of changes.
     fn write(&self, view: &View, file: File) -> Result<(File, u64), MigrateError> {
         let failed = self.failed();
-        let mut writer = Writer::new(file).map_err(&failed)?;
+        let mut writer = BoltWriter::new(file).map_err(&failed)?;
         let changes = changes::write(view, &mut writer, self)?;
         for (name, entries) in small_buckets(view)? {
             write_bucket(&mut writer, name, entries).map_err(&failed)?;
@@ -170,7 +170,7 @@ impl Job<'_> {
 
 type Entries = Vec<(Vec<u8>, Vec<u8>)>;
 
-fn write_bucket(writer: &mut Writer, name: &[u8], mut entries: Entries) -> io::Result<()> {
+fn write_bucket(writer: &mut BoltWriter, name: &[u8], mut entries: Entries) -> io::Result<()> {
     entries.sort_unstable();
     let mut bucket = writer.bucket(name);
     for (key, value) in &entries {

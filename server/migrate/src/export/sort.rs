@@ -3,17 +3,17 @@
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Seek, Write};
 
-use super::Job;
+use super::ExportJob;
 use crate::paced::Paced;
 
 /// A merge sort. Each run has more than twice the records of the next one, so few files are open.
 pub(super) struct Sorter<'j> {
-    job: &'j Job<'j>,
+    job: &'j ExportJob<'j>,
     runs: Vec<Run>,
 }
 
 impl<'j> Sorter<'j> {
-    pub(super) fn new(job: &'j Job<'j>) -> Self {
+    pub(super) fn new(job: &'j ExportJob<'j>) -> Self {
         let runs = Vec::new();
         Self { job, runs }
     }
@@ -95,7 +95,7 @@ mod tests {
     proptest::proptest! {
         #[test]
         fn records_come_out_in_order(steps in vec(vec(vec(0..4_u8, 0..4), 0..20), 0..12)) {
-            let job = Job {
+            let job = ExportJob {
                 directory: &std::env::temp_dir(),
                 go_on: &|| true,
                 bar: indicatif::ProgressBar::hidden(),

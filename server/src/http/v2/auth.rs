@@ -76,7 +76,7 @@ struct Shown<'a> {
 
 /// A user that was written, with the names of its roles.
 #[derive(Serialize)]
-struct Written<'a> {
+struct WrittenUser<'a> {
     user: &'a str,
     roles: Option<Vec<&'a String>>,
 }
@@ -313,7 +313,7 @@ async fn put_user(service: &Guarded, auth: &Auth, name: &str, body: &[u8]) -> Ou
     let user = auth.user(name).ok_or_else(|| missing("User", name))?;
     let is_null = is_new && lacks_roles && user.roles.is_empty();
     let roles = (!is_null).then(|| user.roles.iter().collect());
-    let mut answer = json_reply(&Written { user: name, roles });
+    let mut answer = json_reply(&WrittenUser { user: name, roles });
     if is_new {
         *answer.status_mut() = StatusCode::CREATED;
     }

@@ -98,19 +98,19 @@ impl From<ApiError> for V2Error {
 
 /// Why a view does not allow a request.
 #[derive(Debug)]
-pub(super) enum Refusal {
+pub(super) enum ViewRefusal {
     Request(V2Error),
     /// The store failed.
     Store(MvccError),
 }
 
-impl From<V2Error> for Refusal {
+impl From<V2Error> for ViewRefusal {
     fn from(error: V2Error) -> Self {
         Self::Request(error)
     }
 }
 
-impl From<MvccError> for Refusal {
+impl From<MvccError> for ViewRefusal {
     fn from(error: MvccError) -> Self {
         Self::Store(error)
     }

@@ -6,14 +6,14 @@ use std::time::SystemTime;
 
 use jiff::Timestamp;
 
-use super::node::{V2Node, is_in};
+use super::node::{TreeNode, is_in};
 
 /// When the nodes of each lease end.
-pub(super) type Times = HashMap<i64, End>;
+pub(super) type Times = HashMap<i64, NodeEnd>;
 
 /// The end of a node's life.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct End {
+pub(super) struct NodeEnd {
     pub(super) at: SystemTime,
     /// Seconds until then, rounded up.
     pub(super) ttl: u64,
@@ -28,8 +28,8 @@ pub(super) fn utc(at: SystemTime) -> String {
 #[derive(Debug, Default)]
 pub(super) struct NodeChange {
     pub(super) action: &'static str,
-    pub(super) node: V2Node,
-    pub(super) prev: Option<V2Node>,
+    pub(super) node: TreeNode,
+    pub(super) prev: Option<TreeNode>,
 }
 
 impl NodeChange {
@@ -50,7 +50,7 @@ impl NodeChange {
 
 /// Returns the reply to a get, or `None` if it has more than `max_bytes`. `nodes` comes from
 /// [`super::node::list`].
-pub(super) fn listing(nodes: &[V2Node], times: &Times, max_bytes: usize) -> Option<Vec<u8>> {
+pub(super) fn listing(nodes: &[TreeNode], times: &Times, max_bytes: usize) -> Option<Vec<u8>> {
     let mut out = "{\"action\":\"get\",\"node\":".to_owned();
     put_nodes(&mut out, nodes, times, max_bytes);
     out.push_str("}\n");
@@ -59,8 +59,8 @@ pub(super) fn listing(nodes: &[V2Node], times: &Times, max_bytes: usize) -> Opti
 
 /// Writes nodes, each directory before its content. It keeps no stack of calls, because clients
 /// choose how deep the tree is. Stops when the text has more than `max_bytes`.
-fn put_nodes(out: &mut String, nodes: &[V2Node], times: &Times, max_bytes: usize) {
-    let mut open: Vec<&V2Node> = Vec::new();
+fn put_nodes(out: &mut String, nodes: &[TreeNode], times: &Times, max_bytes: usize) {
+    let mut open: Vec<&TreeNode> = Vec::new();
     for (number, node) in nodes.iter().enumerate() {
         if out.len() > max_bytes {
             return;
@@ -87,7 +87,7 @@ fn put_nodes(out: &mut String, nodes: &[V2Node], times: &Times, max_bytes: usize
     }
 }
 
-fn put_start(out: &mut String, node: &V2Node, times: &Times) {
+fn put_start(out: &mut String, node: &TreeNode, times: &Times) {
     out.push('{');
     if !node.path.is_empty() {
         put_string(out, "key", &node.path);
@@ -107,7 +107,7 @@ fn put_start(out: &mut String, node: &V2Node, times: &Times) {
 }
 
 /// Writes the indexes, which the root does not have.
-fn put_end(out: &mut String, node: &V2Node) {
+fn put_end(out: &mut String, node: &TreeNode) {
     for (name, index) in [
         ("modifiedIndex", node.modified),
         ("createdIndex", node.created),
@@ -135,14 +135,14 @@ fn put_string(out: &mut String, name: &str, bytes: &[u8]) {
 mod tests {
     use super::*;
 
-    fn node(path: &str, value: Option<&str>, index: i64) -> V2Node {
-        V2Node {
+    fn node(path: &str, value: Option<&str>, index: i64) -> TreeNode {
+        TreeNode {
             path: path.into(),
             is_dir: value.is_none(),
             value: value.map(Into::into),
             created: index,
             modified: index,
-            ..V2Node::default()
+            ..TreeNode::default()
         }
     }
 

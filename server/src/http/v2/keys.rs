@@ -8,12 +8,12 @@ use varve_engine::mvcc::View;
 use varve_protocol::{Request as Similar, WatchRequest, WireError};
 use varve_types::{ApiError, Check, KeyRange, MAX_LONG_KEY_BYTES, Need, RangeRequest, TxnRequest};
 
-use super::error::{Code, Refusal, V2Error};
+use super::error::{Code, V2Error, ViewRefusal};
 use super::form::Form;
 use super::json::{Times, listing};
-use super::node::{Budget, below, find, list, missing};
+use super::node::{ListBudget, below, find, list, missing};
 use super::parameters::{Ask, parse};
-use super::plan::Kind;
+use super::plan::WriteKind;
 use super::wait;
 use super::{content_type, key_reply, times_of, write};
 use crate::http::Reply;
@@ -122,14 +122,14 @@ async fn carry_out(service: &Guarded, ask: Ask, path: &[u8]) -> Result<Reply, V2
 }
 
 /// Returns what `/v2/stats/store` counts a write as.
-fn counted(kind: Kind) -> NodeRequest {
+fn counted(kind: WriteKind) -> NodeRequest {
     match kind {
-        Kind::Set => NodeRequest::Set,
-        Kind::Create | Kind::CreateInOrder => NodeRequest::Create,
-        Kind::Update => NodeRequest::Update,
-        Kind::CompareAndSwap => NodeRequest::CompareAndSwap,
-        Kind::Delete => NodeRequest::Delete,
-        Kind::CompareAndDelete => NodeRequest::CompareAndDelete,
+        WriteKind::Set => NodeRequest::Set,
+        WriteKind::Create | WriteKind::CreateInOrder => NodeRequest::Create,
+        WriteKind::Update => NodeRequest::Update,
+        WriteKind::CompareAndSwap => NodeRequest::CompareAndSwap,
+        WriteKind::Delete => NodeRequest::Delete,
+        WriteKind::CompareAndDelete => NodeRequest::CompareAndDelete,
     }
 }
 
@@ -154,15 +154,15 @@ async fn get(
         is_recursive,
         is_local,
     };
-    let body = match get.body(Budget::SMALL).await {
-        Err(Refusal::Store(error)) if error.api() == Some(ApiError::RequestTooLarge) => {
+    let body = match get.body(ListBudget::SMALL).await {
+        Err(ViewRefusal::Store(error)) if error.api() == Some(ApiError::RequestTooLarge) => {
             // A large directory must not delay the other connections of this thread. The read goes
             // on when the client is gone, and keeps its place until then.
             let place = service.memory.long_reads.enter(1).await?;
             let runtime = Handle::current();
             let read = tokio::task::spawn_blocking(move || {
                 let _place = place;
-                let budget = Budget::large(get.service.memory.reply_bytes);
+                let budget = ListBudget::large(get.service.memory.reply_bytes);
                 let body = runtime.block_on(get.body(budget));
                 body.map_err(|refusal| get.error(refusal))
             });
@@ -186,7 +186,7 @@ struct Get {
 
 impl Get {
     /// Returns the body of the reply. Fails if the node takes more than `budget`.
-    async fn body(&self, budget: Budget) -> Result<Vec<u8>, Refusal> {
+    async fn body(&self, budget: ListBudget) -> Result<Vec<u8>, ViewRefusal> {
         let Some(node) = find(&self.view, &self.path)? else {
             return Err(missing(&self.view, &self.path)?.into());
         };
@@ -197,13 +197,13 @@ impl Get {
             false => times_of(&self.service, nodes.iter().map(|node| node.lease)).await,
         };
         let body = listing(&nodes, &times, self.service.memory.reply_bytes);
-        body.ok_or_else(|| Refusal::Request(ApiError::RequestTooLarge.into()))
+        body.ok_or_else(|| ViewRefusal::Request(ApiError::RequestTooLarge.into()))
     }
 
-    fn error(&self, refusal: Refusal) -> V2Error {
+    fn error(&self, refusal: ViewRefusal) -> V2Error {
         match refusal {
-            Refusal::Request(error) => error,
-            Refusal::Store(error) => self.service.wire_error(&error, &self.view).into(),
+            ViewRefusal::Request(error) => error,
+            ViewRefusal::Store(error) => self.service.wire_error(&error, &self.view).into(),
         }
     }
 }

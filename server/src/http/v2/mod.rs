@@ -27,7 +27,7 @@ use varve_protocol::{Empty, MemberIdRequest, WireError};
 use varve_types::{ApiError, ResponseHeader};
 
 pub(super) use self::auth::guest;
-use self::json::{End, Times};
+use self::json::{NodeEnd, Times};
 use super::{JSON, PLAIN, Reply, not_found, of_cluster, ok, reply, without_body, wrong_method};
 use crate::api::{Credentials, Peer};
 use crate::http::body::Incoming;
@@ -210,7 +210,7 @@ async fn times_of(service: &Service, leases: impl IntoIterator<Item = i64>) -> T
             // A member gives a lease a little more than its time.
             let granted = time.ttl.unsigned_abs().saturating_mul(1000);
             let left = Duration::from_millis(time.millis_left.min(granted));
-            let end = End {
+            let end = NodeEnd {
                 at: SystemTime::now() + left,
                 ttl: left.as_millis().div_ceil(1000) as u64,
             };

@@ -13,11 +13,11 @@ use varve_types::{ApiError, KeyRange, KeyValueRef};
 use super::error::{Code, V2Error};
 
 /// Memory for a node in a listing, beside its path and value.
-const NODE_BYTES: usize = size_of::<V2Node>() + 160;
+const NODE_BYTES: usize = size_of::<TreeNode>() + 160;
 
 /// A node of the tree.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct V2Node {
+pub(super) struct TreeNode {
     /// Without a slash at the end, so empty for the root.
     pub(super) path: Vec<u8>,
     pub(super) is_dir: bool,
@@ -31,7 +31,7 @@ pub(super) struct V2Node {
     pub(super) has_key: bool,
 }
 
-impl V2Node {
+impl TreeNode {
     /// Returns the node of a key: a directory if the key ends with a slash.
     pub(super) fn of(kv: &KeyValueRef<'_>) -> Self {
         let is_dir = kv.key.ends_with(b"/");
@@ -70,24 +70,24 @@ pub(super) fn below(path: &[u8]) -> (Vec<u8>, Vec<u8>) {
 }
 
 /// Returns the node at `path`.
-pub(super) fn find(view: &View, path: &[u8]) -> Result<Option<V2Node>, MvccError> {
+pub(super) fn find(view: &View, path: &[u8]) -> Result<Option<TreeNode>, MvccError> {
     if path.is_empty() {
         // The root always exists.
-        return Ok(Some(V2Node::around(path, 0)));
+        return Ok(Some(TreeNode::around(path, 0)));
     }
     let (marker, end) = below(path);
     let mut found = None;
     let range = KeyRange::Between(&marker, &end);
     view.scan(range, 0, Direction::Forward, &mut |kv| {
         found = Some(match kv.key == marker {
-            true => V2Node::of(&kv),
-            false => V2Node::around(path, kv.create_revision),
+            true => TreeNode::of(&kv),
+            false => TreeNode::around(path, kv.create_revision),
         });
         ControlFlow::Break(())
     })?;
     match found {
         Some(directory) => Ok(Some(directory)),
-        None => view.get(path, |kv| V2Node::of(&kv)),
+        None => view.get(path, |kv| TreeNode::of(&kv)),
     }
 }
 
@@ -116,14 +116,14 @@ pub(super) fn missing(view: &View, path: &[u8]) -> Result<V2Error, MvccError> {
 
 /// Limits for reading a listing.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Budget {
+pub(super) struct ListBudget {
     /// Keys to read, shown or not.
     keys: usize,
     /// Memory for those that are shown.
     bytes: usize,
 }
 
-impl Budget {
+impl ListBudget {
     /// So little that other connections do not notice.
     pub(super) const SMALL: Self = Self {
         keys: 5_000,
@@ -147,10 +147,10 @@ impl Budget {
 /// siblings in order. Fails with [`ApiError::RequestTooLarge`] if the budget does not suffice.
 pub(super) fn list(
     view: &View,
-    top: V2Node,
+    top: TreeNode,
     is_recursive: bool,
-    mut budget: Budget,
-) -> Result<Vec<V2Node>, MvccError> {
+    mut budget: ListBudget,
+) -> Result<Vec<TreeNode>, MvccError> {
     if !top.is_dir {
         return Ok(vec![top]);
     }
@@ -170,8 +170,8 @@ pub(super) fn list(
                 // A key deeper down shows only that there is a directory.
                 let is_deeper = name_end.is_some_and(|slash| slash + 1 < below.len());
                 nodes.push(match is_deeper && !is_recursive {
-                    true => V2Node::around(child, kv.create_revision),
-                    false => V2Node::of(&kv),
+                    true => TreeNode::around(child, kv.create_revision),
+                    false => TreeNode::of(&kv),
                 });
             }
             is_within = budget.spend(bytes);
@@ -206,7 +206,11 @@ pub(super) fn is_in(path: &[u8], directory: &[u8]) -> bool {
 
 /// Sorts the content of `top`, adds its implicit directories, and drops the files that a directory
 /// hides. Returns `None` if the budget does not suffice: one key can lie in hundreds of them.
-fn in_order(top: V2Node, mut nodes: Vec<V2Node>, mut budget: Budget) -> Option<Vec<V2Node>> {
+fn in_order(
+    top: TreeNode,
+    mut nodes: Vec<TreeNode>,
+    mut budget: ListBudget,
+) -> Option<Vec<TreeNode>> {
     // A slash sorts before all other bytes, so that `a/b` follows `a` and not `a-b`.
     let rank = |byte: &u8| (*byte != b'/', *byte);
     nodes.sort_by(|a, b| a.path.iter().map(rank).cmp(b.path.iter().map(rank)));
@@ -227,7 +231,7 @@ fn in_order(top: V2Node, mut nodes: Vec<V2Node>, mut budget: Budget) -> Option<V
             }
             continue;
         }
-        let implicit = |path: &[u8]| V2Node::around(path, node.created);
+        let implicit = |path: &[u8]| TreeNode::around(path, node.created);
         if !sorted[last].is_dir {
             sorted[last] = implicit(&sorted[last].path);
         }
@@ -250,24 +254,29 @@ fn in_order(top: V2Node, mut nodes: Vec<V2Node>, mut budget: Budget) -> Option<V
 mod tests {
     use super::*;
 
-    fn file(path: &str) -> V2Node {
-        V2Node {
+    fn file(path: &str) -> TreeNode {
+        TreeNode {
             path: path.into(),
             value: Some(Vec::new()),
             created: 5,
-            ..V2Node::default()
+            ..TreeNode::default()
         }
     }
 
-    fn paths(nodes: Vec<V2Node>) -> Vec<(String, bool)> {
-        let path = |node: V2Node| (String::from_utf8(node.path).unwrap(), node.is_dir);
+    fn paths(nodes: Vec<TreeNode>) -> Vec<(String, bool)> {
+        let path = |node: TreeNode| (String::from_utf8(node.path).unwrap(), node.is_dir);
         nodes.into_iter().map(path).collect()
     }
 
     #[test]
     fn directories_come_before_their_content_and_hide_files() {
         let keys = ["/a", "/a-b", "/a/b/c", "/a/b/d", "/z"].map(file).to_vec();
-        let nodes = in_order(V2Node::around(b"", 0), keys, Budget::large(usize::MAX)).unwrap();
+        let nodes = in_order(
+            TreeNode::around(b"", 0),
+            keys,
+            ListBudget::large(usize::MAX),
+        )
+        .unwrap();
         let expected = [
             ("", true),
             ("/a", true),
@@ -285,7 +294,10 @@ mod tests {
     fn a_budget_limits_directories_that_keys_imply() {
         let deep = "/d".repeat(900);
         let keys: Vec<_> = (0..100).map(|n| file(&format!("/{n}{deep}"))).collect();
-        assert_eq!(in_order(V2Node::around(b"", 0), keys, Budget::SMALL), None);
+        assert_eq!(
+            in_order(TreeNode::around(b"", 0), keys, ListBudget::SMALL),
+            None
+        );
     }
 
     #[test]

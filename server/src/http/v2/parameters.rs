@@ -5,7 +5,7 @@ use hyper::Method;
 
 use super::error::{Code, V2Error};
 use super::form::Form;
-use super::plan::{Kind, Write};
+use super::plan::{V2Write, WriteKind};
 use super::wait::Wait;
 
 /// A parsed request.
@@ -18,7 +18,7 @@ pub(super) enum Ask {
     },
     Wait(Wait),
     Write {
-        write: Write,
+        write: V2Write,
         /// Answer only with the action.
         hides_value: bool,
     },
@@ -65,15 +65,15 @@ pub(super) fn parse(method: &Method, path: Vec<u8>, form: &Form) -> Result<Ask, 
                 is_local: form.get("quorum").is_some() && !is_quorum,
             });
         }
-        (&Method::POST, _) => Kind::CreateInOrder,
-        (&Method::DELETE, _) if is_compared => Kind::CompareAndDelete,
-        (&Method::DELETE, _) => Kind::Delete,
-        (_, Some(false)) => Kind::Create,
-        (_, _) if is_compared => Kind::CompareAndSwap,
-        (_, Some(true)) => Kind::Update,
-        (_, None) => Kind::Set,
+        (&Method::POST, _) => WriteKind::CreateInOrder,
+        (&Method::DELETE, _) if is_compared => WriteKind::CompareAndDelete,
+        (&Method::DELETE, _) => WriteKind::Delete,
+        (_, Some(false)) => WriteKind::Create,
+        (_, _) if is_compared => WriteKind::CompareAndSwap,
+        (_, Some(true)) => WriteKind::Update,
+        (_, None) => WriteKind::Set,
     };
-    let write = Write {
+    let write = V2Write {
         kind,
         path,
         value: form.get("value").unwrap_or_default().to_vec(),

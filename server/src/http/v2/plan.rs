@@ -8,12 +8,12 @@ use varve_types::{
     PutRequest, RequestOp, TxnRequest,
 };
 
-use super::error::{Code, Refusal, V2Error};
-use super::node::{V2Node, ancestry, below, find, missing};
+use super::error::{Code, V2Error, ViewRefusal};
+use super::node::{TreeNode, ancestry, below, find, missing};
 
 /// A kind of write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum WriteKind {
     Set,
     Create,
     /// Creates a node in the directory, named by its index.
@@ -26,8 +26,8 @@ pub(super) enum Kind {
 
 /// A write as the client asks for it.
 #[derive(Debug)]
-pub(super) struct Write {
-    pub(super) kind: Kind,
+pub(super) struct V2Write {
+    pub(super) kind: WriteKind,
     pub(super) path: Vec<u8>,
     pub(super) value: Vec<u8>,
     pub(super) is_dir: bool,
@@ -54,7 +54,7 @@ enum Expect {
 }
 
 #[derive(Debug)]
-enum Op {
+enum PlannedOp {
     Put {
         key: Vec<u8>,
         /// `None` keeps the value.
@@ -67,35 +67,35 @@ enum Op {
 
 /// A transaction that carries out a write.
 #[derive(Debug, Default)]
-pub(super) struct Plan {
+pub(super) struct WritePlan {
     expects: Vec<Expect>,
-    ops: Vec<Op>,
+    ops: Vec<PlannedOp>,
     /// The operation whose previous key is the node before the write.
     pub(super) named: usize,
     /// The node before the write, as the view had it.
-    pub(super) old: Option<V2Node>,
+    pub(super) old: Option<TreeNode>,
     /// The key that is put, if one is.
     pub(super) key: Vec<u8>,
     /// The lease that a put with a time to live creates.
     lease: i64,
 }
 
-impl Plan {
+impl WritePlan {
     /// Plans `write` on the state in `view`. A new node gets `lease`, which lives for `ttl`
     /// seconds. If that is 0, the node lives until it is deleted.
     pub(super) fn new(
         view: &View,
-        write: &Write,
+        write: &V2Write,
         (lease, ttl): (i64, i64),
-    ) -> Result<Self, Refusal> {
+    ) -> Result<Self, ViewRefusal> {
         match (write.path.is_empty(), write.kind) {
-            (false, _) | (_, Kind::CreateInOrder) => {}
-            (_, Kind::CompareAndDelete) => return refuse(view, Code::NOT_FILE, b""),
+            (false, _) | (_, WriteKind::CreateInOrder) => {}
+            (_, WriteKind::CompareAndDelete) => return refuse(view, Code::NOT_FILE, b""),
             _ => return refuse(view, Code::READ_ONLY_ROOT, b"/"),
         }
         let mut plan = Self {
             old: match write.kind {
-                Kind::CreateInOrder => None,
+                WriteKind::CreateInOrder => None,
                 _ => find(view, &write.path)?,
             },
             lease,
@@ -106,19 +106,21 @@ impl Plan {
             ..NodePut::default()
         };
         match write.kind {
-            Kind::Set | Kind::Create | Kind::CreateInOrder => plan.create(view, write, put)?,
-            Kind::Update | Kind::CompareAndSwap => plan.update(view, write, put)?,
-            Kind::Delete | Kind::CompareAndDelete => plan.delete(view, write)?,
+            WriteKind::Set | WriteKind::Create | WriteKind::CreateInOrder => {
+                plan.create(view, write, put)?
+            }
+            WriteKind::Update | WriteKind::CompareAndSwap => plan.update(view, write, put)?,
+            WriteKind::Delete | WriteKind::CompareAndDelete => plan.delete(view, write)?,
         }
         Ok(plan)
     }
 
-    fn create(&mut self, view: &View, write: &Write, put: NodePut) -> Result<(), Refusal> {
+    fn create(&mut self, view: &View, write: &V2Write, put: NodePut) -> Result<(), ViewRefusal> {
         let path = match write.kind {
-            Kind::CreateInOrder => [&write.path, &b"/"[..], &[b'0'; IN_ORDER_DIGITS]].concat(),
+            WriteKind::CreateInOrder => [&write.path, &b"/"[..], &[b'0'; IN_ORDER_DIGITS]].concat(),
             _ => write.path.clone(),
         };
-        let is_set = write.kind == Kind::Set;
+        let is_set = write.kind == WriteKind::Set;
         match &self.old {
             Some(old) if is_set && old.is_dir => return refuse(view, Code::NOT_FILE, &path),
             Some(_) if !is_set => return refuse(view, Code::KEY_EXISTS, &path),
@@ -128,7 +130,7 @@ impl Plan {
         self.create_parents(view, &path)?;
         let (marker, end) = below(&path);
         let keeps_value = is_set && write.is_refresh && !write.is_dir;
-        if write.kind != Kind::CreateInOrder {
+        if write.kind != WriteKind::CreateInOrder {
             self.expects.push(Expect::NoneIn(marker.clone(), end));
             if !is_set {
                 self.expects.push(Expect::Absent(path.clone()));
@@ -149,7 +151,7 @@ impl Plan {
         let node = NodePut {
             action,
             is_new: true,
-            in_order: write.kind == Kind::CreateInOrder,
+            in_order: write.kind == WriteKind::CreateInOrder,
             ..put
         };
         let value = match write.is_dir {
@@ -161,7 +163,7 @@ impl Plan {
     }
 
     /// Creates the markers of the directories around `path` that do not have one.
-    fn create_parents(&mut self, view: &View, path: &[u8]) -> Result<(), Refusal> {
+    fn create_parents(&mut self, view: &View, path: &[u8]) -> Result<(), ViewRefusal> {
         let parents = || ancestry(path).filter(|part| part.len() < path.len());
         let Some(parent) = parents().next_back() else {
             return Ok(());
@@ -196,12 +198,12 @@ impl Plan {
         Ok(())
     }
 
-    fn update(&mut self, view: &View, write: &Write, put: NodePut) -> Result<(), Refusal> {
+    fn update(&mut self, view: &View, write: &V2Write, put: NodePut) -> Result<(), ViewRefusal> {
         let path = &write.path;
         let Some(old) = &self.old else {
             return Err(missing(view, path)?.into());
         };
-        let is_swap = write.kind == Kind::CompareAndSwap;
+        let is_swap = write.kind == WriteKind::CompareAndSwap;
         let action = match is_swap {
             _ if write.is_refresh => Action::Silent,
             true => Action::Compare,
@@ -231,13 +233,13 @@ impl Plan {
         Ok(())
     }
 
-    fn delete(&mut self, view: &View, write: &Write) -> Result<(), Refusal> {
+    fn delete(&mut self, view: &View, write: &V2Write) -> Result<(), ViewRefusal> {
         let path = &write.path;
         let Some(old) = &self.old else {
             return Err(missing(view, path)?.into());
         };
         let (marker, end) = below(path);
-        let is_compared = write.kind == Kind::CompareAndDelete;
+        let is_compared = write.kind == WriteKind::CompareAndDelete;
         if !old.is_dir {
             let mut action = Action::Plain;
             if is_compared {
@@ -283,11 +285,11 @@ impl Plan {
 
     fn put(&mut self, key: Vec<u8>, value: Option<Vec<u8>>, node: NodePut) {
         self.key.clone_from(&key);
-        self.ops.push(Op::Put { key, value, node });
+        self.ops.push(PlannedOp::Put { key, value, node });
     }
 
     fn remove(&mut self, key: Vec<u8>, range_end: Vec<u8>, action: Action) {
-        self.ops.push(Op::Delete(key, range_end, action));
+        self.ops.push(PlannedOp::Delete(key, range_end, action));
     }
 
     /// Returns the transaction. The reply to the operation `named` has the former node.
@@ -295,7 +297,7 @@ impl Plan {
         let ops = self.ops.iter().enumerate().map(|(number, op)| {
             let prev_kv = number == self.named;
             match op {
-                Op::Put { key, value, node } => RequestOp::Put(PutRequest {
+                PlannedOp::Put { key, value, node } => RequestOp::Put(PutRequest {
                     key,
                     value: value.as_deref().unwrap_or_default(),
                     lease: if node.ttl > 0 { self.lease } else { 0 },
@@ -304,12 +306,14 @@ impl Plan {
                     node: *node,
                     ..PutRequest::default()
                 }),
-                Op::Delete(key, range_end, action) => RequestOp::DeleteRange(DeleteRangeRequest {
-                    key,
-                    range_end,
-                    prev_kv: prev_kv && range_end.is_empty(),
-                    action: *action,
-                }),
+                PlannedOp::Delete(key, range_end, action) => {
+                    RequestOp::DeleteRange(DeleteRangeRequest {
+                        key,
+                        range_end,
+                        prev_kv: prev_kv && range_end.is_empty(),
+                        action: *action,
+                    })
+                }
             }
         });
         TxnRequest {
@@ -341,7 +345,7 @@ impl Expect {
 }
 
 /// Returns what a comparison relies on, or its refusal.
-fn compared(old: &V2Node, write: &Write, index: i64) -> Result<Vec<Expect>, V2Error> {
+fn compared(old: &TreeNode, write: &V2Write, index: i64) -> Result<Vec<Expect>, V2Error> {
     let (mut expects, mut causes) = (Vec::new(), Vec::new());
     let value = old.value.as_deref().unwrap_or_default();
     if !write.prev_value.is_empty() {
@@ -364,6 +368,6 @@ fn compared(old: &V2Node, write: &Write, index: i64) -> Result<Vec<Expect>, V2Er
     Err(V2Error::at(Code::COMPARE_FAILED, cause.as_bytes(), index))
 }
 
-fn refuse<T>(view: &View, code: Code, path: &[u8]) -> Result<T, Refusal> {
+fn refuse<T>(view: &View, code: Code, path: &[u8]) -> Result<T, ViewRefusal> {
     Err(V2Error::at(code, path, view.revision()).into())
 }

@@ -11,13 +11,13 @@ use varve_protocol::WireError;
 use varve_types::{Action, Check, Event, EventKind, KeyRange, KeyValueRef, Need};
 
 use super::error::{Code, V2Error};
-use super::json::{End, NodeChange, Times};
+use super::json::{NodeChange, NodeEnd, Times};
 use super::keys::needs;
-use super::node::{V2Node, below, is_hidden, is_in};
+use super::node::{TreeNode, below, is_hidden, is_in};
 use super::{key_reply, times_of};
 use crate::http::Reply;
 use crate::http::body::{Pieces, Sender};
-use crate::metrics::{Open, add};
+use crate::metrics::{OpenGuard, add};
 use crate::service::{Guarded, LocalWatch};
 use crate::task::boxed;
 use crate::watch::OwnedRange;
@@ -77,7 +77,7 @@ pub(super) async fn answer(service: &Guarded, wait: Wait) -> Result<Reply, V2Err
     drop(view);
     tokio::spawn(boxed(async move {
         let (gone, metrics) = (sender.clone(), Arc::clone(&waiter.service.metrics));
-        let _open = Open::new(&metrics.nodes.waits);
+        let _open = OpenGuard::new(&metrics.nodes.waits);
         add(&metrics.nodes.all_waits, 1);
         tokio::select! {
             () = waiter.run(watch, sender) => {}
@@ -184,7 +184,7 @@ impl Waiter {
         let mut times = times_of(&self.service, [change.node.lease, old_lease]).await;
         if change.action == "expire" && change.node.modified > self.begun_at && old_lease != 0 {
             let at = SystemTime::now();
-            times.insert(old_lease, End { at, ttl: 0 });
+            times.insert(old_lease, NodeEnd { at, ttl: 0 });
         }
         times
     }
@@ -211,7 +211,7 @@ fn deleted_directory(view: &View, index: i64) -> Result<Option<(Event, Action)>,
 
 fn change_of(event: &Event, action: Action) -> NodeChange {
     let prev = event.prev_kv.as_ref();
-    let prev = prev.map(|kv| V2Node::of(&KeyValueRef::from(kv)));
+    let prev = prev.map(|kv| TreeNode::of(&KeyValueRef::from(kv)));
     let action = match (event.kind, action) {
         (EventKind::Put, Action::Create) => "create",
         (EventKind::Put, Action::Update) => "update",
@@ -221,7 +221,7 @@ fn change_of(event: &Event, action: Action) -> NodeChange {
         (EventKind::Delete, Action::Compare) => "compareAndDelete",
         (EventKind::Delete, _) => "delete",
     };
-    let mut node = V2Node::of(&KeyValueRef::from(&event.kv));
+    let mut node = TreeNode::of(&KeyValueRef::from(&event.kv));
     if event.kind == EventKind::Delete {
         node.value = None;
         node.created = prev.as_ref().map_or(0, |prev| prev.created);

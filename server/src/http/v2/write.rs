@@ -10,11 +10,11 @@ use varve_types::{
     ResponseHeader, ResponseOp, in_order_key,
 };
 
-use super::error::{Code, Refusal, V2Error};
-use super::json::{End, NodeChange, Times};
+use super::error::{Code, V2Error, ViewRefusal};
+use super::json::{NodeChange, NodeEnd, Times};
 use super::keys::needs;
-use super::node::V2Node;
-use super::plan::{Kind, Plan, Write};
+use super::node::TreeNode;
+use super::plan::{V2Write, WriteKind, WritePlan};
 use super::times_of;
 use crate::service::{Guarded, random_id};
 
@@ -39,7 +39,7 @@ impl Done {
 
 /// Carries out a write. The first plan is made on this member's own state. If that is outdated,
 /// the compares of the plan fail, and a refusal only counts once the state is known to be current.
-pub(super) async fn write(service: &Guarded, write: &Write) -> Result<Done, V2Error> {
+pub(super) async fn write(service: &Guarded, write: &V2Write) -> Result<Done, V2Error> {
     let mut is_current = false;
     for _ in 0..ATTEMPTS {
         let needs = |check: &mut Check<'_>| needs(&write.path, true, check);
@@ -49,12 +49,12 @@ pub(super) async fn write(service: &Guarded, write: &Write) -> Result<Done, V2Er
             None | Some(MAX_LEASE_TTL..) => (0, 0),
             Some(ttl) => (random_id(), ttl.max(1)),
         };
-        let planned = Plan::new(&view, write, (lease, ttl));
+        let planned = WritePlan::new(&view, write, (lease, ttl));
         let plan = match planned {
             Ok(plan) => plan,
-            Err(Refusal::Store(error)) => return Err(service.wire_error(&error, &view).into()),
-            Err(Refusal::Request(error)) if is_current => return Err(error),
-            Err(Refusal::Request(_)) => {
+            Err(ViewRefusal::Store(error)) => return Err(service.wire_error(&error, &view).into()),
+            Err(ViewRefusal::Request(error)) if is_current => return Err(error),
+            Err(ViewRefusal::Request(_)) => {
                 is_current = true;
                 continue;
             }
@@ -68,7 +68,7 @@ pub(super) async fn write(service: &Guarded, write: &Write) -> Result<Done, V2Er
             if lease != 0 {
                 let ttl = write.ttl.unwrap_or_default();
                 let at = SystemTime::now() + Duration::from_secs(ttl);
-                times.insert(lease, End { at, ttl });
+                times.insert(lease, NodeEnd { at, ttl });
             }
             if write.ttl == Some(0) {
                 // If this fails, the lease ends after a second.
@@ -90,7 +90,7 @@ pub(super) async fn write(service: &Guarded, write: &Write) -> Result<Done, V2Er
 /// was outdated and changed nothing.
 async fn commit(
     service: &Guarded,
-    plan: &Plan,
+    plan: &WritePlan,
 ) -> Result<Option<(ResponseOp, ResponseHeader)>, V2Error> {
     let written = service.write(&Command::Txn(plan.txn())).await;
     let written = match written {
@@ -117,25 +117,30 @@ fn is_taken(error: &WireError) -> bool {
 
 /// Returns the change that a write has made at `index`. `named` is the reply of the operation that
 /// returns the former node.
-fn change(write: &Write, plan: Plan, named: ResponseOp, (index, lease): (i64, i64)) -> NodeChange {
+fn change(
+    write: &V2Write,
+    plan: WritePlan,
+    named: ResponseOp,
+    (index, lease): (i64, i64),
+) -> NodeChange {
     let prev_kv = match named {
         ResponseOp::Put(put) => put.prev_kv,
         ResponseOp::DeleteRange(delete) => delete.prev_kvs.into_iter().next(),
         _ => None,
     };
-    let as_node = |kv: &KeyValue| V2Node::of(&KeyValueRef::from(kv));
+    let as_node = |kv: &KeyValue| TreeNode::of(&KeyValueRef::from(kv));
     let implicit = plan.old.filter(|old| old.is_dir);
     let prev = prev_kv.as_ref().map(as_node).or(implicit);
     let created = prev.as_ref().map_or(index, |prev| prev.created);
     let (action, created) = match write.kind {
-        Kind::Set => ("set", index),
-        Kind::Create | Kind::CreateInOrder => ("create", index),
-        Kind::Update => ("update", created),
-        Kind::CompareAndSwap => ("compareAndSwap", created),
-        Kind::Delete => ("delete", created),
-        Kind::CompareAndDelete => ("compareAndDelete", created),
+        WriteKind::Set => ("set", index),
+        WriteKind::Create | WriteKind::CreateInOrder => ("create", index),
+        WriteKind::Update => ("update", created),
+        WriteKind::CompareAndSwap => ("compareAndSwap", created),
+        WriteKind::Delete => ("delete", created),
+        WriteKind::CompareAndDelete => ("compareAndDelete", created),
     };
-    let is_deletion = matches!(write.kind, Kind::Delete | Kind::CompareAndDelete);
+    let is_deletion = matches!(write.kind, WriteKind::Delete | WriteKind::CompareAndDelete);
     let is_dir = match is_deletion {
         true => prev.as_ref().is_some_and(|prev| prev.is_dir),
         false => plan.key.ends_with(b"/"),
@@ -146,12 +151,12 @@ fn change(write: &Write, plan: Plan, named: ResponseOp, (index, lease): (i64, i6
         _ => Some(write.value.clone()),
     };
     let path = match write.kind {
-        Kind::CreateInOrder => in_order_key(&plan.key, index).unwrap_or(plan.key),
+        WriteKind::CreateInOrder => in_order_key(&plan.key, index).unwrap_or(plan.key),
         _ => write.path.clone(),
     };
     NodeChange {
         action,
-        node: V2Node {
+        node: TreeNode {
             path: path.strip_suffix(b"/").unwrap_or(&path).to_vec(),
             is_dir,
             value,

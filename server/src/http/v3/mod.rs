@@ -40,7 +40,7 @@ const COPIES: usize = 3;
 const ALIASES: [&str; 3] = ["kv/lease/revoke", "kv/lease/timetolive", "kv/lease/leases"];
 
 /// A request that is not decoded yet.
-struct Asked {
+struct RawRequest {
     service: Arc<Service>,
     gate: Arc<Gate>,
     body: Vec<u8>,
@@ -52,7 +52,7 @@ macro_rules! routes {
         const PATHS: &[&str] = &[$($($path,)+)+ $($own,)+];
 
         /// Answers a request to one of them.
-        async fn handle(path: &str, mut asked: Asked) -> Outcome {
+        async fn handle(path: &str, mut asked: RawRequest) -> Outcome {
             match path {
                 $($($path => routes!($kind $f, asked),)+)+
                 $($own => routes!(unary $g, asked),)+
@@ -85,7 +85,7 @@ macro_rules! routes {
 
 crate::methods!(routes);
 
-impl Asked {
+impl RawRequest {
     /// Returns the request. As in etcd, an empty body is one without fields, and more than one message
     /// is ignored.
     fn one<T: Body>(&mut self) -> Result<T, Failure> {
@@ -180,7 +180,7 @@ pub(super) async fn answer(
         let connection = Guarded::for_peer(service, peer);
         let method = call.as_ref().map(Call::method);
         let gate = Arc::new(Gate::open(&connection, method, credentials, user).await?);
-        let asked = Asked {
+        let asked = RawRequest {
             service: Arc::clone(service),
             gate: Arc::clone(&gate),
             body,

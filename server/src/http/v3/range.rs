@@ -18,7 +18,7 @@ pub(super) async fn answer(reply: RangeReply) -> Outcome {
     // The object goes on.
     out.pop();
     let has_keys = false;
-    let mut reply = Written { reply, has_keys };
+    let mut reply = PartialReply { reply, has_keys };
     if reply.piece(&mut out).await? {
         return whole(&service, out, false);
     }
@@ -29,12 +29,12 @@ pub(super) async fn answer(reply: RangeReply) -> Outcome {
 }
 
 /// A reply that is being written.
-struct Written {
+struct PartialReply {
     reply: RangeReply,
     has_keys: bool,
 }
 
-impl Written {
+impl PartialReply {
     /// Appends keys until `out` is a piece. Returns whether the reply is complete.
     async fn piece(&mut self, out: &mut Vec<u8>) -> Result<bool, Failure> {
         let has_keys = &mut self.has_keys;

@@ -52,7 +52,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
 /// The traces of earlier starts in the data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum History {
+pub(crate) enum EarlierStarts {
     /// Nothing.
     None,
     /// It has files of a former member, which were set aside.
@@ -89,7 +89,7 @@ pub(super) async fn plan_first_start(
     config: &Config,
     directory: &Directory,
     ports: &Ports,
-    history: History,
+    history: EarlierStarts,
 ) -> Result<FirstStart, String> {
     let new_id = || random_id().unsigned_abs();
     let mut own = Own {
@@ -97,7 +97,7 @@ pub(super) async fn plan_first_start(
             id: new_id(),
             name: config.name.clone(),
             promised_to: None,
-            was_member: history != History::None,
+            was_member: history != EarlierStarts::None,
         },
         promised_name: String::new(),
         peer_urls: config.peer_urls(),
@@ -129,7 +129,7 @@ pub(super) async fn plan_first_start(
                 "it looks for the other nodes".to_owned()
             }
             Decision::Heal(report, id) => return Ok(replaces(&report, id)),
-            Decision::Join if history == History::Unknown => {
+            Decision::Join if history == EarlierStarts::Unknown => {
                 return Err(
                     "this member is damaged. Its files do not tell which member it is, and the \
                      cluster has no entry for it: move everything out of the data directory, and \

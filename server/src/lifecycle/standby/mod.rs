@@ -28,7 +28,7 @@ use crate::config::Port;
 use crate::http;
 use crate::lifecycle::ports::Ports;
 use crate::members::StandbyNotice;
-use crate::socket::{Incoming, set_options};
+use crate::socket::{Arrivals, set_options};
 use crate::task::boxed;
 use crate::tls::{self, Acceptor};
 
@@ -73,7 +73,7 @@ impl StandbyPorts {
 }
 
 async fn accept(
-    (listener, tls): (Incoming, Option<Arc<Acceptor>>),
+    (listener, tls): (Arrivals, Option<Arc<Acceptor>>),
     port: Port,
     notice: Arc<StandbyNotice>,
     admission: Arc<Admission>,

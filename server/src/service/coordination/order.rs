@@ -45,13 +45,13 @@ pub(super) struct Order {
     keys: HashMap<Arc<[u8]>, i64>,
     /// Mod revision of each key, by create revision.
     turns: BTreeMap<(i64, Arc<[u8]>), i64>,
-    waiting: HashMap<Arc<[u8]>, Waiting>,
+    waiting: HashMap<Arc<[u8]>, KeyWaiters>,
 }
 
 /// The clients that wait for the turn of one key. There are several if a client repeats its
 /// request.
 #[derive(Debug, Default)]
-struct Waiting {
+struct KeyWaiters {
     clients: usize,
     wake: Arc<Notify>,
 }

@@ -135,7 +135,7 @@ impl LockQueue {
     /// had its turn before. Fails if the key is deleted.
     pub(super) async fn turn(&self, key: &Arc<[u8]>, created: i64) -> Result<bool, ApiError> {
         let wake = self.shared.order.lock().enter(key);
-        let _client = Client(&self.shared, key);
+        let _client = LockClient(&self.shared, key);
         let mut has_waited = false;
         loop {
             // Created before the order is read, so that no call is missed.
@@ -172,9 +172,9 @@ impl Drop for LockQueue {
 }
 
 /// A client that waits in [`LockQueue::turn`], with its key.
-struct Client<'q>(&'q QueueState, &'q [u8]);
+struct LockClient<'q>(&'q QueueState, &'q [u8]);
 
-impl Drop for Client<'_> {
+impl Drop for LockClient<'_> {
     fn drop(&mut self) {
         self.0.order.lock().leave(self.1);
     }

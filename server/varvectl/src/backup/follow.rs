@@ -18,7 +18,7 @@ use varve_protocol::SnapshotBase;
 use varve_types::ApiError;
 
 use super::{Chain, ChainFile, QUIET_SECONDS, cannot, chain_number, names, newest, now};
-use crate::failure::{Failure, Outcome, bail, bail_args, failed};
+use crate::failure::{CtlError, Outcome, bail, bail_args, failed};
 use crate::go_format::parse_duration;
 use crate::output::{note, to_stderr};
 use crate::restore::{FILE_MODE, base_of, download, outline};
@@ -61,7 +61,7 @@ struct ChainEnd {
 /// Why a round failed.
 enum Setback {
     Member(ClientError),
-    Other(Failure),
+    Other(CtlError),
 }
 
 impl From<ClientError> for Setback {
@@ -70,8 +70,8 @@ impl From<ClientError> for Setback {
     }
 }
 
-impl From<Failure> for Setback {
-    fn from(failure: Failure) -> Self {
+impl From<CtlError> for Setback {
+    fn from(failure: CtlError) -> Self {
         Self::Other(failure)
     }
 }
@@ -106,7 +106,7 @@ pub(crate) async fn run(args: &FollowArgs, settings: &Settings) -> Outcome<Infal
     let config = settings.config()?;
     let member = |endpoint: &String| {
         let client = Client::new(std::slice::from_ref(endpoint), config.clone());
-        Ok((endpoint.clone(), client.map_err(Failure::bad_args)?))
+        Ok((endpoint.clone(), client.map_err(CtlError::bad_args)?))
     };
     let members = settings.endpoints.iter().map(member);
     let mut follower = Follower {

@@ -22,7 +22,7 @@ use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
 
-use crate::failure::{Failure, Outcome, failed};
+use crate::failure::{CtlError, Outcome, failed};
 use crate::time::format_time;
 
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
@@ -129,7 +129,7 @@ fn names<T: Ord>(folder: &Path, parse: impl Fn(&str) -> Option<T>) -> Outcome<Ve
     Ok(known)
 }
 
-fn cannot(action: &str, path: &Path) -> impl Fn(io::Error) -> Failure {
+fn cannot(action: &str, path: &Path) -> impl Fn(io::Error) -> CtlError {
     move |error| failed(format!("cannot {action} {}: {error}", path.display()))
 }
 

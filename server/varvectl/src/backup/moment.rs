@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
 use super::{Chain, QUIET_SECONDS, newest, now};
-use crate::failure::{Failure, Outcome, failed};
+use crate::failure::{CtlError, Outcome, failed};
 use crate::output::note;
 use crate::printer::Span;
 use crate::restore::{continues, of_file, open_snapshot, verify};
@@ -15,7 +15,7 @@ const MOST_SKEW: i64 = 10;
 
 /// The state to restore.
 #[derive(Clone, Copy)]
-pub(crate) enum Moment {
+pub(crate) enum RestoreTarget {
     Newest,
     Revision(i64),
     /// The end of this second, as [`parse_time`](crate::time::parse_time) returns it.
@@ -53,25 +53,27 @@ impl Backup {
 
     /// Returns the verified files for `moment`, and the revision at which the last one is left, unless all
     /// of it counts.
-    pub(crate) fn files(&self, moment: Moment) -> Outcome<(Vec<PathBuf>, Option<i64>)> {
+    pub(crate) fn files(&self, moment: RestoreTarget) -> Outcome<(Vec<PathBuf>, Option<i64>)> {
         let moment = match moment {
-            Moment::Time(ago @ ..=0) => Moment::Time(now() + ago),
+            RestoreTarget::Time(ago @ ..=0) => RestoreTarget::Time(now() + ago),
             other => other,
         };
         let chain = self.chain_of(moment).ok_or_else(|| self.lacks(moment))?;
         let files = &chain.files;
         let count = match moment {
-            Moment::Newest => files.len(),
-            Moment::Revision(revision) => 1 + files.partition_point(|it| it.revision < revision),
-            Moment::Time(time) => 1 + files.partition_point(|it| it.time <= time),
+            RestoreTarget::Newest => files.len(),
+            RestoreTarget::Revision(revision) => {
+                1 + files.partition_point(|it| it.revision < revision)
+            }
+            RestoreTarget::Time(time) => 1 + files.partition_point(|it| it.time <= time),
         };
         let (mut count, mut until) = (count.min(files.len()), None);
         self.verify(chain, count)?;
         match moment {
-            Moment::Revision(revision) if revision < files[count - 1].revision => {
+            RestoreTarget::Revision(revision) if revision < files[count - 1].revision => {
                 until = Some(revision)
             }
-            Moment::Time(time) => {
+            RestoreTarget::Time(time) => {
                 // By the member's clock, the second may end in an earlier file than its name says.
                 let late = (1..count)
                     .rev()
@@ -97,17 +99,17 @@ impl Backup {
         Ok(((0..count).map(|at| chain.path(at)).collect(), until))
     }
 
-    fn chain_of(&self, moment: Moment) -> Option<&Chain> {
+    fn chain_of(&self, moment: RestoreTarget) -> Option<&Chain> {
         let (mut chains, newest) = (self.0.iter().rev(), newest(&self.0)?);
         match moment {
-            Moment::Newest => Some(newest),
-            Moment::Revision(revision) => {
+            RestoreTarget::Newest => Some(newest),
+            RestoreTarget::Revision(revision) => {
                 chains.find(|it| (it.files[0].revision..=it.last().revision).contains(&revision))
             }
-            Moment::Time(time) if time >= newest.last().time => {
+            RestoreTarget::Time(time) if time >= newest.last().time => {
                 (time <= newest.last().time + QUIET_SECONDS).then_some(newest)
             }
-            Moment::Time(time) => {
+            RestoreTarget::Time(time) => {
                 // A quiet cluster has the state at the end of a chain until the next one begins.
                 let next = self
                     .0
@@ -123,15 +125,17 @@ impl Backup {
     }
 
     /// Returns the error for a moment that no chain has.
-    fn lacks(&self, moment: Moment) -> Failure {
+    fn lacks(&self, moment: RestoreTarget) -> CtlError {
         let mut ends = self.0.iter().rev().map(Chain::last);
         let (wanted, before) = match moment {
-            Moment::Time(time) => (
+            RestoreTarget::Time(time) => (
                 format_time(time).unwrap_or_default(),
                 ends.find(|it| it.time < time),
             ),
-            Moment::Revision(at) => (format!("revision {at}"), ends.find(|it| it.revision < at)),
-            Moment::Newest => Default::default(),
+            RestoreTarget::Revision(at) => {
+                (format!("revision {at}"), ends.find(|it| it.revision < at))
+            }
+            RestoreTarget::Newest => Default::default(),
         };
         let instead = match before {
             Some(good) => format!("the last good moment before it is {good}"),
@@ -163,7 +167,7 @@ impl Backup {
     }
 
     /// Returns the error for a chain whose files are good only before position `at`.
-    fn broken(&self, chain: &Chain, at: usize, fault: impl Display) -> Failure {
+    fn broken(&self, chain: &Chain, at: usize, fault: impl Display) -> CtlError {
         let good = match at {
             0 => (self.0.iter().rfind(|it| it.folder < chain.folder)).map(|it| (it, it.last())),
             _ => Some((chain, chain.files[at - 1])),

@@ -21,7 +21,7 @@ use varve_migrate::output::Output;
 use x509_parser::prelude::{FromDer, X509Certificate};
 use x509_parser::revocation_list::CertificateRevocationList;
 
-use crate::failure::{EXIT_IO, Failure, Outcome, bail, bail_args, failed};
+use crate::failure::{CtlError, EXIT_IO, Outcome, bail, bail_args, failed};
 use crate::go_format::hex;
 use crate::output::say;
 
@@ -305,10 +305,10 @@ fn report(cert: &Path, holder: &str, params: &CertificateParams) -> Outcome {
     say!("{cert}: {holder}, valid until {end}")
 }
 
-fn in_file(path: &Path, error: &dyn Display) -> Failure {
+fn in_file(path: &Path, error: &dyn Display) -> CtlError {
     failed(format!("{}: {error}", path.display()))
 }
 
-fn unwritable(path: &Path, error: &io::Error) -> Failure {
-    Failure::new(EXIT_IO, format!("cannot write {}: {error}", path.display()))
+fn unwritable(path: &Path, error: &io::Error) -> CtlError {
+    CtlError::new(EXIT_IO, format!("cannot write {}: {error}", path.display()))
 }

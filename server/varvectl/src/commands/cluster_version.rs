@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 use varve_client::{AuthChange, Client, ClientError};
 use varve_types::ClusterVersion;
 
-use crate::failure::{Failure, Outcome, bail};
+use crate::failure::{CtlError, Outcome, bail};
 use crate::output::to_stdout;
 use crate::settings::Settings;
 
@@ -12,11 +12,11 @@ use crate::settings::Settings;
 #[derive(Debug, Args)]
 pub(crate) struct ClusterVersionArgs {
     #[command(subcommand)]
-    command: Option<Action>,
+    command: Option<VersionAction>,
 }
 
 #[derive(Debug, Subcommand)]
-enum Action {
+enum VersionAction {
     /// Keeps the version from rising, so that members can go back after an upgrade
     Hold {
         /// The highest version to allow; without it, the present one
@@ -31,11 +31,11 @@ pub(super) async fn run(args: &ClusterVersionArgs, settings: &Settings) -> Outco
     let client = settings.client()?;
     let wanted = match args.command {
         None => return show(&client, settings).await,
-        Some(Action::Release) => None,
-        Some(Action::Hold { version }) => {
+        Some(VersionAction::Release) => None,
+        Some(VersionAction::Hold { version }) => {
             let (present, _) = ask(&client, settings).await?;
             let version = version.map(ClusterVersion).or(present).ok_or_else(|| {
-                Failure::bad_args(
+                CtlError::bad_args(
                     "the members run a release that does not tell its cluster version: use `hold 2` \
                      for a5b6eb5, or `hold 1` for 6837613",
                 )

@@ -6,7 +6,7 @@ use varve_client::Client;
 use varve_types::CompactionRequest;
 
 use crate::cli::CompactionArgs;
-use crate::failure::{Failure, Outcome, bail_args, failed};
+use crate::failure::{CtlError, Outcome, bail_args, failed};
 use crate::go_format::parse_int;
 use crate::output::say;
 use crate::settings::Settings;
@@ -24,7 +24,7 @@ pub(super) async fn run(args: &CompactionArgs, settings: &Settings) -> Outcome {
     if physical {
         config.command_timeout = settings.given_timeout.unwrap_or(PHYSICAL_TIME);
     }
-    let client = Client::new(&settings.endpoints, config).map_err(Failure::bad_args)?;
+    let client = Client::new(&settings.endpoints, config).map_err(CtlError::bad_args)?;
     let request = CompactionRequest { revision, physical };
     client.compact(&request).await?;
     say!("compacted revision {revision}")

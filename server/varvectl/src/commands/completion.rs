@@ -4,7 +4,7 @@ use clap::{Args, CommandFactory};
 use clap_complete::Shell;
 
 use crate::called::Called;
-use crate::cli::Cli;
+use crate::cli::CtlCli;
 use crate::failure::Outcome;
 use crate::output::to_stdout;
 
@@ -17,7 +17,7 @@ pub(crate) struct CompletionArgs {
 
 pub(super) fn run(args: &CompletionArgs) -> Outcome {
     let (name, mut script) = (Called::now().name(), Vec::new());
-    let mut command = Cli::command().name(name);
+    let mut command = CtlCli::command().name(name);
     clap_complete::generate(args.shell, &mut command, name, &mut script);
     to_stdout(&script)
 }

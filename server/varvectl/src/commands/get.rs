@@ -4,7 +4,7 @@ use varve_types::{RangeRequest, SortOrder, SortTarget};
 
 use super::{is_linearizable, keys_of};
 use crate::cli::GetArgs;
-use crate::failure::{Failure, Outcome, bail_args};
+use crate::failure::{CtlError, Outcome, bail_args};
 use crate::output::to_stdout;
 use crate::printer::Format;
 use crate::settings::Settings;
@@ -26,7 +26,7 @@ impl GetOp {
         }
         let (key, range_end) = keys_of(&args.args, args.prefix, args.from_key)?;
         let serializable = !is_linearizable(&args.consistency)?;
-        let bad = |what, given: &str| Failure::unsupported(format!("bad sort {what} {given}"));
+        let bad = |what, given: &str| CtlError::unsupported(format!("bad sort {what} {given}"));
         let sort_order = match args.order.to_uppercase().as_str() {
             "" => SortOrder::None,
             "ASCEND" => SortOrder::Ascend,

@@ -6,7 +6,7 @@ use varve_client::{Client, ClientError};
 use varve_types::ApiError;
 
 use crate::cli::LeaseCommand;
-use crate::failure::{EXIT_BAD_CONNECTION, Failure, Outcome, bail_args};
+use crate::failure::{CtlError, EXIT_BAD_CONNECTION, Outcome, bail_args};
 use crate::go_format::{parse_int, parse_int_radix};
 use crate::output::{say, to_stdout};
 use crate::printer::Printer;
@@ -20,7 +20,7 @@ pub(super) async fn run(command: &LeaseCommand, settings: &Settings) -> Outcome 
                 bail_args!("lease grant command needs TTL argument");
             };
             let ttl = parse_int(ttl);
-            let ttl = ttl.map_err(|reason| Failure::bad_args(format!("bad TTL ({reason})")))?;
+            let ttl = ttl.map_err(|reason| CtlError::bad_args(format!("bad TTL ({reason})")))?;
             let granted = client.lease_grant(ttl, 0).await;
             let granted = granted.map_err(|error| failed("grant", error))?;
             to_stdout(&printer.lease_granted(&granted)?)
@@ -48,10 +48,10 @@ pub(super) async fn run(command: &LeaseCommand, settings: &Settings) -> Outcome 
     }
 }
 
-fn failed(what: &str, error: ClientError) -> Failure {
+fn failed(what: &str, error: ClientError) -> CtlError {
     match error.api() {
         Some(ApiError::AuthFailed) => error.into(),
-        _ => Failure {
+        _ => CtlError {
             message: Some(format!("failed to {what} lease ({error})")),
             ..error.into()
         },
@@ -59,8 +59,8 @@ fn failed(what: &str, error: ClientError) -> Failure {
 }
 
 /// Returns the failure of a question about a lease, with etcdctl's exit code.
-fn not_known(error: ClientError) -> Failure {
-    Failure {
+fn not_known(error: ClientError) -> CtlError {
+    CtlError {
         code: EXIT_BAD_CONNECTION,
         ..error.into()
     }
@@ -71,7 +71,7 @@ fn one_id(args: &[String], command: &str, needs: &str) -> Outcome<i64> {
         bail_args!("lease {command} command needs {needs}");
     };
     parse_int_radix(id, 16).map_err(|reason| {
-        Failure::bad_args(format!("bad lease ID arg ({reason}), expecting ID in Hex"))
+        CtlError::bad_args(format!("bad lease ID arg ({reason}), expecting ID in Hex"))
     })
 }
 

@@ -40,13 +40,13 @@ pub(super) fn error_in(body: &[u8]) -> Option<String> {
 
 /// The load of all members at one time.
 #[derive(Debug)]
-pub(super) struct Load {
+pub(super) struct ClusterLoad {
     pub(super) members: Vec<MemberLoad>,
     /// The upper bounds of the latencies that are counted together.
     bounds_us: Vec<u64>,
 }
 
-impl Load {
+impl ClusterLoad {
     pub(super) fn parse(body: &[u8]) -> Outcome<Self> {
         let Some(reply) = json::read_all::<LoadResponse>(body).next() else {
             bail!("/v3/varve/load: the reply is empty");
@@ -160,7 +160,7 @@ impl Load {
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Traffic {
     pub(super) per_second: f64,
-    /// How many took how long, as in [`Load::bounds_us`].
+    /// How many took how long, as in [`ClusterLoad::bounds_us`].
     counts: Vec<u64>,
 }
 
@@ -182,7 +182,7 @@ impl Sum for Traffic {
 mod tests {
     use super::*;
 
-    fn load(uptime: u64, puts: [u64; 4]) -> Load {
+    fn load(uptime: u64, puts: [u64; 4]) -> ClusterLoad {
         let counts = puts.map(|count| count.to_string());
         let total: u64 = puts.iter().sum();
         let reply = serde_json::json!({
@@ -194,7 +194,7 @@ mod tests {
                 { "ID": "8", "name": "b", "unreachable": "refused" },
             ],
         });
-        Load::parse(reply.to_string().as_bytes()).unwrap()
+        ClusterLoad::parse(reply.to_string().as_bytes()).unwrap()
     }
 
     #[test]

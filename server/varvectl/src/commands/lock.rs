@@ -14,7 +14,7 @@ use varve_client::{Lock, RangeRequest, Session};
 use super::signals::{Signals, ended_by};
 use super::watch::cannot_start;
 use crate::cli::LockArgs;
-use crate::failure::{EXIT_ERROR, Failure, Outcome, bail_args, failed};
+use crate::failure::{CtlError, EXIT_ERROR, Outcome, bail_args, failed};
 use crate::output::{to_stderr, to_stdout};
 use crate::settings::Settings;
 
@@ -52,10 +52,10 @@ pub(super) async fn close(outcome: Outcome, session: Session) -> Outcome {
         true => Ok(()),
         false => session.close().await,
     };
-    outcome.and(closed.map_err(Failure::from))
+    outcome.and(closed.map_err(CtlError::from))
 }
 
-fn expired() -> Failure {
+fn expired() -> CtlError {
     failed("session expired")
 }
 
@@ -105,6 +105,6 @@ fn exit_with(status: ExitStatus) -> Outcome {
     let killed = status.signal().map(|signal| 128 + signal);
     match status.code().or(killed).unwrap_or(EXIT_ERROR) {
         0 => Ok(()),
-        code => Err(Failure::silent(code)),
+        code => Err(CtlError::silent(code)),
     }
 }

@@ -4,7 +4,7 @@ use varve_client::{Answer, url_list};
 
 use super::is_linearizable;
 use crate::cli::{MemberAddArgs, MemberCommand, MemberIdArgs, MemberUpdateArgs};
-use crate::failure::{Failure, Outcome, bail_args, failed};
+use crate::failure::{CtlError, Outcome, bail_args, failed};
 use crate::go_format::parse_hex_id;
 use crate::output::{note, to_stdout};
 use crate::printer::MemberChange;
@@ -85,7 +85,7 @@ fn one_id(args: &[String]) -> Outcome<u64> {
         bail_args!("member ID is not provided");
     };
     parse_hex_id(id).map_err(|reason| {
-        Failure::bad_args(format!("bad member ID arg ({reason}), expecting ID in Hex"))
+        CtlError::bad_args(format!("bad member ID arg ({reason}), expecting ID in Hex"))
     })
 }
 

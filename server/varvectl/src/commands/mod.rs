@@ -40,15 +40,15 @@ use std::os::unix::ffi::OsStrExt;
 use varve_client::http::Method;
 use varve_types::KeyRange;
 
-use crate::cli::Command;
-use crate::failure::{Failure, Outcome, bail_args};
+use crate::cli::CtlCommand;
+use crate::failure::{CtlError, Outcome, bail_args};
 use crate::settings::Settings;
 
 /// Runs a command. If it gets no answer, finds out why.
-pub(crate) async fn run(command: Command, settings: Settings) -> Outcome {
+pub(crate) async fn run(command: CtlCommand, settings: Settings) -> Outcome {
     if settings.is_protobuf() && command.lacks_protobuf() {
         let message = "protobuf not supported as output format";
-        return Err(Failure::unsupported(message));
+        return Err(CtlError::unsupported(message));
     }
     match dispatch(command, &settings).await {
         Err(failure) if failure.is_unanswered => {
@@ -61,36 +61,36 @@ pub(crate) async fn run(command: Command, settings: Settings) -> Outcome {
     }
 }
 
-async fn dispatch(command: Command, settings: &Settings) -> Outcome {
+async fn dispatch(command: CtlCommand, settings: &Settings) -> Outcome {
     match command {
-        Command::Get(args) => get::run(&args, settings).await,
-        Command::Put(args) => put::run(&args, settings).await,
-        Command::Del(args) => del::run(&args, settings).await,
-        Command::Top(args) => top::run(&args, settings).await,
-        Command::Txn(args) => txn::run(&args, settings).await,
-        Command::Compaction(args) => compaction::run(&args, settings).await,
-        Command::History(args) => history::run(&args, settings).await,
-        Command::Watch(args) => watch::run(args, settings).await,
-        Command::Lease(args) => lease::run(&args, settings).await,
-        Command::Lock(args) => lock::run(&args, settings).await,
-        Command::Elect(args) => elect::run(&args, settings).await,
-        Command::Endpoint(args) => endpoint::run(&args, settings).await,
-        Command::Alarm(args) => alarm::run(&args, settings).await,
-        Command::Defrag(args) => defrag::run(&args, settings).await,
-        Command::Space(args) => space::run(&args, settings).await,
-        Command::Member(args) => member::run(&args, settings).await,
-        Command::ClusterVersion(args) => cluster_version::run(&args, settings).await,
-        Command::MoveLeader(args) => move_leader::run(&args, settings).await,
-        Command::Snapshot(args) => snapshot::run(&args, settings).await,
-        Command::Inspect(args) => inspect::run(&args, settings),
-        Command::Auth(args) => auth::run(&args, settings).await,
-        Command::User(args) => user::run(&args, settings).await,
-        Command::Role(args) => role::run(&args, settings).await,
-        Command::MakeMirror(args) => make_mirror::run(&args, settings).await,
-        Command::Check(args) => check::run(&args, settings).await,
-        Command::Cert(args) => cert::run(&args),
-        Command::Completion(args) => completion::run(&args),
-        Command::Version => version::run(),
+        CtlCommand::Get(args) => get::run(&args, settings).await,
+        CtlCommand::Put(args) => put::run(&args, settings).await,
+        CtlCommand::Del(args) => del::run(&args, settings).await,
+        CtlCommand::Top(args) => top::run(&args, settings).await,
+        CtlCommand::Txn(args) => txn::run(&args, settings).await,
+        CtlCommand::Compaction(args) => compaction::run(&args, settings).await,
+        CtlCommand::History(args) => history::run(&args, settings).await,
+        CtlCommand::Watch(args) => watch::run(args, settings).await,
+        CtlCommand::Lease(args) => lease::run(&args, settings).await,
+        CtlCommand::Lock(args) => lock::run(&args, settings).await,
+        CtlCommand::Elect(args) => elect::run(&args, settings).await,
+        CtlCommand::Endpoint(args) => endpoint::run(&args, settings).await,
+        CtlCommand::Alarm(args) => alarm::run(&args, settings).await,
+        CtlCommand::Defrag(args) => defrag::run(&args, settings).await,
+        CtlCommand::Space(args) => space::run(&args, settings).await,
+        CtlCommand::Member(args) => member::run(&args, settings).await,
+        CtlCommand::ClusterVersion(args) => cluster_version::run(&args, settings).await,
+        CtlCommand::MoveLeader(args) => move_leader::run(&args, settings).await,
+        CtlCommand::Snapshot(args) => snapshot::run(&args, settings).await,
+        CtlCommand::Inspect(args) => inspect::run(&args, settings),
+        CtlCommand::Auth(args) => auth::run(&args, settings).await,
+        CtlCommand::User(args) => user::run(&args, settings).await,
+        CtlCommand::Role(args) => role::run(&args, settings).await,
+        CtlCommand::MakeMirror(args) => make_mirror::run(&args, settings).await,
+        CtlCommand::Check(args) => check::run(&args, settings).await,
+        CtlCommand::Cert(args) => cert::run(&args),
+        CtlCommand::Completion(args) => completion::run(&args),
+        CtlCommand::Version => version::run(),
     }
 }
 
@@ -126,7 +126,7 @@ fn is_linearizable(consistency: &str) -> Outcome<bool> {
     match consistency {
         "l" => Ok(true),
         "s" => Ok(false),
-        other => Err(Failure::unsupported(format!(
+        other => Err(CtlError::unsupported(format!(
             "unknown consistency flag {}",
             crate::go_format::quote(other.as_bytes())
         ))),

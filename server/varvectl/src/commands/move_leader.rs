@@ -1,7 +1,7 @@
 //! `move-leader`.
 
 use crate::cli::MoveLeaderArgs;
-use crate::failure::{Failure, Outcome, bail_args};
+use crate::failure::{CtlError, Outcome, bail_args};
 use crate::go_format::parse_hex_id;
 use crate::output::to_stdout;
 use crate::settings::Settings;
@@ -10,7 +10,7 @@ pub(super) async fn run(args: &MoveLeaderArgs, settings: &Settings) -> Outcome {
     let [id] = args.args.as_slice() else {
         bail_args!("move-leader command needs 1 argument");
     };
-    let to = parse_hex_id(id).map_err(Failure::bad_args)?;
+    let to = parse_hex_id(id).map_err(CtlError::bad_args)?;
     let client = settings.client()?;
     let printer = settings.printer()?;
     for endpoint in &settings.endpoints {
@@ -20,7 +20,7 @@ pub(super) async fn run(args: &MoveLeaderArgs, settings: &Settings) -> Outcome {
             return to_stdout(&printer.leader_moved(status.body.leader, to)?);
         }
     }
-    Err(Failure::bad_args(format!(
+    Err(CtlError::bad_args(format!(
         "no leader endpoint given at [{}]",
         settings.endpoints.join(" ")
     )))

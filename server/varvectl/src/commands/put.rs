@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 use varve_types::PutRequest;
 
 use crate::cli::PutArgs;
-use crate::failure::{Failure, Outcome, bail_args};
+use crate::failure::{CtlError, Outcome, bail_args};
 use crate::go_format::parse_int_radix;
 use crate::output::to_stdout;
 use crate::settings::Settings;
@@ -23,7 +23,7 @@ impl PutOp {
     /// Validates the arguments. A missing value is read from `input`.
     pub(crate) fn new(args: &PutArgs, input: impl FnOnce() -> Option<Vec<u8>>) -> Outcome<Self> {
         let needs = || {
-            Failure::bad_args("put command needs 1 argument and input from stdin or 2 arguments")
+            CtlError::bad_args("put command needs 1 argument and input from stdin or 2 arguments")
         };
         let key = args.args.first().ok_or_else(needs)?.as_bytes().to_vec();
         let given = args.args.get(1).map(|value| value.as_bytes().to_vec());
@@ -38,7 +38,7 @@ impl PutOp {
                 .ok_or_else(needs)?,
         };
         let lease = parse_int_radix(&args.lease, 16).map_err(|reason| {
-            Failure::bad_args(format!("bad lease ID ({reason}), expecting ID in Hex"))
+            CtlError::bad_args(format!("bad lease ID ({reason}), expecting ID in Hex"))
         })?;
         Ok(Self {
             key,

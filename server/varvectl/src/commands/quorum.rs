@@ -6,8 +6,8 @@ use tokio::time::timeout;
 use varve_client::http::{HttpReply, Method};
 use varve_types::ApiError;
 
-use super::load::{self, Load};
-use crate::failure::Failure;
+use super::load::{self, ClusterLoad};
+use crate::failure::CtlError;
 
 /// How long an endpoint may take. It waits a second for the other members.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -15,10 +15,10 @@ const PATIENCE: Duration = Duration::from_secs(2);
 /// Adds a list of the members to a failure if an endpoint has no leader. The error itself stays,
 /// because it tells whether a write may still take effect. `send` sends a request to an endpoint.
 pub(crate) async fn explain(
-    mut failure: Failure,
+    mut failure: CtlError,
     endpoints: &[String],
     send: impl AsyncFn(&str, (Method, &str)) -> Option<HttpReply>,
-) -> Failure {
+) -> CtlError {
     let ask = async |endpoint: &str, request: (Method, &str)| {
         timeout(PATIENCE, send(endpoint, request)).await.ok()?
     };
@@ -39,7 +39,7 @@ pub(crate) async fn explain(
     // If this needs a login, it needs a leader too. Then only the endpoints are listed.
     if let Some(reply) = ask(endpoint, load::REQUEST).await
         && reply.status == 200
-        && let Ok(load) = Load::parse(&reply.body)
+        && let Ok(load) = ClusterLoad::parse(&reply.body)
     {
         lines = load.members.iter().map(load::presence).collect();
     }

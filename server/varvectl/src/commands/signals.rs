@@ -3,7 +3,7 @@
 use rustix::process::Signal;
 use tokio::signal::unix::{self, SignalKind};
 
-use crate::failure::{Failure, Outcome, failed};
+use crate::failure::{CtlError, Outcome, failed};
 
 /// Catches SIGINT, SIGTERM and SIGHUP, so that a lock is released before the program ends.
 pub(super) struct Signals {
@@ -36,6 +36,6 @@ impl Signals {
 }
 
 /// Returns the failure of a program that a signal ended, with the exit code of a shell.
-pub(super) fn ended_by(signal: Signal) -> Failure {
-    Failure::silent(128 + signal.as_raw())
+pub(super) fn ended_by(signal: Signal) -> CtlError {
+    CtlError::silent(128 + signal.as_raw())
 }

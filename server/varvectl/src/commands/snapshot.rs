@@ -13,10 +13,10 @@ use varve_raft::Restored;
 use varve_types::ApiError;
 
 use crate::backup::follow;
-use crate::backup::moment::{Backup, Moment};
+use crate::backup::moment::{Backup, RestoreTarget};
 use crate::called::Called;
 use crate::cli::{SnapshotCommand, SnapshotFileArgs, SnapshotRestoreArgs, SnapshotSaveArgs};
-use crate::failure::{EXIT_ERROR, EXIT_INTERRUPTED, Failure, Outcome, bail_args, failed};
+use crate::failure::{CtlError, EXIT_ERROR, EXIT_INTERRUPTED, Outcome, bail_args, failed};
 use crate::output::{note, say, to_stderr, to_stdout};
 use crate::printer::SnapshotStatus;
 use crate::restore::{
@@ -120,7 +120,7 @@ pub(crate) async fn fetch(
 }
 
 /// Explains why a node refuses to continue `base`.
-fn advise(error: ClientError, base: Option<SnapshotBase>) -> Failure {
+fn advise(error: ClientError, base: Option<SnapshotBase>) -> CtlError {
     let (ClientError::Server(refusal), Some(base)) = (&error, base) else {
         return error.into();
     };
@@ -153,8 +153,8 @@ fn advise(error: ClientError, base: Option<SnapshotBase>) -> Failure {
     failed(text)
 }
 
-fn interrupted(error: impl std::fmt::Display) -> Failure {
-    Failure::new(EXIT_INTERRUPTED, error)
+fn interrupted(error: impl std::fmt::Display) -> CtlError {
+    CtlError::new(EXIT_INTERRUPTED, error)
 }
 
 fn status(args: &SnapshotFileArgs, settings: &Settings) -> Outcome {
@@ -166,9 +166,9 @@ fn status(args: &SnapshotFileArgs, settings: &Settings) -> Outcome {
     if let Some(backup) = Backup::open(path)? {
         let (mut spans, mut outcome) = (Vec::new(), Ok(()));
         for span in backup.spans() {
-            match span.inspect_err(Failure::report) {
+            match span.inspect_err(CtlError::report) {
                 Ok(span) => spans.push(span),
-                Err(_) => outcome = Err(Failure::silent(EXIT_ERROR)),
+                Err(_) => outcome = Err(CtlError::silent(EXIT_ERROR)),
             }
         }
         return to_stdout(&printer.backup_status(&spans)).and(outcome);
@@ -231,9 +231,8 @@ fn restore_to(args: &SnapshotRestoreArgs) -> Outcome {
         );
     };
     let engine = match &args.engine {
-        Some(name) => {
-            backend::named(name).map_err(|error| Failure::bad_args(format!("--engine: {error}")))?
-        }
+        Some(name) => backend::named(name)
+            .map_err(|error| CtlError::bad_args(format!("--engine: {error}")))?,
         None => backend::default_name(),
     };
     let data_dir = match &args.data_dir {
@@ -247,9 +246,14 @@ fn restore_to(args: &SnapshotRestoreArgs) -> Outcome {
         (1.., Some(false)) => bail_args!("--bump-revision required --mark-compacted"),
         _ => {}
     }
-    let moment = args.at.map(Moment::Time).or(args.rev.map(Moment::Revision));
+    let moment = args
+        .at
+        .map(RestoreTarget::Time)
+        .or(args.rev.map(RestoreTarget::Revision));
     let (mut files, until) = match Backup::open(file.as_ref())? {
-        Some(backup) if increments.is_empty() => backup.files(moment.unwrap_or(Moment::Newest))?,
+        Some(backup) if increments.is_empty() => {
+            backup.files(moment.unwrap_or(RestoreTarget::Newest))?
+        }
         _ if moment.is_none() => {
             let files: Vec<_> = args.args.iter().map(PathBuf::from).collect();
             // Loading would find a wrong chain as well, but only after minutes.

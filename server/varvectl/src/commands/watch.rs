@@ -12,7 +12,7 @@ use varve_types::{ApiError, Event};
 
 use super::watch_args::{EnvKeys, WatchOp};
 use crate::cli::WatchArgs;
-use crate::failure::{EXIT_ERROR, EXIT_INTERRUPTED, Failure, Outcome, failed};
+use crate::failure::{CtlError, EXIT_ERROR, EXIT_INTERRUPTED, Outcome, failed};
 use crate::go_format::quote;
 use crate::output::{note, say, to_stdout};
 use crate::printer::{Printer, WatchNews};
@@ -20,16 +20,16 @@ use crate::settings::Settings;
 use crate::words;
 
 pub(super) async fn run(args: WatchArgs, settings: &Settings) -> Outcome {
-    let env = EnvKeys::read().map_err(Failure::bad_args)?;
+    let env = EnvKeys::read().map_err(CtlError::bad_args)?;
     if args.interactive {
         return interactive(settings, &env).await;
     }
     let separator = std::env::args_os().any(|word| word == "--");
-    let op = WatchOp::new(args.target, separator, &env).map_err(Failure::bad_args)?;
+    let op = WatchOp::new(args.target, separator, &env).map_err(CtlError::bad_args)?;
     let client = settings.client()?;
     let printer = settings.printer()?;
     report(client.watch(&op.request()), printer, op.command).await?;
-    Err(Failure::new(
+    Err(CtlError::new(
         EXIT_INTERRUPTED,
         "watch is canceled by the server",
     ))
@@ -59,7 +59,7 @@ async fn interactive(settings: &Settings, env: &EnvKeys) -> Outcome {
                     note!("Invalid command {line} (command type or key is not provided)");
                     continue;
                 }
-                let op = WatchOp::from_words(words.collect(), env).map_err(Failure::bad_args)?;
+                let op = WatchOp::from_words(words.collect(), env).map_err(CtlError::bad_args)?;
                 let watch = client.watch(&op.request());
                 let fatal = fatal.clone();
                 tokio::spawn(async move {
@@ -77,8 +77,8 @@ async fn interactive(settings: &Settings, env: &EnvKeys) -> Outcome {
     }
 }
 
-fn read_error(reason: &str) -> Failure {
-    Failure::invalid_input(format!("Error reading watch request line: {reason}"))
+fn read_error(reason: &str) -> CtlError {
+    CtlError::invalid_input(format!("Error reading watch request line: {reason}"))
 }
 
 /// Reads lines from standard input on a separate thread.
@@ -158,7 +158,7 @@ fn execute(command: &[OsString], revision: i64, event: &Event) -> Outcome {
         .map(|word| quote(OsStr::as_bytes(word)))
         .collect();
     note!("command [{}] error ({reason})", words.join(" "));
-    Err(Failure::silent(EXIT_ERROR))
+    Err(CtlError::silent(EXIT_ERROR))
 }
 
 /// Formats Go's error for a program that did not start.

@@ -93,12 +93,13 @@ impl WatchOp {
             disable_help_flag = true,
             args_override_self = true
         )]
-        struct Line {
+        struct WatchLine {
             #[command(flatten)]
             target: WatchTarget,
         }
         let separator = words.iter().any(|word| word == "--");
-        let line = Line::try_parse_from(words).map_err(|error| crate::usage::message(&error))?;
+        let line =
+            WatchLine::try_parse_from(words).map_err(|error| crate::usage::message(&error))?;
         Self::new(line.target, separator, env)
     }
 

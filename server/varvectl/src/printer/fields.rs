@@ -16,25 +16,29 @@ use super::{At, Health, SnapshotStatus, Span, WatchNews, ended};
 use crate::go_format::quote;
 
 /// Returns the lines that `write` makes of a value.
-pub(super) fn of<T>(value: T, write: impl FnOnce(&mut Lines, T)) -> Vec<u8> {
-    let mut lines = Lines(String::new());
+pub(super) fn of<T>(value: T, write: impl FnOnce(&mut FieldLines, T)) -> Vec<u8> {
+    let mut lines = FieldLines(String::new());
     write(&mut lines, value);
     lines.0.into_bytes()
 }
 
 /// Returns the lines of a reply: its header, and what `write` makes of its body.
-pub(super) fn reply<T>(answer: &Answer<T>, write: impl FnOnce(&mut Lines, &T)) -> Vec<u8> {
-    [of(&answer.header, Lines::header), of(&answer.body, write)].concat()
+pub(super) fn reply<T>(answer: &Answer<T>, write: impl FnOnce(&mut FieldLines, &T)) -> Vec<u8> {
+    [
+        of(&answer.header, FieldLines::header),
+        of(&answer.body, write),
+    ]
+    .concat()
 }
 
 /// Returns a paragraph for each element.
-pub(super) fn each<T>(list: &[T], write: impl Fn(&mut Lines, &T)) -> Vec<u8> {
+pub(super) fn each<T>(list: &[T], write: impl Fn(&mut FieldLines, &T)) -> Vec<u8> {
     list.iter().flat_map(|one| ended(of(one, &write))).collect()
 }
 
-pub(super) struct Lines(String);
+pub(super) struct FieldLines(String);
 
-impl Lines {
+impl FieldLines {
     fn field(&mut self, name: &str, value: impl Display) {
         self.0.push_str(&format!("\"{name}\" : {value}\n"));
     }

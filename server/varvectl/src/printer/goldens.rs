@@ -12,7 +12,7 @@ use varve_types::{
 
 use super::{At, Format, Health, MemberChange, Printer, WatchNews};
 use crate::called::Called;
-use crate::failure::Failure;
+use crate::failure::CtlError;
 
 const SIMPLE: Printer = Printer {
     format: Format::Simple { value_only: false },
@@ -66,7 +66,7 @@ fn kv(key: &str, value: &str, create: i64, modified: i64, version: i64) -> KeyVa
     }
 }
 
-fn text(printed: Result<Vec<u8>, Failure>) -> String {
+fn text(printed: Result<Vec<u8>, CtlError>) -> String {
     String::from_utf8(printed.unwrap()).unwrap()
 }
 
@@ -521,7 +521,7 @@ fn changes_of_members() {
     for (printer, name) in [(FIELDS, "fields"), (TABLE, "table")] {
         assert_eq!(
             printer.leader_moved(1, 2),
-            Err(Failure::new(
+            Err(CtlError::new(
                 4,
                 format!("{name} not supported as output format")
             ))

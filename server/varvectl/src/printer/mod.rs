@@ -19,11 +19,11 @@ use varve_types::{
     ResponseHeader, TxnResponse,
 };
 
-use self::fields::Lines;
+use self::fields::FieldLines;
 pub(crate) use self::simple::range_text;
-use self::table::Table;
+use self::table::TextTable;
 use crate::called::Called;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CtlError, Outcome};
 
 /// An output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -121,8 +121,8 @@ pub(crate) struct Span {
 
 impl Printer {
     /// Returns the failure for a reply that has no form in this format.
-    fn unsupported(&self) -> Failure {
-        Failure::unsupported(match self.format {
+    fn unsupported(&self) -> CtlError {
+        CtlError::unsupported(match self.format {
             Format::Table => "table not supported as output format",
             _ => "fields not supported as output format",
         })
@@ -143,7 +143,7 @@ impl Printer {
     }
 
     /// Formats rows as a table, or in the simple format.
-    fn rows(&self, table: &Table) -> Vec<u8> {
+    fn rows(&self, table: &TextTable) -> Vec<u8> {
         match self.format {
             Format::Table => table.render(),
             _ => table
@@ -188,7 +188,7 @@ impl Printer {
         Ok(match self.format {
             Format::Simple { .. } => self.simple().get(&answer.body),
             Format::Json => self.reply(answer, etcd::RangeResponse::new),
-            Format::Fields => fields::reply(answer, Lines::get),
+            Format::Fields => fields::reply(answer, FieldLines::get),
             Format::Table => return Err(self.unsupported()),
         })
     }
@@ -197,7 +197,7 @@ impl Printer {
         Ok(match self.format {
             Format::Simple { .. } => self.simple().put(&answer.body),
             Format::Json => self.reply(answer, etcd::PutResponse::new),
-            Format::Fields => fields::reply(answer, Lines::put),
+            Format::Fields => fields::reply(answer, FieldLines::put),
             Format::Table => return Err(self.unsupported()),
         })
     }
@@ -206,7 +206,7 @@ impl Printer {
         Ok(match self.format {
             Format::Simple { .. } => self.simple().delete(&answer.body),
             Format::Json => self.reply(answer, etcd::DeleteRangeResponse::new),
-            Format::Fields => fields::reply(answer, Lines::delete),
+            Format::Fields => fields::reply(answer, FieldLines::delete),
             Format::Table => return Err(self.unsupported()),
         })
     }
@@ -233,7 +233,7 @@ impl Printer {
                 ..etcd::WatchResponse::default()
             }),
             Format::Json => json::watch(news),
-            Format::Fields => fields::of(news, Lines::watch),
+            Format::Fields => fields::of(news, FieldLines::watch),
             Format::Table => return Err(self.unsupported()),
         })
     }
@@ -242,7 +242,7 @@ impl Printer {
         match self.format {
             Format::Json if self.hex && !self.is_protobuf => json::members_in_hex(answer),
             Format::Json => self.reply(answer, etcd::MemberListResponse::new),
-            Format::Fields => fields::reply(answer, Lines::members),
+            Format::Fields => fields::reply(answer, FieldLines::members),
             _ => self.rows(&table::members(&answer.body)),
         }
     }
@@ -292,7 +292,7 @@ impl Printer {
         match self.format {
             Format::Simple { .. } => simple::healthy(list),
             Format::Json => json::health(list),
-            Format::Fields => fields::each(list, Lines::health),
+            Format::Fields => fields::each(list, FieldLines::health),
             Format::Table => table::health(list).render(),
         }
     }
@@ -359,7 +359,7 @@ impl Printer {
         Ok(match self.format {
             Format::Simple { .. } => simple::alarm(&answer.body),
             Format::Json => self.reply(answer, etcd::AlarmResponse::new),
-            Format::Fields => fields::reply(answer, Lines::alarm),
+            Format::Fields => fields::reply(answer, FieldLines::alarm),
             Format::Table => return Err(self.unsupported()),
         })
     }
@@ -379,7 +379,7 @@ impl Printer {
         Ok(match self.format {
             Format::Simple { .. } => text.into(),
             Format::Json => self.message(&etcd::EmptyResponse::new(header, Empty)),
-            Format::Fields => fields::of(header, Lines::header),
+            Format::Fields => fields::of(header, FieldLines::header),
             Format::Table => return Err(self.unsupported()),
         })
     }
@@ -403,7 +403,7 @@ impl Printer {
         Ok(match self.format {
             Format::Simple { .. } => simple::lease_time_to_live(&answer.body, keys),
             Format::Json => self.of_lease(&answer.header, json::lease_time_to_live(answer)),
-            Format::Fields => fields::reply(answer, Lines::lease_time_to_live),
+            Format::Fields => fields::reply(answer, FieldLines::lease_time_to_live),
             Format::Table => return Err(self.unsupported()),
         })
     }
@@ -412,7 +412,7 @@ impl Printer {
         Ok(match self.format {
             Format::Simple { .. } => simple::leases(&answer.body),
             Format::Json => self.of_lease(&answer.header, json::leases(answer)),
-            Format::Fields => fields::reply(answer, Lines::leases),
+            Format::Fields => fields::reply(answer, FieldLines::leases),
             Format::Table => return Err(self.unsupported()),
         })
     }
@@ -439,7 +439,7 @@ impl Printer {
         Ok(match self.format {
             Format::Simple { .. } => simple::names(&answer.body),
             Format::Json => self.reply(answer, etcd::RoleListResponse::new),
-            Format::Fields => fields::reply(answer, Lines::roles),
+            Format::Fields => fields::reply(answer, FieldLines::roles),
             Format::Table => return Err(self.unsupported()),
         })
     }
@@ -449,7 +449,7 @@ impl Printer {
         Ok(match self.format {
             Format::Simple { .. } => simple::role(name, &answer.body),
             Format::Json => self.reply(answer, etcd::RoleGetResponse::new),
-            Format::Fields => fields::reply(answer, Lines::role),
+            Format::Fields => fields::reply(answer, FieldLines::role),
             Format::Table => return Err(self.unsupported()),
         })
     }
@@ -457,7 +457,7 @@ impl Printer {
     pub(crate) fn hash_kv(&self, list: &[At<HashKvResponse>]) -> Vec<u8> {
         match self.format {
             Format::Json => json::hash_kv(list),
-            Format::Fields => fields::each(list, Lines::hash_kv),
+            Format::Fields => fields::each(list, FieldLines::hash_kv),
             _ => self.rows(&table::hash_kv(list)),
         }
     }
@@ -465,7 +465,7 @@ impl Printer {
     pub(crate) fn snapshot_status(&self, status: &SnapshotStatus) -> Vec<u8> {
         match self.format {
             Format::Json => json::line(status),
-            Format::Fields => fields::of(status, Lines::snapshot_status),
+            Format::Fields => fields::of(status, FieldLines::snapshot_status),
             _ => self.rows(&table::snapshot_status(status)),
         }
     }
@@ -473,7 +473,7 @@ impl Printer {
     pub(crate) fn backup_status(&self, spans: &[Span]) -> Vec<u8> {
         match self.format {
             Format::Json => json::line(&spans),
-            Format::Fields => fields::each(spans, Lines::backup_status),
+            Format::Fields => fields::each(spans, FieldLines::backup_status),
             _ => self.rows(&table::backup_status(spans)),
         }
     }

@@ -10,18 +10,18 @@ use crate::time::format_time;
 const CELL_WIDTH: usize = 30;
 
 /// A table with centred headings and right-aligned cells.
-pub(super) struct Table {
+pub(super) struct TextTable {
     headings: Vec<&'static str>,
     pub(super) rows: Vec<Vec<String>>,
 }
 
 /// A table that is being built, with a row for each element of a list.
-struct Columns<'a, T>(&'a [T], Table);
+struct Columns<'a, T>(&'a [T], TextTable);
 
 impl<'a, T> Columns<'a, T> {
     fn of(list: &'a [T]) -> Self {
         let (headings, rows) = (Vec::new(), vec![Vec::new(); list.len()]);
-        Self(list, Table { headings, rows })
+        Self(list, TextTable { headings, rows })
     }
 
     fn with<C: ToString>(mut self, heading: &'static str, cell: impl Fn(&'a T) -> C) -> Self {
@@ -32,12 +32,12 @@ impl<'a, T> Columns<'a, T> {
         self
     }
 
-    fn done(self) -> Table {
+    fn done(self) -> TextTable {
         self.1
     }
 }
 
-pub(super) fn members(list: &MemberListResponse) -> Table {
+pub(super) fn members(list: &MemberListResponse) -> TextTable {
     Columns::of(&list.members)
         .with("ID", |it| format!("{:x}", it.id))
         .with("STATUS", |it| match &*it.name {
@@ -51,7 +51,7 @@ pub(super) fn members(list: &MemberListResponse) -> Table {
         .done()
 }
 
-pub(super) fn health(list: &[Health]) -> Table {
+pub(super) fn health(list: &[Health]) -> TextTable {
     Columns::of(list)
         .with("ENDPOINT", |it| &it.endpoint)
         .with("HEALTH", |it| it.error.is_empty())
@@ -63,7 +63,7 @@ pub(super) fn health(list: &[Health]) -> Table {
 /// The positions of the columns of [`status`] that etcd 3.5 does not have.
 const NEW_IN_3_6: [usize; 6] = [3, 5, 6, 7, 14, 15];
 
-pub(super) fn status(list: &[At<StatusResponse>], is_3_5: bool) -> Table {
+pub(super) fn status(list: &[At<StatusResponse>], is_3_5: bool) -> TextTable {
     let size = |bytes: i64| size(u64::try_from(bytes).unwrap_or(0));
     let unused =
         |it: &StatusResponse| format!("{}%", 100 - it.db_size_in_use * 100 / it.db_size.max(1));
@@ -99,14 +99,14 @@ pub(super) fn status(list: &[At<StatusResponse>], is_3_5: bool) -> Table {
     table
 }
 
-pub(super) fn hash_kv(list: &[At<HashKvResponse>]) -> Table {
+pub(super) fn hash_kv(list: &[At<HashKvResponse>]) -> TextTable {
     Columns::of(list)
         .with("ENDPOINT", |it| &it.endpoint)
         .with("HASH", |it| it.answer.body.hash32())
         .done()
 }
 
-pub(super) fn space(lines: &[SpaceLine], hex: bool) -> Table {
+pub(super) fn space(lines: &[SpaceLine], hex: bool) -> TextTable {
     Columns::of(lines)
         .with("NAME", |it| text(&it.name, hex))
         .with("KEYS", |it| it.keys)
@@ -114,7 +114,7 @@ pub(super) fn space(lines: &[SpaceLine], hex: bool) -> Table {
         .done()
 }
 
-pub(super) fn history(versions: &[KeyVersion], hex: bool) -> Table {
+pub(super) fn history(versions: &[KeyVersion], hex: bool) -> TextTable {
     Columns::of(versions)
         .with("REVISION", |it| it.revision)
         .with("TIME", |it| format_time(it.time).unwrap_or_default())
@@ -131,7 +131,7 @@ fn text(bytes: &[u8], hex: bool) -> String {
     }
 }
 
-pub(super) fn snapshot_status(status: &SnapshotStatus) -> Table {
+pub(super) fn snapshot_status(status: &SnapshotStatus) -> TextTable {
     let mut row = vec![
         format!("{:x}", status.hash),
         status.revision.to_string(),
@@ -139,7 +139,7 @@ pub(super) fn snapshot_status(status: &SnapshotStatus) -> Table {
         size(status.total_size),
     ];
     row.extend(status.since.map(|since| since.to_string()));
-    Table {
+    TextTable {
         headings: match status.since {
             None => vec!["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE"],
             Some(_) => vec!["HASH", "REVISION", "CHANGES", "TOTAL SIZE", "SINCE"],
@@ -148,7 +148,7 @@ pub(super) fn snapshot_status(status: &SnapshotStatus) -> Table {
     }
 }
 
-pub(super) fn backup_status(spans: &[Span]) -> Table {
+pub(super) fn backup_status(spans: &[Span]) -> TextTable {
     let revisions = |it: &Span| format!("{} to {}", it.first_revision, it.revision);
     Columns::of(spans)
         .with("CHAIN", |it| &it.chain)
@@ -159,7 +159,7 @@ pub(super) fn backup_status(spans: &[Span]) -> Table {
         .done()
 }
 
-impl Table {
+impl TextTable {
     pub(super) fn render(&self) -> Vec<u8> {
         let wrapped = |row: &Vec<String>| row.iter().map(|cell| wrap(cell)).collect();
         let rows: Vec<Vec<Vec<String>>> = self.rows.iter().map(wrapped).collect();

@@ -11,7 +11,7 @@ use varve_client::{Client, ClientConfig};
 use varve_engine::backend;
 use varve_migrate::new_member::NewMember;
 
-use super::Session;
+use super::V2Session;
 use super::cli::BackupArgs;
 use crate::commands::snapshot::fetch;
 use crate::failure::{Outcome, bail, failed};
@@ -21,7 +21,7 @@ use crate::restore::{RestoreOptions, restore};
 /// Added to the revision, as `snapshot restore` does.
 const BUMP: i64 = 1_000_000_000;
 
-pub(super) async fn run(args: &BackupArgs, session: &Session) -> Outcome {
+pub(super) async fn run(args: &BackupArgs, session: &V2Session) -> Outcome {
     let (Some(data_dir), Some(backup_dir)) = (&args.data_dir, &args.backup_dir) else {
         bail!("backup needs --data-dir and --backup-dir");
     };

@@ -112,7 +112,7 @@ pub(super) enum OldCommand {
     /// Update an existing directory
     Updatedir(DirectoryArgs),
     /// Watch a key for changes
-    Watch(WatchArgs),
+    Watch(V2WatchArgs),
     /// Watch a key for changes and exec an executable
     ExecWatch(ExecWatchArgs),
     /// Add, remove, update and list members
@@ -244,7 +244,7 @@ pub(super) struct ListArgs {
 }
 
 #[derive(Debug, Args)]
-pub(super) struct WatchArgs {
+pub(super) struct V2WatchArgs {
     /// Watch a key until CTRL+C
     #[arg(short, long)]
     pub(super) forever: bool,

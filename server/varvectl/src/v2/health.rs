@@ -7,14 +7,14 @@ use varve_client::V2Member;
 use varve_client::http::{HttpClient, Method, url_at};
 
 use super::cli::HealthArgs;
-use super::{EXIT_NOT_HEALTHY, Session, server_error};
-use crate::failure::{Failure, Outcome};
+use super::{EXIT_NOT_HEALTHY, V2Session, server_error};
+use crate::failure::{CtlError, Outcome};
 use crate::output::{say, to_stdout};
 
 /// Pause between two checks with `--forever`.
 const PAUSE: Duration = Duration::from_secs(10);
 
-pub(super) async fn run(args: &HealthArgs, session: &Session) -> Outcome {
+pub(super) async fn run(args: &HealthArgs, session: &V2Session) -> Outcome {
     let client = session.client_without_sync().await?;
     let members = match session.limited(client.members()).await? {
         Ok(members) => members,
@@ -38,7 +38,7 @@ pub(super) async fn run(args: &HealthArgs, session: &Session) -> Outcome {
         if !args.forever {
             return match healthy == members.len() {
                 true => Ok(()),
-                false => Err(Failure::silent(EXIT_NOT_HEALTHY)),
+                false => Err(CtlError::silent(EXIT_NOT_HEALTHY)),
             };
         }
         to_stdout(b"\nnext check after 10 second...\n\n")?;

@@ -6,14 +6,14 @@ use varve_client::http::Method;
 use varve_client::{V2Node, V2Request, V2Response};
 
 use super::cli::{DirectoryArgs, ListArgs, OldCommand, UpdateArgs};
-use super::{Output, Session, bad_args, server_error};
-use crate::failure::{Failure, Outcome, bail};
+use super::{V2Format, V2Session, bad_args, server_error};
+use crate::failure::{CtlError, Outcome, bail};
 use crate::output::{note, to_stdout};
 
 /// Parameters of a request. Absent ones are empty.
 type Parameters<'a> = Vec<(&'a str, String)>;
 
-pub(super) async fn run(command: &OldCommand, session: &Session) -> Outcome {
+pub(super) async fn run(command: &OldCommand, session: &V2Session) -> Outcome {
     match command {
         OldCommand::Set(args) => {
             let query = vec![
@@ -49,7 +49,7 @@ pub(super) async fn run(command: &OldCommand, session: &Session) -> Outcome {
             let reply = send(&Method::GET, first(&args.args)?, &query, &[], session).await?;
             if reply.node.dir {
                 note!("{}: is a directory", reply.node.key);
-                return Err(Failure::silent(1));
+                return Err(CtlError::silent(1));
             }
             session.print(&reply)
         }
@@ -90,7 +90,7 @@ async fn write_value(
     args: &UpdateArgs,
     method: &Method,
     query: Parameters<'_>,
-    session: &Session,
+    session: &V2Session,
 ) -> Outcome {
     let key = first(&args.args)?;
     let value = match args.args.get(1) {
@@ -109,30 +109,30 @@ async fn write_value(
     session.print(&reply)
 }
 
-async fn write_directory(args: &DirectoryArgs, exists: &str, session: &Session) -> Outcome {
+async fn write_directory(args: &DirectoryArgs, exists: &str, session: &V2Session) -> Outcome {
     let key = first(&args.args)?;
     let query = vec![("dir", flag(true)), ("prevExist", exists.to_owned())];
     let form = [("ttl", number(args.ttl))];
     let reply = send(&Method::PUT, key, &query, &form, session).await?;
     match session.output {
-        Output::Simple => Ok(()),
+        V2Format::Simple => Ok(()),
         _ => session.print(&reply),
     }
 }
 
-async fn remove(key: &str, query: Parameters<'_>, session: &Session) -> Outcome {
+async fn remove(key: &str, query: Parameters<'_>, session: &V2Session) -> Outcome {
     let reply = send(&Method::DELETE, key, &query, &[], session).await?;
     match session.output {
-        Output::Simple if reply.node.dir => Ok(()),
+        V2Format::Simple if reply.node.dir => Ok(()),
         _ => session.print(&reply),
     }
 }
 
-async fn list(args: &ListArgs, session: &Session) -> Outcome {
+async fn list(args: &ListArgs, session: &V2Session) -> Outcome {
     let key = args.get.args.first().map_or("/", String::as_str);
     let query = read_query(args.get.sort, args.get.quorum, args.recursive);
     let reply = send(&Method::GET, key, &query, &[], session).await?;
-    if session.output != Output::Simple {
+    if session.output != V2Format::Simple {
         return session.print(&reply);
     }
     let mut text = String::new();
@@ -164,7 +164,7 @@ async fn send(
     key: &str,
     query: &[(&str, String)],
     form: &[(&str, String)],
-    session: &Session,
+    session: &V2Session,
 ) -> Outcome<V2Response> {
     let client = session.client().await?;
     let request = V2Request {

@@ -2,14 +2,14 @@
 
 use varve_client::V2Error;
 
-use super::Session;
+use super::V2Session;
 use super::cli::{KeyArgs, MemberCommand};
 use crate::called::Called;
-use crate::failure::{EXIT_ERROR, Failure, Outcome};
+use crate::failure::{CtlError, EXIT_ERROR, Outcome};
 use crate::go_format::quote;
 use crate::output::{note, say, to_stderr, to_stdout};
 
-pub(super) async fn run(command: &MemberCommand, session: &Session) -> Outcome {
+pub(super) async fn run(command: &MemberCommand, session: &V2Session) -> Outcome {
     let done = async {
         match command {
             MemberCommand::List(args) => list(args, session).await,
@@ -22,9 +22,9 @@ pub(super) async fn run(command: &MemberCommand, session: &Session) -> Outcome {
 }
 
 /// Prints an error without the word `Error`, as these commands do.
-pub(super) fn reported(message: impl std::fmt::Display) -> Failure {
+pub(super) fn reported(message: impl std::fmt::Display) -> CtlError {
     to_stderr(&message.to_string());
-    Failure::silent(EXIT_ERROR)
+    CtlError::silent(EXIT_ERROR)
 }
 
 pub(super) fn no_arguments(args: &KeyArgs) -> Outcome {
@@ -34,7 +34,7 @@ pub(super) fn no_arguments(args: &KeyArgs) -> Outcome {
     }
 }
 
-async fn list(args: &KeyArgs, session: &Session) -> Outcome {
+async fn list(args: &KeyArgs, session: &V2Session) -> Outcome {
     no_arguments(args)?;
     let client = session.client().await?;
     let members = client.members().await.map_err(reported)?;
@@ -55,7 +55,7 @@ async fn list(args: &KeyArgs, session: &Session) -> Outcome {
     to_stdout(text.as_bytes())
 }
 
-async fn add(args: &KeyArgs, session: &Session) -> Outcome {
+async fn add(args: &KeyArgs, session: &V2Session) -> Outcome {
     let [name, url] = args.args.as_slice() else {
         return Err(reported("Provide a name and a single member peerURL"));
     };
@@ -79,7 +79,7 @@ async fn add(args: &KeyArgs, session: &Session) -> Outcome {
     )
 }
 
-async fn remove(args: &KeyArgs, session: &Session) -> Outcome {
+async fn remove(args: &KeyArgs, session: &V2Session) -> Outcome {
     let [id] = args.args.as_slice() else {
         return Err(reported("Provide a single member ID"));
     };
@@ -110,7 +110,7 @@ async fn remove(args: &KeyArgs, session: &Session) -> Outcome {
     say!("Removed member {id} from cluster")
 }
 
-async fn update(args: &KeyArgs, session: &Session) -> Outcome {
+async fn update(args: &KeyArgs, session: &V2Session) -> Outcome {
     let [id, urls] = args.args.as_slice() else {
         return Err(reported(
             "Provide an ID and a list of comma separated peerURL (0xabcd \

@@ -22,7 +22,7 @@ use varve_client::{SrvLookup, V2Client, V2Error, V2Response};
 
 use self::cli::{Global, OldCli, OldCommand};
 use crate::commands::quorum;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CtlError, Outcome};
 use crate::output::{note, to_stderr, to_stdout};
 use crate::password::ask;
 use crate::settings::{is_secure, variable};
@@ -41,7 +41,7 @@ const IN_BOTH: [&str; 7] = ["get", "watch", "member", "auth", "user", "role", "h
 pub(crate) fn is_meant(arguments: &[OsString]) -> bool {
     let is_selected = variable("API").is_some_and(|version| version == "2");
     let old = OldCli::command();
-    let new = crate::cli::Cli::command();
+    let new = crate::cli::CtlCli::command();
     let mut words = arguments.iter().skip(1).filter_map(|word| word.to_str());
     while let Some(word) = words.next() {
         let Some(flag) = word.strip_prefix('-') else {
@@ -74,7 +74,7 @@ pub(crate) fn is_meant(arguments: &[OsString]) -> bool {
 
 /// Runs a command. If it gets no answer, finds out why.
 pub(crate) async fn run(cli: OldCli) -> Outcome {
-    let session = Session::new(cli.global)?;
+    let session = V2Session::new(cli.global)?;
     match dispatch(cli.command, &session).await {
         Err(failure) if failure.is_unanswered => {
             let send = async |endpoint: &str, (method, path): (Method, &str)| {
@@ -88,7 +88,7 @@ pub(crate) async fn run(cli: OldCli) -> Outcome {
     }
 }
 
-async fn dispatch(command: OldCommand, session: &Session) -> Outcome {
+async fn dispatch(command: OldCommand, session: &V2Session) -> Outcome {
     match command {
         OldCommand::Backup(args) => backup::run(&args, session).await,
         OldCommand::ClusterHealth(args) => health::run(&args, session).await,
@@ -103,29 +103,29 @@ async fn dispatch(command: OldCommand, session: &Session) -> Outcome {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Output {
+enum V2Format {
     Simple,
     Extended,
     Json,
 }
 
 /// The global flags of a command.
-struct Session {
+struct V2Session {
     global: Global,
-    output: Output,
+    output: V2Format,
     /// For `https` endpoints. `None` trusts the system's authorities.
     tls: Option<Arc<Connector>>,
 }
 
-impl Session {
+impl V2Session {
     fn new(global: Global) -> Outcome<Self> {
         let output = match global.output.as_str() {
-            "simple" => Output::Simple,
-            "extended" => Output::Extended,
-            "json" => Output::Json,
+            "simple" => V2Format::Simple,
+            "extended" => V2Format::Extended,
+            "json" => V2Format::Json,
             other => {
                 let text = format!("Unsupported output format: {other}");
-                return Err(Failure::new(EXIT_BAD_ARGS, text));
+                return Err(CtlError::new(EXIT_BAD_ARGS, text));
             }
         };
         let path = |flag: &Option<PathBuf>, name| {
@@ -165,7 +165,7 @@ impl Session {
             let found = lookup
                 .endpoints(&domain, name.as_deref().unwrap_or_default())
                 .await;
-            let mut found = found.map_err(|error| Failure::new(EXIT_BAD_ARGS, error))?;
+            let mut found = found.map_err(|error| CtlError::new(EXIT_BAD_ARGS, error))?;
             if self.global.insecure_discovery == Some(false) {
                 found.retain(|endpoint| is_secure(endpoint));
             }
@@ -235,7 +235,7 @@ impl Session {
     /// Waits for a command at most for `--total-timeout`.
     async fn limited<T>(&self, command: impl Future<Output = T>) -> Outcome<T> {
         let limited = tokio::time::timeout(self.global.total_timeout, command);
-        let late = |_| Failure::new(EXIT_SERVER_ERROR, " context deadline exceeded").unanswered();
+        let late = |_| CtlError::new(EXIT_SERVER_ERROR, " context deadline exceeded").unanswered();
         limited.await.map_err(late)
     }
 
@@ -246,10 +246,10 @@ impl Session {
         let previous = previous.map(|value| format!("PrevNode.Value: {value}\n"));
         let is_deletion = reply.action == "delete";
         let text = match self.output {
-            Output::Simple if is_deletion => previous.unwrap_or_default(),
-            Output::Simple => format!("{}\n", node.value),
-            Output::Json => format!("{}\n", serde_json::to_string(reply).unwrap_or_default()),
-            Output::Extended => {
+            V2Format::Simple if is_deletion => previous.unwrap_or_default(),
+            V2Format::Simple => format!("{}\n", node.value),
+            V2Format::Json => format!("{}\n", serde_json::to_string(reply).unwrap_or_default()),
+            V2Format::Extended => {
                 let value = match is_deletion {
                     true => String::new(),
                     false => format!("\n{}\n", node.value),
@@ -271,19 +271,19 @@ impl Session {
 
 /// Returns the failure for an error of the API. `Unavailable` lists its reasons twice, as in
 /// etcdctl.
-fn failure(code: i32, error: &V2Error) -> Failure {
+fn failure(code: i32, error: &V2Error) -> CtlError {
     let mut text = format!(" {error}");
     if let V2Error::Unavailable(reasons) = error {
         for (at, reason) in reasons.iter().enumerate() {
             text += &format!("\nerror #{at}: {reason}");
         }
         text.push('\n');
-        return Failure::new(code, text).unanswered();
+        return CtlError::new(code, text).unanswered();
     }
-    Failure::new(code, text)
+    CtlError::new(code, text)
 }
 
-fn server_error(error: V2Error) -> Failure {
+fn server_error(error: V2Error) -> CtlError {
     failure(EXIT_SERVER_ERROR, &error)
 }
 
@@ -295,8 +295,8 @@ fn text_of(flag: &Option<String>, names: &[&str]) -> Option<String> {
     given.or_else(from_variable)
 }
 
-fn bad_args(message: &str) -> Failure {
-    Failure::new(EXIT_BAD_ARGS, format!(" {message}"))
+fn bad_args(message: &str) -> CtlError {
+    CtlError::new(EXIT_BAD_ARGS, format!(" {message}"))
 }
 
 #[cfg(test)]

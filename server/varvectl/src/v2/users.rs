@@ -4,14 +4,14 @@ use serde_json::{Value, json};
 use varve_client::V2Client;
 use varve_client::http::Method;
 
-use super::Session;
+use super::V2Session;
 use super::cli::{AuthCommand, GrantArgs, KeyArgs, PathArgs, RoleCommand, UserCommand};
 use super::members::{no_arguments, reported};
 use crate::failure::Outcome;
 use crate::output::{say, to_stdout};
 use crate::password::ask;
 
-pub(super) async fn auth(command: &AuthCommand, session: &Session) -> Outcome {
+pub(super) async fn auth(command: &AuthCommand, session: &V2Session) -> Outcome {
     let (method, args, done) = match command {
         AuthCommand::Enable(args) => (Method::PUT, args, "Authentication Enabled\n"),
         AuthCommand::Disable(args) => (Method::DELETE, args, "Authentication Disabled\n"),
@@ -25,7 +25,7 @@ pub(super) async fn auth(command: &AuthCommand, session: &Session) -> Outcome {
 
 /// The users or the roles of the cluster.
 struct AuthEntries<'s> {
-    session: &'s Session,
+    session: &'s V2Session,
     client: V2Client,
     /// `users` or `roles`.
     list: &'static str,
@@ -36,7 +36,7 @@ struct AuthEntries<'s> {
 }
 
 impl<'s> AuthEntries<'s> {
-    async fn users(session: &'s Session) -> Outcome<Self> {
+    async fn users(session: &'s V2Session) -> Outcome<Self> {
         Ok(Self {
             session,
             client: session.client().await?,
@@ -46,7 +46,7 @@ impl<'s> AuthEntries<'s> {
         })
     }
 
-    async fn roles(session: &'s Session) -> Outcome<Self> {
+    async fn roles(session: &'s V2Session) -> Outcome<Self> {
         Ok(Self {
             session,
             client: session.client().await?,
@@ -124,7 +124,7 @@ fn one<'a>(args: &'a KeyArgs, missing: &str) -> Outcome<&'a str> {
     }
 }
 
-pub(super) async fn user(command: &UserCommand, session: &Session) -> Outcome {
+pub(super) async fn user(command: &UserCommand, session: &V2Session) -> Outcome {
     let name = |args| one(args, "Please provide a username");
     match command {
         UserCommand::List(args) => {
@@ -169,7 +169,7 @@ pub(super) async fn user(command: &UserCommand, session: &Session) -> Outcome {
     }
 }
 
-async fn change_roles(args: &GrantArgs, change: &str, session: &Session) -> Outcome {
+async fn change_roles(args: &GrantArgs, change: &str, session: &V2Session) -> Outcome {
     if args.roles.is_empty() {
         return Err(reported("No roles specified; please use `--roles`"));
     }
@@ -179,7 +179,7 @@ async fn change_roles(args: &GrantArgs, change: &str, session: &Session) -> Outc
     users.say(name, "updated")
 }
 
-pub(super) async fn role(command: &RoleCommand, session: &Session) -> Outcome {
+pub(super) async fn role(command: &RoleCommand, session: &V2Session) -> Outcome {
     let name = |args| one(args, "Please provide a role name");
     match command {
         RoleCommand::List(args) => {
@@ -212,7 +212,7 @@ pub(super) async fn role(command: &RoleCommand, session: &Session) -> Outcome {
     }
 }
 
-async fn change_paths(args: &PathArgs, change: &str, session: &Session) -> Outcome {
+async fn change_paths(args: &PathArgs, change: &str, session: &V2Session) -> Outcome {
     if args.path.is_empty() {
         return Err(reported("No path specified; please use `--path`"));
     }

@@ -4,8 +4,8 @@ use std::process::Command;
 
 use varve_client::{V2Client, V2Response};
 
-use super::cli::{ExecWatchArgs, WatchArgs};
-use super::{Session, bad_args, server_error};
+use super::cli::{ExecWatchArgs, V2WatchArgs};
+use super::{V2Session, bad_args, server_error};
 use crate::failure::{Outcome, failed};
 use crate::output::{note, say};
 
@@ -19,7 +19,12 @@ struct Changes<'a> {
 }
 
 impl<'a> Changes<'a> {
-    async fn after(index: u64, key: &'a str, recursive: bool, session: &Session) -> Outcome<Self> {
+    async fn after(
+        index: u64,
+        key: &'a str,
+        recursive: bool,
+        session: &V2Session,
+    ) -> Outcome<Self> {
         Ok(Self {
             client: session.client().await?,
             key,
@@ -36,7 +41,7 @@ impl<'a> Changes<'a> {
     }
 }
 
-pub(super) async fn run(args: &WatchArgs, session: &Session) -> Outcome {
+pub(super) async fn run(args: &V2WatchArgs, session: &V2Session) -> Outcome {
     let key = args.args.first().ok_or_else(|| bad_args("key required"))?;
     let mut changes = Changes::after(args.after_index, key, args.recursive, session).await?;
     loop {
@@ -55,7 +60,7 @@ pub(super) async fn run(args: &WatchArgs, session: &Session) -> Outcome {
 }
 
 /// Runs a command for each change, without waiting for its end.
-pub(super) async fn exec(args: &ExecWatchArgs, session: &Session) -> Outcome {
+pub(super) async fn exec(args: &ExecWatchArgs, session: &V2Session) -> Outcome {
     let (key, program, arguments) = match &args.args[..] {
         [key, separator, program, rest @ ..] if separator == "--" => (key, program, rest),
         [key, program, rest @ ..] if program != "--" => (key, program, rest),

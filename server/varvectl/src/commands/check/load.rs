@@ -15,7 +15,7 @@ use crate::settings::Settings;
 
 /// When puts start.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Pace {
+pub(super) struct PutPace {
     /// Number of puts.
     pub(super) puts: u64,
     /// Time between the starts of two puts. Late puts start at once.
@@ -79,7 +79,7 @@ impl Writers {
     }
 
     /// Puts keys under the prefix. Each client has at most one put under way.
-    pub(super) async fn put(self, prefix: &str, sizes: Sizes, pace: Pace) -> Summary {
+    pub(super) async fn put(self, prefix: &str, sizes: Sizes, pace: PutPace) -> Summary {
         let started = Instant::now();
         let taken = Arc::new(AtomicU64::new(0));
         // Drawn only if standard error is a terminal.

@@ -10,10 +10,10 @@ use varve_client::http::Method;
 use varve_client::{CompactionRequest, DeleteRangeRequest, RangeRequest};
 use varve_types::KeyRange;
 
-use self::load::{Pace, Sizes, Summary, Writers};
+use self::load::{PutPace, Sizes, Summary, Writers};
 use super::http;
 use crate::cli::{GoFlag, switches};
-use crate::failure::{EXIT_ERROR, Failure, Outcome, bail_input, exit_unless, failed};
+use crate::failure::{CtlError, EXIT_ERROR, Outcome, bail_input, exit_unless, failed};
 use crate::go_format::{parse_duration, quote};
 use crate::output::{say, to_stdout};
 use crate::settings::Settings;
@@ -69,21 +69,25 @@ pub(crate) struct DatascaleArgs {
 }
 
 /// The size of a check.
-struct Load {
+struct CheckSize {
     clients: usize,
     puts_per_second: u32,
     keys: u64,
 }
 
-fn load_named(name: &str) -> Outcome<Load> {
+fn load_named(name: &str) -> Outcome<CheckSize> {
     let (clients, puts_per_second, keys) = match name {
         "s" | "small" => (50, 150, 10_000),
         "m" | "medium" => (200, 1_000, 100_000),
         "l" | "large" => (500, 8_000, 1_000_000),
         "xl" | "xLarge" => (1_000, 15_000, 3_000_000),
-        other => return Err(Failure::unsupported(format!("unknown load option {other}"))),
+        other => {
+            return Err(CtlError::unsupported(format!(
+                "unknown load option {other}"
+            )));
+        }
     };
-    Ok(Load {
+    Ok(CheckSize {
         clients,
         puts_per_second,
         keys,
@@ -102,7 +106,7 @@ async fn perf(args: &PerfArgs, settings: &Settings) -> Outcome {
     refuse_used_prefix(&args.prefix, settings).await?;
     let writers = Writers::connect(load.clients, settings)?;
     let puts = f64::from(load.puts_per_second) * args.duration.as_secs_f64();
-    let pace = Pace {
+    let pace = PutPace {
         puts: puts as u64,
         interval: Duration::from_secs(1) / load.puts_per_second,
         end: Some(Instant::now() + args.duration),
@@ -168,7 +172,7 @@ async fn datascale(args: &DatascaleArgs, settings: &Settings) -> Outcome {
         load.keys,
         load.clients
     )?;
-    let pace = Pace {
+    let pace = PutPace {
         puts: load.keys,
         interval: Duration::ZERO,
         end: None,
@@ -183,7 +187,7 @@ async fn datascale(args: &DatascaleArgs, settings: &Settings) -> Outcome {
     let errors = errors_of(&summary);
     if !errors.is_empty() {
         to_stdout(errors.as_bytes())?;
-        return Err(Failure::silent(EXIT_ERROR));
+        return Err(CtlError::silent(EXIT_ERROR));
     }
     let mib = (after? - before) / f64::from(1 << 20);
     say!("PASS: Approximate system memory used : {mib:.2} MB.")

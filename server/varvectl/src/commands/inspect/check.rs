@@ -14,7 +14,7 @@ use varve_engine::wal::inspect;
 use varve_raft::inspect::summary;
 use varve_types::counted;
 
-use super::target::Target;
+use super::target::InspectTarget;
 use super::{Out, TargetArgs};
 use crate::failure::{Outcome, bail, exit_unless, failed};
 
@@ -25,7 +25,7 @@ const EMBEDDED: [u64; 2] = [
 ];
 
 pub(super) fn check(args: &TargetArgs, out: &Out) -> Outcome {
-    let target = Target::find(args)?;
+    let target = InspectTarget::find(args)?;
     if target.is_in_use {
         bail!("inspect check needs files that no process uses; stop the node first");
     }
@@ -55,7 +55,7 @@ pub(super) fn check(args: &TargetArgs, out: &Out) -> Outcome {
 
 type Note<'n> = dyn FnMut(&str, Result<String, String>) + 'n;
 
-fn check_store(target: &Target, has_revisions: bool, note: &mut Note<'_>) -> Outcome {
+fn check_store(target: &InspectTarget, has_revisions: bool, note: &mut Note<'_>) -> Outcome {
     let path = target.store()?;
     // Checks every page first. Opening the store would stop at the first damaged one.
     let inspector = Inspector::open(&FrozenDisk::new(), path).map_err(failed)?;

@@ -8,12 +8,12 @@ use varve_engine::wal::MAX_KIND;
 use varve_engine::wal::inspect::{Item, SegmentView, walk};
 use varve_raft::inspect::{RecordSummary, summary};
 
-use super::target::Target;
+use super::target::InspectTarget;
 use super::{Out, WalArgs};
 use crate::failure::{Outcome, failed};
 
 pub(super) fn wal(args: &WalArgs, out: &Out) -> Outcome {
-    let target = Target::find(&args.target)?;
+    let target = InspectTarget::find(&args.target)?;
     let mut list = List {
         args,
         out,

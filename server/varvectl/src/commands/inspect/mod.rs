@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use serde_json::Value;
 
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CtlError, Outcome};
 use crate::go_format::{hex, quote};
 use crate::output::{say, to_stdout};
 use crate::printer::Format;
@@ -104,7 +104,7 @@ impl Out {
             Format::Json => true,
             Format::Fields | Format::Table => {
                 let message = "inspect supports the formats simple and json";
-                return Err(Failure::unsupported(message));
+                return Err(CtlError::unsupported(message));
             }
         };
         let hex = printer.hex;

@@ -7,7 +7,7 @@ use varve_engine::btree::inspect::{Inspector, MetaPage, PageView, Payload, TreeV
 use varve_engine::disk::frozen::FrozenDisk;
 use varve_types::counted;
 
-use super::target::Target;
+use super::target::InspectTarget;
 use super::{Out, PageArgs, TargetArgs, TreeArgs, json_bytes};
 use crate::failure::{Outcome, bail_args, exit_unless, failed};
 
@@ -16,7 +16,7 @@ const TREES: [&str; 7] = ["meta", "latest", "dead", "log", "leases", "leased", "
 /// How many bytes of a value are shown.
 const SHOWN_BYTES: usize = 32;
 
-fn open(target: &Target) -> Outcome<Inspector> {
+fn open(target: &InspectTarget) -> Outcome<Inspector> {
     Inspector::open(&FrozenDisk::new(), target.store()?).map_err(failed)
 }
 
@@ -31,7 +31,7 @@ fn tree_name(tree: usize) -> String {
 }
 
 pub(super) fn meta(args: &TargetArgs, out: &Out) -> Outcome {
-    let target = Target::find(args)?;
+    let target = InspectTarget::find(args)?;
     let inspector = open(&target)?;
     let pages = inspector.meta().map_err(failed)?;
     let sequence = |page: &MetaPage| match page {
@@ -109,7 +109,7 @@ fn meta_page(page: &MetaPage) -> (String, Value) {
 }
 
 pub(super) fn page(args: &PageArgs, out: &Out) -> Outcome {
-    let target = Target::find(&args.target)?;
+    let target = InspectTarget::find(&args.target)?;
     if args.number < 2 {
         return meta(&args.target, out);
     }
@@ -222,7 +222,7 @@ fn page_json(number: u64, page: &PageView) -> Value {
 }
 
 pub(super) fn tree(args: &TreeArgs, out: &Out) -> Outcome {
-    let target = Target::find(&args.target)?;
+    let target = InspectTarget::find(&args.target)?;
     let inspector = open(&target)?;
     let wanted = args.tree.as_deref().map(tree_number).transpose()?;
     let mut text = String::new();

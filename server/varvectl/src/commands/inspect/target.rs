@@ -10,11 +10,11 @@ use varve_raft::inspect::summary;
 use varve_raft::layout::{LOCK_FILE, Layout, member_dir};
 
 use super::TargetArgs;
-use crate::failure::{Failure, Outcome, bail, failed};
+use crate::failure::{CtlError, Outcome, bail, failed};
 use crate::output::note;
 
 /// The files of a data directory, or one store file.
-pub(super) struct Target {
+pub(super) struct InspectTarget {
     store: Option<PathBuf>,
     wal: Option<PathBuf>,
     path: PathBuf,
@@ -24,7 +24,7 @@ pub(super) struct Target {
     _lock: Option<File>,
 }
 
-impl Target {
+impl InspectTarget {
     pub(super) fn find(args: &TargetArgs) -> Outcome<Self> {
         let path = &member_dir(&args.path);
         if Layout::of(&args.path) == Layout::Upgrading {
@@ -97,7 +97,7 @@ impl Target {
         self.wal.as_deref().ok_or_else(|| self.lacks(what))
     }
 
-    fn lacks(&self, what: &str) -> Failure {
+    fn lacks(&self, what: &str) -> CtlError {
         failed(format!("{}: there is no {what}", self.path.display()))
     }
 }

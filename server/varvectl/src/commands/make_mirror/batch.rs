@@ -98,14 +98,14 @@ impl Marker {
 
 /// Changes for one transaction.
 #[derive(Debug)]
-pub(super) struct Batch {
+pub(super) struct MirrorBatch {
     changes: Vec<KeyUpdate>,
     bytes: usize,
     /// The marker needs one more operation.
     max_changes: usize,
 }
 
-impl Batch {
+impl MirrorBatch {
     pub(super) fn new(max_ops: usize) -> Self {
         Self {
             changes: Vec::new(),
@@ -166,7 +166,7 @@ mod tests {
 
     #[test]
     fn a_batch_keeps_to_the_limits_of_a_transaction() {
-        let mut batch = Batch::new(3);
+        let mut batch = MirrorBatch::new(3);
         assert!(batch.has_room(&change("large", MAX_BYTES + 1)));
         batch.push(change("a", 1));
         assert!(!batch.has_room(&change("a", 1)), "the key is there already");

@@ -20,11 +20,11 @@ use varve_client::tls::TlsFiles;
 use varve_client::{Client, ClientConfig, ClientError, RangeRequest, WatchRequest};
 use varve_types::EventKind;
 
-use self::batch::{Batch, KeyUpdate, Marker};
+use self::batch::{KeyUpdate, Marker, MirrorBatch};
 use self::differences::Differences;
 use super::prefix_range;
 use crate::cli::{GoFlag, switches};
-use crate::failure::{Failure, Outcome, bail_args, failed};
+use crate::failure::{CtlError, Outcome, bail_args, failed};
 use crate::go_format::{parse_int, quote};
 use crate::output::{note, say, to_stderr};
 use crate::password::credentials;
@@ -124,7 +124,7 @@ pub(super) async fn run(args: &MirrorArgs, settings: &Settings) -> Outcome {
     let from = args.prefix.as_bytes().to_vec();
     let mut mirror = Mirror {
         source: settings.client()?,
-        destination: destination.map_err(Failure::bad_args)?,
+        destination: destination.map_err(CtlError::bad_args)?,
         to: match (args.no_dest_prefix, args.dest_prefix.as_bytes()) {
             (false, []) => from.clone(),
             (_, prefix) => prefix.to_vec(),
@@ -168,7 +168,7 @@ enum Stop {
     /// It would delete keys that no mirror has written.
     Refused(String),
     Client(ClientError),
-    Output(Failure),
+    Output(CtlError),
 }
 
 impl From<ClientError> for Stop {
@@ -251,7 +251,7 @@ impl Mirror {
     /// Makes the destination equal to the source at one revision.
     async fn copy(&mut self, marker: &mut Marker) -> Result<(), Stop> {
         let mut differences = Differences::new(self);
-        let mut batch = Batch::new(self.max_ops);
+        let mut batch = MirrorBatch::new(self.max_ops);
         while let Some(change) = differences.next().await? {
             if !batch.has_room(&change) {
                 self.written += batch.commit(&self.destination, marker, None).await?;
@@ -276,7 +276,7 @@ impl Mirror {
             progress_notify: true,
             ..WatchRequest::new(&key, &range_end)
         });
-        let mut batch = Batch::new(self.max_ops);
+        let mut batch = MirrorBatch::new(self.max_ops);
         loop {
             let news = tokio::select! {
                 news = watch.next() => news,

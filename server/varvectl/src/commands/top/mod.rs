@@ -14,10 +14,10 @@ use varve_types::counted;
 use self::keyboard::Keyboard;
 use self::screen::{Screen, sparkline, time};
 use super::http;
-use super::load::{self, Load, READS, Traffic, WRITES};
+use super::load::{self, ClusterLoad, READS, Traffic, WRITES};
 use super::signals::{Signals, ended_by};
 use crate::cli::{GoFlag, switches};
-use crate::failure::{Failure, Outcome, failed};
+use crate::failure::{CtlError, Outcome, failed};
 use crate::go_format::{parse_duration, size};
 use crate::settings::Settings;
 
@@ -84,11 +84,11 @@ async fn show(args: &TopArgs, settings: &Settings, client: &Client) -> Outcome {
 }
 
 /// Asks for the load of all members at the first endpoint that answers.
-async fn ask(settings: &Settings) -> Outcome<Load> {
-    let mut failure = Failure::bad_args("no endpoint is given");
+async fn ask(settings: &Settings) -> Outcome<ClusterLoad> {
+    let mut failure = CtlError::bad_args("no endpoint is given");
     for endpoint in &settings.endpoints {
         match http::send(settings, endpoint, load::REQUEST, "").await {
-            Ok(reply) if reply.status == 200 => return Load::parse(&reply.body),
+            Ok(reply) if reply.status == 200 => return ClusterLoad::parse(&reply.body),
             Ok(reply) => {
                 let text = load::error_in(&reply.body);
                 let body = || String::from_utf8_lossy(&reply.body).trim().to_owned();
@@ -106,7 +106,12 @@ fn headed(headings: &[&str]) -> Vec<Vec<String>> {
     vec![headings.iter().map(ToString::to_string).collect()]
 }
 
-fn overview(screen: &mut Screen, before: &Load, after: &Load, sparks: &mut [VecDeque<f64>; 2]) {
+fn overview(
+    screen: &mut Screen,
+    before: &ClusterLoad,
+    after: &ClusterLoad,
+    sparks: &mut [VecDeque<f64>; 2],
+) {
     let leader = after.leader();
     screen.line(format!(
         "members {}   leader {}   revision {}   term {}   {} of {} in use",
@@ -180,7 +185,7 @@ fn overview(screen: &mut Screen, before: &Load, after: &Load, sparks: &mut [VecD
     screen.table(2, rows);
 }
 
-fn problems(screen: &mut Screen, load: &Load) {
+fn problems(screen: &mut Screen, load: &ClusterLoad) {
     let problems = load.problems();
     if !problems.is_empty() {
         screen.heading("PROBLEMS");
@@ -194,7 +199,7 @@ fn problems(screen: &mut Screen, load: &Load) {
 }
 
 /// Shows space, leases and changes, as far as the user may read them.
-async fn keys(screen: &mut Screen, client: &Client, load: &Load) {
+async fn keys(screen: &mut Screen, client: &Client, load: &ClusterLoad) {
     match largest(client).await {
         Ok(lines) => {
             let mut rows = headed(&["SPACE", "KEYS", "SIZE"]);
@@ -242,7 +247,7 @@ async fn children(client: &Client, prefix: &[u8]) -> Result<Vec<SpaceLine>, Clie
 }
 
 /// Waits for the newest changes, and returns a row for each.
-async fn changes(client: &Client, load: &Load) -> Vec<Vec<String>> {
+async fn changes(client: &Client, load: &ClusterLoad) -> Vec<Vec<String>> {
     let compacted = load.highest(|it| it.compact_revision).max(0);
     let mut watch = client.watch(&WatchRequest {
         start_revision: 1 + compacted.max(load.highest(|it| it.revision) - LISTED as i64),
