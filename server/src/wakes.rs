@@ -23,22 +23,33 @@ pub(crate) fn soon(wake: impl FnOnce() + Send + 'static) {
     HELD.with_borrow_mut(|held| held.get_or_insert_default().push(Box::new(wake)));
 }
 
-/// Calls `answer`, and then its wakes.
+/// Calls `answer`, and then its wakes, also if it panics.
 pub(crate) fn together(runtime: &Handle, answer: impl FnOnce()) {
     HELD.set(Some(Vec::new()));
+    let _release = Release(runtime);
     answer();
-    let wakes = HELD.take().unwrap_or_default();
-    let is_several = wakes.len() > 1;
-    let wake_all = move || wakes.into_iter().for_each(|wake| wake());
-    if is_several {
-        runtime.spawn(async { wake_all() });
-    } else {
-        wake_all();
+}
+
+/// Delivers the held wakes when it is dropped.
+struct Release<'r>(&'r Handle);
+
+impl Drop for Release<'_> {
+    fn drop(&mut self) {
+        let wakes = HELD.take().unwrap_or_default();
+        let is_several = wakes.len() > 1;
+        let wake_all = move || wakes.into_iter().for_each(|wake| wake());
+        if is_several {
+            self.0.spawn(async { wake_all() });
+        } else {
+            wake_all();
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::panic::{AssertUnwindSafe, catch_unwind};
+
     use tokio::sync::mpsc;
 
     use super::*;
@@ -59,7 +70,13 @@ mod tests {
                 assert_eq!(woken.recv().await, Some(number));
             }
         }
+        let failing = || {
+            wake(8);
+            panic!("a bug in an answer");
+        };
+        let batch = AssertUnwindSafe(|| together(&Handle::current(), failing));
+        assert!(catch_unwind(batch).is_err());
         wake(9);
-        assert_eq!(woken.try_recv(), Ok(9));
+        assert_eq!([woken.try_recv(), woken.try_recv()], [Ok(8), Ok(9)]);
     }
 }

@@ -364,7 +364,8 @@ settings! {
         "Keep the whole store in memory, so that the kernel cannot evict its pages. The store must\n\
          fit into the memory, and into the limit `ulimit -l`.";
     Storage "snapshot-catchup-entries" = "5000" => snapshot_catchup_entries: number,
-        "Number of log entries kept for slow followers after a checkpoint, up to 256 MiB.";
+        "Number of log entries kept for slow followers after a checkpoint, up to 256 MiB,\n\
+         or 16 MiB in a cluster of one member.";
     Storage "snapshot-rate-limit-mib" = "0",
         "Maximum rate (in MiB per second) of all snapshots to other members together.\n\
          0 means no limit.",
