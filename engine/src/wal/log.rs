@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, RwLock};
 use std::time::Instant;
 
@@ -107,7 +107,7 @@ impl Wal {
             last_bytes: is_growing.then(|| found.segments.last().map_or(0, |it| it.file_bytes)),
             spares: found.spares,
             released: VecDeque::new(),
-            stop: Arc::new(AtomicBool::new(false)),
+            signals: Arc::default(),
         };
         let (mut segments, mut recovered) = (found.segments, found.recovered);
         if segments.is_empty() {
@@ -221,7 +221,7 @@ impl Wal {
         let first_lsn = self.append(group)?;
         self.stats.batch_records.record(group.records() as u64);
         self.stats.batch_bytes.record(bytes);
-        // Does nothing unless an earlier attempt failed.
+        // Tries again after a failure, or makes the thread hurry.
         self.pool.prepare_ahead(self.active.number + 1, self.end);
         Ok(Committed {
             first_lsn,

@@ -29,6 +29,10 @@ use crate::disk::{AlignedBuf, BLOCK_BYTES, Disk, DiskError, File, OpenMode};
 /// Bytes of zeroes written at a time. Each step is durable before the next, so that a group
 /// commit never waits for more than one.
 const FILL_STEP_BYTES: u64 = 4 << 20;
+/// The same while the log has time. Its groups then wait less, but filling takes longer.
+const SHORT_STEP_BYTES: u64 = 1 << 20;
+/// The log has time until it has grown by this part of a segment.
+const UNHURRIED_PART: u64 = 8;
 /// The log grows fast if it needs a segment within this time.
 const BUSY_TIME: Duration = Duration::from_secs(5);
 /// The most spares that closing the log removes, because each may take tens of milliseconds. The
@@ -42,6 +46,15 @@ const FREE_PART: u64 = 64;
 /// A growing log keeps no spares on a disk with less free space: the store may need it.
 const TIGHT_BYTES: u64 = 256 << 20;
 
+/// What the log tells the thread that fills a segment.
+#[derive(Default)]
+pub(super) struct FillSignals {
+    /// The log is closed, so the segment can be given up.
+    stop: AtomicBool,
+    /// The log will not need the segment soon.
+    has_time: AtomicBool,
+}
+
 /// Creates, reuses and removes segment files.
 pub(super) struct SegmentFiles {
     pub(super) disk: Arc<dyn Disk>,
@@ -53,8 +66,7 @@ pub(super) struct SegmentFiles {
     pub(super) spares: Vec<PathBuf>,
     /// Released segments that are not disposed of yet, oldest first.
     pub(super) released: VecDeque<(u64, PathBuf)>,
-    /// Set when the log is closed. Preparing a segment can then be given up.
-    pub(super) stop: Arc<AtomicBool>,
+    pub(super) signals: Arc<FillSignals>,
 }
 
 impl SegmentFiles {
@@ -96,7 +108,7 @@ impl SegmentFiles {
                 file.truncate(file_size(wanted))?;
             }
         }
-        let file_bytes = fill(&*file, wanted.max(bytes), &self.stop)?;
+        let file_bytes = fill(&*file, wanted.max(bytes), &self.signals)?;
         self.disk.sync_dir(&self.dir)?;
         self.last_bytes = self.last_bytes.map(|_| file_bytes);
         Ok(Segment {
@@ -170,7 +182,7 @@ fn file_size(bytes: u64) -> u64 {
 /// Grows the file to `bytes` of written zeroes, so that later syncs need not write metadata.
 /// Returns the length. Each step is durable before the file grows further, so an interrupted
 /// attempt can be continued.
-fn fill(file: &dyn File, bytes: u64, stop: &AtomicBool) -> Result<u64> {
+fn fill(file: &dyn File, bytes: u64, signals: &FillSignals) -> Result<u64> {
     let bytes = file_size(bytes);
     let mut length = file.len()?;
     if length >= bytes {
@@ -178,10 +190,13 @@ fn fill(file: &dyn File, bytes: u64, stop: &AtomicBool) -> Result<u64> {
     }
     let zeroes = AlignedBuf::zeroed(FILL_STEP_BYTES.min(bytes - length) as usize);
     while length < bytes {
-        if stop.load(Ordering::Relaxed) {
+        if signals.stop.load(Ordering::Relaxed) {
             return Err(WalError::Closed);
         }
-        let step = FILL_STEP_BYTES.min(bytes - length);
+        let step = match signals.has_time.load(Ordering::Relaxed) {
+            true => SHORT_STEP_BYTES.min(bytes - length),
+            false => FILL_STEP_BYTES.min(bytes - length),
+        };
         file.allocate(length, step)?;
         // Bypasses the page cache, where the zeroes would only take memory.
         file.write_durable(&zeroes[..step as usize], length)?;
@@ -210,9 +225,11 @@ pub(super) struct SegmentPool {
     next: NextSegment,
     /// After a failure, the position of the log at which to try again.
     retry_at: Lsn,
+    /// The position of the log from which the thread hurries.
+    hurry_at: Lsn,
     stats: Arc<WalStats>,
     config: WalConfig,
-    stop: Arc<AtomicBool>,
+    signals: Arc<FillSignals>,
     /// `None` if the thread has it.
     files: Option<SegmentFiles>,
     thread: Option<(Sender<PoolJob>, JoinHandle<SegmentFiles>)>,
@@ -220,7 +237,7 @@ pub(super) struct SegmentPool {
 
 impl SegmentPool {
     pub(super) fn new(files: SegmentFiles, stats: Arc<WalStats>) -> Result<Self> {
-        let (config, stop) = (files.config.clone(), files.stop.clone());
+        let (config, signals) = (files.config.clone(), files.signals.clone());
         let (mut own, mut thread) = (None, None);
         if config.prepare_in_background {
             let (jobs, queue) = unbounded();
@@ -236,9 +253,10 @@ impl SegmentPool {
         Ok(Self {
             next: NextSegment::None,
             retry_at: 0,
+            hurry_at: 0,
             stats,
             config,
-            stop,
+            signals,
             files: own,
             thread,
         })
@@ -249,6 +267,9 @@ impl SegmentPool {
     /// sixteenth of a segment.
     pub(super) fn prepare_ahead(&mut self, number: u64, end: Lsn) {
         self.poll(end);
+        if end >= self.hurry_at {
+            self.signals.has_time.store(false, Ordering::Relaxed);
+        }
         if !matches!(self.next, NextSegment::None) || end < self.retry_at {
             return;
         }
@@ -256,6 +277,8 @@ impl SegmentPool {
             let result = files.prepare(number, 0);
             self.arrived(result, end);
         } else if let Some((jobs, _)) = &self.thread {
+            self.hurry_at = end + self.config.segment_bytes / UNHURRIED_PART;
+            self.signals.has_time.store(true, Ordering::Relaxed);
             let (reply, receiver) = bounded(1);
             if jobs.send(PoolJob::Prepare { number, reply }).is_ok() {
                 self.next = NextSegment::Pending(receiver);
@@ -304,6 +327,7 @@ impl SegmentPool {
 
     /// Returns segment `number` with room for `bytes`. Waits until it is prepared.
     pub(super) fn take(&mut self, number: u64, bytes: u64) -> Result<Segment> {
+        self.signals.has_time.store(false, Ordering::Relaxed);
         if let NextSegment::Pending(receiver) = &self.next {
             let result = receiver.recv().unwrap_or(Err(WalError::Closed));
             self.arrived(result, 0);
@@ -327,7 +351,7 @@ impl SegmentPool {
             result?
         };
         // A group that is larger than a segment gets a larger segment.
-        segment.file_bytes = fill(&*segment.file, bytes, &self.stop)?;
+        segment.file_bytes = fill(&*segment.file, bytes, &self.signals)?;
         Ok(segment)
     }
 
@@ -357,10 +381,10 @@ impl SegmentPool {
     /// Ends the thread, and takes the files over.
     fn end_thread(&mut self) {
         if let Some((jobs, thread)) = self.thread.take() {
-            self.stop.store(true, Ordering::Relaxed);
+            self.signals.stop.store(true, Ordering::Relaxed);
             drop(jobs);
             self.files = thread.join().ok();
-            self.stop.store(false, Ordering::Relaxed);
+            self.signals.stop.store(false, Ordering::Relaxed);
         }
     }
 }
@@ -383,7 +407,7 @@ fn run(mut files: SegmentFiles, queue: &Receiver<PoolJob>) -> SegmentFiles {
             }
             Err(RecvTimeoutError::Timeout) => {
                 while queue.is_empty()
-                    && !files.stop.load(Ordering::Relaxed)
+                    && !files.signals.stop.load(Ordering::Relaxed)
                     && files.remove_extra_spare()
                 {}
             }
@@ -394,5 +418,36 @@ fn run(mut files: SegmentFiles, queue: &Receiver<PoolJob>) -> SegmentFiles {
                 return files;
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::SimDisk;
+
+    #[test]
+    fn steps_are_short_until_the_log_has_grown() {
+        let files = SegmentFiles {
+            disk: Arc::new(SimDisk::new()),
+            dir: "/".into(),
+            config: WalConfig {
+                segment_bytes: 80_000,
+                ..WalConfig::default()
+            },
+            last_bytes: None,
+            spares: Vec::new(),
+            released: VecDeque::new(),
+            signals: Arc::default(),
+        };
+        let mut pool = SegmentPool::new(files, Arc::default()).unwrap();
+        let steps = [0, 9_999, 10_000].map(|end| {
+            pool.prepare_ahead(1, end);
+            let disk = SimDisk::new();
+            let file = disk.open_log(Path::new("/a"), OpenMode::Create).unwrap();
+            fill(&*file, 4 << 20, &pool.signals).unwrap();
+            disk.sync_count()
+        });
+        assert_eq!(steps, [4, 4, 1]);
     }
 }
