@@ -20,6 +20,8 @@ use crate::backend::{Applied, BackendError, Result};
 
 /// A checkpoint with no more stretches left is finished even in a hurry: 32 MiB.
 const FEW_STRETCHES: usize = 32;
+/// The most stretches in a step of the write-back: 16 MiB.
+const MOST_STEP_STRETCHES: u64 = 16;
 
 /// If a checkpoint panics, the pages that it took over are never written. So the store becomes
 /// read-only.
@@ -149,19 +151,32 @@ fn fill_checksums(
     Ok(())
 }
 
-/// Writes back the new pages in stretches. So writes of the log wait for one stretch at most,
-/// and the sync after it has little to do. Returns false if it gave up, because the store is in a hurry.
+/// Writes back the new pages in steps. So writes of the log wait for one step at most, and the sync
+/// after it has little to do. Returns false if it gave up, because the store is in a hurry.
 fn write_back(store: &TreeStore, new_pages: &NewPages) -> Result<bool> {
     let stretches: Vec<u64> = bits_of(&new_pages.stretches).collect();
-    for (done, stretch) in stretches.iter().enumerate() {
-        if store.is_out_of_time() && stretches.len() - done > FEW_STRETCHES {
+    let (mut left, mut seen) = (&stretches[..], store.space().unwritten_pages());
+    while !left.is_empty() {
+        if store.is_out_of_time() && left.len() > FEW_STRETCHES {
             return Ok(false);
         }
-        let page_file = store.page_file();
-        let written = page_file.write_back(stretch * STRETCH_PAGES, STRETCH_PAGES);
+        let before = std::mem::replace(&mut seen, store.space().unwritten_pages());
+        let count = step_stretches(left, seen.saturating_sub(before));
+        let (first, pages) = (left[0] * STRETCH_PAGES, count as u64 * STRETCH_PAGES);
+        let written = store.page_file().write_back(first, pages);
         written.map_err(|error| store.stop_writes(error))?;
+        left = &left[count..];
     }
     Ok(true)
+}
+
+/// Returns how many adjacent stretches the next step takes: twice the pages that were `added` during
+/// the last one. The disk takes turns between steps and groups of the log, so with shorter steps each
+/// checkpoint would take longer than the one before.
+fn step_stretches(left: &[u64], added: u64) -> usize {
+    let most = (2 * added).div_ceil(STRETCH_PAGES);
+    let adjacent = left[0]..left[0] + most.clamp(1, MOST_STEP_STRETCHES);
+    adjacent.zip(left).take_while(|(a, b)| a == *b).count()
 }
 
 /// Syncs `new_pages` and everything else that `meta` leads to, then writes and syncs `meta`. Returns
@@ -195,5 +210,19 @@ fn release(store: &TreeStore, pages: &[u64]) {
     let mut space = store.space();
     for page in pages {
         space.release(Extent::one(*page));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_step_outruns_the_writer_and_skips_no_stretch() {
+        let long: Vec<u64> = (7..100).collect();
+        let steps = [0, 128, 129, 1_000, 100_000].map(|added| step_stretches(&long, added));
+        assert_eq!(steps, [1, 1, 2, 8, 16]);
+        assert_eq!(step_stretches(&[3, 4, 6, 7], 1_000), 2);
+        assert_eq!(step_stretches(&[3], 1_000), 1);
     }
 }

@@ -120,7 +120,7 @@ pub(super) struct NewPages {
     unlogged: u64,
 }
 
-/// Pages written back at a time: 1 MiB.
+/// The fewest pages that are written back at a time: 1 MiB.
 pub(super) const STRETCH_PAGES: u64 = 256;
 
 impl NewPages {
