@@ -38,7 +38,8 @@ const MAX_DROPPED: usize = 100_000;
 /// busy clients.
 const TURN_BYTES: usize = 16 << 10;
 
-/// A client is light while no more than this waits for it, beside one command.
+/// A client is light while no more than this waits for it, beside one command, or half as much as for
+/// the average client.
 const LIGHT_BYTES: usize = 64 << 10;
 
 /// The bytes of other clients count so many times. An equal share would be too little for a light client
@@ -54,9 +55,9 @@ struct ClientQueue {
 
 impl ClientQueue {
     /// Returns how many turns pass before the first proposal leaves.
-    fn steps(&self) -> u64 {
+    fn steps(&self, light_bytes: usize) -> u64 {
         let (_, first) = &self.proposals[0];
-        let is_heavy = self.bytes - weight(first) / first.count.max(1) as usize > LIGHT_BYTES;
+        let is_heavy = self.bytes - weight(first) / first.count.max(1) as usize > light_bytes;
         let factor = if is_heavy { HEAVY_FACTOR } else { 1 };
         (factor * weight(first).min(TURN_BYTES)) as u64
     }
@@ -86,24 +87,32 @@ impl Admission {
         self.count
     }
 
+    /// Returns the most bytes that wait for a light client. With a fixed bound, one pause would make a
+    /// steady client heavy, and its share would then be too small to catch up.
+    fn light_bytes(&self) -> usize {
+        LIGHT_BYTES.max(self.bytes / self.queues.len().max(1) / 2)
+    }
+
     /// Returns whether a proposal of `client` may wait, beside `sent` bytes that are not committed. The
     /// last quarter of `limit` is kept for light clients, and half of that for those that stay light.
     fn fits(&self, client: Option<u64>, proposal: &Proposal, sent: usize, limit: usize) -> bool {
         let waiting = client.map(|client| self.queues.get(&client).map_or(0, |it| it.bytes));
         let eighths = match waiting {
-            Some(bytes) if bytes > LIGHT_BYTES => 6,
-            Some(bytes) if bytes + weight(proposal) > LIGHT_BYTES => 7,
+            Some(bytes) if bytes > self.light_bytes() => 6,
+            Some(bytes) if bytes + weight(proposal) > self.light_bytes() => 7,
             _ => 8,
         };
         sent + self.bytes + weight(proposal) <= limit / 8 * eighths
     }
 
     fn push(&mut self, client: u64, proposal: Proposal, now: u64) {
+        let light_bytes = self.light_bytes();
         let (queue, bytes) = (self.queues.entry(client).or_default(), weight(&proposal));
         queue.proposals.push_back((now, proposal));
         queue.bytes += bytes;
         if queue.proposals.len() == 1 {
-            self.turns.insert((self.turn + queue.steps(), client));
+            self.turns
+                .insert((self.turn + queue.steps(light_bytes), client));
         }
         self.bytes += bytes;
         self.count += 1;
@@ -115,7 +124,8 @@ impl Admission {
         let proposal = self.take(client, u64::MAX);
         self.turn = turn;
         if let Some(queue) = self.queues.get(&client) {
-            self.turns.insert((turn + queue.steps(), client));
+            let steps = queue.steps(self.light_bytes());
+            self.turns.insert((turn + steps, client));
         }
         proposal
     }

@@ -218,6 +218,15 @@ fn a_light_client_gets_more_than_an_equal_share() {
 }
 
 #[test]
+fn a_client_with_far_less_than_the_others_stays_light() {
+    let mut follower = Follower::new();
+    (1..=2).for_each(|client| follower.flood(client, 40));
+    follower.flood(9, 12);
+    let answers = follower.serve_all();
+    assert_eq!(answers[WINDOW + 2 + 11], ("9/011".to_owned(), Ok(())));
+}
+
+#[test]
 fn large_writes_of_many_clients_leave_room_for_a_small_one() {
     let mut follower = Follower::new();
     (1..=20).for_each(|client| follower.propose(Some(client), "large", 104_000));
