@@ -15,8 +15,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tracing::{Level, Metadata};
-use tracing_subscriber::filter::LevelFilter;
+use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::fmt::MakeWriter;
+use tracing_subscriber::prelude::*;
 
 pub(crate) use self::object::JsonObject;
 pub use self::options::{LogLevel, LogOptions, Output, RotationOptions};
@@ -57,9 +58,12 @@ impl Log {
             .with_writer(outputs.clone())
             .with_max_level(level)
             .with_ansi(is_terminal);
+        // h2 has a debug line for each frame.
+        let most = Targets::new().with_default(level);
+        let most = most.with_target("h2", level.min(LevelFilter::INFO));
         match options.is_json {
-            true => log.event_format(json::JsonLines).init(),
-            false => log.init(),
+            true => log.event_format(json::JsonLines).finish().with(most).init(),
+            false => log.finish().with(most).init(),
         }
         std::panic::set_hook(Box::new(|panic| {
             let trace = Backtrace::capture();

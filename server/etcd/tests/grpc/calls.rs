@@ -29,6 +29,15 @@ async fn one_port_has_all_protocols() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_debug_log_has_no_frames() {
+    let (cluster, grpc) = node(&["--log-level=debug"]).await;
+    let member = &cluster.members[0];
+    assert_eq!(grpc.put("a", "1").await, Ok(2));
+    let log = member.log();
+    assert!(log.contains("DEBUG") && !log.contains("h2::"), "{log}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn calls_that_arrive_together_share_a_proposal_and_a_view() {
     let cluster = Cluster::start(2, &[]);
     let (member, grpc) = (&cluster.members[0], Grpc::to(&cluster.members[0]).await);
