@@ -155,28 +155,28 @@ fn fill_checksums(
 /// after it has little to do. Returns false if it gave up, because the store is in a hurry.
 fn write_back(store: &TreeStore, new_pages: &NewPages) -> Result<bool> {
     let stretches: Vec<u64> = bits_of(&new_pages.stretches).collect();
-    let (mut left, mut seen) = (&stretches[..], store.space().unwritten_pages());
+    let (mut left, mut seen) = (&stretches[..], store.space().logged_pages());
     while !left.is_empty() {
         if store.is_out_of_time() && left.len() > FEW_STRETCHES {
             return Ok(false);
         }
-        let before = std::mem::replace(&mut seen, store.space().unwritten_pages());
-        let count = step_stretches(left, seen.saturating_sub(before));
-        let (first, pages) = (left[0] * STRETCH_PAGES, count as u64 * STRETCH_PAGES);
+        let before = std::mem::replace(&mut seen, store.space().logged_pages());
+        let (first, pages) = take_step(&mut left, seen.saturating_sub(before));
         let written = store.page_file().write_back(first, pages);
         written.map_err(|error| store.stop_writes(error))?;
-        left = &left[count..];
     }
     Ok(true)
 }
 
-/// Returns how many adjacent stretches the next step takes: twice the pages that were `added` during
-/// the last one. The disk takes turns between steps and groups of the log, so with shorter steps each
-/// checkpoint would take longer than the one before.
-fn step_stretches(left: &[u64], added: u64) -> usize {
-    let most = (2 * added).div_ceil(STRETCH_PAGES);
-    let adjacent = left[0]..left[0] + most.clamp(1, MOST_STEP_STRETCHES);
-    adjacent.zip(left).take_while(|(a, b)| a == *b).count()
+/// Takes adjacent stretches, and returns their first page and their length: twice the pages that the log
+/// has `added` during the last step. The disk takes turns between steps and groups of the log, so with
+/// shorter steps each checkpoint would take longer than the one before.
+fn take_step(left: &mut &[u64], added: u64) -> (u64, u64) {
+    let (first, most) = (left[0], (2 * added).div_ceil(STRETCH_PAGES));
+    let adjacent = first..first + most.clamp(1, MOST_STEP_STRETCHES);
+    let count = adjacent.zip(*left).take_while(|(a, b)| a == *b).count();
+    *left = &left[count..];
+    (first * STRETCH_PAGES, count as u64 * STRETCH_PAGES)
 }
 
 /// Syncs `new_pages` and everything else that `meta` leads to, then writes and syncs `meta`. Returns
@@ -219,10 +219,11 @@ mod tests {
 
     #[test]
     fn a_step_outruns_the_writer_and_skips_no_stretch() {
-        let long: Vec<u64> = (7..100).collect();
-        let steps = [0, 128, 129, 1_000, 100_000].map(|added| step_stretches(&long, added));
-        assert_eq!(steps, [1, 1, 2, 8, 16]);
-        assert_eq!(step_stretches(&[3, 4, 6, 7], 1_000), 2);
-        assert_eq!(step_stretches(&[3], 1_000), 1);
+        let stretches: Vec<u64> = (7..40).chain([41]).collect();
+        let mut left = &stretches[..];
+        let steps = [0, 128, 129, 1_000, 9_999, 9_999, 9_999].map(|it| take_step(&mut left, it));
+        let expected = [(7, 1), (8, 1), (9, 2), (11, 8), (19, 16), (35, 5), (41, 1)];
+        assert_eq!(steps, expected.map(|(at, count)| (at * 256, count * 256)));
+        assert!(left.is_empty());
     }
 }

@@ -38,8 +38,8 @@ const MAX_DROPPED: usize = 100_000;
 /// busy clients.
 const TURN_BYTES: usize = 16 << 10;
 
-/// A client is light while no more than this waits for it, beside one command, or half as much as for
-/// the average client.
+/// A client is light while no more than this waits for it, beside one command. Long queues of others
+/// [raise the bound](Admission::light_bytes).
 const LIGHT_BYTES: usize = 64 << 10;
 
 /// The bytes of other clients count so many times. An equal share would be too little for a light client
@@ -90,16 +90,17 @@ impl Admission {
     /// Returns the most bytes that wait for a light client. With a fixed bound, one pause would make a
     /// steady client heavy, and its share would then be too small to catch up.
     fn light_bytes(&self) -> usize {
-        LIGHT_BYTES.max(self.bytes / self.queues.len().max(1) / 2)
+        let average = self.bytes / self.queues.len().max(1);
+        (average / 2).clamp(LIGHT_BYTES, 4 * LIGHT_BYTES)
     }
 
     /// Returns whether a proposal of `client` may wait, beside `sent` bytes that are not committed. The
-    /// last quarter of `limit` is kept for light clients, and half of that for those that stay light.
+    /// last quarter of `limit` is kept for light clients, and half of that for the lightest.
     fn fits(&self, client: Option<u64>, proposal: &Proposal, sent: usize, limit: usize) -> bool {
         let waiting = client.map(|client| self.queues.get(&client).map_or(0, |it| it.bytes));
         let eighths = match waiting {
             Some(bytes) if bytes > self.light_bytes() => 6,
-            Some(bytes) if bytes + weight(proposal) > self.light_bytes() => 7,
+            Some(bytes) if bytes + weight(proposal) > LIGHT_BYTES => 7,
             _ => 8,
         };
         sent + self.bytes + weight(proposal) <= limit / 8 * eighths

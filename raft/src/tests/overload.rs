@@ -201,7 +201,7 @@ fn a_light_client_and_the_member_itself_pass_the_heavy_ones() {
     let keys: Vec<&str> = answers.iter().map(|(key, _)| &key[..]).collect();
     assert_eq!(keys[WINDOW], "own");
     assert_eq!(keys[WINDOW + 1..][..10], ["light"; 10]);
-    // Only a few writes of the third client have found room, so it is light too.
+    // The third client has found room for far less, so it is light too.
     let heavy = keys[WINDOW + 11..].iter().filter(|it| !it.starts_with('3'));
     assert!(heavy.take(4).eq(&["1/005", "2/000", "1/006", "2/001"]));
     assert_eq!(keys[WINDOW + 13], "3/000");
@@ -224,6 +224,15 @@ fn a_client_with_far_less_than_the_others_stays_light() {
     follower.flood(9, 12);
     let answers = follower.serve_all();
     assert_eq!(answers[WINDOW + 2 + 11], ("9/011".to_owned(), Ok(())));
+}
+
+#[test]
+fn floods_of_unequal_size_leave_room_for_a_light_client() {
+    let mut follower = Follower::new();
+    for (client, count) in [(1, 86), (2, 40), (3, 40), (9, 1)] {
+        follower.flood(client, count);
+    }
+    assert!(follower.serve_all().contains(&("9/000".to_owned(), Ok(()))));
 }
 
 #[test]

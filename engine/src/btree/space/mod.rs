@@ -382,6 +382,11 @@ impl Space {
         self.new_pages.count
     }
 
+    /// Returns those of them that entries of the log have added.
+    pub(super) fn logged_pages(&self) -> u64 {
+        self.new_pages.count.saturating_sub(self.new_pages.unlogged)
+    }
+
     /// Returns the pages of the newest published state.
     pub(super) fn live(&self) -> Vec<Arc<ChunkWords>> {
         self.live.clone()

@@ -30,10 +30,11 @@ async fn one_port_has_all_protocols() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_debug_log_has_no_frames() {
-    let (cluster, grpc) = node(&["--log-level=debug"]).await;
-    let member = &cluster.members[0];
+    let (mut cluster, grpc) = node(&["--log-level=debug"]).await;
     assert_eq!(grpc.put("a", "1").await, Ok(2));
-    let log = member.log();
+    drop(grpc);
+    assert!(cluster.members[0].signal("TERM").success());
+    let log = cluster.members[0].log();
     assert!(log.contains("DEBUG") && !log.contains("h2::"), "{log}");
 }
 
