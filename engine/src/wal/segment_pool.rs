@@ -46,7 +46,7 @@ const FREE_PART: u64 = 64;
 /// A growing log keeps no spares on a disk with less free space: the store may need it.
 const TIGHT_BYTES: u64 = 256 << 20;
 
-/// What the log tells the thread that fills a segment.
+/// Signals from the log to the thread that fills a segment.
 #[derive(Default)]
 pub(super) struct FillSignals {
     /// The log is closed, so the segment can be given up.
