@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 
+use crate::common::load::Load;
 use crate::common::{Cluster, put, varvectl, wait_until};
 
 fn command(cluster: &Cluster, line: &str) -> Command {
@@ -139,6 +140,29 @@ async fn each_restore_has_the_hash_of_its_revision_after_kills_and_compactions()
         let new = restored(&cluster, &format!("backup --rev {revision}")).unwrap();
         assert_eq!(state(&new).await, (revision, hash));
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_revision_lies_between_two_chains() {
+    let cluster = Cluster::start(1, &[]);
+    let line = "snapshot follow backup --interval 500ms --full-interval 1s";
+    let mut follow = command(&cluster, line);
+    let follower = Follower(follow.stderr(Stdio::null()).spawn().unwrap());
+    let spans = || {
+        let mut spans = BTreeMap::new();
+        for (path, revision) in files(&cluster) {
+            let chain = path.parent().unwrap().to_owned();
+            spans.entry(chain).or_insert((revision, 0)).1 = revision;
+        }
+        Vec::from_iter(spans.into_values())
+    };
+    let load = Load::start(&cluster, 4);
+    wait_until("there are four chains", || spans().len() >= 4);
+    load.end().await;
+    drop(follower);
+    let spans = spans();
+    let is_joined = |pair: &[(i64, i64)]| pair[1].0 <= pair[0].1 + 1;
+    assert!(spans.windows(2).all(is_joined), "{spans:?}");
 }
 
 #[tokio::test]

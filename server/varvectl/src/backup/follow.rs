@@ -245,6 +245,8 @@ impl Follower<'_> {
         fs::create_dir(&unfinished).map_err(cannot("create", &unfinished))?;
         let full = self.ends[1].insert(end).last;
         self.beside(rest).await??;
+        // The old chain must reach the full snapshot, also if that took less than one interval.
+        self.round().await?;
         let renamed = fs::rename(&unfinished, &folder).and_then(|()| File::open(directory));
         (renamed.and_then(|it| it.sync_all())).map_err(cannot("create", &folder))?;
         note!("{} begins with a full snapshot of {full}", folder.display());
