@@ -16,8 +16,8 @@ const HOLD_ELECTION_TIMEOUTS: u64 = 120;
 /// How many times more log is kept for transfers than for slow followers.
 const TRANSFER_CATCHUPS: u64 = 16;
 
-/// The only member keeps this part of the bytes for followers: a new one gets a snapshot, and a start
-/// reads the whole log. The rest serves a store that has to open at the checkpoint before its last.
+/// Divides the bytes that the only member keeps for followers: a new one gets a snapshot, and a start
+/// reads the whole log. These bytes serve a store that has to open at the checkpoint before its last.
 const LONE_PART: u64 = 16;
 
 struct Transfer {

@@ -58,7 +58,7 @@ pub struct Config {
     pub election_timeout: Duration,
     /// How many entries the log keeps behind the last checkpoint, for followers that lag.
     pub snapshot_catchup_entries: u64,
-    /// The most bytes of such entries.
+    /// The most bytes of such entries. The only member of a cluster keeps a sixteenth of them.
     pub snapshot_catchup_bytes: u64,
     /// The size of the chunks in which snapshots are sent. A chunk that ends with a large entry
     /// may be longer.
