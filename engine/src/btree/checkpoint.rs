@@ -9,6 +9,8 @@
 //!   could not be written for lack of space are written by the next checkpoint.
 //! - After a failed write or sync the store is read-only. The same data is never synced again.
 
+use std::time::{Duration, Instant};
+
 use super::bitmap::bits_of;
 use super::meta::{META_PAGES, Meta, SECTOR_BYTES};
 use super::page::PAGE_BYTES;
@@ -22,6 +24,8 @@ use crate::backend::{Applied, BackendError, Result};
 const FEW_STRETCHES: usize = 32;
 /// The most stretches in a step of the write-back: 16 MiB.
 const MOST_STEP_STRETCHES: u64 = 16;
+/// A stop waits for the end of a pause.
+const LONGEST_PAUSE: Duration = Duration::from_millis(50);
 
 /// If a checkpoint panics, the pages that it took over are never written. So the store becomes
 /// read-only.
@@ -162,10 +166,26 @@ fn write_back(store: &TreeStore, new_pages: &NewPages) -> Result<bool> {
         }
         let before = std::mem::replace(&mut seen, store.space().logged_pages());
         let (first, pages) = take_step(&mut left, seen.saturating_sub(before));
+        let started = Instant::now();
         let written = store.page_file().write_back(first, pages);
         written.map_err(|error| store.stop_writes(error))?;
+        if !left.is_empty() && !store.is_hurried() {
+            let done = new_pages.count * (stretches.len() - left.len()) as u64;
+            let done = done / stretches.len() as u64;
+            std::thread::sleep(pause(started.elapsed(), done, seen));
+        }
     }
     Ok(true)
+}
+
+/// Returns the pause after a step that `took` so long. It leaves three quarters of the disk's time to
+/// clients, while the log has `added` some pages, but under half of those that are `done`. So
+/// the checkpoint still outruns the writer.
+fn pause(took: Duration, done: u64, added: u64) -> Duration {
+    if (1..done / 2).contains(&added) {
+        return LONGEST_PAUSE.min(3 * took);
+    }
+    Duration::ZERO
 }
 
 /// Takes adjacent stretches, and returns their first page and their length: twice the pages that the log
@@ -225,5 +245,12 @@ mod tests {
         let expected = [(7, 1), (8, 1), (9, 2), (11, 8), (19, 16), (35, 5), (41, 1)];
         assert_eq!(steps, expected.map(|(at, count)| (at * 256, count * 256)));
         assert!(left.is_empty());
+    }
+
+    #[test]
+    fn a_checkpoint_pauses_only_while_it_is_far_ahead_of_a_writer() {
+        let millis = |(took, added)| pause(Duration::from_millis(took), 400, added).as_millis();
+        let steps = [(2, 0), (2, 1), (2, 199), (2, 200), (5_000, 1)];
+        assert_eq!(steps.map(millis), [0, 6, 6, 0, 50]);
     }
 }

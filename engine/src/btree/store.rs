@@ -152,6 +152,10 @@ impl TreeStore {
         self.hurried.get_or_init(Instant::now);
     }
 
+    pub(super) fn is_hurried(&self) -> bool {
+        self.hurried.get().is_some()
+    }
+
     pub(super) fn is_out_of_time(&self) -> bool {
         self.hurried
             .get()

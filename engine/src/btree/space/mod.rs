@@ -111,7 +111,7 @@ pub(super) struct NewPages {
     /// One bit for each stretch of [`STRETCH_PAGES`] pages that has new ones.
     pub(super) stretches: Vec<u64>,
     /// Their number. Single pages and segments that were freed again do not count, because they are reused first.
-    count: u64,
+    pub(super) count: u64,
     /// The first state that made some.
     first_birth: Option<u64>,
     /// How many pages a vacuum has moved.
