@@ -117,8 +117,8 @@ impl ApiServers {
             slots.try_for_each_concurrent(FILLERS, create).await?;
             objects.borrow_mut().written = ChangeSum::default();
         }
-        // The watches connect meanwhile.
-        all.start = Instant::now() + Duration::from_secs(2);
+        // Meanwhile the watches connect, and the stores finish writing what has filled them.
+        all.start = Instant::now() + Duration::from_secs(5);
         Ok(all)
     }
 
