@@ -18,6 +18,7 @@ mod faults;
 mod hooked;
 mod inline;
 mod inspect;
+mod pace;
 mod readers;
 mod scrub;
 mod vacuum;

@@ -18,6 +18,8 @@ pub(crate) struct HookedDisk {
     pub(crate) name: &'static str,
     pub(crate) sync: Hook,
     pub(crate) truncate: Hook,
+    /// Gets the length of each write-back.
+    pub(crate) write_back: Arc<dyn Fn(u64) + Send + Sync>,
     /// Direct reads come from here if it is set: the device under the page cache.
     pub(crate) device: Option<SimDisk>,
 }
@@ -29,6 +31,7 @@ impl HookedDisk {
             name,
             sync: Arc::new(|| true),
             truncate: Arc::new(|| true),
+            write_back: Arc::new(drop),
             device: None,
         }
     }
@@ -121,6 +124,11 @@ impl File for HookedFile {
             true => self.inner.sync(),
             false => Ok(()),
         }
+    }
+
+    fn write_back(&self, offset: u64, length: u64) -> disk::Result<()> {
+        (self.disk.write_back)(length);
+        self.inner.write_back(offset, length)
     }
 
     fn write_durable(&self, buf: &[u8], offset: u64) -> disk::Result<()> {

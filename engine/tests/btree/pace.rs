@@ -1,0 +1,86 @@
+//! A checkpoint fits its steps to the writer beside it, and stays whole at any pace.
+
+use std::sync::{Arc, Mutex, mpsc};
+use std::time::{Duration, Instant};
+
+use varve_engine::backend::{Applied, Backend, TreeId};
+use varve_engine::btree::{Btree, Options};
+
+use crate::hooked::HookedDisk;
+use crate::{check, new_disk, open, path};
+
+const MIB: u64 = 1 << 20;
+const STORE_MIB: u64 = 12;
+/// The least time that the disk takes for a step.
+const STEP_TIME: Duration = Duration::from_millis(10);
+
+/// Replaces the first values, of 4 KiB each, as the entry `index` of the log.
+fn write(store: &Btree, index: u64, bytes: u64) {
+    let mut batch = store.begin().expect("a batch");
+    for key in 0..bytes / 4096 {
+        let put = batch.put(TreeId(1), &key.to_be_bytes(), &[index as u8; 4096]);
+        put.expect("put");
+    }
+    batch.publish(Applied { term: 1, index }).expect("publish");
+}
+
+/// Makes a checkpoint while `bytes` are written during each step, and then loses power. Returns the
+/// length of each step, and the pause before it.
+fn steps_beside_a_writer(bytes: u64) -> Vec<(u64, Duration)> {
+    let disk = new_disk(false);
+    let mut hooked = HookedDisk::new(disk.clone(), "store");
+    let (started, starts) = mpsc::channel();
+    let (end, ended) = mpsc::channel();
+    let (ended, step_started) = (Mutex::new(ended), started.clone());
+    hooked.write_back = Arc::new(move |length| {
+        // Shorter writes are the meta page, or the end of the file.
+        if length >= MIB {
+            step_started.send(Some(length)).expect("the test listens");
+            ended.lock().unwrap().recv().expect("the test answers");
+        }
+    });
+    let store = Btree::open(&hooked, path(), Options { map_bytes: 1 << 28 }).expect("a new store");
+    write(&store, 1, STORE_MIB * MIB);
+    let mut steps = Vec::new();
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let checkpoint = store.checkpoint();
+            started.send(None).expect("the test listens");
+            checkpoint.expect("a checkpoint");
+        });
+        let (end, mut last_end) = (end, Instant::now());
+        while let Some(length) = starts.recv().expect("the checkpoint reports") {
+            steps.push((length, last_end.elapsed()));
+            write(&store, 1 + steps.len() as u64, bytes);
+            std::thread::sleep(STEP_TIME);
+            last_end = Instant::now();
+            end.send(()).expect("the step waits");
+        }
+    });
+    for seed in 0..3 {
+        let store = open(&disk.crash_now(seed)).expect("opens after the crash");
+        check(&store);
+        let snapshot = store.snapshot().expect("a snapshot");
+        for key in 0..STORE_MIB * MIB / 4096 {
+            let value = snapshot.get(TreeId(1), &key.to_be_bytes()).expect("get");
+            assert!(value.as_deref() == Some(&[1; 4096]), "key {key}");
+        }
+    }
+    steps
+}
+
+#[test]
+fn beside_a_slow_writer_the_steps_are_short_and_have_pauses() {
+    let steps = steps_beside_a_writer(4096);
+    assert!(steps.len() as u64 >= STORE_MIB, "{steps:?}");
+    assert!(steps.iter().all(|it| it.0 == MIB), "{steps:?}");
+    // The writer is noticed after the first step.
+    let pauses = steps[2..].iter().map(|it| it.1);
+    assert!(pauses.min() >= Some(3 * STEP_TIME), "{steps:?}");
+}
+
+#[test]
+fn beside_a_fast_writer_the_steps_outrun_it() {
+    let steps = steps_beside_a_writer(2 * MIB);
+    assert!(steps[0].0 == MIB && steps[1].0 >= 4 * MIB, "{steps:?}");
+}
