@@ -136,8 +136,11 @@ impl Drawing {
         for it in &self.texts {
             let ((x, y), size, text) = (it.spot, it.size, escape(&it.text));
             let turn = if it.is_upright { " rotate(-90)" } else { "" };
+            // The length keeps a wider font in its place.
+            let length = text_width(&it.text, size);
             svg += &format!(
-                "<text transform=\"translate({x:.2} {y:.2}){turn}\" font-size=\"{size}\">{text}</text>\n"
+                "<text transform=\"translate({x:.2} {y:.2}){turn}\" font-size=\"{size}\" \
+                 textLength=\"{length:.2}\" lengthAdjust=\"spacingAndGlyphs\">{text}</text>\n"
             );
         }
         svg + "</svg>\n"
