@@ -8,6 +8,7 @@ use super::args::EnginesArgs;
 use super::results::Row;
 use super::table::STEPS;
 use crate::plot::{Axis, Estimate, Plot};
+use crate::table::grouped;
 
 /// Saves the rates as curves over the size if there are several sizes, or else as bars.
 pub(super) fn save(
@@ -22,15 +23,15 @@ pub(super) fn save(
     let has_sizes = args.keys.len() > 1;
     for rows in rows.chunk_by(|a, b| load(a) == load(b)) {
         let (pipelined, count) = load(rows[0]);
-        let kind = if pipelined { "in flight" } else { "thread(s)" };
+        let kind = if pipelined { "in flight" } else { "threads" };
         let suffix = if pipelined { "-pipelined" } else { "" };
         for (step, name) in STEPS {
-            let (title, unit) = (format!("{name}, {count} {kind}"), "keys per second");
+            let (title, unit) = (format!("{name}, {kind}: {count}"), "keys per second");
             let mut plot = if has_sizes {
                 let sizes = Axis::log("keys in the store");
                 Plot::curves(&title, caption, sizes, Axis::log(unit))
             } else {
-                let caption = format!("{} keys. {caption}", args.keys[0]);
+                let caption = format!("{} keys. {caption}", grouped(args.keys[0].into()));
                 Plot::bars(&title, &caption, Axis::linear(unit))
             };
             for row in rows {

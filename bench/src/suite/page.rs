@@ -188,8 +188,9 @@ impl<'a> SuiteReport<'a> {
             html += &table(about, &rows(&step["result"]["table"]));
         }
         for result in self.steps("interference").map(|step| &step["result"]) {
-            for one in list(&result["tables"]) {
-                html += &table("A steady load without / with a big job", &rows(one));
+            let titles = ["A steady load without / with a big job", "The jobs"];
+            for (title, one) in titles.into_iter().zip(list(&result["tables"])) {
+                html += &table(title, &rows(one));
             }
             for plot in list(&result["plots"]) {
                 html += &format!("<section class=\"wide\">{}</section>\n", text(&plot["svg"]));
