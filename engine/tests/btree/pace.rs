@@ -31,11 +31,11 @@ fn steps_beside_a_writer(bytes: u64) -> Vec<(u64, Duration)> {
     let mut hooked = HookedDisk::new(disk.clone(), "store");
     let (started, starts) = mpsc::channel();
     let (end, ended) = mpsc::channel();
-    let (ended, step_started) = (Mutex::new(ended), started.clone());
+    let ended = Mutex::new(ended);
     hooked.write_back = Arc::new(move |length| {
         // Shorter writes are the meta page, or the end of the file.
         if length >= MIB {
-            step_started.send(Some(length)).expect("the test listens");
+            started.send(length).expect("the test listens");
             ended.lock().unwrap().recv().expect("the test answers");
         }
     });
@@ -43,13 +43,12 @@ fn steps_beside_a_writer(bytes: u64) -> Vec<(u64, Duration)> {
     write(&store, 1, STORE_MIB * MIB);
     let mut steps = Vec::new();
     std::thread::scope(|scope| {
-        scope.spawn(|| {
-            let checkpoint = store.checkpoint();
-            started.send(None).expect("the test listens");
-            checkpoint.expect("a checkpoint");
-        });
+        let checkpoint = scope.spawn(|| store.checkpoint().expect("a checkpoint"));
         let (end, mut last_end) = (end, Instant::now());
-        while let Some(length) = starts.recv().expect("the checkpoint reports") {
+        while !checkpoint.is_finished() {
+            let Ok(length) = starts.recv_timeout(STEP_TIME) else {
+                continue;
+            };
             steps.push((length, last_end.elapsed()));
             write(&store, 1 + steps.len() as u64, bytes);
             std::thread::sleep(STEP_TIME);
