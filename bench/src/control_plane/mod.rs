@@ -120,7 +120,9 @@ pub(crate) async fn run(
     }
     print(&trials);
     runner.document["runs"] = json!(trials);
-    runner.plot("control-plane", &plot(&trials, members))?;
+    for (name, plot) in plots(&trials, members) {
+        runner.plot(name, &plot)?;
+    }
     trials.retain(|it| it.system == TargetKind::VarveEtcd.name());
     let passed = trials.iter().filter(|it| it.failure.is_none()).count();
     runner.is_right = passed == trials.len() || args.search && passed > 0;
@@ -222,24 +224,27 @@ fn print(trials: &[Trial]) {
     table.print();
 }
 
-fn plot(trials: &[Trial], members: usize) -> Plot {
-    let caption = format!(
-        "{members} member(s), one run for each point. The limits are {LEASE_LIMIT} ms for leases and {EVENT_LIMIT} ms for events."
-    );
-    let (x, y) = (
-        Axis::log("nodes of Kubernetes"),
-        Axis::log("99th percentile, ms"),
-    );
-    let mut plot = Plot::curves("The whole load of Kubernetes", &caption, x, y);
-    for it in trials {
-        for (name, millis) in [("leases", it.lease_p99_ms), ("events", it.event_p99_ms)] {
-            plot.add(
-                &format!("{}: {name}", it.system),
-                it.cluster_nodes.into(),
-                millis,
-            );
-        }
+/// Returns the plots of the leases' and the events' latency, with their names.
+fn plots(trials: &[Trial], members: usize) -> [(&'static str, Plot); 2] {
+    let mut leases = latency_plot("lease updates", LEASE_LIMIT, members);
+    let mut events = latency_plot("events", EVENT_LIMIT, members);
+    for trial in trials {
+        let nodes = trial.cluster_nodes.into();
+        leases.add(trial.system, nodes, trial.lease_p99_ms);
+        events.add(trial.system, nodes, trial.event_p99_ms);
     }
+    [("control-plane", leases), ("control-plane-events", events)]
+}
+
+fn latency_plot(subject: &str, limit_ms: f64, members: usize) -> Plot {
+    let title = format!("The whole load of Kubernetes: {subject}");
+    let caption = format!(
+        "{members} member(s), one run for each point. The grey line is the limit of {limit_ms} ms."
+    );
+    let x = Axis::log("nodes of Kubernetes");
+    let y = Axis::log("99th percentile, ms");
+    let mut plot = Plot::curves(&title, &caption, x, y);
+    plot.set_limit(limit_ms);
     plot
 }
 

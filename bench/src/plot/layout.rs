@@ -21,15 +21,15 @@ const MIDDLE: f64 = 0.5;
 const END: f64 = 1.0;
 const BLACK: Ink = Ink::line(0x000000, 0.6);
 const GRID: Ink = Ink::line(0xdddddd, 0.4);
+pub(super) const LIMIT: Ink = Ink::line(0x777777, 1.0);
 
 pub(super) fn draw(plot: &Plot) -> Drawing {
     let mut page = Drawing::new(&plot.title);
     paragraph(&mut page, &plot.title, TITLE);
     page.height += 5.0;
     let ends = plot.points.iter().flat_map(|it| [it.y.low, it.y.high]);
-    let values = plot
-        .y
-        .scale(ends.chain(plot.points.iter().map(|it| it.y.value)));
+    let values = plot.points.iter().map(|it| it.y.value);
+    let values = plot.y.scale(ends.chain(values).chain(plot.limit));
     match &plot.x {
         Some(x) => {
             legend(&mut page, plot);
@@ -151,6 +151,9 @@ fn curves(page: &mut Drawing, plot: &Plot, x_axis: &super::Axis, ys: &Scale) {
     page.upright_text((MARGIN + 6.0, (top + bottom) / 2.0), LABEL, &plot.y.label);
     page.height = bottom;
     bottom_axis(page, &xs, &x_axis.label, [left, right, top]);
+    if let Some(limit) = plot.limit {
+        page.path(vec![(left, y(limit)), (right, y(limit))], LIMIT);
+    }
     let is_shown = |it: &Point| x_axis.can_show(it.x) && plot.y.can_show(it.y.value);
     for (series, style) in plot.styles().into_iter().enumerate() {
         let points = || plot.points.iter().filter(|it| it.series == series);

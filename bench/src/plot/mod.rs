@@ -95,6 +95,8 @@ pub struct Plot {
     points: Vec<Point>,
     /// Marked parts of the x axis, with the index of their series.
     spans: Vec<(usize, Range<f64>)>,
+    /// A marked value of the y axis.
+    limit: Option<f64>,
 }
 
 impl Plot {
@@ -118,6 +120,7 @@ impl Plot {
             groups: Vec::new(),
             points: Vec::new(),
             spans: Vec::new(),
+            limit: None,
         }
     }
 
@@ -135,6 +138,11 @@ impl Plot {
     /// Marks a part of the x axis with a strip above the frame, in the colour of a curve.
     pub fn add_span(&mut self, series: &str, span: Range<f64>) {
         self.spans.push((index_of(&mut self.series, series), span));
+    }
+
+    /// Draws a grey line across a plot of curves, at the value `y`.
+    pub fn set_limit(&mut self, y: f64) {
+        self.limit = Some(y).filter(|y| self.y.can_show(*y));
     }
 
     /// Adds a bar. The bars of a group are drawn together. The group may be empty.

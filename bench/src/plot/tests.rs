@@ -101,3 +101,22 @@ fn the_table_of_a_pdf_leads_to_its_objects() {
         assert!(object.starts_with(format!("{number} 0 obj").as_bytes()));
     }
 }
+
+#[test]
+fn a_limit_is_a_level_line_in_the_frame_even_above_all_points() {
+    let mut plot = Plot::curves("Latency", "", Axis::log("nodes"), Axis::log("ms"));
+    plot.add("varve", 1e3, 2.0);
+    plot.add("varve", 1e4, 3.0);
+    plot.set_limit(50.0);
+    let page = layout::draw(&plot);
+    let heights = |color| {
+        let paths = page.paths.iter().filter(|(_, ink)| ink.color == color);
+        Vec::from_iter(paths.flat_map(|(spots, _)| spots).map(|spot| spot.1))
+    };
+    let [left, right] = heights(layout::LIMIT.color)[..] else {
+        panic!("not one line");
+    };
+    assert_eq!(left, right);
+    let frame = heights(0x000000);
+    assert!(frame.iter().any(|y| *y <= left) && frame.iter().any(|y| *y > left));
+}
