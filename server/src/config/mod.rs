@@ -183,6 +183,7 @@ pub struct Config {
     pub election_ms: u64,
     pub snapshot_count: u64,
     pub checkpoint_max_log_mib: u64,
+    pub wal_segment_mib: u64,
     pub memory_mlock: bool,
     /// `--scrub-interval`.
     pub scrub_interval: Duration,
@@ -195,6 +196,7 @@ pub struct Config {
     pub corrupt_check_time: Duration,
     /// Limit for sending snapshots to other members, in MiB per second. 0 means no limit.
     pub snapshot_rate_limit_mib: u64,
+    pub slow_snapshot_timeout: Duration,
     pub cors: Vec<String>,
     pub console: Console,
     pub auth_token: AuthToken,
@@ -612,6 +614,16 @@ mod tests {
     /// Random values are built from pieces that are meaningful to one of the parsers.
     #[test]
     fn random_input_never_panics() {
+        load_random_input(1_000);
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn much_more_random_input_never_panics() {
+        load_random_input(20_000);
+    }
+
+    fn load_random_input(rounds: usize) {
         let pieces = [
             "http://",
             "https://",
@@ -650,7 +662,7 @@ mod tests {
         ];
         let mut random = Random::new(1);
         let (mut taken, mut refused) = (0, 0);
-        for _ in 0..20_000 {
+        for _ in 0..rounds {
             let setting = &options::SETTINGS[random.below(options::SETTINGS.len())];
             let parts = (0..random.below(6)).map(|_| pieces[random.below(pieces.len())]);
             let value: String = parts.collect();
@@ -668,7 +680,7 @@ mod tests {
             let _ = file::parse(&value, &mut Vec::new());
         }
         assert!(
-            taken > 1000 && refused > 1000,
+            taken > rounds / 20 && refused > rounds / 20,
             "{taken} taken, {refused} refused"
         );
     }

@@ -274,6 +274,13 @@ settings! {
          each connection, or 128 KiB with TLS. 0 means a quarter of the memory of the machine or\n\
          the container.",
         |config, text| config.client_memory_mib = number::<u32>(text)?.into();
+    Limits "slow-snapshot-timeout" = "30s",
+        "Time for which a client may read nothing of a snapshot, from 1s to 24h. After it, the\n\
+         snapshot ends if it makes the store grow or delays another one.",
+        |config, text| config.slow_snapshot_timeout = match duration(text)? {
+            time if (1..=24 * 3600).contains(&time.as_secs()) => time,
+            _ => return Err("must be from 1s to 24h".to_owned()),
+        };
     Security "cert-file" = "" => tls.clients.files.cert: path,
         "Path to the certificate for https:// URLs of clients, in PEM. This file and all others of\n\
          this section are read again when they change.";
@@ -360,6 +367,13 @@ settings! {
     Storage "checkpoint-max-log-mib" = "1024" => checkpoint_max_log_mib: positive,
         "Most MiB of log between two checkpoints. More makes heavy writes to a large store faster,\n\
          less makes the start after a crash faster.";
+    Storage "wal-segment-mib" = "64",
+        "Size (in MiB) of new files of the log, from 1 to 1024. A new member writes two of them.\n\
+         Smaller ones save space, but heavy writes wait more often for the next one.",
+        |config, text| config.wal_segment_mib = match number(text)? {
+            mib @ 1..=1024 => mib,
+            _ => return Err("must be from 1 to 1024".to_owned()),
+        };
     Storage "memory-mlock" = "false" => memory_mlock: boolean,
         "Keep the whole store in memory, so that the kernel cannot evict its pages. The store must\n\
          fit into the memory, and into the limit `ulimit -l`.";

@@ -331,6 +331,7 @@ impl RunningNode {
             limits: request_limits(config),
             wishes: Wishes::of(config),
             election_timeout: Duration::from_millis(config.election_ms),
+            slow_snapshot_timeout: config.slow_snapshot_timeout,
             exports: Arc::new(config.member_dir().into()),
             extensive_metrics: config.extensive_metrics,
             slow_log: SlowLog::new(config.slow_request),
@@ -651,6 +652,7 @@ fn raft_config(
         snapshot_catchup_entries: config.snapshot_catchup_entries,
         snapshot_count: config.snapshot_count,
         checkpoint_max_bytes: config.checkpoint_max_log_mib.saturating_mul(1 << 20),
+        wal_segment_bytes: config.wal_segment_mib << 20,
         scrub_interval: config.scrub_interval,
         corrupt_check_time: config.corrupt_check_time,
         force_new_cluster: config

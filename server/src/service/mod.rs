@@ -121,6 +121,8 @@ pub struct Service {
     pub(crate) wishes: Wishes,
     /// `--election-timeout`.
     pub(crate) election_timeout: Duration,
+    /// `--slow-snapshot-timeout`.
+    pub(crate) slow_snapshot_timeout: Duration,
     /// The directory for a snapshot in etcd's format, which is locked while it holds one.
     pub(crate) exports: Arc<tokio::sync::Mutex<PathBuf>>,
     /// The audit log, if there is one.

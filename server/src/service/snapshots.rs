@@ -2,7 +2,7 @@
 //!
 //! A snapshot holds a view, whose pages cannot be reused, or a file. A client may take any time to read
 //! it, as long as nobody else pays for that. Otherwise a *slow* client does not get the rest: one that
-//! reads nothing for [`PATIENCE`], or less than [`LEAST_BYTES_PER_SECOND`] on average.
+//! reads nothing for `--slow-snapshot-timeout`, or less than [`LEAST_BYTES_PER_SECOND`] on average.
 
 use std::io::Read;
 use std::pin::pin;
@@ -21,7 +21,6 @@ use super::Guarded;
 
 /// Size of a chunk. Its last entry may exceed it.
 const CHUNK_BYTES: usize = 256 << 10;
-const PATIENCE: Duration = Duration::from_secs(30);
 const LEAST_BYTES_PER_SECOND: u64 = 1 << 20;
 /// Pause between checks whether a snapshot is in the way.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -120,13 +119,14 @@ impl Guarded {
         mut send: impl FnMut(SnapshotPart) -> F,
     ) -> Result<(), WireError> {
         let (started, mut sent) = (Instant::now(), 0);
+        let max_pause = self.slow_snapshot_timeout;
         loop {
             // Reading a part may wait for the disk, and the last one may count all entries.
             let place = self.memory.long_reads.wait(1).await;
             self.check_now(&|check| check(Need::Root))?;
             let (bytes, left) = block_in_place(|| next(sent))?;
             drop(place);
-            let due = due(started, Instant::now(), sent);
+            let due = due(started, Instant::now(), sent, max_pause);
             sent += bytes.len() as u64;
             let mut sending = pin!(send(SnapshotPart {
                 header,
@@ -135,9 +135,9 @@ impl Guarded {
             }));
             loop {
                 if Instant::now() > due && self.node.lacks_space() {
-                    return Err(too_slow("the disk is full"));
+                    return Err(too_slow("the disk is full", max_pause));
                 } else if Instant::now() > due && does_harm() {
-                    return Err(too_slow(harm));
+                    return Err(too_slow(harm, max_pause));
                 } else if let Ok(outcome) = timeout(PAUSE, &mut sending).await {
                     break outcome?;
                 }
@@ -152,14 +152,14 @@ impl Guarded {
 }
 
 /// Returns when a client counts as slow that has received `bytes` in total, the last of them at `last`.
-fn due(started: Instant, last: Instant, bytes: u64) -> Instant {
-    let slowest = PATIENCE + Duration::from_secs(bytes / LEAST_BYTES_PER_SECOND);
-    (last + PATIENCE).min(started + slowest)
+fn due(started: Instant, last: Instant, bytes: u64, max_pause: Duration) -> Instant {
+    let slowest = max_pause + Duration::from_secs(bytes / LEAST_BYTES_PER_SECOND);
+    (last + max_pause).min(started + slowest)
 }
 
-fn too_slow(harm: &str) -> WireError {
+fn too_slow(harm: &str, max_pause: Duration) -> WireError {
     let text = format!(
-        "{}: the snapshot was taken in too slowly (nothing for {PATIENCE:?}, or less than \
+        "{}: the snapshot was taken in too slowly (nothing for {max_pause:?}, or less than \
          {LEAST_BYTES_PER_SECOND} bytes a second), and {harm}; ask again",
         ApiError::Timeout
     );
@@ -180,9 +180,10 @@ mod tests {
     fn a_client_is_slow_after_a_pause_or_at_a_low_rate() {
         let started = Instant::now();
         let at = |seconds| started + Duration::from_secs(seconds);
-        assert_eq!(due(started, at(0), 0), at(30));
-        assert_eq!(due(started, at(25), 100), at(30));
-        assert_eq!(due(started, at(25), 100 << 20), at(55));
-        assert_eq!(due(started, at(125), 100 << 20), at(130));
+        let due = |last, bytes| due(started, last, bytes, Duration::from_secs(30));
+        assert_eq!(due(at(0), 0), at(30));
+        assert_eq!(due(at(25), 100), at(30));
+        assert_eq!(due(at(25), 100 << 20), at(55));
+        assert_eq!(due(at(125), 100 << 20), at(130));
     }
 }

@@ -6,7 +6,7 @@ use std::{env, fs};
 
 use crate::common::{Cluster, run_to_end, wait_until};
 
-const UPDATE: &str = "VARVE_UPDATE_DOCS=1 cargo test -p varve --test node reference";
+const UPDATE: &str = "VARVE_UPDATE_DOCS=1 cargo test -p varve --test main reference";
 
 fn assert_current(name: &str, text: &str) {
     let text = format!("{text}\nThis page is generated: `{UPDATE}`.\n");
