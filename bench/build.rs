@@ -22,7 +22,8 @@ fn output(program: &str, arguments: &[&str]) -> Option<String> {
     output.status.success().then_some(text)
 }
 
-fn main() {
+/// Returns the commit, and has this script run again when it changes.
+fn commit() -> String {
     // The log of HEAD grows with each commit and each checkout.
     let log = output("git", &["rev-parse", "--git-path", "logs/HEAD"]);
     for path in SOURCES.into_iter().chain(log.as_deref()) {
@@ -36,7 +37,18 @@ fn main() {
     if output("git", &[&status[..], &SOURCES].concat()).is_some_and(|text| !text.is_empty()) {
         commit += "-dirty";
     }
+    commit
+}
+
+fn main() {
+    println!("cargo::rerun-if-changed=build.rs");
     let variable = |name| std::env::var(name).unwrap_or_default();
+    // Other builds are for tests, and are not compiled again after each commit.
+    let commit = if variable("PROFILE") == "release" {
+        commit()
+    } else {
+        "unknown".into()
+    };
     let build = format!(
         "{}, opt-level {}, {}, {} {}",
         variable("PROFILE"),

@@ -63,6 +63,17 @@ fn all_engines_get_the_same_work() {
     assert!(!printed.contains("too few flushes"), "{printed}");
 }
 
+/// Without the library, the test above leaves RocksDB out.
+#[test]
+#[ignore = "needs RocksDB"]
+fn rocksdb_gets_that_work_too() {
+    let names = varve_bench::engines::stores::names();
+    if !names.iter().any(|name| name == "rocksdb") {
+        return varve_testing::skip::missing("RocksDB");
+    }
+    all_engines_get_the_same_work();
+}
+
 #[test]
 fn an_interrupted_run_is_resumed_and_repeated_from_its_file() {
     let folder = tempfile::tempdir().unwrap();

@@ -56,7 +56,7 @@ pub enum Mutation {
 impl Mutation {
     /// The bugs that the simulation finds, with their names on the command line. The
     /// models in `btree/tests/models.rs` and the B+tree's crash test find those of the B+tree, and
-    /// `tests/agreement.rs` finds `BudgetHalved`.
+    /// `tests/mvcc/agreement.rs` finds `BudgetHalved`.
     pub const ALL: [(&'static str, Self); 15] = [
         ("ack-before-sync", Self::AckBeforeSync),
         ("vote-not-persisted", Self::VoteNotPersisted),

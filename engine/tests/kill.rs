@@ -35,7 +35,6 @@ const KEYS: usize = 300;
 /// The number of batches that a writer submits before it waits.
 const AHEAD: usize = 6;
 
-const CHILD_KIND: &str = "VARVE_TEST_CHILD_KIND";
 const CHILD_PATH: &str = "VARVE_TEST_CHILD_PATH";
 const SEED: &str = "VARVE_SEED";
 
@@ -321,15 +320,10 @@ fn tidy(store: &Store, seed: u64) {
     }
 }
 
-/// Not a test by itself: the process that the tests start and kill.
-#[test]
-fn child() {
-    let (Ok(kind), Ok(path)) = (env::var(CHILD_KIND), env::var(CHILD_PATH)) else {
-        return;
-    };
+/// Runs in the process that a test starts and kills.
+fn write_until_killed(kind: &str, path: &Path) {
     let seed = variable(SEED, 1);
-    let store = Store::open(&kind, Path::new(&path));
-    let (store, kind) = (&store, &kind[..]);
+    let store = &Store::open(kind, path);
     std::thread::scope(|scope| {
         for writer in 0..WRITERS {
             scope.spawn(move || write(store, kind, seed, writer));
@@ -370,8 +364,8 @@ impl Told {
 fn run_and_kill(kind: &str, path: &Path, seed: u64, random: &mut Random) -> Told {
     let starting = STARTING.lock();
     let mut child = Command::new(env::current_exe().expect("own path"))
-        .args(["--exact", "child", "--nocapture", "--test-threads", "1"])
-        .env(CHILD_KIND, kind)
+        .args(["--exact", "--include-ignored", "--nocapture"])
+        .arg(std::thread::current().name().expect("the test's name"))
         .env(CHILD_PATH, path)
         .env(SEED, seed.to_string())
         .stdout(Stdio::piped())
@@ -414,6 +408,9 @@ fn run_and_kill(kind: &str, path: &Path, seed: u64, random: &mut Random) -> Told
 }
 
 fn kill_again_and_again(kind: &str) {
+    if let Some(path) = env::var_os(CHILD_PATH) {
+        return write_until_killed(kind, Path::new(&path));
+    }
     let (kills, seed) = (variable("VARVE_TEST_KILLS", 20), variable(SEED, 1));
     let folder = tempfile::tempdir().expect("a temporary directory");
     let path = folder.path().join("store");

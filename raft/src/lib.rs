@@ -39,7 +39,7 @@ mod node;
 pub mod simulation;
 mod snapshot;
 #[cfg(any(test, feature = "simulation"))]
-#[path = "../tests/common/stores.rs"]
+#[path = "../tests/node/common/stores.rs"]
 #[allow(unreachable_pub)]
 mod test_stores;
 #[cfg(test)]

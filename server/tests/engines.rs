@@ -12,6 +12,7 @@ use varve_types::{CompactionRequest, DeleteRangeRequest, RangeRequest};
 
 /// The clusters that run at the same time.
 const CLUSTERS_AT_ONCE: usize = 2;
+const WAL_SEGMENT_MIB: u32 = 4;
 
 /// Number of acknowledged writes between two steps.
 const WRITES: u64 = 500;

@@ -186,11 +186,12 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs temporary files on a disk"]
     fn the_device_counts_a_synced_write() {
         assert_eq!(device_bytes_written(Path::new("/proc")), None);
         let file = tempfile::NamedTempFile::new().unwrap();
         let Some(before) = device_bytes_written(file.path()) else {
-            return eprintln!("not run: temporary files have no device");
+            return varve_testing::skip::unsupported("temporary files have no block device");
         };
         std::fs::write(file.path(), vec![1; 1 << 20]).unwrap();
         file.as_file().sync_all().unwrap();

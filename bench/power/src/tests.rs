@@ -123,6 +123,7 @@ fn a_write_is_torn_between_sectors_and_nowhere_else() {
 /// After a power loss, a file has a length that it had at some time since its last sync, and so
 /// does each byte.
 #[test]
+#[ignore = "slow"]
 fn a_loss_leaves_only_bytes_that_the_file_had_since_its_sync() {
     let mut changed = 0;
     for seed in 0..300 {
@@ -260,8 +261,8 @@ fn no_sync_succeeds_after_a_cut() {
     image.sync(inode).unwrap();
 }
 
-/// Uses the kernel. Skipped on machines that do not allow the mount.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_mounted_one_loses_what_programs_did_not_sync() {
     let folder = tempfile::tempdir().unwrap();
     let disk = match PowerDisk::new(folder.path(), "n1", &folder.path().join("below")) {
@@ -271,8 +272,7 @@ fn a_mounted_one_loses_what_programs_did_not_sync() {
                 || !Path::new("/dev/fuse").exists()
                 || reason.contains("not permitted") =>
         {
-            eprintln!("skipped: no power loss on this machine ({reason})");
-            return;
+            return varve_testing::skip::unsupported(&reason);
         }
         Err(reason) => panic!("{reason}"),
     };

@@ -1,4 +1,4 @@
-//! Power losses tell correct engines from flawed ones. Skipped on machines that allow no mount.
+//! Power losses tell correct engines from flawed ones.
 
 use varve_engine::backend::{Options, open_store};
 use varve_engine::disk::psync::PsyncDisk;
@@ -9,26 +9,39 @@ mod flawed;
 
 use flawed::Log;
 
+fn report_unless(has_run: bool) {
+    if !has_run {
+        varve_testing::skip::unsupported("no file system that loses power can be mounted");
+    }
+}
+
 #[test]
+#[ignore = "needs root and FUSE"]
 fn the_btree_survives() {
     let folder = tempfile::tempdir().unwrap();
-    check_engine("btree", folder.path(), |path| {
+    let has_run = check_engine("btree", folder.path(), |path| {
         open_store("btree", &PsyncDisk::new(), path, &Options::default())
-    })
-    .unwrap();
+    });
+    report_unless(has_run.unwrap());
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_correct_log_survives() {
     let folder = tempfile::tempdir().unwrap();
-    check_database::<Log<{ flawed::NONE }>>(folder.path()).unwrap();
+    let has_run = check_database::<Log<{ flawed::NONE }>>(folder.path());
+    report_unless(has_run.unwrap());
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_sync_of_another_file_is_found() {
     let folder = tempfile::tempdir().unwrap();
     match check_database::<Log<{ flawed::SYNCS_ANOTHER_FILE }>>(folder.path()) {
-        Ok(has_run) => assert!(!has_run, "the flaw was missed"),
+        Ok(has_run) => {
+            assert!(!has_run, "the flaw was missed");
+            report_unless(has_run);
+        }
         Err(what) => assert!(what.contains("times power loss"), "{what}"),
     }
 }

@@ -148,6 +148,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn sorted_numbers_are_all_of_them_by_key() {
         let count = 3 << 20;
         let mut seen = vec![false; count as usize];

@@ -24,6 +24,19 @@ fn disks() -> Vec<(Arc<dyn Disk>, PathBuf, Option<tempfile::TempDir>)> {
     disks
 }
 
+/// Without io_uring, the tests of all disks run twice on `psync`.
+#[test]
+#[ignore = "needs io_uring"]
+fn each_name_opens_a_disk_of_its_own() {
+    for name in NAMES {
+        let opened = by_name(name).unwrap();
+        match opened.fallback {
+            Some(reason) => varve_testing::skip::unsupported(&reason),
+            None => assert_eq!(opened.disk.name(), name),
+        }
+    }
+}
+
 #[test]
 fn files_hold_what_was_written() {
     for (disk, dir, _guard) in disks() {
@@ -218,14 +231,14 @@ const LOSE_A_PAGE: &str = "VARVE_TEST_LOSE_A_PAGE";
 
 #[test]
 fn a_lost_page_ends_the_process_with_its_name() {
+    if let Some(path) = std::env::var_os(LOSE_A_PAGE) {
+        lose_a_page(Path::new(&path));
+    }
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("pages");
     let output = Command::new(std::env::current_exe().unwrap())
-        .args([
-            "--exact",
-            "disk::tests::loses_a_page_if_asked",
-            "--nocapture",
-        ])
+        .args(["--exact", "--nocapture"])
+        .arg(std::thread::current().name().unwrap())
         .env(LOSE_A_PAGE, &path)
         .output()
         .unwrap();
@@ -243,15 +256,10 @@ fn a_lost_page_ends_the_process_with_its_name() {
     assert!(text.contains(&expected), "{text}");
 }
 
-/// Does nothing unless the test above runs it in its own process.
-#[test]
-fn loses_a_page_if_asked() {
-    let Some(path) = std::env::var_os(LOSE_A_PAGE) else {
-        return;
-    };
+fn lose_a_page(path: &Path) -> ! {
     sigbus::install().unwrap();
     let file = psync::PsyncDisk::new()
-        .open(Path::new(&path), OpenMode::Create)
+        .open(path, OpenMode::Create)
         .unwrap();
     file.write_at(&[1; 4 * 4096], 0).unwrap();
     let map = file.map(1 << 20).unwrap();

@@ -24,7 +24,7 @@
 //!   in the LOG entry of the change that replaced it.
 //! - The state hash is the sum of the hashes of all records in LATEST.
 //! - The effect and the reply of a command depend only on the commands before it. They never depend
-//!   on stored lengths, or on the progress of upkeep (`tests/agreement.rs`).
+//!   on stored lengths, or on the progress of upkeep (`tests/mvcc/agreement.rs`).
 //!
 //! A large deletion takes effect at once, but its entries are written later. Until then the store
 //! reads its trees through a mask, and the invariants hold for the masked trees.

@@ -12,7 +12,7 @@ fn passes_the_conformance_suite() {
 #[test]
 #[cfg_attr(
     not(feature = "power-loss"),
-    ignore = "NOT TESTED: run `cargo test --features power-loss` as root"
+    ignore = "needs root, and `cargo test --features power-loss`"
 )]
 fn survives_power_losses() {
     #[cfg(feature = "power-loss")]
@@ -20,4 +20,6 @@ fn survives_power_losses() {
         let folder = tempfile::tempdir().expect("a temporary folder");
         varve_power::check_database::<Engine>(folder.path()).expect("a durable engine");
     }
+    #[cfg(not(feature = "power-loss"))]
+    varve_engine::backend::conformance::skipped("Engine", "power losses", "the feature is off");
 }

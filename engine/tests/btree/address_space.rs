@@ -15,15 +15,15 @@ const STORE: &str = "VARVE_TEST_STORE_IN_LITTLE_SPACE";
 
 #[test]
 fn a_store_opens_and_grows_in_8_gib_of_address_space() {
+    if let Some(path) = std::env::var_os(STORE) {
+        return open_and_grow(Path::new(&path));
+    }
     let dir = tempfile::tempdir().expect("a directory");
     let output = Command::new("sh")
         .args(["-c", r#"ulimit -v 8388608 && exec "$0" "$@""#])
         .arg(std::env::current_exe().expect("this test"))
-        .args([
-            "--exact",
-            "address_space::opens_a_store_if_asked",
-            "--nocapture",
-        ])
+        .args(["--exact", "--nocapture"])
+        .arg(std::thread::current().name().unwrap())
         .env(STORE, dir.path().join("store"))
         .output()
         .expect("a shell");
@@ -32,13 +32,9 @@ fn a_store_opens_and_grows_in_8_gib_of_address_space() {
     assert!(dir.path().join("store").exists(), "{text}");
 }
 
-/// Does nothing unless the test above runs it in its own process.
-#[test]
-fn opens_a_store_if_asked() {
-    let Some(path) = std::env::var_os(STORE) else {
-        return;
-    };
-    let open = || Btree::open(&PsyncDisk::new(), Path::new(&path), Options::default());
+/// Runs in the process with the limit.
+fn open_and_grow(path: &Path) {
+    let open = || Btree::open(&PsyncDisk::new(), path, Options::default());
     let first = open().expect("a new store");
     let mut batch = first.begin().expect("a batch");
     batch.put(TreeId(0), b"key", b"value").expect("put");

@@ -90,7 +90,7 @@ impl Cold {
     fn evicted(&self) -> Option<(usize, usize)> {
         let (resident, pages) = self.resident();
         if resident > pages / 2 {
-            eprintln!("this file system keeps all pages in memory: nothing to see here");
+            varve_testing::skip::unsupported("the file system keeps all pages in memory");
             return None;
         }
         Some((resident, pages))
@@ -110,6 +110,7 @@ impl Cold {
 }
 
 #[test]
+#[ignore = "needs temporary files on a disk"]
 fn what_a_batch_needs_is_read_many_pages_at_a_time() {
     let cold = Cold::new();
     let store = open(&cold.path);
@@ -169,6 +170,7 @@ fn a_cold_store_wants_its_new_pages_written_before_they_crowd_the_memory() {
 }
 
 #[test]
+#[ignore = "needs temporary files on a disk"]
 fn a_long_scan_reads_ahead_and_a_short_one_does_not() {
     let cold = Cold::new();
     let store = open(&cold.path);
@@ -202,6 +204,7 @@ fn a_long_scan_reads_ahead_and_a_short_one_does_not() {
 }
 
 #[test]
+#[ignore = "needs a high `ulimit -l`"]
 fn a_locked_store_stays_in_memory_as_it_grows() {
     let cold = Cold::new();
     let store = open(&cold.path);
@@ -219,13 +222,14 @@ fn a_locked_store_stays_in_memory_as_it_grows() {
     assert!(pages > before);
     let limit = rustix::process::getrlimit(rustix::process::Resource::Memlock).current;
     if resident < pages && limit.is_some_and(|limit| limit < (pages * PAGE_BYTES) as u64) {
-        return eprintln!("NOT TESTED: `ulimit -l` is too low");
+        return varve_testing::skip::unsupported("`ulimit -l` is too low");
     }
     assert_eq!(resident, pages);
     check(&store);
 }
 
 #[test]
+#[ignore = "needs temporary files on a disk"]
 fn a_reader_learns_of_a_missing_page_without_waiting_for_it() {
     let cold = Cold::new();
     let snapshot = open(&cold.path).snapshot().unwrap();

@@ -499,6 +499,7 @@ fn every_crash_state_of_a_vacuum_holds_all_keys() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_error_at_any_call_of_a_vacuum_loses_nothing() {
     let sparse = sparse();
     for (on, errno) in [

@@ -216,6 +216,7 @@ fn crash_anywhere(stride: usize) -> std::result::Result<(), String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_crash_at_any_write_or_sync_leaves_a_checkpoint() {
     crash_anywhere(1).unwrap();
 }

@@ -167,6 +167,7 @@ fn run_into_an_error(
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_error_at_any_call_is_named_and_stops_what_it_hit() {
     let work = workload(3);
     for on in [FaultOn::Write, FaultOn::Sync, FaultOn::Allocate] {

@@ -1,6 +1,8 @@
-//! The revisioned store with its log on the simulated disk, with power losses and disk
-//! errors.
+//! The revisioned store: members that agree, and its log on the simulated disk, with power losses
+//! and disk errors.
 
+mod agreement;
+mod compression;
 mod crash;
 mod faults;
 mod full_disk;

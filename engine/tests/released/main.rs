@@ -1,7 +1,7 @@
 //! Stores that earlier releases wrote still open, with all keys and old revisions.
 //!
 //! `9d6d053.tar.gz` and the like are named after the commit of the release, or after a format that
-//! has none yet. To add one, run this file's ignored test in a checkout of that commit, and pack the
+//! has none yet. To add one, run `write_a_fixture` with `--ignored` in a checkout of that commit, and pack the
 //! folder that it names.
 
 use std::path::Path;

@@ -89,6 +89,7 @@ fn bad_disks_and_crashes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn everything_at_once() {
     let report = runs(Profile::Everything, 90);
     let least = [
@@ -109,6 +110,7 @@ fn everything_at_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_entry_that_was_applied_ahead_is_lost_with_its_leader() {
     let report = runs(Profile::Network, 100);
     at_least(&report, &[("prepared entry lost with its leader", 2)]);
@@ -253,6 +255,33 @@ fn a_store_is_taken_from_the_leader_alone_even_if_another_one_leads_at_the_end()
 }
 
 #[test]
+fn writes_continue_within_one_and_a_half_election_timeouts() {
+    let mut pauses = Vec::new();
+    for seed in seeds(10) {
+        let mut world = World::new(seed, Profile::Fair, false);
+        step_until(&mut world, |world| world.steps == 2000);
+        let lost = world.leader().unwrap();
+        let last_index = world.node(lost).unwrap().replica().status().last_index;
+        let others = world.hosts.keys().filter(|id| **id != lost);
+        let links = Vec::from_iter(others.flat_map(|id| [(lost, *id), (*id, lost)]));
+        world.network.cut(&links);
+        let since = world.schedule.now();
+        step_until(&mut world, |world| {
+            let mut others = world.nodes().filter(|node| node.id != lost);
+            others.any(|node| {
+                let replica = node.replica();
+                replica.raft.is_leader() && replica.status().applied_index > last_index
+            })
+        });
+        pauses.push(world.schedule.now() - since);
+    }
+    // The election timeout is a second. Some runs have slow clocks, or two candidates at once.
+    pauses.sort_unstable();
+    assert!(pauses[pauses.len() / 2] < 1_500_000, "{pauses:?} us");
+}
+
+#[test]
+#[ignore = "slow"]
 fn a_seed_gives_the_same_run_again() {
     for profile in Profile::value_variants() {
         let options = Options {

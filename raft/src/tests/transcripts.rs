@@ -345,7 +345,7 @@ fn scenarios_match_their_transcripts() {
                 scenario.text += &format!("{line}\n");
             }
         }
-        if std::env::var_os("VARVE_TRANSCRIPTS").is_some() {
+        if std::env::var_os("VARVE_TRANSCRIPTS").is_some_and(|value| value == "1") {
             std::fs::write(&path, &scenario.text).unwrap();
         } else {
             assert_eq!(scenario.text, expected, "{}", path.display());

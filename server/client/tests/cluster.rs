@@ -17,6 +17,9 @@ use varve_types::{
     ApiError, Event, EventKind, KeyValue, KeyValueRef, PutRequest, RangeRequest, ResponseHeader,
 };
 
+/// Only a call that hangs takes this long.
+const FOREVER: Duration = Duration::from_secs(60);
+
 /// How a scripted node reacts to a request.
 enum Act {
     /// Sends these bytes.
@@ -276,16 +279,16 @@ async fn timeouts_are_kept() {
     assert!(client.get(b"k").await.is_err());
     assert!(client.get(b"k").await.unwrap().is_some());
 
-    let start = Instant::now();
     let (_socket, refusing) = nobody();
     let client = Client::new(&[refusing], config()).unwrap();
-    let error = client.put(&PUT).await.unwrap_err();
+    // Timers fire in their order, however slow the machine is.
+    let put = tokio::time::timeout(Duration::from_secs(3), client.put(&PUT)).await;
+    let error = put.expect("its own timeout comes first").unwrap_err();
     assert!(
         matches!(&error, ClientError::Timeout { cause: Some(cause) }
         if cause.contains("cannot connect")),
         "{error:?}"
     );
-    assert!(start.elapsed() < Duration::from_secs(3));
 }
 
 /// Nodes that know one password and one token, which is the number of logins so far.
@@ -375,12 +378,14 @@ async fn a_silent_node_is_left() {
     let config = ClientConfig {
         keepalive_time: Duration::from_millis(50),
         keepalive_timeout: Duration::from_millis(100),
+        // Only the unanswered ping can end the wait for the silent node.
+        command_timeout: 100 * FOREVER,
         ..config()
     };
     let client = Client::new(&[&silent.endpoint, &good.endpoint], config).unwrap();
-    let start = Instant::now();
-    assert!(client.get(b"k").await.unwrap().is_some());
-    assert!(start.elapsed() < Duration::from_secs(1));
+    let found = tokio::time::timeout(FOREVER, client.get(b"k")).await;
+    assert!(found.expect("it leaves the silent node").unwrap().is_some());
+    assert!(silent.requests() > 0, "it never asked the silent node");
 }
 
 #[tokio::test]

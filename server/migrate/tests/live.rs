@@ -1,8 +1,8 @@
 //! Moves data from a running etcd to Varve and back.
 //!
-//! `ETCD=/path/to/etcd cargo test -p varve-migrate --test live` runs it. `etcdctl` must be beside
-//! `etcd`, and for the way back also `etcdutl`, which etcd has since 3.5. With `WRITE_DATA` the
-//! tests renew the fixtures in `tests/data`: the snapshot with 3.5, the others with 3.4.
+//! `ETCD=/path/to/etcd cargo test -p varve-migrate live -- --ignored` runs it. `etcdctl` must be
+//! beside `etcd`, and for the way back also `etcdutl`, which etcd has since 3.5. With `WRITE_DATA`
+//! the tests renew the fixtures in `tests/data`: the snapshot with 3.5, the others with 3.4.
 
 mod common;
 
@@ -199,10 +199,10 @@ fn write_member(name: &str, member: &Path) {
     write_data(&format!("{name}.wal"), &log[..end.next_multiple_of(8)]);
 }
 
-/// Returns the program and its version, or prints that the test did not run.
+/// Returns the program and its version, or reports a skip.
 fn etcd() -> Option<(PathBuf, String)> {
     let Some(program) = std::env::var_os("ETCD").map(PathBuf::from) else {
-        println!("did not run: ETCD does not name a program");
+        varve_testing::skip::missing("etcd (the variable ETCD names it)");
         return None;
     };
     let output = Command::new(&program).arg("--version").output().unwrap();
@@ -216,6 +216,7 @@ fn etcd() -> Option<(PathBuf, String)> {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn data_moves_from_etcd_and_back() {
     let Some((program, version)) = etcd() else {
         return;
@@ -309,6 +310,7 @@ fn data_moves_from_etcd_and_back() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn keys_of_the_v2_api_are_imported() {
     let Some((program, version)) = etcd() else {
         return;
@@ -387,6 +389,7 @@ fn keys_of_the_v2_api_are_imported() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_killed_etcd_is_imported_with_its_log() {
     let Some((program, version)) = etcd() else {
         return;

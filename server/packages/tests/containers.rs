@@ -1,5 +1,4 @@
-//! Runs the image in containers, with docker or podman. Without an engine, each test says that it
-//! did not run.
+//! Runs the image in containers, with docker or podman.
 
 use std::fs;
 use std::path::Path;
@@ -9,6 +8,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
+use varve_testing::{programs, skip};
 
 const TOOL: &str = env!("CARGO_BIN_EXE_varve-package");
 
@@ -17,7 +17,13 @@ const WITHOUT_SYSTEMD: &str = "[containers]\n\
      default_ulimits = [\"nofile=1024:1024\", \"nproc=9000:9000\"]\n\
      [engine]\ncgroup_manager = \"cgroupfs\"\nevents_logger = \"file\"\nruntime = \"runc\"\n";
 
-static ENGINE: LazyLock<Result<Engine, String>> = LazyLock::new(Engine::find);
+static ENGINE: LazyLock<Result<Engine, Absence>> = LazyLock::new(Engine::find);
+
+/// The reason why there is no engine.
+enum Absence {
+    NotInstalled,
+    DoesNotStart(String),
+}
 
 /// A container engine that has loaded the image and can run it.
 struct Engine {
@@ -26,15 +32,7 @@ struct Engine {
 }
 
 impl Engine {
-    fn find() -> Result<Self, String> {
-        // `cargo test --workspace` builds the programs, too.
-        let binaries = Path::new(TOOL).parent().unwrap();
-        if ["varve", "varve-etcd", "varvectl"]
-            .iter()
-            .any(|name| !binaries.join(name).exists())
-        {
-            return Err("build the programs first, with cargo build --workspace".to_owned());
-        }
+    fn find() -> Result<Self, Absence> {
         let settings = tempfile::tempdir().unwrap();
         let mut engine = Self {
             program: "docker",
@@ -49,10 +47,11 @@ impl Engine {
         }
         if engine.call("info").is_err() {
             engine.program = "podman";
-            engine
-                .call("info")
-                .map_err(|_| "there is no container engine")?;
+            let version = engine.call("--version");
+            version.map_err(|_| Absence::NotInstalled)?;
+            engine.call("info").map_err(Absence::DoesNotStart)?;
         }
+        let binaries = programs::build(&["varve", "varve-etcd", "varvectl"], &[]);
         let write = Command::new(TOOL)
             .args(["image", "--binaries"])
             .arg(binaries)
@@ -132,13 +131,16 @@ impl Drop for Container {
 }
 
 fn engine() -> Option<&'static Engine> {
-    let engine = ENGINE.as_ref();
-    engine
-        .inspect_err(|why| eprintln!("skipped, not tested: {why}"))
-        .ok()
+    match &*ENGINE {
+        Ok(engine) => return Some(engine),
+        Err(Absence::NotInstalled) => skip::missing("podman"),
+        Err(Absence::DoesNotStart(why)) => skip::unsupported(why),
+    }
+    None
 }
 
 #[test]
+#[ignore = "needs docker or podman"]
 fn etcd_s_command_line_works_in_a_container() {
     let Some(engine) = engine() else { return };
     let node = Container::start(
@@ -158,6 +160,7 @@ fn etcd_s_command_line_works_in_a_container() {
 }
 
 #[test]
+#[ignore = "needs docker or podman"]
 fn a_container_runs_as_any_user_without_writable_files() {
     let Some(engine) = engine() else { return };
     let node = Container::start(
@@ -192,6 +195,7 @@ fn pod_command(number: usize) -> String {
 }
 
 #[test]
+#[ignore = "needs docker or podman"]
 fn the_pods_of_the_manifest_form_a_cluster() {
     let Some(engine) = engine() else { return };
     let host = "varve-members.default.svc";

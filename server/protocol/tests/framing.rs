@@ -286,10 +286,20 @@ fn the_corpus_is_whole() {
 
 #[test]
 fn mutations_never_panic() {
+    decode_mutations(1..=1_000);
+}
+
+#[test]
+#[ignore = "slow"]
+fn many_more_mutations_never_panic() {
+    decode_mutations(1_001..=20_000);
+}
+
+fn decode_mutations(seeds: std::ops::RangeInclusive<u64>) {
     let mut corpus = put_frame();
     corpus.extend(fuzz::corpus());
     encode_connection_error(&mut corpus, &WireError::from(ApiError::TooManyRequests));
-    for seed in 1..=20_000u64 {
+    for seed in seeds {
         let mut random = Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let mut bytes = corpus.clone();
         for _ in 0..=random.below(4) {

@@ -131,6 +131,8 @@ impl RangeNode {
     }
 
     fn update(&mut self) {
+        #[cfg(test)]
+        tests::count_visit();
         let children = [&self.left, &self.right].into_iter().flatten();
         let latest = children.fold(&self.range, |latest, child| match child.latest.end() {
             Some(end) if latest.ends_after(end) => latest,
@@ -214,6 +216,8 @@ fn remove(tree: &mut Tree, watcher: u32, range: &OwnedRange) {
 }
 
 fn matches(tree: &Tree, key: &[u8], found: &mut impl FnMut(u32)) {
+    #[cfg(test)]
+    tests::count_visit();
     let Some(node) = tree.as_ref().filter(|node| node.latest.ends_after(key)) else {
         return;
     };
@@ -228,7 +232,18 @@ fn matches(tree: &Tree, key: &[u8], found: &mut impl FnMut(u32)) {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+
     use super::*;
+
+    thread_local! {
+        /// The nodes that this thread has changed or searched.
+        static VISITS: Cell<usize> = const { Cell::new(0) };
+    }
+
+    pub(super) fn count_visit() {
+        VISITS.set(VISITS.get() + 1);
+    }
 
     fn matched(interest: &Interest, key: &[u8]) -> Vec<u32> {
         let mut all = Vec::new();
@@ -312,6 +327,22 @@ mod tests {
             }
         }
         assert!(interest.single.is_empty() && interest.ranges.is_none());
+    }
+
+    #[test]
+    fn a_new_watcher_and_its_first_event_visit_only_one_path() {
+        const RANGES: u32 = 20_000;
+        let range = |start: u32| OwnedRange::new(&start.to_be_bytes(), &(start + 1).to_be_bytes());
+        let mut interest = Interest::default();
+        for watcher in 0..RANGES {
+            interest.insert(watcher, &range(2 * watcher));
+        }
+        VISITS.set(0);
+        let start = RANGES + 1;
+        interest.insert(RANGES, &range(start));
+        assert_eq!(matched(&interest, &start.to_be_bytes()), [RANGES]);
+        // A path has fewer than 80 nodes. The search also looks at their children.
+        assert!((1..3 * 80).contains(&VISITS.get()), "{}", VISITS.get());
     }
 
     /// Returns the number of nodes on the longest path.

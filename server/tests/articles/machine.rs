@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use varve::lifecycle::systemd::READY;
 
-use crate::common::{PATIENCE, Turn, free_port, varvectl};
+use crate::common::{PATIENCE, Turn, free_port, send_signal, varvectl};
 
 /// The ports that the articles use.
 const PORTS: [u16; 9] = [2379, 2380, 2381, 2382, 2383, 2389, 2399, 2409, 4001];
@@ -280,9 +280,8 @@ impl Machine {
 
     fn stop(&mut self, signal: &str) {
         for program in &self.programs {
-            let id = program.process.id().to_string();
             // A program that has ended needs no signal.
-            let _ = Command::new("kill").args(["-s", signal, &id]).status();
+            let _ = send_signal(&program.process, signal);
         }
         self.wait_for_end();
     }

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::machine::Site;
+use crate::articles::machine::Site;
 
 /// Names in a transcript, each with the text that it stands for.
 type Words = BTreeMap<String, String>;
@@ -38,8 +38,7 @@ pub(crate) fn follow(file: &str) {
     for (name, program) in [("curl", "curl"), ("python", "python3")] {
         let is_missing = || Command::new(program).arg("--version").output().is_err();
         if transcript.contains(name) && is_missing() {
-            eprintln!("skipped, not tested: {file} needs {program}");
-            return;
+            return varve_testing::skip::missing(program);
         }
     }
     let lines = transcript.lines();

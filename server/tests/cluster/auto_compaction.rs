@@ -9,8 +9,6 @@ use crate::common::{Cluster, PATIENCE, put};
 #[tokio::test(flavor = "multi_thread")]
 async fn the_next_leader_compacts_and_removes_nothing_too_early() {
     const PERIOD: Duration = Duration::from_secs(3);
-    /// The reply may take this long after the write is applied.
-    const REPLY_TIME: Duration = Duration::from_millis(500);
     let mut cluster = Cluster::start(3, &["--auto-compaction-retention=3s"]);
     let leader = cluster.leader().await;
     let client = cluster.members[(leader + 1) % 3].client();
@@ -18,8 +16,8 @@ async fn the_next_leader_compacts_and_removes_nothing_too_early() {
     let started = Instant::now();
     cluster.members[leader].kill();
     cluster.leader().await;
+    let sent = Instant::now();
     let second = put(&client, "k", "second").await.unwrap();
-    let written = Instant::now();
     loop {
         let request = RangeRequest {
             key: b"k",
@@ -37,7 +35,7 @@ async fn the_next_leader_compacts_and_removes_nothing_too_early() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     // Until then the first revision was the newest one of a time within the period.
-    let kept = written.elapsed();
-    assert!(kept + REPLY_TIME >= PERIOD, "removed after {kept:?}");
+    let kept = sent.elapsed();
+    assert!(kept >= PERIOD, "removed after {kept:?}");
     assert!(second > first);
 }

@@ -104,6 +104,7 @@ async fn state(cluster: &Cluster) -> (i64, u128) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn each_restore_has_the_hash_of_its_revision_after_kills_and_compactions() {
     let mut cluster = Cluster::start(3, &[]);
     let mut seed = 44;

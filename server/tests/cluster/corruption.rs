@@ -57,6 +57,7 @@ async fn refusal(member: &Member) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_modified_store_is_found_and_named() {
     let mut cluster = Cluster::start(3, &["--auto-heal=false"]);
     for number in 0..100 {
@@ -212,6 +213,7 @@ async fn without_a_majority_no_member_is_blamed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn members_that_agree_raise_no_alarm() {
     let mut cluster = Cluster::start(3, &["--corrupt-check-time", "20ms"]);
     for round in 0..3 {

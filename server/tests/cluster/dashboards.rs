@@ -2,7 +2,6 @@
 //!
 //! `dashboards.txt` lists what they ask for.
 
-use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use serde_json::Value;
@@ -11,23 +10,6 @@ use crate::common::{Cluster, free_port, get, http, put, run_varvectl, wait_until
 
 const QUERIES: &str = include_str!("dashboards.txt");
 
-/// Returns the program, which comes from the system or its package.
-fn program() -> Option<PathBuf> {
-    let has_own = Command::new("prometheus").arg("--version").output().is_ok();
-    if has_own {
-        return Some("prometheus".into());
-    }
-    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("prometheus");
-    let program = folder.join("usr/bin/prometheus");
-    if !program.exists() {
-        std::fs::create_dir_all(&folder).unwrap();
-        let unpack = "apt-get download prometheus && dpkg -x prometheus_*.deb .";
-        let mut shell = Command::new("sh");
-        let _ = shell.args(["-c", unpack]).current_dir(&folder).output();
-    }
-    program.exists().then_some(program)
-}
-
 struct Prometheus {
     process: Child,
     port: u16,
@@ -35,7 +17,7 @@ struct Prometheus {
 
 impl Prometheus {
     /// Starts one that reads the metrics of all members twice a second.
-    fn start(program: &Path, cluster: &Cluster) -> Self {
+    fn start(cluster: &Cluster) -> Self {
         let (folder, port) = (cluster.path().join("prometheus"), free_port());
         std::fs::create_dir_all(&folder).unwrap();
         let config = serde_json::json!({
@@ -47,7 +29,7 @@ impl Prometheus {
         });
         // JSON is also YAML.
         std::fs::write(folder.join("config.yml"), config.to_string()).unwrap();
-        let process = Command::new(program)
+        let process = Command::new("prometheus")
             .current_dir(&folder)
             .args(["--config.file=config.yml", "--storage.tsdb.path=data"])
             .arg(format!("--web.listen-address=127.0.0.1:{port}"))
@@ -109,17 +91,21 @@ async fn work(cluster: &Cluster, round: u32) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Prometheus"]
 async fn dashboards_and_alert_rules_find_their_data() {
-    let Some(program) = program() else {
-        println!("did not run: there is no prometheus, and apt-get cannot download it");
-        return;
-    };
+    if Command::new("prometheus")
+        .arg("--version")
+        .output()
+        .is_err()
+    {
+        return varve_testing::skip::missing("prometheus");
+    }
     // With few entries between checkpoints, there are some.
     let flags = ["--metrics", "extensive", "--snapshot-count", "100"];
     let cluster = Cluster::start(3, &flags);
     let watch = ("application/json", r#"{"create_request":{"key":"aw=="}}"#);
     let _watch = http::send_as(cluster.members[0].client_port, "POST", "/v3/watch", watch);
-    let prometheus = Prometheus::start(&program, &cluster);
+    let prometheus = Prometheus::start(&cluster);
     let scraped = |times: u32| {
         let query = format!("count(count_over_time(up{{job=\"etcd\"}}[1m]) >= {times})");
         wait_until("the members are scraped", || {

@@ -87,6 +87,7 @@ async fn one_member_continues_alone_with_its_data() {
 
 /// The flag is left in the unit file of one of three healthy members.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_member_is_not_forced_out_of_a_healthy_cluster() {
     let mut cluster = Cluster::start(3, &[]);
     let load = Load::start(&cluster, 4);

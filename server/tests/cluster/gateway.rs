@@ -9,9 +9,9 @@ use std::process::{Child, Command};
 use tempfile::NamedTempFile;
 use varve_client::{Client, ClientConfig};
 
+use crate::cluster::discovery::serve_records;
 use crate::common::certificates::{Authority, connector, flags};
 use crate::common::{Cluster, PATIENCE, free_port, put, run_to_end, wait_until};
-use crate::discovery::serve_records;
 
 const START: &str = "gateway start --listen-addr 127.0.0.1:0";
 

@@ -116,6 +116,7 @@ fn read_at(cluster: &Cluster, index: usize, key: &str) -> Command {
 /// The damaged page is not read at the start, so the damage is found while the member
 /// serves.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_page_found_damaged_while_serving_heals() {
     let mut cluster = Cluster::start(3, &[]);
     fill(&cluster).await;
@@ -165,6 +166,7 @@ async fn a_page_found_damaged_while_serving_heals() {
 /// Two of three members find damage at the same time. If both left, the third one would
 /// have no quorum, and neither could come back.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn two_damaged_members_heal_one_after_the_other() {
     let mut cluster = Cluster::start(3, &[]);
     fill(&cluster).await;
@@ -203,6 +205,7 @@ async fn two_damaged_members_heal_one_after_the_other() {
 /// A member heals, and the leader finds its own damage while it sends its store. Then the
 /// healthy member leads and sends its store, and the former leader heals too.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_damaged_leader_lets_a_healthy_member_lead() {
     let mut cluster = Cluster::start(3, &[]);
     fill(&cluster).await;
@@ -246,6 +249,7 @@ async fn a_damaged_leader_lets_a_healthy_member_lead() {
 /// With two of three members damaged, the third one cannot know what was committed, so
 /// nothing is decided. When one of the logs is restored, all data is there.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn two_damaged_members_of_three_wait() {
     let mut cluster = Cluster::start(3, &[]);
     let load = Load::start(&cluster, 4);
@@ -392,6 +396,7 @@ async fn a_damaged_member_of_two_says_what_to_do() {
 
 /// The member is killed repeatedly while it heals, and is still replaced only once.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_member_killed_while_it_heals_continues() {
     let mut cluster = Cluster::start(3, &[]);
     let load = Load::start(&cluster, 4);
@@ -540,6 +545,7 @@ async fn only_the_damaged_member_itself_is_replaced() {
 /// The main case with a larger store. For manual runs, `VARVE_HEAL_MIB=1024` sets its
 /// size. Prints the time from the start until the damaged member votes again.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_large_store_heals() {
     let mib = std::env::var("VARVE_HEAL_MIB");
     let mib: u64 = mib.map_or(16, |mib| mib.parse().unwrap());

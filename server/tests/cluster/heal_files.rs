@@ -200,6 +200,7 @@ fn begins_after(data: &Path) -> u64 {
 
 /// An operator may restore such a copy of the file.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_store_older_than_the_beginning_of_the_log_heals() {
     let cluster = with_old_stores().await;
     let restore = |data: &Path| {
@@ -212,6 +213,7 @@ async fn a_store_older_than_the_beginning_of_the_log_heals() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_lost_store_heals() {
     let cluster = with_old_stores().await;
     let damaged = Damaged::in_cluster(cluster, lose_store, "TERM").await;

@@ -159,6 +159,7 @@ impl Writes {
 /// One member becomes three, five, and three again. At each size but the first, a node loses its
 /// volume. No command is given, and writes go on.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_cluster_scales_and_loses_volumes_without_a_command() {
     let dns = NameServer::start(&[1]);
     let flags = ["--expect", "1", "--forget-after", "1s"];

@@ -3,6 +3,7 @@
 use crate::common::{Cluster, all, put, run_varvectl};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn the_longest_keys_and_the_largest_request_reach_every_member() {
     // Unoptimized members take seconds for such a request.
     let flags = [

@@ -54,6 +54,7 @@ async fn many_wait_for_a_lock_while_the_leader_dies() {
 
 /// A member that is cut off would never learn that it is the client's turn.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_member_without_a_leader_sends_waiting_clients_away() {
     let mut cluster = Cluster::start(2, &[]);
     let client = cluster.members[0].client();

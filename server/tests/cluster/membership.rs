@@ -405,6 +405,7 @@ async fn unstarted_members_count_against_the_quorum() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_member_unknown_to_the_cluster_does_not_start() {
     let mut cluster = Cluster::found(3, 5, &[]);
     for index in 0..3 {

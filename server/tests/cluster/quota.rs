@@ -129,6 +129,7 @@ async fn members_agree_on_the_quota_through_restarts_and_elections() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_leader_removes_no_history_that_the_others_keep() {
     let mut cluster = Cluster::prepare(3, &["--auto-compaction-retention=0"]);
     let little = [

@@ -117,6 +117,7 @@ async fn members_of_the_former_cluster_are_refused() {
 
 /// The second restore gives the same ids as the first one.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_second_restore_does_not_meet_members_of_the_first() {
     let (mut cluster, file) = cluster_with_backup().await;
     for index in 0..3 {

@@ -35,6 +35,7 @@ fn run(cluster: &Cluster, index: usize, command: &str) -> (String, String) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_member_that_cannot_know_the_rights_shows_nothing() {
     let flags = ["--heartbeat-interval=20", "--election-timeout=200"];
     let mut cluster = Cluster::start(3, &[&flags[..], &["--bcrypt-cost=4"]].concat());

@@ -113,6 +113,7 @@ fn a_value_changed_under_a_running_node_is_found_and_served_no_more() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn damage_that_no_request_reads_is_found_and_reported() {
     let mut cluster = Cluster::start(1, &["--scrub-interval", "200ms"]);
     cluster.wait_healthy();

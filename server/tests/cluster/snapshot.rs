@@ -212,9 +212,10 @@ async fn a_damaged_snapshot_is_refused() {
 /// A client that requests a snapshot and reads nothing must not keep old pages in use
 /// while the file grows.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_client_that_reads_nothing_holds_no_pages_for_long() {
     const BEHIND: &str = "varve_store_oldest_reader_states";
-    let cluster = Cluster::start(1, &[]);
+    let cluster = Cluster::start(1, &["--slow-snapshot-timeout=8s"]);
     let member = &cluster.members[0];
     let client = member.client();
     let value = "v".repeat(100_000);
@@ -225,11 +226,12 @@ async fn a_client_that_reads_nothing_holds_no_pages_for_long() {
     snapshot.next().await.unwrap().unwrap();
     let started = Instant::now();
     let large = "v".repeat(1 << 20);
+    let mut most: f64 = 0.0;
     while member.metric("etcd_mvcc_db_total_size_in_bytes") < f64::from(400 << 20) {
         put(&client, "k0", &large).await.unwrap();
+        most = most.max(member.metric(BEHIND));
     }
     let before = member.anonymous_bytes();
-    let mut most: f64 = 0.0;
     loop {
         // The value is small, because the newest log entries are also in memory.
         put(&client, "k0", "v").await.unwrap();
@@ -246,7 +248,7 @@ async fn a_client_that_reads_nothing_holds_no_pages_for_long() {
     }
     println!("let go after {:?}, {most} states behind", started.elapsed());
     assert!(
-        started.elapsed() > Duration::from_secs(10),
+        started.elapsed() > Duration::from_secs(7),
         "no time was given"
     );
     let grown = member.anonymous_bytes().saturating_sub(before);

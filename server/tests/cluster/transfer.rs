@@ -61,6 +61,7 @@ async fn one_behind(mut cluster: Cluster, behind: usize, mebibytes: usize) -> (C
 
 /// A pod is in DNS only once it is ready. This member listens on another port instead.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_member_that_nobody_reaches_gets_messages_and_the_store() {
     let (mut cluster, _) = one_behind(Cluster::start(3, &FLAGS), 2, 8).await;
     let elsewhere = format!("--listen-peer-urls=http://127.0.0.1:{}", free_port());
@@ -115,6 +116,7 @@ fn resumed_at(member: &Member) -> Vec<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_killed_receiver_resumes_and_memory_is_bounded() {
     let mut flags = FLAGS.to_vec();
     flags.extend(["--snapshot-rate-limit-mib", "40"]);
@@ -209,6 +211,7 @@ fn cutting_proxy(from: TcpListener, to: u16, after: usize) -> Arc<AtomicUsize> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_broken_transfer_resumes_at_the_last_chunk() {
     let mut cluster = Cluster::prepare(3, &FLAGS);
     // The other members reach this one through the proxy.

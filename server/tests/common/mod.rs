@@ -85,6 +85,15 @@ fn command(directory: &Path) -> Command {
     command
 }
 
+/// Sends a signal by name. Returns false if the process is gone.
+#[must_use]
+pub fn send_signal(child: &Child, name: &str) -> bool {
+    // Each shell has `kill`, but a small system has no program of that name.
+    let line = format!("kill -s {name} {}", child.id());
+    let status = Command::new("sh").args(["-c", &line]).status();
+    status.unwrap().success()
+}
+
 fn wait_for_exit(child: &mut Child, patience: Duration) -> ExitStatus {
     let deadline = Instant::now() + patience;
     loop {
@@ -151,12 +160,7 @@ impl Member {
 
     /// Sends a signal by name and waits for the process to exit.
     pub fn signal(&mut self, name: &str) -> ExitStatus {
-        let id = self.child.as_ref().unwrap().0.id();
-        let sent = Command::new("kill")
-            .args([format!("-{name}"), id.to_string()])
-            .status()
-            .unwrap();
-        assert!(sent.success());
+        assert!(send_signal(&self.child.as_ref().unwrap().0, name));
         self.ended()
     }
 
@@ -320,6 +324,7 @@ impl Cluster {
         let mut arguments: Vec<_> = [
             ("--name", member.name.clone()),
             ("--data-dir", member.data_dir.display().to_string()),
+            ("--wal-segment-mib", crate::WAL_SEGMENT_MIB.to_string()),
             ("--listen-client-urls", format!("http://127.0.0.1:{client}")),
             (
                 "--advertise-client-urls",
@@ -467,6 +472,8 @@ static RETURNED: Condvar = Condvar::new();
 
 impl Turn {
     pub fn take() -> Self {
+        // Builds the tool now. In the middle of a test, leases and timeouts would run out.
+        varvectl();
         let taken = TAKEN.lock().unwrap();
         let is_full = |taken: &mut usize| *taken == crate::CLUSTERS_AT_ONCE;
         *RETURNED.wait_while(taken, is_full).unwrap() += 1;

@@ -38,6 +38,7 @@ use tokio::task::JoinSet;
 
 /// The clusters that run at the same time.
 const CLUSTERS_AT_ONCE: usize = 1;
+const WAL_SEGMENT_MIB: u32 = 64;
 /// Default time of each test.
 const SECONDS: u64 = 5;
 /// Attackers of each kind.
@@ -93,6 +94,7 @@ fn attack_by(numbers: Range<u64>, members: &Members, seed: u64, forgery: Forgery
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cluster_under_attack_serves() {
     let mut findings = Findings::start(seed());
     let members = Members::start();
@@ -112,6 +114,7 @@ fn a_cluster_under_attack_serves() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn strangers_change_nothing_while_users_are_checked() {
     let mut findings = Findings::start(seed());
     let members = Members::start();
@@ -135,6 +138,7 @@ fn strangers_change_nothing_while_users_are_checked() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_forged_message_stops_a_member() {
     let findings = Findings::start(seed());
     let end = Instant::now() + time();

@@ -37,15 +37,13 @@ pub(crate) struct Browser {
 }
 
 impl Browser {
-    /// Opens a page. Returns `None` and says so if there is no browser.
+    /// Opens a page. Reports a skip and returns `None` if there is no browser.
     pub(crate) fn open(url: &str) -> Option<Self> {
         let named = std::env::var("CHROMIUM").ok();
         let names = PROGRAMS.map(str::to_owned);
         let is_there = |name: &String| Command::new(name).arg("--version").output().is_ok();
         let Some(program) = named.into_iter().chain(names).find(is_there) else {
-            eprintln!(
-                "SKIPPED: this test needs a Chromium, for example from `apt install chromium`"
-            );
+            varve_testing::skip::missing("chromium");
             return None;
         };
         let profile = tempfile::tempdir().unwrap();

@@ -1,9 +1,9 @@
 //! The web console, in a real browser if there is one.
 
-use crate::browser::Browser;
 use crate::common::http::{Answer, begin_with};
 use crate::common::{Cluster, Member, wait_until};
-use crate::v3::post;
+use crate::http::browser::Browser;
+use crate::http::v3::post;
 
 /// Asks for `/` with this header.
 fn root(member: &Member, header: &str) -> Answer {
@@ -49,6 +49,7 @@ fn value_of(member: &Member, key: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs Chromium"]
 fn a_user_clicks_through_the_console() {
     let flags = ["--console", "read-write", "--bcrypt-cost", "4"];
     let cluster = Cluster::start(1, &flags);
@@ -106,6 +107,7 @@ fn a_user_clicks_through_the_console() {
 }
 
 #[test]
+#[ignore = "needs Chromium"]
 fn the_console_asks_for_a_login_when_users_are_checked() {
     let cluster = Cluster::start(1, &["--bcrypt-cost", "4"]);
     let member = &cluster.members[0];
@@ -117,7 +119,7 @@ fn the_console_asks_for_a_login_when_users_are_checked() {
     browser.wait_for("#entries a", "key");
     let buttons = "document.body.innerText.match(/(New key|Compact|Make leader|Revoke)…?/)";
     assert!(browser.evaluate(buttons).is_null(), "it only reads");
-    crate::v3::enable_users(member);
+    crate::http::v3::enable_users(member);
     browser.wait_for("#login", "Password");
     let behind = "document.querySelector('main').innerText.trim()";
     assert_eq!(browser.evaluate(behind), "");
@@ -141,6 +143,7 @@ fn the_console_asks_for_a_login_when_users_are_checked() {
 }
 
 #[test]
+#[ignore = "needs Chromium"]
 fn the_console_tells_a_new_user_the_next_step() {
     let mut cluster = Cluster::start(3, &[]);
     let member = &cluster.members[0];

@@ -4,10 +4,10 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::thread;
 
-use crate::browser::{Browser, REBOUND};
 use crate::common::http::{Answer, begin_with};
 use crate::common::{Cluster, Member, wait_until};
-use crate::v3::{enable_users, post, post_as};
+use crate::http::browser::{Browser, REBOUND};
+use crate::http::v3::{enable_users, post, post_as};
 
 const PUT: &str = r#"{"key":"YQ==","value":"Yg=="}"#;
 const GET: &str = r#"{"key":"YQ=="}"#;
@@ -172,6 +172,7 @@ fn serve_page() -> u16 {
 }
 
 #[test]
+#[ignore = "needs Chromium"]
 fn a_browser_cannot_be_made_to_write() {
     let cluster = Cluster::start(1, &[]);
     let member = &cluster.members[0];

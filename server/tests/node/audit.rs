@@ -5,7 +5,7 @@ use varve_protocol::{Empty, Request};
 use varve_types::PutRequest;
 
 use crate::common::{Cluster, http, run_varvectl, wait_until};
-use crate::protocol::Raw;
+use crate::node::protocol::Raw;
 
 #[test]
 fn each_change_has_a_line_with_its_outcome() {

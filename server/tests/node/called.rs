@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 
 use varve_protocol::ETCD_VERSION;
 
-use crate::common::{Cluster, free_port, get, http_get, put, varvectl, wait_until};
+use crate::common::{Cluster, free_port, get, http_get, put, send_signal, varvectl, wait_until};
 
 /// The programs as a package of etcd installs them.
 struct Installed {
@@ -135,11 +135,7 @@ fn a_node_called_etcd_behaves_like_it() {
         let mut node = installed.start();
         assert!(installed.directory.path().join("default.etcd").is_dir());
         let (_, version) = http_get(installed.client, "/version");
-        let id = node.id().to_string();
-        let sent = Command::new("kill")
-            .args([format!("-{signal}"), id])
-            .status();
-        assert!(sent.unwrap().success());
+        assert!(send_signal(&node, signal));
         let expected = if signal == "TERM" { 15 } else { 2 };
         assert_eq!(node.wait().unwrap().signal(), Some(expected));
         // Strict clients fail on a third field.

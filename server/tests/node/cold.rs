@@ -8,6 +8,7 @@ use varve_engine::disk::{self, OpenMode};
 use crate::common::{Cluster, all, get, put};
 
 #[tokio::test]
+#[ignore = "needs temporary files on a disk"]
 async fn values_from_the_disk_are_fetched_beside_the_sockets() {
     let mut cluster = Cluster::start(1, &["--scrub-interval=0"]);
     let pairs =
@@ -25,7 +26,7 @@ async fn values_from_the_disk_are_fetched_beside_the_sockets() {
     let file = disk::open_default().disk.open(&path, OpenMode::Existing);
     let map = file.unwrap().map(16 << 20).unwrap();
     if (0..1000).filter(|page| map.is_resident(page << 14)).count() > 200 {
-        return eprintln!("did not run: this file system keeps its pages in memory");
+        return varve_testing::skip::unsupported("the file system keeps all pages in memory");
     }
     for (key, value) in &pairs {
         assert_eq!(get(&client, key).await.as_ref(), Some(value));

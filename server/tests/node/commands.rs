@@ -174,6 +174,7 @@ fn protobuf_is_for_the_messages_of_etcd() {
 }
 
 #[test]
+#[ignore = "needs `script`"]
 fn top_shortens_keys_and_ends_with_q() {
     let cluster = Cluster::start(1, &[]);
     let member = &cluster.members[0];
@@ -198,7 +199,7 @@ fn top_shortens_keys_and_ends_with_q() {
         .stdout(Stdio::piped())
         .spawn();
     let Ok(mut terminal) = started else {
-        return eprintln!("SKIPPED: this test needs `script` of util-linux");
+        return varve_testing::skip::missing("`script` of util-linux");
     };
     let shown = BufReader::new(terminal.stdout.take().unwrap());
     let mut lines = shown.lines().map(Result::unwrap);

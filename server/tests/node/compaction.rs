@@ -58,6 +58,7 @@ async fn overwrite(client: &Client, times: usize) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_physical_compaction_removes_the_history() {
     varve_engine::disk::sigbus::install().unwrap();
     let directory = tempfile::tempdir().unwrap();

@@ -4,7 +4,7 @@ use std::net::TcpStream;
 
 use crate::common::fill::patient_client;
 use crate::common::{Cluster, free_port, get, http_get, put};
-use crate::protocol::Raw;
+use crate::node::protocol::Raw;
 
 /// Opens connections that send nothing.
 fn silent(port: u16, count: usize) -> Vec<TcpStream> {
@@ -24,7 +24,7 @@ async fn idle_connections_leave_files_for_the_log() {
     let _silent = silent(member.client_port, 300);
     // The log grows to a third segment.
     let value = "v".repeat(3 << 20);
-    for number in 0..45 {
+    for number in 0..5 {
         let written = put(&client, "key", &value).await;
         written.unwrap_or_else(|error| panic!("put {number}: {error}"));
     }

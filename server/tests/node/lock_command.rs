@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, Read};
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::common::{Cluster, run_varvectl, varvectl};
+use crate::common::{Cluster, run_varvectl, send_signal, varvectl};
 
 fn start(endpoint: &str, arguments: &[&str]) -> Child {
     let mut command = varvectl();
@@ -23,13 +23,6 @@ fn line(child: &mut Child) -> String {
         line.push(byte[0]);
     }
     String::from_utf8(line).unwrap().trim_end().to_owned()
-}
-
-fn signal(child: &Child, name: &str) {
-    let sent = std::process::Command::new("kill")
-        .args([format!("-{name}"), child.id().to_string()])
-        .status();
-    assert!(sent.unwrap().success());
 }
 
 #[test]
@@ -64,10 +57,10 @@ fn a_signal_releases_the_lock_at_once() {
         let mut holder = start(&endpoint, &lock);
         assert!(line(&mut holder).starts_with("job/"));
         let mut next = start(&endpoint, &lock);
-        signal(&holder, name);
+        assert!(send_signal(&holder, name));
         assert_eq!(holder.wait().unwrap().code(), Some(code));
         assert!(line(&mut next).starts_with("job/"));
-        signal(&next, name);
+        assert!(send_signal(&next, name));
         next.wait().unwrap();
     }
     // A command gets the signal first.
@@ -88,9 +81,9 @@ fn a_signal_releases_the_lock_at_once() {
     .count()
         < 2
     {}
-    signal(&waiting, "TERM");
+    assert!(send_signal(&waiting, "TERM"));
     assert_eq!(waiting.wait().unwrap().code(), Some(128 + 15));
-    signal(&holder, "TERM");
+    assert!(send_signal(&holder, "TERM"));
     assert_eq!(holder.wait().unwrap().code(), Some(3));
     let mut rest = String::new();
     waiting.stdout.unwrap().read_to_string(&mut rest).unwrap();
@@ -115,7 +108,7 @@ fn a_lock_is_free_when_its_holder_dies() {
     let took = killed.elapsed();
     assert!(took > Duration::from_millis(1_000), "{took:?}");
     println!("free after {took:?}");
-    signal(&next, "INT");
+    assert!(send_signal(&next, "INT"));
     next.wait().unwrap();
 }
 
@@ -132,10 +125,10 @@ fn elect_leads_until_a_signal_comes() {
         assert_eq!(line(&mut leader), value);
         assert_eq!(seen.next().unwrap().unwrap(), key);
         assert_eq!(seen.next().unwrap().unwrap(), value);
-        signal(&leader, "TERM");
+        assert!(send_signal(&leader, "TERM"));
         assert!(leader.wait().unwrap().success());
     }
-    signal(&listener, "INT");
+    assert!(send_signal(&listener, "INT"));
     assert!(listener.wait().unwrap().success());
     let fails = |arguments: &[&str]| run_varvectl(&[&["elect"], arguments].concat());
     assert!(

@@ -305,6 +305,7 @@ async fn impossible_requests_are_refused() {
 /// Each grant wakes one client, so the time for all grows with their number and not with its
 /// square.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn two_thousand_clients_wait_for_one_lock() {
     const CLIENTS: u64 = 2_000;
     let cluster = Cluster::start(1, &[]);

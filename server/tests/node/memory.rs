@@ -291,6 +291,7 @@ async fn large_events_wait_for_memory() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_watch_ends_at_an_event_that_can_never_fit() {
     let mut node = Cluster::start(1, &[]);
     for _ in 0..2 {
@@ -334,6 +335,7 @@ async fn a_previous_value_beyond_the_usual_room_is_returned() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn clients_that_do_nothing_lose_scarce_memory() {
     let node = Cluster::start(1, &["--client-memory-mib", "2"]);
     let member = &node.members[0];

@@ -61,6 +61,7 @@ fn fill(member: &Member) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn history_gives_way_and_watches_keep_it_within_a_limit() {
     let cluster = Cluster::start(1, &[QUOTA]);
     let (member, client) = (&cluster.members[0], cluster.client());

@@ -69,6 +69,7 @@ impl Raw {
 }
 
 #[test]
+#[ignore = "slow"]
 fn simultaneous_large_replies_are_built_one_after_the_other() {
     const KEYS: usize = 16;
     const VALUE: usize = 1 << 20;

@@ -275,6 +275,7 @@ async fn a_snapshot_goes_through_links_and_into_pipes() {
 
 /// No key changes between the backups, and the members keep their ids.
 #[tokio::test]
+#[ignore = "slow"]
 async fn each_backup_in_etcds_format_gives_a_cluster_of_its_own() {
     let mut cluster = Cluster::start(3, &[]);
     put(&cluster.client(), "k", "good").await.unwrap();

@@ -46,6 +46,7 @@ async fn scan(endpoint: String, pause: Duration) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn full_scans_at_one_time_add_little_memory() {
     let keys = mib() * MIB / VALUE_BYTES;
     let mut cluster = Cluster::start(1, &[]);

@@ -161,6 +161,7 @@ fn an_unusable_data_directory() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_port_in_use_and_a_directory_in_use() {
     let cluster = Cluster::start(1, &[]);
     let directory = tempfile::tempdir().unwrap();
@@ -347,6 +348,7 @@ fn systemd_is_notified() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_machine_boots_without_a_quorum() {
     let others = format!(
         ",b=http://127.0.0.1:{},c=http://127.0.0.1:{}",

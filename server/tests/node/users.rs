@@ -14,7 +14,7 @@ use varve_types::{
 };
 
 use crate::common::{Cluster, Member, wait_until};
-use crate::protocol::Raw;
+use crate::node::protocol::Raw;
 
 const FLAGS: [&str; 2] = ["--bcrypt-cost", "4"];
 const LEASE: i64 = 7;

@@ -241,6 +241,7 @@ async fn nothing_is_lost_or_doubled_across_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn ten_thousand_watches_of_single_keys_on_one_connection() {
     let node = Cluster::start(1, &[]);
     let (client, writer) = (node.client(), node.client());

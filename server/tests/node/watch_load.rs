@@ -1,7 +1,7 @@
 //! Many watches, and watches whose clients read slowly, do not harm a node or the others.
 
 use std::collections::VecDeque;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::common::{Cluster, put};
 use tokio::time::timeout;
@@ -102,29 +102,30 @@ async fn opening_watches_does_not_delay_events() {
         };
         many.watch(number as u64, watch);
     };
+    let cpu_seconds = || node.members[0].metric("process_cpu_seconds_total");
+    let at_start = cpu_seconds();
     for number in 0..WATCHES {
         open(&mut many, number);
     }
     for _ in 0..WATCHES {
         many.created().await;
     }
+    let when_open = cpu_seconds();
     let mut watch = client.watch(&WatchRequest {
         key: b"seen",
         ..WatchRequest::default()
     });
     watch.opened().await.unwrap();
-    let mut delays = Vec::new();
     for round in 0..21 {
         open(&mut many, WATCHES + round);
         many.created().await;
         put(&client, "seen", "v").await.unwrap();
-        let answered = Instant::now();
         assert_eq!(next(&mut watch).await.events.len(), 1);
-        delays.push(answered.elapsed());
     }
-    delays.sort();
-    println!("events after the puts' replies: {delays:?}");
-    assert!(delays[10] < Duration::from_millis(50), "{delays:?}");
+    // One pass over all watches in each round would cost more than opening them did.
+    let opening = when_open - at_start;
+    let rounds = cpu_seconds() - when_open;
+    assert!(rounds < opening / 2.0, "{rounds} s against {opening} s");
 }
 
 #[tokio::test(flavor = "multi_thread")]

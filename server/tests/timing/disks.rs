@@ -189,6 +189,7 @@ async fn next_put(clients: [Client; 2], since: Instant) -> Duration {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_leader_whose_disk_hangs_is_replaced_in_three_election_timeouts() {
     let nodes = Nodes::start();
     for round in 0..3 {
@@ -258,6 +259,7 @@ fn spike_time() -> Duration {
 }
 
 #[test]
+#[ignore = "slow"]
 fn syncs_of_half_a_second_cause_no_election() {
     let nodes = Nodes::start();
     let (leader, term) = (nodes.leader(), nodes.term());
@@ -289,6 +291,7 @@ fn syncs_of_half_a_second_cause_no_election() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_slow_disk_of_a_follower_does_not_slow_puts() {
     let nodes = Nodes::start();
     let leader = nodes.leader();
@@ -313,6 +316,7 @@ fn a_slow_disk_of_a_follower_does_not_slow_puts() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn writes_beyond_the_speed_of_the_disks_are_refused_and_others_are_served() {
     let nodes = Nodes::start();
     let (follower, term) = ((nodes.leader() + 1) % 3, nodes.term());

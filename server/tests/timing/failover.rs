@@ -47,6 +47,7 @@ fn kills() -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_killed_leader_loses_nothing_and_writes_go_on() {
     let mut cluster = Cluster::start(3, &[]);
     let load = Load::start(&cluster, 8);
@@ -73,6 +74,7 @@ async fn a_killed_leader_loses_nothing_and_writes_go_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn an_orderly_stop_hands_leadership_over() {
     // Without a leadership transfer the others would wait this long.
     let mut cluster = Cluster::start(3, &["--election-timeout", "5000"]);
@@ -90,6 +92,7 @@ async fn an_orderly_stop_hands_leadership_over() {
 /// The members restart one after the other. No request fails, and no write waits as long
 /// as an election takes.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_rolling_restart_is_not_noticed() {
     let mut cluster = Cluster::start(3, &[]);
     let load = Load::start(&cluster, 8);

@@ -92,6 +92,7 @@ fn assert_fair(what: &str, took: Duration, (gets, longest): (u32, Duration)) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn scans_of_one_connection_do_not_delay_the_others() {
     const KEYS: usize = 100_000;
     let node = Cluster::start(1, &FLAGS);
@@ -172,6 +173,7 @@ async fn scans_of_one_connection_do_not_delay_the_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn busy_clients_do_not_delay_other_members() {
     let node = Cluster::start(1, &FLAGS);
     fill(&patient(&node), "k", 0..20_000, b"v").await;
@@ -248,6 +250,7 @@ async fn answer_of(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_client_that_stops_reading_keeps_no_old_pages() {
     // Far more than the socket buffers hold.
     const KEYS: usize = 2_000;

@@ -7,7 +7,10 @@ mod disks;
 mod failover;
 mod fairness;
 mod gated_disk;
+mod leases;
 mod upkeep;
 
 /// The clusters that run at the same time.
 const CLUSTERS_AT_ONCE: usize = 1;
+/// The default, for which the times hold.
+const WAL_SEGMENT_MIB: u32 = 64;

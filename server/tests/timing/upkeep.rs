@@ -67,6 +67,7 @@ fn quarter(number: usize) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn free_space_is_returned_automatically_while_reads_continue() {
     const KEYS: usize = 140_000;
     let cluster = Cluster::start(1, &[]);
@@ -161,6 +162,7 @@ async fn measure(endpoint: &str, time: Duration) -> (f64, Duration) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn puts_continue_during_a_compaction() {
     const REVISIONS: usize = 100_000;
     const TIME: Duration = Duration::from_secs(3);

@@ -150,7 +150,10 @@ impl<'n> Crashes<'n> {
 
 /// Says that a part of the suite did not run. The test harness does not hide it.
 pub fn skipped(engine: &str, part: &str, why: &str) {
-    let _ = writeln!(io::stderr(), "{engine} was NOT TESTED with {part}: {why}");
+    let thread = thread::current();
+    let test = thread.name().unwrap_or("the conformance suite");
+    let line = format!("NOT TESTED: {test}: {engine} with {part}: unsupported here: {why}\n");
+    let _ = io::stderr().write_all(line.as_bytes());
 }
 
 /// Returns the reason in the last report of a child that ended too early.

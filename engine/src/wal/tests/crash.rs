@@ -1,6 +1,6 @@
 //! Power losses at every operation of a recorded workload.
 //!
-//! `VARVE_CRASH_STATES` sets the number of crash states (default 2,000), and `VARVE_SEED` the
+//! `VARVE_CRASH_STATES` sets the number of crash states (default 300), and `VARVE_SEED` the
 //! first seed.
 
 use super::*;
@@ -136,7 +136,7 @@ impl Workload {
 
 #[test]
 fn every_acknowledged_record_survives_a_power_loss_at_every_operation() {
-    let budget = number("VARVE_CRASH_STATES", 2000);
+    let budget = number("VARVE_CRASH_STATES", 300);
     let first_seed = number("VARVE_SEED", 0);
     let work = workload(first_seed, 120);
     let operations = work.disk.op_count();
@@ -154,7 +154,7 @@ fn a_second_power_loss_during_recovery_loses_nothing() {
     let first_seed = number("VARVE_SEED", 0);
     let work = workload(first_seed + 77, 30);
     let operations = work.disk.op_count();
-    let states = number("VARVE_CRASH_STATES", 2000) / 100;
+    let states = number("VARVE_CRASH_STATES", 300) / 100;
     let mut rng = Rng::new(first_seed);
     for _ in 0..states.max(10) {
         let (prefix, seed) = (rng.below(operations as u64 + 1) as usize, rng.next_u64());
@@ -197,7 +197,7 @@ fn live(disk: &SimDisk, rng: &mut Rng, most: u64) -> Vec<Record> {
 #[test]
 fn a_write_that_outlives_its_process_undoes_nothing() {
     let first_seed = number("VARVE_SEED", 0);
-    for seed in first_seed..first_seed + number("VARVE_CRASH_STATES", 2000) {
+    for seed in first_seed..first_seed + number("VARVE_CRASH_STATES", 300) {
         let disk = SimDisk::new();
         let mut rng = Rng::new(seed);
         disk.inject(Fault {

@@ -190,14 +190,19 @@ fn releases_in_turn() {
 
 /// Submits groups until the log is full; what was submitted and what completed.
 fn fill(running: &Running, completions: &mpsc::Receiver<Completion>) -> (u64, u64) {
+    let is_low = || running.log.stats().low_space.load(Ordering::Relaxed) == 1;
     for ticket in 0.. {
         let mut group = Group::new();
         group.push(1, &[&[ticket as u8; 6000]]).unwrap();
         running.submit(ticket, group);
-        match completions.recv_timeout(Duration::from_millis(400)) {
-            Ok(completion) => assert_eq!(completion.result.map(drop).ok(), Some(())),
-            Err(_) => return (ticket + 1, ticket),
-        }
+        let completion = loop {
+            match completions.recv_timeout(Duration::from_millis(400)) {
+                Ok(completion) => break completion,
+                Err(_) if is_low() => return (ticket + 1, ticket),
+                Err(error) => assert_eq!(error, mpsc::RecvTimeoutError::Timeout),
+            }
+        };
+        assert_eq!(completion.result.map(drop).ok(), Some(()));
     }
     unreachable!("the log is never full")
 }

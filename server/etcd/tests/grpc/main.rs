@@ -14,4 +14,6 @@ mod users;
 mod watch;
 
 /// How many tests may have a cluster at a time.
-const CLUSTERS_AT_ONCE: usize = 3;
+const CLUSTERS_AT_ONCE: usize = 12;
+/// A new member fills two segments with zeroes. At the default size, that is most of a test's work.
+const WAL_SEGMENT_MIB: u32 = 4;

@@ -52,8 +52,9 @@ async fn end_of(mut call: Call) -> Status {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_snapshot_ends_only_if_it_is_in_the_way() {
-    let (cluster, grpc) = node(&[]).await;
-    let other = cluster.start_another(1, &[]);
+    let flags = ["--slow-snapshot-timeout=2s"];
+    let (cluster, grpc) = node(&flags).await;
+    let other = cluster.start_another(1, &flags);
     let (member, busy) = (&cluster.members[0], Grpc::to(&other.members[0]).await);
     for key in 0..40 {
         for grpc in [&grpc, &busy] {
@@ -69,8 +70,8 @@ async fn a_slow_snapshot_ends_only_if_it_is_in_the_way() {
     let json = post(member, "maintenance/snapshot", "{}");
     let client = member.client();
     let mut binary = client.snapshot(&member.endpoint()).await.unwrap();
-    // Longer than the patience with a client that is in the way.
-    tokio::time::sleep(Duration::from_secs(33)).await;
+    // Longer than the timeout for a client that is in the way, and the pause between two checks.
+    tokio::time::sleep(Duration::from_secs(5)).await;
     assert_eq!(end_of(second).await.0, 0);
     assert!(end_of(first).await.1.contains("another snapshot waits"));
     assert_eq!(end_of(alone).await.0, 0);

@@ -23,6 +23,7 @@ fn filled(count: usize, parts: usize, flags: &[&str]) -> Cluster {
 const ALL: &str = r#"{"key":"AA==","range_end":"AA=="}"#;
 
 #[test]
+#[ignore = "slow"]
 fn a_long_range_takes_little_memory() {
     let cluster = filled(100, 64, &["--client-memory-mib", "64"]);
     let member = &cluster.members[0];

@@ -85,7 +85,7 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn the_wait_lasts_as_long_as_the_sizes_change() {
         let file = Cell::new(20_u64);
         // The changes take twice as long as the patience.

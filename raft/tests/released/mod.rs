@@ -4,16 +4,13 @@
 //! The files begin with the commit of the release. A node of it wrote the directories: `stopped` has
 //! everything in the store, and `killed` in the log. `varvectl snapshot save` wrote the snapshot.
 
-#[path = "../common/mod.rs"]
-mod common;
-
 use std::collections::HashMap;
 use std::fs::File;
 use std::io::{Cursor, Read};
 use std::path::Path;
 use std::sync::Arc;
 
-use common::{put, read};
+use crate::common::{put, read};
 use flate2::read::GzDecoder;
 use tar::Archive;
 use varve_engine::backend::memory::Memory;
@@ -178,6 +175,7 @@ fn data_directories_and_snapshots_of_earlier_releases_open_whole() {
 
 /// Each step is durable when it returns, so a process that is killed leaves one of these states.
 #[test]
+#[ignore = "slow"]
 fn an_upgrade_of_the_layout_goes_on_after_each_of_its_steps() {
     for release in &RELEASES {
         for (name, newest) in [("stopped", release.stopped), ("killed", release.killed)] {

@@ -1,14 +1,12 @@
 //! The order in which a node applies proposals, and how it stops after a bug.
 
-mod common;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
+use crate::common::{Cluster, answer, command, keys, propose, put_until_done, read, value, wait};
 use bytes::Bytes;
-use common::{Cluster, answer, command, keys, propose, put_until_done, read, value, wait};
 use varve_raft::{
     Membership, Node, Proposal, ReadView, Replies, Responder, SnapshotStream, Transport,
     push_command,

@@ -1,8 +1,8 @@
 //! The examples run, and their assertions hold.
 
-#[path = "../examples/custom_engine.rs"]
+#[path = "../../examples/custom_engine.rs"]
 mod custom_engine;
-#[path = "../examples/embedded.rs"]
+#[path = "../../examples/embedded.rs"]
 mod embedded;
 
 #[test]

@@ -1,10 +1,8 @@
 //! Clusters of three and five.
 
-mod common;
-
 use std::time::Duration;
 
-use common::{Cluster, answer, keys, put, put_until_done, read, value, wait};
+use crate::common::{Cluster, answer, keys, put, put_until_done, read, value, wait};
 use varve_raft::NodeHandle;
 use varve_types::ApiError;
 
@@ -171,27 +169,18 @@ fn leadership_is_transferred() {
     put(&cluster.handle(&leader), b"k", b"2").unwrap();
 }
 
+/// The simulation checks how soon they do, in virtual time.
 #[test]
-fn writes_continue_within_one_and_a_half_election_timeouts() {
-    let mut fastest = Duration::MAX;
+fn writes_continue_after_a_crash_of_the_leader() {
     for seed in 0..3 {
-        let mut cluster = Cluster::start(3, |config| {
-            config.heartbeat_interval = Duration::from_millis(100);
-            config.election_timeout = Duration::from_millis(1000);
-        });
+        let mut cluster = Cluster::start(3, |_| {});
         let leader = cluster.leader();
         put_until_done(&cluster.handle(&leader), b"k", b"1");
         let other = names(&cluster)
             .into_iter()
             .find(|name| *name != leader)
             .unwrap();
-        let killed = std::time::Instant::now();
         cluster.crash(&leader, seed);
         put_until_done(&cluster.handle(&other), b"k", b"2");
-        let without = killed.elapsed();
-        println!("{without:?} without a leader");
-        fastest = fastest.min(without);
     }
-    // One run can be slow because of a busy machine or two simultaneous candidates.
-    assert!(fastest < Duration::from_millis(1500), "{fastest:?} at best");
 }

@@ -1,8 +1,6 @@
 //! Tests of a cluster with one member.
 
-mod common;
-
-use common::{Cluster, command, propose, put, read, value, wait};
+use crate::common::{Cluster, command, propose, put, read, value, wait};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -358,13 +356,13 @@ fn a_full_disk_refuses_writes_until_there_is_space() {
     assert!(acknowledged > 10, "{acknowledged} entries");
     assert_eq!(node.failure(), None);
     let view = read(&node).unwrap();
-    assert_eq!(common::keys(&view), acknowledged + 1);
+    assert_eq!(crate::common::keys(&view), acknowledged + 1);
     assert_eq!(put(&node, b"again", b""), Err(ApiError::NoSpace));
     disk.set_capacity(None);
     wait("space", || put(&node, b"last", b"here").ok());
     let view = read(&node).unwrap();
     assert_eq!(value(&view, b"last").unwrap(), b"here");
-    assert_eq!(common::keys(&view), acknowledged + 2);
+    assert_eq!(crate::common::keys(&view), acknowledged + 2);
     assert_eq!(node.failure(), None);
     assert_eq!(node.status().errors, [""; 0]);
 }

@@ -2,6 +2,7 @@
 
 use varve_engine::backend::conformance::check_database;
 
+#[path = "../flawed/mod.rs"]
 mod flawed;
 
 fn check<const FLAW: u8>() -> Result<(), String> {

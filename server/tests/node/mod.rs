@@ -5,8 +5,6 @@ mod called;
 mod check;
 mod cold;
 mod commands;
-#[path = "../common/mod.rs"]
-mod common;
 mod compaction;
 mod connections;
 mod defrag;
@@ -39,6 +37,3 @@ mod users;
 mod v2;
 mod watch;
 mod watch_load;
-
-/// The clusters that run at the same time.
-const CLUSTERS_AT_ONCE: usize = 4;

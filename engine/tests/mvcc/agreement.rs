@@ -1,7 +1,7 @@
 //! Members agree: the same commands give the same replies and hashes on every engine, with and
 //! without compression, however far each member's upkeep has come.
 
-#[path = "../src/mvcc/tests/commands.rs"]
+#[path = "../../src/mvcc/tests/commands.rs"]
 #[allow(dead_code)] // its queries are for the model
 mod commands;
 

@@ -68,12 +68,8 @@ fn fill(path: &Path, keys: u64) {
     db.put(b"/last", b"1").expect("put");
 }
 
-/// Not a test by itself: opens the store in its own process, so that the memory is the store's.
-#[test]
-fn child() {
-    let Ok(path) = env::var(CHILD_PATH) else {
-        return;
-    };
+/// Runs in a process of its own, so that the memory is the store's.
+fn open_and_measure(path: &Path) {
     let keys = variable(KEYS, 0);
     let before = anonymous_bytes();
     let started = Instant::now();
@@ -90,11 +86,15 @@ fn child() {
     );
     let view = db.view();
     let range = KeyRange::Between(b"/keys/", b"/keys0");
-    view.count(range, 0).expect("count");
-    let started = Instant::now();
-    let count = view.count(range, 0).expect("count");
-    println!("@count_us {}", started.elapsed().as_micros());
-    assert_eq!(count as u64, keys);
+    // The best of several, because other processes take turns with this one.
+    let mut best = Duration::MAX;
+    for _ in 0..20 {
+        let started = Instant::now();
+        let count = view.count(range, 0).expect("count");
+        best = best.min(started.elapsed());
+        assert_eq!(count as u64, keys);
+    }
+    println!("@count_us {}", best.as_micros());
 
     // Pages of 500 keys, at the start, in the middle and at the end of the list.
     let page = |from: &[u8]| {
@@ -135,14 +135,19 @@ fn report(text: &str, name: &str) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn neither_open_nor_memory_nor_count_grows_with_the_keys() {
+    if let Some(path) = env::var_os(CHILD_PATH) {
+        return open_and_measure(Path::new(&path));
+    }
     let most = variable(KEYS, 400_000);
     for keys in [most / 10, most] {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let path = folder.path().join("store");
         fill(&path, keys);
         let output = Command::new(env::current_exe().expect("own path"))
-            .args(["--exact", "child", "--nocapture", "--test-threads", "1"])
+            .args(["--exact", "--include-ignored", "--nocapture"])
+            .arg(std::thread::current().name().expect("the test's name"))
             .env(CHILD_PATH, &path)
             .env(KEYS, keys.to_string())
             .output()
@@ -178,6 +183,7 @@ fn file_bytes(db: &Db) -> u64 {
 /// All keys are overwritten again and again, old revisions are compacted, and nobody starts a
 /// vacuum.
 #[test]
+#[ignore = "slow"]
 fn the_file_follows_what_lives_in_it() {
     const VALUE_BYTES: usize = 200;
     const RETENTION: Duration = Duration::from_secs(2);
@@ -288,6 +294,7 @@ fn the_file_follows_what_lives_in_it() {
 /// A burst leaves pages that wait for a checkpoint. The few writes after it never fill the log,
 /// but the store is never idle either. Nobody requests a checkpoint.
 #[test]
+#[ignore = "slow"]
 fn a_burst_before_slow_writes_leaves_no_space_behind() {
     const KEYS: u64 = 40_000;
     const VALUE: [u8; 200] = [b'v'; 200];

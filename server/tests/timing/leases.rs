@@ -8,6 +8,7 @@ use crate::common::Cluster;
 
 /// The next leader neither ends the lease early nor gives it its full time again.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_lease_ends_in_time_although_the_leader_dies() {
     const TTL: Duration = Duration::from_secs(5);
     let mut cluster = Cluster::start(3, &[]);

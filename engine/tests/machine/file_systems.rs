@@ -1,5 +1,4 @@
-//! Stores on small file systems of other kinds, on loop devices. Only root can mount them:
-//! without that, or without the tools of a file system, a test says that it did not run.
+//! Stores on small file systems of other kinds, on loop devices. Only root can mount them.
 #![allow(unsafe_code)] // a store to a map that finds no space
 
 use std::fs::File;
@@ -14,7 +13,7 @@ use varve_engine::db::{Kv, Options, WriteBatch};
 use varve_engine::disk::{AlignedBuf, BLOCK_BYTES, NAMES, OpenMode, by_name, sigbus};
 use varve_engine::wal::WalConfig;
 
-#[path = "../src/disk/forbid.rs"]
+#[path = "../../src/disk/forbid.rs"]
 mod forbid;
 
 const IMAGE_BYTES: u64 = 512 << 20; // XFS needs 300 MB
@@ -27,22 +26,29 @@ struct LoopDisk {
 }
 
 impl LoopDisk {
-    /// Makes and mounts a file system with `mkfs.KIND` and its `options`. Returns `None`, and
-    /// says why, if this machine cannot do that.
+    /// Makes and mounts a file system with `mkfs.KIND` and its `options`. Reports a skip and
+    /// returns `None` if this machine cannot do that.
     fn mount(kind: &str, options: &[&str], sector_bytes: usize) -> Option<Self> {
+        let mkfs = format!("mkfs.{kind}");
+        if run(&mkfs, &["-V"]).is_err() {
+            varve_testing::skip::missing(&mkfs);
+            return None;
+        }
         let mut disk = Self {
             dir: tempfile::tempdir().unwrap(),
             device: None,
             is_mounted: false,
         };
-        let done = disk.try_mount(kind, options, sector_bytes);
-        if let Err(why) = &done {
-            eprintln!("not run on {kind} with sectors of {sector_bytes} bytes: {why}");
+        if let Err(why) = disk.try_mount(&mkfs, options, sector_bytes) {
+            varve_testing::skip::unsupported(&format!(
+                "{kind} on sectors of {sector_bytes} bytes: {why}"
+            ));
+            return None;
         }
-        done.is_ok().then_some(disk)
+        Some(disk)
     }
 
-    fn try_mount(&mut self, kind: &str, options: &[&str], sector: usize) -> Result<(), String> {
+    fn try_mount(&mut self, mkfs: &str, options: &[&str], sector: usize) -> Result<(), String> {
         let image = self.dir.path().join("image");
         let file = File::create(&image).unwrap();
         file.set_len(IMAGE_BYTES).unwrap();
@@ -51,10 +57,7 @@ impl LoopDisk {
         let attach = ["--find", "--show", "--sector-size", &sector, image];
         let device = run("losetup", &attach)?;
         let device = self.device.insert(device);
-        run(
-            &format!("mkfs.{kind}"),
-            &[options, &["-q", device]].concat(),
-        )?;
+        run(mkfs, &[options, &["-q", device]].concat())?;
         std::fs::create_dir(self.dir.path().join("root")).unwrap();
         let root = self.dir.path().join("root");
         run("mount", &[device, root.to_str().unwrap()])?;
@@ -160,6 +163,7 @@ fn put_many(store: &Kv, value: &[u8]) {
 }
 
 #[test]
+#[ignore = "needs root and loop devices"]
 fn writes_wait_for_space_where_overwriting_needs_it() {
     sigbus::install().unwrap();
     for (kind, disk) in copying_disks() {
@@ -202,6 +206,7 @@ fn writes_wait_for_space_where_overwriting_needs_it() {
 
 /// The space can go between the check and the store.
 #[test]
+#[ignore = "needs root and loop devices"]
 fn a_store_to_a_map_waits_for_space() {
     sigbus::install().unwrap();
     for (_, disk) in copying_disks() {
@@ -236,6 +241,7 @@ fn a_store_to_a_map_waits_for_space() {
 }
 
 #[test]
+#[ignore = "needs root and loop devices"]
 fn a_log_works_on_disks_with_large_sectors() {
     let sectors = ["-s", "size=16384", "-b", "size=16384"];
     let Some(disk) = LoopDisk::mount("xfs", &sectors, 16384) else {

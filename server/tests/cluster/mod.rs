@@ -2,8 +2,6 @@
 
 mod auto_compaction;
 mod backup;
-#[path = "../common/mod.rs"]
-mod common;
 mod corruption;
 mod dashboards;
 mod deletion;
@@ -16,7 +14,6 @@ mod heal_files;
 mod hostile;
 mod join;
 mod large;
-mod leases;
 mod locks;
 mod membership;
 mod peer_port;
@@ -30,6 +27,3 @@ mod tls;
 mod transfer;
 mod v2;
 mod versions;
-
-/// The clusters that run at the same time. They mostly wait for each other's timeouts.
-const CLUSTERS_AT_ONCE: usize = 4;

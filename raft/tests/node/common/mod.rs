@@ -1,5 +1,5 @@
 //! A cluster in one process. Its network consists of function calls.
-#![allow(dead_code, unreachable_pub)] // each test binary uses its part
+#![allow(unreachable_pub)]
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::mpsc::{Receiver, channel};
@@ -13,7 +13,7 @@ use varve_raft::{
     Config, InitialCluster, Membership, Node, NodeHandle, Proposal, ReadView, Replies, Responder,
     SnapshotOutcome, SnapshotStream, Transport, push_command,
 };
-use varve_types::{ApiError, Command, CompactionRequest, KeyRange, PutRequest};
+use varve_types::{ApiError, Command, KeyRange, PutRequest};
 
 use stores::TestStores;
 
@@ -254,15 +254,6 @@ pub fn put(node: &NodeHandle, key: &[u8], value: &[u8]) -> Result<Reply, ApiErro
 /// Repeats a put until it succeeds.
 pub fn put_until_done(node: &NodeHandle, key: &[u8], value: &[u8]) -> Reply {
     wait("a put", || put(node, key, value).ok())
-}
-
-pub fn compact(node: &NodeHandle, revision: i64) {
-    let request = CompactionRequest {
-        revision,
-        physical: false,
-    };
-    let answer = propose(node, &[Command::Compaction(request)]);
-    answer.recv_timeout(TIMEOUT).unwrap().unwrap();
 }
 
 /// Returns a view for a linearizable read.

@@ -1,0 +1,4 @@
+//! Helpers for the tests of all packages.
+
+pub mod programs;
+pub mod skip;

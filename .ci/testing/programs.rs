@@ -1,0 +1,43 @@
+//! Programs of other packages. Cargo builds only a package's own programs for its tests, so one
+//! that lies beside them may be missing or stale.
+
+use std::path::PathBuf;
+use std::process::Command;
+
+/// Brings programs of the workspace up to date, in the profile and the target directory of the
+/// calling test. Returns their folder. After `cargo test --workspace` there is nothing to compile.
+///
+/// # Panics
+///
+/// Panics if they cannot be built.
+pub fn build(programs: &[&str], features: &[&str]) -> PathBuf {
+    let test = std::env::current_exe().expect("the path of this test");
+    // A test is `TARGET/PROFILE/deps/NAME`.
+    let folder = test.ancestors().nth(2).expect("the folder of a profile");
+    let target = folder.parent().expect("a target directory");
+    let profile = folder.file_name().expect("the name of a profile");
+    let mut cargo = Command::new(env!("CARGO"));
+    // With the workspace and any test, dependencies get the features of `cargo test --workspace`.
+    cargo.args(["build", "--quiet", "--workspace", "--test", "refusals"]);
+    for program in programs {
+        cargo.args(["--bin", program]);
+    }
+    cargo.args(["--features", &features.join(",")]);
+    cargo.arg("--target-dir").arg(target);
+    if profile != "debug" {
+        cargo.arg("--profile").arg(profile);
+    }
+    for (name, _) in std::env::vars_os() {
+        if describes_the_package(&name.to_string_lossy()) {
+            cargo.env_remove(name);
+        }
+    }
+    let status = cargo.status().expect("cargo starts");
+    assert!(status.success(), "cannot build {programs:?}: {status}");
+    folder.to_owned()
+}
+
+/// Returns whether cargo sets this variable for a test. Some build scripts run again if one changes.
+fn describes_the_package(name: &str) -> bool {
+    name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") || name == "OUT_DIR"
+}

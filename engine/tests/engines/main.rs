@@ -1,0 +1,6 @@
+//! All storage engines, and the conformance suite that tests them.
+
+mod conformance;
+mod examples;
+mod flawed_engines;
+mod outside_engines;

@@ -1,0 +1,4 @@
+//! Stores on real disks: large ones, and on other file systems. Only `.ci/slow` runs these tests.
+
+mod file_systems;
+mod scale;

@@ -1,0 +1,6 @@
+//! The HTTP APIs on the client port.
+
+mod browser;
+mod console;
+mod pages;
+mod v3;

@@ -1,0 +1,13 @@
+//! Tests with processes of the node. They are one program, so that the tests of all folders wait
+//! for their timeouts at the same time. `timing` and `fuzz` need the machine for themselves.
+
+mod articles;
+mod cluster;
+mod common;
+mod http;
+mod node;
+
+/// The clusters that run at the same time. They mostly wait for each other's timeouts.
+const CLUSTERS_AT_ONCE: usize = 12;
+/// A new member fills two segments with zeroes. At the default size, that is most of a test's work.
+const WAL_SEGMENT_MIB: u32 = 4;
