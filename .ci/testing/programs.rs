@@ -1,7 +1,7 @@
 //! Programs of other packages. Cargo builds only a package's own programs for its tests, so one
 //! that lies beside them may be missing or stale.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Brings programs of the workspace up to date, in the profile and the target directory of the
@@ -12,9 +12,8 @@ use std::process::Command;
 /// Panics if they cannot be built.
 pub fn build(programs: &[&str], features: &[&str]) -> PathBuf {
     let test = std::env::current_exe().expect("the path of this test");
-    // A test is `TARGET/PROFILE/deps/NAME`.
+    // A test is `TARGET/PROFILE/deps/NAME`, or `TARGET/TRIPLE/PROFILE/deps/NAME`.
     let folder = test.ancestors().nth(2).expect("the folder of a profile");
-    let target = folder.parent().expect("a target directory");
     let profile = folder.file_name().expect("the name of a profile");
     let mut cargo = Command::new(env!("CARGO"));
     // With the workspace and any test, dependencies get the features of `cargo test --workspace`.
@@ -23,6 +22,14 @@ pub fn build(programs: &[&str], features: &[&str]) -> PathBuf {
         cargo.args(["--bin", program]);
     }
     cargo.args(["--features", &features.join(",")]);
+    let mut target = folder.parent().expect("a target directory");
+    if let (Some(triple), Some(above)) = (target.file_name(), target.parent())
+        && !is_target_directory(target)
+        && is_target_directory(above)
+    {
+        cargo.arg("--target").arg(triple);
+        target = above;
+    }
     cargo.arg("--target-dir").arg(target);
     if profile != "debug" {
         cargo.arg("--profile").arg(profile);
@@ -35,6 +42,10 @@ pub fn build(programs: &[&str], features: &[&str]) -> PathBuf {
     let status = cargo.status().expect("cargo starts");
     assert!(status.success(), "cannot build {programs:?}: {status}");
     folder.to_owned()
+}
+
+fn is_target_directory(folder: &Path) -> bool {
+    folder.join(".rustc_info.json").exists()
 }
 
 /// Returns whether cargo sets this variable for a test. Some build scripts run again if one changes.

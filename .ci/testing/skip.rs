@@ -16,6 +16,7 @@ pub fn missing(tool: &str) {
 }
 
 /// Reports that the user's rights or the kernel do not allow the calling test, or a part of it.
+/// `.ci/skips` lists the reasons that CI expects.
 #[track_caller]
 pub fn unsupported(reason: &str) {
     report(&format!("unsupported here: {reason}"));

@@ -68,7 +68,8 @@ pub fn main() -> ExitCode {
         for warning in &config.warnings {
             tracing::warn!("{warning}");
         }
-        config.max_connections = open_files::raise_limit(config.max_connections);
+        config.max_connections =
+            open_files::raise_limit_for(config.max_connections, config.wal_segment_mib);
         run(&config)
     })
 }

@@ -204,6 +204,9 @@ mod tests {
             let position = options.iter().position(|word| *word == option)?;
             options.get(position + 1).copied()
         };
+        if options.contains(&"--workspace") {
+            return Ok(());
+        }
         let package = value("-p").ok_or("cargo needs -p")?;
         let manifest = std::fs::read_to_string(root.join("Cargo.toml")).unwrap();
         let mut members = manifest.split('"').map(|member| root.join(member));

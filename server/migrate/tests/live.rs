@@ -1,8 +1,9 @@
 //! Moves data from a running etcd to Varve and back.
 //!
-//! `ETCD=/path/to/etcd cargo test -p varve-migrate live -- --ignored` runs it. `etcdctl` must be
-//! beside `etcd`, and for the way back also `etcdutl`, which etcd has since 3.5. With `WRITE_DATA`
-//! the tests renew the fixtures in `tests/data`: the snapshot with 3.5, the others with 3.4.
+//! `ETCD=/path/to/etcd cargo test -p varve-migrate --test live -- --ignored` runs it. `etcdctl`
+//! must be beside `etcd`, and for the way back also `etcdutl`, which etcd has since 3.5. With
+//! `WRITE_DATA` the tests renew the fixtures in `tests/data`: the snapshot with 3.5, the others
+//! with 3.4.
 
 mod common;
 

@@ -134,7 +134,9 @@ fn engine() -> Option<&'static Engine> {
     match &*ENGINE {
         Ok(engine) => return Some(engine),
         Err(Absence::NotInstalled) => skip::missing("podman"),
-        Err(Absence::DoesNotStart(why)) => skip::unsupported(why),
+        Err(Absence::DoesNotStart(why)) => {
+            skip::unsupported(&format!("podman does not start: {why}"))
+        }
     }
     None
 }

@@ -588,6 +588,22 @@ mod tests {
     }
 
     #[test]
+    fn the_segment_size_and_the_snapshot_timeout_have_bounds() {
+        let config = run("--wal-segment-mib 1024 --slow-snapshot-timeout 24h", &[]).unwrap();
+        assert_eq!(config.wal_segment_mib, 1024);
+        assert_eq!(config.slow_snapshot_timeout.as_secs(), 24 * 3600);
+        for (flag, advice) in [
+            ("--wal-segment-mib 3", "from 4 to 1024"),
+            ("--wal-segment-mib 1025", "from 4 to 1024"),
+            ("--slow-snapshot-timeout 999ms", "from 1s to 24h"),
+            ("--slow-snapshot-timeout 25h", "from 1s to 24h"),
+        ] {
+            let error = run(flag, &[]).unwrap_err();
+            assert!(error.ends_with(advice), "{error}");
+        }
+    }
+
+    #[test]
     fn values_are_refused_with_their_source() {
         assert_eq!(
             run("--heartbeat-interval abc", &[]).unwrap_err(),

@@ -368,11 +368,11 @@ settings! {
         "Most MiB of log between two checkpoints. More makes heavy writes to a large store faster,\n\
          less makes the start after a crash faster.";
     Storage "wal-segment-mib" = "64",
-        "Size (in MiB) of new files of the log, from 1 to 1024. A new member writes two of them.\n\
-         Smaller ones save space, but heavy writes wait more often for the next one.",
+        "Size (in MiB) of new files of the log, from 4 to 1024. A new member writes two of them.\n\
+         Smaller ones save space, but need more open files, and heavy writes may wait for them.",
         |config, text| config.wal_segment_mib = match number(text)? {
-            mib @ 1..=1024 => mib,
-            _ => return Err("must be from 1 to 1024".to_owned()),
+            mib @ 4..=1024 => mib,
+            _ => return Err("must be from 4 to 1024".to_owned()),
         };
     Storage "memory-mlock" = "false" => memory_mlock: boolean,
         "Keep the whole store in memory, so that the kernel cannot evict its pages. The store must\n\

@@ -2,9 +2,12 @@
 
 use rustix::process::{Resource, getrlimit, setrlimit};
 
-/// Open files that are kept from client connections. The log needs up to 200 while a member
-/// receives the store, and the other ports up to 100.
-const RESERVED: u64 = 384;
+/// The most open files of the log while a member receives the store, with segments of
+/// [`USUAL_SEGMENT_MIB`]. Smaller segments need more.
+const LOG_FILES: u64 = 200;
+const USUAL_SEGMENT_MIB: u64 = 64;
+/// The other files that are kept from client connections. The other ports need up to 100.
+const OTHER_FILES: u64 = 184;
 
 /// Raises the limit of open files as far as the system allows.
 pub(crate) fn raise() {
@@ -18,11 +21,16 @@ pub(crate) fn raise() {
 /// Raises the limit of open files. Returns `max_connections`, or the number of client connections
 /// that fit below the limit if that is less.
 pub fn raise_limit(max_connections: u32) -> u32 {
+    raise_limit_for(max_connections, USUAL_SEGMENT_MIB)
+}
+
+/// Does the same for a log with segments of another size.
+pub(crate) fn raise_limit_for(max_connections: u32, segment_mib: u64) -> u32 {
     raise();
     let Some(files) = getrlimit(Resource::Nofile).current else {
         return max_connections;
     };
-    let room = connections_below(files);
+    let room = connections_below(files, segment_mib);
     if room < max_connections {
         tracing::warn!(
             "at most {room} client connections are accepted, not {max_connections} \
@@ -35,8 +43,9 @@ pub fn raise_limit(max_connections: u32) -> u32 {
 
 /// Returns how many client connections a limit of open files leaves room for: at least half of
 /// it.
-fn connections_below(files: u64) -> u32 {
-    let room = files - RESERVED.min(files / 2);
+fn connections_below(files: u64, segment_mib: u64) -> u32 {
+    let log_files = LOG_FILES * USUAL_SEGMENT_MIB / segment_mib.clamp(1, USUAL_SEGMENT_MIB);
+    let room = files - (log_files + OTHER_FILES).min(files / 2);
     u32::try_from(room).unwrap_or(u32::MAX)
 }
 
@@ -47,7 +56,8 @@ mod tests {
     #[test]
     fn the_node_keeps_files_for_itself() {
         for (files, connections) in [(256, 128), (1024, 640), (1 << 20, (1 << 20) - 384)] {
-            assert_eq!(connections_below(files), connections);
+            assert_eq!(connections_below(files, 64), connections);
         }
+        assert_eq!(connections_below(10_000, 4), 10_000 - 3_384);
     }
 }

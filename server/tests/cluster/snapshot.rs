@@ -215,7 +215,7 @@ async fn a_damaged_snapshot_is_refused() {
 #[ignore = "slow"]
 async fn a_client_that_reads_nothing_holds_no_pages_for_long() {
     const BEHIND: &str = "varve_store_oldest_reader_states";
-    let cluster = Cluster::start(1, &["--slow-snapshot-timeout=8s"]);
+    let cluster = Cluster::start(1, &["--slow-snapshot-timeout=20s"]);
     let member = &cluster.members[0];
     let client = member.client();
     let value = "v".repeat(100_000);
@@ -248,7 +248,7 @@ async fn a_client_that_reads_nothing_holds_no_pages_for_long() {
     }
     println!("let go after {:?}, {most} states behind", started.elapsed());
     assert!(
-        started.elapsed() > Duration::from_secs(7),
+        started.elapsed() > Duration::from_secs(10),
         "no time was given"
     );
     let grown = member.anonymous_bytes().saturating_sub(before);

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use varve::lifecycle::systemd;
 
+use crate::common::damage::files;
 use crate::common::{self, Cluster, free_port, get, put, run_to_end, wait_until};
 
 #[test]
@@ -381,4 +382,31 @@ async fn the_log_in_a_directory_of_its_own() {
     cluster.spawn(0);
     cluster.wait_healthy();
     assert_eq!(get(&cluster.client(), "k").await.as_deref(), Some("v"));
+}
+
+#[tokio::test]
+async fn the_size_of_segments_can_change_between_starts() {
+    let mut cluster = Cluster::prepare(1, &[]);
+    let value = "v".repeat(1 << 20);
+    let mut keys: Vec<String> = Vec::new();
+    for mib in [8, 4, 6] {
+        cluster.members[0].extra = vec![format!("--wal-segment-mib={mib}")];
+        cluster.spawn(0);
+        cluster.wait_healthy();
+        let client = cluster.client();
+        for key in &keys {
+            assert!(get(&client, key).await.as_ref() == Some(&value), "{key}");
+        }
+        // Writes until the log has a segment of the new size.
+        let folder = cluster.members[0].files().join("wal");
+        let has_size = |path: &Path| path.metadata().is_ok_and(|file| file.len() >> 20 == mib);
+        while !files(&folder, ".wal").iter().any(|path| has_size(path)) {
+            assert!(keys.len() < 100, "no segment has {mib} MiB");
+            let key = keys.len().to_string();
+            put(&client, &key, &value).await.unwrap();
+            keys.push(key);
+        }
+        cluster.members[0].kill();
+    }
+    assert!(!keys.is_empty());
 }
