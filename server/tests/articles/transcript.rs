@@ -77,13 +77,15 @@ pub(crate) fn follow(file: &str) {
         let deadline = Instant::now() + PATIENCE;
         loop {
             let printed = site.run(step.machine, &command, has_more);
+            // The leader has not heard from all members yet. Such a refusal changes nothing.
+            let is_early = printed.contains("etcdserver: unhealthy cluster");
             let mut found = words.clone();
             match compare(&expected, &printed, &mut found) {
                 Ok(()) => {
                     words = found;
                     break;
                 }
-                Err(_) if is_repeated && Instant::now() < deadline => {}
+                Err(_) if (is_repeated || is_early) && Instant::now() < deadline => {}
                 Err(line) => panic!(
                     "{}\n--- must print\n{expected}--- prints\n{printed}--- differs: {line}",
                     step.command
