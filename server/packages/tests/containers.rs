@@ -67,6 +67,12 @@ impl Engine {
         engine
             .call(&format!("load -i {}", image.display()))
             .unwrap();
+        // Without root, podman also needs a helper for networks and a range of user ids.
+        let is_rootless = engine.call("info --format {{.Host.Security.Rootless}}");
+        if is_rootless.is_ok_and(|answer| answer == "true") {
+            let trial = engine.call("run --rm --user 12345 varve:latest varve --version");
+            trial.map_err(Absence::DoesNotStart)?;
+        }
         Ok(engine)
     }
 
