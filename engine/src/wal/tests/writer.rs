@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::sync::{Mutex, mpsc};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::*;
 use crate::disk::sim::{Fault, FaultOn};
@@ -195,12 +195,15 @@ fn fill(running: &Running, completions: &mpsc::Receiver<Completion>) -> (u64, u6
         let mut group = Group::new();
         group.push(1, &[&[ticket as u8; 6000]]).unwrap();
         running.submit(ticket, group);
+        let deadline = Instant::now() + Duration::from_secs(30);
         let completion = loop {
             match completions.recv_timeout(Duration::from_millis(400)) {
                 Ok(completion) => break completion,
                 Err(_) if is_low() => return (ticket + 1, ticket),
                 Err(error) => assert_eq!(error, mpsc::RecvTimeoutError::Timeout),
             }
+            let is_early = Instant::now() < deadline;
+            assert!(is_early, "group {ticket} waits, but low_space is not set");
         };
         assert_eq!(completion.result.map(drop).ok(), Some(()));
     }
