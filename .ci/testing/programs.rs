@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Brings programs of the workspace up to date, in the profile and the target directory of the
-/// calling test. Returns their folder. After `cargo test --workspace` there is nothing to compile.
+/// calling test. Returns their folder. It reuses most of what `cargo test --workspace` has built.
 ///
 /// # Panics
 ///
