@@ -69,6 +69,28 @@ pub enum Mutation {
     MovedUnverified,
     /// A deletion on a full disk gets no more room than a put.
     NoRoomToDelete,
+    /// A member appends or forwards a proposal that is bound to another term.
+    ProposalUnbound,
+    /// A member proposes again as soon as it has lost its leader.
+    RepeatedTooEarly,
+    /// A member proposes again although a snapshot may contain the proposal.
+    RepeatedAfterSnapshot,
+    /// A follower commits its read index, which the leader may only have announced.
+    ReadIndexCommitted,
+    /// A read index does not cover the entries that a follower may have committed early.
+    AnnouncementNotRead,
+    /// A leader announces entries that it has not synced.
+    AnnouncedBeforeSync,
+    /// A leader and one follower count as a quorum of any number of voters.
+    PairOfFive,
+    /// Followers wait for the election timeout although the leader's process is down.
+    DownLeaderAwaited,
+    /// A leader without a link to a follower leads on.
+    CutLinkIgnored,
+    /// A leader with a much slower disk than the others leads on.
+    SlowLeaderLeads,
+    /// A member that reaches nobody lets its clients wait.
+    IsolationUnnoticed,
 }
 
 impl Mutation {
@@ -76,7 +98,7 @@ impl Mutation {
     /// models in `btree/tests/models.rs` and the B+tree's crash test find those of the B+tree, and
     /// `tests/mvcc/agreement.rs` finds `BudgetHalved`. `tests/mvcc/hardships.rs` finds those of large
     /// kernel pages, damage and full disks.
-    pub const ALL: [(&'static str, Self); 20] = [
+    pub const ALL: [(&'static str, Self); 31] = [
         ("ack-before-sync", Self::AckBeforeSync),
         ("vote-not-persisted", Self::VoteNotPersisted),
         ("term-forgotten", Self::TermForgotten),
@@ -97,6 +119,17 @@ impl Mutation {
         ("full-leader-leads", Self::FullLeaderLeads),
         ("waiting-renewal-ignored", Self::WaitingRenewalIgnored),
         ("unbounded-backlog", Self::UnboundedBacklog),
+        ("proposal-unbound", Self::ProposalUnbound),
+        ("repeated-too-early", Self::RepeatedTooEarly),
+        ("repeated-after-snapshot", Self::RepeatedAfterSnapshot),
+        ("read-index-committed", Self::ReadIndexCommitted),
+        ("announcement-not-read", Self::AnnouncementNotRead),
+        ("announced-before-sync", Self::AnnouncedBeforeSync),
+        ("pair-of-five", Self::PairOfFive),
+        ("down-leader-awaited", Self::DownLeaderAwaited),
+        ("cut-link-ignored", Self::CutLinkIgnored),
+        ("slow-leader-leads", Self::SlowLeaderLeads),
+        ("isolation-unnoticed", Self::IsolationUnnoticed),
     ];
 
     /// The bugs that `varve-bench torture` finds by power loss, on nodes with real files.

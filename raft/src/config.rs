@@ -60,6 +60,8 @@ pub struct Config {
     pub heartbeat_interval: Duration,
     /// The time without a heartbeat after which a follower may stand for election.
     pub election_timeout: Duration,
+    /// Of members that serve the cluster equally well, the one with the highest priority leads.
+    pub leader_priority: i32,
     /// How many entries the log keeps behind the last checkpoint, for followers that lag.
     pub snapshot_catchup_entries: u64,
     /// The most bytes of such entries. The only member of a cluster keeps a sixteenth of them.
@@ -133,6 +135,7 @@ impl Config {
             open_store,
             heartbeat_interval: Duration::from_millis(100),
             election_timeout: Duration::from_millis(1000),
+            leader_priority: 0,
             snapshot_catchup_entries: 5000,
             snapshot_catchup_bytes: 256 << 20,
             snapshot_chunk_bytes: 1 << 20,

@@ -54,11 +54,18 @@ pub(crate) struct ReplicaStatus {
     pub(crate) failed_reads: u64,
     pub(crate) slow_reads: u64,
     pub(crate) read_rounds: u64,
+    pub(crate) quick_reads: u64,
+    pub(crate) early_commits: u64,
+    pub(crate) repeated_proposals: u64,
+    pub(crate) quick_elections: u64,
+    pub(crate) hand_overs: u64,
+    /// Whether this member has lost touch with its cluster.
+    pub(crate) is_isolated: bool,
     /// Ticks since a log write completed, while writes are in flight.
     pub(crate) log_waits_ticks: u64,
     pub(crate) is_disk_stuck: bool,
     pub(crate) is_store_stuck: bool,
-    /// Whether this member refuses reads and writes, because it is stalled or removed.
+    /// Whether this member refuses reads and writes, because it is stalled, isolated or removed.
     pub(crate) refuses_requests: bool,
     pub(crate) disk_stalls: u64,
 }

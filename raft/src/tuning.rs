@@ -57,6 +57,87 @@ const _: () = assert!(MAX_LONG_APPENDS_IN_FLIGHT <= MAX_APPENDS_IN_FLIGHT);
 /// Raft tolerates.
 pub(crate) const MAX_QUEUED_PEER_BYTES: usize = 256 << 20;
 
+// Who leads. These times are in tenths of an election timeout.
+
+/// How long candidates give way to each other after the leader's process has ended.
+pub(crate) const QUICK_ELECTION_TENTHS: u64 = 5;
+
+/// The interval between two reports of a voter.
+pub(crate) const REPORT_ELECTION_TENTHS: u64 = 3;
+
+/// How long a leader waits for a member to take over, before it asks the next.
+pub(crate) const OFFER_ELECTION_TENTHS: u64 = 5;
+
+/// How long a leader that stops or is to be removed looks for a successor.
+pub(crate) const STEP_ASIDE_ELECTION_TENTHS: u64 = 10;
+
+const _: () = assert!(2 * OFFER_ELECTION_TENTHS <= STEP_ASIDE_ELECTION_TENTHS);
+
+/// When a leader acts on a reason that can wait.
+pub(crate) struct HandOverPace {
+    /// How long the reason must hold.
+    pub(crate) wait: u64,
+    /// How long ago this member's last hand-over must be.
+    pub(crate) rest: u64,
+}
+
+/// Below cluster version 4, damaged members do not know of each other, and pass leadership around.
+pub(crate) const DAMAGE_PACE: HandOverPace = HandOverPace { wait: 0, rest: 50 };
+
+/// A follower's clients wait meanwhile. But two members notice the failure of a third at different
+/// times, by up to the age of a report.
+pub(crate) const CUT_LINK_PACE: HandOverPace = HandOverPace { wait: 10, rest: 20 };
+
+const _: () = assert!(3 * REPORT_ELECTION_TENTHS <= CUT_LINK_PACE.wait);
+
+/// For a faster disk or a higher priority. All members serve meanwhile.
+pub(crate) const PREFERENCE_PACE: HandOverPace = HandOverPace {
+    wait: 30,
+    rest: 300,
+};
+
+/// The time of log writes is the median of so many periods, each of one election timeout.
+pub(crate) const WRITE_TIME_PERIODS: usize = 5;
+
+/// One member's log writes are slower than another's if they differ by all of these.
+#[derive(Clone, Copy)]
+pub(crate) struct Slowness {
+    pub(crate) factor: u64,
+    pub(crate) micros: u64,
+    pub(crate) ticks: u64,
+}
+
+/// A leader that is so much slower hands over. Busy CPUs and a cloud's volumes stay below it.
+pub(crate) const MUCH_SLOWER: Slowness = Slowness {
+    factor: 3,
+    micros: 20_000,
+    ticks: 2,
+};
+
+/// A member that is so much slower gets no leadership for its priority. It would soon give it back.
+pub(crate) const SLOWER: Slowness = Slowness {
+    factor: 2,
+    micros: 10_000,
+    ticks: 1,
+};
+
+const _: () = assert!(SLOWER.factor < MUCH_SLOWER.factor && SLOWER.micros < MUCH_SLOWER.micros);
+
+/// The next three count at least this election timeout. An operator who shortens it wants quick
+/// elections, and no refusals after each hiccup.
+pub(crate) const MIN_ISOLATION_UNIT_MICROS: u64 = 1_000_000;
+
+/// A member that hears neither a leader nor a quorum for so long sends its clients away. A shorter
+/// silence causes no election either, and they lose nothing by waiting.
+pub(crate) const ISOLATION_ELECTION_TENTHS: u64 = 15;
+
+/// A member does not count for that if its reports have said for so long that it does not hear this one.
+pub(crate) const DEAF_ELECTION_TENTHS: u64 = 2 * REPORT_ELECTION_TENTHS;
+
+/// A member also sends its clients away after so long without a leader. An election, or the hand-over
+/// after a cut link, takes less.
+pub(crate) const LEADERLESS_ELECTION_TENTHS: u64 = 40;
+
 // Admission control
 
 /// How long a proposal may wait for room in the window. Clients wait 5 s for its answer.
@@ -184,8 +265,14 @@ pub(crate) const READ_INDEX_RETRY_INTERVAL: Duration = Duration::from_millis(500
 
 const _: () = assert!(READ_INDEX_RETRY_INTERVAL.as_nanos() < BASE_REQUEST_TIMEOUT.as_nanos());
 
-/// The most ReadIndex rounds without an answer. Further readers share the next one.
-pub(crate) const MAX_READ_ROUNDS: usize = 2;
+/// ReadIndex rounds that may always be without an answer. Further readers share the next one.
+pub(crate) const MIN_READ_ROUNDS: usize = 2;
+
+/// Further rounds that may begin in one tick.
+pub(crate) const READ_ROUNDS_PER_TICK: usize = 16;
+
+/// The most rounds without an answer.
+pub(crate) const MAX_READ_ROUNDS: usize = 256;
 
 /// The most waiting readers.
 pub(crate) const MAX_WAITING_READERS: usize = 100_000;
@@ -212,7 +299,8 @@ pub(crate) const MAX_WAITING_CHANGES: usize = 64;
 /// Applied changes that are remembered, to recognise a repeated request.
 pub(crate) const MAX_REMEMBERED_CHANGES: usize = 256;
 
-/// A learner that lacks no more entries than this may be promoted.
+/// A learner that lacks no more entries than this may be promoted, and a voter may be preferred as
+/// the leader.
 pub(crate) const MAX_PROMOTION_LAG: u64 = 100;
 
 /// Rounds of catching up in a row, each shorter than an election timeout, that a promotion needs.

@@ -9,13 +9,16 @@
 //! | 3 | the leader's refusal of a change | `[u64 number][u16 error]` |
 //! | 4, 5 | the leader's state to compare, and the answer | `[u64 index][i64 revision][u128 hash][u128 hash of the leases]` |
 //! | 6 | a learner that hears from no leader | |
+//! | 7 | the leader's announcement of its durable index | `[u64 term][u64 index]` |
+//! | 8 | a voter's report about itself | see `consensus/leadership/report.rs` |
 //! | 16 to 21 | leases | see [`super::leases`] |
 //!
 //! A Raft message is `[u8 version = 1][u8 type][u8 flags][u8 0]`, nine `u64` and one `i64` (to,
 //! from, term, log term, index, commit, commit term, reject hint, request snapshot, priority),
 //! context, entries (`[u32 count]`, then for each `[u8 type][u64 term][u64 index]` and data),
 //! and with flag 2 a snapshot's metadata. A byte string begins with its length as `u32`.
-//! Integers are little-endian.
+//! Integers are little-endian. From cluster version 4 on, the log term of a proposal and of a request
+//! for a read index is the term of its sender.
 //!
 //! raft-rs could encode its messages as protobuf. But that decoder recurses without a bound on
 //! hostile input (RUSTSEC-2024-0437), and anyone can connect to the peer port. This decoder
@@ -36,6 +39,8 @@ pub(crate) const STATE: u8 = 4;
 pub(crate) const STATE_ANSWER: u8 = 5;
 /// A message without content. A member that has removed the sender refuses it like any other.
 pub(crate) const PROBE: u8 = 6;
+pub(crate) const DURABLE: u8 = 7;
+pub(crate) const REPORT: u8 = 8;
 const FLAG_REJECT: u8 = 1;
 const FLAG_SNAPSHOT: u8 = 2;
 const FIXED_BYTES: usize = 4 + 10 * 8 + 4 + 4;

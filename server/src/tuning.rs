@@ -303,6 +303,10 @@ pub(crate) const RECONNECT_BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// its data directory may learn that only from a call.
 pub(crate) const PROCESS_DOWN_BACKOFF_MAX: Duration = Duration::from_millis(100);
 
+/// For so long after a connection has broken, each refused attempt tells the replica that the member is
+/// down. Late messages of the dead process can undo the first. A firewall's refusals go on for ever.
+pub(crate) const PROCESS_DOWN_NEWS_PERIOD: Duration = Duration::from_millis(500);
+
 /// Interval between two measurements of the time that a member takes to answer.
 pub(crate) const PEER_PING_INTERVAL: Duration = Duration::from_secs(5);
 

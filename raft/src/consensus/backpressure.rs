@@ -6,7 +6,8 @@
 //!    again later. A leader lets proposals wait.
 //! 2. The proposals of one member do not starve those of another. The leader holds back its own
 //!    ones only behind its own, and only while it appends nothing else.
-//! 3. Forwarded proposals keep their order.
+//! 3. Forwarded proposals keep their order. One that is [bound to a term](super::proposals) enters the
+//!    log in that term, or never.
 //!
 //! Forwarded proposals do not wait for the leader's disk. The followers are a quorum without it, so a
 //! slow disk at the leader delays only the leader's clients, until its backlog is at the limit.
@@ -61,6 +62,13 @@ fn bytes_of(message: &Message) -> usize {
     size_of::<Message>() + data.sum::<usize>()
 }
 
+/// Returns whether this member may append or pass on a forwarded proposal: see invariant 3.
+fn may_take(raft: &RaftNode, proposal: &Message) -> bool {
+    proposal.log_term == 0
+        || raft.is_leader() && proposal.log_term == raft.term()
+        || is_on(Mutation::ProposalUnbound)
+}
+
 impl Replica {
     /// Returns whether the backlog is below its limit.
     pub(crate) fn takes_entries(&self) -> bool {
@@ -82,6 +90,9 @@ impl Replica {
         }
         let has_forwarded = !self.backpressure.forwarded.is_empty();
         for (_, message) in self.backpressure.forwarded.drain(..) {
+            if !may_take(&self.raft, &message) {
+                continue; // its member proposes it again
+            }
             if let Err(error) = self.raft.step_proposal(message) {
                 tracing::debug!("a forwarded proposal was dropped: {error}");
             }
@@ -107,6 +118,9 @@ impl Replica {
 
     /// Proposes a few entries with this member's proposals. Returns whether raft-rs took any.
     fn send_own_batch(&mut self) -> bool {
+        if self.proposals.awaits_fate(self.raft.term()) {
+            return false;
+        }
         let mut sent = 0;
         while sent < MAX_OWN_BATCH_ENTRIES
             && let Some(data) = self.proposals.next_entry()
@@ -117,6 +131,9 @@ impl Replica {
             }
             if let Ok((header, _)) = entry::decode(&data) {
                 self.stopwatch.sent(header.number);
+                if self.raft.has_fourth_version() {
+                    self.proposals.bind(header, self.raft.term(), data);
+                }
             }
             sent += 1;
         }

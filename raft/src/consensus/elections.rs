@@ -30,14 +30,16 @@ pub(super) fn timeout(raft: &RaftNode) -> usize {
     let settings = &raft.settings;
     let round = raft.tick / settings.election_ticks;
     let draw = random::mix(settings.incarnation ^ round.wrapping_mul(random::STEP));
-    let voters = raft.raw.raft.prs().conf().voters().ids();
-    let mut count = 0;
-    let mut rank = raft.term();
-    for voter in voters.iter() {
-        count += 1;
-        rank += u64::from(voter < settings.member_id);
-    }
-    pick(range(settings.election_ticks), rank, count, draw) as usize
+    let own_place = place(raft, settings.member_id);
+    let count = raft.membership.voters().count() as u64;
+    pick(range(settings.election_ticks), own_place, count, draw) as usize
+}
+
+/// Returns the place of a voter in the order in which the voters stand for election in this term.
+pub(super) fn place(raft: &RaftNode, id: u64) -> u64 {
+    let before = raft.membership.voters().filter(|voter| voter.id < id);
+    let count = raft.membership.voters().count().max(1);
+    (raft.term() % count as u64 + before.count() as u64) % count as u64
 }
 
 /// Maps `draw` into the part of `range` for the voter of this `rank` among `count`. Only the

@@ -38,6 +38,8 @@ pub(crate) enum TurnInput {
     },
     /// The transport reports that a member is unreachable.
     Unreachable(u64),
+    /// The connection to a member has broken, and its host refuses a new one.
+    Down(u64),
     /// A log write is durable. The group returns for reuse.
     Persisted {
         ticket: u64,
@@ -91,8 +93,10 @@ pub(crate) enum TurnInput {
     },
     /// A request for the applier, which runs after all entries committed before it.
     ForApplier(ApplyJob),
-    /// The node shuts down: transfer leadership to the most up-to-date voter.
+    /// The node shuts down, so another member should lead.
     HandOver,
+    /// Damage was found in this member's files.
+    Damaged,
     /// The log accepts no more writes.
     LogFailed(RaftError),
     /// Ends the core. The replica never gets it.

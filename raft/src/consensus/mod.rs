@@ -9,36 +9,43 @@
 //! | [`proposals`] | writes of this member's clients until they are committed |
 //! | [`backpressure`] | proposals of other members until the log has room for them |
 //! | [`read_index`] | linearizable reads until they may be served |
-//! | [`reconfiguration`], [`promotion`] | changes of the membership and of the leader |
+//! | [`early_commit`] | what the followers know of commits |
+//! | [`quick_election`] | the election after the leader's process has ended |
+//! | [`leadership`] | the members' reports, and the hand-over to a better leader |
+//! | [`reconfiguration`], [`promotion`] | changes of the membership, and an operator's choice of the leader |
 //! | [`removal`] | which members say that this one was removed |
 //! | [`log_writes`] | log writes that are out, and what waits for them |
 //! | [`committed`] | committed entries on their way to the applier |
 //! | [`snapshot_install`] | stores from other members on their way to being used |
 //! | [`transfers`] | how much of the log other members still need |
 //! | [`state_comparison`] | whether the members' states are the same |
-//! | [`disk_watch`] | whether the log or the store is stalled |
+//! | [`health`] | whether the log or the store is stalled, and how long log writes take |
 //! | [`leases`] | when leases end, and what a quorum knows of their keep-alives |
 //! | [`stopwatch`] | the times of proposals, for reports about slow requests |
 //!
 //! [`ready`] turns what raft-rs has ready into log writes, messages and entries to apply;
 //! [`peer_message`] decides which messages reach raft-rs, and [`message_check`] refuses those that
-//! no member sends.
+//! no member sends. [`read_requests`] has the messages of linearizable reads.
 
 mod admission;
 mod backpressure;
 mod committed;
-mod disk_watch;
+pub(crate) mod early_commit;
 mod elections;
+mod health;
 pub(crate) mod io;
+mod leadership;
 pub(crate) mod leases;
 mod log_writes;
 mod message_check;
 mod peer_message;
 mod promotion;
 pub(crate) mod proposals;
+mod quick_election;
 mod raft_logger;
 pub(crate) mod raft_node;
 mod read_index;
+mod read_requests;
 pub(crate) mod ready;
 pub(crate) mod reconfiguration;
 pub(crate) mod removal;

@@ -14,7 +14,6 @@ use super::message_check;
 use super::replica::Replica;
 use super::state_comparison::StateMark;
 use crate::membership::change::Tagged;
-use crate::tuning::MAX_HELD_READS;
 use crate::wire;
 
 impl Replica {
@@ -51,7 +50,7 @@ impl Replica {
             }
             Some(&wire::STATE) => {
                 let mark = StateMark::decode(bytes).map_err(unreadable)?;
-                if from == self.raft.leader() && !self.disk.is_store_stuck() {
+                if from == self.raft.leader() && !self.health.is_store_stuck() {
                     self.committed.push_job(ApplyJob::Compare { from, mark });
                 }
             }
@@ -63,6 +62,14 @@ impl Replica {
             }
             Some(kind) if leases::KINDS.contains(kind) => {
                 let taken = self.lessor.message(&mut self.raft, from, bytes);
+                taken.map_err(unreadable)?;
+            }
+            Some(&wire::DURABLE) => {
+                let taken = self.early_commit.message(&self.raft, from, bytes);
+                taken.map_err(unreadable)?;
+            }
+            Some(&wire::REPORT) => {
+                let taken = self.leadership.message(&self.raft, from, bytes);
                 taken.map_err(unreadable)?;
             }
             Some(&wire::PROBE) => {}
@@ -98,22 +105,18 @@ impl Replica {
             {
                 return;
             }
-            MessageType::MsgTimeoutNow if self.disk.is_stalled() => return,
+            MessageType::MsgTimeoutNow if self.health.is_stalled() => return,
             MessageType::MsgHeartbeatResponse => return self.raft.heartbeat_answered(message),
-            // Meant for a former leader. The members that wait for the read ask again.
-            MessageType::MsgReadIndex if !self.raft.is_leader() => return,
-            MessageType::MsgReadIndex => {
-                self.reads.add_own_context(&mut message);
-                // raft-rs would drop it, and the client would wait for the next attempt.
-                if !self.raft.raw.raft.commit_to_current_term() {
-                    if self.held_reads.len() < MAX_HELD_READS {
-                        self.held_reads.push(message);
-                    }
-                    return;
-                }
+            MessageType::MsgRequestPreVote
+                if !self.quick_election.yields_to(&mut self.raft, &message) =>
+            {
+                return;
             }
+            MessageType::MsgReadIndex => return self.read_index_requested(message),
+            MessageType::MsgReadIndexResp => return self.read_index_answered(&message),
             MessageType::MsgPropose => {
-                // It may go on to the next leader, which takes it from its sender alone.
+                // Unless it is bound to a term, it may go on to the next leader, which takes it from its
+                // sender alone.
                 message.from = self.raft.own_id();
                 return self.backpressure.push_forwarded(&self.raft, message);
             }
@@ -125,14 +128,5 @@ impl Replica {
             _ => {}
         }
         self.raft.ignore(|raw| raw.step(message));
-    }
-
-    /// Steps the held requests for a read index, if this leader can serve them by now.
-    pub(super) fn step_held_reads(&mut self) {
-        if self.raft.is_leader() && self.raft.raw.raft.commit_to_current_term() {
-            for message in self.held_reads.drain(..) {
-                self.raft.ignore(|raw| raw.step(message));
-            }
-        }
     }
 }

@@ -1,12 +1,13 @@
 //! raft-rs with what every part of a replica needs to know: the settings, the time, the
 //! members and who of them is there.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use raft::eraftpb::{ConfState, Entry, HardState, Message, MessageType};
 use raft::{INVALID_ID, ProgressState, RawNode, StateRole};
+use varve_engine::mutations::{Mutation, is_on};
 use varve_engine::wal::FIRST_MAX_PAYLOAD_BYTES;
 use varve_types::ClusterVersion;
 
@@ -17,6 +18,7 @@ use crate::log::entry;
 use crate::membership::Membership;
 use crate::tuning::{
     MAX_APPENDS_IN_FLIGHT, MAX_LONG_APPENDS_IN_FLIGHT, MAX_PROMOTION_LAG, MAX_TERM_STEP,
+    MIN_ISOLATION_UNIT_MICROS, STEP_ASIDE_ELECTION_TENTHS,
 };
 
 /// Settings of a replica, in ticks and bytes.
@@ -43,6 +45,27 @@ pub(crate) struct Settings {
     pub(crate) max_learners: usize,
     /// Ticks between two comparisons of the members' states; 0 for none.
     pub(crate) corrupt_check_ticks: u64,
+    pub(crate) leader_priority: i32,
+}
+
+impl Settings {
+    /// Returns so many tenths of an election timeout in ticks, rounded up.
+    pub(super) fn election_tenths(&self, tenths: u64) -> u64 {
+        (self.election_ticks * tenths).div_ceil(10)
+    }
+
+    /// The same for the times after which a member counts as isolated.
+    pub(super) fn isolation_tenths(&self, tenths: u64) -> u64 {
+        let least = MIN_ISOLATION_UNIT_MICROS / self.tick_micros;
+        (self.election_ticks.max(least) * tenths).div_ceil(10)
+    }
+}
+
+/// A leader's word that its log is durable up to an index: see [`super::early_commit`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Announcement {
+    pub(crate) term: u64,
+    pub(crate) index: u64,
 }
 
 /// The node of raft-rs and the settings, which all parts of a replica use.
@@ -62,6 +85,12 @@ pub(crate) struct RaftNode {
     pub(crate) outbox: Vec<(u64, Bytes)>,
     /// The tick at which each member was last heard of.
     heard: BTreeMap<u64, u64>,
+    /// Members that the transport has failed to reach since then.
+    unreachable: BTreeSet<u64>,
+    /// The newest one that this member has sent as a leader.
+    pub(super) announcement: Announcement,
+    /// The tick until which this member wants another one to lead.
+    aside_until: u64,
     /// The tick at which this leader last repeated its probe of each member.
     probed: BTreeMap<u64, u64>,
 }
@@ -95,6 +124,8 @@ impl RaftNode {
             pre_vote: true,
             read_only_option: raft::ReadOnlyOption::Safe,
             batch_append: true,
+            // `EarlyCommit` decides whether the followers need the commit index.
+            skip_bcast_commit: true,
             max_committed_size_per_ready: 16 << 20,
             // Bounds the entries that a leader holds while its followers' disks are stuck.
             max_uncommitted_size: (2 * settings.max_pending_bytes).max(16 << 20) as u64,
@@ -115,6 +146,9 @@ impl RaftNode {
             applied,
             outbox: Vec::new(),
             heard: BTreeMap::new(),
+            unreachable: BTreeSet::new(),
+            announcement: Announcement::default(),
+            aside_until: 0,
             probed: BTreeMap::new(),
         })
     }
@@ -166,6 +200,45 @@ impl RaftNode {
         prs.is_singleton() && prs.conf().voters().contains(self.own_id())
     }
 
+    /// Returns whether all members follow the rules of cluster version 4.
+    pub(crate) fn has_fourth_version(&self) -> bool {
+        self.membership.cluster_version() >= ClusterVersion::FOURTH
+    }
+
+    /// Returns the ids of the voters other than this member.
+    pub(super) fn other_voters(&self) -> impl Iterator<Item = u64> {
+        let voters = self.membership.voters().map(|voter| voter.id);
+        voters.filter(|id| *id != self.own_id())
+    }
+
+    /// Returns whether this member and the voter `id` are a quorum that may act alone, and no change
+    /// of the membership is under way.
+    pub(super) fn is_quorum_with(&self, id: u64) -> bool {
+        let prs = self.raw.raft.prs();
+        let voters = prs.conf().voters();
+        let are_enough = self.membership.voters().count() <= 3 || is_on(Mutation::PairOfFive);
+        self.has_fourth_version()
+            && self.raw.store().newest_change() <= self.applied
+            && self.membership.get(self.own_id()).is_some()
+            && voters.contains(id)
+            && are_enough
+    }
+
+    /// Returns the index that this member has announced in this term, or 0.
+    pub(super) fn announced(&self) -> u64 {
+        let Announcement { term, index } = self.announcement;
+        if term == self.term() { index } else { 0 }
+    }
+
+    /// Returns the last entry that any member may have applied in this leader's term.
+    pub(super) fn read_index(&self) -> u64 {
+        let committed = self.raw.raft.raft_log.committed;
+        if is_on(Mutation::AnnouncementNotRead) {
+            return committed;
+        }
+        committed.max(self.announced())
+    }
+
     /// Returns whether the alarm CORRUPT names this member.
     pub(super) fn is_corrupt(&self) -> bool {
         self.membership.is_corrupt(self.own_id())
@@ -188,21 +261,29 @@ impl RaftNode {
 
     /// Proposes an entry with `data`, as leader or through the leader.
     pub(super) fn propose(&mut self, data: Bytes) -> raft::Result<()> {
-        let mut message = Message::default();
-        message.set_msg_type(MessageType::MsgPropose);
-        message.from = self.own_id();
         let entry = Entry {
             data,
             ..Entry::default()
         };
-        message.set_entries(vec![entry].into());
-        self.step_proposal(message)
+        self.step_proposal(self.request(MessageType::MsgPropose, entry))
+    }
+
+    /// Returns a request to the leader. From cluster version 4 on, its `log_term` is this member's term:
+    /// raft-rs forbids a `term` in such a message.
+    pub(super) fn request(&self, kind: MessageType, entry: Entry) -> Message {
+        let mut message = Message::default();
+        message.set_msg_type(kind);
+        message.from = self.own_id();
+        message.entries.push(entry);
+        if self.has_fourth_version() {
+            message.log_term = self.term();
+        }
+        message
     }
 
     /// Appends the entries of a proposal with this leader's time, or sends them to the leader.
     pub(super) fn step_proposal(&mut self, mut message: Message) -> raft::Result<()> {
-        let has_times = self.membership.cluster_version() >= ClusterVersion::FOURTH;
-        if has_times && self.is_leader() && self.time > 0 {
+        if self.has_fourth_version() && self.is_leader() && self.time > 0 {
             for entry in message.entries.iter_mut() {
                 if let Some(dated) = entry::with_time(&entry.data, self.time) {
                     entry.data = dated;
@@ -261,50 +342,42 @@ impl RaftNode {
         }
     }
 
-    /// Hands leadership to the connected voter with the longest log, if this member leads.
-    pub(super) fn hand_over(&mut self) {
-        let own_id = self.own_id();
-        let prs = self.raw.raft.prs();
-        let best = prs
-            .iter()
-            .filter(|(id, _)| **id != own_id && prs.conf().voters().contains(**id))
-            .max_by_key(|(id, progress)| (self.is_connected(**id), progress.matched))
-            .map(|(id, _)| *id);
-        if self.is_leader()
-            && let Some(best) = best
-        {
-            self.raw.transfer_leader(best);
-        }
+    /// Lets this member prefer any other leader for a while. [`super::leadership`] acts on it.
+    pub(super) fn step_aside(&mut self) {
+        self.aside_until = self.tick + self.settings.election_tenths(STEP_ASIDE_ELECTION_TENTHS);
     }
 
-    /// Hands leadership to one of the other connected voters. Successive turns choose each of them.
-    pub(super) fn hand_over_in_turn(&mut self, turn: u64) {
-        let voters = self.membership.voters().map(|voter| voter.id);
-        let others = voters.filter(|id| *id != self.own_id() && self.is_connected(*id));
-        let others: Vec<u64> = others.collect();
-        if let Some(position) = turn.checked_rem(others.len() as u64) {
-            self.raw.transfer_leader(others[position as usize]);
-        }
+    pub(super) fn is_stepping_aside(&self) -> bool {
+        self.tick < self.aside_until
     }
 
     /// Notes a sign of life from a member.
     pub(super) fn heard_of(&mut self, id: u64) {
         self.heard.insert(id, self.tick);
+        self.unreachable.remove(&id);
     }
 
     /// Notes that a member cannot be reached.
     pub(super) fn unreachable(&mut self, id: u64) {
-        self.heard.remove(&id);
+        if self.heard.contains_key(&id) {
+            self.unreachable.insert(id);
+        }
         self.raw.report_unreachable(id);
     }
 
-    /// Returns whether a member was heard of within an election timeout. This one always is.
-    pub(crate) fn is_connected(&self, id: u64) -> bool {
-        let is_recent = |heard: &u64| heard + self.settings.election_ticks > self.tick;
-        id == self.own_id() || self.heard.get(&id).is_some_and(is_recent)
+    /// Returns whether another member was heard of within so many ticks.
+    pub(super) fn is_heard(&self, id: u64, ticks: u64) -> bool {
+        self.heard.get(&id).is_some_and(|at| at + ticks > self.tick)
     }
 
-    /// Returns whether a learner has nearly all of the log.
+    /// Returns whether a member was heard of within an election timeout, and the transport has not
+    /// failed since. This one always is.
+    pub(crate) fn is_connected(&self, id: u64) -> bool {
+        id == self.own_id()
+            || self.is_heard(id, self.settings.election_ticks) && !self.unreachable.contains(&id)
+    }
+
+    /// Returns whether a member has nearly all of the log.
     pub(super) fn is_in_sync(&self, id: u64) -> bool {
         let Some(progress) = self.raw.raft.prs().get(id) else {
             return false;
@@ -318,6 +391,7 @@ impl RaftNode {
     /// Continues with other members.
     pub(super) fn set_membership(&mut self, membership: Arc<Membership>) {
         self.heard.retain(|id, _| membership.get(*id).is_some());
+        self.unreachable.retain(|id| self.heard.contains_key(id));
         self.probed.retain(|id, _| membership.get(*id).is_some());
         self.membership = membership;
     }

@@ -4,6 +4,9 @@
 //! began. Once this member has applied that index, it serves the readers of the round. Readers
 //! that arrive later share the next round.
 //!
+//! Two rounds may always be out, and each tick allows some more. So their number follows the round
+//! trip, and over a long link a reader does not first wait for the answer to an earlier one.
+//!
 //! Invariant: no two requests that reach raft-rs have the same context, not even a repeated one or
 //! one after a restart. The leader's heartbeats carry the context, and their answers confirm its
 //! request and all earlier ones. With a repeated context, answers from before a pause would confirm
@@ -16,7 +19,7 @@ use varve_engine::mutations::{Mutation, is_on};
 use varve_types::ApiError;
 
 use crate::responder::{ReadView, Responder};
-use crate::tuning::{MAX_READ_ROUNDS, MAX_WAITING_READERS};
+use crate::tuning::{MAX_READ_ROUNDS, MAX_WAITING_READERS, MIN_READ_ROUNDS, READ_ROUNDS_PER_TICK};
 
 /// Length of a request's context: the member's id, its incarnation and the request's number.
 pub(super) const CONTEXT_BYTES: usize = 3 * size_of::<u64>();
@@ -41,6 +44,8 @@ pub(crate) struct ReadIndex {
     /// Readers for the next round.
     queued: Readers,
     rounds: VecDeque<ReadRound>,
+    /// The rounds beyond [`MIN_READ_ROUNDS`] that may still begin in this tick.
+    spare_rounds: usize,
     /// Readers whose index is known, but not applied yet.
     indexed: VecDeque<(u64, Readers)>,
     count: usize,
@@ -87,8 +92,16 @@ impl ReadIndex {
 
     /// Returns whether [`ReadIndex::ask`] has something to ask for.
     pub(crate) fn has_unasked(&self) -> bool {
-        (!self.queued.is_empty() && self.rounds.len() < MAX_READ_ROUNDS)
-            || self.rounds.iter().any(|round| round.asked.is_none())
+        self.is_round_due() || self.rounds.iter().any(|round| round.asked.is_none())
+    }
+
+    fn is_round_due(&self) -> bool {
+        let most = if self.spare_rounds > 0 {
+            MAX_READ_ROUNDS
+        } else {
+            MIN_READ_ROUNDS
+        };
+        !self.queued.is_empty() && self.rounds.len() < most
     }
 
     /// Gives all waiting readers this index without a round. Only right if no other member
@@ -108,7 +121,8 @@ impl ReadIndex {
     /// Begins a round if readers are queued, and returns the context of a request for all rounds that
     /// are due.
     pub(crate) fn ask(&mut self, now: u64) -> Vec<u8> {
-        if !self.queued.is_empty() && self.rounds.len() < MAX_READ_ROUNDS {
+        if self.is_round_due() {
+            self.spare_rounds -= usize::from(self.rounds.len() >= MIN_READ_ROUNDS);
             let readers = std::mem::take(&mut self.queued);
             self.rounds.push_back(ReadRound {
                 number: self.next_number,
@@ -163,15 +177,26 @@ impl ReadIndex {
     }
 
     /// Makes all rounds due to be asked for again, because a change of leader may have lost
-    /// them.
-    pub(crate) fn ask_again(&mut self) {
+    /// them. So are readers with an index beyond `committed`: the next leader's log may not reach it.
+    pub(crate) fn ask_again(&mut self, committed: u64) {
+        let is_open = |(index, _): &mut (u64, Readers)| *index > committed;
+        while let Some((_, readers)) = self.indexed.pop_back_if(is_open) {
+            let later = self.rounds.front().map(|round| round.number);
+            self.rounds.push_front(ReadRound {
+                number: later.unwrap_or(self.next_number),
+                asked: None,
+                readers,
+            });
+        }
         for round in &mut self.rounds {
             round.asked = None;
         }
     }
 
-    /// Refuses readers whose deadline has passed, and makes rounds without an answer due again.
+    /// Refuses readers whose deadline has passed, and makes rounds without an answer due again. Runs
+    /// once a tick.
     pub(crate) fn expire(&mut self, now: u64) {
+        self.spare_rounds = READ_ROUNDS_PER_TICK;
         for round in &mut self.rounds {
             let is_recent = |asked: &u64| asked + self.retry_ticks > now;
             if round.asked.take_if(|asked| !is_recent(asked)).is_some() {
@@ -271,6 +296,36 @@ mod tests {
     }
 
     #[test]
+    fn the_number_of_rounds_follows_the_round_trip() {
+        let mut reads = ReadIndex::new(1, 77, 1000, 1000);
+        let errors = Arc::default();
+        for tick in 1..100 {
+            reads.expire(tick);
+            for _ in 0..100 {
+                reads.push(reader(&errors), tick);
+                reads.has_unasked().then(|| reads.ask(tick));
+            }
+            let allowed = MIN_READ_ROUNDS + tick as usize * READ_ROUNDS_PER_TICK;
+            assert_eq!(reads.rounds.len(), allowed.min(MAX_READ_ROUNDS));
+        }
+    }
+
+    #[test]
+    fn an_index_that_may_never_be_committed_is_asked_for_again() {
+        let (mut reads, errors) = new();
+        for index in [5, 9] {
+            reads.push(reader(&errors), 0);
+            let context = reads.ask(0);
+            reads.answered(&context, index);
+        }
+        reads.ask_again(5);
+        let context = reads.ask(0);
+        assert_eq!(ready(&mut reads, 6), 1);
+        reads.answered(&context, 6);
+        assert_eq!(ready(&mut reads, 6), 1);
+    }
+
+    #[test]
     fn answers_of_another_life_or_member_prove_nothing() {
         let (mut reads, errors) = new();
         reads.push(reader(&errors), 0);
@@ -296,7 +351,7 @@ mod tests {
         reads.expire(5);
         assert!(reads.has_unasked());
         let second = reads.ask(5);
-        reads.ask_again();
+        reads.ask_again(0);
         assert!(reads.has_unasked());
         let third = reads.ask(6);
         assert!(first != second && second != third && third != first);

@@ -138,7 +138,7 @@ impl Replica {
         group: Group,
     ) -> Result<(), RaftError> {
         self.stopwatch.written(ticket);
-        self.disk.log_works(self.raft.tick);
+        self.health.written(self.raft.tick);
         let log = self.raft.raw.mut_store();
         let write = self.writes.completed(log, ticket, committed, group)?;
         self.durable(write);

@@ -42,6 +42,12 @@ struct QueuedChange {
     tried_hand_over: bool,
 }
 
+impl QueuedChange {
+    fn awaits_hand_over(&self, raft: &RaftNode) -> bool {
+        self.tried_hand_over && raft.is_stepping_aside()
+    }
+}
+
 /// A transfer of leadership that a client requested.
 struct Moving {
     to: u64,
@@ -196,6 +202,7 @@ impl Reconfiguration {
         if let Some(former) = self.moving.take() {
             former.responder.refuse(ApiError::TimeoutLeaderTransfer);
         }
+        tracing::info!("handing leadership to member {to:x}: a client has asked for it");
         raft.raw.transfer_leader(to);
         self.moving = Some(Moving {
             to,
@@ -217,8 +224,8 @@ impl Reconfiguration {
         if let Some(moving) = self.moving.take_if(has_failed) {
             moving.responder.refuse(ApiError::TimeoutLeaderTransfer);
         }
-        if self.is_removed && is_over {
-            raft.hand_over();
+        if self.is_removed {
+            raft.step_aside();
         }
     }
 
@@ -306,7 +313,7 @@ impl Reconfiguration {
             return;
         }
         while self.may_decide(raft)
-            && let Some(queued) = self.queue.pop_front()
+            && let Some(queued) = self.queue.pop_front_if(|it| !it.awaits_hand_over(raft))
         {
             self.decide(raft, queued);
         }
@@ -335,7 +342,7 @@ impl Reconfiguration {
             if queued.tried_hand_over {
                 return self.refuse(raft, &queued.tagged, ApiError::Unhealthy);
             }
-            raft.hand_over();
+            raft.step_aside();
             queued.tried_hand_over = true;
             return self.queue.push_front(queued);
         }

@@ -18,12 +18,15 @@ use varve_types::ApiError;
 use super::admission::Admission;
 use super::backpressure::Backpressure;
 use super::committed::CommittedEntries;
-use super::disk_watch::{DiskWatch, DiskWork};
+use super::early_commit::EarlyCommit;
 use super::elections;
+use super::health::{DiskWork, Health};
 use super::io::{AppliedLeases, TurnInput, TurnOutput};
+use super::leadership::Leadership;
 use super::leases::{LeaseTable, Lessor};
 use super::log_writes::LogWrites;
 use super::proposals::Proposals;
+use super::quick_election::QuickElection;
 use super::raft_node::{RaftNode, Settings};
 use super::read_index::ReadIndex;
 use super::reconfiguration::{AppliedChange, Reconfiguration};
@@ -52,7 +55,12 @@ pub(crate) struct Replica {
     pub(super) committed: CommittedEntries,
     pub(super) install: SnapshotInstall,
     pub(super) comparison: StateComparison,
-    pub(super) disk: DiskWatch,
+    pub(super) health: Health,
+    pub(super) leadership: Leadership,
+    pub(super) quick_election: QuickElection,
+    pub(super) early_commit: EarlyCommit,
+    /// Whether this member has lost touch with its cluster, as of the last tick.
+    is_isolated: bool,
     transfers: Transfers,
     /// Members that say that this one was removed.
     pub(super) removers: BTreeSet<u64>,
@@ -70,7 +78,9 @@ pub(crate) struct Replica {
     /// The term in which `leader` was noted.
     leader_term: u64,
     leader_changes: u64,
-    read_rounds: u64,
+    pub(super) read_rounds: u64,
+    /// Requests of followers that this leader has answered without a round of heartbeats.
+    pub(super) quick_reads: u64,
     pub(crate) stopwatch: Stopwatch,
 }
 
@@ -105,7 +115,11 @@ impl Replica {
             committed: CommittedEntries::new(applied, settings.max_apply_bytes),
             install: SnapshotInstall::new(marker.store),
             comparison: StateComparison::new(settings.corrupt_check_ticks),
-            disk: DiskWatch::default(),
+            health: Health::default(),
+            leadership: Leadership::default(),
+            quick_election: QuickElection::default(),
+            early_commit: EarlyCommit::default(),
+            is_isolated: false,
             transfers: Transfers::new(settings.election_ticks),
             removers: BTreeSet::new(),
             leaders_commit: 0,
@@ -118,6 +132,7 @@ impl Replica {
             leader_term: 0,
             leader_changes: 0,
             read_rounds: 0,
+            quick_reads: 0,
             stopwatch: Stopwatch::default(),
         };
         if replica.raft.is_alone() {
@@ -135,10 +150,14 @@ impl Replica {
             TurnInput::Leases(request) if self.reconfiguration.is_removed() => {
                 request.responder.refuse(ApiError::Stopped);
             }
+            TurnInput::Leases(request) if self.is_isolated => {
+                request.responder.refuse(ApiError::NoLeader);
+            }
             TurnInput::Leases(request) => self.lessor.request(&self.raft, request),
             TurnInput::AwaitRefusal(responder) => self.await_refusal.push(responder),
             TurnInput::Peer { from, bytes } => self.peer_message(from, &bytes),
             TurnInput::Unreachable(id) => self.raft.unreachable(id),
+            TurnInput::Down(id) => self.peer_down(id),
             TurnInput::Persisted {
                 ticket,
                 committed,
@@ -160,7 +179,7 @@ impl Replica {
                 self.comparison.applied(StateMark { index, state });
                 self.applied(index, membership, &changes);
             }
-            TurnInput::StoreFull => self.disk.store_is_full(),
+            TurnInput::StoreFull => self.health.store_is_full(),
             TurnInput::Compared { to, mark, differs } => {
                 self.comparison.differs = differs;
                 self.raft.outbox.push((to, mark.answer()));
@@ -191,7 +210,8 @@ impl Replica {
                 self.raft.raw.report_snapshot(to, status);
             }
             TurnInput::ForApplier(job) => self.committed.push_job(job),
-            TurnInput::HandOver => self.raft.hand_over(),
+            TurnInput::HandOver => self.raft.step_aside(),
+            TurnInput::Damaged => self.leadership.is_damaged = true,
             TurnInput::LogFailed(error) => return Err(error),
             TurnInput::Stop => {} // the core ends instead
         }
@@ -210,8 +230,8 @@ impl Replica {
             return Some(ApiError::Stopped);
         }
         // A member that votes alone has nobody to send its clients to.
-        let is_stalled = self.disk.is_stalled() && !self.raft.is_alone();
-        is_stalled.then_some(ApiError::NoLeader)
+        let is_stalled = self.health.is_stalled() && !self.raft.is_alone();
+        (is_stalled || self.is_isolated).then_some(ApiError::NoLeader)
     }
 
     fn read(&mut self, responder: Responder<ReadView>) {
@@ -223,16 +243,7 @@ impl Replica {
 
     fn tick(&mut self) {
         self.raft.pass_tick();
-        let work = DiskWork {
-            is_writing: self.writes.out() > 0,
-            is_applying: self.committed.is_applying(),
-            is_at_limit: !self.takes_entries(),
-        };
-        if self.disk.tick(&mut self.raft, work) && !self.raft.is_alone() {
-            self.refuse_unadmitted(u64::MAX, ApiError::NoLeader);
-            self.proposals.give_up();
-            self.reads.refuse_all(ApiError::NoLeader);
-        }
+        self.watch_self();
         self.tick_raft();
         self.ask_if_removed();
         self.reconfiguration.tick(&mut self.raft);
@@ -247,6 +258,35 @@ impl Replica {
         self.backpressure.expire(self.raft.tick);
         self.proposals.expire(self.raft.tick);
         self.reads.expire(self.raft.tick);
+    }
+
+    /// Looks at this member's disk and links. Refuses the requests that wait, once it cannot serve them.
+    fn watch_self(&mut self) {
+        let was_refusing = self.refusal().is_some();
+        let work = DiskWork {
+            writes: self.writes.out(),
+            is_applying: self.committed.is_applying(),
+            is_at_limit: !self.takes_entries(),
+        };
+        self.health.tick(&self.raft, work);
+        self.leadership.tick(&mut self.raft, &self.health);
+        self.is_isolated =
+            self.leadership.is_isolated(&self.raft) && !is_on(Mutation::IsolationUnnoticed);
+        if self.is_isolated {
+            self.lessor.refuse_all(ApiError::NoLeader);
+        }
+        if self.refusal().is_some() && !was_refusing {
+            self.refuse_unadmitted(u64::MAX, ApiError::NoLeader);
+            self.proposals.give_up();
+            self.reads.refuse_all(ApiError::NoLeader);
+        }
+    }
+
+    fn peer_down(&mut self, id: u64) {
+        self.raft.unreachable(id);
+        self.leadership.peer_down(id);
+        let is_fit = self.raft.raw.raft.promotable() && self.refusal().is_none();
+        self.quick_election.peer_down(&mut self.raft, id, is_fit);
     }
 
     /// Lets time pass for raft-rs, which sends heartbeats or stands for election.
@@ -278,8 +318,8 @@ impl Replica {
         let is_early = self.raft.raw.raft.election_elapsed < timeout + head_start;
         self.reconfiguration.is_removed()
             || must_wait
-            || self.disk.is_log_stuck()
-            || self.disk.is_store_stuck() && is_early
+            || self.health.is_log_stuck()
+            || self.health.is_store_stuck() && is_early
     }
 
     fn applied(
@@ -299,7 +339,7 @@ impl Replica {
                 self.removed();
             }
         }
-        self.disk.store_works(self.raft.tick);
+        self.health.store_works(self.raft.tick);
         self.admission.applied(index);
         self.committed.applied(index);
         self.raft.set_applied(index);
@@ -355,23 +395,6 @@ impl Replica {
         self.send_proposals();
     }
 
-    fn ask_for_read_indexes(&mut self) {
-        if !self.reads.has_unasked() {
-            return;
-        }
-        if self.raft.is_leader() {
-            if !self.raft.raw.raft.commit_to_current_term() {
-                return; // the leader does not know yet what was committed before it
-            }
-            if self.raft.is_alone() || is_on(Mutation::StaleRead) {
-                let committed = self.raft.raw.raft.raft_log.committed;
-                return self.reads.index_without_round(committed);
-            }
-        }
-        self.read_rounds += 1;
-        self.raft.raw.read_index(self.reads.ask(self.raft.tick));
-    }
-
     /// Returns whether every acknowledged write is applied here, now and later: the leader
     /// has no other members, not even learners, which could acknowledge what they applied
     /// earlier. This begins once the leader has applied everything committed, in its own term.
@@ -389,8 +412,13 @@ impl Replica {
     /// Collects what is to be done.
     pub(crate) fn poll(&mut self, out: &mut TurnOutput) -> Result<(), RaftError> {
         loop {
+            if self.may_win_election() {
+                self.quick_election.campaign(&mut self.raft);
+            }
+            self.early_commit.poll(&mut self.raft);
             self.send_queued();
             self.reconfiguration.decide_all(&mut self.raft);
+            self.leadership.poll(&mut self.raft, &self.health);
             if !self.raft.raw.has_ready() {
                 break;
             }
@@ -464,9 +492,10 @@ impl Replica {
         self.backpressure.leader_changed();
         self.reconfiguration.leader_changed(&self.raft, leader);
         self.lessor.leader_changed(&self.raft);
+        self.leadership.leader_changed();
         self.leader = leader;
         self.leader_term = self.raft.term();
-        self.reads.ask_again();
+        self.reads.ask_again(self.raft.raw.raft.raft_log.committed);
     }
 
     /// Returns the state of the replica.
@@ -496,11 +525,17 @@ impl Replica {
             failed_reads: self.reads.failed,
             slow_reads: self.reads.slow,
             read_rounds: self.read_rounds,
-            log_waits_ticks: self.disk.log_waited(raft.tick),
-            is_disk_stuck: self.disk.is_log_stuck(),
-            is_store_stuck: self.disk.is_store_stuck(),
+            quick_reads: self.quick_reads,
+            early_commits: self.early_commit.commits,
+            repeated_proposals: self.proposals.repeated,
+            quick_elections: self.quick_election.count,
+            hand_overs: self.leadership.hand_overs,
+            is_isolated: self.is_isolated,
+            log_waits_ticks: self.health.log_waited(raft.tick),
+            is_disk_stuck: self.health.is_log_stuck(),
+            is_store_stuck: self.health.is_store_stuck(),
             refuses_requests: self.refusal().is_some(),
-            disk_stalls: self.disk.stalls(),
+            disk_stalls: self.health.stalls(),
         }
     }
 }

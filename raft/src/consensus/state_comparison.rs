@@ -191,9 +191,6 @@ impl StateComparison {
             self.unclear_rounds = 0;
             return None;
         }
-        if raft.is_corrupt() && raft.tick.is_multiple_of(raft.settings.election_ticks) {
-            raft.hand_over();
-        }
         let interval = self.interval_ticks;
         if interval == 0 || !raft.tick.is_multiple_of(interval) || self.newest.index == 0 {
             return None;

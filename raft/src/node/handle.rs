@@ -152,6 +152,12 @@ impl NodeHandle {
         self.shared.input(TurnInput::Unreachable(id));
     }
 
+    /// Takes the transport's report that the connection to a member has broken, and that its host
+    /// refuses a new one. If that member leads, the election begins at once.
+    pub fn peer_down(&self, id: u64) {
+        self.shared.input(TurnInput::Down(id));
+    }
+
     /// Starts to receive the snapshot that member `from` announces, or resumes it. Fails with
     /// [`RaftError::SnapshotBusy`] while another one is being loaded, and with
     /// [`RaftError::Snapshot`] if this one is of no use.
@@ -259,6 +265,12 @@ impl NodeHandle {
         self.shared.note_damage(found);
     }
 
+    /// Leaves leadership to members without damage from now on, because members that heal get the
+    /// leader's store.
+    pub fn avoid_leading(&self) {
+        self.shared.input(TurnInput::Damaged);
+    }
+
     /// Returns the damage that reads and the scrub found in the store since it was opened, and
     /// that the scrub found in the log. Damaged data is never served.
     pub fn known_damage(&self) -> Damage {
@@ -290,7 +302,7 @@ impl NodeHandle {
     }
 
     /// Returns whether this member refuses reads and writes, so that its clients need another one: it
-    /// was removed, or its log or store takes no entries.
+    /// was removed, it has lost touch with its cluster, or its log or store takes no entries.
     pub fn refuses_requests(&self) -> bool {
         self.shared.refuses_requests()
     }

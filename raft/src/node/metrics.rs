@@ -104,6 +104,18 @@ pub struct Metrics {
     pub state_mismatches: AtomicU64,
     /// ReadIndex requests to the leader.
     pub read_rounds: AtomicU64,
+    /// ReadIndex requests of followers that this leader answered without a round of heartbeats.
+    pub quick_reads: AtomicU64,
+    /// How often this follower found entries committed before the leader said so.
+    pub early_commits: AtomicU64,
+    /// Proposals of this member that were lost with a leader, and were sent to the next.
+    pub proposals_repeated: AtomicU64,
+    /// How often this member saw the leader's process go down, and did not wait for a timeout.
+    pub quick_elections: AtomicU64,
+    /// How often this member offered leadership to a better one.
+    pub hand_overs: AtomicU64,
+    /// Whether this member refuses requests because it has lost touch with its cluster.
+    pub is_isolated: AtomicBool,
     /// Reads that timed out or were refused.
     pub reads_failed: AtomicU64,
     /// ReadIndex requests that had no answer in time and were repeated.

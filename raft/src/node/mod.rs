@@ -240,6 +240,7 @@ fn settings(config: &Config, member_id: u64) -> Settings {
         incarnation: random(),
         strict_reconfig: config.strict_reconfig_check,
         max_learners: config.max_learners,
+        leader_priority: config.leader_priority,
         corrupt_check_ticks: match config.corrupt_check_time {
             Duration::ZERO => 0,
             time => config.ticks(time),

@@ -181,6 +181,11 @@ impl Shared {
         set(&metrics.reads_failed, status.failed_reads);
         set(&metrics.reads_slow, status.slow_reads);
         set(&metrics.read_rounds, status.read_rounds);
+        set(&metrics.quick_reads, status.quick_reads);
+        set(&metrics.early_commits, status.early_commits);
+        set(&metrics.proposals_repeated, status.repeated_proposals);
+        set(&metrics.quick_elections, status.quick_elections);
+        set(&metrics.hand_overs, status.hand_overs);
         set(&metrics.state_checks, status.state_checks);
         set(&metrics.state_mismatches, status.state_mismatches);
         let changes = status.leader_changes;
@@ -198,7 +203,7 @@ impl Shared {
         self.set_stalls(status, waited_ms);
     }
 
-    /// Publishes whether the log and the store are stuck, and logs each change.
+    /// Publishes whether the log and the store are stuck and the member is isolated, and logs each change.
     fn set_stalls(&self, status: &ReplicaStatus, waited_ms: u64) {
         let changes = |cell: &AtomicBool, value| cell.swap(value, Ordering::Relaxed) != value;
         if changes(&self.metrics.is_disk_stuck, status.is_disk_stuck) {
@@ -221,6 +226,16 @@ impl Shared {
                 );
             } else {
                 tracing::warn!("the store applies entries again");
+            }
+        }
+        if changes(&self.metrics.is_isolated, status.is_isolated) {
+            if status.is_isolated {
+                tracing::error!(
+                    "this member reaches no leader, and no quorum that elects one; until it does, it \
+                     sends its clients away (check the other members, and the network to their peer URLs)"
+                );
+            } else {
+                tracing::warn!("this member reaches its cluster again");
             }
         }
     }

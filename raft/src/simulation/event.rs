@@ -1,5 +1,6 @@
 //! The events in the schedule.
 
+use super::failovers::Expectation;
 use super::history::Outcome;
 use super::network::{Link, Packet};
 use super::schedule::Micros;
@@ -13,6 +14,8 @@ pub(super) enum Event {
     Turn(u64, u64),
     /// A message reaches its receiver.
     Arrival(Packet),
+    /// A member tries to connect to one whose process has ended.
+    Refused(Link),
     /// A log write is complete.
     SyncEnd(u64, u64),
     /// The applier runs.
@@ -42,6 +45,8 @@ pub(super) enum Event {
     Fault,
     /// A fault ends.
     Repair(Repair),
+    /// The time for the answer to a member's failure is over.
+    Expect(u64, Expectation),
     /// A member's process starts.
     Start(u64, u64),
     /// The operator changes the membership.

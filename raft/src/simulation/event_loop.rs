@@ -42,7 +42,7 @@ impl World {
             let quiet = match self.plan.profile {
                 Profile::SlowDisks => 5 * SECOND,
                 Profile::StuckDisks | Profile::FullStores => 3 * SECOND,
-                Profile::Pauses => 2 * SECOND,
+                Profile::Pauses | Profile::Failovers => 2 * SECOND,
                 _ => self.random_delay(self.plan.fault_us),
             };
             self.schedule.after(quiet, Event::Fault);
@@ -101,6 +101,7 @@ impl World {
                 self.check_defragmented(id);
             }
             Event::Arrival(packet) => self.arrival(packet),
+            Event::Refused((from, to)) => self.connection_refused(from, to),
             Event::Stream(number) => self.stream(number),
             Event::Client(client) => self.client(client),
             Event::Request(operation, member, life) => self.request(operation, member, life),
@@ -111,6 +112,7 @@ impl World {
             Event::Watch(watcher) => self.watch(watcher),
             Event::Fault => self.fault(),
             Event::Repair(repair) => self.repair(repair),
+            Event::Expect(id, expectation) => self.expect(id, expectation),
             Event::Start(id, life) => {
                 if self.hosts.get(&id).is_some_and(|host| host.lives == life) {
                     self.start(id);

@@ -37,6 +37,7 @@ impl World {
             Profile::StuckDisks => self.stick_one_disk(leader.or(self.leader()).unwrap_or(id)),
             Profile::FullStores => self.stall_one_store(leader.or(self.leader()).unwrap_or(id)),
             Profile::Pauses => self.pause_one(id),
+            Profile::Failovers => self.fail_one(id),
             Profile::Network => self.network_fault(id),
             Profile::Disks | Profile::Single => self.disk_fault(id),
             Profile::BitRot if self.rng.chance(25) => self.flip_bits(id),
@@ -97,6 +98,10 @@ impl World {
                 for other in others {
                     self.network.break_connection((id, other));
                     self.network.break_connection((other, id));
+                    // A proxy or a firewall may refuse the next one.
+                    if self.rng.chance(30) {
+                        self.input(other, TurnInput::Down(id));
+                    }
                 }
             }
             7 => self.pause(id),
@@ -116,7 +121,7 @@ impl World {
         }
     }
 
-    fn cut(&mut self, links: Vec<Link>, long: Micros) {
+    pub(super) fn cut(&mut self, links: Vec<Link>, long: Micros) {
         self.network.cut(&links);
         self.schedule
             .after(long, Event::Repair(Repair::Links(links)));
@@ -264,14 +269,18 @@ impl World {
 
     /// Ends a member's process, and restarts it later.
     fn kill(&mut self, id: u64) {
-        self.break_streams(id);
-        let now = self.now();
-        if let Some(host) = self.hosts.get_mut(&id)
-            && host.node.is_some()
-        {
-            host.kill(now);
+        if self.node(id).is_some() {
+            self.end_process(id);
             self.restart_later(id);
         }
+    }
+
+    /// Ends a member's process. Its machine goes on, and refuses connections.
+    pub(super) fn end_process(&mut self, id: u64) {
+        self.break_streams(id);
+        self.break_connections(id);
+        let now = self.now();
+        self.with_host(id, |host| host.kill(now));
     }
 
     fn restart_later(&mut self, id: u64) {

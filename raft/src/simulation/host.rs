@@ -65,6 +65,8 @@ pub(super) struct Host {
     pub(super) store_stuck_until: Micros,
     /// The planned end of [`Host::fill_store`], if that is the run's only kind of fault.
     pub(super) store_full_until: Micros,
+    /// Until then it suffers from a failure of the profile `Failovers`.
+    pub(super) excused_until: Micros,
     /// Whether its disk returns errors or is full.
     pub(super) has_disk_fault: bool,
     /// Whether that was so at any time since the member started.
@@ -112,6 +114,9 @@ impl Host {
         config.checkpoint_interval = Duration::ZERO;
         config.log_cache_bytes = plan.log_cache_bytes;
         config.strict_reconfig_check = plan.strict;
+        if plan.has_priorities {
+            config.leader_priority = (member.id % 3) as i32;
+        }
         Self {
             config,
             disk,
@@ -129,6 +134,7 @@ impl Host {
             disk_stuck_until: 0,
             store_stuck_until: 0,
             store_full_until: 0,
+            excused_until: 0,
             has_disk_fault: false,
             had_disk_fault: false,
             must_reboot: false,
@@ -263,10 +269,11 @@ impl Host {
         }
     }
 
-    /// Returns the end of its last pause or stall.
+    /// Returns the end of its last pause, stall or failure.
     pub(super) fn unhealthy_until(&self) -> Micros {
         let stalled = self.store_stuck_until.max(self.store_full_until);
-        stalled.max(self.disk_stuck_until).max(self.paused_until)
+        let halted = self.disk_stuck_until.max(self.paused_until);
+        stalled.max(halted).max(self.excused_until)
     }
 
     pub(super) fn repair_disk(&mut self) {

@@ -12,6 +12,7 @@ use varve_types::{AlarmKind, ClusterVersion};
 
 use super::node::SimNode;
 use crate::consensus::io::{ApplyJob, EntryData, ToApply, TurnOutput};
+use crate::log::entry;
 use crate::log::record::{self, LogRecord};
 
 /// Log entries by index and term: the hash of the data, and the previous entry's term.
@@ -31,6 +32,8 @@ pub(super) struct Invariants {
     committed: BTreeMap<u64, (u64, u64)>,
     /// The commit index that was checked last, by member and life.
     seen_commit: BTreeMap<(u64, u64), u64>,
+    /// The index of each applied entry of proposals, by proposer and number.
+    proposed: BTreeMap<(u64, u64), u64>,
     /// By applied index.
     states: BTreeMap<u64, State>,
     /// For each life of a member: the entry that its applier last got ahead of the commit.
@@ -64,6 +67,7 @@ impl Invariants {
                 self.speculative.insert(life, *entry);
             } else if let ApplyJob::Entry(entry) = job {
                 self.to_apply(node, entry)?;
+                self.at_most_once(entry)?;
                 let is_replaced = |it: Applied| it.index == entry.index && it.term != entry.term;
                 let speculative = self.speculative.remove(&life);
                 self.lost_speculations += u64::from(speculative.is_some_and(is_replaced));
@@ -224,6 +228,29 @@ impl Invariants {
             && hash_of(data) != *hash
         {
             return fail("with different bytes".to_owned());
+        }
+        Ok(())
+    }
+
+    /// Checks that no other entry has had the same proposals.
+    fn at_most_once(&mut self, entry: &ToApply) -> Result<(), String> {
+        let EntryData::Here(data) = &entry.data else {
+            return Ok(());
+        };
+        let Ok((header, _)) = entry::decode(data) else {
+            return Ok(());
+        };
+        // A leader's own decisions have no proposer.
+        if header.proposer == 0 {
+            return Ok(());
+        }
+        let first = self.proposed.entry((header.proposer, header.number));
+        let first = *first.or_insert(entry.index);
+        if first != entry.index {
+            return Err(format!(
+                "entries {first} and {} both have {header:x?}",
+                entry.index
+            ));
         }
         Ok(())
     }

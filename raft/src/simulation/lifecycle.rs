@@ -39,12 +39,10 @@ impl World {
     /// Handles a member's error. An error without a fault that explains it is a violation.
     pub(super) fn failed(&mut self, id: u64, error: &RaftError) {
         self.trace(|_| format!("{id:x} fails: {error}"));
-        self.break_streams(id);
-        let now = self.now();
+        self.end_process(id);
         let Some(host) = self.hosts.get_mut(&id) else {
             return;
         };
-        host.kill(now);
         let life = host.lives;
         if host.has_bit_rot {
             // A real node heals only if it recognizes the error as damage.

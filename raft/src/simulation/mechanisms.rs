@@ -16,10 +16,11 @@ type Profiles = &'static [Profile];
 #[rustfmt::skip]
 const ANY: Profiles = &[
     Everything, Membership, Disks, Network, BitRot, Fair, Single, SlowDisks, StuckDisks, FullStores, Pauses,
+    Failovers,
 ];
 #[rustfmt::skip]
 const PEERS: Profiles =
-    &[Everything, Membership, Disks, Network, BitRot, Fair, SlowDisks, StuckDisks, FullStores, Pauses];
+    &[Everything, Membership, Disks, Network, BitRot, Fair, SlowDisks, StuckDisks, FullStores, Pauses, Failovers];
 /// Leaders change, and followers lag.
 const OUTAGES: Profiles = &[Everything, Membership, Disks, Network, BitRot, StuckDisks];
 
@@ -34,6 +35,12 @@ const GAUGED: &[(&str, Profiles, Gauge)] = &[
     ("learner promoted", &[Membership, BitRot], |node| get(&node.metrics().promotions)),
     ("states compared", PEERS, |node| get(&node.metrics().state_checks)),
     ("read confirmed by a quorum", PEERS, |node| get(&node.metrics().read_rounds)),
+    ("read confirmed by a follower's term", PEERS, |node| get(&node.metrics().quick_reads)),
+    ("entry committed early", PEERS, |node| get(&node.metrics().early_commits)),
+    ("lost proposal sent again", &[Everything, Membership, Disks, Network, Failovers], |node| get(&node.metrics().proposals_repeated)),
+    ("election after a broken connection", &[Everything, Disks, Network, Failovers], |node| get(&node.metrics().quick_elections)),
+    ("leadership offered to a better member", &[Everything, Network, StuckDisks, Failovers], |node| get(&node.metrics().hand_overs)),
+    ("isolation noticed", &[Everything, Network, Failovers], |node| node.replica().status().is_isolated.into()),
     ("stuck disk noticed", &[Everything, Disks, StuckDisks], |node| get(&node.metrics().disk_stalls)),
     ("stuck store noticed", &[Everything, Disks, FullStores], |node| node.replica().status().is_store_stuck.into()),
     ("backlog reached its limit", OUTAGES, |node| (!node.replica().takes_entries()).into()),
@@ -67,7 +74,9 @@ const COUNTED: &[(&str, Profiles)] = &[
     ("message postponed", &[Everything, Network, Pauses]),
     (
         "steady write done",
-        &[Fair, SlowDisks, StuckDisks, FullStores, Pauses, Crowded],
+        &[
+            Fair, SlowDisks, StuckDisks, FullStores, Pauses, Crowded, Failovers,
+        ],
     ),
     ("write refused by the window", OUTAGES),
     ("prepared entry lost with its leader", &[Network]),

@@ -20,7 +20,7 @@
 //! | slow readers that hold history | `readers` |
 //! | an operator who changes the membership, sets quotas and holds the cluster version | `operator` |
 //! | incremental backups, defragmentation | `maintenance` |
-//! | faults, and the size and speed of everything | `faults`, `nonsense`, `pauses`, `stuck_disks`, `plan` |
+//! | faults, and the size and speed of everything | `faults`, `failovers`, `nonsense`, `pauses`, `stuck_disks`, `plan` |
 //!
 //! # Checks
 //!
@@ -28,7 +28,7 @@
 //!
 //! - A term has one leader, and that leader has every committed entry (`invariants`).
 //! - Two log entries with the same index and term are equal, and so are their predecessors.
-//! - A committed entry stays committed.
+//! - A committed entry is durable on a quorum, and stays committed. No proposal is in two of them.
 //! - A member applies only entries that are committed and durable in its own log.
 //! - Members with the same applied index have the same state, whatever their engine, compression,
 //!   own quota and pace of deletions. History that gives way never exceeds the quota.
@@ -41,11 +41,13 @@
 //!   (`maintenance`).
 //! - A leader whose log hangs, or whose store hangs or is full, stops leading (`stuck_disks`).
 //! - While a quorum works, the clients of each healthy member complete writes (`progress`).
+//! - A single failure of a leader, a disk or a link fails no write at another member (`failovers`).
 //! - The entries that a member holds for its disk are bounded (`invariants`).
 //!
 //! At the end, `verdict` repairs everything. The cluster must answer again, all members must
 //! agree, and all stores must pass their checks. The clients' history must be linearizable:
 //! `history` judges it by revisions, and `single_key` searches for a valid order without them.
+//! Without faults, or with short hangs of disks, the first leader must still lead.
 //! Under one leader, the writes of a connection must have taken effect in their order.
 //!
 //! # Repeat a seed
@@ -82,6 +84,7 @@ mod clients;
 mod delivery;
 mod event;
 mod event_loop;
+mod failovers;
 mod faults;
 pub mod history;
 mod host;

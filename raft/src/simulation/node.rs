@@ -147,6 +147,7 @@ impl SimNode {
             catchup_bytes: 1 << 20,
             strict_reconfig: config.strict_reconfig_check,
             max_learners: config.max_learners,
+            leader_priority: config.leader_priority,
             corrupt_check_ticks: heartbeat,
             incarnation,
         };

@@ -10,6 +10,7 @@ use varve_types::{ApiError, AuthChange, ClusterVersion, Command, Quota, opcode};
 
 use super::event::Event;
 use super::host::{Condition, Host};
+use super::plan::Profile;
 use super::requests;
 use super::schedule::SECOND;
 use super::world::{Outcomes, World};
@@ -24,8 +25,9 @@ const MAX_MEMBERS: usize = 6;
 
 /// In one seed of so many, users and roles change.
 const AUTH_SEEDS: u64 = 7;
-/// In one seed of so many, the cluster version rises.
-const VERSION_SEEDS: u64 = 3;
+/// Of so many seeds, one keeps the first cluster version, and two have holds. In the others it rises at
+/// once.
+const VERSION_SEEDS: u64 = 9;
 /// One seed in so many has quotas, and another one quotas for which history mostly gives way.
 const QUOTA_SEEDS: u64 = 5;
 /// Each member has one of these quotas. Clients reach them between two compactions.
@@ -155,13 +157,17 @@ impl World {
         let Some(node) = host.and_then(|host| host.node.as_ref()) else {
             return;
         };
-        if self.seed % VERSION_SEEDS != 2
-            || node.members().cluster_version() == ClusterVersion::NEWEST
-        {
+        if node.members().cluster_version() == ClusterVersion::NEWEST {
             return;
         }
+        let choice = match self.seed % VERSION_SEEDS {
+            _ if self.plan.profile == Profile::Failovers => 7,
+            0 => return,
+            2 | 5 => self.rng.below(8),
+            _ => 7,
+        };
         let name = ClusterVersion::SECOND.hold_role();
-        let change = match self.rng.below(8) {
+        let change = match choice {
             0 | 1 => AuthChange::AddRole { name },
             2 => AuthChange::DeleteRole { name },
             choice => {

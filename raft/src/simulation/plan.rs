@@ -33,12 +33,14 @@ pub enum Profile {
     Pauses,
     /// No faults, but syncs of 10 ms and a flood of writes at some members
     Crowded,
+    /// One failure at a time, which only that member's clients may notice: of a process, a disk or links
+    Failovers,
 }
 
 impl Profile {
     /// Returns the profile of a seed. The ones with many kinds of faults come up most often.
     pub(super) fn of(seed: u64) -> Self {
-        const BY_SEED: [Profile; 16] = [
+        const BY_SEED: [Profile; 19] = [
             Profile::Everything,
             Profile::Membership,
             Profile::Disks,
@@ -55,6 +57,9 @@ impl Profile {
             Profile::FullStores,
             Profile::Pauses,
             Profile::Crowded,
+            Profile::Failovers,
+            Profile::Network,
+            Profile::Failovers,
         ];
         BY_SEED[(seed % BY_SEED.len() as u64) as usize]
     }
@@ -96,6 +101,8 @@ pub(super) struct RunPlan {
     pub(super) change_us: Micros,
     pub(super) catchup_entries: u64,
     pub(super) strict: bool,
+    /// Whether the members differ in their priority as leaders.
+    pub(super) has_priorities: bool,
     pub(super) max_apply_bytes: usize,
     pub(super) log_cache_bytes: usize,
     pub(super) segment_bytes: u64,
@@ -146,6 +153,7 @@ impl RunPlan {
             },
             catchup_entries: pick(&[3, 50, 5_000]),
             strict: pick(&[0, 1, 1]) == 1,
+            has_priorities: lossy && pick(&[0, 0, 1]) == 1,
             max_apply_bytes: pick(&[2 << 10, 1 << 20]) as usize,
             log_cache_bytes: pick(&[4 << 10, 1 << 20]) as usize,
             segment_bytes: pick(&[64 << 10, 256 << 10]),
@@ -169,6 +177,15 @@ impl RunPlan {
                 latency_us: self.latency_us.min(1_000),
                 apply_us: self.apply_us.min(500),
                 max_pending_bytes: 1 << 20,
+                ..self
+            },
+            // No full window may fail a write. Few clients leave steps for long faults.
+            Profile::Failovers => Self {
+                heartbeat_ticks: 5,
+                tick_us: 20_000,
+                max_pending_bytes: 1 << 20,
+                think_us: self.think_us.max(30_000),
+                fault_us: 300_000,
                 ..self
             },
             _ => self,

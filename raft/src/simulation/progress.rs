@@ -7,10 +7,11 @@
 
 use std::collections::BTreeMap;
 
-use varve_types::{Command, DeleteRangeRequest};
+use varve_types::{ApiError, Command, DeleteRangeRequest};
 
 use super::event::Event;
 use super::inbox::Inbox;
+use super::node::SimNode;
 use super::plan::Profile;
 use super::schedule::{Micros, SECOND};
 use super::world::World;
@@ -30,8 +31,8 @@ const FLOOD_US: Micros = 1_000;
 pub(super) struct Progress {
     /// When each member last completed a write of its client, or had an excuse.
     served: BTreeMap<u64, Micros>,
-    /// Members that have just completed one.
-    answers: Inbox<u64>,
+    /// Members that have just answered one, with the time at which it was sent, and its error.
+    answers: Inbox<(u64, Micros, Option<ApiError>)>,
 }
 
 /// Returns the mean time between two writes of a steady client, and the longest time without a
@@ -40,7 +41,9 @@ fn pace(profile: Profile) -> Option<(Micros, Micros)> {
     match profile {
         Profile::Crowded => Some((10_000, 200_000)),
         Profile::Fair | Profile::SlowDisks => Some((200_000, 2 * SECOND)),
-        Profile::StuckDisks | Profile::FullStores | Profile::Pauses => Some((200_000, 4 * SECOND)),
+        Profile::StuckDisks | Profile::FullStores | Profile::Pauses | Profile::Failovers => {
+            Some((200_000, 4 * SECOND))
+        }
         _ => None,
     }
 }
@@ -57,18 +60,16 @@ impl World {
 
     /// Sends the next write of a member's steady client, and checks that earlier ones get through.
     pub(super) fn steady_write(&mut self, id: u64, gap: Micros) {
-        let Some(node) = self.node(id).filter(|_| !self.is_healing) else {
+        if self.is_healing {
             return;
-        };
-        if node.replica().status().leader_changes == 0 {
-            return self.after_about(100_000, Event::SteadyWrite(id, gap));
         }
+        let has_had_leader = |node: &&SimNode| node.replica().status().leader_changes > 0;
+        let Some(node) = self.node(id).filter(has_had_leader) else {
+            return self.after_about(100_000, Event::SteadyWrite(id, gap));
+        };
+        let sent = self.schedule.now();
         let answers = self.progress.answers.clone();
-        let responder = Responder::new(move |answer| {
-            if answer.is_ok() {
-                answers.push(id);
-            }
-        });
+        let responder = Responder::new(move |answer| answers.push((id, sent, answer.err())));
         let command = Command::DeleteRange(DeleteRangeRequest::key(&KEY));
         let proposal = Proposal::of(&command, responder);
         node.handle.propose_for(CONNECTION, proposal);
@@ -78,9 +79,20 @@ impl World {
 
     fn check_progress(&mut self, id: u64) {
         let now = self.schedule.now();
-        for member in self.progress.answers.take() {
-            self.count("steady write done");
-            self.progress.served.insert(member, now);
+        for (member, sent, error) in self.progress.answers.take() {
+            let Some(error) = error else {
+                self.count("steady write done");
+                self.progress.served.insert(member, now);
+                continue;
+            };
+            // After a snapshot a member cannot know what became of its writes.
+            let is_excused = sent < self.hosts[&member].excused_until
+                || error == ApiError::TimeoutConnectionLost;
+            if self.plan.profile == Profile::Failovers && !is_excused {
+                self.violation(&format!(
+                    "a write at the healthy member {member:x} failed: {error}"
+                ));
+            }
         }
         let served = *self.progress.served.entry(id).or_insert(now);
         let waited = now.saturating_sub(served.max(self.hosts[&id].unhealthy_until()));

@@ -10,9 +10,11 @@ use super::world::World;
 const CATCH_UP_US: Micros = 3 * SECOND;
 
 impl World {
-    /// Lets a disk hang for half a second, unless another one hangs.
+    /// Lets a disk hang for half a second, unless another one hangs. A disk that hangs every second is a
+    /// slow one, whose member should not lead.
     pub(super) fn slow_disk_for_a_sync(&mut self, id: u64) {
-        if self.is_calm(0) {
+        let last = self.hosts[&id].disk_stuck_until;
+        if self.is_calm(0) && last + 5 * SECOND <= self.schedule.now() {
             self.count_fault("sync of 500 ms");
             let until = self.schedule.now() + 500_000;
             self.with_host(id, |host| host.disk_stuck_until = until);
@@ -52,7 +54,7 @@ impl World {
 
     /// Checks a member that has been stalled for long: it must not lead. If there are no other faults,
     /// another member must lead.
-    pub(super) fn check_disk_watch(&self, id: u64) {
+    pub(super) fn check_stalled_leader(&self, id: u64) {
         let Some(node) = self.node(id).filter(|node| !node.replica().raft.is_alone()) else {
             return;
         };

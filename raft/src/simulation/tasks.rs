@@ -8,7 +8,8 @@ use varve_types::AlarmKind;
 
 use super::event::Event;
 use super::invariants::hash_of;
-use super::node::{Transmission, TurnFailure};
+use super::node::{SimNode, Transmission, TurnFailure};
+use super::plan::Profile;
 use super::schedule::Micros;
 use super::world::World;
 use crate::consensus::io::TurnInput;
@@ -62,7 +63,7 @@ impl World {
             self.input(id, TurnInput::Tick);
         }
         self.with_node(id, |node| node.count_disk_ticks(ticks));
-        self.check_disk_watch(id);
+        self.check_stalled_leader(id);
     }
 
     /// Runs a member's core and sends its messages.
@@ -78,6 +79,7 @@ impl World {
             Err(TurnFailure::Member(error)) => return self.failed(id, &error),
             Err(TurnFailure::Violation(what)) => self.violation(&what),
         }
+        self.check_commit_is_durable(id);
         for (to, payload) in sent {
             match payload {
                 Transmission::Messages(messages) => {
@@ -90,6 +92,25 @@ impl World {
             }
         }
         self.end_if_removed(id);
+    }
+
+    /// Checks that a quorum has synced the last entry that a member counts as committed. A member that
+    /// is down may have. The voters of an entry are known only while the membership stays as it is.
+    fn check_commit_is_durable(&self, id: u64) {
+        let Some(node) = self.node(id) else { return };
+        let index = node.replica().raft.raw.raft.raft_log.committed;
+        let term = node.replica().raft.raw.store().term_at(index);
+        let lacks = |node: &&SimNode| {
+            let log = node.replica().raft.raw.store();
+            let is_synced = log.slot(index).is_some_and(|slot| slot.lsn != 0);
+            index >= log.first() && !(is_synced && log.term_at(index) == term)
+        };
+        let is_fixed = !matches!(self.plan.profile, Profile::Membership | Profile::BitRot);
+        if is_fixed && 2 * self.nodes().filter(lacks).count() >= self.hosts.len() {
+            self.violation(&format!(
+                "member {id:x} has committed entry {index}, which no quorum has synced"
+            ));
+        }
     }
 
     pub(super) fn sync_end(&mut self, id: u64, life: u64) {

@@ -130,9 +130,9 @@ fn rotten_files_are_refused_or_do_not_matter() {
 
 #[test]
 fn slow_disks_make_no_other_leader() {
-    let report = runs(Profile::SlowDisks, 8);
+    let report = runs(Profile::SlowDisks, 12);
     at_least(&report, &[("sync of 500 ms", 8)]);
-    assert_eq!(report.mechanisms["terms led"], seeds(8).end);
+    assert_eq!(report.mechanisms["terms led"], seeds(12).end);
 }
 
 #[test]
@@ -169,6 +169,21 @@ fn paused_leaders_answer_no_stale_read() {
 fn no_member_starves_beside_floods_at_others() {
     let report = runs(Profile::Crowded, 8);
     at_least(&report, &[("steady write done", 1000)]);
+}
+
+#[test]
+fn single_failures_fail_no_write_at_other_members() {
+    let report = runs(Profile::Failovers, 20);
+    let least = [
+        ("leader killed", 4),
+        ("slow leader", 3),
+        ("link to the leader cut", 1),
+        ("isolation noticed", 4),
+        ("lost proposal sent again", 4),
+        ("entry committed early", 1000),
+        ("read confirmed by a follower's term", 100),
+    ];
+    at_least(&report, &least);
 }
 
 /// Runs that found a bug once, each with that bug.

@@ -26,8 +26,16 @@ const LOOK_EVERY: u64 = 50;
 impl World {
     /// Ends all faults, waits until the cluster answers and agrees, and judges the run.
     pub(super) fn finish(&mut self) {
-        if self.plan.profile == Profile::SlowDisks && self.invariants.terms_led() > 1 {
-            self.violation("slow disks caused an election");
+        let is_healthy = matches!(
+            self.plan.profile,
+            Profile::Fair | Profile::Crowded | Profile::SlowDisks
+        );
+        if is_healthy && self.invariants.terms_led() > 1 {
+            self.violation("leadership moved in a healthy cluster");
+        }
+        // The last failure gets the time in which it must be mended.
+        while self.plan.profile == Profile::Failovers && !self.is_calm(0) {
+            self.step();
         }
         self.heal();
         // The messages of a stall are in the schedule already, so it cannot end early.

@@ -217,6 +217,19 @@ impl Scene {
         entry
     }
 
+    fn announcement_or_report(&mut self) -> Vec<u8> {
+        let mut bytes = if self.rng.chance(50) {
+            wire::start(wire::DURABLE, &self.member.replica.status().term)
+        } else {
+            let mut head = vec![wire::REPORT];
+            head.extend([5, 2, 4, 256, 256, 256, 256].map(|bound| self.rng.below(bound) as u8));
+            head.extend(self.number().to_le_bytes());
+            head
+        };
+        bytes.extend(self.number().to_le_bytes());
+        bytes
+    }
+
     fn nonsense(&mut self) {
         let from = self.pick(&[self.others[0], self.others[1], self.own, 0, 0x99]);
         if self.rng.chance(10) {
@@ -229,6 +242,10 @@ impl Scene {
                 let length = if kind == wire::REFUSAL { 10 } else { 32 };
                 bytes.extend(std::iter::repeat_with(|| self.rng.next_u64() as u8).take(length));
             }
+            return self.deliver(from, bytes.into());
+        }
+        if self.rng.chance(5) {
+            let bytes = self.announcement_or_report();
             return self.deliver(from, bytes.into());
         }
         let kind = self.pick(&TYPES);
@@ -315,6 +332,7 @@ impl Scene {
             13 => self.propose(),
             14 => self.member.settle(),
             15..=17 => drop(self.member.poll()),
+            18 => self.member.step(TurnInput::Down(self.others[0])),
             _ => {}
         }
     }

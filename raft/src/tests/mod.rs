@@ -2,6 +2,7 @@
 
 mod apply;
 mod durability;
+mod failover;
 mod hostile;
 mod log;
 mod member;

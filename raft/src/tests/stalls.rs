@@ -18,13 +18,13 @@ use crate::wire;
 const BACKLOG_BYTES: usize = 512 << 10;
 
 /// Returns the Raft messages of one type in `output`.
-fn sent(output: &TurnOutput, kind: MessageType) -> Vec<Message> {
+pub(super) fn sent(output: &TurnOutput, kind: MessageType) -> Vec<Message> {
     let all = output.messages.iter().flat_map(|(_, messages)| messages);
     let all = all.filter_map(|bytes| wire::decode(bytes).ok());
     all.filter(|it| it.get_msg_type() == kind).collect()
 }
 
-fn answer<T: Send + 'static>() -> (Responder<T>, Receiver<Result<T, ApiError>>) {
+pub(super) fn answer<T: Send + 'static>() -> (Responder<T>, Receiver<Result<T, ApiError>>) {
     let (sender, receiver) = channel();
     // At the end of a test there is no receiver.
     let responder = Responder::new(move |answer| drop(sender.send(answer)));
@@ -36,7 +36,7 @@ fn proposal(command: &Command<'_>) -> Proposal {
 }
 
 /// Returns an entry in which another member puts a value of this size.
-fn put_entry(number: u64, value_bytes: usize) -> Entry {
+pub(super) fn put_entry(number: u64, value_bytes: usize) -> Entry {
     let put = proposal(&Command::Put(PutRequest::new(b"k", &vec![0; value_bytes])));
     let proposals = std::iter::once((&put.commands[..], 1));
     Entry {
@@ -46,14 +46,14 @@ fn put_entry(number: u64, value_bytes: usize) -> Entry {
 }
 
 /// A leader of term 2 that has applied its first entry. The test plays its followers.
-struct Leader {
-    member: Member,
-    own: u64,
-    followers: [u64; 2],
+pub(super) struct Leader {
+    pub(super) member: Member,
+    pub(super) own: u64,
+    pub(super) followers: [u64; 2],
 }
 
 impl Leader {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let (mut member, own, followers) = member_of_three();
         leader(&mut member, own, followers);
         let mut leader = Self {
@@ -66,12 +66,12 @@ impl Leader {
         leader
     }
 
-    fn last_index(&self) -> u64 {
+    pub(super) fn last_index(&self) -> u64 {
         self.member.replica.status().last_index
     }
 
     /// Lets both followers acknowledge the whole log.
-    fn commit(&mut self) -> TurnOutput {
+    pub(super) fn commit(&mut self) -> TurnOutput {
         for follower in self.followers {
             let acknowledged = Message {
                 index: self.last_index(),
@@ -86,7 +86,7 @@ impl Leader {
         self.member.poll()
     }
 
-    fn propose(&mut self, command: &Command<'_>) {
+    pub(super) fn propose(&mut self, command: &Command<'_>) {
         self.member
             .step(TurnInput::Propose(None, proposal(command)));
         self.member.poll();
@@ -107,7 +107,7 @@ impl Leader {
 
     /// Lets ticks of 50 ms pass in which the log and the followers work, but not the applier. Returns
     /// the members that the leader asked to take over.
-    fn wait(&mut self, ticks: usize) -> BTreeSet<u64> {
+    pub(super) fn wait(&mut self, ticks: usize) -> BTreeSet<u64> {
         let mut asked = BTreeSet::new();
         for _ in 0..ticks {
             self.member.step(TurnInput::Tick);
@@ -137,15 +137,15 @@ impl Leader {
 }
 
 /// A follower in term 2. The test plays its leader.
-struct Follower {
-    member: Member,
-    own: u64,
-    leader: u64,
-    other: u64,
+pub(super) struct Follower {
+    pub(super) member: Member,
+    pub(super) own: u64,
+    pub(super) leader: u64,
+    pub(super) other: u64,
 }
 
 impl Follower {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let (mut member, own, [leader, other]) = member_of_three();
         deliver(&mut member, &append(leader, own, 2));
         member.settle();
@@ -176,7 +176,7 @@ impl Follower {
     }
 }
 
-fn put() -> Command<'static> {
+pub(super) fn put() -> Command<'static> {
     Command::Put(PutRequest::new(b"own", b""))
 }
 

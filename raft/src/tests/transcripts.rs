@@ -12,10 +12,14 @@
 //! | `remove MEMBER at MEMBER` | a client asks for a removal |
 //! | `grant LEASE SECONDS at MEMBER` | a client creates a lease |
 //! | `renew LEASE at MEMBER` | a client renews a lease |
-//! | `kill MEMBER` | a member is gone for good |
+//! | `get MEMBER` | a client sends a linearizable read to a member |
+//! | `upgrade at MEMBER` | a member proposes the newest cluster version |
+//! | `kill MEMBER` | a member's host is gone for good |
+//! | `crash MEMBER` | a member's process ends, and its host refuses connections |
+//! | `cut MEMBER MEMBER` | all messages between two members are lost from now on |
 //! | `hang MEMBER`, `release MEMBER` | log writes of a member hang, and complete again |
 //!
-//! Heartbeats are not shown.
+//! Heartbeats and reports are not shown.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -23,7 +27,7 @@ use std::time::Instant;
 
 use raft::eraftpb::{Message, MessageType};
 use varve_engine::disk::sim::Rng;
-use varve_types::{Command, LeaseGrantRequest, push_command};
+use varve_types::{ClusterVersion, Command, LeaseGrantRequest, opcode, push_command};
 
 use super::history::{Action, Outcome};
 use super::host::Host;
@@ -33,12 +37,13 @@ use super::node::{SimNode, SimTransfer, Transmission};
 use super::plan::{Profile, RunPlan};
 use super::requests::{self, Answers};
 use crate::config::Joining;
+use crate::consensus::early_commit;
 use crate::consensus::io::TurnInput;
 use crate::consensus::leases::{self, LeaseTime};
 use crate::membership::change::Change;
 use crate::membership::initial_cluster::InitialCluster;
 use crate::membership::{Member, Membership};
-use crate::responder::{Proposal, Replies, Responder};
+use crate::responder::{Proposal, ReadView, Replies, Responder};
 use crate::wire;
 
 struct Actor {
@@ -54,6 +59,8 @@ struct Actor {
 struct Scenario {
     now: Instant,
     actors: BTreeMap<u64, Actor>,
+    /// The pairs of members without a link.
+    cut: Vec<[u64; 2]>,
     invariants: Invariants,
     puts: Answers,
     changes: Inbox<String>,
@@ -67,6 +74,7 @@ impl Scenario {
         let mut scenario = Self {
             now: Instant::now(),
             actors: BTreeMap::new(),
+            cut: Vec::new(),
             invariants: Invariants::default(),
             puts: Answers::default(),
             changes: Inbox::default(),
@@ -158,11 +166,40 @@ impl Scenario {
                 let id = self.actor(name).node.id;
                 self.actors.remove(&id);
             }
+            ["crash", name] => {
+                let id = self.actor(name).node.id;
+                self.actors.remove(&id);
+                for actor in self.actors.values() {
+                    actor.node.input(TurnInput::Down(id));
+                }
+            }
+            ["cut", one, other] => {
+                let ends = [one, other].map(|name| self.actor(name).node.id);
+                self.cut.push(ends);
+            }
+            ["get", at] => self.get(at),
+            ["upgrade", "at", at] => {
+                let version = [ClusterVersion::NEWEST.0];
+                let raise =
+                    Proposal::of_encoded(opcode::CLUSTER_VERSION, &version, Responder::new(drop));
+                self.actor(at).node.handle.propose(raise);
+            }
             ["hang", name] => self.actor(name).is_disk_hanging = true,
             ["release", name] => self.actor(name).is_disk_hanging = false,
             _ => panic!("unknown command {command:?}"),
         }
         self.settle();
+    }
+
+    fn get(&mut self, at: &str) {
+        let events = self.changes.clone();
+        let responder = Responder::new(move |outcome: Result<ReadView, _>| {
+            events.push(match outcome {
+                Ok(read) => format!("client: the get sees revision {}", read.view.revision()),
+                Err(error) => format!("client: {error}"),
+            });
+        });
+        self.actor(at).node.handle.read(responder);
     }
 
     fn grant(&mut self, at: &str, request: LeaseGrantRequest) {
@@ -281,12 +318,20 @@ impl Scenario {
         let (Some(sender), Some(receiver)) = (self.actors.get(&from), self.actors.get(&to)) else {
             return;
         };
+        if self.cut.contains(&[from, to]) || self.cut.contains(&[to, from]) {
+            return;
+        }
         let mut events = Vec::new();
         match payload {
             Transmission::Messages(messages) => {
                 let decoded = messages.iter().filter_map(|bytes| wire::decode(bytes).ok());
                 events.extend(decoded.filter_map(|message| describe(&message)));
                 events.extend(messages.iter().filter_map(|bytes| leases::describe(bytes)));
+                events.extend(
+                    messages
+                        .iter()
+                        .filter_map(|bytes| describe_announcement(bytes)),
+                );
                 if receiver.node.members().is_removed(from) {
                     sender.node.input(TurnInput::Removed { by: to });
                 } else {
@@ -313,6 +358,16 @@ fn first_members() -> (InitialCluster, Membership) {
     (initial, membership)
 }
 
+fn describe_announcement(bytes: &[u8]) -> Option<String> {
+    let announcement = early_commit::decode(bytes)
+        .ok()
+        .filter(|_| bytes[0] == wire::DURABLE)?;
+    Some(format!(
+        "my own log is durable up to {}",
+        announcement.index
+    ))
+}
+
 /// Returns a message as text, or `None` for heartbeats.
 fn describe(message: &Message) -> Option<String> {
     let Message { term, index, .. } = *message;
@@ -331,6 +386,10 @@ fn describe(message: &Message) -> Option<String> {
         MessageType::MsgAppendResponse if message.reject => format!("I lack entry {index}"),
         MessageType::MsgAppendResponse => format!("durable up to {index}"),
         MessageType::MsgPropose => "propose this".to_owned(),
+        MessageType::MsgReadIndex => {
+            format!("a read has come, and I am in term {}", message.log_term)
+        }
+        MessageType::MsgReadIndexResp => format!("serve it at entry {index}"),
         MessageType::MsgTimeoutNow => "become the leader".to_owned(),
         other => format!("{other:?}"),
     })

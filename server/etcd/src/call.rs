@@ -6,14 +6,14 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use h2::RecvStream;
 use h2::server::SendResponse;
+use h2::{Reason, RecvStream};
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Request};
 use tokio::sync::mpsc::Receiver;
 use tokio::time::sleep;
 use varve::api::{self, Credentials, Failure, code};
-use varve::metrics::Call;
+use varve::metrics::{Call, Method};
 use varve::service::GivesUp;
 use varve_types::ApiError;
 
@@ -26,6 +26,17 @@ use crate::requests::{CALL_BYTES, CallReceiver};
 pub(crate) fn is_grpc(request: &Request<RecvStream>) -> bool {
     let kind = request.headers().get(CONTENT_TYPE);
     kind.is_some_and(|kind| kind.as_bytes().starts_with(GRPC.as_bytes()))
+}
+
+fn needs_leader(headers: &HeaderMap) -> bool {
+    headers.get("hasleader").is_some_and(|it| it == "true")
+}
+
+/// Returns the method of a call that may be turned away. A client that requires a leader wants to hear
+/// that there is none.
+pub(crate) fn method_to_turn_away(request: &Request<RecvStream>) -> Option<Method> {
+    let method = Route::of(request.uri().path()).ok()?.method();
+    method.filter(|_| !needs_leader(request.headers()))
 }
 
 /// The things that a client says about a call.
@@ -45,7 +56,7 @@ impl<'l> CallMetadata<'l> {
         Self {
             credentials: token.map_or(Credentials::None, |it| Credentials::parse(it.as_bytes())),
             user: link.peer.user(&link.service.http.cors, headers),
-            needs_leader: headers.get("hasleader").is_some_and(|it| it == "true"),
+            needs_leader: needs_leader(headers),
             encoding: headers.get("grpc-encoding").cloned(),
         }
     }
@@ -87,12 +98,17 @@ impl Caller {
     }
 }
 
+fn is_no_leader(failure: &Failure) -> bool {
+    failure.message.starts_with(&ApiError::NoLeader.to_string())
+}
+
 /// Begins a call, and returns its rest. Its method is dropped as soon as the client is gone.
 pub(crate) fn answer(
     link: &CallContext,
     request: Request<RecvStream>,
     respond: SendResponse<Bytes>,
 ) -> Option<impl Future<Output = ()>> {
+    let id = respond.stream_id().as_u32();
     let mut replies = Replies::new(link, respond);
     let route = match Route::of(request.uri().path()) {
         Ok(route) => route,
@@ -144,9 +160,13 @@ pub(crate) fn answer(
                 () = deadline => Err(api::deadline_exceeded()),
             }
         };
+        let lacks_leader = outcome.as_ref().is_err_and(is_no_leader);
         let outcome = outcome.map_err(|failure| caller.understood(failure));
         if let Some(call) = &mut call {
             call.set_code(outcome.as_ref().err().map_or(0, |failure| failure.code));
+        }
+        if lacks_leader && link.turn_away.refused(&link.service, id) {
+            return replies.reset(Reason::REFUSED_STREAM);
         }
         replies.end(outcome);
     })

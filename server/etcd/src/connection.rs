@@ -2,7 +2,8 @@
 //! one batch, and the replies that are ready together leave in one write.
 //!
 //! Clients of gRPC spread their calls over all members that have sent their settings. So a member holds
-//! these back until it is ready, and says GOAWAY before it stops.
+//! these back until it is ready, and says GOAWAY before it stops. It does both while it cannot
+//! serve them ([`turn_away`](crate::turn_away)).
 
 use std::error::Error;
 use std::future::poll_fn;
@@ -16,7 +17,7 @@ use futures_util::{FutureExt, StreamExt};
 use h2::Reason;
 use h2::server::Builder;
 use tokio::io::{copy, sink};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use varve::client_port::Http2Client;
 use varve::memory::Stall;
 use varve::service::{Service, Session};
@@ -25,7 +26,8 @@ use crate::authority::AnyAuthority;
 use crate::context::CallContext;
 use crate::output::SocketWriter;
 use crate::requests::CALL_BYTES;
-use crate::tuning::CONNECTION_LINGER_TIMEOUT;
+use crate::tuning::{CONNECTION_LINGER_TIMEOUT, SETTINGS_HOLD_PERIOD};
+use crate::turn_away::TurnAway;
 use crate::{call, own_wakes, pages};
 
 /// Clients cancel many calls at once when a deadline passes.
@@ -59,24 +61,31 @@ async fn run(mut client: Http2Client) -> Result<(), Box<dyn Error>> {
         peer: client.peer,
         serves_http: client.serves_http,
         is_plain: client.is_plain,
+        turn_away: TurnAway::default(),
     };
     let (mut input, output) = tokio::io::split(client.stream);
     let output = SocketWriter::new(output, Stall::new(&service.memory));
     let stream = tokio::io::join(AnyAuthority::new(&mut input), &output);
     let mut connection = settings(service).handshake(stream).await?;
-    let mut is_ready = pin!(service.ready().fuse());
+    let mut is_ready = pin!(until_open(service).fuse());
     let mut leaves = pin!(leaving.wait_for(|leaves| *leaves).map(drop).fuse());
+    let mut is_dismissed = pin!(service.next_dismissal().fuse());
     let mut calls = FuturesUnordered::new();
     let mut is_open = false;
     let turns = poll_fn(|context| {
         is_open |= is_ready.poll_unpin(context).is_ready();
         if leaves.poll_unpin(context).is_ready() {
-            if !is_open {
+            if !is_open || link.turn_away.is_decided() {
                 return Poll::Ready(Ok::<_, Box<dyn Error>>(()));
             }
             connection.graceful_shutdown();
         }
+        if is_dismissed.poll_unpin(context).is_ready() && is_open {
+            link.turn_away.decide();
+        }
+        let turn_away = || link.turn_away.send(|frame| output.insert_frame(frame));
         let send = |context: &mut Context<'_>, is_open| {
+            turn_away();
             if is_open {
                 output.poll_send(context)
             } else {
@@ -100,7 +109,14 @@ async fn run(mut client: Http2Client) -> Result<(), Box<dyn Error>> {
                 };
                 // This client does not wait for the settings. Probes over HTTP/2 do not.
                 is_open = true;
-                if !call::is_grpc(&request) {
+                let id = respond.stream_id().as_u32();
+                if !link
+                    .turn_away
+                    .admits(service, id, || call::method_to_turn_away(&request))
+                {
+                    turn_away();
+                    respond.send_reset(Reason::REFUSED_STREAM);
+                } else if !call::is_grpc(&request) {
                     calls.push(Either::Right(Box::pin(pages::answer(
                         &link, request, respond,
                     ))));
@@ -125,6 +141,14 @@ async fn run(mut client: Http2Client) -> Result<(), Box<dyn Error>> {
         let _ = timeout(CONNECTION_LINGER_TIMEOUT, copy(&mut input, &mut sink())).await;
     }
     Ok(())
+}
+
+/// Waits until a new connection gets its settings.
+async fn until_open(service: &Service) {
+    service.ready().await;
+    if service.sends_clients_away() {
+        sleep(SETTINGS_HOLD_PERIOD).await;
+    }
 }
 
 fn settings(service: &Service) -> Builder {

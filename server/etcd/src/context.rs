@@ -5,6 +5,8 @@ use std::sync::Arc;
 use varve::api::Peer;
 use varve::service::{Service, Session};
 
+use crate::turn_away::TurnAway;
+
 /// The node, the client and the batches of one connection.
 pub(crate) struct CallContext {
     pub(crate) service: Arc<Service>,
@@ -12,4 +14,5 @@ pub(crate) struct CallContext {
     pub(crate) session: Arc<Session>,
     pub(crate) serves_http: bool,
     pub(crate) is_plain: bool,
+    pub(crate) turn_away: TurnAway,
 }

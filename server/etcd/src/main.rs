@@ -15,6 +15,7 @@ mod pages;
 mod replies;
 mod requests;
 mod tuning;
+mod turn_away;
 
 use std::process::ExitCode;
 

@@ -16,17 +16,44 @@ const GATHERED_BYTES: usize = 64 << 10;
 const FIRST_BYTES: usize = 8 << 10;
 
 /// The writing half of a socket. It ignores flushes: its owner calls [`SocketWriter::poll_send`].
-pub(crate) struct SocketWriter<S>(Mutex<(S, BytesMut, Stall)>);
+pub(crate) struct SocketWriter<S>(Mutex<Output<S>>);
+
+struct Output<S> {
+    socket: S,
+    gathered: BytesMut,
+    stall: Stall,
+    /// Whether `h2` has written something since its last flush, which ends with a whole frame.
+    is_inside_frame: bool,
+}
 
 impl<S: AsyncWrite + Unpin> SocketWriter<S> {
     pub(crate) fn new(socket: S, stall: Stall) -> Self {
-        Self(Mutex::new((socket, BytesMut::new(), stall)))
+        Self(Mutex::new(Output {
+            socket,
+            gathered: BytesMut::new(),
+            stall,
+            is_inside_frame: false,
+        }))
+    }
+
+    /// Adds a frame between those of `h2`. Returns false if that is inside one.
+    pub(crate) fn insert_frame(&self, frame: &[u8]) -> bool {
+        let output = &mut *self.0.lock();
+        if !output.is_inside_frame {
+            output.gathered.extend_from_slice(frame);
+        }
+        !output.is_inside_frame
     }
 
     /// Writes all that is gathered, and frees its memory.
     pub(crate) fn poll_send(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_below(1, context))?;
-        let (socket, gathered, stall) = &mut *self.0.lock();
+        let Output {
+            socket,
+            gathered,
+            stall,
+            ..
+        } = &mut *self.0.lock();
         *gathered = BytesMut::new();
         let flushed = Pin::new(socket).poll_flush(context);
         stall.check(context, flushed)
@@ -34,7 +61,12 @@ impl<S: AsyncWrite + Unpin> SocketWriter<S> {
 
     /// Writes until fewer than `most` bytes are left.
     fn poll_below(&self, most: usize, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let (socket, gathered, stall) = &mut *self.0.lock();
+        let Output {
+            socket,
+            gathered,
+            stall,
+            ..
+        } = &mut *self.0.lock();
         while gathered.len() >= most {
             let written = Pin::new(&mut *socket).poll_write(context, gathered);
             match ready!(stall.check(context, written))? {
@@ -54,7 +86,9 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for &SocketWriter<S> {
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_below(GATHERED_BYTES, context))?;
         let count = bytes.len().min(GATHERED_BYTES);
-        let gathered = &mut self.0.lock().1;
+        let output = &mut *self.0.lock();
+        output.is_inside_frame = true;
+        let gathered = &mut output.gathered;
         if gathered.capacity() == 0 {
             gathered.reserve(FIRST_BYTES);
         }
@@ -63,11 +97,12 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for &SocketWriter<S> {
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.0.lock().is_inside_frame = false;
         Poll::Ready(Ok(()))
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_send(context))?;
-        Pin::new(&mut self.0.lock().0).poll_shutdown(context)
+        Pin::new(&mut self.0.lock().socket).poll_shutdown(context)
     }
 }

@@ -52,6 +52,7 @@ pub struct Config {
     pub strict_reconfig_check: bool,
     pub auto_heal: bool,
     pub max_learners: u16,
+    pub leader_priority: i32,
     pub heartbeat_ms: u64,
     pub election_ms: u64,
     pub snapshot_count: u64,

@@ -213,6 +213,9 @@ settings! {
     Clustering "force-new-cluster" = "false" => force_new_cluster: boolean,
         "Restart the cluster from this member's data as its only member. Keeps keys and revision\n\
          and removes all other members. Use it if the quorum is lost, with the others stopped.";
+    Clustering "leader-priority" = "0" => leader_priority: number,
+        "Of members that serve the cluster equally well, the one with the highest number leads.\n\
+         Give it to the member next to most clients. It may be negative.";
     Clustering "max-learners" = "1" => max_learners: number,
         "Maximum number of learners that were added with `member add --learner`.";
     Clustering "initial-advertise-peer-urls" = "http://localhost:2380"

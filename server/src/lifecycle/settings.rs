@@ -110,6 +110,7 @@ pub(super) fn raft_config(
         initial_cluster,
         strict_reconfig_check: config.strict_reconfig_check,
         max_learners: config.max_learners.into(),
+        leader_priority: config.leader_priority,
         initial_cluster_token: config.initial_cluster_token.clone(),
         heartbeat_interval: Duration::from_millis(config.heartbeat_ms),
         election_timeout: Duration::from_millis(config.election_ms),

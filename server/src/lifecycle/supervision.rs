@@ -9,7 +9,6 @@ use varve_types::{ApiError, Command, MemberAttributes};
 use super::formation;
 use super::node::RunningNode;
 use crate::config::{Config, Url};
-use crate::members::leave;
 use crate::service::{Service, encoded, propose_own};
 use crate::task::boxed;
 use crate::tuning::{PUBLISH_RETRY_INTERVAL, STATUS_POLL_INTERVAL};
@@ -104,31 +103,21 @@ impl RunningNode {
     /// member serves everything that is intact.
     pub async fn damaged(service: Arc<Service>, config: &Config) -> String {
         let handle = &service.node;
+        until(|| handle.found_damage().is_some()).await;
+        handle.avoid_leading();
+        if !config.auto_heal {
+            return std::future::pending().await;
+        }
+        let cluster = &service.cluster;
         let mut last = String::new();
-        loop {
-            match handle.found_damage() {
-                Some(found) if config.auto_heal => {
-                    let Err(waits_for) = service
-                        .cluster
-                        .leave
-                        .try_leave(handle, &service.cluster.dialer)
-                        .await
-                    else {
-                        return found;
-                    };
-                    if waits_for != last {
-                        tracing::warn!(
-                            "damage was found, but this member keeps serving: \
-                                        {waits_for}"
-                        );
-                        last = waits_for;
-                    }
-                }
-                Some(_) => leave::give_up_leadership(handle, &service.cluster.dialer).await,
-                None => {}
+        while let Err(waits_for) = cluster.leave.try_leave(handle, &cluster.dialer).await {
+            if waits_for != last {
+                tracing::warn!("damage was found, but this member keeps serving: {waits_for}");
+                last = waits_for;
             }
             tokio::time::sleep(STATUS_POLL_INTERVAL).await;
         }
+        handle.found_damage().unwrap_or_default()
     }
 
     /// Waits until this member is removed from the cluster.

@@ -8,16 +8,13 @@
 //! that has promised does not ask. So no member leaves while another one relies on it.
 //! Two members that ask at the same time refuse each other, and both try again after a
 //! random delay.
-//!
-//! A damaged member that stays gives up leadership if a healthy member can lead, because
-//! healing members receive the leader's store.
 
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
-use varve_raft::{Member, NodeHandle, Responder};
+use varve_raft::{Member, NodeHandle};
 
 use crate::members::peer_client::{self, Certainty, MemberReport, PeerAnswer};
 use crate::tls::Dialer;
@@ -65,8 +62,7 @@ impl Leave {
     }
 
     /// Returns `Ok` if this member may leave: a quorum of the other voters has a leader
-    /// and promised to stay. Otherwise returns the reason, after handing leadership to a
-    /// healthy member if there is one.
+    /// and promised to stay. Otherwise returns the reason.
     pub(crate) async fn try_leave(
         &self,
         handle: &NodeHandle,
@@ -75,9 +71,6 @@ impl Leave {
         sleep(LEAVE_DELAY + random_part(LEAVE_DELAY)).await;
         let started = Instant::now();
         if let Err(id) = self.begin(started) {
-            // That member will heal, possibly from the store of this one if this one
-            // leads.
-            transfer_leadership(handle, dialer).await;
             return Err(format!("member {id:x} heals first"));
         }
         let outcome = timeout(LEAVE_TIMEOUT, check_others(handle, dialer)).await;
@@ -96,7 +89,6 @@ async fn check_others(handle: &NodeHandle, dialer: &Dialer) -> Result<(), String
     if stay >= quorum {
         return Ok(());
     }
-    transfer_to_healthy_member(handle, &reports);
     Err(if other_count < quorum {
         format!(
             "the {other_count} other voters can never be a quorum ({quorum}); add members with \
@@ -107,38 +99,6 @@ async fn check_others(handle: &NodeHandle, dialer: &Dialer) -> Result<(), String
             "this needs {quorum} of the other voters, and {stay} of them have a leader and stay"
         )
     })
-}
-
-/// Hands leadership to a healthy member, if there is one. A healing member must not
-/// receive a damaged store.
-pub(crate) async fn give_up_leadership(handle: &NodeHandle, dialer: &Dialer) {
-    sleep(LEAVE_DELAY + random_part(LEAVE_DELAY)).await;
-    transfer_leadership(handle, dialer).await;
-}
-
-async fn transfer_leadership(handle: &NodeHandle, dialer: &Dialer) {
-    if handle.status().leader == handle.member_id() {
-        let reports = timeout(LEAVE_TIMEOUT, ask_voters(handle, dialer, false)).await;
-        transfer_to_healthy_member(handle, &reports.unwrap_or_default());
-    }
-}
-
-fn transfer_to_healthy_member(handle: &NodeHandle, reports: &[(u64, MemberReport)]) {
-    let is_healthy = |report: &&(u64, MemberReport)| {
-        report.1.certainty == Certainty::Confirmed && !report.1.is_damaged
-    };
-    if handle.status().leader == handle.member_id()
-        && let Some((id, _)) = reports.iter().find(is_healthy)
-    {
-        tracing::warn!("this member is damaged, so member {id:x} shall lead");
-        let moved = Responder::new(|outcome| {
-            // The caller tries again later.
-            if let Err(error) = outcome {
-                tracing::warn!("leadership was not transferred: {error}");
-            }
-        });
-        handle.move_leader(*id, moved);
-    }
 }
 
 /// Asks all other voters and returns the answers. With `leaves`, each answering member

@@ -25,8 +25,6 @@ pub(crate) struct MemberReport {
     pub(crate) cluster_id: u64,
     pub(crate) members: Membership,
     pub(crate) certainty: Certainty,
-    /// It has found damage in its own files but still serves.
-    pub(crate) is_damaged: bool,
 }
 
 impl MemberReport {
@@ -40,7 +38,7 @@ impl MemberReport {
     }
 }
 
-/// The header that carries `is_damaged`.
+/// The header that says that the member has found damage. Release 8597b81 chooses its successor by it.
 pub(crate) const DAMAGED_HEADER: &str = "x-varve-damaged";
 
 /// The header with the highest cluster version that the asking node follows.
@@ -335,7 +333,6 @@ fn parse(url: &str, answer: &str) -> Option<PeerAnswer> {
         cluster_id: cluster_id?,
         members,
         certainty: certainty.unwrap_or(Certainty::Unconfirmed),
-        is_damaged: header(DAMAGED_HEADER).is_some(),
     }))
 }
 

@@ -17,8 +17,8 @@ use super::handshake::{FrameReader, PeerError, connect, write};
 use super::thread::adopt;
 use crate::metrics::{OpenGuard, Peer, add};
 use crate::tuning::{
-    PEER_PING_INTERVAL, PEER_TIMEOUT, PROCESS_DOWN_BACKOFF_MAX, RECONNECT_BACKOFF_MAX,
-    RECONNECT_BACKOFF_MIN,
+    PEER_PING_INTERVAL, PEER_TIMEOUT, PROCESS_DOWN_BACKOFF_MAX, PROCESS_DOWN_NEWS_PERIOD,
+    RECONNECT_BACKOFF_MAX, RECONNECT_BACKOFF_MIN,
 };
 
 /// Limit of queued messages per member, in bytes. The largest entry fits, and heartbeats beside it.
@@ -108,11 +108,14 @@ impl PeerLink {
     async fn run(&self, shared: &Arc<TransportState>, to: u64) {
         let mut backoff = Backoff::new(RECONNECT_BACKOFF_MIN, RECONNECT_BACKOFF_MAX);
         let mut reported = String::new();
+        let mut lost_at = None;
         while shared.node.get().is_none() {
             // The replica may send messages before the transport has its handle.
             sleep(RECONNECT_BACKOFF_MIN).await;
         }
         loop {
+            let began = Instant::now();
+            let mut was_connected = false;
             match connect_elsewhere(shared, to).await {
                 Ok((stream, follows)) => {
                     // etcd's words: Bitnami's start script waits for them.
@@ -122,6 +125,8 @@ impl PeerLink {
                     let open = OpenGuard::new(&self.peer.connections);
                     let ended = self.serve(shared, to, stream, follows).await;
                     drop(open);
+                    was_connected = true;
+                    lost_at = Some(Instant::now());
                     match ended {
                         Ok(()) => {}
                         Err(error) => {
@@ -136,6 +141,9 @@ impl PeerLink {
                     shared.refused_by(to, &error);
                     if error.is_process_down() {
                         backoff.shorten_to(PROCESS_DOWN_BACKOFF_MAX);
+                        if lost_at.is_some_and(|at| at.elapsed() < PROCESS_DOWN_NEWS_PERIOD) {
+                            shared.down(to);
+                        }
                     }
                     // Each reason for an outage is logged once. Refusals are logged as often as the
                     // limit allows, except for a removal, which the replica judges.
@@ -156,7 +164,10 @@ impl PeerLink {
             if !self.drop_queued() {
                 return;
             }
-            sleep(jittered(backoff.advance(), to ^ shared.member_id())).await;
+            // An election may wait for the first attempt after a connection has broken.
+            if !was_connected || began.elapsed() < RECONNECT_BACKOFF_MIN {
+                sleep(jittered(backoff.advance(), to ^ shared.member_id())).await;
+            }
         }
     }
 

@@ -125,6 +125,13 @@ impl TransportState {
         }
     }
 
+    /// Reports that a member's connection has broken, and that no process takes a new one.
+    fn down(&self, member: u64) {
+        if let Some(node) = self.node.get() {
+            node.peer_down(member);
+        }
+    }
+
     fn unreachable(&self, member: u64) {
         if let Some(node) = self.node.get() {
             node.peer_unreachable(member);

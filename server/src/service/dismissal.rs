@@ -1,6 +1,6 @@
 //! Sends clients to other members whenever this one cannot serve them.
 //!
-//! A stalled member ends its watches, which would stay silent. It does so again each second, instead of
+//! A stalled or isolated member ends its watches, which would stay silent. It does so again each second, instead of
 //! refusing new ones: clients that know no other member come back at once. A removed member drains.
 
 use std::sync::Arc;
@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use tokio::sync::watch;
 use tokio::time::sleep;
 use varve_types::ApiError;
 
@@ -20,6 +21,8 @@ pub(crate) struct Dismissals {
     count: AtomicU64,
     /// The first one since the member last worked.
     first: Mutex<Option<Instant>>,
+    /// Changes when the member begins to send its clients away.
+    began: watch::Sender<()>,
 }
 
 impl Dismissals {
@@ -33,6 +36,20 @@ impl Dismissals {
     }
 }
 
+impl Service {
+    /// Returns whether other members would serve a client better, because this one is stalled or has
+    /// lost touch with its cluster. A full disk does not count: clients must see that error.
+    pub fn sends_clients_away(&self) -> bool {
+        self.node.refuses_requests() && !self.node.lacks_space()
+    }
+
+    /// Waits until this member next begins to [send its clients away](Service::sends_clients_away).
+    pub async fn next_dismissal(&self) {
+        // The sender lives as long as the service.
+        let _ = self.lifecycle.dismissals.began.subscribe().changed().await;
+    }
+}
+
 /// Runs until the member is removed or stops.
 pub(crate) async fn dismiss_clients(service: Arc<Service>) {
     let dismissals = &service.lifecycle.dismissals;
@@ -40,7 +57,13 @@ pub(crate) async fn dismiss_clients(service: Arc<Service>) {
         if refusal == ApiError::Stopped {
             return service.drain();
         }
-        dismissals.first.lock().get_or_insert_with(Instant::now);
+        let is_first = dismissals.first.lock().is_none();
+        if is_first {
+            *dismissals.first.lock() = Some(Instant::now());
+        }
+        if is_first && service.sends_clients_away() {
+            dismissals.began.send_replace(());
+        }
         dismissals.count.fetch_add(1, Ordering::SeqCst);
         service.hub.wake_all();
         sleep(DISMISSAL_INTERVAL).await;

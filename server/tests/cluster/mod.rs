@@ -6,6 +6,7 @@ mod corruption;
 mod dashboards;
 mod deletion;
 mod discovery;
+mod failover;
 mod force_new_cluster;
 mod founders;
 mod gateway;

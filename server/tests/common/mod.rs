@@ -149,6 +149,11 @@ impl Member {
         self.child = None;
     }
 
+    /// Sends a signal that does not end the process, such as `STOP`.
+    pub fn send_signal(&self, name: &str) {
+        assert!(send_signal(&self.child.as_ref().unwrap().0, name));
+    }
+
     pub fn peer_url(&self) -> String {
         format!("http://127.0.0.1:{}", self.peer_port)
     }
@@ -160,7 +165,7 @@ impl Member {
 
     /// Sends a signal by name and waits for the process to exit.
     pub fn signal(&mut self, name: &str) -> ExitStatus {
-        assert!(send_signal(&self.child.as_ref().unwrap().0, name));
+        self.send_signal(name);
         self.ended()
     }
 

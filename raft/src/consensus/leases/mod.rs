@@ -65,7 +65,7 @@ impl Question {
             number,
             renew,
             ids,
-            index: raft.raw.raft.raft_log.committed,
+            index: raft.read_index(),
         }
     }
 

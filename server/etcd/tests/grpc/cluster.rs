@@ -5,9 +5,11 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use varve_etcd_api::{MemberAddRequest, StatusResponse, WatchResponse};
+use varve_etcd_api::{
+    MemberAddRequest, RangeRequest, RangeResponse, StatusResponse, WatchResponse,
+};
 
-use crate::client::{Grpc, post};
+use crate::client::{Grpc, everything, post};
 use crate::common::{Cluster, Member, PATIENCE, wait_until};
 use crate::pages::fetch;
 use crate::watch::create;
@@ -26,11 +28,15 @@ async fn greet(member: &Member) -> TcpStream {
 
 /// Returns the type of the next frame.
 async fn next_frame(socket: &mut TcpStream) -> u8 {
+    read_frame(socket).await.0[3]
+}
+
+async fn read_frame(socket: &mut TcpStream) -> ([u8; 9], Vec<u8>) {
     let mut head = [0; 9];
     socket.read_exact(&mut head).await.unwrap();
     let mut body = vec![0; u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize];
     socket.read_exact(&mut body).await.unwrap();
-    head[3]
+    (head, body)
 }
 
 fn wait_until_alive(member: &Member) {
@@ -38,22 +44,80 @@ fn wait_until_alive(member: &Member) {
     wait_until("the member runs", is_alive);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn only_calls_that_need_a_leader_end_without_one() {
-    let mut cluster = Cluster::start(2, &[]);
-    let grpc = Grpc::to(&cluster.members[0]).await;
-    let needy = grpc.with("hasleader", "true");
-    let mut calls = [grpc.open("Watch/Watch"), needy.open("Watch/Watch")];
-    for call in &mut calls {
-        call.send(create("a", |_| ()));
-        call.next::<()>().await.unwrap();
+/// Sends a call with a message of three bytes on a connection from [`greet`].
+async fn send_call(socket: &mut TcpStream, stream: u8, method: &str, message: &[u8; 3]) {
+    let path = format!("/etcdserverpb.{method}");
+    let fields = [
+        &b"\x83\x86\x41\x01a\x44"[..],
+        &[path.len() as u8],
+        path.as_bytes(),
+        b"\x5f\x10application/grpc",
+    ];
+    let fields = fields.concat();
+    let head = [0, 0, fields.len() as u8, 1, 4, 0, 0, 0, stream];
+    let data = [0, 0, 8, 0, 1, 0, 0, 0, stream, 0, 0, 0, 0, 3];
+    let frames = [&head[..], &fields, &data, message].concat();
+    socket.write_all(&frames).await.unwrap();
+}
+
+/// Returns the last stream that the next GOAWAY names. Fails if a later stream gets a reply first.
+async fn last_stream(socket: &mut TcpStream) -> u8 {
+    let mut answered = 0;
+    loop {
+        let (head, body) = read_frame(socket).await;
+        if head[3] == GOAWAY {
+            assert!(answered <= body[3], "stream {answered} got a frame");
+            return body[3];
+        }
+        answered = answered.max(head[8]);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_isolated_member_lets_clients_repeat_their_calls_elsewhere() {
+    const KEY: &[u8; 3] = b"\x0a\x01b";
+    let mut cluster = Cluster::start(2, &[]);
+    let upgraded = "varve_cluster_version{cluster_version=\"4\"} 1";
+    wait_until(upgraded, || {
+        cluster.members[0].get("/metrics").1.contains(upgraded)
+    });
+    let mut idle = greet(&cluster.members[0]).await;
+    let grpc = Grpc::to(&cluster.members[0]).await;
+    grpc.put("a", "1").await.unwrap();
+    let mut watch = grpc.open("Watch/Watch");
+    watch.send(create("a", |_| ()));
+    watch.next::<()>().await.unwrap();
     cluster.members[1].kill();
-    let no_leader = (14, "etcdserver: no leader".to_owned());
-    assert_eq!(calls[1].status().await, no_leader);
-    assert_eq!(needy.put("a", "1").await, Err(no_leader));
-    calls[0].send(create("b", |_| ()));
-    calls[0].next::<()>().await.unwrap();
+    let member = &cluster.members[0];
+    assert_eq!(last_stream(&mut idle).await, 0);
+    // Clients resume their watches after this.
+    assert_eq!(
+        watch.status().await,
+        (14, "etcdserver: leader changed".to_owned())
+    );
+
+    for method in ["KV/Put", "KV/Range"] {
+        let mut socket = greet(member).await;
+        send_call(&mut socket, 1, "Maintenance/Status", KEY).await;
+        send_call(&mut socket, 3, method, KEY).await;
+        assert_eq!(last_stream(&mut socket).await, 1, "{method}");
+    }
+    // A client without other members still gets what needs no leader.
+    assert_eq!(next_frame(&mut greet(member).await).await, SETTINGS);
+    let grpc = Grpc::to(member).await;
+    let stale = RangeRequest {
+        serializable: true,
+        ..everything()
+    };
+    let found: RangeResponse = grpc.call("KV/Range", stale).await.unwrap();
+    assert_eq!(found.kvs.len(), 1);
+    let refusal = grpc.with("hasleader", "true").put("b", "1").await;
+    assert_eq!(refusal, Err((14, "etcdserver: no leader".to_owned())));
+
+    cluster.spawn(1);
+    cluster.wait_healthy();
+    let grpc = Grpc::to(&cluster.members[0]).await;
+    assert_eq!(grpc.put("b", "1").await, Ok(3));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -100,12 +164,7 @@ async fn a_stopping_member_sends_clients_away_and_answers_their_calls() {
     // It has no call that could be refused.
     while next_frame(&mut idle).await != GOAWAY {}
     // A put that was on its way meanwhile.
-    let fields = b"\x83\x86\x41\x01a\x44\x14/etcdserverpb.KV/Put\x5f\x10application/grpc";
-    let head = [0, 0, fields.len() as u8, 1, 4, 0, 0, 0, 1];
-    let data = b"\0\0\x08\0\x01\0\0\0\x01\0\0\0\0\x03\x0a\x01b";
-    idle.write_all(&[&head[..], fields, data].concat())
-        .await
-        .unwrap();
+    send_call(&mut idle, 1, "KV/Put", b"\x0a\x01b").await;
     // A refusal has no frame of data.
     while next_frame(&mut idle).await != 0 {}
     assert_eq!(

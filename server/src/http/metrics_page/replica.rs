@@ -89,6 +89,18 @@ pub(super) fn raft(page: &mut Page, service: &Service) {
         gauge "varve_raft_term" = status.term, "The Raft term.";
         counter "varve_raft_read_rounds_total" = metrics.read_rounds,
             "Rounds of ReadIndex. One round serves all reads that wait for it.";
+        counter "varve_raft_quick_reads_total" = metrics.quick_reads,
+            "Rounds of followers that this leader answered without a round of heartbeats.";
+        counter "varve_raft_early_commits_total" = metrics.early_commits,
+            "Times that this follower found entries committed before the leader said so.";
+        counter "varve_raft_proposals_repeated_total" = metrics.proposals_repeated,
+            "Proposals that were lost with a leader, and that this member sent to the next.";
+        counter "varve_raft_quick_elections_total" = metrics.quick_elections,
+            "Times that this member saw the leader's process go down, and waited for no timeout.";
+        counter "varve_raft_hand_overs_total" = metrics.hand_overs,
+            "Times that this member offered leadership to a better one. Its log says why.";
+        gauge "varve_raft_isolated" = metrics.is_isolated,
+            "1 if this member reaches no leader and no quorum, 0 otherwise. Such a member refuses requests.";
         counter "varve_apply_batches_total" = metrics.batches_applied,
             "Batches applied and published.";
         counter "varve_apply_commands_total" = metrics.commands_applied, "Client commands applied.";

@@ -1,8 +1,6 @@
-//! Notices a member that is *stalled*: its log or its store takes no more entries.
+//! A member watches its own disk: whether it is *stalled*, and how long its log writes take.
 //!
-//! Ticks, heartbeats and ReadIndex do not wait for the disk. So a stalled leader would keep
-//! leading: its followers hear from it and have no reason to elect another one. Therefore each
-//! member watches itself.
+//! Ticks, heartbeats and ReadIndex do not wait for the disk, so no other member would notice.
 //!
 //! | the member is stalled if | for |
 //! |---|---|
@@ -12,33 +10,32 @@
 //! | the same, and the [backlog](super::backpressure) is at its limit | as long as for the log: the member holds up the writes of others |
 //!
 //! Until the disk makes progress again,
-//! 1. a leader offers leadership to one voter after the other;
+//! 1. a leader [hands over](super::leadership), and the member declines leadership;
 //! 2. the member refuses reads and writes, so that clients go to one that works. Keep-alives of leases
 //!    go on, because they need no disk;
-//! 3. it declines leadership that another member offers.
-//!
-//! If the log is stuck, a leader steps down after the first offer, and the member does not stand for
-//! election. If only the store is, a leader leads on, and the member stands for election later than
-//! the others. A healthy member may need its log to catch up.
+//! 3. it does not stand for election if its log is stuck, and later than the others if only its store is.
 //!
 //! A member that votes alone only reports it: there is no other member to go to.
 
-use raft::INVALID_ID;
+use std::collections::VecDeque;
+
 use varve_engine::mutations::{Mutation, is_on};
 
 use super::raft_node::RaftNode;
+use crate::tuning::WRITE_TIME_PERIODS;
 
 /// The work that a member's disk has to do.
 #[derive(Clone, Copy)]
 pub(super) struct DiskWork {
-    pub(super) is_writing: bool,
+    /// The number of log writes that are out.
+    pub(super) writes: usize,
     pub(super) is_applying: bool,
     pub(super) is_at_limit: bool,
 }
 
 /// The progress of a member's log and store.
 #[derive(Debug, Default)]
-pub(super) struct DiskWatch {
+pub(super) struct Health {
     /// The last tick at which no log write was out, or at which one completed.
     log_since: u64,
     is_log_stuck: bool,
@@ -50,9 +47,10 @@ pub(super) struct DiskWatch {
     is_store_stuck: bool,
     /// The tick at which the member last became stalled.
     stalled_at: u64,
+    write_times: WriteTimes,
 }
 
-impl DiskWatch {
+impl Health {
     pub(super) fn is_stalled(&self) -> bool {
         self.is_log_stuck || self.is_store_stuck
     }
@@ -69,13 +67,28 @@ impl DiskWatch {
         self.stalls
     }
 
+    /// Returns for how many ticks a stalled member has been so.
+    pub(super) fn stalled_for(&self, now: u64) -> u64 {
+        now - self.stalled_at
+    }
+
     /// Returns for how many ticks the log has completed nothing although writes are out.
     pub(super) fn log_waited(&self, now: u64) -> u64 {
         now - self.log_since
     }
 
-    /// Notes that a log write completed, or that none is out.
-    pub(super) fn log_works(&mut self, now: u64) {
+    /// Returns the recent time from submitting a log write to its completion, once there were enough.
+    pub(super) fn write_micros(&self) -> Option<u64> {
+        self.write_times.median
+    }
+
+    /// Notes that a log write completed.
+    pub(super) fn written(&mut self, now: u64) {
+        self.write_times.completed += 1;
+        self.log_works(now);
+    }
+
+    fn log_works(&mut self, now: u64) {
         self.log_since = now;
         self.is_log_stuck = false;
     }
@@ -92,25 +105,21 @@ impl DiskWatch {
         self.is_store_full = true;
     }
 
-    /// Looks at log and store, once a tick. Returns whether the member has just become stalled.
-    pub(super) fn tick(&mut self, raft: &mut RaftNode, work: DiskWork) -> bool {
-        let was_stalled = self.is_stalled();
-        self.watch_log(raft, work);
-        self.watch_store(raft, work);
+    /// Looks at log and store, once a tick.
+    pub(super) fn tick(&mut self, raft: &RaftNode, work: DiskWork) {
         if !self.is_stalled() {
-            return false;
-        }
-        if !was_stalled {
             self.stalled_at = raft.tick;
         }
-        if raft.is_leader() && !raft.is_alone() {
-            self.give_up_leadership(raft);
+        self.watch_log(raft, work);
+        self.watch_store(raft, work);
+        self.write_times.waited_micros += work.writes as u64 * raft.settings.tick_micros;
+        if raft.tick.is_multiple_of(raft.settings.election_ticks) {
+            self.write_times.end_period();
         }
-        !was_stalled
     }
 
     fn watch_log(&mut self, raft: &RaftNode, work: DiskWork) {
-        if !work.is_writing || is_on(Mutation::StuckDiskUnnoticed) {
+        if work.writes == 0 || is_on(Mutation::StuckDiskUnnoticed) {
             self.log_works(raft.tick);
         } else if self.log_waited(raft.tick) >= raft.settings.disk_limit_ticks {
             self.stalls += u64::from(!self.is_log_stuck);
@@ -131,18 +140,60 @@ impl DiskWatch {
         };
         self.is_store_stuck |= raft.tick - self.store_since >= limit;
     }
+}
 
-    fn give_up_leadership(&self, raft: &mut RaftNode) {
-        let stalled = raft.tick - self.stalled_at;
-        let offer_ticks = raft.settings.election_ticks.div_ceil(2);
-        if self.is_log_stuck && stalled >= offer_ticks {
-            // Term and vote stay as they are, so nothing has to be written for this.
-            let term = raft.term();
-            raft.raw.raft.become_follower(term, INVALID_ID);
-        } else if stalled == 0 {
-            raft.hand_over();
-        } else if stalled.is_multiple_of(offer_ticks) {
-            raft.hand_over_in_turn(stalled / offer_ticks);
+/// The times of log writes, without a clock: each tick adds its length for each write that is out.
+#[derive(Debug, Default)]
+struct WriteTimes {
+    waited_micros: u64,
+    completed: u64,
+    /// The mean time in each of the last periods in which a write completed.
+    means: VecDeque<u64>,
+    /// The median of `means`. A single hang of the disk does not move it.
+    median: Option<u64>,
+}
+
+impl WriteTimes {
+    fn end_period(&mut self) {
+        let Some(mean) = self.waited_micros.checked_div(self.completed) else {
+            return;
+        };
+        self.waited_micros = 0;
+        self.completed = 0;
+        if self.means.len() == WRITE_TIME_PERIODS {
+            self.means.pop_front();
+        }
+        self.means.push_back(mean);
+        let mut sorted = Vec::from(self.means.clone());
+        sorted.sort_unstable();
+        // Periods that are still missing count as fast ones.
+        let middle = sorted.len().checked_sub(WRITE_TIME_PERIODS.div_ceil(2));
+        self.median = middle.map(|middle| sorted[middle]);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_write_time_follows_a_slow_disk_but_not_a_hang() {
+        let mut times = WriteTimes::default();
+        for (waited_micros, completed, median) in [
+            (900, 1, None),
+            (0, 0, None),
+            (20, 10, None),
+            (30, 10, Some(2)),
+            (500, 0, Some(2)),
+            (400, 1, Some(3)),
+            (10, 10, Some(3)),
+            (500, 10, Some(3)),
+            (600, 10, Some(50)),
+        ] {
+            times.waited_micros += waited_micros;
+            times.completed += completed;
+            times.end_period();
+            assert_eq!(times.median, median, "{times:?}");
         }
     }
 }

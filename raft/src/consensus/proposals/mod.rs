@@ -3,13 +3,22 @@
 //! Proposals are packed into entries. When such an entry is committed, the responders of its
 //! proposals go to the applier together with it.
 //!
-//! Invariant: every proposal has a number of its own, and numbers ascend without gaps. An entry
-//! names the numbers of its proposals, and may return from another member's log at any later
-//! time. So numbers must not repeat after a restart, and begin at a random one.
+//! # Invariants
+//! 1. Every proposal has a number of its own, and numbers ascend without gaps. An entry names the
+//!    numbers of its proposals, and may return from another member's log at any later time. So numbers
+//!    must not repeat after a restart, and begin at a random one.
+//! 2. No proposal takes effect twice. From cluster version 4 on, an entry is *bound* to the term in
+//!    which it was sent: only that term's leader may append it. Once an entry of a later term is
+//!    committed and this one was not, it is certainly lost, and is sent again. After a snapshot that is
+//!    not certain, so its clients get an error. The crate `varve-model` checks these rules.
+
+#[cfg(test)]
+mod tests;
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use varve_engine::mutations::{Mutation, is_on};
 use varve_engine::wal::{FIRST_MAX_PAYLOAD_BYTES, MAX_PAYLOAD_BYTES};
 use varve_types::{ApiError, ClusterVersion};
 
@@ -57,13 +66,22 @@ struct QueuedProposal {
     reply_bytes: usize,
 }
 
+/// An entry that was sent to the leader of `term`, and is not committed yet.
+struct BoundEntry {
+    header: EntryHeader,
+    term: u64,
+    data: Bytes,
+}
+
 /// The proposals of this member that have no answer yet.
 #[derive(Default)]
 pub(crate) struct Proposals {
     member_id: u64,
     queued: VecDeque<QueuedProposal>,
-    /// Entries that raft-rs has refused to take so far.
+    /// Entries that raft-rs has refused to take so far, or that are certainly lost.
     packed: VecDeque<Bytes>,
+    /// In the order of their numbers. All have the same term.
+    bound: VecDeque<BoundEntry>,
     /// The proposals with the numbers from `first_number` on. The last ones are `queued`.
     waiting: VecDeque<WaitingProposal>,
     first_number: u64,
@@ -76,12 +94,14 @@ pub(crate) struct Proposals {
     grace_ticks: u64,
     /// The number of proposals that were refused or timed out.
     pub(crate) failed: u64,
+    /// The number of proposals that were lost with a leader, and are sent again.
+    pub(crate) repeated: u64,
 }
 
 impl Proposals {
     /// Returns an empty queue. Numbers start at `first_number`, which must be random. After a
-    /// leader fails, proposals that were sent to it count as lost `grace_ticks` after the next
-    /// leader's first commit.
+    /// leader fails, unbound proposals that were sent to it count as lost `grace_ticks` after the
+    /// next leader's first commit.
     pub(crate) fn new(
         member_id: u64,
         first_number: u64,
@@ -172,11 +192,27 @@ impl Proposals {
         self.packed.push_front(entry);
     }
 
+    /// Notes that an entry was sent, and that only the leader of `term` may append it.
+    pub(crate) fn bind(&mut self, header: EntryHeader, term: u64, data: Bytes) {
+        debug_assert!(!self.awaits_fate(term));
+        self.bound.push_back(BoundEntry { header, term, data });
+    }
+
+    /// Returns whether entries of a term before this one are neither committed nor lost. Further ones
+    /// must wait, or they would overtake those that are sent again.
+    pub(crate) fn awaits_fate(&self, term: u64) -> bool {
+        self.bound.front().is_some_and(|entry| entry.term < term)
+    }
+
     /// Returns the responders of a committed entry's proposals, or none if another member
     /// proposed them.
     pub(crate) fn committed(&mut self, header: EntryHeader) -> Responders {
         if header.proposer != self.member_id {
             return Responders::new();
+        }
+        let is_this = |bound: &BoundEntry| bound.header.number == header.number;
+        if let Some(position) = self.bound.iter().position(is_this) {
+            self.bound.remove(position);
         }
         // The first ones may have timed out and be forgotten.
         let forgotten = self.first_number.saturating_sub(header.number);
@@ -200,6 +236,9 @@ impl Proposals {
     /// Notes that the leader of `term` has failed. Proposals that were sent to it may be lost.
     /// The others go to the next leader.
     pub(crate) fn leader_lost(&mut self, term: u64) {
+        if is_on(Mutation::RepeatedTooEarly) {
+            self.repeat_bound();
+        }
         let sent = self.sent();
         for waiting in self.waiting.iter_mut().take(sent) {
             waiting.lost = Some(ApiError::TimeoutLeaderFailure);
@@ -211,6 +250,9 @@ impl Proposals {
     /// Notes that a snapshot replaces the log. The proposals that it contains get no reply. They are
     /// refused after the grace period, so that they do not block the window until they time out.
     pub(crate) fn log_replaced(&mut self, now: u64) {
+        if !is_on(Mutation::RepeatedAfterSnapshot) {
+            self.bound.clear();
+        }
         let sent = self.sent();
         for waiting in self.waiting.iter_mut().take(sent) {
             waiting.lost = Some(ApiError::TimeoutConnectionLost);
@@ -218,14 +260,25 @@ impl Proposals {
         }
     }
 
-    /// Notes that an entry of `term` is committed. If the leader of an earlier term failed, the
-    /// proposals that were sent to it are now committed or lost, unless another member still
-    /// forwards them. [`Proposals::expire`] refuses them after a short grace period, so that
-    /// their clients need not wait for the full timeout.
+    /// Notes that the entries up to one of `term` are committed, and have passed
+    /// [`Proposals::committed`]. Those that are bound to an earlier term are lost, and are sent again.
+    ///
+    /// Another member may still forward an unbound one. [`Proposals::expire`] refuses it after a short
+    /// grace period, so that its clients need not wait for the full timeout.
     pub(crate) fn settled(&mut self, term: u64, now: u64) {
+        if self.awaits_fate(term) {
+            self.repeat_bound();
+        }
         if self.lost_term.is_some_and(|lost| lost < term) {
             self.lost_term = None;
             self.lost_at = Some(now + self.grace_ticks);
+        }
+    }
+
+    fn repeat_bound(&mut self) {
+        for entry in self.bound.drain(..).rev() {
+            self.repeated += u64::from(entry.header.count);
+            self.packed.push_front(entry.data);
         }
     }
 
@@ -233,7 +286,7 @@ impl Proposals {
     /// be committed later.
     pub(crate) fn expire(&mut self, now: u64) {
         if self.lost_at.take_if(|tick| *tick <= now).is_some() {
-            for position in 0..self.waiting.len() {
+            for position in 0..self.unbound() {
                 if let Some(error) = self.waiting[position].lost {
                     self.refuse_waiting(position, error);
                 }
@@ -281,6 +334,7 @@ impl Proposals {
         }
         self.queued.clear();
         self.packed.clear();
+        self.bound.clear();
         self.forget_answered();
     }
 
@@ -302,6 +356,16 @@ impl Proposals {
         self.waiting.len().saturating_sub(unsent)
     }
 
+    /// Returns how many of the waiting proposals were sent, but cannot be sent again. They come first.
+    fn unbound(&self) -> usize {
+        let first_packed = self.packed.front().and_then(|it| entry::decode(it).ok());
+        let first_packed = first_packed.map(|(header, _)| header);
+        match self.bound.front().map(|it| it.header).or(first_packed) {
+            Some(first) => first.number.saturating_sub(self.first_number) as usize,
+            None => self.sent(),
+        }
+    }
+
     /// Removes answered proposals from the front. Queued ones stay, because they keep their
     /// numbers.
     fn forget_answered(&mut self) {
@@ -311,272 +375,9 @@ impl Proposals {
         {
             self.first_number += 1;
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::{Arc, Mutex};
-
-    use super::*;
-
-    struct Test {
-        proposals: Proposals,
-        refused: Arc<Mutex<Vec<(u32, ApiError)>>>,
-        next: u32,
-    }
-
-    impl Test {
-        fn new() -> Self {
-            Self {
-                proposals: Proposals::new(9, 1000, 10, 2),
-                refused: Arc::default(),
-                next: 0,
-            }
-        }
-
-        fn push(&mut self, bytes: usize, now: u64) {
-            self.push_asking(bytes, now, 0);
-        }
-
-        fn push_asking(&mut self, bytes: usize, now: u64, reply_bytes: usize) {
-            let refused = self.refused.clone();
-            let number = self.next;
-            let responder = Responder::new(move |outcome| {
-                if let Err(error) = outcome {
-                    refused.lock().unwrap().push((number, error));
-                }
-            });
-            self.next += 1;
-            let commands = Bytes::from(vec![0; bytes]);
-            self.proposals.push(
-                Proposal {
-                    commands,
-                    count: 1,
-                    reply_bytes,
-                    responder,
-                },
-                now,
-            );
-        }
-
-        fn refused(&self) -> Vec<(u32, ApiError)> {
-            std::mem::take(&mut self.refused.lock().unwrap())
-        }
-
-        /// Commits an entry and answers its proposals. Returns which had a responder.
-        fn commit(&mut self, header: EntryHeader) -> Vec<bool> {
-            let committed = self.proposals.committed(header).into_iter();
-            let answer = |responder: Responder<Replies>| {
-                let term = 1;
-                let replies = Vec::new();
-                responder.respond(Ok(Replies {
-                    term,
-                    replies,
-                    stages: None,
-                }));
-            };
-            committed
-                .map(|responder| responder.map(answer).is_some())
-                .collect()
-        }
-
-        fn header(&self, entry: &[u8]) -> EntryHeader {
-            entry::decode(entry).unwrap().0
-        }
-    }
-
-    #[test]
-    fn many_proposals_share_an_entry() {
-        let mut test = Test::new();
-        for _ in 0..100 {
-            test.push(50, 0);
-        }
-        for number in [1000, 1050] {
-            let entry = test.proposals.next_entry().unwrap();
-            let header = test.header(&entry);
-            assert_eq!(
-                (header.proposer, header.number, header.count),
-                (9, number, 50)
-            );
-            assert_eq!(entry.len(), entry::HEADER_BYTES + 50 * 58);
-        }
-        assert!(test.proposals.next_entry().is_none());
-        for number in [1000, 1050] {
-            let proposer = 9;
-            let count = 50;
-            let header = EntryHeader {
-                time: None,
-                proposer,
-                number,
-                count,
-            };
-            assert_eq!(test.commit(header), [true; 50]);
-        }
-        assert_eq!(test.proposals.pending(), (0, 0));
-        for _ in 0..MIN_ENTRY_PROPOSALS {
-            test.push(50, 0);
-        }
-        let entry = test.proposals.next_entry().unwrap();
-        assert_eq!(
-            test.header(&entry).count as usize,
-            MIN_ENTRY_PROPOSALS,
-            "few go together"
-        );
-    }
-
-    #[test]
-    fn entries_are_closed_at_a_mebibyte() {
-        let mut test = Test::new();
-        for bytes in [600 << 10, 600 << 10, 3 << 20, 10] {
-            test.push(bytes, 0);
-        }
-        let mut numbers = Vec::new();
-        while let Some(entry) = test.proposals.next_entry() {
-            let header = test.header(&entry);
-            numbers.push((header.number, header.count));
-        }
-        assert_eq!(numbers, [(1000, 1), (1001, 1), (1002, 1), (1003, 1)]);
-        test.push(MAX_PROPOSAL_BYTES + 1, 0);
-        assert_eq!(test.refused(), [(4, ApiError::RequestTooLarge)]);
-    }
-
-    #[test]
-    fn entries_are_closed_before_their_answers_are_too_large() {
-        let mut test = Test::new();
-        let half = ENTRY_REPLY_BYTES / 2;
-        for reply_bytes in [half, half, 1, half, 0, ENTRY_REPLY_BYTES, 0, 1] {
-            test.push_asking(10, 0, reply_bytes);
-        }
-        let mut counts = Vec::new();
-        while let Some(entry) = test.proposals.next_entry() {
-            counts.push(test.header(&entry).count);
-        }
-        assert_eq!(counts, [2, 3, 2, 1]);
-    }
-
-    #[test]
-    fn numbers_stay_right_around_timeouts() {
-        let mut test = Test::new();
-        test.push(10, 0); // sent, answered
-        let first = test.proposals.next_entry().unwrap();
-        test.push(10, 1); // sent, times out, then is committed
-        let second = test.proposals.next_entry().unwrap();
-        test.push(10, 2); // times out in the queue: never sent
-        test.push(10, 5);
-        let header = test.header(&first);
-        assert_eq!(test.commit(header), [true]);
-        test.proposals.expire(12);
-        assert_eq!(
-            test.refused(),
-            [(1, ApiError::Timeout), (2, ApiError::Timeout)]
-        );
-        let header = test.header(&second);
-        assert!(test.commit(header).iter().all(|is_some| !is_some));
-        let last = test.proposals.next_entry().unwrap();
-        let header = test.header(&last);
-        assert_eq!((header.number, header.count), (1003, 1));
-        test.proposals.leader_lost(1);
-        test.proposals.expire(15);
-        assert_eq!(test.refused(), [(3, ApiError::TimeoutLeaderFailure)]);
-        assert_eq!(test.proposals.pending(), (0, 0));
-        assert_eq!(test.proposals.failed, 3);
-    }
-
-    #[test]
-    fn what_a_lost_leader_had_is_refused_once_the_next_one_commits() {
-        let mut test = Test::new();
-        for _ in 0..2 {
-            test.push(10, 0); // one to be committed, one to be lost
-            test.proposals.next_entry().unwrap();
-        }
-        test.push(10, 0); // raft-rs does not take it, for want of a leader
-        let back = test.proposals.next_entry().unwrap();
-        test.proposals.put_back(back);
-        test.push(10, 0); // still queued
-        test.proposals.leader_lost(7);
-        test.proposals.settled(7, 0);
-        test.proposals.expire(5);
-        assert_eq!(test.refused(), []);
-        let committed = EntryHeader {
-            time: None,
-            proposer: test.proposals.member_id,
-            number: 1000,
-            count: 1,
-        };
-        assert_eq!(test.commit(committed), [true]);
-        test.proposals.settled(8, 0);
-        test.proposals.expire(1);
-        assert_eq!(test.refused(), [], "it may have been held somewhere");
-        test.proposals.expire(2);
-        assert_eq!(test.refused(), [(1, ApiError::TimeoutLeaderFailure)]);
-        test.proposals.settled(9, 2);
-        test.proposals.expire(5);
-        assert_eq!(test.refused(), []);
-        assert_eq!(test.proposals.pending().0, 2);
-        let numbers: Vec<_> = (0..2)
-            .map(|_| {
-                let entry = test.proposals.next_entry().unwrap();
-                test.header(&entry).number
-            })
-            .collect();
-        assert_eq!(numbers, [1002, 1003]);
-    }
-
-    #[test]
-    fn proposals_that_a_snapshot_may_contain_do_not_wait_for_their_timeout() {
-        let mut test = Test::new();
-        test.push(10, 0);
-        test.proposals.next_entry().unwrap();
-        test.push(10, 0); // still queued
-        test.proposals.log_replaced(1);
-        test.proposals.expire(3);
-        assert_eq!(test.refused(), [(0, ApiError::TimeoutConnectionLost)]);
-    }
-
-    #[test]
-    fn an_entry_put_back_comes_first() {
-        let mut test = Test::new();
-        test.push(10, 0);
-        let entry = test.proposals.next_entry().unwrap();
-        test.proposals.put_back(entry.clone());
-        test.push(10, 0);
-        assert_eq!(test.proposals.next_entry().unwrap(), entry);
-        let next = test.proposals.next_entry().unwrap();
-        assert_eq!(test.header(&next).number, 1001);
-    }
-
-    #[test]
-    fn an_entry_whose_first_proposal_is_forgotten_answers_the_others() {
-        let mut test = Test::new();
-        test.push(10, 0);
-        test.push(10, 50);
-        let entry = test.proposals.next_entry().unwrap();
-        let header = test.header(&entry);
-        assert_eq!((header.number, header.count), (1000, 2));
-        for tick in 1.. {
-            test.proposals.expire(tick);
-            if !test.refused().is_empty() {
-                break;
-            }
-        }
-        assert_eq!(test.commit(header), [false, true]);
-    }
-
-    #[test]
-    fn entries_of_others_and_of_an_earlier_life_have_no_sinks() {
-        let mut test = Test::new();
-        test.push(10, 0);
-        for (proposer, number) in [(8, 1000), (9, 999), (9, 1001), (9, 5)] {
-            let header = EntryHeader {
-                time: None,
-                proposer,
-                number,
-                count: 1,
-            };
-            assert!(test.commit(header).is_empty());
-        }
-        test.proposals.refuse_all(ApiError::Stopped);
-        assert_eq!(test.refused(), [(0, ApiError::Stopped)]);
+        let first_number = self.first_number;
+        let is_forgotten =
+            |it: &mut BoundEntry| it.header.number + u64::from(it.header.count) <= first_number;
+        while self.bound.pop_front_if(is_forgotten).is_some() {}
     }
 }

@@ -1,0 +1,138 @@
+//! With three voters, the leader and one follower are a quorum. So a follower can learn of a commit a
+//! round trip earlier than from the leader's commit index.
+//!
+//! The leader *announces* up to which index its log is durable. A follower that has synced the same
+//! entry of the same term knows that a quorum has it. The crate `varve-model` checks these rules.
+//!
+//! # Invariants
+//! 1. The leader announces only to a voter with which it is a quorum, and not while its log has a
+//!    change of the membership that it has not applied. Other members wait for the commit index.
+//! 2. A follower may answer its client before the leader knows of the commit. So whatever the leader
+//!    says about the newest state covers its announcement: [`RaftNode::read_index`].
+
+use bytes::Bytes;
+use varve_engine::mutations::{Mutation, is_on};
+use varve_types::{DecodeError, Reader};
+
+use super::raft_node::{Announcement, RaftNode};
+use crate::wire;
+
+/// Tells the followers of commits, or finds them as a follower.
+#[derive(Default)]
+pub(super) struct EarlyCommit {
+    /// The commit index that this leader has told the others, or that they can find out.
+    told: u64,
+    /// The newest announcement of another member. A leader that has stepped down must not take its own
+    /// for one.
+    received: Announcement,
+    /// How often this member has committed entries by an announcement.
+    pub(super) commits: u64,
+}
+
+impl EarlyCommit {
+    /// Does what the newest writes and acknowledgements allow.
+    pub(super) fn poll(&mut self, raft: &mut RaftNode) {
+        if raft.is_leader() {
+            announce(raft);
+            self.tell_commit(raft);
+        } else {
+            self.commit_announced(raft);
+        }
+    }
+
+    /// Sends the commit index, unless the announcement tells all members as much.
+    fn tell_commit(&mut self, raft: &mut RaftNode) {
+        let committed = raft.raw.raft.raft_log.committed;
+        if committed <= std::mem::replace(&mut self.told, committed) {
+            return;
+        }
+        let mut others = raft
+            .membership
+            .members()
+            .filter(|it| it.id != raft.own_id());
+        let is_known = committed <= raft.announced() && others.all(|it| raft.is_quorum_with(it.id));
+        if !is_known {
+            raft.raw.raft.bcast_append();
+        }
+    }
+
+    fn commit_announced(&mut self, raft: &mut RaftNode) {
+        let Announcement { term, index } = self.received;
+        if term == raft.term() {
+            let log = &mut raft.raw.raft.raft_log;
+            // It commits nothing unless this member's entry has that term.
+            self.commits += u64::from(log.maybe_commit(index.min(log.persisted), term));
+        }
+    }
+
+    /// Takes an announcement, if it is from the present leader. Fails if it is malformed.
+    pub(super) fn message(
+        &mut self,
+        raft: &RaftNode,
+        from: u64,
+        bytes: &[u8],
+    ) -> Result<(), DecodeError> {
+        let announcement = decode(bytes)?;
+        if from == raft.leader() && announcement.term == raft.term() {
+            self.received = announcement;
+        }
+        Ok(())
+    }
+}
+
+fn announce(raft: &mut RaftNode) {
+    let log = &raft.raw.raft.raft_log;
+    let index = if is_on(Mutation::AnnouncedBeforeSync) {
+        log.last_index()
+    } else {
+        log.persisted
+    };
+    if index <= raft.announced() {
+        return;
+    }
+    let announcement = Announcement {
+        term: raft.term(),
+        index,
+    };
+    let partners = raft.other_voters().filter(|id| raft.is_quorum_with(*id));
+    for id in partners.collect::<Vec<_>>() {
+        raft.announcement = announcement;
+        raft.outbox.push((id, encode(announcement)));
+    }
+}
+
+fn encode(announcement: Announcement) -> Bytes {
+    let mut out = wire::start(wire::DURABLE, &announcement.term);
+    out.extend_from_slice(&announcement.index.to_le_bytes());
+    Bytes::from(out)
+}
+
+/// Decodes `[u8 kind = 7][u64 term][u64 index]`.
+pub(crate) fn decode(bytes: &[u8]) -> Result<Announcement, DecodeError> {
+    let mut reader = Reader::new(bytes);
+    reader.u8("message kind")?;
+    let announcement = Announcement {
+        term: reader.u64("term")?,
+        index: reader.u64("durable index")?,
+    };
+    reader.finish()?;
+    Ok(announcement)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_encoding_is_golden_and_nothing_else_is_read() {
+        let announcement = Announcement { term: 2, index: 5 };
+        let bytes = encode(announcement);
+        assert_eq!(
+            bytes[..],
+            [7, 2, 0, 0, 0, 0, 0, 0, 0, 5, 0, 0, 0, 0, 0, 0, 0]
+        );
+        assert_eq!(decode(&bytes).unwrap(), announcement);
+        assert!((0..bytes.len()).all(|cut| decode(&bytes[..cut]).is_err()));
+        assert!(decode(&[&bytes[..], &[0]].concat()).is_err());
+    }
+}

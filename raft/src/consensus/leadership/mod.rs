@@ -1,0 +1,216 @@
+//! Moves leadership to the member that serves the cluster best.
+//!
+//! Each voter sends a [`report`] to all other members. The leader asks the [`policy`] whether one of
+//! them is better than itself, and hands over. The reports also show which links work ([`peers`]).
+//!
+//! # Invariants
+//! 1. Leadership moves only through the policy, an election, or an operator's `move-leader`.
+//! 2. A reason that can wait must hold for a while, and a member that has handed over rests before it
+//!    does so again for such a reason. So leadership does not flap.
+//! 3. A leader whose log is stuck steps down if its first offer is not taken. A leader whose store is
+//!    stuck leads on until one is, because a healthy member may need its log to catch up.
+
+mod peers;
+mod policy;
+mod report;
+
+use std::collections::BTreeMap;
+
+use raft::INVALID_ID;
+use varve_types::DecodeError;
+
+use super::health::Health;
+use super::raft_node::RaftNode;
+use crate::tuning::{
+    CUT_LINK_PACE, DAMAGE_PACE, HandOverPace, LEADERLESS_ELECTION_TENTHS, MAX_APPLY_GAP,
+    OFFER_ELECTION_TENTHS, PREFERENCE_PACE, REPORT_ELECTION_TENTHS,
+};
+use peers::Peers;
+use policy::{Candidate, Reason};
+use report::{Condition, Report};
+
+/// This member's part in deciding who leads.
+#[derive(Default)]
+pub(super) struct Leadership {
+    peers: Peers,
+    /// Whether damage was found in this member's files.
+    pub(super) is_damaged: bool,
+    /// The condition in this member's last reports.
+    reported: Option<Condition>,
+    /// The reason for which another member is better than this leader, and the tick since which it is.
+    better: Option<(Reason, u64)>,
+    /// The ticks at which this leader has offered leadership to other members.
+    offers: BTreeMap<u64, u64>,
+    /// The tick of this member's last offer, also in an earlier term.
+    last_offer: Option<u64>,
+    /// The last tick at which this member had a leader.
+    led_at: Option<u64>,
+    /// The number of offers that this member has made.
+    pub(super) hand_overs: u64,
+}
+
+impl Leadership {
+    /// Takes another member's report. Fails if it is malformed.
+    pub(super) fn message(
+        &mut self,
+        raft: &RaftNode,
+        from: u64,
+        bytes: &[u8],
+    ) -> Result<(), DecodeError> {
+        let (report, hears) = Report::decode(bytes)?;
+        self.peers.note(raft, from, report, hears);
+        Ok(())
+    }
+
+    /// Notes that a member's process has ended.
+    pub(super) fn peer_down(&mut self, id: u64) {
+        self.peers.forget(id);
+    }
+
+    pub(super) fn leader_changed(&mut self) {
+        self.better = None;
+        self.offers.clear();
+    }
+
+    /// Returns whether this member has lost touch with its cluster: it reaches neither a leader nor a
+    /// quorum, or no election has succeeded for long. A member that waits for its first leader has not.
+    pub(super) fn is_isolated(&self, raft: &RaftNode) -> bool {
+        let Some(led_at) = self.led_at.filter(|_| raft.has_fourth_version()) else {
+            return false;
+        };
+        raft.tick - led_at >= raft.settings.isolation_tenths(LEADERLESS_ELECTION_TENTHS)
+            || !self.peers.is_in_touch(raft)
+    }
+
+    /// Sends this member's reports if they are due, and hands over if it should.
+    pub(super) fn tick(&mut self, raft: &mut RaftNode, health: &Health) {
+        if raft.leader() != INVALID_ID {
+            self.led_at = Some(raft.tick);
+        }
+        let interval = raft.settings.election_tenths(REPORT_ELECTION_TENTHS);
+        if raft.tick.is_multiple_of(interval) {
+            self.reported = None;
+        }
+        self.act(raft, health);
+    }
+
+    /// Acts at once on a change of this member's condition, without waiting for a tick.
+    pub(super) fn poll(&mut self, raft: &mut RaftNode, health: &Health) {
+        if self
+            .reported
+            .is_some_and(|it| it != self.condition(raft, health))
+        {
+            self.act(raft, health);
+        }
+    }
+
+    fn act(&mut self, raft: &mut RaftNode, health: &Health) {
+        let own = Report {
+            condition: self.condition(raft, health),
+            links: self.peers.links(raft),
+            write_micros: health.write_micros(),
+            priority: raft.settings.leader_priority,
+            applied: raft.applied,
+        };
+        if self.reported.replace(own.condition) != Some(own.condition) {
+            send_reports(raft, &own);
+        }
+        if raft.is_leader() && !raft.is_alone() {
+            self.lead(raft, health, &own);
+        }
+    }
+
+    fn condition(&self, raft: &RaftNode, health: &Health) -> Condition {
+        if health.is_stalled() {
+            Condition::Stalled
+        } else if raft.is_stepping_aside() {
+            Condition::Leaves
+        } else if self.is_damaged || raft.is_corrupt() {
+            Condition::Damaged
+        } else {
+            Condition::Works
+        }
+    }
+
+    /// Hands over if another member has been better for long enough.
+    fn lead(&mut self, raft: &mut RaftNode, health: &Health, own: &Report) {
+        let now = raft.tick;
+        let offer_ticks = raft.settings.election_tenths(OFFER_ELECTION_TENTHS);
+        if health.is_log_stuck() && health.stalled_for(now) >= offer_ticks {
+            tracing::warn!("stepping down, because this member's log takes no entries");
+            // Term and vote stay as they are, so nothing has to be written for this.
+            let term = raft.term();
+            return raft.raw.raft.become_follower(term, INVALID_ID);
+        }
+        let choice = policy::choose(own, &self.candidates(raft), raft.settings.tick_micros);
+        let Some((successor, reason)) = choice else {
+            self.better = None;
+            return;
+        };
+        let earlier = self.better.filter(|(earlier, _)| *earlier == reason);
+        let since = earlier.map_or(now, |(_, since)| since);
+        self.better = Some((reason, since));
+        let is_offer_open = self.offers.values().any(|at| now < at + offer_ticks);
+        if is_offer_open || !self.is_due(raft, reason, since, &successor) {
+            return;
+        }
+        let why = reason.explain(own, &successor.report);
+        tracing::warn!("handing leadership to member {:x}: {why}", successor.id);
+        raft.raw.transfer_leader(successor.id);
+        self.offers.insert(successor.id, now);
+        self.last_offer = Some(now);
+        self.better = None;
+        self.hand_overs += 1;
+    }
+
+    fn candidates(&self, raft: &RaftNode) -> Vec<Candidate> {
+        let candidate = |id| {
+            let mut report = self.peers.report(id).unwrap_or(Report::UNKNOWN);
+            if raft.membership.is_corrupt(id) {
+                report.condition = report.condition.max(Condition::Damaged);
+            }
+            Some(Candidate {
+                id,
+                report,
+                matched: raft.raw.raft.prs().get(id)?.matched,
+                offered_at: self.offers.get(&id).copied().unwrap_or(0),
+            })
+        };
+        let connected = raft.other_voters().filter(|id| raft.is_connected(*id));
+        connected.filter_map(candidate).collect()
+    }
+
+    /// Returns whether the time has come for a reason that has held `since` this tick: see invariant 2.
+    fn is_due(&self, raft: &RaftNode, reason: Reason, since: u64, successor: &Candidate) -> bool {
+        let HandOverPace { wait, rest } = match reason {
+            Reason::Stalled | Reason::Leaves => return true,
+            Reason::Damaged => DAMAGE_PACE,
+            Reason::CutLink => CUT_LINK_PACE,
+            Reason::SlowDisk | Reason::Priority => PREFERENCE_PACE,
+        };
+        let has_passed =
+            |tick: u64, tenths| tick + raft.settings.election_tenths(tenths) <= raft.tick;
+        // Writes wait while the successor catches up, and leases until it has applied its log.
+        let lag = raft.applied.saturating_sub(successor.report.applied);
+        let is_current = lag <= MAX_APPLY_GAP || successor.report == Report::UNKNOWN;
+        has_passed(since, wait)
+            && self.last_offer.is_none_or(|at| has_passed(at, rest))
+            && is_current
+            && raft.is_in_sync(successor.id)
+            && !raft.hands_over()
+    }
+}
+
+/// Sends a voter's report to all other members.
+fn send_reports(raft: &mut RaftNode, own: &Report) {
+    if !raft.has_fourth_version() || !raft.raw.raft.promotable() {
+        return;
+    }
+    let others = raft
+        .membership
+        .members()
+        .filter(|it| it.id != raft.own_id());
+    let hears = |id| raft.is_heard(id, raft.settings.election_ticks);
+    let reports: Vec<_> = others.map(|it| (it.id, own.encode(hears(it.id)))).collect();
+    raft.outbox.extend(reports);
+}

@@ -1,0 +1,65 @@
+//! The other voters' newest reports, and which links to them work.
+
+use std::collections::BTreeMap;
+
+use super::report::Report;
+use crate::consensus::raft_node::RaftNode;
+use crate::tuning::{DEAF_ELECTION_TENTHS, ISOLATION_ELECTION_TENTHS};
+
+struct Peer {
+    report: Report,
+    /// The tick since which all its reports say that it does not hear this member.
+    deaf_since: Option<u64>,
+}
+
+/// The voters that have sent a report.
+#[derive(Default)]
+pub(super) struct Peers(BTreeMap<u64, Peer>);
+
+impl Peers {
+    /// Takes the report of a member that `hears` this one, or does not.
+    pub(super) fn note(&mut self, raft: &RaftNode, from: u64, report: Report, hears: bool) {
+        let earlier = self.0.get(&from).and_then(|peer| peer.deaf_since);
+        let deaf_since = (!hears).then(|| earlier.unwrap_or(raft.tick));
+        self.0.insert(from, Peer { report, deaf_since });
+        self.0.retain(|id, _| raft.membership.get(*id).is_some());
+    }
+
+    /// Forgets a member whose process has ended. The next one may be in another condition.
+    pub(super) fn forget(&mut self, id: u64) {
+        self.0.remove(&id);
+    }
+
+    pub(super) fn report(&self, id: u64) -> Option<Report> {
+        self.0.get(&id).map(|peer| peer.report)
+    }
+
+    /// Returns the number of other voters that this member hears, and that hear it.
+    pub(super) fn links(&self, raft: &RaftNode) -> u8 {
+        let is_linked = |id: &u64| {
+            let hears = self.0.get(id).is_some_and(|peer| peer.deaf_since.is_none());
+            hears && raft.is_heard(*id, raft.settings.election_ticks)
+        };
+        let linked = raft.other_voters().filter(is_linked).count();
+        u8::try_from(linked).unwrap_or(u8::MAX)
+    }
+
+    /// Returns whether this member has lately reached its leader, or enough voters to elect one.
+    pub(super) fn is_in_touch(&self, raft: &RaftNode) -> bool {
+        let is_reached = |id: &u64| {
+            let deaf_since = self.0.get(id).and_then(|peer| peer.deaf_since);
+            let deaf_ticks = deaf_since.map_or(0, |since| raft.tick - since);
+            deaf_ticks < raft.settings.isolation_tenths(DEAF_ELECTION_TENTHS)
+                && raft.is_heard(
+                    *id,
+                    raft.settings.isolation_tenths(ISOLATION_ELECTION_TENTHS),
+                )
+        };
+        if !raft.is_leader() && is_reached(&raft.leader()) {
+            return true;
+        }
+        let voters = raft.membership.voters().map(|voter| voter.id);
+        let reached = voters.filter(|id| *id == raft.own_id() || is_reached(id));
+        2 * reached.count() > raft.membership.voters().count()
+    }
+}

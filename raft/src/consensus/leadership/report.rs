@@ -1,0 +1,113 @@
+//! What the voters tell the other members about themselves.
+//!
+//! ```text
+//! [u8 kind = 8][u8 condition][u8 hears the receiver][u8 links][i32 priority][u64 write time][u64 applied]
+//! ```
+
+use bytes::Bytes;
+use varve_types::{DecodeError, Reader};
+
+use crate::wire;
+
+/// Stands for a write time that is not known.
+const UNKNOWN_TIME: u64 = u64::MAX;
+
+/// How fit a member is to lead, from best to worst.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Condition {
+    Works,
+    /// It has found damage in its files, or the alarm CORRUPT names it. Members that heal would get
+    /// its store.
+    Damaged,
+    /// It stops, or is being removed.
+    Leaves,
+    /// Its log or its store takes no entries.
+    Stalled,
+}
+
+/// A member's account of itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Report {
+    pub(super) condition: Condition,
+    /// The number of other voters that it hears, and that hear it.
+    pub(super) links: u8,
+    /// The recent time of its log writes in microseconds, once it has made some.
+    pub(super) write_micros: Option<u64>,
+    /// The operator's wish. A higher number should lead.
+    pub(super) priority: i32,
+    /// The index of its last applied entry.
+    pub(super) applied: u64,
+}
+
+impl Report {
+    /// Stands for a member that sends no reports, as below cluster version 4. It is better only than
+    /// a leader in a bad condition.
+    pub(super) const UNKNOWN: Self = Self {
+        condition: Condition::Works,
+        links: 0,
+        write_micros: None,
+        priority: i32::MIN,
+        applied: 0,
+    };
+
+    /// Encodes the report for a receiver that its sender `hears`, or does not.
+    pub(super) fn encode(&self, hears: bool) -> Bytes {
+        let mut out = vec![wire::REPORT, self.condition as u8, hears.into(), self.links];
+        out.extend_from_slice(&self.priority.to_le_bytes());
+        out.extend_from_slice(&self.write_micros.unwrap_or(UNKNOWN_TIME).to_le_bytes());
+        out.extend_from_slice(&self.applied.to_le_bytes());
+        Bytes::from(out)
+    }
+
+    /// Returns a report, and whether its sender hears this member. Fails if it is malformed.
+    pub(super) fn decode(bytes: &[u8]) -> Result<(Self, bool), DecodeError> {
+        let mut reader = Reader::new(bytes);
+        reader.u8("message kind")?;
+        let condition = match reader.u8("condition")? {
+            0 => Condition::Works,
+            1 => Condition::Damaged,
+            2 => Condition::Leaves,
+            3 => Condition::Stalled,
+            _ => return Err(reader.error("condition")),
+        };
+        let hears = reader.u8("hears")? != 0;
+        let report = Self {
+            condition,
+            links: reader.u8("links")?,
+            priority: reader.u32("priority")?.cast_signed(),
+            write_micros: Some(reader.u64("write time")?).filter(|time| *time != UNKNOWN_TIME),
+            applied: reader.u64("applied index")?,
+        };
+        reader.finish()?;
+        Ok((report, hears))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_encoding_is_golden_and_nothing_else_is_read() {
+        let report = Report {
+            condition: Condition::Stalled,
+            links: 2,
+            write_micros: Some(0x0102),
+            priority: -2,
+            applied: 9,
+        };
+        let bytes = report.encode(true);
+        let golden = [
+            &[8, 3, 1, 2, 254, 255, 255, 255][..],
+            &[2, 1, 0, 0, 0, 0, 0, 0],
+            &[9, 0, 0, 0, 0, 0, 0, 0],
+        ];
+        assert_eq!(bytes, golden.concat());
+        assert_eq!(Report::decode(&bytes).unwrap(), (report, true));
+        let unknown = Report::decode(&Report::UNKNOWN.encode(false));
+        assert_eq!(unknown.unwrap(), (Report::UNKNOWN, false));
+        assert!((0..bytes.len()).all(|cut| Report::decode(&bytes[..cut]).is_err()));
+        assert!(Report::decode(&[&bytes[..], &[0]].concat()).is_err());
+        assert!(Report::decode(&[&[8, 4], &bytes[2..]].concat()).is_err());
+    }
+}

@@ -1,0 +1,82 @@
+//! The election after the leader's process has ended, without waiting for a timeout.
+//!
+//! The followers see their connections break. Each forgets the leader, and asks for pre-votes at once.
+//! A wrong guess is harmless: members that still hear the leader ignore the request, and the next
+//! heartbeat makes its sender a follower again.
+//!
+//! All followers stand at the same moment, and would split the vote. So for a short time a candidate
+//! withdraws for one that *precedes* it: with a longer log, or with the same log and an earlier place in
+//! the order of [`elections`]. It answers any other by asking again, because that one may have ignored
+//! its first request. If this fails, the usual timeouts follow.
+
+use std::cmp::Reverse;
+
+use raft::eraftpb::Message;
+use raft::{INVALID_ID, StateRole};
+use varve_engine::mutations::{Mutation, is_on};
+
+use super::elections;
+use super::raft_node::RaftNode;
+use crate::tuning::QUICK_ELECTION_TENTHS;
+
+/// A member's part in the newest quick election.
+#[derive(Default)]
+pub(super) struct QuickElection {
+    /// The term of the leader that is down.
+    term: u64,
+    /// The tick at which the election ends.
+    until: u64,
+    /// Whether this member is about to ask for pre-votes.
+    is_due: bool,
+    /// How often this member has seen its leader go down.
+    pub(super) count: u64,
+}
+
+impl QuickElection {
+    /// Forgets the leader, if member `id` is that. With `stands`, this member becomes a candidate.
+    pub(super) fn peer_down(&mut self, raft: &mut RaftNode, id: u64, stands: bool) {
+        let was_followed = id == raft.leader() && !raft.is_leader();
+        if !was_followed || !raft.has_fourth_version() || is_on(Mutation::DownLeaderAwaited) {
+            return;
+        }
+        tracing::warn!("the process of leader {id:x} is down, so the election begins at once");
+        raft.raw.raft.leader_id = INVALID_ID;
+        self.term = raft.term();
+        self.until = raft.tick + raft.settings.election_tenths(QUICK_ELECTION_TENTHS);
+        self.is_due = stands;
+        self.count += 1;
+    }
+
+    fn is_running(&self, raft: &RaftNode) -> bool {
+        raft.tick < self.until && raft.term() == self.term && raft.leader() == INVALID_ID
+    }
+
+    /// Asks for pre-votes if that is due. The caller makes sure that this member may win.
+    pub(super) fn campaign(&mut self, raft: &mut RaftNode) {
+        if std::mem::take(&mut self.is_due) && self.is_running(raft) {
+            raft.ignore(|raw| raw.campaign());
+        }
+    }
+
+    /// Settles the rivalry with the sender of a request for a pre-vote. Returns whether raft-rs may
+    /// answer the request.
+    pub(super) fn yields_to(&mut self, raft: &mut RaftNode, request: &Message) -> bool {
+        let stands = self.is_due || raft.raw.raft.state == StateRole::PreCandidate;
+        if !stands || !self.is_running(raft) || request.term != self.term + 1 {
+            return true;
+        }
+        let log = &raft.raw.raft.raft_log;
+        let place = |id| Reverse(elections::place(raft, id));
+        let own = (log.last_term(), log.last_index(), place(raft.own_id()));
+        let precedes = (request.log_term, request.index, place(request.from)) > own;
+        self.is_due = !precedes;
+        if precedes {
+            // The usual timeout still counts from the last heartbeat.
+            let node = &mut raft.raw.raft;
+            let elapsed = node.election_elapsed;
+            node.become_follower(self.term, INVALID_ID);
+            node.election_elapsed = elapsed;
+        }
+        precedes
+    }
+}

@@ -1,0 +1,214 @@
+//! The guards of early commits, quick reads and quick elections. `raft/testdata` shows the usual cases.
+
+use raft::eraftpb::{Entry, Message, MessageType};
+use varve_types::{ClusterVersion, opcode};
+
+use super::durability::{deliver, message};
+use super::stalls::{Follower, Leader, answer, put, sent};
+use crate::consensus::io::{TurnInput, TurnOutput};
+use crate::log::entry;
+use crate::membership::change::Change;
+use crate::responder::{Proposal, Responder};
+use crate::wire;
+
+fn upgrade() -> Proposal {
+    let version = [ClusterVersion::FOURTH.0];
+    Proposal::of_encoded(opcode::CLUSTER_VERSION, &version, Responder::new(drop))
+}
+
+fn upgraded_leader() -> Leader {
+    let mut leader = Leader::new();
+    leader.member.step(TurnInput::Propose(None, upgrade()));
+    leader.member.settle();
+    leader.commit();
+    leader.member.settle();
+    leader
+}
+
+fn upgraded_follower() -> Follower {
+    let mut follower = Follower::new();
+    let commands = upgrade().commands;
+    let data = entry::encode(7, 0, std::iter::once((&commands[..], 1)), commands.len());
+    follower.append(data, 3);
+    follower.member.settle();
+    follower
+}
+
+impl Follower {
+    /// Appends an entry, with the leader's commit index.
+    fn append(&mut self, data: bytes::Bytes, commit: u64) {
+        let last = self.member.replica.status().last_index;
+        let mut append = Message {
+            index: last,
+            log_term: 2,
+            commit,
+            ..message(MessageType::MsgAppend, self.leader, self.own, 2)
+        };
+        append.entries.push(Entry {
+            index: last + 1,
+            term: 2,
+            data,
+            ..Entry::default()
+        });
+        deliver(&mut self.member, &append);
+    }
+
+    /// Delivers an announcement, and returns the commit index.
+    fn announce(&mut self, from: u64, term: u64, index: u64) -> u64 {
+        let mut bytes = wire::start(wire::DURABLE, &term);
+        bytes.extend_from_slice(&index.to_le_bytes());
+        let bytes = bytes.into();
+        self.member.step(TurnInput::Peer { from, bytes });
+        self.member.poll();
+        self.member.replica.status().commit_index
+    }
+
+    /// Delivers the other follower's request for a pre-vote, for a log that ends at `index`.
+    fn rival(&mut self, index: u64) -> TurnOutput {
+        let request = Message {
+            index,
+            log_term: 2,
+            ..message(MessageType::MsgRequestPreVote, self.other, self.own, 3)
+        };
+        deliver(&mut self.member, &request)
+    }
+}
+
+fn announcements(output: &TurnOutput) -> usize {
+    let all = output.messages.iter().flat_map(|(_, messages)| messages);
+    all.filter(|bytes| bytes[0] == wire::DURABLE).count()
+}
+
+impl Leader {
+    /// Returns the indexes that the leader names at once to a follower that is in `term`.
+    fn read_indexes(&mut self, term: u64) -> Vec<u64> {
+        let mut request = message(MessageType::MsgReadIndex, self.followers[0], self.own, 0);
+        request.log_term = term;
+        request.entries.push(Entry {
+            data: vec![1; 24].into(),
+            ..Entry::default()
+        });
+        let output = deliver(&mut self.member, &request);
+        let answers = sent(&output, MessageType::MsgReadIndexResp);
+        answers.iter().map(|answer| answer.index).collect()
+    }
+
+    /// Syncs a put that no follower acknowledges. Returns the number of announcements.
+    fn sync_put(&mut self) -> usize {
+        self.propose(&put());
+        self.member.complete_write();
+        announcements(&self.member.poll())
+    }
+}
+
+#[test]
+fn a_follower_commits_what_it_and_its_leader_have_synced() {
+    let mut follower = upgraded_follower();
+    follower.append(Default::default(), 3);
+    assert_eq!(follower.announce(follower.leader, 2, 4), 3, "it syncs");
+    follower.member.settle();
+    assert_eq!(follower.member.replica.status().commit_index, 4);
+    follower.append(Default::default(), 3);
+    follower.member.settle();
+    assert_eq!(follower.announce(follower.other, 2, 5), 4);
+    assert_eq!(follower.announce(follower.leader, 1, 5), 4);
+    assert_eq!(follower.announce(follower.leader, 2, 9), 5);
+}
+
+#[test]
+fn a_leader_that_has_stepped_down_commits_nothing_by_its_own_announcement() {
+    let mut leader = upgraded_leader();
+    assert_eq!(leader.sync_put(), 2);
+    while leader.member.replica.status().is_leader {
+        leader.member.step(TurnInput::Tick);
+        leader.member.poll();
+    }
+    let status = leader.member.replica.status();
+    assert_eq!(status.commit_index + 1, status.last_index);
+}
+
+#[test]
+fn a_read_index_covers_the_announcement_and_needs_the_followers_term() {
+    let mut leader = upgraded_leader();
+    leader.sync_put();
+    assert_eq!(leader.read_indexes(2), [leader.last_index()]);
+    assert_eq!(leader.read_indexes(0), []);
+    assert_eq!(leader.read_indexes(1), []);
+}
+
+#[test]
+fn a_follower_does_not_commit_its_read_index() {
+    let mut follower = upgraded_follower();
+    follower.append(Default::default(), 3);
+    let (responder, read) = answer();
+    follower.member.step(TurnInput::Read(responder));
+    let request = sent(&follower.member.poll(), MessageType::MsgReadIndex).remove(0);
+    assert_eq!(request.log_term, 2);
+    let answer = Message {
+        index: 4,
+        entries: request.entries,
+        ..message(
+            MessageType::MsgReadIndexResp,
+            follower.leader,
+            follower.own,
+            2,
+        )
+    };
+    deliver(&mut follower.member, &answer);
+    follower.member.settle();
+    assert_eq!(follower.member.replica.status().commit_index, 3);
+    assert!(read.try_recv().is_err());
+    follower.announce(follower.leader, 2, 4);
+    follower.member.settle();
+    assert!(read.try_recv().unwrap().is_ok());
+}
+
+#[test]
+fn a_leader_takes_no_short_cut_below_version_4_or_during_a_change_of_the_members() {
+    let mut held = Leader::new();
+    assert_eq!((held.sync_put(), held.read_indexes(2)), (0, vec![]));
+
+    let mut leader = upgraded_leader();
+    leader.wait(5);
+    let change = Change::Update {
+        id: leader.own,
+        peer_urls: vec!["http://10.0.0.9:1".to_owned()],
+    };
+    leader
+        .member
+        .step(TurnInput::Change(change, Responder::new(drop)));
+    leader.member.settle();
+    assert_eq!((leader.sync_put(), leader.read_indexes(2)), (0, vec![]));
+}
+
+#[test]
+fn a_leader_appends_no_proposal_of_another_term() {
+    let mut leader = upgraded_leader();
+    let before = leader.last_index();
+    for term in [1, 2, 3] {
+        let mut proposal = message(MessageType::MsgPropose, leader.followers[0], leader.own, 0);
+        proposal.log_term = term;
+        proposal.entries.push(super::stalls::put_entry(term, 1));
+        deliver(&mut leader.member, &proposal);
+        assert_eq!(leader.last_index() - before, u64::from(term >= 2));
+    }
+}
+
+#[test]
+fn a_candidate_withdraws_for_a_longer_log_and_asks_a_shorter_one_again() {
+    use MessageType::{MsgRequestPreVote, MsgRequestPreVoteResponse};
+    let mut follower = upgraded_follower();
+    follower.member.step(TurnInput::Down(follower.other));
+    assert_eq!(sent(&follower.member.poll(), MsgRequestPreVote), []);
+    follower.member.step(TurnInput::Down(follower.leader));
+    assert_eq!(sent(&follower.member.poll(), MsgRequestPreVote).len(), 2);
+
+    let output = follower.rival(2);
+    assert_eq!(sent(&output, MsgRequestPreVoteResponse), []);
+    assert_eq!(sent(&output, MsgRequestPreVote).len(), 2);
+
+    assert!(!sent(&follower.rival(4), MsgRequestPreVoteResponse)[0].reject);
+    let late = message(MsgRequestPreVoteResponse, follower.other, follower.own, 3);
+    deliver(&mut follower.member, &late);
+    assert_eq!(follower.member.replica.status().term, 2, "it has withdrawn");
+}

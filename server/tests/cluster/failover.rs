@@ -1,0 +1,82 @@
+//! Clients of the other members do not notice a lost leader, and the best member leads.
+
+use varve_types::ApiError;
+
+use super::versions::wait_for_version;
+use crate::common::{Cluster, get, put};
+
+/// Starts three members, and waits until all follow the newest rules. Returns the leader too.
+async fn upgraded(mut cluster: Cluster) -> (Cluster, usize) {
+    (0..3).for_each(|index| cluster.spawn(index));
+    cluster.wait_healthy();
+    wait_for_version(&cluster.members, 4);
+    let leader = cluster.leader().await;
+    (cluster, leader)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_put_that_is_lost_with_a_killed_leader_takes_effect_once() {
+    let (mut cluster, leader) = upgraded(Cluster::prepare(3, &[])).await;
+    let follower = (leader + 1) % 3;
+    let client = cluster.members[follower].client();
+    let before = put(&client, "a", "1").await.unwrap();
+    cluster.members[leader].send_signal("STOP");
+    let putting = tokio::spawn(async move { put(&client, "a", "2").await });
+    cluster.members[follower].wait_for_metric("etcd_server_proposals_pending", 1.0..);
+    cluster.members[leader].kill();
+    assert_eq!(putting.await.unwrap().unwrap(), before + 1);
+    let client = cluster.members[follower].client();
+    assert_eq!(put(&client, "b", "1").await.unwrap(), before + 2);
+    assert_eq!(get(&client, "a").await.unwrap(), "2");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn followers_see_a_killed_leader_at_once() {
+    let (mut cluster, leader) = upgraded(Cluster::prepare(3, &[])).await;
+    cluster.members[leader].kill();
+    let others = [1, 2].map(|step| &cluster.members[(leader + step) % 3]);
+    put(&others[0].client(), "a", "1").await.unwrap();
+    for member in others {
+        member.wait_for_log("the election begins at once");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_member_with_the_highest_priority_leads() {
+    let mut cluster = Cluster::prepare(3, &["--election-timeout=500", "--heartbeat-interval=50"]);
+    cluster.members[0].extra = vec!["--leader-priority".to_owned(), "-1".to_owned()];
+    let (mut cluster, leader) = upgraded(cluster).await;
+    let favourite = if leader == 1 { 2 } else { 1 };
+    cluster.members[favourite].signal("TERM");
+    cluster.members[favourite].extra = vec!["--leader-priority=5".to_owned()];
+    cluster.spawn(favourite);
+    cluster.wait_healthy();
+    cluster.members[favourite].wait_for_metric("etcd_server_is_leader", 1.0..);
+    let logs = cluster.members.iter().map(|member| member.log());
+    assert!(
+        logs.collect::<String>()
+            .contains("its --leader-priority is 5")
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_reaches_nobody_refuses_until_it_does() {
+    let (cluster, leader) = upgraded(Cluster::prepare(3, &[])).await;
+    let others = [1, 2].map(|step| &cluster.members[(leader + step) % 3]);
+    let lonely = &cluster.members[leader];
+    others.iter().for_each(|member| member.send_signal("STOP"));
+    lonely.wait_for_metric("varve_raft_isolated", 1.0..);
+    let (status, body) = lonely.get("/health");
+    assert!(status.contains(" 503 "), "{status} {body}");
+    let refusal = put(&lonely.client(), "a", "1").await.unwrap_err();
+    assert!(
+        refusal
+            .to_string()
+            .contains(&ApiError::NoLeader.to_string()),
+        "{refusal}"
+    );
+    others.iter().for_each(|member| member.send_signal("CONT"));
+    lonely.wait_for_metric("varve_raft_isolated", ..1.0);
+    cluster.wait_healthy();
+    assert_eq!(get(&lonely.client(), "a").await, None);
+}
