@@ -20,10 +20,10 @@ impl Replica {
     /// Handles one [`raft::Ready`], top to bottom as raft-rs demands.
     pub(super) fn handle_ready(&mut self, out: &mut TurnOutput) -> Result<(), RaftError> {
         let mut ready = self.raft.raw.ready();
-        self.note_leader();
         for state in ready.take_read_states() {
             self.reads.answered(&state.request_ctx, state.index);
         }
+        self.note_leader();
         // Only a leader has messages that need not wait: its term is durable, or nobody
         // could have voted for it. But a member that votes alone leads before that, and its
         // messages to learners would be of a term that it may lead once more.

@@ -492,7 +492,7 @@ impl Replica {
         self.backpressure.leader_changed();
         self.reconfiguration.leader_changed(&self.raft, leader);
         self.lessor.leader_changed(&self.raft);
-        self.leadership.leader_changed();
+        self.leadership.leader_changed(&self.raft);
         self.leader = leader;
         self.leader_term = self.raft.term();
         self.reads.ask_again(self.raft.raw.raft.raft_log.committed);

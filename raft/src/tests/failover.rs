@@ -1,7 +1,7 @@
 //! The guards of early commits, quick reads and quick elections. `raft/testdata` shows the usual cases.
 
 use raft::eraftpb::{Entry, Message, MessageType};
-use varve_types::{ClusterVersion, opcode};
+use varve_types::{ClusterVersion, Command, LeaseGrantRequest, LeaseRevokeRequest, opcode};
 
 use super::durability::{deliver, message};
 use super::stalls::{Follower, Leader, answer, put, sent};
@@ -10,6 +10,10 @@ use crate::log::entry;
 use crate::membership::change::Change;
 use crate::responder::{Proposal, Responder};
 use crate::wire;
+
+/// The kinds of the leader's round of keep-alives, and of its answer.
+const RENEWED: u8 = 18;
+const NOTED: u8 = 19;
 
 fn upgrade() -> Proposal {
     let version = [ClusterVersion::FOURTH.0];
@@ -179,6 +183,36 @@ fn a_leader_takes_no_short_cut_below_version_4_or_during_a_change_of_the_members
         .step(TurnInput::Change(change, Responder::new(drop)));
     leader.member.settle();
     assert_eq!((leader.sync_put(), leader.read_indexes(2)), (0, vec![]));
+}
+
+#[test]
+fn a_keep_alive_waits_for_an_announced_revocation_but_not_for_a_put() {
+    let mut leader = upgraded_leader();
+    leader.log(&Command::LeaseGrant(LeaseGrantRequest { id: 1, ttl: 60 }));
+    leader.member.settle();
+    let revoke = Command::LeaseRevoke(LeaseRevokeRequest { id: 1 });
+    for (command, is_renewed) in [(put(), true), (revoke, false)] {
+        leader.propose(&command);
+        leader.member.settle();
+        leader.renew(1);
+        let mut rounds = Vec::new();
+        for _ in 0..4 {
+            leader.member.step(TurnInput::Tick);
+            let messages = leader
+                .member
+                .poll()
+                .messages
+                .into_iter()
+                .flat_map(|(_, it)| it);
+            rounds.extend(messages.filter(|bytes| bytes[0] == RENEWED));
+        }
+        assert_eq!(!rounds.is_empty(), is_renewed);
+        if let Some(round) = rounds.first() {
+            let bytes = [&[NOTED], &round[1..17]].concat().into();
+            let from = leader.followers[0];
+            leader.member.step(TurnInput::Peer { from, bytes });
+        }
+    }
 }
 
 #[test]

@@ -93,7 +93,7 @@ impl Leader {
     }
 
     /// Proposes a command, and makes it durable and committed, but does not apply it.
-    fn log(&mut self, command: &Command<'_>) {
+    pub(super) fn log(&mut self, command: &Command<'_>) {
         self.propose(command);
         self.member.complete_write();
         self.commit();
@@ -119,7 +119,7 @@ impl Leader {
         asked
     }
 
-    fn renew(&mut self, id: i64) -> Receiver<Result<Vec<LeaseTime>, ApiError>> {
+    pub(super) fn renew(&mut self, id: i64) -> Receiver<Result<Vec<LeaseTime>, ApiError>> {
         let (responder, times) = answer();
         self.member.step(TurnInput::Leases(LeaseRequest {
             renew: true,

@@ -161,6 +161,11 @@ pub(crate) fn answer(
             }
         };
         let lacks_leader = outcome.as_ref().is_err_and(is_no_leader);
+        let caller = Caller {
+            needs_leader: caller.needs_leader
+                && !(lacks_leader && api::is_briefly_away(&link.service)),
+            ..caller
+        };
         let outcome = outcome.map_err(|failure| caller.understood(failure));
         if let Some(call) = &mut call {
             call.set_code(outcome.as_ref().err().map_or(0, |failure| failure.code));

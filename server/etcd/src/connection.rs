@@ -75,12 +75,15 @@ async fn run(mut client: Http2Client) -> Result<(), Box<dyn Error>> {
     let turns = poll_fn(|context| {
         is_open |= is_ready.poll_unpin(context).is_ready();
         if leaves.poll_unpin(context).is_ready() {
-            if !is_open || link.turn_away.is_decided() {
+            if !is_open {
                 return Poll::Ready(Ok::<_, Box<dyn Error>>(()));
             }
-            connection.graceful_shutdown();
+            // A second GOAWAY must not name a later call than the first.
+            if !link.turn_away.is_decided() {
+                connection.graceful_shutdown();
+            }
         }
-        if is_dismissed.poll_unpin(context).is_ready() && is_open {
+        if is_dismissed.poll_unpin(context).is_ready() && is_open && service.sends_clients_away() {
             link.turn_away.decide();
         }
         let turn_away = || link.turn_away.send(|frame| output.insert_frame(frame));

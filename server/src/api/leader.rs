@@ -17,7 +17,7 @@ pub fn require_leader(service: &Service) -> Result<(), Failure> {
     }
 }
 
-/// Returns the error with which a stalled member ends a stream of watches. Clients with `hasleader`
+/// Returns the error with which a stalled or isolated member ends a stream of watches. Clients with `hasleader`
 /// give their watches up after `no leader`, so they get that only as late as without a leader.
 pub(super) fn dismissal(service: &Service) -> ApiError {
     if service.lifecycle.dismissals.stalled_for()
@@ -26,6 +26,12 @@ pub(super) fn dismissal(service: &Service) -> ApiError {
         return ApiError::LeaderChanged;
     }
     ApiError::NoLeader
+}
+
+/// Returns whether this member sends its clients away, but not for so long that streams with `hasleader`
+/// must hear of it. They go on at another member, or here once the trouble is over.
+pub fn is_briefly_away(service: &Service) -> bool {
+    service.sends_clients_away() && dismissal(service) == ApiError::LeaderChanged
 }
 
 /// Waits until this member sends its clients away, and their replies have had time to leave.

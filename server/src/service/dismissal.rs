@@ -38,9 +38,13 @@ impl Dismissals {
 
 impl Service {
     /// Returns whether other members would serve a client better, because this one is stalled or has
-    /// lost touch with its cluster. A full disk does not count: clients must see that error.
+    /// lost touch with its cluster. A full disk does not count: clients must see that error. Nor does a
+    /// member that is [leaving](Service::leaving).
     pub fn sends_clients_away(&self) -> bool {
-        self.node.refuses_requests() && !self.node.lacks_space()
+        self.node.refuses_requests()
+            && !self.node.lacks_space()
+            && !self.node.is_removed()
+            && !*self.lifecycle.leaving.borrow()
     }
 
     /// Waits until this member next begins to [send its clients away](Service::sends_clients_away).

@@ -1,5 +1,8 @@
 //! Clients of the other members do not notice a lost leader, and the best member leads.
 
+use std::time::Duration;
+
+use tokio::time::sleep;
 use varve_types::ApiError;
 
 use super::versions::wait_for_version;
@@ -57,6 +60,43 @@ async fn the_member_with_the_highest_priority_leads() {
         logs.collect::<String>()
             .contains("its --leader-priority is 5")
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_learner_does_not_count_as_isolated_when_leadership_moves() {
+    let mut cluster = Cluster::found(3, 4, &[]);
+    wait_for_version(&cluster.members[..3], 4);
+    let urls = cluster
+        .members
+        .iter()
+        .map(|it| format!("{}={}", it.name, it.peer_url()));
+    cluster.members[3].joins = Some(urls.collect::<Vec<_>>().join(","));
+    let client = cluster.members[0].client();
+    client
+        .member_add(&[cluster.members[3].peer_url()], true)
+        .await
+        .unwrap();
+    cluster.spawn(3);
+    wait_for_version(&cluster.members, 4);
+    // Each of these seconds brings reports of the followers, which never hear a learner.
+    for _ in 0..2 {
+        sleep(Duration::from_secs(1)).await;
+        let leader = cluster.leader().await;
+        let next = &cluster.members[(leader + 1) % 3];
+        let id = next
+            .client()
+            .status(&next.endpoint())
+            .await
+            .unwrap()
+            .header
+            .member_id;
+        client
+            .move_leader(&cluster.members[leader].endpoint(), id)
+            .await
+            .unwrap();
+    }
+    cluster.members[3].wait_for_metric("etcd_server_leader_changes_seen_total", 3.0..);
+    assert!(!cluster.members[3].log().contains("reaches no leader"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

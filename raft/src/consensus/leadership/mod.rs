@@ -21,6 +21,7 @@ use varve_types::DecodeError;
 
 use super::health::Health;
 use super::raft_node::RaftNode;
+use crate::membership::Member;
 use crate::tuning::{
     CUT_LINK_PACE, DAMAGE_PACE, HandOverPace, LEADERLESS_ELECTION_TENTHS, MAX_APPLY_GAP,
     OFFER_ELECTION_TENTHS, PREFERENCE_PACE, REPORT_ELECTION_TENTHS,
@@ -67,9 +68,12 @@ impl Leadership {
         self.peers.forget(id);
     }
 
-    pub(super) fn leader_changed(&mut self) {
+    pub(super) fn leader_changed(&mut self, raft: &RaftNode) {
         self.better = None;
-        self.offers.clear();
+        // Without reports, a damaged member finds a sound one only by trying each in turn.
+        let is_blind = !raft.has_fourth_version();
+        self.offers
+            .retain(|id, _| is_blind && raft.membership.get(*id).is_some());
     }
 
     /// Returns whether this member has lost touch with its cluster: it reaches neither a leader nor a
@@ -169,10 +173,15 @@ impl Leadership {
             if raft.membership.is_corrupt(id) {
                 report.condition = report.condition.max(Condition::Damaged);
             }
+            let lag = self
+                .peers
+                .report(id)
+                .map_or(0, |it| raft.applied.saturating_sub(it.applied));
             Some(Candidate {
                 id,
                 report,
                 matched: raft.raw.raft.prs().get(id)?.matched,
+                is_current: raft.is_in_sync(id) && lag <= MAX_APPLY_GAP,
                 offered_at: self.offers.get(&id).copied().unwrap_or(0),
             })
         };
@@ -190,13 +199,9 @@ impl Leadership {
         };
         let has_passed =
             |tick: u64, tenths| tick + raft.settings.election_tenths(tenths) <= raft.tick;
-        // Writes wait while the successor catches up, and leases until it has applied its log.
-        let lag = raft.applied.saturating_sub(successor.report.applied);
-        let is_current = lag <= MAX_APPLY_GAP || successor.report == Report::UNKNOWN;
         has_passed(since, wait)
             && self.last_offer.is_none_or(|at| has_passed(at, rest))
-            && is_current
-            && raft.is_in_sync(successor.id)
+            && successor.is_current
             && !raft.hands_over()
     }
 }
@@ -210,7 +215,10 @@ fn send_reports(raft: &mut RaftNode, own: &Report) {
         .membership
         .members()
         .filter(|it| it.id != raft.own_id());
-    let hears = |id| raft.is_heard(id, raft.settings.election_ticks);
-    let reports: Vec<_> = others.map(|it| (it.id, own.encode(hears(it.id)))).collect();
+    // A learner speaks only to the leader.
+    let hears = |it: &Member| {
+        raft.is_heard(it.id, raft.settings.election_ticks) || it.is_learner && !raft.is_leader()
+    };
+    let reports: Vec<_> = others.map(|it| (it.id, own.encode(hears(it)))).collect();
     raft.outbox.extend(reports);
 }

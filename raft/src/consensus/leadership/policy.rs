@@ -36,7 +36,10 @@ pub(super) struct Candidate {
     pub(super) report: Report,
     /// The last entry that it has acknowledged.
     pub(super) matched: u64,
-    /// The tick at which it was last offered leadership in vain, or 0.
+    /// Whether it has nearly all of the log, and has applied most of it. Writes wait while a successor
+    /// catches up.
+    pub(super) is_current: bool,
+    /// The tick at which it was last offered leadership, or 0.
     pub(super) offered_at: u64,
 }
 
@@ -47,17 +50,23 @@ pub(super) fn choose(
     candidates: &[Candidate],
     tick: u64,
 ) -> Option<(Candidate, Reason)> {
-    let with_reason = |it: &Candidate| Some((*it, reason(leader, &it.report, tick)?));
+    let is_slow = |it: &Candidate| {
+        let is_faster = |other: &Candidate| is_slower(&it.report, &other.report, MUCH_SLOWER, tick);
+        candidates.iter().any(is_faster)
+    };
+    let with_reason = |it: &Candidate| {
+        let reason = reason(leader, &it.report, tick)?;
+        // It would soon hand over to the faster one, and three members would take turns.
+        let is_futile = reason == Reason::Priority && is_slow(it);
+        (!is_futile).then_some((*it, reason))
+    };
     let rank = |(it, reason): &(Candidate, Reason)| {
-        let report = &it.report;
-        let is_faster = |other: &Candidate| is_slower(report, &other.report, MUCH_SLOWER, tick);
         (
             *reason,
-            report.condition,
+            it.report.condition,
             it.offered_at,
-            Reverse(report.links),
-            candidates.iter().any(is_faster),
-            Reverse((report.priority, it.matched, it.id)),
+            Reverse((it.is_current, it.report.links, !is_slow(it))),
+            Reverse((it.report.priority, it.matched, it.id)),
         )
     };
     candidates.iter().filter_map(with_reason).min_by_key(rank)
@@ -149,6 +158,7 @@ mod tests {
             id,
             report,
             matched: 10 - id,
+            is_current: true,
             offered_at: 0,
         };
         (1..).zip(reports).map(candidate).collect()
@@ -210,6 +220,22 @@ mod tests {
         others[0].offered_at = 7;
         let leaves = with(|it| it.condition = Condition::Leaves);
         assert_eq!(choose(&leaves, &others, TICK).unwrap().0.id, 2);
+    }
+
+    #[test]
+    fn a_favourite_that_lags_or_would_hand_over_again_is_passed_over() {
+        let favourite = |millis| Report {
+            priority: 1,
+            ..writing_in(millis)
+        };
+        let mut others = candidates([favourite(2), HEALTHY]);
+        others[0].is_current = false;
+        let leaves = with(|it| it.condition = Condition::Leaves);
+        assert_eq!(choose(&leaves, &others, TICK).unwrap().0.id, 2);
+        assert_eq!(
+            chosen(writing_in(19), [favourite(35), writing_in(10)]),
+            None
+        );
     }
 
     #[test]

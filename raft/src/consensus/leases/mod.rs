@@ -24,9 +24,10 @@ use std::collections::{BTreeMap, HashSet};
 
 use varve_engine::mutations::{Mutation, is_on};
 use varve_engine::mvcc::LeaseChange;
-use varve_types::{ApiError, DecodeError};
+use varve_types::{ApiError, DecodeError, opcode};
 
 use super::raft_node::{RaftNode, Settings};
+use crate::log::entry;
 use crate::responder::Responder;
 use crate::tuning::MAX_LEASE_REQUESTS;
 use inquiry::Inquiry;
@@ -212,22 +213,19 @@ impl Lessor {
             }
         }
         self.unsent = self.next_number;
-        while self.round.is_none() && self.is_ready(raft) {
-            let applied = |question: &&Question| question.index <= raft.applied;
-            match self.questions.iter().take_while(applied).count() {
-                0 => return,
-                count => self.begin_round(raft, count),
-            }
+        let is_due = |question: &Question| question.index <= raft.applied;
+        if self.round.is_none() && self.is_ready(raft) && self.questions.iter().any(is_due) {
+            self.begin_round(raft);
         }
     }
 
-    /// Begins a round that answers the first `count` questions.
-    fn begin_round(&mut self, raft: &mut RaftNode, count: usize) {
+    /// Begins a round that answers the questions whose index is applied.
+    fn begin_round(&mut self, raft: &mut RaftNode) {
         let now = raft.tick;
         let term = raft.term();
         let mut renewed = Vec::new();
         let mut answers = Vec::new();
-        for question in self.questions.drain(..count) {
+        for question in self.questions.extract_if(.., |it| it.index <= raft.applied) {
             let times = question.ids.iter().map(|id| {
                 if question.renew && !self.table.is_over(*id, now, term) {
                     self.table.renew(*id, now, term);
@@ -373,6 +371,19 @@ impl Lessor {
         self.end_round(raft);
         if raft.is_leader() && now.is_multiple_of(raft.settings.heartbeat_ticks) {
             self.keep_waiting_alive(raft);
+            self.skip_announced_writes(raft);
+        }
+    }
+
+    /// Lets keep-alives go ahead of entries that are only announced, if these only write keys. The disk of
+    /// the only other working voter may hang, and leases need no disk.
+    fn skip_announced_writes(&mut self, raft: &RaftNode) {
+        let committed = raft.raw.raft.raft_log.committed;
+        let waits = |question: &Question| question.renew && question.index > committed;
+        if self.questions.iter().any(waits) && only_writes_keys(raft, committed) {
+            for question in self.questions.iter_mut().filter(|it| waits(it)) {
+                question.index = committed;
+            }
         }
     }
 
@@ -386,4 +397,19 @@ impl Lessor {
                 .keep_alive(&round.renewed, raft.tick, raft.term());
         }
     }
+}
+
+/// Returns whether the entries after `index` are in memory, and neither create nor end a lease.
+fn only_writes_keys(raft: &RaftNode, index: u64) -> bool {
+    let is_of_keys = |(opcode, _)| {
+        matches!(
+            opcode,
+            opcode::PUT | opcode::TXN | opcode::DELETE_RANGE | opcode::COMPACTION
+        )
+    };
+    raft.raw.store().cached_after(index).is_some_and(|entries| {
+        let decoded = entries.filter_map(|it| entry::decode(&it.data).ok());
+        let mut commands = decoded.flat_map(|(_, proposals)| proposals.raw_commands());
+        commands.all(is_of_keys)
+    })
 }

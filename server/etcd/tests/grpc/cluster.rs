@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use varve_etcd_api::{
     MemberAddRequest, RangeRequest, RangeResponse, StatusResponse, WatchResponse,
 };
@@ -111,8 +111,19 @@ async fn an_isolated_member_lets_clients_repeat_their_calls_elsewhere() {
     };
     let found: RangeResponse = grpc.call("KV/Range", stale).await.unwrap();
     assert_eq!(found.kvs.len(), 1);
+    let no_leader = (14, "etcdserver: no leader".to_owned());
     let refusal = grpc.with("hasleader", "true").put("b", "1").await;
-    assert_eq!(refusal, Err((14, "etcdserver: no leader".to_owned())));
+    assert_eq!(refusal, Err(no_leader.clone()));
+    // A watch that needs a leader hears it only after three election timeouts.
+    loop {
+        let needy = Grpc::to(member).await.with("hasleader", "true");
+        let status = needy.open("Watch/Watch").status().await;
+        if status == no_leader {
+            break;
+        }
+        assert_eq!(status.1, "etcdserver: leader changed");
+        sleep(Duration::from_millis(100)).await;
+    }
 
     cluster.spawn(1);
     cluster.wait_healthy();

@@ -239,7 +239,6 @@ mod tests {
             cluster_id,
             members: membership,
             certainty: Certainty::Confirmed,
-            is_damaged: false,
         }))
     }
 
