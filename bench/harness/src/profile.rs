@@ -122,6 +122,11 @@ impl ProfileArgs {
         (self.cloud || has_delay || self.disk_rate.is_some()).then(|| self.get())
     }
 
+    /// Replaces the round-trip time of the flags.
+    pub fn set_rtt(&mut self, rtt: Duration) {
+        self.rtt = Some(rtt);
+    }
+
     /// Returns the profile that the flags select. Without any, it is that of this machine.
     pub fn get(&self) -> Profile {
         let base = if self.cloud {

@@ -15,8 +15,10 @@ mod volume;
 
 use std::io::Write;
 use std::path::Path;
-use std::time::Instant;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rustix::event::PollFlags;
 
 use self::kernel::{Listener, dirty_bytes};
@@ -44,6 +46,17 @@ pub struct SlowDisk {
     pub profile: Profile,
     /// How the member writes.
     pub writes: Writes,
+}
+
+/// Changes the sync time of a disk while its member runs.
+#[derive(Debug, Clone, Default)]
+pub struct DiskControl(Arc<Mutex<Option<Duration>>>);
+
+impl DiskControl {
+    /// Replaces the sync time of the profile for all later syncs.
+    pub fn set_sync_time(&self, time: Duration) {
+        *self.0.lock() = Some(time);
+    }
 }
 
 impl SlowDisk {
@@ -79,18 +92,29 @@ impl SlowDisk {
         if !self.profile.slows_disks() {
             return start();
         }
+        self.start_controlled(DiskControl::default(), start)
+    }
+
+    /// Does the same as [`Self::start`], with a disk that follows `control`. It holds the calls of the
+    /// process even if the profile adds no time.
+    pub fn start_controlled<T: Send>(
+        self,
+        control: DiskControl,
+        start: impl FnOnce() -> Result<T> + Send,
+    ) -> Result<T> {
         let (send, receive) = std::sync::mpsc::channel();
         wait::spawn_punctual("slow disk", move || {
             if let Ok(listener) = receive.recv() {
-                self.serve(&listener);
+                self.serve(&listener, &control);
             }
         });
         // A filter cannot be removed, so a thread of its own takes it.
         let filtered = move || {
             let listener = Listener::install(&self.rules()).map_err(|error| {
                 Error::Usage(format!(
-                    "--sync-time and --disk-rate need seccomp's notifications (Linux 5.19): \
-                     {error}. Run outside of the sandbox that forbids them, or set both to 0"
+                    "a slow disk needs seccomp's notifications (Linux 5.19): {error}. Run outside \
+                     of the sandbox that forbids them, or set --sync-time and --disk-rate to 0 and \
+                     leave out the job slow-disk"
                 ))
             });
             let _ = send.send(listener?);
@@ -101,7 +125,7 @@ impl SlowDisk {
     }
 
     /// Holds each call for its time, until no process has the filter any more.
-    fn serve(&self, listener: &Listener) {
+    fn serve(&self, listener: &Listener, control: &DiskControl) {
         let mut volume = Volume::new(self.profile, Instant::now());
         loop {
             let events = wait::input_or(listener, volume.next_step());
@@ -109,6 +133,9 @@ impl SlowDisk {
                 return;
             }
             let arrived = Instant::now();
+            if let Some(time) = *control.0.lock() {
+                volume.set_sync_time(time);
+            }
             if events.contains(PollFlags::IN)
                 && let Some(call) = listener.receive()
             {

@@ -83,3 +83,26 @@ fn a_durable_write_that_would_not_be_delayed_is_refused() {
         Ok(())
     });
 }
+
+#[test]
+#[ignore = "needs seccomp"]
+fn a_disk_without_delays_becomes_slow_while_it_is_used() {
+    let folder = tempfile::tempdir().unwrap();
+    if let Err(why) = SlowDisk::check(SLOW_SYNCS, folder.path()) {
+        return varve_testing::skip::unsupported(&format!("a slow disk is not permitted: {why}"));
+    }
+    let path = folder.path().join("file");
+    let control = DiskControl::default();
+    let disk = SlowDisk {
+        profile: Profile::default(),
+        writes: Writes::ByFlags,
+    };
+    let time = disk.start_controlled(control.clone(), || {
+        write_durably(&path).unwrap();
+        control.set_sync_time(SLOW_SYNCS.sync_time);
+        let started = Instant::now();
+        write_durably(&path).unwrap();
+        Ok(started.elapsed())
+    });
+    assert!(time.unwrap() >= SLOW_SYNCS.sync_time);
+}

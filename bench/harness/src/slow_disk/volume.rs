@@ -37,6 +37,11 @@ impl Volume {
         }
     }
 
+    /// Changes the time of the syncs that have not begun.
+    pub(super) fn set_sync_time(&mut self, time: Duration) {
+        self.profile.sync_time = time;
+    }
+
     pub(super) fn submit(&mut self, id: u64, work: DiskWork, now: Instant) {
         self.calls.insert((now, id), work);
     }
