@@ -7,6 +7,7 @@ use varve_harness::Result;
 use crate::commands::compare::{self, CompareArgs};
 use crate::commands::compare_builds::{self, BuildsArgs};
 use crate::commands::engines::args::{BigArgs, EnginesArgs};
+use crate::commands::failover::{self, FailoverArgs};
 use crate::commands::growth::{self, GrowthArgs};
 use crate::commands::interference::upkeep::{self, UpkeepArgs};
 use crate::commands::interference::{self, InterferenceArgs};
@@ -116,6 +117,12 @@ pub(crate) enum BenchCommand {
     /// must have no other writers.
     #[command(after_help = "Example: varve-bench growth redis varve --keys 100000,4000000")]
     Growth(GrowthArgs),
+    /// Measure what clients notice of a lost leader, a slow disk, a cut link and distance.
+    ///
+    /// Each job gets three fresh members with default flags, and every acknowledged write is read
+    /// back. Needs no root. Takes about two minutes for each store.
+    #[command(after_help = "Example: varve-bench failover etcd varve-etcd --plots plots")]
+    Failover(FailoverArgs),
     /// Break a cluster in every way that this machine allows, and check the clients' answers.
     ///
     /// Prints the longest pause of writes after each kind of fault, and whether the history was
@@ -131,7 +138,7 @@ const QUESTIONS: [(&str, &str); 6] = [
     ("Does it carry my workload?", "kubernetes watch leases"),
     ("What slows it down?", "growth interference upkeep"),
     ("Which storage engine?", "engines big new-engine"),
-    ("Does it survive faults?", "torture"),
+    ("Does it survive faults?", "failover torture"),
     ("Does a result still hold?", "paper repeat"),
 ];
 
@@ -178,6 +185,7 @@ impl BenchCommand {
             Self::Kubernetes(args) => Box::pin(kubernetes::run(args)),
             Self::Growth(args) => Box::pin(growth::run(args)),
             Self::Interference(args) => Box::pin(interference::run(args)),
+            Self::Failover(args) => Box::pin(failover::run(args)),
             Self::Watch(args) => Box::pin(watch::run(args)),
             Self::Paper(args) => Box::pin(async { paper::run(args) }),
             Self::Repeat(args) => Box::pin(async { repeat::run(args) }),
@@ -279,6 +287,7 @@ mod tests {
                 "--leases",
             ),
             ("watch --etcd-arg a", "--etcd-arg"),
+            ("failover --jobs distance --repeats 2", "--repeats"),
         ] {
             let matches = BenchCli::command()
                 .no_binary_name(true)

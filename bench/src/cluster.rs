@@ -14,7 +14,7 @@ use varve_harness::process::{
 };
 use varve_harness::profile::ProfileArgs;
 use varve_harness::proxy::Proxies;
-use varve_harness::slow_disk::{SlowDisk, Writes};
+use varve_harness::slow_disk::{DiskControl, SlowDisk, Writes};
 use varve_harness::{Error, Result, http};
 
 use crate::cgroup::Cgroup;
@@ -56,6 +56,12 @@ pub(crate) struct SpawnArgs {
     /// Whether clients and members need certificates.
     #[arg(skip)]
     pub(crate) has_tls: bool,
+    /// Whether [`Cluster::set_cut`] works. The members then talk through proxies.
+    #[arg(skip)]
+    pub(crate) can_cut_links: bool,
+    /// Whether [`Cluster::set_sync_time`] works. The members then run on slow disks.
+    #[arg(skip)]
+    pub(crate) can_slow_disks: bool,
     /// Limit the memory of each node, with its page cache. Needs root.
     #[arg(long, value_name = "MIB")]
     pub(crate) memory_mib: Option<u32>,
@@ -101,7 +107,9 @@ pub(crate) struct Cluster {
     certificates: Option<Certificates>,
     /// One for each node, or none.
     cgroups: Vec<Cgroup>,
-    /// Only with a round-trip time.
+    /// One for each node, or none.
+    disks: Vec<DiskControl>,
+    /// Only with a round-trip time, or to cut links.
     proxies: Option<Proxies>,
     folder: TempDir,
 }
@@ -128,7 +136,8 @@ impl Cluster {
             nodes: Vec::new(),
             certificates: certificates.transpose()?,
             cgroups: Vec::new(),
-            proxies: (!rtt.is_zero()).then(|| Proxies::new(rtt)),
+            disks: Vec::new(),
+            proxies: (args.can_cut_links || !rtt.is_zero()).then(|| Proxies::new(rtt)),
             folder,
         };
         cluster.add_ports(count)?;
@@ -162,6 +171,9 @@ impl Cluster {
         if let Some(mib) = self.args.memory_mib {
             self.cgroups.push(Cgroup::make(u64::from(mib) << 20)?);
         }
+        if self.args.can_slow_disks {
+            self.disks.push(DiskControl::default());
+        }
         self.nodes.push(self.spawn(self.nodes.len(), state)?);
         Ok(())
     }
@@ -186,7 +198,7 @@ impl Cluster {
                 };
                 std::fs::create_dir_all(folder).map_err(Error::io("create", folder))?;
                 (peer.configure)(&mut command, &site).map_err(Error::io("write to", folder))?;
-                return self.disk().start(|| start_logged(command, &log));
+                return self.launch(index, || start_logged(command, &log));
             }
         };
         let member = |at: usize| format!("n{}={}", at + 1, url(&self.advertised_peer(at)));
@@ -205,7 +217,19 @@ impl Cluster {
             command.args(certificates.flags());
             command.arg(format!("--listen-metrics-urls=http://127.0.0.1:{spare}"));
         }
-        self.disk().start(|| flags.start(command, extra, &log))
+        self.launch(index, || flags.start(command, extra, &log))
+    }
+
+    /// Runs `start`, and gives the process that it starts the disk and the links of a node.
+    fn launch(&self, index: usize, start: impl FnOnce() -> Result<Child> + Send) -> Result<Child> {
+        let node = match self.disks.get(index) {
+            Some(control) => self.disk().start_controlled(control.clone(), start)?,
+            None => self.disk().start(start)?,
+        };
+        if let Some(proxies) = self.proxies.as_ref().filter(|_| self.args.can_cut_links) {
+            proxies.note_process(index, Some(node.id()));
+        }
+        Ok(node)
     }
 
     fn disk(&self) -> SlowDisk {
@@ -253,6 +277,26 @@ impl Cluster {
     pub(crate) fn cpu_nanos(&self) -> u64 {
         let ticks = |node: &Child| noise::process_stat(node.id(), noise::BUSY_TICKS);
         self.nodes.iter().map(ticks).sum::<u64>() * noise::NANOS_PER_TICK
+    }
+
+    /// Holds back all data between two nodes, or lets it pass again.
+    pub(crate) fn set_cut(&self, one: usize, other: usize, is_cut: bool) {
+        let proxies = self.proxies.as_ref().filter(|_| self.args.can_cut_links);
+        let proxies = proxies.expect("the cluster was started with `can_cut_links`");
+        proxies.set_cut(one, other, is_cut);
+        proxies.set_cut(other, one, is_cut);
+    }
+
+    /// Changes the time of a node's syncs.
+    pub(crate) fn set_sync_time(&self, index: usize, time: Duration) {
+        let disk = self.disks.get(index);
+        let disk = disk.expect("the cluster was started with `can_slow_disks`");
+        disk.set_sync_time(time);
+    }
+
+    /// Stops a node with SIGSTOP.
+    pub(crate) fn pause(&self, index: usize) {
+        send_signal(&self.nodes[index], Signal::STOP);
     }
 
     /// Kills a node without waiting for its end.
@@ -347,6 +391,8 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         for node in &self.nodes {
             send_signal(node, Signal::TERM);
+            // A paused node handles no other signal.
+            send_signal(node, Signal::CONT);
         }
         let deadline = Instant::now() + NODE_STOP_TIMEOUT;
         for (number, node) in (1..).zip(&mut self.nodes) {

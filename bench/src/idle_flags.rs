@@ -19,6 +19,7 @@ const NEEDS: &[(&str, &str, &str)] = &[
     ("first most", "kind", "node-heartbeat"),
     ("clients", "jobs", "overload"),
     ("duration", "jobs", "crash overload"),
+    ("repeats", "jobs", "kill pause lost-host"),
     ("cache-mib", "engines", "redb fjall sqlite rocksdb"),
 ];
 

@@ -133,6 +133,62 @@ pub(crate) const VACUUM_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often its length is read meanwhile.
 pub(crate) const VACUUM_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+// `failover`
+
+/// The time between two puts of a client, whether or not the earlier ones are answered.
+pub(crate) const FAILOVER_PUT_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The deadline of each call.
+pub(crate) const FAILOVER_CALL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A call or an event that takes longer is late.
+pub(crate) const LATE_AFTER: Duration = Duration::from_secs(1);
+
+const _: () = assert!(LATE_AFTER.as_nanos() < FAILOVER_CALL_TIMEOUT.as_nanos());
+
+/// The backoff after a connection that never took calls, and after the end of a watch.
+pub(crate) const RECONNECT_BACKOFF: Duration = Duration::from_millis(100);
+
+/// The time of the load before a fault.
+pub(crate) const LOAD_BEFORE_FAULT: Duration = Duration::from_millis(750);
+
+/// The load goes on for at least this long after a kill, so that the curves of all stores in its plot
+/// are equally long.
+pub(crate) const MIN_LOAD_AFTER_KILL: Duration = Duration::from_millis(1500);
+
+/// The load goes on for this long after a new leader was found.
+pub(crate) const LOAD_AFTER_ELECTION: Duration = Duration::from_millis(500);
+
+/// How long the other members may take to lead.
+pub(crate) const NEW_LEADER_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// How often they are asked meanwhile.
+pub(crate) const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The time of each sync of a slow disk: 20 writes a second.
+pub(crate) const SLOW_SYNC_TIME: Duration = Duration::from_millis(50);
+
+/// The latency beside a slow disk is that of the puts in this last part of the load.
+pub(crate) const SLOW_DISK_SPAN: Duration = Duration::from_secs(1);
+
+/// How long the link between the leader and a follower is cut.
+pub(crate) const CUT_TIME: Duration = Duration::from_secs(8);
+
+/// An event is missed if it has not come this long after the repair of the link.
+pub(crate) const MISSED_EVENT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a member reaches nobody. Its clients reconnect several times meanwhile.
+pub(crate) const ISOLATION_TIME: Duration = Duration::from_secs(6);
+
+/// The round-trip time between distant members.
+pub(crate) const DISTANT_RTT: Duration = Duration::from_millis(20);
+
+/// The time between two gets of the steady load at a distant member: 500 a second.
+pub(crate) const DISTANT_GET_INTERVAL: Duration = Duration::from_millis(2);
+
+/// The time of this load at each member.
+pub(crate) const DISTANT_GET_TIME: Duration = Duration::from_secs(1);
+
 // `leases`
 
 /// How long the last answers may take.
@@ -156,7 +212,7 @@ pub(crate) const HEARTBEAT_SETTLE_TIME: Duration = Duration::from_secs(1);
 /// Time until all clients are in the queue.
 pub(crate) const LOCK_QUEUE_WARMUP: Duration = Duration::from_secs(5);
 
-// `watch`
+// `watch` and `failover`
 
 /// The time between two looks at the missing events.
 pub(crate) const MISSING_EVENTS_POLL_INTERVAL: Duration = Duration::from_millis(10);

@@ -7,6 +7,7 @@ pub(crate) mod compare;
 pub(crate) mod compare_builds;
 mod control_plane;
 pub mod engines;
+pub(crate) mod failover;
 pub(crate) mod growth;
 pub(crate) mod interference;
 pub(crate) mod kubernetes;

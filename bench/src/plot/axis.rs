@@ -26,14 +26,16 @@ impl Axis {
         }
     }
 
-    /// Sets the ticks, in rising order. The axis reaches from the first to the last.
+    /// Sets the ticks, in rising order. The axis reaches from the first to the last. A linear one may
+    /// then begin below 0.
     pub fn with_ticks(mut self, ticks: &[(f64, &str)]) -> Self {
         self.ticks = ticks.iter().map(|(at, it)| (*at, (*it).into())).collect();
         self
     }
 
     pub(super) fn can_show(&self, value: f64) -> bool {
-        value.is_finite() && (value > 0.0 || value == 0.0 && !self.is_log)
+        let least = self.ticks.first().map_or(0.0, |(at, _)| at.min(0.0));
+        value.is_finite() && (value > 0.0 || value >= least && !self.is_log)
     }
 
     /// Returns a scale for `values`, with round numbers at its ends.

@@ -6,7 +6,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::FutureExt;
 use h2::client::{Connection, ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
-use http::{Method, Request, Version};
+use http::{Method, Request, Response, Version};
 use prost::Message;
 use varve_client::tls::Stream as Socket;
 use varve_etcd_api::{
@@ -34,6 +34,8 @@ const LEASE_GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
 const LEASE_REVOKE: &str = "/etcdserverpb.Lease/LeaseRevoke";
 const MEMBER_ADD: &str = "/etcdserverpb.Cluster/MemberAdd";
 const WINDOW: u32 = 16 << 20;
+/// The limit of calls until the server's settings arrive. No server announces this odd number.
+const STREAMS_BEFORE_SETTINGS: usize = 1_000_003;
 
 /// The message in the answer to a call.
 pub(crate) type Answer = Result<Bytes, CallError>;
@@ -62,12 +64,17 @@ pub(crate) async fn open(endpoint: &str) -> Result<(SendRequest<Bytes>, Http2), 
     let (send, connection) = h2::client::Builder::new()
         .initial_window_size(WINDOW)
         .initial_connection_window_size(WINDOW)
-        .initial_max_send_streams(1 << 20)
+        .initial_max_send_streams(STREAMS_BEFORE_SETTINGS)
         .enable_push(false)
         .handshake::<_, Bytes>(stream)
         .await
         .map_err(|error| format!("HTTP/2 handshake: {error}"))?;
     Ok((send, Box::pin(connection)))
+}
+
+/// Returns whether the server's settings have arrived on a connection from [`open`].
+pub(crate) fn has_settings(send: &SendRequest<Bytes>) -> bool {
+    send.current_max_send_streams() != STREAMS_BEFORE_SETTINGS
 }
 
 /// One HTTP/2 connection.
@@ -272,7 +279,7 @@ pub(crate) fn put_request(key: &[u8], value: &[u8]) -> Bytes {
     })
 }
 
-fn range_request(key: &[u8], end: &[u8], limit: i64, serializable: bool) -> Bytes {
+pub(crate) fn range_request(key: &[u8], end: &[u8], limit: i64, serializable: bool) -> Bytes {
     framed(&RangeRequest {
         key: Bytes::copy_from_slice(key),
         range_end: Bytes::copy_from_slice(end),
@@ -320,8 +327,16 @@ pub(crate) fn start(
 
 /// Waits for the answer to a call and returns its message.
 pub(crate) async fn receive(response: ResponseFuture) -> Answer {
-    let broken = |error: h2::Error| CallError::Broken(format!("response: {error}"));
-    let (head, mut body) = response.await.map_err(broken)?.into_parts();
+    receive_rest(response.await.map_err(broken)?).await
+}
+
+pub(crate) fn broken(error: h2::Error) -> CallError {
+    CallError::Broken(format!("response: {error}"))
+}
+
+/// Returns the message of an answer whose head has arrived.
+pub(crate) async fn receive_rest(response: Response<RecvStream>) -> Answer {
+    let (head, mut body) = response.into_parts();
     let mut message = Bytes::new();
     while let Some(chunk) = body.data().await {
         let chunk = chunk.map_err(broken)?;
@@ -362,6 +377,13 @@ pub(super) fn unframed(mut message: Bytes) -> Answer {
         return Err(CallError::Broken("response with a wrong length".into()));
     }
     Ok(message)
+}
+
+/// Returns the next bytes of a stream, unless it has ended or broken.
+pub(crate) async fn next_chunk(body: &mut RecvStream) -> Option<Bytes> {
+    let chunk = body.data().await?.ok()?;
+    body.flow_control().release_capacity(chunk.len()).ok()?;
+    Some(chunk)
 }
 
 /// Takes the next message of a watch off `input`, if it is complete. Fails if it ends the watch.

@@ -104,10 +104,3 @@ impl Channel {
         Ok(opened.await?.into_body())
     }
 }
-
-/// Returns the next bytes of a stream, unless it has ended or broken.
-pub(super) async fn next_chunk(body: &mut RecvStream) -> Option<Bytes> {
-    let chunk = body.data().await?.ok()?;
-    body.flow_control().release_capacity(chunk.len()).ok()?;
-    Some(chunk)
-}

@@ -20,9 +20,9 @@ use varve_etcd_api::{
 };
 use varve_types::KeyRange;
 
-use super::channel::{Channel, next_chunk};
+use super::channel::Channel;
 use super::objects::{ChangeSum, ObjectKind, ObjectWrite, Objects};
-use crate::target::etcd::{COMPACT, RANGE, TXN, WATCH, next_events};
+use crate::target::etcd::{COMPACT, RANGE, TXN, WATCH, next_chunk, next_events};
 use crate::tuning::{CONTROL_PLANE_START_DELAY, LAST_EVENTS_POLL_INTERVAL, MAX_CONTROL_PLANE_LAG};
 
 /// An API server watches so many types of objects, each on its own connection.

@@ -1,0 +1,242 @@
+//! A client that spreads its calls over members as gRPC's policy `round_robin` does.
+//!
+//! # Invariants
+//! 1. A connection gets calls from the arrival of the server's settings until a GOAWAY or its end.
+//!    Then a new one is opened, and the old one still carries the answers to its calls.
+//! 2. A call is sent again only if its stream is above the last one of a GOAWAY, and only once.
+
+use std::cell::Cell;
+use std::future::poll_fn;
+use std::task::Poll;
+
+use bytes::Bytes;
+use h2::RecvStream;
+use h2::client::{ResponseFuture, SendRequest};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use varve_harness::http::authority;
+use varve_harness::{Error, Result};
+
+use crate::target::etcd::{self, Answer, CallError, Http2};
+use crate::tuning::{CONNECT_TIMEOUT, FAILOVER_CALL_TIMEOUT, RECONNECT_BACKOFF};
+
+/// For each endpoint, its connection if that takes calls.
+type ReadyConnections = Vec<Option<SendRequest<Bytes>>>;
+
+pub(super) struct Balancer {
+    /// Whether it repeats a call that a GOAWAY has refused.
+    pub(super) repeats_refused: bool,
+    endpoints: Vec<String>,
+    ready: watch::Sender<ReadyConnections>,
+    /// The endpoint whose turn is next.
+    next: Cell<usize>,
+    /// Dropping them closes the connections.
+    tasks: JoinSet<()>,
+}
+
+impl Balancer {
+    /// Waits until each endpoint takes calls.
+    pub(super) async fn connect(endpoints: &[String]) -> Result<Self> {
+        let mut balancer = Self {
+            repeats_refused: false,
+            endpoints: endpoints.to_vec(),
+            ready: watch::Sender::new(vec![None; endpoints.len()]),
+            next: Cell::new(0),
+            tasks: JoinSet::new(),
+        };
+        let mut ready = balancer.ready.subscribe();
+        for (index, endpoint) in endpoints.iter().enumerate() {
+            let task = keep_connected(endpoint.clone(), index, balancer.ready.clone());
+            balancer.tasks.spawn(task);
+            let is_ready = ready.wait_for(|all| all[index].is_some());
+            if timeout(CONNECT_TIMEOUT, is_ready).await.is_err() {
+                let what = format!("takes no calls over gRPC within {CONNECT_TIMEOUT:?}");
+                return Err(Error::failed(endpoint, what));
+            }
+        }
+        Ok(balancer)
+    }
+
+    /// Makes a call with a deadline. Returns the index of the last endpoint that got it, if any did,
+    /// and the answer.
+    pub(super) async fn call(&self, path: &str, message: Bytes) -> (Option<usize>, Answer) {
+        let mut member = None;
+        let attempts = async {
+            let mut may_repeat = self.repeats_refused;
+            loop {
+                let (index, send) = self.pick().await;
+                member = Some(index);
+                let response = self.start(index, send, path, message.clone());
+                match response.map_err(CallError::Broken)?.await {
+                    Err(error) if may_repeat && is_refused(&error) => may_repeat = false,
+                    head => return etcd::receive_rest(head.map_err(etcd::broken)?).await,
+                }
+            }
+        };
+        let answer = timeout(FAILOVER_CALL_TIMEOUT, attempts).await;
+        let too_late = |_| Err(CallError::Status("deadline exceeded".into()));
+        (member, answer.unwrap_or_else(too_late))
+    }
+
+    /// Sends one message without a deadline. Returns the bytes of the answers, unless the call breaks.
+    pub(super) async fn stream(&self, path: &str, message: Bytes) -> Option<RecvStream> {
+        let (index, send) = self.pick().await;
+        let response = self.start(index, send, path, message).ok()?;
+        Some(response.await.ok()?.into_body())
+    }
+
+    fn start(
+        &self,
+        index: usize,
+        mut send: SendRequest<Bytes>,
+        path: &str,
+        message: Bytes,
+    ) -> std::result::Result<ResponseFuture, String> {
+        let head = etcd::request(authority(&self.endpoints[index]), path)?;
+        etcd::start(&mut send, &head, message)
+    }
+
+    /// Returns the next connection that takes calls, with its index. Waits if there is none.
+    async fn pick(&self) -> (usize, SendRequest<Bytes>) {
+        let count = self.endpoints.len();
+        let mut ready = self.ready.subscribe();
+        loop {
+            let mut turns = (0..count).map(|step| (self.next.get() + step) % count);
+            let found = turns.find_map(|index| Some((index, ready.borrow()[index].clone()?)));
+            if let Some((index, send)) = found {
+                self.next.set(index + 1);
+                return (index, send);
+            }
+            ready.changed().await.expect("`self` has a sender");
+        }
+    }
+}
+
+/// Returns whether a call ended because its stream is above the last one of a GOAWAY.
+fn is_refused(error: &h2::Error) -> bool {
+    error.is_go_away() && error.is_remote()
+}
+
+/// Opens one connection to an endpoint after the other, and offers each while it takes calls.
+async fn keep_connected(endpoint: String, index: usize, ready: watch::Sender<ReadyConnections>) {
+    let mut draining = JoinSet::new();
+    loop {
+        if let Ok((send, mut connection)) = etcd::open(&endpoint).await
+            && takes_calls_until(&send, &mut connection, etcd::has_settings).await
+        {
+            ready.send_modify(|all| all[index] = Some(send.clone()));
+            takes_calls_until(&send, &mut connection, |_| false).await;
+            ready.send_modify(|all| all[index] = None);
+            while draining.try_join_next().is_some() {}
+            draining.spawn(connection);
+        } else {
+            sleep(RECONNECT_BACKOFF).await;
+        }
+    }
+}
+
+/// Carries the frames of a connection until `is_done`. Returns false if a GOAWAY or the end of the
+/// connection comes first.
+async fn takes_calls_until(
+    send: &SendRequest<Bytes>,
+    connection: &mut Http2,
+    is_done: fn(&SendRequest<Bytes>) -> bool,
+) -> bool {
+    let mut send = send.clone();
+    let outcome = poll_fn(|context| {
+        let has_ended = connection.as_mut().poll(context).is_ready();
+        if has_ended || matches!(send.poll_ready(context), Poll::Ready(Err(_))) {
+            return Poll::Ready(false);
+        }
+        if is_done(&send) {
+            return Poll::Ready(true);
+        }
+        Poll::Pending
+    });
+    outcome.await
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::{TcpListener, TcpStream};
+
+    use super::*;
+
+    const EMPTY_MESSAGE: Bytes = Bytes::from_static(&[0; 5]);
+
+    async fn listen() -> (TcpListener, String) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let endpoint = listener.local_addr().unwrap().to_string();
+        (listener, endpoint)
+    }
+
+    /// Starts a server that answers each call of one connection.
+    async fn healthy() -> String {
+        let (listener, endpoint) = listen().await;
+        tokio::spawn(async move {
+            let socket = listener.accept().await.unwrap().0;
+            let mut connection = h2::server::handshake(socket).await.unwrap();
+            while let Some(Ok((_, mut respond))) = connection.accept().await {
+                let head = http::Response::builder().header("grpc-status", "0");
+                let body = respond.send_response(head.body(()).unwrap(), false);
+                body.unwrap().send_data(EMPTY_MESSAGE, true).unwrap();
+            }
+        });
+        endpoint
+    }
+
+    async fn skip_to_first_call(socket: &mut TcpStream) {
+        socket.read_exact(&mut [0; 24]).await.unwrap();
+        loop {
+            let length_and_type = socket.read_u32().await.unwrap();
+            let rest = 5 + (length_and_type >> 8) as usize;
+            socket.read_exact(&mut vec![0; rest]).await.unwrap();
+            if length_and_type as u8 == 1 {
+                return;
+            }
+        }
+    }
+
+    /// Starts a server that answers its first call with a GOAWAY and closes that connection. It sends
+    /// no settings on the next one, which its task returns.
+    async fn leaving(last_stream: u8) -> (String, tokio::task::JoinHandle<TcpStream>) {
+        let (listener, endpoint) = listen().await;
+        let task = tokio::spawn(async move {
+            let mut socket = listener.accept().await.unwrap().0;
+            let settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+            socket.write_all(&settings).await.unwrap();
+            skip_to_first_call(&mut socket).await;
+            let go_away = [0, 0, 8, 7, 0, 0, 0, 0, 0, 0, 0, 0, last_stream, 0, 0, 0, 0];
+            socket.write_all(&go_away).await.unwrap();
+            socket.shutdown().await.unwrap();
+            let _ = socket.read_to_end(&mut Vec::new()).await;
+            listener.accept().await.unwrap().0
+        });
+        (endpoint, task)
+    }
+
+    #[tokio::test]
+    async fn only_a_refused_call_is_repeated_and_a_connection_without_settings_gets_none() {
+        for (repeats_refused, last_stream, first) in [
+            (true, 0, (Some(1), true)),
+            (true, 1, (Some(0), false)),
+            (false, 0, (Some(0), false)),
+        ] {
+            let (endpoint, reconnected) = leaving(last_stream).await;
+            let endpoints = [endpoint, healthy().await];
+            let mut client = Balancer::connect(&endpoints).await.unwrap();
+            client.repeats_refused = repeats_refused;
+            let call = async || {
+                let (member, answer) = client.call(etcd::PUT, EMPTY_MESSAGE).await;
+                (member, answer.is_ok())
+            };
+            assert_eq!(call().await, first);
+            let _silent = reconnected.await.unwrap();
+            for _ in 0..4 {
+                assert_eq!(call().await, (Some(1), true));
+            }
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! The three members of one run of a job, with their roles at its start.
+
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use tokio::time::{sleep, timeout};
+use varve_harness::{Error, Result};
+
+use super::balancer::Balancer;
+use super::outcome::{FailoverJob, FailoverOutcome};
+use super::traffic::{KEYS, Traffic};
+use crate::cluster::{Cluster, SpawnArgs};
+use crate::target::system::Program;
+use crate::target::{Admin, Chore};
+use crate::tuning::{
+    DISTANT_RTT, LEADER_POLL_INTERVAL, LOAD_BEFORE_FAULT, NEW_LEADER_TIMEOUT, STATUS_TIMEOUT,
+    VERIFY_PAGE_TIMEOUT,
+};
+
+pub(super) const MEMBERS: [usize; 3] = [0, 1, 2];
+
+pub(super) struct FailoverTrial {
+    pub(super) cluster: Cluster,
+    pub(super) leader: usize,
+    pub(super) followers: [usize; 2],
+}
+
+impl FailoverTrial {
+    /// Starts a cluster. It has proxies and slow disks only if the job or the flags need them.
+    pub(super) async fn start(
+        job: FailoverJob,
+        program: &Program,
+        args: &SpawnArgs,
+    ) -> Result<Self> {
+        let mut args = args.clone();
+        match job {
+            FailoverJob::Kill | FailoverJob::Pause => {}
+            FailoverJob::LostHost | FailoverJob::CutLink | FailoverJob::Isolated => {
+                args.can_cut_links = true;
+            }
+            FailoverJob::SlowDisk => args.can_slow_disks = true,
+            FailoverJob::Distance => args.profile.set_rtt(DISTANT_RTT),
+        }
+        let cluster = Box::pin(Cluster::start(program, MEMBERS.len(), &args)).await?;
+        let leader = await_leader(&cluster, &MEMBERS).await;
+        let leader = leader.ok_or_else(|| Error::failed("the new cluster", "no member leads"))?;
+        Ok(Self {
+            cluster,
+            leader,
+            followers: [1, 2].map(|step| (leader + step) % MEMBERS.len()),
+        })
+    }
+
+    /// Connects a client to some members.
+    pub(super) async fn client(&self, members: &[usize]) -> Result<Balancer> {
+        let all = self.cluster.endpoints();
+        let endpoints: Vec<_> = members.iter().map(|at| all[*at].clone()).collect();
+        Balancer::connect(&endpoints).await
+    }
+
+    /// Lets the load run before the fault. Fails if the roles have changed by then.
+    pub(super) async fn await_fault_time(&self) -> Result<()> {
+        sleep(LOAD_BEFORE_FAULT).await;
+        self.check_roles().await
+    }
+
+    /// Fails unless the first leader still leads.
+    pub(super) async fn check_roles(&self) -> Result<()> {
+        if leads(&self.cluster, self.leader).await {
+            return Ok(());
+        }
+        let what = "stopped leading without a fault: repeat the job on a quiet machine";
+        Err(Error::failed(format!("node n{}", self.leader + 1), what))
+    }
+
+    /// Returns the time until one of the first followers leads, or `None` if none does in time.
+    pub(super) async fn await_new_leader(&self) -> Option<Duration> {
+        let started = Instant::now();
+        let found = await_leader(&self.cluster, &self.followers).await;
+        found.map(|_| started.elapsed())
+    }
+
+    /// Cuts the links between a member and all others.
+    pub(super) fn isolate(&self, member: usize) {
+        for other in MEMBERS.into_iter().filter(|other| *other != member) {
+            self.cluster.set_cut(member, other, true);
+        }
+    }
+
+    /// Reads all writes back from `members`, notes the result, and ends the cluster.
+    pub(super) async fn finish(
+        mut self,
+        members: &[usize],
+        traffic: &Traffic,
+        outcome: &mut FailoverOutcome,
+    ) -> Result<()> {
+        let endpoints = self.cluster.endpoints();
+        for endpoint in members.iter().map(|member| &endpoints[*member]) {
+            let all = Chore::Range(KEYS.start, KEYS.end, 0);
+            let read = Admin::once(self.cluster.program.target, endpoint, all);
+            let what = format!("does not return its keys within {VERIFY_PAGE_TIMEOUT:?}");
+            let page = timeout(VERIFY_PAGE_TIMEOUT, read).await;
+            let page = page.map_err(|_| Error::failed(endpoint, what))??;
+            traffic.check_store(endpoint, &page.kvs);
+        }
+        outcome.acknowledged += traffic.acknowledged.borrow().len();
+        outcome.problems.extend(traffic.problems.take());
+        // After SIGTERM, a leader would wait for its hand-over to a member that is gone.
+        for member in MEMBERS {
+            self.cluster.signal_kill(member);
+        }
+        Ok(())
+    }
+}
+
+async fn leads(cluster: &Cluster, member: usize) -> bool {
+    let endpoint = &cluster.endpoints()[member];
+    let status = Admin::once(cluster.program.target, endpoint, Chore::Status);
+    matches!(timeout(STATUS_TIMEOUT, status).await, Ok(Ok(page)) if page.leads)
+}
+
+/// Returns the first of `members` that leads, or `None` if none does in time.
+async fn await_leader(cluster: &Cluster, members: &[usize]) -> Option<usize> {
+    let search = async {
+        loop {
+            let answers = join_all(members.iter().map(|member| leads(cluster, *member))).await;
+            if let Some(found) = answers.iter().position(|leads| *leads) {
+                return members[found];
+            }
+            sleep(LEADER_POLL_INTERVAL).await;
+        }
+    };
+    timeout(NEW_LEADER_TIMEOUT, search).await.ok()
+}
