@@ -4,6 +4,7 @@ use std::fs::File;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, kill_process};
@@ -108,13 +109,15 @@ pub fn log_tail(log: &Path) -> String {
 }
 
 /// Returns `count` ports on which nothing listens. The search starts at a port that depends
-/// on the process id, so that programs that run at the same time rarely collide.
+/// on the process id, so that programs that run at the same time rarely collide. Each call goes on
+/// after the last one, whose nodes may not listen yet.
 pub fn free_ports(count: usize) -> Result<Vec<u16>> {
+    static TRIED: AtomicU32 = AtomicU32::new(0);
     let span = LAST_PORT - FIRST_PORT;
-    let start = (std::process::id() % u32::from(span)) as u16;
     let mut held = Vec::with_capacity(count);
-    for step in 0..span {
-        let port = FIRST_PORT + (start + step) % span;
+    for _ in 0..span {
+        let place = std::process::id() + TRIED.fetch_add(1, Ordering::Relaxed);
+        let port = FIRST_PORT + (place % u32::from(span)) as u16;
         if let Ok(listener) = TcpListener::bind(("127.0.0.1", port)) {
             held.push((port, listener));
             if held.len() == count {
@@ -159,7 +162,8 @@ mod tests {
 
     #[test]
     fn ports_are_free_and_different() {
-        let mut ports = free_ports(6).unwrap();
+        let mut ports = [free_ports(3).unwrap(), free_ports(3).unwrap()].concat();
+        ports.sort_unstable();
         ports.dedup();
         assert_eq!(ports.len(), 6);
     }
