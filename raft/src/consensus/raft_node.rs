@@ -87,6 +87,8 @@ pub(crate) struct RaftNode {
     heard: BTreeMap<u64, u64>,
     /// Members that the transport has failed to reach since then.
     unreachable: BTreeSet<u64>,
+    /// Those of them whose host has refused a connection.
+    down: BTreeSet<u64>,
     /// The newest one that this member has sent as a leader.
     pub(super) announcement: Announcement,
     /// The tick until which this member wants another one to lead.
@@ -147,6 +149,7 @@ impl RaftNode {
             outbox: Vec::new(),
             heard: BTreeMap::new(),
             unreachable: BTreeSet::new(),
+            down: BTreeSet::new(),
             announcement: Announcement::default(),
             aside_until: 0,
             probed: BTreeMap::new(),
@@ -354,7 +357,9 @@ impl RaftNode {
     /// Notes a sign of life from a member.
     pub(super) fn heard_of(&mut self, id: u64) {
         self.heard.insert(id, self.tick);
-        self.unreachable.remove(&id);
+        if self.unreachable.remove(&id) {
+            self.down.remove(&id);
+        }
     }
 
     /// Notes that a member cannot be reached.
@@ -363,6 +368,21 @@ impl RaftNode {
             self.unreachable.insert(id);
         }
         self.raw.report_unreachable(id);
+    }
+
+    /// Notes that a member's process has ended.
+    pub(super) fn peer_down(&mut self, id: u64) {
+        self.unreachable(id);
+        if self.unreachable.contains(&id) {
+            self.down.insert(id);
+        }
+    }
+
+    /// Returns whether so many processes have ended that the rest are no quorum, here or elsewhere.
+    pub(super) fn is_quorum_down(&self) -> bool {
+        let voters = || self.membership.voters();
+        !self.down.is_empty()
+            && 2 * voters().filter(|it| !self.down.contains(&it.id)).count() <= voters().count()
     }
 
     /// Returns whether another member was heard of within so many ticks.
@@ -392,6 +412,7 @@ impl RaftNode {
     pub(super) fn set_membership(&mut self, membership: Arc<Membership>) {
         self.heard.retain(|id, _| membership.get(*id).is_some());
         self.unreachable.retain(|id| self.heard.contains_key(id));
+        self.down.retain(|id| self.heard.contains_key(id));
         self.probed.retain(|id, _| membership.get(*id).is_some());
         self.membership = membership;
     }

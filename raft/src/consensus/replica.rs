@@ -283,7 +283,7 @@ impl Replica {
     }
 
     fn peer_down(&mut self, id: u64) {
-        self.raft.unreachable(id);
+        self.raft.peer_down(id);
         self.leadership.peer_down(id);
         let is_fit = self.raft.raw.raft.promotable() && self.refusal().is_none();
         self.quick_election.peer_down(&mut self.raft, id, is_fit);
@@ -531,6 +531,7 @@ impl Replica {
             quick_elections: self.quick_election.count,
             hand_overs: self.leadership.hand_overs,
             is_isolated: self.is_isolated,
+            is_quorum_down: raft.is_quorum_down(),
             log_waits_ticks: self.health.log_waited(raft.tick),
             is_disk_stuck: self.health.is_log_stuck(),
             is_store_stuck: self.health.is_store_stuck(),

@@ -307,6 +307,12 @@ impl NodeHandle {
         self.shared.refuses_requests()
     }
 
+    /// Returns whether the hosts of so many voters refuse connections that the rest are no quorum. No
+    /// other member takes writes then, unless a firewall does the refusing.
+    pub fn is_quorum_down(&self) -> bool {
+        self.shared.is_quorum_down()
+    }
+
     /// Answers as soon as this member [refuses requests](NodeHandle::refuses_requests), with the error
     /// that they get: [`ApiError::Stopped`] after its removal, else [`ApiError::NoLeader`].
     pub fn await_refusal(&self, responder: Responder<ApiError>) {

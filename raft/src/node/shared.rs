@@ -97,6 +97,7 @@ struct SharedStatus {
     must_heal: AtomicBool,
     is_store_stuck: AtomicBool,
     refuses_requests: AtomicBool,
+    is_quorum_down: AtomicBool,
 }
 
 impl Shared {
@@ -168,6 +169,7 @@ impl Shared {
         flag(&own.must_heal, status.must_heal);
         flag(&own.is_removed, status.is_removed);
         flag(&own.refuses_requests, status.refuses_requests);
+        flag(&own.is_quorum_down, status.is_quorum_down);
         set(&own.doubted_remover, status.doubted_remover);
         // Must be visible before any message of this turn leaves; see `NodeHandle::read`.
         own.decides_alone
@@ -246,6 +248,10 @@ impl Shared {
 
     pub(crate) fn refuses_requests(&self) -> bool {
         self.status.refuses_requests.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_quorum_down(&self) -> bool {
+        self.status.is_quorum_down.load(Ordering::Relaxed)
     }
 
     pub(crate) fn is_disk_stuck(&self) -> bool {

@@ -19,7 +19,7 @@ const SLOW_SYNC_US: Micros = 150_000;
 /// The time after a failure in which the members settle.
 const SETTLE_US: Micros = SECOND;
 
-/// What must hold for a member some time after a failure.
+/// A rule that must hold for a member some time after a failure.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Expectation {
     IsSucceeded,

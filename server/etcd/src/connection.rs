@@ -11,11 +11,13 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use h2::Reason;
-use h2::server::Builder;
+use h2::server::{Builder, SendResponse};
+use h2::{Reason, RecvStream};
+use http::Request;
 use tokio::io::{copy, sink};
 use tokio::time::{sleep, timeout};
 use varve::client_port::Http2Client;
@@ -112,23 +114,15 @@ async fn run(mut client: Http2Client) -> Result<(), Box<dyn Error>> {
                 };
                 // This client does not wait for the settings. Probes over HTTP/2 do not.
                 is_open = true;
-                let id = respond.stream_id().as_u32();
-                if !link
-                    .turn_away
-                    .admits(service, id, || call::method_to_turn_away(&request))
-                {
+                if !admits(&link, &request, &respond) {
                     turn_away();
                     respond.send_reset(Reason::REFUSED_STREAM);
-                } else if !call::is_grpc(&request) {
-                    calls.push(Either::Right(Box::pin(pages::answer(
-                        &link, request, respond,
-                    ))));
-                } else if service.is_draining() {
-                    // It has missed the GOAWAY. Most clients repeat such a call, even a write.
-                    respond.send_reset(Reason::REFUSED_STREAM);
-                } else {
+                } else if call::is_grpc(&request) {
                     client.slot.identified();
                     calls.extend(call::answer(&link, request, respond).map(Either::Left));
+                } else {
+                    let page = pages::answer(&link, request, respond);
+                    calls.push(Either::Right(Box::pin(page)));
                 }
             }
             if calls.len() == running {
@@ -144,6 +138,21 @@ async fn run(mut client: Http2Client) -> Result<(), Box<dyn Error>> {
         let _ = timeout(CONNECTION_LINGER_TIMEOUT, copy(&mut input, &mut sink())).await;
     }
     Ok(())
+}
+
+/// Returns whether a request may begin. Most clients repeat one that is refused, even a write.
+fn admits(
+    link: &CallContext,
+    request: &Request<RecvStream>,
+    respond: &SendResponse<Bytes>,
+) -> bool {
+    let service = &link.service;
+    let has_missed_goaway = service.is_draining() && call::is_grpc(request);
+    let id = respond.stream_id().as_u32();
+    !has_missed_goaway
+        && link
+            .turn_away
+            .admits(service, id, || call::method_to_turn_away(request))
 }
 
 /// Waits until a new connection gets its settings.

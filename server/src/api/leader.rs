@@ -31,7 +31,9 @@ pub(super) fn dismissal(service: &Service) -> ApiError {
 /// Returns whether this member sends its clients away, but not for so long that streams with `hasleader`
 /// must hear of it. They go on at another member, or here once the trouble is over.
 pub fn is_briefly_away(service: &Service) -> bool {
-    service.sends_clients_away() && dismissal(service) == ApiError::LeaderChanged
+    service.sends_clients_away()
+        && !service.node.is_quorum_down()
+        && dismissal(service) == ApiError::LeaderChanged
 }
 
 /// Waits until this member sends its clients away, and their replies have had time to leave.

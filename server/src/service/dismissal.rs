@@ -1,7 +1,8 @@
 //! Sends clients to other members whenever this one cannot serve them.
 //!
 //! A stalled or isolated member ends its watches, which would stay silent. It does so again each second, instead of
-//! refusing new ones: clients that know no other member come back at once. A removed member drains.
+//! refusing new ones: clients that know no other member come back at once. While the quorum is
+//! down, watches miss nothing, and stay as in etcd. A removed member drains.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -68,8 +69,10 @@ pub(crate) async fn dismiss_clients(service: Arc<Service>) {
         if is_first && service.sends_clients_away() {
             dismissals.began.send_replace(());
         }
-        dismissals.count.fetch_add(1, Ordering::SeqCst);
-        service.hub.wake_all();
+        if !service.node.is_quorum_down() {
+            dismissals.count.fetch_add(1, Ordering::SeqCst);
+            service.hub.wake_all();
+        }
         sleep(DISMISSAL_INTERVAL).await;
         if !service.node.refuses_requests() {
             *dismissals.first.lock() = None;

@@ -1,4 +1,4 @@
-//! What the voters tell the other members about themselves.
+//! The reports in which the voters tell the other members about themselves.
 //!
 //! ```text
 //! [u8 kind = 8][u8 condition][u8 hears the receiver][u8 links][i32 priority][u64 write time][u64 applied]

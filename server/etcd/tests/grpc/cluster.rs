@@ -44,6 +44,27 @@ fn wait_until_alive(member: &Member) {
     wait_until("the member runs", is_alive);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn only_calls_that_need_a_leader_end_without_one() {
+    let mut cluster = Cluster::start(2, &[]);
+    let grpc = Grpc::to(&cluster.members[0]).await;
+    let needy = grpc.with("hasleader", "true");
+    let mut calls = [grpc.open("Watch/Watch"), needy.open("Watch/Watch")];
+    for call in &mut calls {
+        call.send(create("a", |_| ()));
+        call.next::<()>().await.unwrap();
+    }
+    cluster.members[1].kill();
+    let no_leader = (14, "etcdserver: no leader".to_owned());
+    assert_eq!(calls[1].status().await, no_leader);
+    let needy = Grpc::to(&cluster.members[0])
+        .await
+        .with("hasleader", "true");
+    assert_eq!(needy.put("a", "1").await, Err(no_leader));
+    calls[0].send(create("b", |_| ()));
+    calls[0].next::<()>().await.unwrap();
+}
+
 /// Sends a call with a message of three bytes on a connection from [`greet`].
 async fn send_call(socket: &mut TcpStream, stream: u8, method: &str, message: &[u8; 3]) {
     let path = format!("/etcdserverpb.{method}");
@@ -76,7 +97,7 @@ async fn last_stream(socket: &mut TcpStream) -> u8 {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_isolated_member_lets_clients_repeat_their_calls_elsewhere() {
     const KEY: &[u8; 3] = b"\x0a\x01b";
-    let mut cluster = Cluster::start(2, &[]);
+    let cluster = Cluster::start(2, &[]);
     let upgraded = "varve_cluster_version{cluster_version=\"4\"} 1";
     wait_until(upgraded, || {
         cluster.members[0].get("/metrics").1.contains(upgraded)
@@ -87,7 +108,7 @@ async fn an_isolated_member_lets_clients_repeat_their_calls_elsewhere() {
     let mut watch = grpc.open("Watch/Watch");
     watch.send(create("a", |_| ()));
     watch.next::<()>().await.unwrap();
-    cluster.members[1].kill();
+    cluster.members[1].send_signal("STOP");
     let member = &cluster.members[0];
     assert_eq!(last_stream(&mut idle).await, 0);
     // Clients resume their watches after this.
@@ -125,7 +146,7 @@ async fn an_isolated_member_lets_clients_repeat_their_calls_elsewhere() {
         sleep(Duration::from_millis(100)).await;
     }
 
-    cluster.spawn(1);
+    cluster.members[1].send_signal("CONT");
     cluster.wait_healthy();
     let grpc = Grpc::to(&cluster.members[0]).await;
     assert_eq!(grpc.put("b", "1").await, Ok(3));
