@@ -25,7 +25,8 @@
 //!
 //! [`ready`] turns what raft-rs has ready into log writes, messages and entries to apply;
 //! [`peer_message`] decides which messages reach raft-rs, and [`message_check`] refuses those that
-//! no member sends. [`read_requests`] has the messages of linearizable reads.
+//! no member sends. [`read_requests`] has the messages of linearizable reads, and [`summary`]
+//! the status of all parts.
 
 mod admission;
 mod backpressure;
@@ -53,4 +54,5 @@ pub(crate) mod replica;
 mod snapshot_install;
 pub(crate) mod state_comparison;
 pub(crate) mod stopwatch;
+mod summary;
 mod transfers;

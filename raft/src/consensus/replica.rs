@@ -39,7 +39,6 @@ use crate::log::record::Marker;
 use crate::log::replay::Replayed;
 use crate::membership::Membership;
 use crate::responder::{ReadView, Responder};
-use crate::status::ReplicaStatus;
 use crate::tuning::STUCK_STORE_ELECTION_TIMEOUTS;
 
 /// One member's part in the consensus.
@@ -60,7 +59,7 @@ pub(crate) struct Replica {
     pub(super) quick_election: QuickElection,
     pub(super) early_commit: EarlyCommit,
     /// Whether this member has lost touch with its cluster, as of the last tick.
-    is_isolated: bool,
+    pub(super) is_isolated: bool,
     transfers: Transfers,
     /// Members that say that this one was removed.
     pub(super) removers: BTreeSet<u64>,
@@ -73,11 +72,11 @@ pub(crate) struct Replica {
     /// The tick before which refused messages are not logged.
     pub(super) quiet_until: u64,
     /// Whether everything acknowledged anywhere is applied here.
-    decides_alone: bool,
+    pub(super) decides_alone: bool,
     leader: u64,
     /// The term in which `leader` was noted.
     leader_term: u64,
-    leader_changes: u64,
+    pub(super) leader_changes: u64,
     pub(super) read_rounds: u64,
     /// Requests of followers that this leader has answered without a round of heartbeats.
     pub(super) quick_reads: u64,
@@ -496,47 +495,5 @@ impl Replica {
         self.leader = leader;
         self.leader_term = self.raft.term();
         self.reads.ask_again(self.raft.raw.raft.raft_log.committed);
-    }
-
-    /// Returns the state of the replica.
-    pub(crate) fn status(&self) -> ReplicaStatus {
-        let raft = &self.raft;
-        let own = raft.membership.get(raft.own_id());
-        let (state_checks, state_mismatches) = self.comparison.counts();
-        ReplicaStatus {
-            term: raft.term(),
-            leader: raft.leader(),
-            is_leader: raft.is_leader(),
-            is_learner: own.is_some_and(|member| member.is_learner),
-            decides_alone: self.decides_alone,
-            is_removed: self.reconfiguration.is_removed(),
-            doubted_remover: self.doubted_remover().unwrap_or(0),
-            is_corrupt: raft.is_corrupt(),
-            must_heal: raft.is_corrupt() && self.comparison.differs,
-            state_checks,
-            state_mismatches,
-            last_index: raft.raw.raft.raft_log.last_index(),
-            commit_index: raft.raw.raft.raft_log.committed,
-            applied_index: raft.applied,
-            leader_changes: self.leader_changes,
-            pending_proposals: self.proposals.pending().0 + self.admission.count(),
-            pending_reads: self.reads.pending(),
-            failed_proposals: self.proposals.failed,
-            failed_reads: self.reads.failed,
-            slow_reads: self.reads.slow,
-            read_rounds: self.read_rounds,
-            quick_reads: self.quick_reads,
-            early_commits: self.early_commit.commits,
-            repeated_proposals: self.proposals.repeated,
-            quick_elections: self.quick_election.count,
-            hand_overs: self.leadership.hand_overs,
-            is_isolated: self.is_isolated,
-            is_quorum_down: raft.is_quorum_down(),
-            log_waits_ticks: self.health.log_waited(raft.tick),
-            is_disk_stuck: self.health.is_log_stuck(),
-            is_store_stuck: self.health.is_store_stuck(),
-            refuses_requests: self.refusal().is_some(),
-            disk_stalls: self.health.stalls(),
-        }
     }
 }

@@ -1,0 +1,48 @@
+//! The status of a replica, collected from its parts.
+
+use super::replica::Replica;
+use crate::status::ReplicaStatus;
+
+impl Replica {
+    /// Returns the state of the replica.
+    pub(crate) fn status(&self) -> ReplicaStatus {
+        let raft = &self.raft;
+        let own = raft.membership.get(raft.own_id());
+        let (state_checks, state_mismatches) = self.comparison.counts();
+        ReplicaStatus {
+            term: raft.term(),
+            leader: raft.leader(),
+            is_leader: raft.is_leader(),
+            is_learner: own.is_some_and(|member| member.is_learner),
+            decides_alone: self.decides_alone,
+            is_removed: self.reconfiguration.is_removed(),
+            doubted_remover: self.doubted_remover().unwrap_or(0),
+            is_corrupt: raft.is_corrupt(),
+            must_heal: raft.is_corrupt() && self.comparison.differs,
+            state_checks,
+            state_mismatches,
+            last_index: raft.raw.raft.raft_log.last_index(),
+            commit_index: raft.raw.raft.raft_log.committed,
+            applied_index: raft.applied,
+            leader_changes: self.leader_changes,
+            pending_proposals: self.proposals.pending().0 + self.admission.count(),
+            pending_reads: self.reads.pending(),
+            failed_proposals: self.proposals.failed,
+            failed_reads: self.reads.failed,
+            slow_reads: self.reads.slow,
+            read_rounds: self.read_rounds,
+            quick_reads: self.quick_reads,
+            early_commits: self.early_commit.commits,
+            repeated_proposals: self.proposals.repeated,
+            quick_elections: self.quick_election.count,
+            hand_overs: self.leadership.hand_overs,
+            is_isolated: self.is_isolated,
+            is_quorum_down: raft.is_quorum_down(),
+            log_waits_ticks: self.health.log_waited(raft.tick),
+            is_disk_stuck: self.health.is_log_stuck(),
+            is_store_stuck: self.health.is_store_stuck(),
+            refuses_requests: self.refusal().is_some(),
+            disk_stalls: self.health.stalls(),
+        }
+    }
+}
