@@ -11,7 +11,7 @@
 
 use std::cmp::Reverse;
 
-use raft::eraftpb::Message;
+use raft::eraftpb::{Message, MessageType};
 use raft::{INVALID_ID, StateRole};
 use varve_engine::mutations::{Mutation, is_on};
 
@@ -61,6 +61,11 @@ impl QuickElection {
     /// Settles the rivalry with the sender of a request for a pre-vote. Returns whether raft-rs may
     /// answer the request.
     pub(super) fn yields_to(&mut self, raft: &mut RaftNode, request: &Message) -> bool {
+        let is_candidate = raft.raw.raft.state == StateRole::Candidate;
+        if is_candidate && raft.tick < self.until && request.term == raft.term() {
+            ask_for_vote_again(raft, request.from);
+            return false;
+        }
         let stands = self.is_due || raft.raw.raft.state == StateRole::PreCandidate;
         if !stands || !self.is_running(raft) || request.term != self.term + 1 {
             return true;
@@ -79,4 +84,20 @@ impl QuickElection {
         }
         precedes
     }
+}
+
+/// Repeats a candidate's request to a member that is still in the earlier term. A late message of the
+/// dead leader may have made it ignore the first.
+fn ask_for_vote_again(raft: &mut RaftNode, to: u64) {
+    let log = &raft.raw.raft.raft_log;
+    let mut request = Message {
+        to,
+        from: raft.own_id(),
+        term: raft.term(),
+        index: log.last_index(),
+        log_term: log.last_term(),
+        ..Message::default()
+    };
+    request.set_msg_type(MessageType::MsgRequestVote);
+    raft.raw.raft.msgs.push(request);
 }

@@ -121,8 +121,9 @@ impl World {
     pub(super) fn break_connections(&mut self, id: u64) {
         let others: Vec<u64> = self.running().into_iter().filter(|it| *it != id).collect();
         for other in others {
-            for mean in [3 * self.plan.latency_us, 50_000, 200_000] {
-                self.after_about(mean, Event::Refused((other, id)));
+            for least in [self.plan.latency_us, 40_000, 200_000] {
+                let delay = least + self.random_delay(self.plan.latency_us);
+                self.schedule.after(delay, Event::Refused((other, id)));
             }
         }
     }

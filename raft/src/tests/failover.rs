@@ -246,3 +246,21 @@ fn a_candidate_withdraws_for_a_longer_log_and_asks_a_shorter_one_again() {
     deliver(&mut follower.member, &late);
     assert_eq!(follower.member.replica.status().term, 2, "it has withdrawn");
 }
+
+#[test]
+fn a_candidate_asks_a_member_again_that_has_ignored_its_request_for_a_vote() {
+    use MessageType::{MsgRequestPreVoteResponse, MsgRequestVote};
+    let mut follower = upgraded_follower();
+    follower.member.step(TurnInput::Down(follower.leader));
+    follower.member.poll();
+    let granted = message(MsgRequestPreVoteResponse, follower.other, follower.own, 3);
+    deliver(&mut follower.member, &granted);
+    follower.member.settle();
+    let output = follower.rival(3);
+    assert_eq!(sent(&output, MsgRequestPreVoteResponse), []);
+    let request = sent(&output, MsgRequestVote).remove(0);
+    assert_eq!(
+        (request.to, request.term, request.index),
+        (follower.other, 3, 3)
+    );
+}
