@@ -89,7 +89,7 @@ pub(crate) struct RaftNode {
     unreachable: BTreeSet<u64>,
     /// Those of them whose host has refused a connection.
     down: BTreeSet<u64>,
-    /// The newest one that this member has sent as a leader.
+    /// The newest announcement that this member has sent as a leader.
     pub(super) announcement: Announcement,
     /// The tick until which this member wants another one to lead.
     aside_until: u64,

@@ -17,8 +17,8 @@ pub fn require_leader(service: &Service) -> Result<(), Failure> {
     }
 }
 
-/// Returns the error with which a stalled or isolated member ends a stream of watches. Clients with `hasleader`
-/// give their watches up after `no leader`, so they get that only as late as without a leader.
+/// Returns the error with which a stalled or isolated member ends a stream of watches. Clients with
+/// `hasleader` give their watches up after `no leader`, so they get that only as late as in etcd.
 pub(super) fn dismissal(service: &Service) -> ApiError {
     if service.lifecycle.dismissals.stalled_for()
         < MAX_LEADERLESS_ELECTIONS * service.cluster.election_timeout

@@ -1,8 +1,8 @@
 //! Sends clients to other members whenever this one cannot serve them.
 //!
-//! A stalled or isolated member ends its watches, which would stay silent. It does so again each second, instead of
-//! refusing new ones: clients that know no other member come back at once. While the quorum is
-//! down, watches miss nothing, and stay as in etcd. A removed member drains.
+//! A stalled or isolated member ends its watches, which would stay silent. It does so again each second,
+//! instead of refusing new ones: clients that know no other member come back at once. While the
+//! processes of the quorum are down, watches miss nothing, and stay as in etcd. A removed member drains.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
