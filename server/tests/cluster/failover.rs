@@ -5,8 +5,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 use varve_types::ApiError;
 
-use super::versions::wait_for_version;
-use crate::common::{Cluster, get, put};
+use crate::common::{Cluster, get, put, wait_for_version};
 
 /// Starts three members, and waits until all follow the newest rules. Returns the leader too.
 async fn upgraded(mut cluster: Cluster) -> (Cluster, usize) {

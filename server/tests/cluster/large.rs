@@ -5,8 +5,7 @@ use std::time::Duration;
 use varve_client::{Client, ClientConfig};
 use varve_types::ClusterVersion;
 
-use super::versions::wait_for_version;
-use crate::common::{Cluster, Member, all, put, run_varvectl};
+use crate::common::{Cluster, Member, all, put, run_varvectl, wait_for_version};
 
 /// Returns a client that waits as long as 32 MiB take on a busy machine.
 fn patient_client(member: &Member) -> Client {

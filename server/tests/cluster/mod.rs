@@ -27,4 +27,4 @@ mod snapshot;
 mod tls;
 mod transfer;
 mod v2;
-pub(crate) mod versions;
+mod versions;

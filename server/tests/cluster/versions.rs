@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use varve_protocol::peer::{Channel, PeerHello, encode_hello};
 use varve_types::{ApiError, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 
-use crate::common::{Cluster, Member, run_varvectl, wait_until};
+use crate::common::{Cluster, Member, run_varvectl, wait_for_version};
 
 const FIRST_RELEASE: &str = "HTTP/1.0 404 Not Found\r\n\r\n404 page not found\n";
 const SECOND_RELEASE: &str = "HTTP/1.0 200 OK\r\n\r\nearly-compaction";
@@ -25,14 +25,6 @@ fn stand_in(port: u16, answer: Arc<Mutex<&'static str>>) {
                 let _ = stream.write_all(answer.lock().unwrap().as_bytes());
             }
         }
-    });
-}
-
-pub(crate) fn wait_for_version(members: &[Member], version: u8) {
-    let sample = format!("varve_cluster_version{{cluster_version=\"{version}\"}} 1");
-    wait_until(&sample, || {
-        let has_it = |member: &Member| member.get("/metrics").1.contains(&sample);
-        members.iter().all(has_it)
     });
 }
 

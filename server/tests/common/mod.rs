@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 use varve_client::{Client, ClientConfig};
-use varve_types::{PutRequest, RangeRequest};
+use varve_types::{ClusterVersion, PutRequest, RangeRequest};
 
 pub use self::http::http_get;
 use self::node::NodeProcess;
@@ -256,6 +256,10 @@ impl Cluster {
             cluster.spawn(index);
         }
         cluster.wait_healthy();
+        if count > 1 {
+            // Else a race would decide by which rules the members answer a failure.
+            wait_for_version(&cluster.members, ClusterVersion::NEWEST.0);
+        }
         cluster
     }
 
@@ -524,6 +528,15 @@ pub fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
         assert!(Instant::now() < deadline, "waited too long until {what}");
         std::thread::sleep(Duration::from_millis(20));
     }
+}
+
+/// Waits until all these members have applied a cluster version.
+pub fn wait_for_version(members: &[Member], version: u8) {
+    let sample = format!("varve_cluster_version{{cluster_version=\"{version}\"}} 1");
+    wait_until(&sample, || {
+        let has_it = |member: &Member| member.get("/metrics").1.contains(&sample);
+        members.iter().all(has_it)
+    });
 }
 
 /// Puts a key and returns the revision.

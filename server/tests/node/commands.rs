@@ -49,7 +49,10 @@ fn without_a_quorum_commands_name_the_members_that_answer() {
                     assert!(errors.contains(part), "{command}: {errors}");
                 }
                 // The node gives up before the client does.
-                let is_own = errors.contains("Error: etcdserver: request timed out");
+                let own = ["no leader", "request timed out"];
+                let is_own = own
+                    .iter()
+                    .any(|it| errors.contains(&format!("Error: etcdserver: {it}")));
                 assert!(is_own || command != "put a 1", "{errors}");
             });
         }

@@ -154,7 +154,7 @@ fn waiting_for_small_replies_loses_no_request() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transaction_returns_all_its_keys_or_has_no_effect() {
     let node = Cluster::start(1, &["--client-memory-mib=1024"]);
-    crate::cluster::versions::wait_for_version(&node.members, ClusterVersion::NEWEST.0);
+    crate::common::wait_for_version(&node.members, ClusterVersion::NEWEST.0);
     let client = node.client();
     let value = vec![0; 1 << 20];
     client.put(&PutRequest::new(b"a", &value)).await.unwrap();

@@ -98,10 +98,6 @@ async fn last_stream(socket: &mut TcpStream) -> u8 {
 async fn an_isolated_member_lets_clients_repeat_their_calls_elsewhere() {
     const KEY: &[u8; 3] = b"\x0a\x01b";
     let cluster = Cluster::start(2, &[]);
-    let upgraded = "varve_cluster_version{cluster_version=\"4\"} 1";
-    wait_until(upgraded, || {
-        cluster.members[0].get("/metrics").1.contains(upgraded)
-    });
     let mut idle = greet(&cluster.members[0]).await;
     let grpc = Grpc::to(&cluster.members[0]).await;
     grpc.put("a", "1").await.unwrap();

@@ -6,8 +6,7 @@ use super::{
     FakeClock, Follower, await_saved, files, keys_of, passed_second, replace_data,
     restored_with_output, run,
 };
-use crate::cluster::versions::wait_for_version;
-use crate::common::{Cluster, wait_until};
+use crate::common::{Cluster, wait_for_version, wait_until};
 
 /// Returns a cluster whose leader dates the writes.
 fn dating_cluster(members: usize) -> Cluster {

@@ -10,8 +10,7 @@ use super::{
     FakeClock, Follower, advice_in, files, histories_in, passed_second, restore_into,
     restored_with_output, run, state,
 };
-use crate::cluster::versions::wait_for_version;
-use crate::common::{Cluster, put, wait_until};
+use crate::common::{Cluster, put, wait_for_version, wait_until};
 
 const FLAGS: &str = "--full-interval 3s";
 
