@@ -41,7 +41,9 @@ fn pace(profile: Profile) -> Option<(Micros, Micros)> {
     match profile {
         Profile::Crowded => Some((10_000, 200_000)),
         Profile::Fair | Profile::SlowDisks => Some((200_000, 2 * SECOND)),
-        Profile::StuckDisks | Profile::FullStores | Profile::Pauses | Profile::Failovers => {
+        // With one tick in a heartbeat interval, the vote can split twice.
+        Profile::Pauses => Some((200_000, 6 * SECOND)),
+        Profile::StuckDisks | Profile::FullStores | Profile::Failovers => {
             Some((200_000, 4 * SECOND))
         }
         _ => None,
