@@ -162,6 +162,8 @@ impl World {
         }
         let choice = match self.seed % VERSION_SEEDS {
             _ if self.plan.profile == Profile::Failovers => 7,
+            // At version 4, a deposed leader's reads wait for its announcements, which hides stale ones.
+            _ if self.plan.profile == Profile::Pauses && self.seed.is_multiple_of(2) => return,
             0 => return,
             2 | 5 => self.rng.below(8),
             _ => 7,
