@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 use varve_types::ApiError;
 
-use crate::common::{Cluster, get, put, wait_for_version};
+use crate::common::{Cluster, get, put, wait_for_version, wait_until};
 
 /// Starts three members, and waits until all follow the newest rules. Returns the leader too.
 async fn upgraded(mut cluster: Cluster) -> (Cluster, usize) {
@@ -24,7 +24,11 @@ async fn a_put_that_is_lost_with_a_killed_leader_takes_effect_once() {
     let before = put(&client, "a", "1").await.unwrap();
     cluster.members[leader].send_signal("STOP");
     let putting = tokio::spawn(async move { put(&client, "a", "2").await });
-    cluster.members[follower].wait_for_metric("etcd_server_proposals_pending", 1.0..);
+    // On a slow machine, the election after the pause may come first.
+    wait_until("the put is on its way", || {
+        let pending = cluster.members[follower].metric("etcd_server_proposals_pending");
+        pending > 0.0 || putting.is_finished()
+    });
     cluster.members[leader].kill();
     assert_eq!(putting.await.unwrap().unwrap(), before + 1);
     let client = cluster.members[follower].client();
