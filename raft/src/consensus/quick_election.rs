@@ -27,7 +27,7 @@ pub(super) struct QuickElection {
     /// The tick at which the election ends.
     until: u64,
     /// Whether this member is about to ask for pre-votes.
-    is_due: bool,
+    pub(super) is_due: bool,
     /// How often this member has seen its leader go down.
     pub(super) count: u64,
 }
@@ -51,9 +51,11 @@ impl QuickElection {
         raft.tick < self.until && raft.term() == self.term && raft.leader() == INVALID_ID
     }
 
-    /// Asks for pre-votes if that is due. The caller makes sure that this member may win.
+    /// Asks for pre-votes, unless the election is over. The caller makes sure that this is due, and that
+    /// this member may win.
     pub(super) fn campaign(&mut self, raft: &mut RaftNode) {
-        if std::mem::take(&mut self.is_due) && self.is_running(raft) {
+        self.is_due = false;
+        if self.is_running(raft) {
             raft.ignore(|raw| raw.campaign());
         }
     }

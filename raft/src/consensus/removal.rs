@@ -22,13 +22,11 @@ impl Replica {
     /// Takes the word of member `by` that this one was removed.
     pub(super) fn told_removed(&mut self, by: u64) {
         let is_news = self.removers.insert(by);
-        let own_id = self.raft.own_id();
-        let others = || {
-            let voters = self.raft.membership.voters();
-            voters.filter(|voter| voter.id != own_id)
-        };
-        let confirming = others().filter(|voter| self.removers.contains(&voter.id));
-        let needed = (others().count() / 2 + 1).max(2);
+        let confirming = self
+            .raft
+            .other_voters()
+            .filter(|id| self.removers.contains(id));
+        let needed = (self.raft.other_voters().count() / 2 + 1).max(2);
         if confirming.count() >= needed || self.log_removes_this_member() {
             self.removed();
             self.hand_out_settled();

@@ -411,7 +411,7 @@ impl Replica {
     /// Collects what is to be done.
     pub(crate) fn poll(&mut self, out: &mut TurnOutput) -> Result<(), RaftError> {
         loop {
-            if self.may_win_election() {
+            if self.quick_election.is_due && self.may_win_election() {
                 self.quick_election.campaign(&mut self.raft);
             }
             self.early_commit.poll(&mut self.raft);

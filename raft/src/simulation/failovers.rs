@@ -89,10 +89,7 @@ impl World {
     }
 
     fn isolate(&mut self, id: u64) {
-        self.count_fault("member cut off");
-        let others = self.hosts.keys().filter(|other| **other != id);
-        let links = others.flat_map(|other| [(id, *other), (*other, id)]);
-        self.cut(links.collect(), 2_500_000);
+        self.cut_off(id, 2_500_000);
         self.excuse(id, 4 * SECOND);
         self.schedule
             .after(2 * SECOND, Event::Expect(id, Expectation::Refuses));

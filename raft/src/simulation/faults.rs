@@ -55,11 +55,7 @@ impl World {
         let others: Vec<u64> = self.hosts.keys().copied().filter(|o| *o != id).collect();
         let long = self.random_delay(2 * SECOND);
         match self.rng.below(11) {
-            0 => {
-                self.count_fault("member cut off");
-                let links = others.iter().flat_map(|other| [(id, *other), (*other, id)]);
-                self.cut(links.collect(), long);
-            }
+            0 => self.cut_off(id, long),
             1 => {
                 self.count_fault("partition");
                 let mut links = Vec::new();
@@ -119,6 +115,14 @@ impl World {
                 self.with_host(id, |host| host.tick_us = tick_us);
             }
         }
+    }
+
+    /// Cuts all links of a member, in both directions.
+    pub(super) fn cut_off(&mut self, id: u64, long: Micros) {
+        self.count_fault("member cut off");
+        let others = self.hosts.keys().filter(|other| **other != id);
+        let links = others.flat_map(|other| [(id, *other), (*other, id)]);
+        self.cut(links.collect(), long);
     }
 
     pub(super) fn cut(&mut self, links: Vec<Link>, long: Micros) {

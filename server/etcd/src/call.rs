@@ -80,7 +80,7 @@ struct Caller {
 impl Caller {
     /// Returns an error in the form after which the client does the right thing.
     fn understood(self, mut failure: Failure) -> Failure {
-        let is = |error: ApiError| failure.message.starts_with(&error.to_string());
+        let is = |error| is_error(&failure, error);
         if is(ApiError::NoLeader) && self.is_stream && !self.needs_leader {
             // It would give its watches up for good.
             failure = ApiError::LeaderChanged.into();
@@ -98,8 +98,9 @@ impl Caller {
     }
 }
 
-fn is_no_leader(failure: &Failure) -> bool {
-    failure.message.starts_with(&ApiError::NoLeader.to_string())
+/// Returns whether a failure is this error, with or without an explanation.
+fn is_error(failure: &Failure, error: ApiError) -> bool {
+    failure.message.starts_with(&error.to_string())
 }
 
 /// Begins a call, and returns its rest. Its method is dropped as soon as the client is gone.
@@ -160,7 +161,8 @@ pub(crate) fn answer(
                 () = deadline => Err(api::deadline_exceeded()),
             }
         };
-        let lacks_leader = outcome.as_ref().is_err_and(is_no_leader);
+        let lacks_leader =
+            matches!(&outcome, Err(failure) if is_error(failure, ApiError::NoLeader));
         let caller = Caller {
             needs_leader: caller.needs_leader
                 && !(lacks_leader && api::is_briefly_away(&link.service)),

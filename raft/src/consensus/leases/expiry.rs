@@ -7,8 +7,8 @@ use std::collections::HashSet;
 
 use varve_types::{Command, LeaseExpireRequest, opcode, push_command};
 
-use super::Lessor;
 use super::table::Due;
+use super::{Lessor, commands_after};
 use crate::consensus::raft_node::RaftNode;
 use crate::log::entry;
 use crate::tuning::LEASE_EXPIRIES_PER_SECOND;
@@ -51,9 +51,7 @@ impl Lessor {
 /// Returns the ids of the leases that unapplied entries end and then grant again. A decision about
 /// the old lease would hit the new one. Returns `None` if these entries are not all in memory.
 fn replaced_leases(raft: &RaftNode) -> Option<HashSet<i64>> {
-    let unapplied = raft.raw.store().cached_after(raft.applied)?;
-    let entries = unapplied.filter_map(|it| entry::decode(&it.data).ok());
-    let commands = entries.flat_map(|(_, proposals)| proposals.raw_commands());
+    let commands = commands_after(raft, raft.applied)?;
     let about_leases = commands.filter(|(opcode, _)| {
         matches!(
             *opcode,

@@ -407,9 +407,12 @@ fn only_writes_keys(raft: &RaftNode, index: u64) -> bool {
             opcode::PUT | opcode::TXN | opcode::DELETE_RANGE | opcode::COMPACTION
         )
     };
-    raft.raw.store().cached_after(index).is_some_and(|entries| {
-        let decoded = entries.filter_map(|it| entry::decode(&it.data).ok());
-        let mut commands = decoded.flat_map(|(_, proposals)| proposals.raw_commands());
-        commands.all(is_of_keys)
-    })
+    commands_after(raft, index).is_some_and(|mut commands| commands.all(is_of_keys))
+}
+
+/// Returns opcode and body of the commands in the entries after `index`, if these are all in memory.
+fn commands_after(raft: &RaftNode, index: u64) -> Option<impl Iterator<Item = (u8, &[u8])>> {
+    let entries = raft.raw.store().cached_after(index)?;
+    let decoded = entries.filter_map(|it| entry::decode(&it.data).ok());
+    Some(decoded.flat_map(|(_, proposals)| proposals.raw_commands()))
 }
