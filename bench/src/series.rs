@@ -10,6 +10,7 @@ use crate::plot::{Axis, Estimate, Plot};
 use crate::runner::Runner;
 use crate::session::LoadSession;
 use crate::summary::Run;
+use crate::table::grouped;
 use crate::target::system::Program;
 use crate::usage::name_of;
 use crate::wal_syncs::{LogActivity, LogCounters};
@@ -99,6 +100,14 @@ impl Series {
                     Some(rate) => shape.rate = rate,
                     None => break,
                 }
+            }
+            let passed = self.runs[first..].iter().rfind(|run| run.keeps_up);
+            if let Some(limit) = shape.p99_limit {
+                let rate = passed.map_or("none".to_owned(), |run| grouped(run.rate));
+                println!(
+                    "{target} {}: highest rate with a p99 within {limit:?}: {rate}",
+                    name_of(*op)
+                );
             }
             // A hiccup may take all of one try of a sweep.
             runner.is_right &= self.runs[first..].iter().any(|run| run.ops > 0);

@@ -211,7 +211,11 @@ impl Run {
             cpu_us_per_op: None,
             margin_percent: margin_percent(operations.iter().map(|it| &it.timeline)),
             percentiles_us: SHARES.map(|share| (share, quantile(share))).to_vec(),
-            keeps_up: ops_per_sec >= shape.rate * KEEPS_UP && quantile(KEEPS_UP) <= LATE_MICROS,
+            keeps_up: ops_per_sec >= shape.rate * KEEPS_UP
+                && quantile(KEEPS_UP) <= LATE_MICROS
+                && shape
+                    .p99_limit
+                    .is_none_or(|limit| quantile(0.99) <= limit.as_micros() as f64),
             operations,
             members: members.collect(),
         }

@@ -76,6 +76,7 @@ macro_rules! debug {
     };
 }
 
+pub mod activity;
 pub mod backend;
 pub mod btree;
 pub mod db;

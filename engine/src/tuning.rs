@@ -8,15 +8,23 @@ use std::time::Duration;
 
 // ---- The write-ahead log ----
 
-/// Zeroes written to a new log segment at a time. Each step is durable before the next, so that a group
-/// commit never waits for more than one.
-pub(crate) const LOG_FILL_STEP_BYTES: u64 = 4 << 20;
-/// The same while the log has time. Its groups then wait less, but filling takes longer.
-pub(crate) const LOG_UNHURRIED_FILL_STEP_BYTES: u64 = 1 << 20;
-/// The log has time until it has grown by this part of a log segment.
-pub(crate) const LOG_UNHURRIED_PART: u64 = 8;
-/// The log grows fast if it needs a log segment within this time.
-pub(crate) const LOG_BUSY_TIME: Duration = Duration::from_secs(5);
+/// Zeroes written ahead of the log at a time. A group may wait for them: 4 ms on a volume of 125 MB/s.
+pub(crate) const LOG_ZEROING_STEP_BYTES: u64 = 512 << 10;
+/// A step is at most this part of a log segment.
+pub(crate) const LOG_ZEROING_PART: u64 = 4;
+/// Groups of this mean size get no zeroes. A commit of the file system's journal has about as many bytes.
+pub(crate) const LOG_LONG_GROUP_BYTES: u64 = 16 << 10;
+/// The newest group counts for this part of that mean.
+pub(crate) const LOG_GROUP_MEAN_PART: u64 = 64;
+/// Spares beyond the configured number stay until the log has needed no segment for this time. That is
+/// more than the time between two checkpoints, each of which releases several.
+pub(crate) const LOG_BUSY_TIME: Duration = Duration::from_secs(40);
+/// They are truncated by so much at a time. A disk that discards the blocks takes no writes meanwhile.
+pub(crate) const LOG_REMOVAL_STEP_BYTES: u64 = 4 << 20;
+/// The pause after such a step.
+pub(crate) const LOG_REMOVAL_PAUSE: Duration = Duration::from_millis(50);
+/// The bytes of the next log segment that an open searches for records, while the last has no seal.
+pub(crate) const LOG_UNSEALED_SEARCH_BYTES: u64 = 1 << 20;
 /// The most spares that closing the log removes, because each may take tens of milliseconds. The
 /// next open finds the others.
 pub(crate) const LOG_CLOSING_REMOVALS: usize = 4;
@@ -155,6 +163,11 @@ pub(crate) const CLOCK_SKEW_SECONDS: i64 = 2;
 /// A clock that has gone back is believed after this time at the latest.
 pub(crate) const CLOCK_TRUST_SECONDS: i64 = 600;
 
+// ---- The log of slow requests ----
+
+/// A step of background work that is shorter explains no slow request.
+pub(crate) const LEAST_NOTED_ACTIVITY: Duration = Duration::from_millis(5);
+
 // ---- The scrub ----
 
 /// About so many bytes are read in a step.
@@ -165,7 +178,7 @@ pub(crate) const SCRUB_LEAST_STEP_INTERVAL: Duration = Duration::from_millis(5);
 pub(crate) const SCRUB_START_DELAY: Duration = Duration::from_secs(60);
 
 const _: () = {
-    assert!(LOG_UNHURRIED_FILL_STEP_BYTES <= LOG_FILL_STEP_BYTES);
+    assert!(LOG_LONG_GROUP_BYTES < LOG_ZEROING_STEP_BYTES);
     assert!(GC_LEAST_STEP_BYTES <= GC_MOST_STEP_BYTES);
     assert!(LEAST_GROWTH_PAGES <= MOST_GROWTH_PAGES);
     assert!(TRUNCATION_LEAST_STEP_BYTES <= TRUNCATION_MOST_STEP_BYTES);

@@ -141,7 +141,7 @@ impl Config {
             snapshot_chunk_bytes: 1 << 20,
             snapshot_checkpoint_bytes: 64 << 20,
             snapshot_count: 10_000,
-            checkpoint_bytes: 128 << 20,
+            checkpoint_bytes: 64 << 20,
             checkpoint_max_bytes: 1 << 30,
             checkpoint_interval: Duration::from_secs(30),
             scrub_interval: Duration::from_secs(24 * 60 * 60),

@@ -215,6 +215,9 @@ pub(crate) const MAX_MESSAGES_PER_LOG_WRITE: usize = 1024;
 /// ([`Wal::sync_mark`](varve_engine::wal::Wal::sync_mark)).
 pub(crate) const LOG_IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// A start reads up to a log segment divided by this, rather than skip it by a summary: 1 MiB.
+pub(crate) const SUMMARY_SEGMENT_DIVISOR: u64 = 64;
+
 /// Largest number of finished fetches that raft-rs has not read yet.
 pub(crate) const MAX_UNREAD_FETCHES: usize = 16;
 
@@ -237,26 +240,6 @@ pub(crate) const AWAITED_BATCH_COMMANDS: u64 = 64;
 
 /// At most one log line about slow batches per interval.
 pub(crate) const SLOW_APPLY_LOG_INTERVAL: Duration = Duration::from_secs(1);
-
-// Speculative apply
-
-/// The most commands in an entry that is applied before its commit. With more, other entries keep
-/// the applier busy.
-pub(crate) const MAX_SPECULATIVE_COMMANDS: usize = 64;
-
-/// How long a speculative batch waits for its commit. Then it is dropped, and its entry is applied
-/// again once it is committed.
-pub(crate) const SPECULATION_TIMEOUT: Duration = Duration::from_millis(50);
-
-/// How long a thread on the path of a write polls its queue before it sleeps. This covers a durable
-/// write of the log. Waking the thread would take as long as applying a small batch.
-pub const SPIN_BEFORE_SLEEP: Duration = Duration::from_micros(250);
-
-/// A yield between two polls that took longer let another thread run on this CPU, so the spin ends.
-pub const MAX_SPIN_YIELD: Duration = Duration::from_micros(10);
-
-const _: () = assert!(MAX_SPIN_YIELD.as_nanos() < SPIN_BEFORE_SLEEP.as_nanos());
-const _: () = assert!(SPIN_BEFORE_SLEEP.as_nanos() < SPECULATION_TIMEOUT.as_nanos());
 
 // Linearizable reads
 
@@ -325,9 +308,8 @@ pub(crate) const LOG_HOLD_ELECTION_TIMEOUTS: u64 = 120;
 /// How many times more log is kept for transfers than for slow followers.
 pub(crate) const TRANSFER_CATCHUP_FACTOR: u64 = 16;
 
-/// Divides the bytes that the only member keeps for followers: a new one gets a snapshot, and a
-/// start reads the whole log. These bytes serve a store that has to open at the checkpoint before
-/// its last.
+/// Divides the bytes that the only member keeps for followers: a new one gets a snapshot. These
+/// bytes serve a store that has to open at the checkpoint before its last.
 pub(crate) const SINGLE_MEMBER_CATCHUP_DIVISOR: u64 = 16;
 
 // Comparison of the members' states

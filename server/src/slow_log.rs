@@ -6,6 +6,7 @@
 use std::time::{Duration, Instant};
 
 use tracing::field::debug;
+use varve_engine::activity::Activity;
 use varve_protocol::Request;
 use varve_raft::Stages;
 use varve_types::{RequestOp, TxnRequest};
@@ -43,11 +44,13 @@ impl SlowLog {
     /// Returns the line of a slow request, unless there was one a moment ago.
     pub(crate) fn line(&self, method: Method, took: Duration) -> Option<Box<SlowRequest>> {
         let suppressed = self.lines.pass()?;
+        let now = Instant::now();
         Some(Box::new(SlowRequest {
             method,
             took,
             suppressed,
-            answered: Instant::now(),
+            answered: now,
+            during: Activity::since(now.checked_sub(took).unwrap_or(now)),
             subject: Subject::default(),
             others: 0,
             request_bytes: 0,
@@ -101,6 +104,8 @@ pub(crate) struct SlowRequest {
     suppressed: u64,
     /// When its reply was ready to be sent.
     answered: Instant,
+    /// The node's background work meanwhile.
+    during: Vec<Activity>,
     pub(crate) subject: Subject,
     /// How many other requests arrived with it and took as long.
     pub(crate) others: usize,
@@ -140,6 +145,7 @@ impl SlowRequest {
         let count = |count: usize| (count > 0).then_some(count);
         let (service, method, _) = self.method.labels();
         let [queue, log, replicate, apply, read] = self.stages.map(|stage| stage.map(debug));
+        let during: Vec<_> = self.during.iter().map(|it| it.name()).collect();
         tracing::warn!(
             method = format!("/{service}/{method}"),
             key = shown(&key_text(&self.subject.key)),
@@ -154,6 +160,7 @@ impl SlowRequest {
             apply,
             read,
             send = is_sent.then(|| debug(self.answered.elapsed())),
+            during = shown(&during.join(",")),
             error = self.error.as_deref(),
             remote = shown(&self.address),
             user = shown(&self.user),

@@ -18,8 +18,8 @@ pub(crate) const FULL_DISK_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between attempts to publish this member's name and URLs.
 pub(crate) const PUBLISH_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How often background tasks check the replica's status.
-pub(crate) const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Interval at which a damaged member checks whether the others can go on without it.
+pub(crate) const LEAVE_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Interval between checks whether a forced member is alone.
 pub(crate) const FORCED_MEMBER_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -157,7 +157,7 @@ pub(crate) const REVISION_COUNT_POLL_INTERVAL: Duration = Duration::from_secs(10
 pub(crate) const REVISION_TIME_TOLERANCE: Duration = Duration::from_secs(60);
 
 /// Interval between checks how much of the quota is used.
-pub(crate) const QUOTA_POLL_INTERVAL: Duration = Duration::from_millis(100);
+pub(crate) const QUOTA_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Early compaction is announced again after this time without one.
 pub(crate) const EARLY_COMPACTION_QUIET_PERIOD: Duration = Duration::from_secs(24 * 3600);
@@ -321,13 +321,6 @@ pub(crate) const PEER_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Delay after an offer has failed. The member's link logs the reason.
 pub(crate) const OFFER_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-
-/// How long the core polls its queue and its sockets before it sleeps. This covers a durable write
-/// of the log, and the next request of a client that waits for each answer.
-pub(crate) const CORE_SPIN_PERIOD: Duration = varve_raft::SPIN_BEFORE_SLEEP;
-
-/// A longer gap between two of these polls shows that another thread ran on the same CPU.
-pub(crate) const CORE_PREEMPTION_THRESHOLD: Duration = varve_raft::MAX_SPIN_YIELD;
 
 /// After an idle time, a snapshot may send the bytes of this period at once.
 pub(crate) const SNAPSHOT_BURST_PERIOD: Duration = Duration::from_millis(100);

@@ -3,15 +3,24 @@
 //! A socket thread that is woken often takes the CPU from the applier, sends one reply, and sleeps
 //! again. That would be two switches of threads for each client. So the applier holds its wakes back,
 //! and one task of the runtime delivers them.
+//!
+//! A task that another thread wakes costs the runtime two sleeping threads: the one that takes it wakes
+//! a second one to look for more. A readable pipe wakes only the thread that waits for the sockets. So
+//! the wake of a single client goes through a pipe.
 
 use std::cell::RefCell;
+use std::io::{self, PipeWriter, Write};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
+use tokio::io::AsyncReadExt;
+use tokio::net::unix::pipe::Receiver;
 use tokio::runtime::Handle;
 
 type Wake = Box<dyn FnOnce() + Send>;
 
 thread_local! {
-    /// Set while this thread is in [`together`].
+    /// Set while this thread is in [`Courier::together`].
     static HELD: RefCell<Option<Vec<Wake>>> = const { RefCell::new(None) };
 }
 
@@ -23,26 +32,68 @@ pub(crate) fn soon(wake: impl FnOnce() + Send + 'static) {
     HELD.with_borrow_mut(|held| held.get_or_insert_default().push(Box::new(wake)));
 }
 
-/// Calls `answer`, and then its wakes, also if it panics.
-pub(crate) fn together(runtime: &Handle, answer: impl FnOnce()) {
-    HELD.set(Some(Vec::new()));
-    let _release = Release(runtime);
-    answer();
+/// Delivers wakes from the applier to the socket threads.
+pub(crate) struct Courier {
+    runtime: Handle,
+    /// Single wakes. The pipe has a byte while there are any.
+    queue: Arc<Mutex<Vec<Wake>>>,
+    pipe: PipeWriter,
+}
+
+impl Courier {
+    /// Starts a task on this thread's runtime, which ends when the courier is dropped.
+    pub(crate) fn start() -> io::Result<Self> {
+        let (reader, pipe) = io::pipe()?;
+        let mut reader = Receiver::from_owned_fd(reader.into())?;
+        let queue = Arc::<Mutex<Vec<Wake>>>::default();
+        let arrived = Arc::clone(&queue);
+        tokio::spawn(async move {
+            while let Ok(1..) = reader.read(&mut [0; 8]).await {
+                let wakes = std::mem::take(&mut *arrived.lock());
+                wakes.into_iter().for_each(|wake| wake());
+            }
+        });
+        Ok(Self {
+            runtime: Handle::current(),
+            queue,
+            pipe,
+        })
+    }
+
+    /// Calls `answer`, and then its wakes, also if it panics.
+    pub(crate) fn together(&self, answer: impl FnOnce()) {
+        HELD.set(Some(Vec::new()));
+        let _release = Release(self);
+        answer();
+    }
+
+    fn deliver(&self, mut wakes: Vec<Wake>) {
+        match wakes.len() {
+            0 => {}
+            1 => {
+                let mut queue = self.queue.lock();
+                let is_first = queue.is_empty();
+                queue.append(&mut wakes);
+                drop(queue);
+                if is_first {
+                    // Without a reader, the runtime has ended, and all clients with it.
+                    let _ = (&self.pipe).write_all(&[0]);
+                }
+            }
+            _ => drop(
+                self.runtime
+                    .spawn(async { wakes.into_iter().for_each(|wake| wake()) }),
+            ),
+        }
+    }
 }
 
 /// Delivers the held wakes when it is dropped.
-struct Release<'r>(&'r Handle);
+struct Release<'c>(&'c Courier);
 
 impl Drop for Release<'_> {
     fn drop(&mut self) {
-        let wakes = HELD.take().unwrap_or_default();
-        let is_several = wakes.len() > 1;
-        let wake_all = move || wakes.into_iter().for_each(|wake| wake());
-        if is_several {
-            self.0.spawn(async { wake_all() });
-        } else {
-            wake_all();
-        }
+        self.0.deliver(HELD.take().unwrap_or_default());
     }
 }
 
@@ -61,8 +112,9 @@ mod tests {
             let sender = sender.clone();
             soon(move || sender.send(number).unwrap());
         };
+        let courier = Courier::start().unwrap();
         for count in 0..4 {
-            together(&Handle::current(), || {
+            courier.together(|| {
                 (0..count).for_each(wake);
                 assert!(woken.is_empty());
             });
@@ -74,9 +126,10 @@ mod tests {
             wake(8);
             panic!("a bug in an answer");
         };
-        let batch = AssertUnwindSafe(|| together(&Handle::current(), failing));
+        let batch = AssertUnwindSafe(|| courier.together(failing));
         assert!(catch_unwind(batch).is_err());
+        assert_eq!(woken.recv().await, Some(8));
         wake(9);
-        assert_eq!([woken.try_recv(), woken.try_recv()], [Ok(8), Ok(9)]);
+        assert_eq!(woken.try_recv(), Ok(9));
     }
 }

@@ -98,6 +98,9 @@ pub(crate) struct LoadShape {
     /// late by a second in three tries at one rate. Starts with --rate, or with 1,000 a second.
     #[arg(long, value_name = "FACTOR", value_parser = within(1.01, 100.0))]
     pub(crate) sweep: Option<f64>,
+    /// With --sweep: a rate also fails if its 99th percentile is longer than this.
+    #[arg(long, value_name = "DURATION", value_parser = some_time, requires = "sweep")]
+    pub(crate) p99_limit: Option<Duration>,
     /// Compact up to the current revision at this interval during the measurement.
     #[arg(long, value_name = "DURATION", value_parser = some_time)]
     pub(crate) compact_every: Option<Duration>,

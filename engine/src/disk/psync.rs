@@ -135,8 +135,6 @@ pub(super) struct SystemFile {
     direct: Option<fs::File>,
     /// Whether the kernel has refused a direct write for its alignment.
     refuses_direct: AtomicBool,
-    /// Whether this is a log, which writes all its zeroes itself.
-    is_log: bool,
     /// Whether `file` is locked, as logs are.
     is_locked: bool,
     /// The file opened again for direct reads, at the first such read. `None` if the file
@@ -170,7 +168,6 @@ impl SystemFile {
             file,
             direct,
             refuses_direct: AtomicBool::new(false),
-            is_log: log,
             is_locked,
             direct_reads: OnceLock::new(),
         })
@@ -444,7 +441,6 @@ impl File for SystemFile {
             match error.raw_os_error() {
                 Some(libc::EINTR) => {}
                 // NFS and some others have no fallocate.
-                Some(libc::EOPNOTSUPP | libc::ENOSYS) if self.is_log => return Ok(()),
                 Some(libc::EOPNOTSUPP | libc::ENOSYS) => return self.write_zeroes(offset + length),
                 _ => return Err(self.fail("allocate", offset, error)),
             }

@@ -24,6 +24,7 @@ use super::validate::check_shape;
 use super::view::View;
 use super::write::{BatchWriter, Scratch};
 use super::{LATEST, META, compaction, long_keys, txn, upgrade};
+use crate::activity::Activity;
 use crate::backend::{Applied, Backend, Lookahead, Upkeep};
 
 /// The answer to a command.
@@ -227,6 +228,7 @@ impl Store {
         if !is_compacting && !upkeep.is_vacuum_on(&*self.backend, now, idle) {
             return Ok(false);
         }
+        let _busy = Activity::Compaction.begin();
         let as_of = self.view().applied();
         let mut step = |budget| {
             let mut txn = self.begin(BatchOptions::default())?;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam::channel::{Receiver, TryRecvError};
 
-use super::{Next, Task};
+use super::{Next, Task, receive};
 use crate::backend::Backend;
 use crate::tuning::{
     APPLIER_IDLE_TIME, BATCHES_PER_MAINTENANCE_STEP, FULL_DISK_RETRY_INTERVAL, VACUUM_POLL_INTERVAL,
@@ -111,6 +111,10 @@ impl<M: Machine> Task for Applier<M> {
 
     fn queue(&self) -> &Receiver<M::Job> {
         &self.queue
+    }
+
+    fn sleep(&mut self, limit: Duration) {
+        self.jobs.extend(receive(&self.queue, limit));
     }
 
     fn turn(&mut self, now: Instant) -> Result<Next, M::Error> {

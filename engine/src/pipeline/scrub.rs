@@ -7,6 +7,7 @@ use std::time::Instant;
 use crossbeam::channel::{Receiver, TryRecvError};
 
 use super::{Next, Task};
+use crate::activity::Activity;
 use crate::backend::{Backend, Scrubber};
 use crate::wal::WalReader;
 
@@ -46,6 +47,7 @@ impl<B: Fn() -> Arc<dyn Backend>> Task for Scrub<B> {
             return Ok(Next::End);
         }
         Ok(Next::Within(if self.has_begun {
+            let _busy = Activity::Scrub.begin();
             self.scrubber.step(&*(self.backend)(), &self.log)
         } else {
             self.has_begun = true;

@@ -39,6 +39,23 @@ pub trait Task {
     /// # Errors
     /// The task's own.
     fn turn(&mut self, now: Instant) -> Result<Next, Self::Error>;
+
+    /// Sleeps between two turns, until a message arrives or `limit` has passed. This spins for some
+    /// microseconds first. A task that sleeps for each request saves CPU time by its own version.
+    fn sleep(&mut self, limit: Duration) {
+        let mut ready = Select::new();
+        ready.recv(self.queue());
+        // The next turn looks at the queue in any case.
+        let _ = ready.ready_timeout(limit);
+    }
+}
+
+/// Returns the next message of `queue`, unless `limit` passes first or the senders are gone. It sleeps at
+/// once, whereas [`Receiver::recv_timeout`] spins and yields first.
+pub(crate) fn receive<T>(queue: &Receiver<T>, limit: Duration) -> Option<T> {
+    let mut select = Select::new();
+    select.recv(queue);
+    select.select_timeout(limit).ok()?.recv(queue).ok()
 }
 
 /// Runs `task` on this thread until it ends.
@@ -54,9 +71,6 @@ pub fn run<T: Task>(task: &mut T) -> Result<(), T::Error> {
             Next::Within(limit) => limit,
             Next::End => return Ok(()),
         };
-        // Waits for a message or the limit. The next turn looks at the queue in any case.
-        let mut ready = Select::new();
-        ready.recv(task.queue());
-        let _ = ready.ready_timeout(limit);
+        task.sleep(limit);
     }
 }

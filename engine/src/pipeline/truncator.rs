@@ -7,6 +7,7 @@
 use std::time::{Duration, Instant};
 
 use super::Position;
+use crate::activity::Activity;
 use crate::tuning::{
     TRUNCATION_LEAST_STEP_BYTES, TRUNCATION_MOST_STEP_BYTES, TRUNCATION_PAUSE_PART,
 };
@@ -38,6 +39,7 @@ impl Truncator {
             }
             _ => TRUNCATION_LEAST_STEP_BYTES,
         };
+        let _busy = Activity::Truncation.begin();
         let started = Instant::now();
         if !truncate(bytes)? {
             return Ok(None);

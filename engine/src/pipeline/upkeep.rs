@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use crossbeam::channel::{Receiver, TryRecvError};
 
 use super::{Checkpointer, Next, Position, Task, Truncator};
+use crate::activity::Activity;
 use crate::backend::{Backend, BackendError, CheckpointReason};
 use crate::tuning::AWAITED_VACUUM_INTERVAL;
 
@@ -77,6 +78,7 @@ impl<O: StoreOwner> UpkeepTask<O> {
     }
 
     fn checkpoint(&mut self, now: Instant, position: Position) -> Result<(), O::Error> {
+        let _busy = Activity::Checkpoint.begin();
         let started = Instant::now();
         match self.owner.checkpoint() {
             Ok(applied) => {

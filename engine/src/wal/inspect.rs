@@ -165,7 +165,7 @@ pub fn check(
     identity: Identity,
     visit: &mut dyn FnMut(Lsn, u8, &[u8]),
 ) -> Result<Recovered> {
-    Ok(recovery::recover(disk, dir, identity, visit)?.recovered)
+    Ok(recovery::recover(disk, dir, identity, 0, visit)?.recovered)
 }
 
 /// Does the same, and returns a reader of the log.
@@ -179,7 +179,7 @@ pub fn reader(
     identity: Identity,
     visit: &mut dyn FnMut(Lsn, u8, &[u8]),
 ) -> Result<super::WalReader> {
-    let found = recovery::recover(disk, dir, identity, visit)?;
+    let found = recovery::recover(disk, dir, identity, 0, visit)?;
     let shared = Arc::new(super::reader::SegmentList {
         segments: found.segments.into(),
         end_lsn: found.recovered.end_lsn.into(),

@@ -11,7 +11,7 @@ use super::error::{Result, WalError};
 use super::group::{Group, check_size};
 use super::reader::{SegmentList, WalReader};
 use super::record::{FIRST_MAX_PAYLOAD_BYTES, KIND_MARK, KIND_SEAL, MAX_GROUP_BYTES};
-use super::recovery::{self, Recovered, Visit};
+use super::recovery::{self, Recovered, RecoveredLog, Visit};
 use super::segment::{
     HEADER_BYTES, LONG_RECORDS_VERSION, NEWEST_VERSION, Segment, SegmentHeader, VERSION, number_of,
     read_header,
@@ -19,7 +19,9 @@ use super::segment::{
 use super::segment_pool::{LEAST_SEGMENT_BYTES, SegmentFiles, SegmentPool};
 use super::stats::WalStats;
 use super::types::{FIRST_LSN, Identity, Lsn};
-use crate::disk::{BLOCK_BYTES, Disk, DiskError};
+use super::zeroing::Zeroing;
+use crate::activity::Activity;
+use crate::disk::{AlignedBuf, BLOCK_BYTES, Disk, DiskError};
 use crate::mutations::{Mutation, is_on};
 
 /// If the next segment cannot be prepared, and less than this part of the current one is left,
@@ -57,6 +59,7 @@ pub struct Wal {
     is_full: bool,
     /// For marks and seals.
     own: Group,
+    zeroing: Zeroing,
 }
 
 impl std::fmt::Debug for Wal {
@@ -85,7 +88,25 @@ impl Wal {
         identity: Identity,
         visit: &mut Visit<'_>,
     ) -> Result<(Self, Recovered)> {
-        Self::open_as(false, disk, dir, config, identity, visit)
+        Self::open_from(0, disk, dir, config, identity, visit)
+    }
+
+    /// Opens a log like [`Wal::open`], but neither reads nor visits the records before the one at
+    /// `first`. Their readers and the scrub verify them. Visits all if the log has no such record.
+    ///
+    /// # Errors
+    /// Those of [`Wal::open`].
+    pub fn open_from(
+        first: Lsn,
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        config: WalConfig,
+        identity: Identity,
+        visit: &mut Visit<'_>,
+    ) -> Result<(Self, Recovered)> {
+        prepare_dir(&*disk, dir)?;
+        let found = recovery::recover(&*disk, dir, identity, first, visit)?;
+        Self::resume(found, false, disk, dir, config, identity)
     }
 
     /// Opens a log like [`Wal::open`]. If it `is_growing`, its segments begin small.
@@ -97,10 +118,20 @@ impl Wal {
         identity: Identity,
         visit: &mut Visit<'_>,
     ) -> Result<(Self, Recovered)> {
-        disk.create_dir(dir)?;
-        // Makes the names of spare segments durable.
-        disk.sync_dir(dir)?;
-        let found = recovery::recover(&*disk, dir, identity, visit)?;
+        prepare_dir(&*disk, dir)?;
+        let found = recovery::recover(&*disk, dir, identity, 0, visit)?;
+        Self::resume(found, is_growing, disk, dir, config, identity)
+    }
+
+    /// Makes a recovered log ready for commits. Creates its first segment if it has none.
+    fn resume(
+        found: RecoveredLog,
+        is_growing: bool,
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        config: WalConfig,
+        identity: Identity,
+    ) -> Result<(Self, Recovered)> {
         let stats = Arc::new(WalStats::default());
         let mut files = SegmentFiles {
             disk,
@@ -109,7 +140,6 @@ impl Wal {
             last_bytes: is_growing.then(|| found.segments.last().map_or(0, |it| it.file_bytes)),
             spares: found.spares,
             released: VecDeque::new(),
-            signals: Arc::default(),
         };
         let mut segments = found.segments;
         let mut recovered = found.recovered;
@@ -143,6 +173,7 @@ impl Wal {
             poison: None,
             is_full: false,
             own: Group::new(),
+            zeroing: Zeroing::default(),
             active,
         };
         wal.pool.prepare_ahead(wal.active.number + 1, wal.end);
@@ -228,7 +259,7 @@ impl Wal {
         let first_lsn = self.append(group)?;
         self.stats.batch_records.record(group.records() as u64);
         self.stats.batch_bytes.record(bytes);
-        // Tries again after a failure, or makes the thread hurry.
+        self.zeroing.note_group(bytes);
         self.pool.prepare_ahead(self.active.number + 1, self.end);
         Ok(Committed {
             first_lsn,
@@ -265,8 +296,22 @@ impl Wal {
         Ok(first_lsn)
     }
 
+    /// Writes zeroes behind the end of the log, if that speeds up the next groups. A failure stops the
+    /// log like that of a group, unless the disk is only full.
+    pub(super) fn zero_ahead(&mut self) {
+        let is_writable = self.poison.is_none() && self.last_kind != KIND_SEAL;
+        if is_writable && let Some(range) = self.zeroing.take_due(&self.active, self.end) {
+            let _busy = Activity::LogZeroing.begin();
+            let zeroes = AlignedBuf::zeroed((range.end - range.start) as usize);
+            if let Err(error) = self.active.file.write_durable(&zeroes, range.start) {
+                self.poison_unless_full(no_space(error.into()));
+            }
+        }
+    }
+
     /// Starts the next segment, with room for a group of `bytes`.
     fn rotate(&mut self, bytes: u64) -> Result<()> {
+        let _busy = Activity::LogSegment.begin();
         let room = HEADER_BYTES + bytes + BLOCK_BYTES as u64;
         // The next segment must exist before this one is sealed.
         let next = self.pool.take(self.active.number + 1, room);
@@ -420,6 +465,12 @@ impl Drop for Wal {
             segment.file.unlock();
         }
     }
+}
+
+/// Creates the directory, or makes the names of its spare segments durable.
+fn prepare_dir(disk: &dyn Disk, dir: &Path) -> Result<()> {
+    disk.create_dir(dir)?;
+    Ok(disk.sync_dir(dir)?)
 }
 
 /// Turns a full disk into [`WalError::NoSpace`].

@@ -30,13 +30,14 @@ use std::sync::Arc;
 
 use super::error::{Result, WalError};
 use super::record::{self, Flaw, KIND_SEAL};
-use super::scan::{self, ScanWindow, user_records};
+use super::scan::{self, ScanWindow};
 use super::segment::{
     HEADER_BYTES, NEWEST_VERSION, Segment, SegmentFile, SegmentHeader, VERSION, number_of,
     read_header, segment_path,
 };
 use super::types::{Case, FIRST_LSN, Identity, Lsn};
 use crate::disk::{self, AlignedBuf, Disk, OpenMode};
+use crate::tuning::LOG_UNSEALED_SEARCH_BYTES;
 
 /// The result of opening a log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -71,11 +72,12 @@ pub(super) struct RecoveredLog {
 /// Called with position, kind and payload of a record.
 pub(super) type Visit<'v> = dyn FnMut(Lsn, u8, &[u8]) + 'v;
 
-/// Recovers the log in `dir`, which must exist.
+/// Recovers the log in `dir`, which must exist, from the record at `first` on if it has one.
 pub(super) fn recover(
     disk: &dyn Disk,
     dir: &Path,
     identity: Identity,
+    first: Lsn,
     visit: &mut Visit<'_>,
 ) -> Result<RecoveredLog> {
     let names = disk.list(dir)?;
@@ -98,16 +100,24 @@ pub(super) fn recover(
     let segments = into_segments(files)?;
     let Some(last) = segments.last() else {
         if let Some(file) = &next {
-            check_headerless(file, FIRST_LSN)?;
+            check_headerless(file, FIRST_LSN, u64::MAX)?;
         }
         return Ok(empty(spares, next.is_some()));
     };
     let mut walk = LogWalk::new(&segments);
-    for (at, segment) in segments.iter().enumerate() {
+    let skipped = walk.skip_to(first)?;
+    for (at, segment) in segments.iter().enumerate().skip(skipped) {
         walk.segment(segment, segments.get(at + 1).map(|next| &**next), visit)?;
     }
     if let Some(file) = &next {
-        check_headerless(file, walk.lsn)?;
+        // Behind a segment without a seal, it can have records only if the seal was lost too.
+        let is_sealed = walk.last_kind == KIND_SEAL;
+        let bytes = if is_sealed {
+            u64::MAX
+        } else {
+            LOG_UNSEALED_SEARCH_BYTES
+        };
+        check_headerless(file, walk.lsn, bytes)?;
     } else if walk.last_kind == KIND_SEAL {
         return Err(missing(dir, last.number + 1, walk.lsn));
     }
@@ -129,7 +139,7 @@ pub(super) fn recover(
     Ok(RecoveredLog {
         recovered,
         spares,
-        prev_crc: walk.prev_crc,
+        prev_crc: walk.prev_crc.unwrap_or(0),
         last_kind: walk.last_kind,
         segments,
     })
@@ -243,10 +253,10 @@ fn into_segments(files: Vec<SegmentFile>) -> Result<Vec<Arc<Segment>>> {
     Ok(segments)
 }
 
-/// Fails if a file without a header has a record at or after `end`. The header must then have
-/// been damaged later.
-fn check_headerless(file: &Segment, end: Lsn) -> Result<()> {
-    let Some((offset, lsn)) = scan::find_any_record(file, end)? else {
+/// Fails if a file without a header has a record at or after `end` in its first `bytes`. The header
+/// must then have been damaged later.
+fn check_headerless(file: &Segment, end: Lsn, bytes: u64) -> Result<()> {
+    let Some((offset, lsn)) = scan::find_any_record(file, end, bytes)? else {
         return Ok(());
     };
     let what = format!(
@@ -259,9 +269,12 @@ fn check_headerless(file: &Segment, end: Lsn) -> Result<()> {
 struct LogWalk<'s> {
     segments: &'s [Arc<Segment>],
     lsn: Lsn,
+    /// Records before this position are not visited.
+    first: Lsn,
     /// The position of the last intact group.
     last_group: Lsn,
-    prev_crc: u32,
+    /// The checksum of the last record, unless none was read yet.
+    prev_crc: Option<u32>,
     /// The kind of the last record in the segment, or 0 if there is none.
     last_kind: u8,
     records: u64,
@@ -276,12 +289,41 @@ impl<'s> LogWalk<'s> {
         Self {
             segments,
             lsn,
+            first: 0,
             last_group: lsn,
-            prev_crc: 0,
+            prev_crc: None,
             last_kind: 0,
             records: 0,
             end: (Flaw::Empty, 0),
         }
+    }
+
+    /// Goes to the group with the record at `first`, if that group is intact. Returns the number of
+    /// segments before the walk's position.
+    fn skip_to(&mut self, first: Lsn) -> Result<usize> {
+        let after = self.segments.partition_point(|it| it.base_lsn <= first);
+        if let Some(at) = after.checked_sub(1)
+            && let Some(group) = scan::group_of(&self.segments[at], first)?
+        {
+            self.lsn = group;
+            self.first = first;
+            return Ok(at);
+        }
+        Ok(0)
+    }
+
+    /// Fails unless the walk has ended where `segment` begins.
+    fn enter(&mut self, segment: &Segment) -> Result<()> {
+        let header_crc = read_header(&*segment.file)?.map_or(0, |header| header.prev_crc);
+        if self.lsn != segment.base_lsn || self.prev_crc.is_some_and(|crc| crc != header_crc) {
+            let end = self.lsn;
+            let what =
+                format!("the segment does not follow the one before it, which ends at lsn {end}");
+            return Err(damaged_header(segment, &what, Some(segment.base_lsn)));
+        }
+        self.prev_crc = Some(header_crc);
+        self.last_kind = 0;
+        Ok(())
     }
 
     /// Visits the records of one segment. If there is a next segment, this one must be
@@ -292,17 +334,10 @@ impl<'s> LogWalk<'s> {
         next: Option<&Segment>,
         visit: &mut Visit<'_>,
     ) -> Result<()> {
-        let header_crc = read_header(&*segment.file)?.map_or(0, |header| header.prev_crc);
-        if self.lsn != segment.base_lsn
-            || (segment.number != self.segments[0].number && self.prev_crc != header_crc)
-        {
-            let end = self.lsn;
-            let what =
-                format!("the segment does not follow the one before it, which ends at lsn {end}");
-            return Err(damaged_header(segment, &what, Some(segment.base_lsn)));
+        let begins_inside = self.prev_crc.is_none() && self.lsn > segment.base_lsn;
+        if !begins_inside {
+            self.enter(segment)?;
         }
-        self.prev_crc = header_crc;
-        self.last_kind = 0;
         // Sealed segments can be a gigabyte that is never read again.
         let mut window = match next {
             Some(_) => ScanWindow::direct(segment),
@@ -310,7 +345,7 @@ impl<'s> LogWalk<'s> {
         };
         let mut sealed = false;
         while !sealed && self.lsn < segment.limit_lsn() {
-            let (whole, group) = match window.group(self.lsn, Some(self.prev_crc))? {
+            let (whole, group) = match window.group(self.lsn, self.prev_crc)? {
                 Ok(found) => found,
                 Err(bad) => {
                     let lsn = self.lsn + bad.offset as u64;
@@ -319,14 +354,15 @@ impl<'s> LogWalk<'s> {
                 }
             };
             for (offset, kind, payload) in record::records_of(group) {
-                if kind <= record::MAX_KIND {
-                    visit(self.lsn + offset as u64, kind, payload);
+                let lsn = self.lsn + offset as u64;
+                if kind <= record::MAX_KIND && lsn >= self.first {
+                    visit(lsn, kind, payload);
+                    self.records += 1;
                 }
             }
-            self.records += user_records(group);
             self.last_group = self.lsn;
             self.lsn += whole.padded_bytes();
-            self.prev_crc = whole.last_crc;
+            self.prev_crc = Some(whole.last_crc);
             self.last_kind = whole.last_kind;
             sealed = whole.last_kind == KIND_SEAL;
         }

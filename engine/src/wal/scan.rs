@@ -10,11 +10,11 @@ use crate::disk::{AlignedBuf, BLOCK_BYTES, DiskError};
 
 type Result<T> = std::result::Result<T, DiskError>;
 
-/// Bytes read at a time. Opening a log reads all segments, which are usually not in the page
+/// Bytes read at a time. Opening a log reads whole segments, which are usually not in the page
 /// cache, and large reads are faster.
 const WINDOW_BYTES: usize = 4 << 20;
-/// The same for the scrub, which runs beside other work.
-const SCRUB_WINDOW_BYTES: usize = 256 << 10;
+/// The same for a short search, and for the scrub, which runs beside other work.
+const SHORT_WINDOW_BYTES: usize = 256 << 10;
 
 /// A part of a segment in memory.
 pub(super) struct ScanWindow<'s> {
@@ -47,11 +47,10 @@ impl<'s> ScanWindow<'s> {
         }
     }
 
-    /// Creates a window that reads from the device in small steps.
-    pub(super) fn for_scrub(segment: &'s Segment) -> Self {
+    pub(super) fn in_short_steps(self) -> Self {
         Self {
-            at_once: SCRUB_WINDOW_BYTES,
-            ..Self::direct(segment)
+            at_once: SHORT_WINDOW_BYTES,
+            ..self
         }
     }
 
@@ -171,12 +170,37 @@ impl<'s> ScanWindow<'s> {
     }
 }
 
-/// Searches a segment without a header for an intact record at position `least` or later.
-/// Returns its offset and position.
-pub(super) fn find_any_record(file: &Segment, least: Lsn) -> Result<Option<(u64, Lsn)>> {
+/// Returns the position of the group that has a record at `lsn`, if that group is intact.
+pub(super) fn group_of(segment: &Segment, lsn: Lsn) -> Result<Option<Lsn>> {
+    if lsn >= segment.limit_lsn() {
+        return Ok(None);
+    }
+    let mut window = ScanWindow::new(segment).in_short_steps();
+    let head = window.at(segment.offset_of(lsn), RECORD_HEADER_BYTES)?;
+    // With one write at a time, the log was durable up to the record's group.
+    let start = record::decode_header(head, lsn).map(|header| header.durable_lsn);
+    let is_possible = |start: &Lsn| {
+        (segment.base_lsn..=lsn).contains(start) && start.is_multiple_of(BLOCK_BYTES as u64)
+    };
+    let Some(start) = start.ok().filter(is_possible) else {
+        return Ok(None);
+    };
+    let has_it = window.group(start, None)?.is_ok_and(|(_, group)| {
+        record::records_of(group).any(|(offset, ..)| start + offset as u64 == lsn)
+    });
+    Ok(has_it.then_some(start))
+}
+
+/// Searches the first `bytes` of a segment without a header for an intact record at position `least`
+/// or later. Returns its offset and position.
+pub(super) fn find_any_record(
+    file: &Segment,
+    least: Lsn,
+    bytes: u64,
+) -> Result<Option<(u64, Lsn)>> {
     // The base of the segment is unknown, so each record is checked against its own position.
-    let mut window = ScanWindow::new(file);
-    for offset in (HEADER_BYTES..file.file_bytes).step_by(BLOCK_BYTES) {
+    let mut window = ScanWindow::new(file).in_short_steps();
+    for offset in (HEADER_BYTES..file.file_bytes.min(bytes)).step_by(BLOCK_BYTES) {
         let head = window.at(offset, RECORD_HEADER_BYTES)?;
         if head.len() < RECORD_HEADER_BYTES {
             break;

@@ -1,5 +1,5 @@
 //! The scrub of the log: reads sealed segments again from the disk and verifies every group.
-//! The last segment is young, and recovery reads it anyway.
+//! The last segment is young, and recovery reads the part of it that the store lacks.
 
 use std::sync::Arc;
 
@@ -85,7 +85,7 @@ impl LogScrub {
                 header(segment)?.prev_crc
             }
         };
-        let mut window = ScanWindow::for_scrub(segment);
+        let mut window = ScanWindow::direct(segment).in_short_steps();
         // Each step reads at least one group, whatever the budget. So a pass ends.
         loop {
             let group = window.group(self.lsn, Some(prev_crc));

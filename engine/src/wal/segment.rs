@@ -98,6 +98,8 @@ pub(super) struct Segment {
     pub(super) file: Arc<dyn File>,
     /// The size of the file.
     pub(super) file_bytes: u64,
+    /// The bytes that an earlier use of the file is known to have written.
+    pub(super) written_bytes: u64,
 }
 
 impl Segment {
@@ -127,6 +129,7 @@ impl SegmentFile {
             base_lsn: header.map_or(0, |header| header.base_lsn),
             path,
             file_bytes: file.len()?,
+            written_bytes: 0,
             file,
         };
         Ok(Self { segment, header })

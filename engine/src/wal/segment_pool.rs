@@ -1,7 +1,7 @@
 //! The files of coming and of released segments.
 //!
 //! The next segment is prepared in advance, usually by a thread. Released segments are kept to
-//! be used again, because a new one must be filled with zeroes first. The thread keeps all of them
+//! be used again, because a write to a new one also changes the file's metadata. The thread keeps all of them
 //! while the log grows fast. Otherwise only a few stay.
 //!
 //! A node's segments all have the configured size. Those of a *growing* log begin small and double,
@@ -16,7 +16,7 @@
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded, unbounded};
@@ -26,25 +26,17 @@ use super::error::{Result, WalError};
 use super::segment::{HEADER_BYTES, Segment, segment_path, spare_path};
 use super::stats::WalStats;
 use super::types::Lsn;
+use crate::activity::Activity;
 use crate::disk::{AlignedBuf, BLOCK_BYTES, Disk, DiskError, File, OpenMode};
 use crate::tuning::{
-    LOG_BUSY_TIME, LOG_CLOSING_REMOVALS, LOG_FILL_STEP_BYTES, LOG_TIGHT_DISK_BYTES,
-    LOG_UNHURRIED_FILL_STEP_BYTES, LOG_UNHURRIED_PART,
+    LOG_BUSY_TIME, LOG_CLOSING_REMOVALS, LOG_REMOVAL_PAUSE, LOG_REMOVAL_STEP_BYTES,
+    LOG_TIGHT_DISK_BYTES,
 };
 
 /// The size of the first segment of a growing log.
 pub(super) const LEAST_SEGMENT_BYTES: u64 = 64 << 10;
 /// A segment of a growing log takes at most this part of the disk's free space.
 const FREE_PART: u64 = 64;
-
-/// Signals from the log to the thread that fills a segment.
-#[derive(Default)]
-pub(super) struct FillSignals {
-    /// The log is closed, so the segment can be given up.
-    stop: AtomicBool,
-    /// The log will not need the segment soon.
-    has_time: AtomicBool,
-}
 
 /// Creates, reuses and removes segment files.
 pub(super) struct SegmentFiles {
@@ -57,12 +49,12 @@ pub(super) struct SegmentFiles {
     pub(super) spares: Vec<PathBuf>,
     /// Released segments that are not disposed of yet, oldest first.
     pub(super) released: VecDeque<(u64, PathBuf)>,
-    pub(super) signals: Arc<FillSignals>,
 }
 
 impl SegmentFiles {
     /// Prepares segment `number` with room for at least `bytes`.
     pub(super) fn prepare(&mut self, number: u64, bytes: u64) -> Result<Segment> {
+        let _busy = Activity::LogSegment.begin();
         let path = segment_path(&self.dir, number);
         let prepared = self.prepare_at(&path, number, bytes);
         if let Err(WalError::Disk(error)) = &prepared
@@ -77,12 +69,14 @@ impl SegmentFiles {
     }
 
     fn prepare_at(&mut self, path: &Path, number: u64, bytes: u64) -> Result<Segment> {
+        let mut written_bytes = 0;
         let file = match self.spares.last() {
             Some(spare) if !self.disk.exists(path)? => {
                 let file = self.disk.open_log(spare, OpenMode::Existing)?;
                 clear_header(&*file)?;
                 self.disk.rename(spare, path)?;
                 self.spares.pop();
+                written_bytes = file.len()?;
                 file
             }
             _ => {
@@ -99,7 +93,7 @@ impl SegmentFiles {
                 file.truncate(file_size(wanted))?;
             }
         }
-        let file_bytes = fill(&*file, wanted.max(bytes), &self.signals)?;
+        let file_bytes = grow(&*file, wanted.max(bytes))?;
         self.disk.sync_dir(&self.dir)?;
         self.last_bytes = self.last_bytes.map(|_| file_bytes);
         Ok(Segment {
@@ -108,6 +102,7 @@ impl SegmentFiles {
             path: path.to_owned(),
             file,
             file_bytes,
+            written_bytes,
         })
     }
 
@@ -139,12 +134,30 @@ impl SegmentFiles {
         Ok(())
     }
 
+    fn has_extra_spare(&self) -> bool {
+        self.spares.len() > self.config.spare_segments || !self.spares.is_empty() && self.is_tight()
+    }
+
     /// Removes a spare if there are too many. Returns whether it did.
     fn remove_extra_spare(&mut self) -> bool {
-        let is_extra = self.spares.len() > self.config.spare_segments || self.is_tight();
+        let is_extra = self.has_extra_spare();
         let extra = self.spares.pop_if(|_| is_extra);
         // The next start finds a file that stays.
         extra.is_some_and(|spare| self.disk.remove(&spare).is_ok())
+    }
+
+    /// Truncates a spare by one step if there are too many, and removes it at last. Returns whether it
+    /// did either.
+    pub(super) fn shorten_extra_spare(&mut self) -> bool {
+        let Some(spare) = self.spares.last().filter(|_| self.has_extra_spare()) else {
+            return false;
+        };
+        let _busy = Activity::Truncation.begin();
+        let shortened = self.disk.open(spare, OpenMode::Existing).and_then(|file| {
+            let left = file.len()?.saturating_sub(LOG_REMOVAL_STEP_BYTES);
+            file.truncate(left).map(|()| left > 0)
+        });
+        shortened.unwrap_or(false) || self.remove_extra_spare()
     }
 
     fn dispose_or_warn(&mut self, most: usize) {
@@ -170,31 +183,16 @@ fn file_size(bytes: u64) -> u64 {
     bytes.next_multiple_of(HEADER_BYTES).max(2 * HEADER_BYTES)
 }
 
-/// Grows the file to `bytes` of written zeroes, so that later syncs need not write metadata.
-/// Returns the length. Each step is durable before the file grows further, so an interrupted
-/// attempt can be continued.
-fn fill(file: &dyn File, bytes: u64, signals: &FillSignals) -> Result<u64> {
+/// Reserves room for `bytes` in the file, durably. Returns its length.
+fn grow(file: &dyn File, bytes: u64) -> Result<u64> {
     let bytes = file_size(bytes);
-    let mut length = file.len()?;
-    if length >= bytes {
-        return Ok(length);
+    let length = file.len()?;
+    if length < bytes {
+        file.allocate(length, bytes - length)?;
     }
-    let zeroes = AlignedBuf::zeroed(LOG_FILL_STEP_BYTES.min(bytes - length) as usize);
-    while length < bytes {
-        if signals.stop.load(Ordering::Relaxed) {
-            return Err(WalError::Closed);
-        }
-        let step = if signals.has_time.load(Ordering::Relaxed) {
-            LOG_UNHURRIED_FILL_STEP_BYTES.min(bytes - length)
-        } else {
-            LOG_FILL_STEP_BYTES.min(bytes - length)
-        };
-        file.allocate(length, step)?;
-        // Bypasses the page cache, where the zeroes would only take memory.
-        file.write_durable(&zeroes[..step as usize], length)?;
-        length += step;
-    }
-    Ok(bytes)
+    // An earlier attempt may have ended before its sync.
+    file.sync()?;
+    Ok(length.max(bytes))
 }
 
 enum PoolJob {
@@ -217,11 +215,8 @@ pub(super) struct SegmentPool {
     next: NextSegment,
     /// After a failure, the position of the log at which to try again.
     retry_at: Lsn,
-    /// The position of the log from which the thread hurries.
-    hurry_at: Lsn,
     stats: Arc<WalStats>,
     config: WalConfig,
-    signals: Arc<FillSignals>,
     /// `None` if the thread has it.
     files: Option<SegmentFiles>,
     thread: Option<(Sender<PoolJob>, JoinHandle<SegmentFiles>)>,
@@ -230,7 +225,6 @@ pub(super) struct SegmentPool {
 impl SegmentPool {
     pub(super) fn new(files: SegmentFiles, stats: Arc<WalStats>) -> Result<Self> {
         let config = files.config.clone();
-        let signals = files.signals.clone();
         let mut own = None;
         let mut thread = None;
         if config.prepare_in_background {
@@ -247,10 +241,8 @@ impl SegmentPool {
         Ok(Self {
             next: NextSegment::None,
             retry_at: 0,
-            hurry_at: 0,
             stats,
             config,
-            signals,
             files: own,
             thread,
         })
@@ -261,9 +253,6 @@ impl SegmentPool {
     /// sixteenth of a segment.
     pub(super) fn prepare_ahead(&mut self, number: u64, end: Lsn) {
         self.poll(end);
-        if end >= self.hurry_at {
-            self.signals.has_time.store(false, Ordering::Relaxed);
-        }
         if !matches!(self.next, NextSegment::None) || end < self.retry_at {
             return;
         }
@@ -271,8 +260,6 @@ impl SegmentPool {
             let result = files.prepare(number, 0);
             self.arrived(result, end);
         } else if let Some((jobs, _)) = &self.thread {
-            self.hurry_at = end + self.config.segment_bytes / LOG_UNHURRIED_PART;
-            self.signals.has_time.store(true, Ordering::Relaxed);
             let (reply, receiver) = bounded(1);
             if jobs.send(PoolJob::Prepare { number, reply }).is_ok() {
                 self.next = NextSegment::Pending(receiver);
@@ -321,7 +308,6 @@ impl SegmentPool {
 
     /// Returns segment `number` with room for `bytes`. Waits until it is prepared.
     pub(super) fn take(&mut self, number: u64, bytes: u64) -> Result<Segment> {
-        self.signals.has_time.store(false, Ordering::Relaxed);
         if let NextSegment::Pending(receiver) = &self.next {
             let result = receiver.recv().unwrap_or(Err(WalError::Closed));
             self.arrived(result, 0);
@@ -345,7 +331,9 @@ impl SegmentPool {
             result?
         };
         // A group that is larger than a segment gets a larger segment.
-        segment.file_bytes = fill(&*segment.file, bytes, &self.signals)?;
+        if segment.file_bytes < file_size(bytes) {
+            segment.file_bytes = grow(&*segment.file, bytes)?;
+        }
         Ok(segment)
     }
 
@@ -375,10 +363,8 @@ impl SegmentPool {
     /// Ends the thread, and takes the files over.
     fn end_thread(&mut self) {
         if let Some((jobs, thread)) = self.thread.take() {
-            self.signals.stop.store(true, Ordering::Relaxed);
             drop(jobs);
             self.files = thread.join().ok();
-            self.signals.stop.store(false, Ordering::Relaxed);
         }
     }
 }
@@ -390,20 +376,21 @@ impl Drop for SegmentPool {
 }
 
 fn run(mut files: SegmentFiles, queue: &Receiver<PoolJob>) -> SegmentFiles {
+    let mut pause = LOG_BUSY_TIME;
     loop {
-        match queue.recv_timeout(LOG_BUSY_TIME) {
+        match queue.recv_timeout(std::mem::replace(&mut pause, LOG_BUSY_TIME)) {
             Ok(PoolJob::Prepare { number, reply }) => {
                 let _ = reply.send(files.prepare(number, 0));
             }
             Ok(PoolJob::Dispose(released)) => {
                 files.released.extend(released);
+                let _busy = Activity::LogSegment.begin();
                 files.dispose_or_warn(usize::MAX);
             }
             Err(RecvTimeoutError::Timeout) => {
-                while queue.is_empty()
-                    && !files.signals.stop.load(Ordering::Relaxed)
-                    && files.remove_extra_spare()
-                {}
+                if files.shorten_extra_spare() {
+                    pause = LOG_REMOVAL_PAUSE;
+                }
             }
             Err(RecvTimeoutError::Disconnected) => {
                 for _ in 0..LOG_CLOSING_REMOVALS {
@@ -412,36 +399,5 @@ fn run(mut files: SegmentFiles, queue: &Receiver<PoolJob>) -> SegmentFiles {
                 return files;
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::disk::SimDisk;
-
-    #[test]
-    fn steps_are_short_until_the_log_has_grown() {
-        let files = SegmentFiles {
-            disk: Arc::new(SimDisk::new()),
-            dir: "/".into(),
-            config: WalConfig {
-                segment_bytes: 80_000,
-                ..WalConfig::default()
-            },
-            last_bytes: None,
-            spares: Vec::new(),
-            released: VecDeque::new(),
-            signals: Arc::default(),
-        };
-        let mut pool = SegmentPool::new(files, Arc::default()).unwrap();
-        let steps = [0, 9_999, 10_000].map(|end| {
-            pool.prepare_ahead(1, end);
-            let disk = SimDisk::new();
-            let file = disk.open_log(Path::new("/a"), OpenMode::Create).unwrap();
-            fill(&*file, 4 << 20, &pool.signals).unwrap();
-            disk.sync_count()
-        });
-        assert_eq!(steps, [4, 4, 1]);
     }
 }

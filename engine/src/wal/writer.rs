@@ -15,7 +15,7 @@ use super::log::{Committed, Wal};
 use super::reader::WalReader;
 use super::stats::WalStats;
 use super::types::Lsn;
-use crate::pipeline::{NO_TIMEOUT, Next, Task};
+use crate::pipeline::{NO_TIMEOUT, Next, Task, receive};
 use crate::tuning::{FULL_DISK_RETRY_INTERVAL, GROUP_COMMIT_BYTES};
 
 /// The result of one submitted group.
@@ -86,6 +86,8 @@ type Complete<T> = Box<dyn FnMut(Completion<T>) + Send>;
 pub struct LogWriter<T = u64> {
     wal: Wal,
     requests: Receiver<LogRequest<T>>,
+    /// The request that has ended the last sleep.
+    received: Option<LogRequest<T>>,
     complete: Complete<T>,
     /// Groups that were taken off the queue, but not written yet.
     waiting: VecDeque<(T, Group)>,
@@ -118,6 +120,7 @@ impl<T> LogWriter<T> {
         let writer = Self {
             wal,
             requests,
+            received: None,
             complete: Box::new(complete),
             waiting: VecDeque::new(),
             merged: Group::new(),
@@ -131,19 +134,28 @@ impl<T> LogWriter<T> {
 
     /// Takes all requests off the queue. Returns whether it still has a sender.
     pub fn take_requests(&mut self, now: Instant) -> bool {
+        if let Some(request) = self.received.take() {
+            self.take(request, now);
+        }
         loop {
             match self.requests.try_recv() {
-                Ok(LogRequest::Commit(tag, group)) => self.waiting.push_back((tag, group)),
-                Ok(LogRequest::Release(lsn)) => {
-                    self.wal.release(lsn);
-                    // This may have freed space, so try again at once.
-                    self.retry_at = self.retry_at.map(|_| now);
-                }
+                Ok(request) => self.take(request, now),
                 Err(TryRecvError::Empty) => return true,
                 Err(TryRecvError::Disconnected) => return false,
             }
-            self.last_request = Some(now);
         }
+    }
+
+    fn take(&mut self, request: LogRequest<T>, now: Instant) {
+        match request {
+            LogRequest::Commit(tag, group) => self.waiting.push_back((tag, group)),
+            LogRequest::Release(lsn) => {
+                self.wal.release(lsn);
+                // This may have freed space, so try again at once.
+                self.retry_at = self.retry_at.map(|_| now);
+            }
+        }
+        self.last_request = Some(now);
     }
 
     /// Returns whether [`LogWriter::commit_taken`] has groups to write.
@@ -157,8 +169,14 @@ impl<T> LogWriter<T> {
         if self.retry_at.is_some_and(|at| now < at) {
             return;
         }
+        let has_groups = self.has_groups();
         match self.commit_waiting() {
-            Ok(()) => self.retry_at = None,
+            Ok(()) => {
+                self.retry_at = None;
+                if has_groups {
+                    self.wal.zero_ahead(); // while the callers get their results
+                }
+            }
             Err(error) => {
                 if self.retry_at.is_none() {
                     tracing::error!("writes wait: {error}");
@@ -290,6 +308,10 @@ impl<T> Task for LogWriter<T> {
 
     fn queue(&self) -> &Receiver<LogRequest<T>> {
         &self.requests
+    }
+
+    fn sleep(&mut self, limit: Duration) {
+        self.received = receive(&self.requests, limit);
     }
 
     fn turn(&mut self, now: Instant) -> std::result::Result<Next, Infallible> {

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use raft::eraftpb::{Entry, Message, MessageType};
-use varve_engine::backend::Applied;
 use varve_engine::mvcc::LeaseChange;
 use varve_engine::wal::{Committed, Group, Lsn};
 use varve_types::ApiError;
@@ -149,9 +148,6 @@ pub(crate) enum EntryData {
 pub(crate) enum ApplyJob {
     /// Applies a committed entry.
     Entry(ToApply),
-    /// Speculative apply: applies an entry while it is written and replicated. Nothing is published
-    /// unless the next job is this entry, committed.
-    Speculate(Applied, Bytes),
     /// Replaces the store by one that another member sent.
     Install(Box<LoadedStore>),
     /// Compares this member's state with the leader's once it has applied the same index.

@@ -96,7 +96,6 @@ impl LogWrites {
     }
 
     /// Returns the durable hard state.
-    #[cfg(test)]
     pub(crate) fn durable(&self) -> &HardState {
         &self.durable
     }

@@ -20,6 +20,7 @@
 //! | [`transfers`] | how much of the log other members still need |
 //! | [`state_comparison`] | whether the members' states are the same |
 //! | [`health`] | whether the log or the store is stalled, and how long log writes take |
+//! | [`idle`] | nothing: it decides how long the core may sleep |
 //! | [`leases`] | when leases end, and what a quorum knows of their keep-alives |
 //! | [`stopwatch`] | the times of proposals, for reports about slow requests |
 //!
@@ -34,6 +35,7 @@ mod committed;
 pub(crate) mod early_commit;
 mod elections;
 mod health;
+mod idle;
 pub(crate) mod io;
 mod leadership;
 pub(crate) mod leases;

@@ -193,6 +193,11 @@ impl ReadIndex {
         }
     }
 
+    /// Returns whether readers wait for their round to begin.
+    pub(crate) fn has_queued(&self) -> bool {
+        !self.queued.is_empty()
+    }
+
     /// Refuses readers whose deadline has passed, and makes rounds without an answer due again. Runs
     /// once a tick.
     pub(crate) fn expire(&mut self, now: u64) {

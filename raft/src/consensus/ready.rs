@@ -1,9 +1,7 @@
 //! From what raft-rs has ready to log writes, messages and entries to apply.
 
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
-use varve_engine::backend::Applied;
 use varve_engine::wal::{Committed, Group};
-use varve_types::opcode;
 
 use super::io::{ApplyJob, ToChange, TurnOutput};
 use super::log_writes::PendingWrite;
@@ -14,7 +12,6 @@ use super::replica::Replica;
 use crate::error::RaftError;
 use crate::log::{entry, record};
 use crate::membership::change::{self, Tagged};
-use crate::tuning::MAX_SPECULATIVE_COMMANDS;
 
 impl Replica {
     /// Handles one [`raft::Ready`], top to bottom as raft-rs demands.
@@ -77,33 +74,7 @@ impl Replica {
         }
         self.committed.push(committed);
         self.hand_out_settled();
-        if let Some(entry) = entries.first()
-            && self.is_worth_speculating(entry)
-        {
-            let term = entry.term;
-            let index = entry.index;
-            let job = ApplyJob::Speculate(Applied { term, index }, entry.data.clone());
-            self.committed.push_job(job);
-        }
         Ok(())
-    }
-
-    /// Returns whether the applier is about to be idle, and a client of this member waits for a few
-    /// writes of keys in the next entry.
-    fn is_worth_speculating(&self, entry: &Entry) -> bool {
-        let handed = self.committed.handed();
-        let writes_keys = |(number, (opcode, _))| {
-            number < MAX_SPECULATIVE_COMMANDS
-                && matches!(opcode, opcode::PUT | opcode::TXN | opcode::DELETE_RANGE)
-        };
-        entry.index == handed + 1
-            && handed <= self.raft.applied + 1
-            && is_proposal(entry)
-            && !change::is_change(entry)
-            && entry::decode(&entry.data).is_ok_and(|(header, proposals)| {
-                header.proposer == self.raft.own_id()
-                    && proposals.raw_commands().enumerate().all(writes_keys)
-            })
     }
 
     /// Begins the log again after the snapshot of a store from another member.

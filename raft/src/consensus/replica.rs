@@ -37,6 +37,7 @@ use super::transfers::Transfers;
 use crate::error::RaftError;
 use crate::log::record::Marker;
 use crate::log::replay::Replayed;
+use crate::log::summary::LogSummary;
 use crate::membership::Membership;
 use crate::responder::{ReadView, Responder};
 use crate::tuning::STUCK_STORE_ELECTION_TIMEOUTS;
@@ -363,7 +364,7 @@ impl Replica {
         if keep_after < log.first() || self.install.is_recording() {
             return Ok(());
         }
-        let Some(term) = log.term_at(keep_after) else {
+        let Some(marker) = self.marker_at(keep_after) else {
             return Ok(());
         };
         let first = log.slot(keep_after + 1).map(|slot| slot.lsn);
@@ -371,14 +372,27 @@ impl Replica {
             return Ok(()); // its position is not known yet; the next checkpoint will do
         }
         self.raft.raw.mut_store().compact(keep_after);
-        let marker = Marker {
-            index: keep_after,
-            term,
+        self.writes.restate(&marker, first)
+    }
+
+    /// Returns the marker for a log that begins after entry `index`, if this one knows its term.
+    fn marker_at(&self, index: u64) -> Option<Marker> {
+        Some(Marker {
+            index,
+            term: self.raft.raw.store().term_at(index)?,
             store: self.install.store,
             reset: false,
             membership: (*self.raft.membership).clone(),
-        };
-        self.writes.restate(&marker, first)
+        })
+    }
+
+    /// Returns the summary of the log up to the applied entry `last`, unless it is being replaced.
+    pub(crate) fn summarize_log(&self, last: u64) -> Option<LogSummary> {
+        let log = self.raft.raw.store();
+        let marker = self
+            .marker_at(log.first() - 1)
+            .filter(|_| !self.install.is_recording())?;
+        LogSummary::of(log, marker, self.writes.durable(), last)
     }
 
     /// Sends queued requests on their way, if there is a leader.

@@ -32,6 +32,7 @@ use crate::data_dir::meta;
 use crate::data_dir::store_files::StoreFiles;
 use crate::data_dir::whole_file;
 use crate::error::RaftError;
+use crate::log::summary;
 use crate::membership::Membership;
 use crate::membership::identity;
 use crate::paths::{HEALING_FILE, REMOVED, SET_ASIDE};
@@ -242,7 +243,9 @@ fn parts(config: &Config, directory: &str) -> [FileGroup; 3] {
             Some(dir) => dir.join(directory),
             None => target.join("wal"),
         },
-        has: |name| name.ends_with(".wal") || name.ends_with(".spare"),
+        has: |name| {
+            name.ends_with(".wal") || name.ends_with(".spare") || name == summary::FILE_NAME
+        },
     };
     let in_data_dir = |has| FileGroup {
         from: config.data_dir.clone(),

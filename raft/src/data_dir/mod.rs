@@ -48,6 +48,7 @@ use crate::error::RaftError;
 use crate::log::RaftLog;
 use crate::log::record::{self, Marker};
 use crate::log::replay::{Replay, Replayed};
+use crate::log::summary::{LogSummary, SummaryFile};
 use crate::membership::Membership;
 
 /// The parts of a member after its data directory was opened.
@@ -71,9 +72,9 @@ pub(crate) fn open(config: &Config, wal_config: WalConfig) -> Result<Started, Ra
     let identity = owner.identity;
     log_dir::check(config, &owner)?;
 
-    let (mut wal, replay) = open_log(config, wal_config.clone(), identity)?;
+    let (mut wal, replayed) = open_log(config, &wal_config, identity)?;
     let files = StoreFiles::of(config);
-    let replayed = match replay.finish(wal.reader())? {
+    let replayed = match replayed {
         Some(replayed) => replayed,
         None => create_log(&mut wal, &files, &bootstrap, &owner, config)?,
     };
@@ -129,17 +130,36 @@ pub(crate) fn open(config: &Config, wal_config: WalConfig) -> Result<Started, Ra
     })
 }
 
-/// Opens the log and replays its records.
+/// Opens the log and replays its records, if it has any. Skips those that its summary covers.
 fn open_log(
     config: &Config,
-    wal_config: WalConfig,
+    wal_config: &WalConfig,
     identity: Identity,
-) -> Result<(Wal, Replay), RaftError> {
+) -> Result<(Wal, Option<Replayed>), RaftError> {
+    let summary = SummaryFile::new(config, identity).read();
+    if let Some(summary) = summary.filter(|_| !config.initial_corrupt_check) {
+        match replay_log(config, wal_config, identity, Some(summary)) {
+            Err(RaftError::Inconsistent(why)) => {
+                tracing::warn!("reading the whole log, because with its summary {why}");
+            }
+            opened => return opened,
+        }
+    }
+    replay_log(config, wal_config, identity, None)
+}
+
+fn replay_log(
+    config: &Config,
+    wal_config: &WalConfig,
+    identity: Identity,
+    summary: Option<LogSummary>,
+) -> Result<(Wal, Option<Replayed>), RaftError> {
     let mut replay = Replay::new(config.log_cache_bytes);
+    let first = summary.map_or(0, |summary| replay.resume_after(summary));
     let visit = &mut |lsn, kind, payload: &[u8]| replay.visit(lsn, kind, payload);
     let disk = config.disk.clone();
     let dir = wal_dir(config);
-    let (wal, recovered) = Wal::open(disk, &dir, wal_config, identity, visit)
+    let (wal, recovered) = Wal::open_from(first, disk, &dir, wal_config.clone(), identity, visit)
         .map_err(|error| log_dir::explain(config, identity, error))?;
     tracing::info!(
         "log: {:?}, {} in {}, {} bytes cut",
@@ -148,7 +168,8 @@ fn open_log(
         counted(recovered.segments, "segment"),
         recovered.truncated_bytes
     );
-    Ok((wal, replay))
+    let replayed = replay.finish(wal.reader())?;
+    Ok((wal, replayed))
 }
 
 /// Returns the membership in the store. The store of a joining member has none yet: then the

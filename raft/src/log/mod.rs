@@ -12,6 +12,7 @@
 //! | `record` | the bytes of a record in the write-ahead log |
 //! | `entry` | the bytes in an entry: proposals and their commands |
 //! | `replay` | rebuilds the log after a restart |
+//! | `summary` | lets a restart skip the records that the store has |
 //! | `inspect` | describes records for `varvectl` |
 //!
 //! # Invariants
@@ -26,6 +27,7 @@ pub(crate) mod entry;
 pub mod inspect;
 pub(crate) mod record;
 pub(crate) mod replay;
+pub(crate) mod summary;
 
 use std::cell::RefCell;
 use std::collections::{HashMap, VecDeque};

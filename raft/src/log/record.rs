@@ -111,14 +111,18 @@ fn decode_entry(payload: Bytes) -> Result<Entry, DecodeError> {
 
 fn decode_hard_state(payload: &[u8]) -> Result<HardState, DecodeError> {
     let mut reader = Reader::new(payload);
-    let state = HardState {
+    let state = read_hard_state(&mut reader)?;
+    reader.finish()?;
+    Ok(state)
+}
+
+pub(super) fn read_hard_state(reader: &mut Reader<'_>) -> Result<HardState, DecodeError> {
+    Ok(HardState {
         term: reader.u64("term")?,
         vote: reader.u64("vote")?,
         commit: reader.u64("commit")?,
         ..HardState::default()
-    };
-    reader.finish()?;
-    Ok(state)
+    })
 }
 
 fn decode_marker(payload: &[u8]) -> Result<Marker, DecodeError> {

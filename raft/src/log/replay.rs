@@ -12,6 +12,7 @@ use varve_engine::wal::{Lsn, WalReader};
 use crate::error::RaftError;
 use crate::log::entry;
 use crate::log::record::{self, LogRecord, Marker};
+use crate::log::summary::LogSummary;
 use crate::log::{EntrySlot, RaftLog};
 use crate::membership::change;
 
@@ -26,6 +27,10 @@ pub(crate) struct Replay {
     hard_state: HardState,
     marker: Option<Marker>,
     error: Option<RaftError>,
+    /// The summary, until the first record shows whether the log begins at its last entry.
+    summary: Option<LogSummary>,
+    /// Markers before this index are older than that of the summary.
+    summarized_from: u64,
 }
 
 /// The rebuilt log.
@@ -45,12 +50,42 @@ impl Replay {
         }
     }
 
+    /// Takes `summary` for the records before its last entry, if that is the first one to be visited.
+    /// Returns its position.
+    pub(crate) fn resume_after(&mut self, summary: LogSummary) -> Lsn {
+        self.summary.insert(summary).resume_at()
+    }
+
+    /// Begins with the summary, whose last entry must be `first`.
+    fn adopt(&mut self, summary: LogSummary, lsn: Lsn, first: &LogRecord) -> Result<(), RaftError> {
+        let is_last = |entry: &Entry| {
+            entry.index == summary.last()
+                && summary.slots.last() == Some(&EntrySlot::of(entry, lsn))
+        };
+        if !matches!(first, LogRecord::Entry(entry) if is_last(entry)) {
+            return Err(RaftError::Inconsistent(
+                "it does not fit its summary".to_owned(),
+            ));
+        }
+        self.slots = summary.slots.into_iter().map(|slot| (slot, None)).collect();
+        self.first = summary.marker.index + 1;
+        self.summarized_from = summary.marker.index;
+        self.newest_change = summary.newest_change;
+        self.hard_state = summary.hard_state;
+        self.marker = Some(summary.marker);
+        Ok(())
+    }
+
     /// Adds the next record. [`Replay::finish`] returns the first error.
     pub(crate) fn visit(&mut self, lsn: Lsn, kind: u8, payload: &[u8]) {
         if self.error.is_some() {
             return;
         }
-        match record::decode(lsn, kind, Bytes::copy_from_slice(payload)) {
+        let mut record = record::decode(lsn, kind, Bytes::copy_from_slice(payload));
+        if let Some(summary) = self.summary.take().filter(|it| it.resume_at() == lsn) {
+            record = record.and_then(|first| self.adopt(summary, lsn, &first).map(|()| first));
+        }
+        match record {
             Ok(LogRecord::HardState(state)) => self.hard_state = state,
             Ok(LogRecord::Entry(entry)) => match entry::unknown_format(&entry) {
                 None => self.entry(lsn, entry),
@@ -106,6 +141,9 @@ impl Replay {
     }
 
     fn marker(&mut self, marker: Marker) {
+        if !marker.reset && marker.index < self.summarized_from {
+            return;
+        }
         if marker.reset || self.first == 0 || marker.index >= self.last() {
             self.slots.clear();
             self.first = marker.index + 1;

@@ -57,13 +57,23 @@ impl AppliedMember {
         for (responder, outcome) in batch.answers {
             responder.respond(outcome.map(|()| self.shared.membership.load_full()));
         }
-        self.shared.input(TurnInput::Applied {
+        let shared = &self.shared;
+        let applied_index = &shared.metrics.applied_index;
+        applied_index.fetch_max(batch.index, Ordering::Relaxed);
+        let is_news = batch.membership.is_some() || batch.has_new_auth;
+        let input = TurnInput::Applied {
             index: batch.index,
             membership: batch.membership,
             changes: batch.changes,
             leases: batch.leases,
             state: batch.state,
-        });
+        };
+        if is_news {
+            shared.input(input);
+            shared.observers.wake();
+        } else {
+            shared.report_progress(input);
+        }
     }
 
     /// Replaces the store by one that another member sent, and removes the old files.
@@ -141,18 +151,14 @@ impl Machine for AppliedMember {
     type Error = RaftError;
 
     fn apply(&mut self, jobs: &mut VecDeque<ApplyJob>) -> Result<(), RaftError> {
-        if let Some(job @ (ApplyJob::Entry(_) | ApplyJob::Speculate(..))) = jobs.front() {
-            let is_committed = matches!(job, ApplyJob::Entry(_));
+        if let Some(ApplyJob::Entry(_)) = jobs.front() {
             let mut applied = self.state_machine.apply(jobs, self.shared.term());
-            if is_committed && applied.as_ref().is_err_and(RaftError::is_no_space) {
+            if applied.as_ref().is_err_and(RaftError::is_no_space) {
                 // It may make the room that those behind it lack.
                 applied = self.state_machine.apply_first(jobs, self.shared.term());
             }
             self.note_room();
             let is_full = applied.as_ref().is_err_and(RaftError::is_no_space);
-            let Some(applied) = applied.transpose().filter(|_| is_committed || !is_full) else {
-                return Ok(()); // the entry comes again if it is committed
-            };
             self.shared.is_store_full.store(is_full, Ordering::Relaxed);
             if is_full {
                 self.shared.input(TurnInput::StoreFull);
@@ -176,7 +182,7 @@ impl Machine for AppliedMember {
                 Some(ApplyJob::AwaitSurvey(responder)) => self.surveys.push(responder),
                 Some(ApplyJob::Vacuum(responder)) => self.next_vacuum.push(responder),
                 Some(ApplyJob::RefuseVacuums(error)) => self.refuse_vacuums(error),
-                Some(ApplyJob::Entry(_) | ApplyJob::Speculate(..)) | None => {}
+                Some(ApplyJob::Entry(_)) | None => {}
             }
         }
         self.answer_comparison();

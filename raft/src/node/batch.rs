@@ -1,6 +1,6 @@
 //! A batch of entries while it is applied: each command changes the store or the membership.
 //!
-//! Invariant: nothing of a batch shows before it is published. It may be dropped, or fail on a full
+//! Invariant: nothing of a batch shows before it is published. It may fail on a full
 //! disk and come again. So its log lines and counts wait in [`Notices`].
 
 use bytes::Bytes;
@@ -38,6 +38,19 @@ fn operation(opcode: u8) -> usize {
         opcode::LEASE_REVOKE => 5,
         _ => 6,
     }
+}
+
+/// Returns opcode and body of the commands of an entry, unless it has to be read from the log.
+pub(super) fn commands_in_memory(entry: &ToApply) -> impl Iterator<Item = (u8, &[u8])> {
+    commands_in(match &entry.data {
+        EntryData::Here(data) if entry.change.is_none() => data,
+        _ => &[],
+    })
+}
+
+fn commands_in(data: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
+    let decoded = entry::decode(data).ok().into_iter();
+    decoded.flat_map(|(_, proposals)| proposals.raw_commands())
 }
 
 /// The replies to one proposal of a batch.
@@ -93,34 +106,38 @@ impl<'a> ApplyBatch<'a> {
         }
     }
 
-    /// Applies a committed entry of any kind, which has this position in the batch.
-    pub(super) fn apply_committed(
+    /// Applies a committed entry of any kind, which has this position in the batch. `ahead` lists
+    /// its [`commands_in_memory`].
+    pub(super) fn apply_committed<'c>(
         &mut self,
         txn: &mut WriteTxn<'_>,
         entry: &ToApply,
         position: usize,
+        ahead: &mut Lookahead<'c, impl Iterator<Item = (u8, &'c [u8])>>,
         reader: &WalReader,
     ) -> Result<(), RaftError> {
         if let Some(change) = &entry.change {
             self.apply_change(entry.index, position, &change.tagged);
             return Ok(());
         }
-        let data = match &entry.data {
-            EntryData::Here(data) => data,
-            EntryData::At(lsn) => &read_entry(reader, *lsn, entry.index)?.data,
-        };
-        let has_responder = |it| matches!(entry.responders.get(it), Some(Some(_)));
-        self.apply_entry(txn, entry.index, position, data, has_responder)
+        match &entry.data {
+            EntryData::Here(data) => self.apply_entry(txn, entry, position, data, ahead),
+            EntryData::At(lsn) => {
+                let data = &read_entry(reader, *lsn, entry.index)?.data;
+                let ahead = &mut Lookahead::new(commands_in(data));
+                self.apply_entry(txn, entry, position, data, ahead)
+            }
+        }
     }
 
-    /// Applies the commands of an entry. Keeps the replies to the proposals that are awaited.
-    pub(super) fn apply_entry(
+    /// Applies the commands in `data`. Keeps the replies to the proposals that are awaited.
+    fn apply_entry<'c>(
         &mut self,
         txn: &mut WriteTxn<'_>,
-        index: u64,
+        entry: &ToApply,
         entry_position: usize,
         data: &Bytes,
-        is_awaited: impl Fn(usize) -> bool,
+        ahead: &mut Lookahead<'c, impl Iterator<Item = (u8, &'c [u8])>>,
     ) -> Result<(), RaftError> {
         if data.is_empty() {
             return Ok(()); // a new leader's first entry
@@ -128,7 +145,7 @@ impl<'a> ApplyBatch<'a> {
         if let Err(error) = entry::validate(data) {
             // All members have the same bytes, so all of them skip the entry.
             self.notices
-                .error(format!("skipping entry {index}: {error}"));
+                .error(format!("skipping entry {}: {error}", entry.index));
             return Ok(());
         }
         let Ok((header, mut proposals)) = entry::decode(data) else {
@@ -137,19 +154,18 @@ impl<'a> ApplyBatch<'a> {
         if let Some(time) = header.time {
             txn.set_time(time)?;
         }
-        let mut ahead = Lookahead::new(proposals.raw_commands());
         let mut proposal = 0;
         while let Ok(Some((count, commands))) = proposals.next_proposal() {
-            if is_awaited(proposal) {
+            if let Some(Some(_)) = entry.responders.get(proposal) {
                 let mut replies = Vec::with_capacity(count as usize);
-                self.apply_commands(txn, commands, &mut ahead, Some(&mut replies))?;
+                self.apply_commands(txn, commands, ahead, Some(&mut replies))?;
                 self.answers.push(ProposalReplies {
                     entry: entry_position,
                     proposal,
                     replies,
                 });
             } else {
-                self.apply_commands(txn, commands, &mut ahead, None)?;
+                self.apply_commands(txn, commands, ahead, None)?;
             }
             proposal += 1;
         }

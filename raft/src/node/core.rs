@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam::channel::{Receiver, Sender, TryRecvError};
 use raft::eraftpb::Message;
+use varve_engine::activity::Activity;
 use varve_engine::pipeline::{Next, Task};
 use varve_engine::wal::LogQueue;
 
@@ -48,6 +49,8 @@ pub(crate) struct Core {
     /// The replica's unit of time.
     tick: Duration,
     next_tick: Option<Instant>,
+    /// The ticks that the core sleeps through: see [`Replica::deferrable_ticks`].
+    deferred_ticks: u32,
     /// Snapshots whose transfer broke, by member, with the tick at which they expire.
     offers: HashMap<u64, (Arc<Offer>, u64)>,
     last_snapshot_id: u64,
@@ -77,6 +80,7 @@ impl Core {
             clock,
             tick,
             next_tick: None,
+            deferred_ticks: 0,
             offers: HashMap::new(),
             last_snapshot_id: incarnation,
             snapshot_chunk_bytes: config.snapshot_chunk_bytes,
@@ -116,9 +120,29 @@ impl Core {
                 let expired: Vec<_> = expired.map(|(_, offer)| offer).collect();
                 self.release(expired);
             }
+            TurnInput::Checkpointed(index) => return self.checkpointed(*index),
             _ => {}
         }
         self.replica.step(input)
+    }
+
+    /// Releases the log before a checkpoint, and has the summary of the rest written.
+    fn checkpointed(&mut self, index: u64) -> Result<(), RaftError> {
+        self.replica.step(TurnInput::Checkpointed(index))?;
+        if let Some(summary) = self.replica.summarize_log(index) {
+            // If the maintenance has ended, the node ends too.
+            let _ = self
+                .outlets
+                .maintenance
+                .send(MaintenanceJob::Summarize(Box::new(summary)));
+        }
+        Ok(())
+    }
+
+    /// Leaves a summary for the checkpoint that follows the end of the core.
+    fn stop(&self) -> Next {
+        *self.shared.last_summary.lock() = self.replica.summarize_log(self.replica.raft.applied);
+        Next::End
     }
 
     /// Collects the replica's outputs and publishes its status. [`NodeHandle::read`] relies on
@@ -129,6 +153,8 @@ impl Core {
         self.replica.raft.time = (self.clock)();
         self.replica.poll(&mut self.output)?;
         self.shared.set_status(&self.replica.status(), self.tick);
+        self.shared
+            .set_awaits_applier(self.replica.awaits_applier());
         Ok(())
     }
 
@@ -228,6 +254,19 @@ impl Core {
         }
     }
 
+    /// Steps the deferred ticks that have passed. They come before the inputs that have ended the sleep,
+    /// or else a lease would count time from before its keep-alive.
+    fn step_deferred_ticks(&mut self, now: Instant) -> Result<(), RaftError> {
+        for _ in 0..self.deferred_ticks {
+            let Some(due) = self.next_tick.filter(|due| *due <= now) else {
+                break;
+            };
+            self.step(TurnInput::Tick)?;
+            self.next_tick = Some(due + self.tick);
+        }
+        Ok(())
+    }
+
     /// Steps the ticks that are due, and returns the time of the next one.
     ///
     /// A thread that runs late catches up by a few ticks. After a longer pause of the process
@@ -241,6 +280,9 @@ impl Core {
             }
             self.step(TurnInput::Tick)?;
             next += self.tick;
+        }
+        if now >= next {
+            Activity::NoCpu.note();
         }
         if now >= next && self.replica.raft.is_leader() {
             let late = &self.shared.metrics.late_heartbeats;
@@ -260,9 +302,10 @@ impl Task for Core {
 
     fn turn(&mut self, now: Instant) -> Result<Next, RaftError> {
         self.replica.stopwatch.now = Some(now);
+        self.step_deferred_ticks(now)?;
         for _ in 0..MAX_INPUTS_PER_TURN {
             match self.inputs.try_recv() {
-                Ok(TurnInput::Stop) | Err(TryRecvError::Disconnected) => return Ok(Next::End),
+                Ok(TurnInput::Stop) | Err(TryRecvError::Disconnected) => return Ok(self.stop()),
                 Ok(input) => self.step(input)?,
                 Err(TryRecvError::Empty) => break,
             }
@@ -271,6 +314,13 @@ impl Task for Core {
         self.next_tick = Some(next_tick);
         self.poll()?;
         self.carry_out()?;
-        Ok(Next::Within(next_tick - now))
+        if !self.inputs.is_empty() {
+            self.deferred_ticks = 0;
+            return Ok(Next::Now);
+        }
+        self.deferred_ticks = u32::try_from(self.replica.deferrable_ticks()).unwrap_or(0);
+        Ok(Next::Within(
+            next_tick + self.tick * self.deferred_ticks - now,
+        ))
     }
 }

@@ -242,6 +242,14 @@ impl NodeHandle {
         }
     }
 
+    /// Waits until `is_reached`, without polling. The condition may depend on the leader, the members,
+    /// the users and roles, damage, the node's failure, its removal, and whether it must heal.
+    ///
+    /// This is for long-lived tasks: the node remembers each caller until the next such change.
+    pub async fn until(&self, is_reached: impl Fn() -> bool) {
+        self.shared.observers.until(is_reached).await;
+    }
+
     /// Returns the error that stopped the node, if there was one. The process should then exit.
     pub fn failure(&self) -> Option<String> {
         self.shared.failure()

@@ -13,6 +13,7 @@ use varve_types::ApiError;
 use crate::config::Config;
 use crate::consensus::io::{ApplyJob, TurnInput};
 use crate::error::RaftError;
+use crate::log::summary::LogSummary;
 use crate::node::shared::Shared;
 use crate::snapshot::incoming::LoadedStore;
 use crate::snapshot::outgoing::Offer;
@@ -24,6 +25,8 @@ pub(crate) enum MaintenanceJob {
     Discard(Box<LoadedStore>),
     /// Drop a snapshot that is not sent again. It may be the last user of a replaced store.
     Release(Arc<Offer>),
+    /// Write the summary of the log up to the last checkpoint.
+    Summarize(Box<LogSummary>),
 }
 
 pub(crate) struct NodeOwner(Arc<Shared>);
@@ -71,9 +74,13 @@ impl StoreOwner for NodeOwner {
                     }
                 }
                 MaintenanceJob::Release(offer) => drop(offer),
+                MaintenanceJob::Summarize(summary) => write_summary(shared, &summary),
             }
         }
         shared.loading.expire(&shared.files);
+        if shared.known_damage().first.is_some() {
+            shared.observers.wake(); // readers and the scrub tell only the storage engine
+        }
         let position = Position {
             applied: shared.metrics.applied_index.load(Ordering::Relaxed),
             log_end: shared.wal_stats.end_lsn.load(Ordering::Relaxed),
@@ -117,6 +124,15 @@ pub(crate) fn checkpoint(shared: &Shared) -> Result<u64, RaftError> {
     // The memory engine starts empty, so it needs the whole log at the next start.
     if current.backend.name() != memory::NAME {
         shared.input(TurnInput::Checkpointed(index));
+        let last_summary = shared.last_summary.lock().take_if(|it| it.last() <= index);
+        if let Some(summary) = last_summary {
+            write_summary(shared, &summary);
+        }
     }
     Ok(index)
+}
+
+fn write_summary(shared: &Shared, summary: &LogSummary) {
+    let start = shared.wal_stats.start_lsn.load(Ordering::Relaxed);
+    shared.summary_file.write(summary, start);
 }

@@ -62,9 +62,11 @@ impl Histogram {
 pub struct Metrics {
     /// Proposals of this member that wait for their answer.
     pub proposals_pending: AtomicU64,
-    /// Entries that were applied during their write, and published at their commit.
+    /// Stays 0.
+    #[deprecated(note = "entries are applied only after their commit")]
     pub prepared_entries: AtomicU64,
-    /// Entries that were applied during their write in vain, because no commit followed in time.
+    /// Stays 0.
+    #[deprecated(note = "entries are applied only after their commit")]
     pub prepared_entries_dropped: AtomicU64,
     /// Linearizable reads that wait for their answer.
     pub reads_pending: AtomicU64,

@@ -17,7 +17,6 @@
 pub(crate) mod applier;
 mod batch;
 pub(crate) mod clock;
-mod commit_wait;
 pub(crate) mod core;
 pub(crate) mod core_task;
 pub(crate) mod handle;
@@ -25,6 +24,7 @@ pub(crate) mod log_reader;
 pub(crate) mod maintenance;
 pub(crate) mod metrics;
 mod notices;
+mod observers;
 pub(crate) mod offline;
 mod open_batch;
 pub(crate) mod parts;
@@ -224,7 +224,7 @@ impl std::fmt::Debug for Node {
     }
 }
 
-fn settings(config: &Config, member_id: u64) -> Settings {
+pub(crate) fn settings(config: &Config, member_id: u64) -> Settings {
     Settings {
         member_id,
         tick_micros: u64::try_from(config.tick().as_micros()).unwrap_or(u64::MAX),
@@ -264,11 +264,10 @@ impl Threads {
         let Parts {
             core,
             mut log,
-            mut applier,
+            applier,
             maintenance,
             log_reader,
         } = parts;
-        applier.machine.state_machine.queue = Some(applier.queue().clone());
         let (stop_scrub, scrub_queue) = channel::bounded(0);
         let (core_ended, core_end) = channel::bounded(0);
         let core = CoreTask::new(core, Arc::clone(shared), core_ended);

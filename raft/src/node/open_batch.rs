@@ -1,16 +1,14 @@
 //! A batch from its first entry until it is published.
 //!
-//! 1. [`OpenBatch::speculate`] applies an entry before its commit, if the core has sent one.
-//! 2. [`OpenBatch::fill`] applies committed entries until a limit is reached.
-//! 3. [`OpenBatch::publish`] makes all of them visible. A batch that is dropped has no effect.
+//! 1. [`OpenBatch::fill`] applies committed entries until a limit is reached.
+//! 2. [`OpenBatch::publish`] makes all of them visible. A batch that is dropped has no effect.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Instant;
 
 use arc_swap::ArcSwap;
-use bytes::Bytes;
-use varve_engine::backend::Applied;
+use varve_engine::backend::{Applied, Lookahead};
 use varve_engine::mutations::{Mutation, is_on};
 use varve_engine::mvcc::{Published, WriteTxn};
 use varve_engine::wal::WalReader;
@@ -21,7 +19,7 @@ use crate::consensus::reconfiguration::AppliedChange;
 use crate::data_dir::meta;
 use crate::error::RaftError;
 use crate::membership::Membership;
-use crate::node::batch::{ApplyBatch, ChangeOutcome, Operations};
+use crate::node::batch::{ApplyBatch, ChangeOutcome, Operations, commands_in_memory};
 use crate::node::notices::Notices;
 use crate::tuning::{APPLY_BATCH_REPLY_BYTES, AWAITED_BATCH_COMMANDS};
 
@@ -37,7 +35,6 @@ pub(super) struct OpenBatch<'a> {
     entries: usize,
     /// Whether a client of this member waits for one of its entries.
     is_awaited: bool,
-    /// Its start, later by the time that it has waited for a commit.
     started: Instant,
 }
 
@@ -88,28 +85,6 @@ impl<'a> OpenBatch<'a> {
         }
     }
 
-    /// Applies an entry that is not committed yet, then calls `wait_for_commit`. Returns its answer.
-    /// If that is false, the caller must drop the batch.
-    pub(super) fn speculate(
-        &mut self,
-        entry: Applied,
-        data: &Bytes,
-        wait_for_commit: impl FnOnce() -> bool,
-    ) -> Result<bool, RaftError> {
-        self.batch.term = entry.term;
-        self.batch
-            .apply_entry(&mut self.txn, entry.index, 0, data, |_| true)?;
-        let took = self.started.elapsed();
-        if !wait_for_commit() {
-            return Ok(false);
-        }
-        self.started = Instant::now() - took;
-        self.last = entry;
-        self.entries = 1;
-        self.is_awaited = true;
-        Ok(true)
-    }
-
     /// Applies the committed entries at the front of `jobs`, until the batch is full or has
     /// `most_entries`. Entries up to index `replayed` share no batch with later ones, because only
     /// the later ones get the time.
@@ -120,6 +95,7 @@ impl<'a> OpenBatch<'a> {
         replayed: u64,
         reader: &WalReader,
     ) -> Result<(), RaftError> {
+        let mut ahead = Lookahead::new(commands_ahead(jobs, most_entries, self.last.index));
         while self.entries < most_entries
             && !self.is_full()
             && let Some(ApplyJob::Entry(entry)) = jobs.get(self.entries)
@@ -139,7 +115,7 @@ impl<'a> OpenBatch<'a> {
                 break;
             }
             self.batch
-                .apply_committed(&mut self.txn, entry, position, reader)?;
+                .apply_committed(&mut self.txn, entry, position, &mut ahead, reader)?;
             self.is_awaited |= !entry.responders.is_empty();
         }
         Ok(())
@@ -186,6 +162,33 @@ impl<'a> OpenBatch<'a> {
             work,
         })
     }
+}
+
+/// Returns the commands that the next batch will probably apply, so that the pages of many short entries
+/// are read from the disk at the same time. The store has the entries up to index `applied`.
+fn commands_ahead(
+    jobs: &VecDeque<ApplyJob>,
+    most_entries: usize,
+    applied: u64,
+) -> impl Iterator<Item = (u8, &[u8])> {
+    let mut commands = 0;
+    let mut is_awaited = false;
+    let entries = jobs
+        .iter()
+        .take(most_entries)
+        .map_while(move |job| match job {
+            ApplyJob::Entry(entry) if !(is_awaited && commands >= AWAITED_BATCH_COMMANDS) => {
+                is_awaited |= !entry.responders.is_empty();
+                commands += commands_in_memory(entry)
+                    .take(AWAITED_BATCH_COMMANDS as usize)
+                    .count() as u64;
+                Some(entry)
+            }
+            _ => None,
+        });
+    entries
+        .filter(move |entry| entry.index > applied)
+        .flat_map(commands_in_memory)
 }
 
 /// Returns the position `after` a batch, unless a deliberate bug keeps the one `before` it.

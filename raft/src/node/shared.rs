@@ -2,12 +2,13 @@
 //!
 //! Each field is written by one thread, or is a counter or a first-error-wins cell.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use arc_swap::ArcSwap;
 use crossbeam::channel::Sender;
+use parking_lot::Mutex;
 use varve_engine::backend::{Backend, Damage, ScrubStats};
 use varve_engine::mvcc::{Reader, Store, View};
 use varve_engine::wal::{Identity, WalStats};
@@ -19,8 +20,10 @@ use crate::consensus::io::TurnInput;
 use crate::data_dir::Started;
 use crate::data_dir::store_files::StoreFiles;
 use crate::error::RaftError;
+use crate::log::summary::{LogSummary, SummaryFile};
 use crate::membership::Membership;
 use crate::node::metrics::Metrics;
+use crate::node::observers::Observers;
 use crate::snapshot::incoming::Loading;
 use crate::status::ReplicaStatus;
 
@@ -50,6 +53,9 @@ pub(crate) struct Shared {
     /// The core's queue.
     inputs: Sender<TurnInput>,
     wake_core: WakeCore,
+    /// Whether the core has work that waits for the applier.
+    awaits_applier: AtomicBool,
+    pub(crate) observers: Observers,
     /// Replaced by the applier when it installs a snapshot.
     pub(crate) current: ArcSwap<Current>,
     /// Replaced by the applier after membership changes.
@@ -59,6 +65,9 @@ pub(crate) struct Shared {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) wal_stats: Arc<WalStats>,
     pub(crate) files: StoreFiles,
+    pub(crate) summary_file: SummaryFile,
+    /// Left by the core at its end.
+    pub(crate) last_summary: Mutex<Option<LogSummary>>,
     pub(crate) loading: Arc<Loading>,
     /// Bytes of proposals in the core's queue.
     pub(crate) proposal_bytes: AtomicUsize,
@@ -115,12 +124,16 @@ impl Shared {
             identity: started.identity,
             inputs,
             wake_core,
+            awaits_applier: AtomicBool::new(false),
+            observers: Observers::default(),
             current: ArcSwap::from_pointee(Current::of(&started.store, number)),
             membership: Arc::new(ArcSwap::new(Arc::clone(&started.membership))),
             auth: Arc::new(ArcSwap::from_pointee(auth)),
             metrics: Arc::default(),
             wal_stats: started.wal.stats(),
             files: started.files.clone(),
+            summary_file: SummaryFile::new(config, started.identity),
+            last_summary: Mutex::default(),
             loading: Arc::new(loading),
             proposal_bytes: AtomicUsize::new(0),
             peer_bytes: AtomicUsize::new(0),
@@ -143,6 +156,23 @@ impl Shared {
         (self.wake_core)();
     }
 
+    /// Queues the applier's report of a batch. Wakes the core only if it waits for that. Otherwise it
+    /// takes the report with its next input or tick.
+    pub(crate) fn report_progress(&self, applied: TurnInput) {
+        let _ = self.inputs.send(applied);
+        fence(Ordering::SeqCst);
+        if self.awaits_applier.load(Ordering::Relaxed) {
+            (self.wake_core)();
+        }
+    }
+
+    /// Publishes whether the core waits for the applier. The core must look at its queue afterwards:
+    /// either it finds a report there, or the applier sees this.
+    pub(crate) fn set_awaits_applier(&self, awaits: bool) {
+        self.awaits_applier.store(awaits, Ordering::Relaxed);
+        fence(Ordering::SeqCst);
+    }
+
     /// Returns the newest published state.
     pub(crate) fn view(&self) -> Arc<View> {
         self.current.load().reader.view()
@@ -161,6 +191,7 @@ impl Shared {
         let set = |cell: &AtomicU64, value: u64| cell.store(value, Ordering::Relaxed);
         let flag = |cell: &AtomicBool, value: bool| cell.store(value, Ordering::Relaxed);
         let own = &self.status;
+        let observed = (self.leader(), self.must_heal(), self.is_removed());
         set(&own.term, status.term);
         set(&own.leader, status.leader);
         set(&own.last_index, status.last_index);
@@ -176,7 +207,8 @@ impl Shared {
             .store(status.decides_alone, Ordering::SeqCst);
         let metrics = &*self.metrics;
         set(&metrics.committed_index, status.commit_index);
-        set(&metrics.applied_index, status.applied_index);
+        let applied_index = &metrics.applied_index;
+        applied_index.fetch_max(status.applied_index, Ordering::Relaxed);
         set(&metrics.proposals_pending, status.pending_proposals as u64);
         set(&metrics.reads_pending, status.pending_reads as u64);
         set(&metrics.proposals_failed, status.failed_proposals);
@@ -203,6 +235,9 @@ impl Shared {
         let waited_ms = status.log_waits_ticks.saturating_mul(tick_ms);
         set(&metrics.log_waits_ms, waited_ms);
         self.set_stalls(status, waited_ms);
+        if observed != (status.leader, status.must_heal, status.is_removed) {
+            self.observers.wake();
+        }
     }
 
     /// Publishes whether the log and the store are stuck and the member is isolated, and logs each change.
@@ -317,6 +352,7 @@ impl Shared {
         tracing::error!("stopping the node: {reason}");
         let _ = self.failure.set(reason);
         self.input(TurnInput::Stop);
+        self.observers.wake();
     }
 
     /// Stops the node after a panic in `part`.
@@ -340,6 +376,7 @@ impl Shared {
         let text = format!("this member is damaged: {found}");
         if self.damage.set(found).is_ok() {
             tracing::error!("{text}");
+            self.observers.wake();
         }
     }
 

@@ -5,8 +5,6 @@
 //!    how much of the log it contains. Membership changes are part of the batch.
 //! 2. Every member changes its store in the same way and gives the same replies, also for
 //!    commands that do not decode. Only the log decides.
-//! 3. A speculative apply has no effect on the store, the log lines or the metrics until the
-//!    same entry is committed.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,7 +12,6 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
-use crossbeam::channel::Receiver;
 use varve_engine::backend::{Applied, Backend, Upkeep, VacuumExtent};
 use varve_engine::mvcc::{BatchOptions, LiveEvents, Published, Store, View};
 use varve_engine::wal::WalReader;
@@ -29,7 +26,6 @@ use crate::error::RaftError;
 use crate::membership::Membership;
 use crate::node::batch::{ApplyBatch, ChangeOutcome, ProposalReplies};
 use crate::node::clock::{WallClock, wall_clock};
-use crate::node::commit_wait::is_committed;
 use crate::node::metrics::Metrics;
 use crate::node::open_batch::{BatchWork, OpenBatch, PublishedBatch};
 use crate::node::watchers::Watchers;
@@ -66,8 +62,6 @@ pub(crate) struct StateMachine {
     pub(crate) member_id: u64,
     /// See [`Config::slow_apply`](crate::Config::slow_apply).
     pub(crate) slow_apply: Duration,
-    /// The applier's queue, if this thread may wait there for the commit of a speculative batch.
-    pub(crate) queue: Option<Receiver<ApplyJob>>,
     /// When a slow batch was last logged.
     warned_at: Option<Instant>,
 }
@@ -81,6 +75,8 @@ pub(crate) struct AppliedBatch {
     pub(crate) index: u64,
     /// The new membership, if the batch changed it.
     pub(crate) membership: Option<Arc<Membership>>,
+    /// Whether it changed users, roles or the hold of the cluster version.
+    pub(crate) has_new_auth: bool,
     /// The membership changes, in order.
     pub(crate) changes: Vec<AppliedChange>,
     /// How the batch changed the leases.
@@ -126,7 +122,6 @@ impl StateMachine {
             to_compare: None,
             member_id: 0,
             slow_apply: Duration::ZERO,
-            queue: None,
             warned_at: None,
         };
         machine.set_members(membership);
@@ -155,19 +150,15 @@ impl StateMachine {
         if !self.watchers.wanted() {
             options.max_event_bytes = 0;
         }
-        let is_new = match jobs.front() {
-            Some(ApplyJob::Entry(entry)) => entry.index > self.replayed,
-            Some(ApplyJob::Speculate(entry, _)) => entry.index > self.replayed,
-            _ => false,
-        };
+        let is_new =
+            matches!(jobs.front(), Some(ApplyJob::Entry(entry)) if entry.index > self.replayed);
         options.time = self.clock.as_ref().filter(|_| is_new).map(|clock| clock());
         options
     }
 
     /// Applies the entries at the front of `jobs` as one batch, publishes it, answers its
     /// proposals with `term`, and removes the entries. If there are many replies or commands,
-    /// it leaves some entries for the next batch. Returns nothing if the batch began with
-    /// [`ApplyJob::Speculate`], and was dropped.
+    /// it leaves some entries for the next batch.
     ///
     /// Fails if the store or the log does. Nothing has changed then, so the caller can try
     /// again when a full disk has space.
@@ -175,7 +166,7 @@ impl StateMachine {
         &mut self,
         jobs: &mut VecDeque<ApplyJob>,
         term: u64,
-    ) -> Result<Option<AppliedBatch>, RaftError> {
+    ) -> Result<AppliedBatch, RaftError> {
         self.apply_up_to(MAX_APPLY_BATCH_ENTRIES, jobs, term)
     }
 
@@ -184,7 +175,7 @@ impl StateMachine {
         &mut self,
         jobs: &mut VecDeque<ApplyJob>,
         term: u64,
-    ) -> Result<Option<AppliedBatch>, RaftError> {
+    ) -> Result<AppliedBatch, RaftError> {
         self.apply_up_to(1, jobs, term)
     }
 
@@ -193,34 +184,17 @@ impl StateMachine {
         most_entries: usize,
         jobs: &mut VecDeque<ApplyJob>,
         term: u64,
-    ) -> Result<Option<AppliedBatch>, RaftError> {
+    ) -> Result<AppliedBatch, RaftError> {
         let started = Instant::now();
         let options = self.options(jobs);
-        let speculative = jobs.pop_front_if(|job| matches!(job, ApplyJob::Speculate(..)));
-        if let Some(ApplyJob::Speculate(entry, _)) = speculative
-            && !self.can_speculate(entry)
-        {
-            return Ok(None);
-        }
         self.answers.clear();
         let txn = self.store.begin(options)?;
         let empty = ApplyBatch::new(&self.membership, &self.auth, &mut self.answers);
         let mut batch = OpenBatch::new(txn, empty, self.applied, started);
-        if let Some(ApplyJob::Speculate(entry, data)) = speculative {
-            let wait_for_commit = || is_committed(entry, jobs, self.queue.as_ref(), &self.metrics);
-            if !batch.speculate(entry, &data, wait_for_commit)? {
-                return Ok(None);
-            }
-        }
         batch.fill(jobs, most_entries, self.replayed, &self.reader)?;
         let mut published = batch.publish(&self.newest_auth)?;
         self.adopt(&mut published);
-        Ok(Some(self.reply(published, jobs, term)))
-    }
-
-    /// Returns whether `entry` is the store's next one, and no background maintenance waits.
-    fn can_speculate(&self, entry: Applied) -> bool {
-        entry.index == self.applied.index + 1 && !self.store.has_upkeep()
+        Ok(self.reply(published, jobs, term))
     }
 
     /// Takes over the position, the users and the members of a published batch, and shows its log
@@ -228,8 +202,8 @@ impl StateMachine {
     fn adopt(&mut self, published: &mut PublishedBatch) {
         self.applied = published.last;
         std::mem::take(&mut published.notices).show(&self.metrics);
-        if let Some(auth) = published.auth.take() {
-            self.auth = auth;
+        if let Some(auth) = &published.auth {
+            self.auth = Arc::clone(auth);
         }
         if let Some(members) = &published.membership {
             self.set_members(Arc::clone(members));
@@ -264,6 +238,7 @@ impl StateMachine {
         AppliedBatch {
             index: published.last.index,
             membership: published.membership,
+            has_new_auth: published.auth.is_some(),
             changes: published.changes,
             leases: AppliedLeases::Changed(leases),
             state,
@@ -376,6 +351,7 @@ impl StateMachine {
         let batch = AppliedBatch {
             index: self.applied.index,
             membership: Some(self.membership.clone()),
+            has_new_auth: true,
             changes: Vec::new(),
             leases: AppliedLeases::Replaced(leases),
             state: self.state_of(&self.store.view()),

@@ -39,7 +39,7 @@ enum SimEngine {
 }
 
 pub(super) struct Host {
-    config: Config,
+    pub(super) config: Config,
     pub(super) disk: SimDisk,
     engine: SimEngine,
     /// The engines that it has opened, below their compression.
@@ -110,6 +110,7 @@ impl Host {
         // Small, so that transfers break in the middle and resume.
         config.snapshot_chunk_bytes = 4 << 10;
         config.snapshot_checkpoint_bytes = 16 << 10;
+        config.wal_segment_bytes = plan.segment_bytes;
         // The plan decides when the maintenance task runs. A checkpoint is always due then.
         config.checkpoint_interval = Duration::ZERO;
         config.log_cache_bytes = plan.log_cache_bytes;

@@ -6,7 +6,6 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use bytes::Bytes;
 use raft::eraftpb::{Entry, Message, MessageType};
-use varve_engine::backend::Applied;
 use varve_engine::wal::Group;
 use varve_types::{AlarmKind, ClusterVersion};
 
@@ -36,12 +35,8 @@ pub(super) struct Invariants {
     proposed: BTreeMap<(u64, u64), u64>,
     /// By applied index.
     states: BTreeMap<u64, State>,
-    /// For each life of a member: the entry that its applier last got ahead of the commit.
-    speculative: BTreeMap<(u64, u64), Applied>,
     /// The size of the longest message between members.
     longest_message: usize,
-    /// How often another leader has committed a different entry in the place of such a one.
-    pub(super) lost_speculations: u64,
 }
 
 pub(super) fn hash_of(bytes: &[u8]) -> u64 {
@@ -62,15 +57,9 @@ impl Invariants {
         self.leader(node)?;
         self.memory(node)?;
         for job in &output.apply {
-            let life = (node.id, node.life);
-            if let ApplyJob::Speculate(entry, _) = job {
-                self.speculative.insert(life, *entry);
-            } else if let ApplyJob::Entry(entry) = job {
+            if let ApplyJob::Entry(entry) = job {
                 self.to_apply(node, entry)?;
                 self.at_most_once(entry)?;
-                let is_replaced = |it: Applied| it.index == entry.index && it.term != entry.term;
-                let speculative = self.speculative.remove(&life);
-                self.lost_speculations += u64::from(speculative.is_some_and(is_replaced));
             }
         }
         Ok(())

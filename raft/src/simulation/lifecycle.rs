@@ -6,6 +6,7 @@ use super::host::Condition;
 use super::schedule::SECOND;
 use super::world::World;
 use crate::error::RaftError;
+use crate::log::summary::SummaryFile;
 
 impl World {
     /// Starts a member from its disk, unless it runs or its files are damaged.
@@ -21,6 +22,10 @@ impl World {
             Ok(()) => {
                 let life = host.lives;
                 let tick_us = host.tick_us;
+                let identity = host.node.as_ref().map(|node| node.handle.shared.identity);
+                if identity.is_some_and(|it| SummaryFile::new(&host.config, it).read().is_some()) {
+                    self.count("start from a summary of the log");
+                }
                 let first = self.rng.below(tick_us) + 1;
                 self.schedule.after(first, Event::Tick(id, life));
                 self.after_about(self.plan.checkpoint_us, Event::Checkpoint(id, life));

@@ -2,7 +2,7 @@
 //! task its turn.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -107,6 +107,11 @@ pub(super) struct SimNode {
     parts: Parts,
     pub(super) handle: NodeHandle,
     pub(super) planned: Planned,
+    /// Whether an input has woken the core since its last turn.
+    is_woken: Arc<AtomicBool>,
+    /// The ticks that the core may still sleep through, and those that it has.
+    deferrable_ticks: u64,
+    deferred_ticks: u64,
     /// Whether a log write is in progress.
     pub(super) is_syncing: bool,
     notifications: Inbox<Notification>,
@@ -154,6 +159,8 @@ impl SimNode {
         let notifications = Inbox::default();
         let sent = Inbox::default();
         let held = Arc::new(AtomicI64::new(i64::MAX));
+        let is_woken = Arc::new(AtomicBool::new(true));
+        let woken = Arc::clone(&is_woken);
         let surroundings = Surroundings {
             wal: WalConfig {
                 segment_bytes: plan.segment_bytes,
@@ -162,7 +169,7 @@ impl SimNode {
             },
             transport: Box::new(Outbox(sent.clone())),
             watchers: Box::new(Feed(notifications.clone(), Arc::clone(&held))),
-            wake_core: Arc::new(|| {}),
+            wake_core: Arc::new(move || woken.store(true, Ordering::Relaxed)),
             clock: Arc::new(move || clock.load(Ordering::Relaxed)),
             now,
         };
@@ -179,6 +186,9 @@ impl SimNode {
             parts,
             handle,
             planned: Planned::default(),
+            is_woken,
+            deferrable_ticks: 0,
+            deferred_ticks: 0,
             is_syncing: false,
             notifications,
             sent,
@@ -215,6 +225,20 @@ impl SimNode {
         !self.parts.core.inputs.is_empty()
     }
 
+    pub(super) fn is_woken(&self) -> bool {
+        self.is_woken.load(Ordering::Relaxed)
+    }
+
+    /// Lets the core sleep through a tick, if it would. Returns whether it does.
+    pub(super) fn defer_tick(&mut self) -> bool {
+        let sleeps = self.deferrable_ticks > 0;
+        if sleeps {
+            self.deferrable_ticks -= 1;
+            self.deferred_ticks += 1;
+        }
+        sleeps
+    }
+
     pub(super) fn has_jobs(&self) -> bool {
         self.parts.applier.has_jobs()
     }
@@ -227,6 +251,10 @@ impl SimNode {
     pub(super) fn turn(&mut self, invariants: &mut Invariants) -> Result<(), TurnFailure> {
         use TurnFailure::{Member, Violation};
         self.planned.core = false;
+        self.is_woken.store(false, Ordering::Relaxed);
+        for _ in 0..std::mem::take(&mut self.deferred_ticks) {
+            self.parts.core.step(TurnInput::Tick).map_err(Member)?;
+        }
         while let Ok(input) = self.parts.core.inputs.try_recv() {
             if let TurnInput::Persisted { group, .. } = &input {
                 invariants.durable(self, group).map_err(Violation)?;
@@ -238,6 +266,7 @@ impl SimNode {
             .after_turn(self, &self.parts.core.output)
             .map_err(Violation)?;
         self.parts.core.carry_out().map_err(Member)?;
+        self.deferrable_ticks = self.replica().deferrable_ticks();
         Ok(())
     }
 

@@ -23,7 +23,7 @@ impl World {
                 continue;
             };
             let life = node.life;
-            if !node.planned.core && node.has_inputs() {
+            if !node.planned.core && node.is_woken() {
                 node.planned.core = true;
                 let delay = 10 + self.rng.below(100);
                 self.schedule.after(delay, Event::Turn(id, life));
@@ -53,14 +53,19 @@ impl World {
             return;
         };
         self.schedule.after(host.tick_us, Event::Tick(id, life));
+        let is_deferred =
+            host.missed_ticks == 0 && host.node.as_mut().is_some_and(SimNode::defer_tick);
         if !host.is_awake(now) {
             // Like a real node, it catches up on the ticks of one heartbeat interval.
-            host.missed_ticks = (host.missed_ticks + 1).min(self.plan.heartbeat_ticks);
+            let missed = host.missed_ticks + u64::from(!is_deferred);
+            host.missed_ticks = missed.min(self.plan.heartbeat_ticks);
             return;
         }
         let ticks = 1 + std::mem::take(&mut host.missed_ticks);
-        for _ in 0..ticks {
-            self.input(id, TurnInput::Tick);
+        if is_deferred {
+            *self.counts.entry("tick deferred").or_default() += 1;
+        } else {
+            (0..ticks).for_each(|_| self.input(id, TurnInput::Tick));
         }
         self.with_node(id, |node| node.count_disk_ticks(ticks));
         self.check_stalled_leader(id);
@@ -148,6 +153,9 @@ impl World {
             }
             Ok(_) => {}
             Err(error) => return self.failed(id, &error),
+        }
+        if node.has_inputs() && !node.is_woken() {
+            self.count("batch applied without waking the core");
         }
         self.notify_watchers(id);
         self.check_applied(id);

@@ -110,13 +110,6 @@ fn everything_at_once() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn an_entry_that_was_applied_ahead_is_lost_with_its_leader() {
-    let report = runs(Profile::Network, 100);
-    at_least(&report, &[("prepared entry lost with its leader", 2)]);
-}
-
-#[test]
 fn members_come_and_go() {
     let report = runs(Profile::Membership, 20);
     at_least(&report, &[("members changed", 50), ("member joined", 20)]);

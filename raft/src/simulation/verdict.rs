@@ -278,10 +278,6 @@ impl World {
             count("events watched", watcher.seen);
             count("watches resumed", watcher.resumed);
         }
-        let lost = self.invariants.lost_speculations;
-        if lost > 0 {
-            count("prepared entry lost with its leader", lost);
-        }
         count("terms led", self.invariants.terms_led());
         count("starts", self.hosts.values().map(|h| h.lives).sum());
         let mut faults: BTreeMap<String, u64> = BTreeMap::new();

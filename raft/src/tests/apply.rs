@@ -67,39 +67,7 @@ fn counting_machine(store: Store, metrics: Arc<Metrics>) -> StateMachine {
 }
 
 #[test]
-fn a_prepared_entry_is_published_only_by_its_own_commit() {
-    let mut machine = machine(Store::open(Arc::new(Memory::new())).unwrap());
-    let keys = Arc::default();
-    let command = |key| {
-        Command::Put(PutRequest {
-            key,
-            ..PutRequest::default()
-        })
-    };
-    let put = |index, key| to_apply(index, &command(key), &keys);
-    let prepare = |term, index, key| {
-        let entry = varve_engine::backend::Applied { term, index };
-        ApplyJob::Speculate(entry, data_of(index, &command(key)))
-    };
-    let mut run = |jobs: Vec<ApplyJob>| {
-        let mut jobs = VecDeque::from(jobs);
-        let mut published = Vec::new();
-        while !jobs.is_empty() {
-            published.push(machine.apply(&mut jobs, 1).unwrap().map(|it| it.index));
-        }
-        let all = varve_types::KeyRange::Between(b"lost", b"m");
-        assert_eq!(machine.view().count(all, 0).unwrap(), 0);
-        (published, machine.view().revision())
-    };
-    assert_eq!(run(vec![prepare(1, 1, b"lost")]), (vec![None], 1));
-    let replaced = vec![prepare(0, 1, b"lost"), put(1, b"a")];
-    assert_eq!(run(replaced), (vec![None, Some(1)], 2));
-    let committed = vec![prepare(1, 2, b"b"), put(2, b"b"), put(3, b"c")];
-    assert_eq!(run(committed), (vec![Some(3)], 4));
-}
-
-#[test]
-fn a_dropped_batch_counts_no_early_compaction() {
+fn a_failed_batch_counts_no_early_compaction() {
     let metrics = Arc::<Metrics>::default();
     let store = Store::open(Arc::new(Memory::new())).unwrap();
     let mut machine = counting_machine(store, Arc::clone(&metrics));
@@ -115,11 +83,18 @@ fn a_dropped_batch_counts_no_early_compaction() {
     let mut index = 1;
     while machine.view().compacted() <= 0 {
         index += 1;
-        let entry = varve_engine::backend::Applied { term: 1, index };
-        jobs.push_back(ApplyJob::Speculate(entry, data_of(index, &put)));
-        assert!(machine.apply(&mut jobs, 1).unwrap().is_none());
-        assert_eq!(compactions(), 0);
         jobs.push_back(to_apply(index, &put, &keys));
+        jobs.push_back(ApplyJob::Entry(ToApply {
+            index: index + 1,
+            term: 1,
+            data: EntryData::At(u64::MAX / 2), // cannot be read
+            responders: Vec::new(),
+            stages: None,
+            change: None,
+        }));
+        assert!(machine.apply(&mut jobs, 1).is_err());
+        assert_eq!(compactions(), 0);
+        jobs.pop_back();
         machine.apply(&mut jobs, 1).unwrap();
     }
     assert_eq!(compactions(), 1);
@@ -162,7 +137,7 @@ fn a_batch_ends_when_its_answers_get_large() {
     }
     let mut batches = Vec::new();
     while !entries.is_empty() {
-        let batch = machine.apply(&mut entries, 1).unwrap().unwrap();
+        let batch = machine.apply(&mut entries, 1).unwrap();
         assert_eq!(machine.view().applied().index, batch.index);
         batches.push((batch.index, keys.lock().unwrap().len()));
     }
@@ -211,7 +186,7 @@ fn a_batch_that_failed_on_a_full_disk_can_be_repeated_and_is_answered_once() {
         assert_eq!(*keys.lock().unwrap(), [0; 0]);
     }
     disk.set_capacity(None);
-    let batch = machine.apply(&mut entries, 1).unwrap().unwrap();
+    let batch = machine.apply(&mut entries, 1).unwrap();
     assert_eq!((batch.index, entries.len()), (21, 0));
     assert_eq!(metrics.leases_granted.load(Ordering::Relaxed), 1);
     assert_eq!(machine.view().revision(), 21);

@@ -219,10 +219,8 @@ impl Member {
     /// Does the applier's jobs.
     pub(crate) fn apply(&mut self) {
         while let Some(job) = self.jobs.front() {
-            if let ApplyJob::Entry(_) | ApplyJob::Speculate(..) = job {
-                let Some(batch) = self.state_machine.apply(&mut self.jobs, 0).unwrap() else {
-                    continue;
-                };
+            if let ApplyJob::Entry(_) = job {
+                let batch = self.state_machine.apply(&mut self.jobs, 0).unwrap();
                 self.step(TurnInput::Applied {
                     index: batch.index,
                     membership: batch.membership,

@@ -4,6 +4,7 @@ mod apply;
 mod durability;
 mod failover;
 mod hostile;
+mod idle;
 mod log;
 mod member;
 mod overload;

@@ -1,14 +1,19 @@
 //! The log that a replay rebuilds from records.
 
+use std::path::Path;
+use std::sync::Arc;
+
 use bytes::Bytes;
 use raft::eraftpb::{Entry, HardState};
-use varve_engine::disk::SimDisk;
-use varve_engine::wal::{Group, Lsn};
+use varve_engine::disk::{Disk, OpenMode, SimDisk};
+use varve_engine::wal::{Group, Identity, Lsn};
 
 use super::{membership, wal};
+use crate::config::Config;
 use crate::error::RaftError;
 use crate::log::record::{self, Marker};
 use crate::log::replay::{Replay, Replayed};
+use crate::log::summary::{FILE_NAME, LogSummary, SummaryFile};
 
 enum Put {
     Entry(u64, u64),
@@ -24,6 +29,14 @@ const BEGIN: Put = M {
 };
 
 fn replay(records: &[Put]) -> Result<Option<Replayed>, RaftError> {
+    replay_after(None, records)
+}
+
+/// Replays the records that `summary` does not cover.
+fn replay_after(
+    summary: Option<LogSummary>,
+    records: &[Put],
+) -> Result<Option<Replayed>, RaftError> {
     let mut group = Group::new();
     for record in records {
         match *record {
@@ -58,7 +71,8 @@ fn replay(records: &[Put]) -> Result<Option<Replayed>, RaftError> {
         }
     }
     let mut replay = Replay::new(1 << 20);
-    for (offset, kind, payload) in group.iter() {
+    let first = summary.map_or(0, |summary| replay.resume_after(summary));
+    for (offset, kind, payload) in group.iter().filter(|(offset, ..)| offset + 4096 >= first) {
         replay.visit(offset as Lsn + 4096, kind, payload);
     }
     replay.finish(wal(&SimDisk::new()).reader())
@@ -215,4 +229,110 @@ fn an_entry_of_an_unknown_format_is_about_versions_and_no_damage() {
         text.starts_with("entry 7 of the log has format 4"),
         "{text}"
     );
+}
+
+const fn keep_after(index: u64) -> Put {
+    M {
+        index,
+        term: 1,
+        reset: false,
+    }
+}
+
+/// Entries are replaced, the log is released twice, and then a snapshot replaces it.
+#[rustfmt::skip]
+const HISTORY: [Put; 17] = [
+    BEGIN, E(2, 1), E(3, 1), S(3), E(4, 1), E(5, 1), E(6, 1), E(5, 2), keep_after(2), E(6, 2), S(5),
+    keep_after(3), E(7, 2), S(7), M { index: 9, term: 3, reset: true }, E(10, 3), S(10),
+];
+
+/// Returns the summary up to entry `last`, as a member makes it after so many records of [`HISTORY`].
+fn summary_of(records: usize, last: u64) -> Option<LogSummary> {
+    let Replayed {
+        log,
+        hard_state,
+        mut marker,
+    } = replay(&HISTORY[..records]).unwrap().unwrap();
+    marker.reset = false;
+    LogSummary::of(&log, marker, &hard_state, last).filter(|_| last <= hard_state.commit)
+}
+
+#[test]
+fn a_summary_of_any_age_leads_to_the_same_log() {
+    let content = |replayed: Result<Option<Replayed>, _>| {
+        let Replayed {
+            log,
+            hard_state,
+            marker,
+        } = replayed.unwrap().unwrap();
+        let slots: Vec<_> = (log.first()..=log.last()).map(|it| log.slot(it)).collect();
+        (slots, hard_state, marker.index, marker.term, marker.store)
+    };
+    let mut compared = 0;
+    for made in 1..=HISTORY.len() {
+        for summary in (0..=10).filter_map(|last| summary_of(made, last)) {
+            for records in (made..=HISTORY.len()).map(|end| &HISTORY[..end]) {
+                let resumed = replay_after(Some(summary.clone()), records);
+                assert_eq!(content(resumed), content(replay(records)), "{summary:?}");
+                compared += 1;
+            }
+        }
+    }
+    assert!(compared > 100, "{compared}");
+}
+
+#[test]
+fn a_summary_may_be_ahead_of_the_newest_marker() {
+    let replayed = replay_after(summary_of(12, 4), &HISTORY[..11])
+        .unwrap()
+        .unwrap();
+    assert_eq!((replayed.log.first(), replayed.log.last()), (4, 6));
+}
+
+#[test]
+fn the_summary_of_another_log_is_noticed() {
+    let other = [BEGIN, E(2, 2), E(3, 2), S(3)];
+    let error = replay_after(summary_of(4, 3), &other).unwrap_err();
+    assert!(matches!(error, RaftError::Inconsistent(_)), "{error}");
+}
+
+#[test]
+fn a_damaged_or_foreign_file_of_a_summary_is_ignored() {
+    let disk = SimDisk::new();
+    disk.create_dir(Path::new("/data/wal")).unwrap();
+    let open = |_: &Path| unreachable!("no store is opened");
+    let mut config = Config::new("/data", Arc::new(disk.clone()), Arc::new(open));
+    config.wal_segment_bytes = 0;
+    let file_of = |member_id| {
+        SummaryFile::new(
+            &config,
+            Identity {
+                cluster_id: 1,
+                member_id,
+            },
+        )
+    };
+    let summary = summary_of(14, 7).unwrap();
+    file_of(2).write(&summary, 0);
+    assert_eq!(file_of(2).read(), Some(summary));
+    assert_eq!(file_of(3).read(), None);
+
+    let path = Path::new("/data/wal").join(FILE_NAME);
+    let file = disk.open(&path, OpenMode::Existing).unwrap();
+    let mut whole = vec![0; file.len().unwrap() as usize];
+    file.read_exact_at(&mut whole, 0).unwrap();
+    assert_eq!(
+        whole[..28],
+        *b"VARVESUM\x01\0\0\0\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0"
+    );
+    for at in 0..whole.len() {
+        let mut bytes = whole.clone();
+        bytes[at] ^= 0xff;
+        file.write_at(&bytes, 0).unwrap();
+        assert_eq!(file_of(2).read(), None, "byte {at}");
+        // Behind a right checksum, the parser must not panic either.
+        let fields = &bytes[28..bytes.len() - 4];
+        let _ = LogSummary::decode(fields);
+        assert!(LogSummary::decode(&fields[..at.min(fields.len() - 1)]).is_err());
+    }
 }

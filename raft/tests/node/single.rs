@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use varve_engine::backend::memory::Memory;
 use varve_engine::disk::sim::{Fault, FaultOn};
+use varve_engine::disk::{Disk, OpenMode};
 use varve_engine::mvcc::{CommandResponse, View};
 use varve_raft::{InitialCluster, NoTransport, Node};
 use varve_types::{ApiError, Command, MemberAttributes, Quota};
@@ -365,4 +366,34 @@ fn a_full_disk_refuses_writes_until_there_is_space() {
     assert_eq!(crate::common::keys(&view), acknowledged + 2);
     assert_eq!(node.failure(), None);
     assert_eq!(node.status().errors, [""; 0]);
+}
+
+/// Damage shows which records a start reads.
+#[test]
+fn a_start_reads_only_the_log_since_the_checkpoint() {
+    let mut cluster = Cluster::start(1, |_| {});
+    let node = cluster.handle("n0");
+    for _ in 0..50 {
+        put(&node, b"old", b"1").unwrap();
+    }
+    let member = cluster.members.get_mut("n0").unwrap();
+    member.node.take().unwrap().shutdown().unwrap();
+    let segment = member.config.data_dir.join("wal/0000000000000001.wal");
+    let segment = member.disk.open(&segment, OpenMode::Existing).unwrap();
+    segment.write_at(b"rot", 20 * 4096).unwrap();
+    segment.sync().unwrap();
+
+    cluster.boot("n0");
+    put(&cluster.handle("n0"), b"new", b"2").unwrap();
+    cluster.crash("n0", 0);
+    let mut checked = cluster.members["n0"].config.clone();
+    checked.initial_corrupt_check = true;
+    let refusal = Node::start(checked, Box::new(NoTransport), Box::new(())).unwrap_err();
+    assert!(refusal.is_damage(), "{refusal}");
+    cluster.boot("n0");
+    let view = read(&cluster.handle("n0")).unwrap();
+    assert_eq!(
+        (view.revision(), value(&view, b"new").unwrap()),
+        (52, b"2".to_vec())
+    );
 }

@@ -7,9 +7,9 @@
 //! release, the handshake refuses it.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use futures_util::future::join_all;
+use tokio::time::timeout;
 use varve_client::Backoff;
 use varve_raft::{Member, Membership};
 use varve_types::{ClusterVersion, Command, Quota, opcode};
@@ -45,38 +45,63 @@ pub(super) async fn ask_members(service: &Service) -> Option<Answers> {
 
 /// Raises the version, and sets the quota while this member leads.
 pub(super) async fn run(service: Arc<Service>) {
+    let node = &service.node;
     let warnings = LogLimit::new(MAINTENANCE_WARNING_INTERVAL);
-    let mut seen = None;
+    let situation = || {
+        (
+            node.status().leader,
+            node.members(),
+            node.auth().allowed_version(),
+        )
+    };
+    let disconnects = || service.metrics.peers.total(|peer| &peer.disconnects);
     let mut backoff = Backoff::new(AGREEMENT_BACKOFF_MIN, AGREEMENT_BACKOFF_MAX);
-    let mut due = Instant::now();
+    // The lost connections at the last agreement. A member's flags and release change only by a restart.
+    let mut agreed_at = None;
     loop {
-        let members = service.node.members();
-        let leader = service.node.status().leader;
-        let allowed = service.node.auth().allowed_version();
-        let leads = leader == service.identity.member_id;
-        let may_rise = members.cluster_version() < allowed;
-        let situation = Some((leader, members, allowed));
-        if situation != seen {
-            seen = situation;
-            backoff.reset();
-            due = Instant::now();
-        }
-        if leader != 0 && (leads || may_rise) && Instant::now() >= due {
-            if let Some(answers) = ask_members(&service).await {
-                let mut obstacle = raise_version(&service, &answers, allowed).await;
-                if leads {
-                    obstacle = obstacle.or(set_quota(&service, &answers).await);
-                }
-                if let Some(text) = obstacle.filter(|_| backoff.is_at_max())
-                    && warnings.pass().is_some()
-                {
+        let seen = situation();
+        let (leader, members, allowed) = &seen;
+        let leads = *leader == service.identity.member_id;
+        let may_rise = members.cluster_version() < *allowed;
+        let lost = disconnects();
+        if *leader != 0 && (leads || may_rise) && agreed_at != Some(lost) {
+            match agree(&service, leads, *allowed).await {
+                Ok(is_complete) => agreed_at = is_complete.then_some(lost),
+                Err(text) if backoff.is_at_max() && warnings.pass().is_some() => {
                     tracing::warn!("{text}");
                 }
+                Err(_) => {}
             }
-            due = Instant::now() + backoff.advance();
         }
-        tokio::time::sleep(AGREEMENT_BACKOFF_MIN).await;
+        let changed = node.until(|| situation() != seen);
+        if timeout(backoff.advance(), changed).await.is_ok() {
+            backoff.reset();
+            agreed_at = None;
+        }
     }
+}
+
+/// Runs one round. Returns whether all members have answered, or the obstacle.
+async fn agree(
+    service: &Arc<Service>,
+    leads: bool,
+    allowed: ClusterVersion,
+) -> Result<bool, String> {
+    let Some(answers) = ask_members(service).await else {
+        return Ok(false);
+    };
+    let mut obstacle = raise_version(service, &answers, allowed).await;
+    if leads {
+        obstacle = obstacle.or(set_quota(service, &answers).await);
+    }
+    let answered = answers
+        .iter()
+        .filter(|(_, answer)| answer.is_some())
+        .count();
+    obstacle.map_or(
+        Ok(answered + 1 == service.node.members().members().count()),
+        Err,
+    )
 }
 
 /// Raises the version as far as all members follow. Returns why it stays below `allowed`.
@@ -92,7 +117,7 @@ async fn raise_version(
     if version.min(allowed) > current {
         let body = [version.min(allowed).0];
         if let Err(error) = propose_own(&service.node, opcode::CLUSTER_VERSION, &body).await {
-            tracing::debug!("cannot raise the cluster version yet: {error}");
+            return Some(format!("cannot raise the cluster version yet: {error}"));
         }
     }
     (version.max(current) < allowed).then(|| {
@@ -123,7 +148,7 @@ async fn set_quota(service: &Arc<Service>, answers: &Answers) -> Option<String> 
             .write(&Command::Quota(quota))
             .await
         {
-            tracing::debug!("cannot set the quota yet: {error}");
+            return Some(format!("cannot set the quota yet: {error}"));
         }
     }
     (bytes != own.quota_bytes || bytes > 0 && is_early != own.early_compaction).then(|| {

@@ -23,6 +23,7 @@ use crate::service::{
 use crate::slow_log::SlowLog;
 use crate::task::boxed;
 use crate::tuning::FORCED_MEMBER_POLL_INTERVAL;
+use crate::wakes::Courier;
 use crate::watch::{Feed, Hub};
 
 impl RunningNode {
@@ -52,7 +53,13 @@ impl RunningNode {
         let healed_from = varve_raft::healed_from(&raft);
         let damaged_sets = count_damaged_sets(&raft)?;
         let paging = Arc::default();
-        let feed = Feed::new(Arc::clone(&hub), Arc::clone(&paging), audit.clone());
+        let courier = Courier::start().map_err(failed("cannot create a pipe"))?;
+        let feed = Feed::new(
+            Arc::clone(&hub),
+            Arc::clone(&paging),
+            audit.clone(),
+            courier,
+        );
         let node = start_replica(raft, &peers, feed, &core_thread).await?;
         let handle = node.handle().clone();
         if config.force_new_cluster {

@@ -11,7 +11,7 @@ use super::node::RunningNode;
 use crate::config::{Config, Url};
 use crate::service::{Service, encoded, propose_own};
 use crate::task::boxed;
-use crate::tuning::{PUBLISH_RETRY_INTERVAL, STATUS_POLL_INTERVAL};
+use crate::tuning::{LEAVE_RETRY_INTERVAL, PUBLISH_RETRY_INTERVAL};
 
 impl RunningNode {
     /// Logs when the replacement of a damaged member gets its vote.
@@ -21,7 +21,7 @@ impl RunningNode {
             return;
         };
         self.tasks.spawn(boxed(async move {
-            until(|| service.healing().is_none()).await;
+            service.node.until(|| service.healing().is_none()).await;
             tracing::info!(
                 "healed: member {:x} has replaced the damaged member {damaged:x} and votes, \
                  {:.1?} after this start",
@@ -36,7 +36,7 @@ impl RunningNode {
     pub(super) fn watch_corruption(&mut self) {
         let node = self.node.handle().clone();
         self.tasks.spawn(boxed(async move {
-            until(|| node.must_heal()).await;
+            node.until(|| node.must_heal()).await;
             node.report_damage(
                 "its state differs from that of a majority of the members (alarm CORRUPT)"
                     .to_owned(),
@@ -76,12 +76,12 @@ impl RunningNode {
 
     /// Waits until a new member gets its vote.
     pub async fn promoted(handle: NodeHandle) {
-        until(|| !handle.awaits_vote()).await;
+        handle.until(|| !handle.awaits_vote()).await;
     }
 
     /// Waits until the replica fails, and returns the reason.
     pub async fn failed(handle: NodeHandle) -> String {
-        until(|| handle.failure().is_some()).await;
+        handle.until(|| handle.failure().is_some()).await;
         handle.failure().unwrap_or_default()
     }
 
@@ -103,7 +103,7 @@ impl RunningNode {
     /// member serves everything that is intact.
     pub async fn damaged(service: Arc<Service>, config: &Config) -> String {
         let handle = &service.node;
-        until(|| handle.found_damage().is_some()).await;
+        handle.until(|| handle.found_damage().is_some()).await;
         handle.avoid_leading();
         if !config.auto_heal {
             return std::future::pending().await;
@@ -115,25 +115,18 @@ impl RunningNode {
                 tracing::warn!("damage was found, but this member keeps serving: {waits_for}");
                 last = waits_for;
             }
-            tokio::time::sleep(STATUS_POLL_INTERVAL).await;
+            tokio::time::sleep(LEAVE_RETRY_INTERVAL).await;
         }
         handle.found_damage().unwrap_or_default()
     }
 
     /// Waits until this member is removed from the cluster.
     pub async fn removed(handle: NodeHandle) {
-        until(|| handle.is_removed()).await;
+        handle.until(|| handle.is_removed()).await;
     }
 
     /// Waits until other members show that this one was removed while it was down. Needs `--join`.
     pub async fn returned_too_late(service: Arc<Service>) {
         formation::returned_too_late(&service).await;
-    }
-}
-
-/// Waits until a state of the replica is reached.
-async fn until(is_reached: impl Fn() -> bool) {
-    while !is_reached() {
-        tokio::time::sleep(STATUS_POLL_INTERVAL).await;
     }
 }

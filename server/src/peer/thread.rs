@@ -8,15 +8,12 @@
 use std::io;
 use std::os::fd::AsFd;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{Notify, oneshot};
 use varve_client::tls::Stream;
 use varve_raft::{CoreTask, WakeCore};
-
-use crate::tuning::{CORE_PREEMPTION_THRESHOLD, CORE_SPIN_PERIOD};
 
 /// A thread with a runtime of its own. Its tasks and connections end when this is dropped.
 pub struct RuntimeThread {
@@ -92,35 +89,11 @@ impl CoreThread {
 }
 
 async fn run(mut core: CoreTask, wake: Arc<Notify>) {
-    loop {
-        // An idle node does not poll after each tick.
-        let is_busy = core.has_inputs();
-        let Some(limit) = core.turn() else {
-            return;
-        };
-        if !(is_busy && poll(&mut core, limit).await) {
+    while let Some(limit) = core.turn() {
+        if limit.is_zero() {
+            tokio::task::yield_now().await;
+        } else {
             let _ = tokio::time::timeout(limit, wake.notified()).await;
         }
     }
-}
-
-/// Polls the queue, and the sockets of the thread, for a while. Returns whether the core has
-/// something to do.
-async fn poll(core: &mut CoreTask, limit: Duration) -> bool {
-    let started = Instant::now();
-    let mut last = started;
-    while last - started < CORE_SPIN_PERIOD.min(limit) {
-        // Lets the tasks of this thread run, and looks at their sockets.
-        tokio::task::yield_now().await;
-        if core.has_inputs() {
-            return true;
-        }
-        std::thread::yield_now();
-        let now = Instant::now();
-        if now - last > CORE_PREEMPTION_THRESHOLD {
-            return false;
-        }
-        last = now;
-    }
-    core.has_inputs() || limit.is_zero()
 }

@@ -5,7 +5,6 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Instant;
 
-use tokio::runtime::Handle;
 use varve_engine::mvcc::{LiveEvents, View};
 use varve_raft::{Change, Watchers};
 use varve_types::ApiError;
@@ -14,26 +13,31 @@ use super::Hub;
 use crate::audit::AuditLog;
 use crate::paging::Paging;
 use crate::tuning::HISTORY_READER_POLL_INTERVAL_MIN;
-use crate::wakes;
+use crate::wakes::Courier;
 
 /// Hands events to the hub, and knows which history is in use.
 pub(crate) struct Feed {
     hub: Arc<Hub>,
     paging: Arc<Paging>,
     audit: Option<Arc<AuditLog>>,
-    runtime: Handle,
+    courier: Courier,
     /// The compacted revision and the oldest revision in use at the last look.
     last_look: (i64, i64),
     next_look: Option<Instant>,
 }
 
 impl Feed {
-    pub(crate) fn new(hub: Arc<Hub>, paging: Arc<Paging>, audit: Option<Arc<AuditLog>>) -> Self {
+    pub(crate) fn new(
+        hub: Arc<Hub>,
+        paging: Arc<Paging>,
+        audit: Option<Arc<AuditLog>>,
+        courier: Courier,
+    ) -> Self {
         Self {
             hub,
             paging,
             audit,
-            runtime: Handle::current(),
+            courier,
             last_look: (0, 0),
             next_look: None,
         }
@@ -50,7 +54,7 @@ impl Watchers for Feed {
     }
 
     fn answer(&mut self, answer_all: &mut dyn FnMut()) {
-        wakes::together(&self.runtime, answer_all);
+        self.courier.together(answer_all);
     }
 
     fn members_changed(&mut self, change: &Change, outcome: Result<(), ApiError>) {

@@ -27,6 +27,7 @@ use rustc_hash::FxHashSet;
 use super::misses::Misses;
 use super::published_states::Pin;
 use super::view::{StateView, ViewSource};
+use crate::activity::Activity;
 use crate::backend::{BackendError, DamageLog, Result};
 use crate::btree::page::{
     self, Kind, META_PAGES, PAGE_BYTES, SEGMENT_BYTES, SEGMENT_PAGES, TreePage, extent_of,
@@ -184,6 +185,7 @@ impl PageFile {
 
     /// Grows the file by at least `pages` pages. Fails if the disk, the address space or the file is full.
     pub(crate) fn grow(&self, pages: u64, claim: Claim) -> Result<()> {
+        let _busy = Activity::FileGrowth.begin();
         // A truncation may still be running.
         let mut older_maps = lock(&self.length);
         let end = self.end();

@@ -9,6 +9,7 @@ use std::cell::RefCell;
 use std::sync::MutexGuard;
 
 use super::snapshot::root_of;
+use crate::activity::Activity;
 use crate::backend::{
     Applied, BackendError, Batch, Bounds, Direction, Entry, Keep, MAX_TREES, Peek, PeekVisitor,
     Read, Result, Sums, TreeId, Visitor, put_with_copy,
@@ -51,6 +52,7 @@ impl<'b> WriteBatch<'b> {
             let Some((pass, bytes)) = store.space().due_gc(store.page_file()) else {
                 return Ok(batch);
             };
+            let _busy = Activity::GarbageCollection.begin();
             let applied = batch.state.applied;
             let rest = batch.step(pass, bytes);
             match rest.and_then(|rest| batch.finish(applied).map(|()| rest)) {
@@ -269,6 +271,7 @@ impl Batch for WriteBatch<'_> {
         if let Ok(root) = root_of(&self.state.roots, tree)
             && prefetch::read_ahead(&self.pages, root, keys, whole)
         {
+            Activity::ColdPages.note();
             self.pages.set_cold();
         }
     }

@@ -210,3 +210,55 @@ fn a_busy_log_reuses_all_its_segments_and_each_close_removes_a_few() {
     }
     assert_eq!(files("spare"), 1);
 }
+
+/// Opens the log from the record at `first` on, and returns the positions that were visited.
+fn visit_from(disk: &SimDisk, first: Lsn) -> Result<Vec<Lsn>> {
+    let mut visited = Vec::new();
+    let visit = &mut |lsn, _, _: &[u8]| visited.push(lsn);
+    let (mut wal, _) = Wal::open_from(
+        first,
+        Arc::new(disk.clone()),
+        dir(),
+        config(),
+        IDENTITY,
+        visit,
+    )?;
+    wal.sync_mark()?;
+    Ok(visited)
+}
+
+#[test]
+fn an_open_can_begin_at_any_record_and_verifies_all_from_there() {
+    let disk = SimDisk::new();
+    let (mut wal, ..) = open(&disk).unwrap();
+    for _ in 0..12 {
+        commit(&mut wal, &[b"a", &[1; 9000], b"c"]);
+    }
+    drop(wal);
+    let all: Vec<Lsn> = open(&disk)
+        .unwrap()
+        .2
+        .iter()
+        .map(|record| record.0)
+        .collect();
+    for (at, first) in all.iter().enumerate() {
+        assert_eq!(visit_from(&disk, *first).unwrap(), all[at..]);
+        assert_eq!(
+            visit_from(&disk, first + 8).unwrap(),
+            all,
+            "no record is there"
+        );
+    }
+    assert_eq!(visit_from(&disk, u64::MAX).unwrap(), all);
+    // The log has gone on with the right checksum.
+    assert_eq!(open(&disk).unwrap().2.len(), all.len());
+
+    let damaged = all[4];
+    file(&disk, &segment(1))
+        .write_at(b"rot", damaged + 100)
+        .unwrap();
+    for (at, first) in all.iter().enumerate() {
+        let is_behind_its_group = at >= 6;
+        assert_eq!(visit_from(&disk, *first).is_ok(), is_behind_its_group);
+    }
+}

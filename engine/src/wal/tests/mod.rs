@@ -16,6 +16,7 @@ mod log;
 mod mutation;
 mod scrub;
 mod writer;
+mod zeroing;
 
 pub(super) const IDENTITY: Identity = Identity {
     cluster_id: 0xC1,

@@ -118,7 +118,7 @@ fn an_idle_log_notices_that_its_disk_has_space_again() {
     let stats = running.log.stats();
     disk.inject(Fault {
         on: FaultOn::Write,
-        after: 1,
+        after: 2, // the group and the zeroes behind it
         forever: false,
         path_contains: String::new(),
         errno: libc::ENOSPC,

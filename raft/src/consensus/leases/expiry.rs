@@ -17,6 +17,13 @@ use crate::tuning::LEASE_EXPIRIES_PER_SECOND;
 const NO_PROPOSER: u64 = 0;
 
 impl Lessor {
+    /// Returns the ticks until [`Lessor::end_due_leases`] can have work.
+    pub(in crate::consensus) fn ticks_until_due(&self, now: u64) -> u64 {
+        let inquiry_end = self.inquiry.as_ref().map(|inquiry| inquiry.until);
+        let first = self.table.next_timer().into_iter().chain(inquiry_end).min();
+        first.map_or(u64::MAX, |at| at.saturating_sub(now))
+    }
+
     /// Ends the leases whose time is over, and asks for the deadlines that are unsure. The leader
     /// calls it once a tick, if its log takes entries.
     pub(in crate::consensus) fn end_due_leases(&mut self, raft: &mut RaftNode) {

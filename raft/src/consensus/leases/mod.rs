@@ -219,6 +219,11 @@ impl Lessor {
         }
     }
 
+    /// Returns whether questions wait at this leader.
+    pub(super) fn has_questions(&self) -> bool {
+        !self.questions.is_empty()
+    }
+
     /// Begins a round that answers the questions whose index is applied.
     fn begin_round(&mut self, raft: &mut RaftNode) {
         let now = raft.tick;

@@ -171,6 +171,11 @@ impl LeaseTable {
         }
     }
 
+    /// Returns the first tick at which a lease can be [due](LeaseTable::due).
+    pub(super) fn next_timer(&self) -> Option<u64> {
+        self.timers.first().map(|(at, _)| *at)
+    }
+
     /// Returns leases whose deadline has passed or is unknown, and looks at them again at `next`.
     /// At most `most` of them are over for certain. More can be unsure, because after a restart
     /// all are, and those that are over wait behind them.

@@ -1,0 +1,132 @@
+//! The background work of this process, so that the log line of a slow request can name what else ran.
+//!
+//! The record is one for the process, as the disk and the CPUs are. No decision depends on it.
+
+use std::sync::Mutex;
+use std::time::Instant;
+
+use crate::sync::lock;
+use crate::tuning::LEAST_NOTED_ACTIVITY;
+
+/// Work that can delay requests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Activity {
+    /// A checkpoint writes the store's pages.
+    Checkpoint,
+    /// A step of a compaction or a vacuum.
+    Compaction,
+    /// A step of value-log garbage collection.
+    GarbageCollection,
+    /// The store's file grows.
+    FileGrowth,
+    /// The store's file or a spare log segment gives its space back.
+    Truncation,
+    /// The log prepares, begins or releases a segment.
+    LogSegment,
+    /// The log writes zeroes ahead.
+    LogZeroing,
+    /// The applier needs pages that are not in memory.
+    ColdPages,
+    /// The scrub reads the files.
+    Scrub,
+    /// A thread that waits for nothing was late: the process was paused, or had no CPU.
+    NoCpu,
+}
+
+struct Record {
+    /// Steps that have begun and not ended, with their starts.
+    running: Vec<(Activity, Instant)>,
+    /// The end of the last long step of each activity.
+    ended: Vec<(Activity, Instant)>,
+}
+
+static RECORD: Mutex<Record> = Mutex::new(Record {
+    running: Vec::new(),
+    ended: Vec::new(),
+});
+
+/// A step of an activity. It ends when this is dropped.
+#[derive(Debug)]
+#[must_use]
+pub struct ActivityStep(Activity, Instant);
+
+impl Activity {
+    /// Begins a step. It counts only if it takes some milliseconds.
+    pub fn begin(self) -> ActivityStep {
+        let now = Instant::now();
+        lock(&RECORD).running.push((self, now));
+        ActivityStep(self, now)
+    }
+
+    /// Notes that the activity has just happened.
+    pub fn note(self) {
+        let ended = &mut lock(&RECORD).ended;
+        ended.retain(|(activity, _)| *activity != self);
+        ended.push((self, Instant::now()));
+    }
+
+    /// Returns the activities between `start` and now.
+    pub fn since(start: Instant) -> Vec<Self> {
+        let Record { running, ended } = &*lock(&RECORD);
+        let running = running
+            .iter()
+            .filter(|(_, began)| began.elapsed() >= LEAST_NOTED_ACTIVITY);
+        let ended = ended.iter().filter(|(_, at)| *at >= start);
+        let mut all: Vec<_> = running
+            .chain(ended)
+            .map(|(activity, _)| *activity)
+            .collect();
+        all.sort_unstable();
+        all.dedup();
+        all
+    }
+
+    /// Returns the name for log lines.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Checkpoint => "checkpoint",
+            Self::Compaction => "compaction",
+            Self::GarbageCollection => "garbage-collection",
+            Self::FileGrowth => "file-growth",
+            Self::Truncation => "truncation",
+            Self::LogSegment => "log-segment",
+            Self::LogZeroing => "log-zeroing",
+            Self::ColdPages => "cold-pages",
+            Self::Scrub => "scrub",
+            Self::NoCpu => "no-cpu",
+        }
+    }
+}
+
+impl Drop for ActivityStep {
+    fn drop(&mut self) {
+        let Self(activity, began) = *self;
+        if began.elapsed() >= LEAST_NOTED_ACTIVITY {
+            activity.note();
+        }
+        let running = &mut lock(&RECORD).running;
+        if let Some(at) = running.iter().position(|it| *it == (activity, began)) {
+            running.swap_remove(at);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Other tests run the other activities.
+    #[test]
+    fn a_long_step_counts_for_the_requests_that_it_overlaps() {
+        let is_named = |start| Activity::since(start).contains(&Activity::NoCpu);
+        let before = Instant::now();
+        assert!(!is_named(before));
+        let step = Activity::NoCpu.begin();
+        std::thread::sleep(LEAST_NOTED_ACTIVITY);
+        assert!(is_named(Instant::now()));
+        drop(step);
+        assert!(is_named(before));
+        assert!(!is_named(Instant::now() + LEAST_NOTED_ACTIVITY));
+    }
+}

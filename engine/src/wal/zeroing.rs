@@ -1,0 +1,50 @@
+//! Decides where the log writes zeroes ahead of its end.
+//!
+//! A new segment is only allocated. The first write to each of its blocks changes the file's metadata, so
+//! its sync also waits for the file system's journal. Zeroes pay that once for many short groups. For
+//! long groups they would double the bytes, and save little time (`papers/sync-cost.md`).
+
+use std::ops::Range;
+
+use super::segment::Segment;
+use super::types::Lsn;
+use crate::disk::BLOCK_BYTES;
+use crate::tuning::{
+    LOG_GROUP_MEAN_PART, LOG_LONG_GROUP_BYTES, LOG_ZEROING_PART, LOG_ZEROING_STEP_BYTES,
+};
+
+/// The size of recent groups, and the end of the zeroes.
+#[derive(Debug, Default)]
+pub(super) struct Zeroing {
+    /// [`LOG_GROUP_MEAN_PART`] times the moving mean of the groups' bytes.
+    recent_bytes: u64,
+    /// The number of the segment that last got zeroes, and the offset of their end.
+    zeroed: (u64, u64),
+}
+
+impl Zeroing {
+    pub(super) fn note_group(&mut self, bytes: u64) {
+        self.recent_bytes = self.recent_bytes - self.recent_bytes / LOG_GROUP_MEAN_PART + bytes;
+    }
+
+    /// Returns the offsets in `segment` that are to be zeroed now, and counts them as zeroed. They lie
+    /// behind `end`, the end of the log.
+    pub(super) fn take_due(&mut self, segment: &Segment, end: Lsn) -> Option<Range<u64>> {
+        let end = segment.offset_of(end);
+        let zeroed = match self.zeroed {
+            (number, offset) if number == segment.number => offset,
+            _ => 0,
+        };
+        let start = end.max(zeroed).max(segment.written_bytes);
+        let has_long_groups = self.recent_bytes >= LOG_GROUP_MEAN_PART * LOG_LONG_GROUP_BYTES;
+        if has_long_groups || start >= segment.file_bytes.min(end + LOG_LONG_GROUP_BYTES) {
+            return None;
+        }
+        let step = LOG_ZEROING_STEP_BYTES.min(segment.file_bytes / LOG_ZEROING_PART);
+        let stop = segment
+            .file_bytes
+            .min(start + step.next_multiple_of(BLOCK_BYTES as u64));
+        self.zeroed = (segment.number, stop);
+        Some(start..stop)
+    }
+}
