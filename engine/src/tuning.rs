@@ -89,6 +89,12 @@ pub(crate) const GC_LEAST_STEP_BYTES: u64 = 256 << 10;
 pub(crate) const GC_MOST_STEP_BYTES: u64 = 4 << 20;
 /// Closing an embedded store makes a vacuum if dead values exceed the bytes in use by this much.
 pub(crate) const CLOSING_DEAD_BYTES: u64 = 1 << 20;
+/// With more expected writes for each value segment, reads verify whole segments instead of pages. A cloud
+/// volume limits the number of reads, and hardly their size.
+pub(crate) const DENSE_WRITES_PER_SEGMENT: u64 = 4;
+/// After more full segments in a row without a trailer, whole segments are read ahead. An earlier release
+/// has probably written the store.
+pub(crate) const MOST_MISSING_TRAILERS: u32 = 4;
 
 // ---- Growth, vacuum and truncation of the file (`papers/free-space.md`) ----
 

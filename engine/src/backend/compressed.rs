@@ -306,6 +306,7 @@ impl Backend for Compressed<Arc<dyn Backend>> {
         fn durable(&self) -> Applied;
         fn hurry(&self);
         fn lock_in_memory(&self);
+        fn expect_writes(&self, count: u64);
         fn wants_checkpoint(&self, has_time: bool) -> bool;
         fn checkpoint_reason(&self, has_time: bool) -> Option<CheckpointReason>;
         fn lacks_room(&self) -> bool;

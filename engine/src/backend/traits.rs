@@ -64,6 +64,10 @@ pub trait Backend: Send + Sync {
         tracing::warn!("engine {} cannot lock its store in memory", self.name());
     }
 
+    /// Announces that `count` writes of random keys follow at once, as in crash recovery. If they will
+    /// touch most of the store, the engine may read it in larger pieces. The hint holds until the next call.
+    fn expect_writes(&self, _count: u64) {}
+
     // ---- Optional: statistics and checks. ----
 
     /// Returns sizes and the number of readers.

@@ -56,7 +56,7 @@ use crate::backend::{
     Stats, VacuumExtent, ValueStats,
 };
 use crate::disk::{Disk, memory_bytes};
-use crate::tuning::{DIRTY_MEMORY_PART, LEAST_DIRTY_BYTES};
+use crate::tuning::{DENSE_WRITES_PER_SEGMENT, DIRTY_MEMORY_PART, LEAST_DIRTY_BYTES};
 
 pub(crate) use self::operations::LogCoverage;
 pub use self::operations::Options;
@@ -154,6 +154,12 @@ impl Backend for Btree {
 
     fn lock_in_memory(&self) {
         self.memory_lock.begin(self.store.page_file());
+    }
+
+    fn expect_writes(&self, count: u64) {
+        let segments = self.store.space().segments().count;
+        let is_dense = count > DENSE_WRITES_PER_SEGMENT * segments;
+        self.store.page_file().set_dense(is_dense);
     }
 
     fn wants_checkpoint(&self, has_time: bool) -> bool {

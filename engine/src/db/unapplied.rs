@@ -219,6 +219,7 @@ impl Backend for WithoutUnapplied<Arc<dyn Backend>> {
         fn begin(&self) -> Result<Box<dyn Batch + '_>>;
         fn checkpoint(&self) -> Result<Applied>;
         fn durable(&self) -> Applied;
+        fn expect_writes(&self, count: u64);
         fn stats(&self) -> Stats;
         fn damage(&self) -> Damage;
     }

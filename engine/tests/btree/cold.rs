@@ -191,7 +191,7 @@ fn a_long_scan_reads_ahead_and_a_short_one_does_not() {
         };
         snapshot.scan(TREE, all, direction, visit).unwrap();
     };
-    // The first read of a value verifies its segment, which has 16 pages.
+    // The first read of a value may verify its segment, which has 16 pages.
     scan(2, Direction::Backward);
     let (short, _) = cold.resident();
     assert!(short <= before + 40, "{before} pages, then {short}");
@@ -202,6 +202,28 @@ fn a_long_scan_reads_ahead_and_a_short_one_does_not() {
         "{:?}",
         cold.resident()
     );
+}
+
+#[test]
+#[ignore = "needs temporary files on a disk"]
+fn a_cold_get_reads_only_its_pages_and_a_trailer() {
+    let pages_read = |expected_writes| {
+        let cold = Cold::new();
+        let store = open(&cold.path);
+        store.expect_writes(expected_writes);
+        let (before, _) = cold.evicted()?;
+        let snapshot = store.snapshot().unwrap();
+        let found = snapshot.get(TREE, &key(1000)).unwrap();
+        assert_eq!(found.unwrap()[..], value(1000, 0));
+        Some(cold.resident().0 - before)
+    };
+    if let Some(sparse) = pages_read(0)
+        && rustix::param::page_size() == PAGE_BYTES
+    {
+        // A branch, a leaf, the value and the trailer.
+        assert!(sparse <= 4, "{sparse} pages");
+        assert!(pages_read(KEYS.into()) >= Some(16));
+    }
 }
 
 #[test]

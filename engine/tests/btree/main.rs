@@ -22,6 +22,7 @@ mod large_pages;
 mod pace;
 mod readers;
 mod scrub;
+mod trailers;
 mod vacuum;
 mod values;
 

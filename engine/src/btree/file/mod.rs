@@ -3,9 +3,11 @@
 mod cache_hints;
 mod memory_lock;
 mod misses;
+mod page_bits;
 mod page_file;
 mod published_states;
 mod residency;
+mod value_checks;
 mod view;
 
 pub(super) use self::cache_hints::{PAGE_LINES, SLOT_LINES, prefetch_cells};

@@ -10,27 +10,30 @@
 //!   reads.
 //! - Pages below `end` lie inside the newest map. A file that outgrows its map gets a larger
 //!   one. Older maps show the same pages and stay, because readers may point into them.
-//! - A page or segment that was in the file when it was opened is verified before its first use. Its bit
+//! - A page that was in the file when it was opened is verified before its first use. Its bit
 //!   in `verified` is set after that. New pages get their bit at once. A page that is found
-//!   damaged later loses its bit, so that further reads fail.
+//!   damaged later loses its bit, so that further reads fail. `value_checks.rs` does the same for
+//!   the pages of segments.
 #![allow(unsafe_code)] // pages are shared memory; the protocol above guards them
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::atomic::{AtomicPtr, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use arc_swap::ArcSwap;
 use rustc_hash::FxHashSet;
 
 use super::misses::Misses;
+use super::page_bits::PageBits;
 use super::published_states::Pin;
+use super::value_checks::ValueChecks;
 use super::view::{StateView, ViewSource};
 use crate::activity::Activity;
 use crate::backend::{BackendError, DamageLog, Result};
 use crate::btree::page::{
-    self, Kind, META_PAGES, PAGE_BYTES, SEGMENT_BYTES, SEGMENT_PAGES, TreePage, extent_of,
+    self, Extent, Kind, META_PAGES, PAGE_BYTES, SEGMENT_BYTES, SEGMENT_PAGES, TreePage, extent_of,
     run_pages,
 };
 use crate::btree::value_log::{Appender, Segment, Updates};
@@ -45,8 +48,6 @@ const LEAST_MAP_BYTES: usize = 4 << 20;
 const MOST_MAP_BYTES: usize = 1 << 47;
 /// The file ends at a multiple of this: 64 KiB, the largest page of a kernel.
 pub(crate) const LENGTH_UNIT_PAGES: u64 = 16;
-/// Words in a part of [`PageFile::verified`]: enough for 1 GiB of pages.
-const PART_WORDS: usize = 4096;
 
 /// The mapped file.
 #[derive(Debug)]
@@ -65,8 +66,9 @@ pub(crate) struct PageFile {
     /// Older maps whose pages count twice as memory of the process. The next checkpoint unmaps
     /// them, because the writer would wait some 100 ms for each GiB.
     outgrown: Mutex<Vec<Arc<Map>>>,
-    /// One bit per page that needs no verification any more. A part is allocated for its first bit.
-    verified: Box<[OnceLock<Box<[AtomicU64]>>]>,
+    /// The pages outside of segments that need no verification any more.
+    verified: PageBits,
+    pub(super) checks: ValueChecks,
     /// The state that was opened. Its pages are not younger.
     opened: u64,
     /// The disk, if the file must leave room on it for a log that grows with its use.
@@ -139,7 +141,6 @@ impl PageFile {
         let capacity = (most_bytes.min(MOST_MAP_BYTES) / PAGE_BYTES) as u64;
         let end = (file.len().map_err(disk_error)? / PAGE_BYTES as u64).min(capacity);
         let map = reserve(&*file, end, capacity)?;
-        let parts = capacity.div_ceil(64 * PART_WORDS as u64);
         Ok(Self {
             file,
             base: AtomicPtr::new(map.base()),
@@ -148,7 +149,8 @@ impl PageFile {
             end: AtomicU64::new(end),
             length: Mutex::default(),
             outgrown: Mutex::default(),
-            verified: (0..parts).map(|_| OnceLock::new()).collect(),
+            verified: PageBits::new(capacity),
+            checks: ValueChecks::new(capacity),
             opened,
             shared_disk: None,
             opened_segments: Arc::default(),
@@ -354,7 +356,8 @@ impl PageFile {
     /// Writes to the unused end of a segment.
     pub(crate) fn write_values(&self, offset: u64, bytes: &[u8]) -> Result<()> {
         if offset.is_multiple_of(SEGMENT_BYTES) {
-            self.set_verified(offset / PAGE_BYTES as u64);
+            let segment = extent_of((offset / SEGMENT_BYTES) as usize);
+            self.checks.verified.insert(segment);
         }
         self.file.write_at(bytes, offset).map_err(disk_error)
     }
@@ -410,29 +413,13 @@ impl PageFile {
         base.cast::<TreePage>().wrapping_add(number as usize)
     }
 
-    /// Returns the word of `verified` with the bit of a page, if its part exists.
     #[inline]
-    fn verified_word(&self, number: u64) -> Option<&AtomicU64> {
-        let word = (number / 64) as usize;
-        let part = self.verified.get(word / PART_WORDS)?.get()?;
-        part.get(word % PART_WORDS)
-    }
-
-    #[inline]
-    pub(crate) fn is_verified(&self, number: u64) -> bool {
-        let word = self.verified_word(number);
-        word.is_some_and(|word| word.load(Ordering::Acquire) >> (number % 64) & 1 == 1)
+    pub(super) fn is_verified(&self, number: u64) -> bool {
+        self.verified.contains(Extent::one(number))
     }
 
     fn set_verified(&self, number: u64) {
-        // Most pages are reused ones, whose bit is set. Reading it first avoids an atomic
-        // write, which would wait for all stores before it.
-        if !self.is_verified(number) {
-            let word = (number / 64) as usize;
-            let zeroes = || (0..PART_WORDS).map(|_| AtomicU64::new(0)).collect();
-            let part = self.verified[word / PART_WORDS].get_or_init(zeroes);
-            part[word % PART_WORDS].fetch_or(1 << (number % 64), Ordering::AcqRel);
-        }
+        self.verified.insert(Extent::one(number));
     }
 
     /// Verifies a page before its first use. `run` says that it must start a run.
@@ -453,7 +440,7 @@ impl PageFile {
         Ok(())
     }
 
-    fn check_condemned(&self, number: u64) -> Result<()> {
+    pub(super) fn check_condemned(&self, number: u64) -> Result<()> {
         if lock(&self.condemned).contains(&number) {
             Err(self.damaged(number, "was found damaged before"))
         } else {
@@ -461,38 +448,8 @@ impl PageFile {
         }
     }
 
-    /// Verifies a segment before its first use.
-    #[inline]
-    pub(crate) fn verify_segment_once(&self, index: usize) -> Result<()> {
-        if self.is_verified(extent_of(index).page) {
-            return Ok(());
-        }
-        self.verify_segment(index)
-    }
-
-    #[cold]
-    fn verify_segment(&self, index: usize) -> Result<()> {
-        self.check_condemned(extent_of(index).page)?;
-        let segment = self.opened_segments.get(index).copied();
-        self.check_segment(index, segment.unwrap_or_default())?;
-        self.set_verified(extent_of(index).page);
-        Ok(())
-    }
-
-    /// Fails unless a segment of a pinned state has its checksum.
-    pub(crate) fn check_segment(&self, index: usize, segment: Segment) -> Result<()> {
-        let first = extent_of(index).page;
-        let length = usize::from(segment.length);
-        let bytes = self.values(index as u64 * SEGMENT_BYTES, length)?;
-        self.map
-            .load()
-            .will_need(first as usize * PAGE_BYTES, length);
-        segment
-            .check(bytes)
-            .map_err(|what| self.damaged(first, what))
-    }
-
-    /// Returns published bytes of a segment that the caller's state has.
+    /// Returns published bytes of a segment that the caller's state has, or the trailer of one that was
+    /// full at the open.
     #[inline]
     pub(super) fn values(&self, offset: u64, length: usize) -> Result<&[u8]> {
         let first = offset / SEGMENT_BYTES * SEGMENT_PAGES;
@@ -501,7 +458,8 @@ impl PageFile {
         }
         let start = self.address(0).cast::<u8>().wrapping_add(offset as usize);
         // SAFETY: positions and lengths end inside their segment, which is inside the file. Its
-        // published bytes do not change while a state has it.
+        // published bytes do not change while a state has it, and nothing is written to a segment that
+        // was full at the open.
         Ok(unsafe { std::slice::from_raw_parts(start, length) })
     }
 
@@ -543,11 +501,14 @@ impl PageFile {
     }
 
     /// Makes all later reads of a page fail that was found damaged on the disk or in
-    /// memory. Only a batch that writes the page anew ends this.
+    /// memory. Only a batch that writes the page anew ends this. The first page of a segment stands for
+    /// all of it.
     pub(crate) fn condemn(&self, number: u64) {
         lock(&self.condemned).insert(number);
-        if let Some(word) = self.verified_word(number) {
-            word.fetch_and(!(1 << (number % 64)), Ordering::AcqRel);
+        self.verified.remove(Extent::one(number));
+        if number.is_multiple_of(SEGMENT_PAGES) {
+            let segment = extent_of((number / SEGMENT_PAGES) as usize);
+            self.checks.verified.remove(segment);
         }
     }
 

@@ -22,7 +22,10 @@ impl StateView<'_> {
                     .find(key)
                     .ok()
                     .and_then(|slot| self.value(page, slot).place());
-                return place.is_some_and(|place| self.lacks(self.pages_to_read(place)));
+                return place.is_some_and(|place| {
+                    let (pages, trailer) = self.pages_to_read(place, false);
+                    self.lacks(pages) || trailer.is_some_and(|trailer| self.lacks(trailer))
+                });
             }
             number = page.child_page(page.child_for(key));
         }
@@ -40,8 +43,17 @@ impl StateView<'_> {
 
     /// Does the same for values.
     pub(crate) fn fetch_all(&self, places: impl Iterator<Item = Place>) -> bool {
+        self.fetch_joined(places.map(|place| self.pages_to_read(place, false)))
+    }
+
+    /// Does the same for values that are about to move.
+    pub(crate) fn fetch_to_move(&self, places: impl Iterator<Item = Place>) -> bool {
+        self.fetch_joined(places.map(|place| self.pages_to_read(place, true)))
+    }
+
+    fn fetch_joined(&self, reads: impl Iterator<Item = (Extent, Option<Extent>)>) -> bool {
         let mut fetched = 0;
-        for extent in joined(places.map(|place| self.pages_to_read(place))) {
+        for extent in joined(with_trailers(reads)) {
             if fetched < MOST_FETCHED_PAGES && self.fetch(extent) {
                 fetched += extent.pages;
             }
@@ -50,15 +62,32 @@ impl StateView<'_> {
     }
 }
 
-/// Joins each extent with the following ones that continue it, so that they cost one read.
+/// Puts each trailer behind the last of the values in a row that need it, so that it does not part them.
+fn with_trailers(
+    reads: impl Iterator<Item = (Extent, Option<Extent>)>,
+) -> impl Iterator<Item = Extent> {
+    let mut reads = reads.peekable();
+    let parts = std::iter::from_fn(move || {
+        let (pages, trailer) = reads.next()?;
+        let is_last = reads.peek().is_none_or(|next| next.1 != trailer);
+        Some([Some(pages), trailer.filter(|_| is_last)])
+    });
+    parts.flatten().flatten()
+}
+
+/// Joins each extent with the following ones that touch it, so that they cost one read.
 fn joined(extents: impl Iterator<Item = Extent>) -> impl Iterator<Item = Extent> {
     let mut extents = extents.peekable();
     std::iter::from_fn(move || {
         let mut run = extents.next()?;
-        while let Some(next) = extents.next_if(|next| {
-            (run.page..=run.end()).contains(&next.page) && next.end() - run.page <= JOINED_PAGES
-        }) {
-            run.pages = run.pages.max(next.end() - run.page);
+        while let Some(next) = extents.peek() {
+            let page = run.page.min(next.page);
+            let pages = run.end().max(next.end()) - page;
+            if pages > JOINED_PAGES.min(run.pages + next.pages) {
+                break;
+            }
+            run = Extent { page, pages };
+            extents.next();
         }
         Some(run)
     })
@@ -74,5 +103,17 @@ mod tests {
         let values = [(4, 1), (4, 3), (5, 1), (7, 29), (36, 1), (38, 1), (2, 99)];
         let reads: Vec<_> = joined(values.into_iter().map(extent)).collect();
         assert_eq!(reads, [(4, 32), (36, 1), (38, 1), (2, 99)].map(extent));
+    }
+
+    #[test]
+    fn trailers_do_not_part_the_reads_of_a_scan() {
+        let reads = |pages: Vec<u64>| {
+            let read = |page| (Extent::one(page), Some(Extent::one(page | 15)));
+            let extents = joined(with_trailers(pages.into_iter().map(read)));
+            extents.map(|it| (it.page, it.pages)).collect::<Vec<_>>()
+        };
+        assert_eq!(reads(vec![18, 18, 19]), [(18, 2), (31, 1)]);
+        assert_eq!(reads((16..64).collect()), [(16, 32), (48, 16)]);
+        assert_eq!(reads((16..64).rev().collect()), [(32, 32), (16, 16)]);
     }
 }

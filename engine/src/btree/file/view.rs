@@ -9,7 +9,6 @@ use super::published_states::PublishedState;
 use crate::backend::{BackendError, Result};
 use crate::btree::page::{
     Extent, HEADER_BYTES, MAX_DEPTH, OverflowRef, PAGE_BYTES, Place, TreePage, Value, ValuePlace,
-    extent_of,
 };
 
 /// The right to read the pages of one state.
@@ -51,17 +50,13 @@ impl<'v> StateView<'v> {
         is_miss
     }
 
-    /// Returns the pages that a read of a value needs. The first one in a segment verifies all of it.
-    pub(crate) fn pages_to_read(&self, place: Place) -> Extent {
-        if let Place::Segment(position) = place
-            && let page = extent_of(position.segment()).page
-            && !self.page_file.is_verified(page)
-            && let Some(segment) = self.page_file.opened_segments.get(position.segment())
-        {
-            let pages = u64::from(segment.length).div_ceil(PAGE_BYTES as u64);
-            return Extent { page, pages };
+    /// Returns the pages that a read of a value needs, and those of a trailer if it needs one.
+    /// `is_moved` says that the value is about to move, which verifies its whole segment.
+    pub(super) fn pages_to_read(&self, place: Place, is_moved: bool) -> (Extent, Option<Extent>) {
+        match place {
+            Place::Segment(position) => self.page_file.pages_to_verify(position, is_moved),
+            Place::Run(_) => (place.pages(), None),
         }
-        place.pages()
     }
 
     /// Asks the kernel to read `pages` pages from `number` on.
@@ -99,7 +94,7 @@ impl<'v> StateView<'v> {
         }
     }
 
-    /// Returns a value in a segment. Fails if the segment is damaged.
+    /// Returns a value in a segment. Fails if its pages cannot be verified.
     #[inline]
     pub(crate) fn bytes_at(&self, position: ValuePlace) -> Result<&'v [u8]> {
         if let ViewSource::Batch(token) = self.reader
@@ -107,7 +102,7 @@ impl<'v> StateView<'v> {
         {
             return Ok(bytes);
         }
-        self.page_file.verify_segment_once(position.segment())?;
+        self.page_file.verify_value_once(position)?;
         self.page_file.values(position.offset(), position.len())
     }
 

@@ -21,7 +21,7 @@ use super::file::{Claim, PageFile};
 use super::page::{
     CHUNK_PAGES, CHUNK_WORDS, ChunkWords, Extent, Freed, SEGMENT_PAGES, is_in, set_used,
 };
-use super::value_log::{Appender, GarbageCollection, Segment, Segments};
+use super::value_log::{Appender, GarbageCollection, Segment, Segments, Trailer};
 use crate::backend::{Result, ValueStats};
 use crate::mutations::{Mutation, is_on};
 use crate::tuning::{GROWTH_PART, LEAST_GROWTH_PAGES, MOST_GROWTH_PAGES};
@@ -358,6 +358,10 @@ impl Space {
 
     pub(crate) fn segments(&self) -> &Segments {
         &self.segments
+    }
+
+    pub(crate) fn set_tail_trailer(&mut self, trailer: Option<Trailer>) {
+        self.segments.tail_trailer = trailer;
     }
 
     pub(crate) fn has_free_before(&self, cut: u64) -> bool {

@@ -7,7 +7,7 @@ use crate::btree::page::{
     Child, FoundMeta, Kind, LongValue, Meta, OverflowRef, PAGE_BYTES, Place, Root, StoreState,
     TreePage, decode,
 };
-use crate::btree::value_log::{Appender, Segment};
+use crate::btree::value_log::{Appender, Segment, Trailer};
 
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
@@ -73,7 +73,7 @@ fn positions_and_the_table_of_segments() {
     assert_eq!(hex(&segment.encode().to_le_bytes()), "0403020106050704");
     assert_eq!(Segment::decode(segment.encode()), segment);
     let mut appender = Appender::default();
-    appender.continue_in(0x0809, segment);
+    appender.continue_in(0x0809, segment, Trailer::default());
     let place = Place::Segment(appender.push(&[0; 0x0a0b]));
     let mut payload = [0; 15];
     LongValue::new(place, b"ABC").encode(b"hd", &mut payload);
@@ -82,6 +82,28 @@ fn positions_and_the_table_of_segments() {
         hex(&payload),
         ["060509080000", "0b8a", "0200", "6864", "414243"].concat()
     );
+}
+
+#[test]
+fn trailer_of_a_segment() {
+    let content: Vec<u8> = (0..53_240).map(|at| (at % 251) as u8).collect();
+    let mut appender = Appender::default();
+    appender.continue_in(1, Segment::default(), Trailer::default());
+    for value in content.chunks(10_000) {
+        appender.push(value);
+    }
+    let mut expected = content.clone();
+    for end in (1..=12).map(|page| page * PAGE_BYTES).chain([53_240]) {
+        expected.extend(crc32c::crc32c(&content[..end]).to_le_bytes());
+    }
+    expected.resize(14 * PAGE_BYTES, 0);
+    let mut written = None;
+    let write_at = |offset, bytes: &[u8]| {
+        written = Some((offset, bytes.to_vec()));
+        Ok(())
+    };
+    appender.close(write_at).expect("written");
+    assert!(written == Some((65_536, expected)));
 }
 
 #[test]

@@ -1,12 +1,15 @@
 //! The value log: segments of the file, to which values are appended without a header.
 //!
-//! A leaf has the [`ValuePlace`] of a value, and the table of [`Segments`] has the checksum.
+//! A leaf has the [`ValuePlace`] of a value, and the table of [`Segments`] has the checksum. A full
+//! segment also gets a [`Trailer`] with checksums of its pages.
 //!
 //! Invariants:
 //! - Published bytes of a segment never change. Only the *tail*, the newest segment, grows.
 //! - Exactly one cell refers to a live value, so a segment is free when its live bytes reach 0.
-//! - A segment that was in the file at the open is verified before it grows.
+//! - A segment that was in the file at the open is verified before it grows. A full one never grows.
+//! - A trailer is not published. If its batch is dropped or finds no new segment, values may overwrite it.
 
+use super::trailer::Trailer;
 use crate::backend::Result;
 use crate::btree::page::{
     Extent, Freed, MAX_SEGMENT_VALUE_BYTES, PAGE_BYTES, SEGMENT_BYTES, SEGMENT_CAPACITY,
@@ -15,6 +18,8 @@ use crate::btree::page::{
 
 /// A segment has at least so many bytes when a value no longer fits.
 const LEAST_FULL_BYTES: u16 = (SEGMENT_CAPACITY - MAX_SEGMENT_VALUE_BYTES) as u16;
+/// The most bytes of values that leave room for any trailer.
+const MOST_BYTES_WITH_TRAILER: usize = SEGMENT_BYTES as usize - Trailer::MOST_BYTES;
 
 /// An entry of the table. All fields are 0 if these pages are no segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -49,6 +54,14 @@ impl Segment {
         taken.saturating_sub(self.live).into()
     }
 
+    /// Returns the place for the trailer of segment `index`, if it is full and has room for one.
+    pub(crate) fn trailer_place(self, index: usize) -> Option<ValuePlace> {
+        let length = usize::from(self.length);
+        let offset = index as u64 * SEGMENT_BYTES + length as u64;
+        (self.length >= LEAST_FULL_BYTES && length <= MOST_BYTES_WITH_TRAILER)
+            .then(|| ValuePlace::new(offset, Trailer::bytes_for(length)))
+    }
+
     /// Fails unless `bytes` begin with the content of this segment.
     pub(crate) fn check(self, bytes: &[u8]) -> std::result::Result<(), String> {
         let content = bytes.get(..self.length.into()).filter(|_| self.exists());
@@ -70,6 +83,8 @@ pub(crate) struct Segments {
     /// The state that made each segment, or 0 if that was before the open.
     births: Vec<u64>,
     tail: Option<usize>,
+    /// The running checksums of the tail. The first batch after the open computes them.
+    pub(crate) tail_trailer: Option<Trailer>,
     pub(crate) count: u64,
     pub(crate) live_bytes: u64,
     pub(crate) dead_bytes: u64,
@@ -117,7 +132,7 @@ impl Segments {
     /// without live values to `freed`.
     pub(crate) fn publish(&mut self, number: u64, appender: &Appender, freed: &mut Vec<Freed>) {
         debug_assert!(appender.buffer.is_empty());
-        for &(index, written) in &appender.written {
+        for &(index, written, trailer) in &appender.written {
             let old = self.get(index);
             let live = old.live + (written.length - old.length);
             self.set(index, Segment { live, ..written });
@@ -125,6 +140,7 @@ impl Segments {
                 self.births[index] = number;
             }
             self.tail = Some(index);
+            self.tail_trailer = Some(trailer);
         }
         for position in &appender.removed {
             let index = position.segment();
@@ -152,11 +168,13 @@ impl Segments {
 pub(crate) struct Appender {
     /// The segment to append to, without the bytes in `buffer`.
     tail: Option<(usize, Segment)>,
+    /// Its running checksums.
+    trailer: Trailer,
     /// Values that the file does not have yet, and their offset in it.
     buffer: Vec<u8>,
     offset: u64,
     /// The segments after each write.
-    written: Vec<(usize, Segment)>,
+    written: Vec<(usize, Segment, Trailer)>,
     removed: Vec<ValuePlace>,
     /// Bytes of all appended values.
     pub(crate) bytes: u64,
@@ -164,14 +182,16 @@ pub(crate) struct Appender {
 
 impl Appender {
     /// Continues in another segment. The buffer must be empty.
-    pub(crate) fn continue_in(&mut self, index: usize, segment: Segment) {
+    pub(crate) fn continue_in(&mut self, index: usize, segment: Segment, trailer: Trailer) {
         self.tail = Some((index, segment));
+        self.trailer = trailer;
         self.offset = index as u64 * SEGMENT_BYTES + u64::from(segment.length);
     }
 
     /// Continues in a new segment. The buffer must be empty.
     pub(crate) fn begin(&mut self, extent: Extent) {
-        self.continue_in((extent.page / SEGMENT_PAGES) as usize, Segment::default());
+        let index = (extent.page / SEGMENT_PAGES) as usize;
+        self.continue_in(index, Segment::default(), Trailer::default());
     }
 
     pub(crate) fn has_tail(&self) -> bool {
@@ -181,13 +201,16 @@ impl Appender {
     /// Returns whether the tail has room for `length` bytes and ends before page `limit`.
     pub(crate) fn has_room(&self, length: usize, limit: u64) -> bool {
         self.tail.is_some_and(|(index, tail)| {
-            usize::from(tail.length) + self.buffer.len() + length <= SEGMENT_CAPACITY
+            let used = usize::from(tail.length) + self.buffer.len();
+            // A segment that is not full takes any value, even if that leaves no room for a trailer.
+            (used + length <= MOST_BYTES_WITH_TRAILER || used < LEAST_FULL_BYTES.into())
                 && extent_of(index).end() <= limit
         })
     }
 
     /// Appends a value for which the tail has room.
     pub(crate) fn push(&mut self, value: &[u8]) -> ValuePlace {
+        debug_assert!(value.len() <= MAX_SEGMENT_VALUE_BYTES);
         let position = ValuePlace::new(self.offset + self.buffer.len() as u64, value.len());
         if self.buffer.capacity() == 0 {
             self.buffer.reserve(SEGMENT_BYTES as usize);
@@ -207,31 +230,53 @@ impl Appender {
         self.buffer.get(start..start + position.len())
     }
 
-    /// Returns the segments that got values.
+    /// Returns the segments that got values or a trailer.
     pub(crate) fn written(&self) -> impl Iterator<Item = Extent> {
-        self.written.iter().map(|(index, _)| extent_of(*index))
+        self.written.iter().map(|(index, ..)| extent_of(*index))
     }
 
     /// Hands the buffer and its offset in the file to `write_at`. Fills up its last page, which the
     /// kernel would read otherwise.
     pub(crate) fn flush(&mut self, write_at: impl FnOnce(u64, &[u8]) -> Result<()>) -> Result<()> {
-        let Some((index, mut tail)) = self.tail.filter(|_| !self.buffer.is_empty()) else {
+        self.write(false, write_at)
+    }
+
+    /// Like [`Appender::flush`], but adds the trailer to the same write if the tail is full.
+    pub(crate) fn close(&mut self, write_at: impl FnOnce(u64, &[u8]) -> Result<()>) -> Result<()> {
+        self.write(true, write_at)
+    }
+
+    fn write(
+        &mut self,
+        is_closing: bool,
+        write_at: impl FnOnce(u64, &[u8]) -> Result<()>,
+    ) -> Result<()> {
+        let Some((index, mut tail)) = self.tail else {
             return Ok(());
         };
         let start = usize::from(tail.length);
-        tail.crc = crc32c::crc32c_append(tail.crc, &self.buffer);
+        let mut trailer = self.trailer;
+        trailer.append(&self.buffer);
+        tail.crc = trailer.crc();
         tail.length += self.buffer.len() as u16;
-        if usize::from(tail.length) > start.next_multiple_of(PAGE_BYTES) {
-            let end = usize::from(tail.length).next_multiple_of(PAGE_BYTES);
-            self.buffer.resize(end - start, 0);
+        if is_closing && tail.trailer_place(index).is_some() {
+            trailer.encode(&mut self.buffer);
+        }
+        if self.buffer.is_empty() {
+            return Ok(());
+        }
+        let end = start + self.buffer.len();
+        if end > start.next_multiple_of(PAGE_BYTES) {
+            self.buffer
+                .resize(end.next_multiple_of(PAGE_BYTES) - start, 0);
         }
         let written = write_at(self.offset, &self.buffer);
         // The batch may go on after a full disk.
         self.buffer.truncate(usize::from(tail.length) - start);
         written?;
         self.buffer.clear();
-        self.written.push((index, tail));
-        self.continue_in(index, tail);
+        self.written.push((index, tail, trailer));
+        self.continue_in(index, tail, trailer);
         Ok(())
     }
 }

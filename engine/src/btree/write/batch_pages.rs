@@ -91,11 +91,21 @@ impl<'b> BatchPages<'b> {
         if self.token.appender.has_tail() {
             return;
         }
-        let tail = self.store.space().tail_for(claim);
-        if let Some((index, segment)) = tail
-            && self.page_file().verify_segment_once(index).is_ok()
-        {
-            self.token.appender.continue_in(index, segment);
+        let space = self.store.space();
+        let Some((index, segment)) = space.tail_for(claim) else {
+            return;
+        };
+        let mut trailer = space.segments().tail_trailer;
+        drop(space);
+        if self.page_file().verify_segment_once(index).is_err() {
+            return;
+        }
+        if trailer.is_none() {
+            trailer = self.page_file().compute_trailer(index, segment);
+            self.store.space().set_tail_trailer(trailer);
+        }
+        if let Some(trailer) = trailer {
+            self.token.appender.continue_in(index, segment, trailer);
         }
     }
 
@@ -143,9 +153,8 @@ impl<'b> BatchPages<'b> {
                 let index = position.segment();
                 let segment = self.store.space().segments().get(index);
                 // A segment that this batch has begun is not in the table yet.
-                let is_intact = !segment.exists()
-                    || !self.page_file().is_verified(extent_of(index).page)
-                    || self.page_file().check_segment(index, segment).is_ok();
+                let is_intact =
+                    !segment.exists() || self.page_file().verify_segment_again(index, segment);
                 segments.grow(index as u64 + 1);
                 segments.set(index as u64, true);
                 (extent_of(index).page, is_intact)
@@ -442,7 +451,7 @@ impl<'b> BatchPages<'b> {
     }
 
     fn begin_segment(&mut self) -> Result<()> {
-        self.flush()?;
+        self.close_segment()?;
         let page_file = self.page_file();
         let extent = self.allocate(|space, claim| space.allocate_segment(page_file, claim))?;
         self.token.appender.begin(extent);
@@ -463,6 +472,13 @@ impl<'b> BatchPages<'b> {
         let page_file = self.store.page_file();
         let write_at = |offset, bytes: &[u8]| page_file.write_values(offset, bytes);
         self.token.appender.flush(write_at)
+    }
+
+    /// Does the same before the batch leaves the tail, which gets its trailer if it is full.
+    fn close_segment(&mut self) -> Result<()> {
+        let page_file = self.store.page_file();
+        let write_at = |offset, bytes: &[u8]| page_file.write_values(offset, bytes);
+        self.token.appender.close(write_at)
     }
 
     fn write_run(&self, extent: Extent, value: &[u8]) -> Result<Place> {
@@ -512,7 +528,7 @@ impl<'b> BatchPages<'b> {
                 let Some(extent) = self.space()?.allocate_segment_below(cut) else {
                     return Ok(None);
                 };
-                self.flush()?;
+                self.close_segment()?;
                 self.token.appender.begin(extent);
             }
             Place::Segment(self.append(copy)?)

@@ -216,7 +216,7 @@ impl VacuumPass {
             .first()
             .is_some_and(|(_, place)| view.fetch(place.pages()) || pages.is_cold())
         {
-            view.fetch_all(moving.iter().map(|(_, place)| *place));
+            view.fetch_to_move(moving.iter().map(|(_, place)| *place));
         }
         let mut copy = Vec::new();
         for (slot, old) in moving {

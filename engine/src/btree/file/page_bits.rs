@@ -1,0 +1,58 @@
+//! A set of pages that threads share without a lock.
+
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use crate::btree::page::Extent;
+
+/// Words in a part: enough for 1 GiB of pages.
+const PART_WORDS: usize = 4096;
+
+/// One bit per page. A part is allocated for its first bit. The pages of one call must share a word,
+/// as those of a segment do.
+#[derive(Debug)]
+pub(super) struct PageBits(Box<[OnceLock<Box<[AtomicU64]>>]>);
+
+impl PageBits {
+    pub(super) fn new(pages: u64) -> Self {
+        let parts = pages.div_ceil(64 * PART_WORDS as u64);
+        Self((0..parts).map(|_| OnceLock::new()).collect())
+    }
+
+    /// Returns the word with the bit of a page, if its part exists.
+    #[inline]
+    fn word(&self, page: u64) -> Option<&AtomicU64> {
+        let word = (page / 64) as usize;
+        self.0.get(word / PART_WORDS)?.get()?.get(word % PART_WORDS)
+    }
+
+    /// Returns whether all of `pages` are in the set.
+    #[inline]
+    pub(super) fn contains(&self, pages: Extent) -> bool {
+        let word = self.word(pages.page);
+        word.is_some_and(|word| !word.load(Ordering::Acquire) & mask(pages) == 0)
+    }
+
+    pub(super) fn insert(&self, pages: Extent) {
+        // Most pages are reused ones, whose bit is set. Reading it first avoids an atomic
+        // write, which would wait for all stores before it.
+        if !self.contains(pages) {
+            let word = (pages.page / 64) as usize;
+            let zeroes = || (0..PART_WORDS).map(|_| AtomicU64::new(0)).collect();
+            let part = self.0[word / PART_WORDS].get_or_init(zeroes);
+            part[word % PART_WORDS].fetch_or(mask(pages), Ordering::AcqRel);
+        }
+    }
+
+    pub(super) fn remove(&self, pages: Extent) {
+        if let Some(word) = self.word(pages.page) {
+            word.fetch_and(!mask(pages), Ordering::AcqRel);
+        }
+    }
+}
+
+#[inline]
+fn mask(pages: Extent) -> u64 {
+    debug_assert!(pages.page % 64 + pages.pages <= 64, "{pages:?}");
+    ((1 << pages.pages) - 1) << (pages.page % 64)
+}

@@ -1,0 +1,169 @@
+//! Verifies values before their first use: by their pages if the segment has a [`Trailer`], and
+//! otherwise by the whole segment.
+//!
+//! Invariants:
+//! - A segment gets the bits of all its 16 pages when it is begun, or verified as a whole. So a page
+//!   without its bit belongs to a segment that is unchanged since the open, or condemned.
+//! - Only the checksum of the whole segment reports damage. A damaged trailer is no error.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU32};
+
+use super::page_bits::PageBits;
+use super::page_file::PageFile;
+use crate::backend::Result;
+use crate::btree::page::{Extent, PAGE_BYTES, SEGMENT_BYTES, SEGMENT_PAGES, ValuePlace, extent_of};
+use crate::btree::value_log::{Segment, Trailer};
+use crate::tuning::MOST_MISSING_TRAILERS;
+
+/// The progress of the verification of values.
+#[derive(Debug)]
+pub(super) struct ValueChecks {
+    /// The pages of segments that need no verification any more. Trees have their own set, so that a
+    /// wrong reference never makes values pass for a page of a tree.
+    pub(super) verified: PageBits,
+    /// Whether most pages will be read, so that whole segments cost less.
+    is_dense: AtomicBool,
+    /// Full segments in a row that had no trailer.
+    missing_trailers: AtomicU32,
+}
+
+impl ValueChecks {
+    pub(super) fn new(pages: u64) -> Self {
+        Self {
+            verified: PageBits::new(pages),
+            is_dense: AtomicBool::new(false),
+            missing_trailers: AtomicU32::new(0),
+        }
+    }
+}
+
+impl PageFile {
+    /// Sets whether the first read of a value verifies its whole segment.
+    pub(crate) fn set_dense(&self, is_dense: bool) {
+        self.checks.is_dense.store(is_dense, Relaxed);
+    }
+
+    fn opened_segment(&self, index: usize) -> Segment {
+        self.opened_segments.get(index).copied().unwrap_or_default()
+    }
+
+    /// Returns the pages that a read of a value needs, and those of the trailer if it needs that too.
+    /// `is_moved` says that the caller verifies the whole segment.
+    pub(super) fn pages_to_verify(
+        &self,
+        position: ValuePlace,
+        is_moved: bool,
+    ) -> (Extent, Option<Extent>) {
+        let index = position.segment();
+        let segment = self.opened_segment(index);
+        let whole = extent_of(index);
+        let needed = if is_moved { whole } else { position.pages() };
+        if self.checks.verified.contains(needed) || !segment.exists() {
+            return (position.pages(), None);
+        }
+        let needs_whole = is_moved
+            || self.checks.is_dense.load(Relaxed)
+            || self.checks.missing_trailers.load(Relaxed) > MOST_MISSING_TRAILERS;
+        match segment.trailer_place(index) {
+            Some(trailer) if !needs_whole => (position.pages(), Some(trailer.pages())),
+            _ => {
+                let pages = u64::from(segment.length).div_ceil(PAGE_BYTES as u64);
+                (Extent { pages, ..whole }, None)
+            }
+        }
+    }
+
+    /// Verifies a value before its first use.
+    #[inline]
+    pub(super) fn verify_value_once(&self, position: ValuePlace) -> Result<()> {
+        if self.checks.verified.contains(position.pages()) {
+            return Ok(());
+        }
+        self.verify_value(position)
+    }
+
+    #[cold]
+    fn verify_value(&self, position: ValuePlace) -> Result<()> {
+        let index = position.segment();
+        self.check_condemned(extent_of(index).page)?;
+        let is_dense = self.checks.is_dense.load(Relaxed);
+        if is_dense && self.verify_segment_once(index).is_ok() || self.verify_pages(position)? {
+            return Ok(());
+        }
+        self.verify_segment_once(index)
+    }
+
+    /// Returns whether a trailer proves the pages of a value intact.
+    fn verify_pages(&self, position: ValuePlace) -> Result<bool> {
+        let index = position.segment();
+        let segment = self.opened_segment(index);
+        let Some(place) = segment.trailer_place(index) else {
+            return Ok(false);
+        };
+        let content = self.content(index, segment)?;
+        let pages = position.pages();
+        // The disk reads them while this thread waits for the trailer.
+        let map = self.map.load();
+        map.will_need(position.offset() as usize, position.len());
+        let trailer = Trailer::decode(self.values(place.offset(), place.len())?, content.len());
+        if trailer.crc() != segment.crc {
+            self.checks.missing_trailers.fetch_add(1, Relaxed);
+            return Ok(false);
+        }
+        self.checks.missing_trailers.store(0, Relaxed);
+        let is_intact = pages.iter().all(|page| {
+            self.checks.verified.contains(Extent::one(page))
+                || trailer.matches(content, (page % SEGMENT_PAGES) as usize)
+        });
+        if is_intact {
+            self.checks.verified.insert(pages);
+        }
+        Ok(is_intact)
+    }
+
+    /// Verifies a whole segment, unless all its pages are verified.
+    pub(crate) fn verify_segment_once(&self, index: usize) -> Result<()> {
+        let extent = extent_of(index);
+        if !self.checks.verified.contains(extent) {
+            self.check_condemned(extent.page)?;
+            self.check_segment(index, self.opened_segment(index))?;
+            self.checks.verified.insert(extent);
+        }
+        Ok(())
+    }
+
+    /// Verifies a segment before its values move. Returns false if it has changed since it was verified
+    /// as a whole. After any other damage, each read verifies its pages anew, so intact values can move.
+    pub(crate) fn verify_segment_again(&self, index: usize, segment: Segment) -> bool {
+        if self.checks.verified.contains(extent_of(index)) {
+            return self.check_segment(index, segment).is_ok();
+        }
+        if self.verify_segment_once(index).is_err() {
+            self.checks.verified.remove(extent_of(index));
+        }
+        true
+    }
+
+    /// Fails unless a segment of a pinned state has its checksum.
+    pub(crate) fn check_segment(&self, index: usize, segment: Segment) -> Result<()> {
+        let first = extent_of(index).page;
+        let bytes = self.content(index, segment)?;
+        let map = self.map.load();
+        map.will_need(first as usize * PAGE_BYTES, bytes.len());
+        segment
+            .check(bytes)
+            .map_err(|what| self.damaged(first, what))
+    }
+
+    /// Computes the trailer of a segment from its bytes. Returns `None` if they are damaged.
+    pub(crate) fn compute_trailer(&self, index: usize, segment: Segment) -> Option<Trailer> {
+        let mut trailer = Trailer::default();
+        trailer.append(self.content(index, segment).ok()?);
+        (trailer.crc() == segment.crc).then_some(trailer)
+    }
+
+    fn content(&self, index: usize, segment: Segment) -> Result<&[u8]> {
+        self.values(index as u64 * SEGMENT_BYTES, segment.length.into())
+    }
+}

@@ -1,0 +1,63 @@
+//! The trailer of a full value segment: checksums with which a reader verifies single pages.
+//!
+//! It lies directly behind the content. Word *i* is the crc32c of the content up to the end of page
+//! *i*, so the last word is the checksum in the table. That ties a trailer to its content. A trailer
+//! may be missing, stale or damaged: it can prove a page intact, but never damaged.
+
+use crate::btree::page::{PAGE_BYTES, SEGMENT_PAGES};
+
+const WORD_BYTES: usize = size_of::<u32>();
+
+/// The running checksums of a segment's content.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Trailer {
+    words: [u32; SEGMENT_PAGES as usize],
+    /// Bytes of content that the words cover.
+    length: usize,
+}
+
+impl Trailer {
+    pub(crate) const MOST_BYTES: usize = SEGMENT_PAGES as usize * WORD_BYTES;
+
+    /// Returns the size of the trailer for `length` bytes of content.
+    pub(crate) fn bytes_for(length: usize) -> usize {
+        length.div_ceil(PAGE_BYTES) * WORD_BYTES
+    }
+
+    /// Returns the checksum of all content.
+    pub(crate) fn crc(&self) -> u32 {
+        self.words[self.length.saturating_sub(1) / PAGE_BYTES]
+    }
+
+    /// Adds `bytes` to the content.
+    pub(crate) fn append(&mut self, mut bytes: &[u8]) {
+        while !bytes.is_empty() {
+            let room = PAGE_BYTES - self.length % PAGE_BYTES;
+            let (part, rest) = bytes.split_at(room.min(bytes.len()));
+            self.words[self.length / PAGE_BYTES] = crc32c::crc32c_append(self.crc(), part);
+            self.length += part.len();
+            bytes = rest;
+        }
+    }
+
+    pub(crate) fn encode(&self, to: &mut Vec<u8>) {
+        let words = &self.words[..self.length.div_ceil(PAGE_BYTES)];
+        to.extend(words.iter().flat_map(|word| word.to_le_bytes()));
+    }
+
+    /// Reads the trailer for `length` bytes of content.
+    pub(crate) fn decode(bytes: &[u8], length: usize) -> Self {
+        let mut words = [0; SEGMENT_PAGES as usize];
+        for (word, bytes) in words.iter_mut().zip(bytes.as_chunks().0) {
+            *word = u32::from_le_bytes(*bytes);
+        }
+        Self { words, length }
+    }
+
+    /// Returns whether a page of `content` has its checksum. Reads no other page.
+    pub(crate) fn matches(&self, content: &[u8], page: usize) -> bool {
+        let before = page.checked_sub(1).map_or(0, |page| self.words[page]);
+        let bytes = content.chunks(PAGE_BYTES).nth(page);
+        bytes.is_some_and(|bytes| crc32c::crc32c_append(before, bytes) == self.words[page])
+    }
+}
