@@ -280,3 +280,33 @@ impl Appender {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backend::BackendError;
+
+    #[test]
+    fn a_failed_write_of_a_trailer_changes_nothing() {
+        let written = |failures| {
+            let mut appender = Appender::default();
+            appender.begin(extent_of(1));
+            for byte in 0..5 {
+                appender.push(&[byte; 10_000]);
+            }
+            for _ in 0..failures {
+                let fail = |_, _: &[u8]| Err(BackendError::BrokenBatch(String::new()));
+                appender.close(fail).unwrap_err();
+            }
+            appender.push(&[9; 100]);
+            let mut written = Vec::new();
+            let write_at = |_, bytes: &[u8]| {
+                written.extend_from_slice(bytes);
+                Ok(())
+            };
+            appender.close(write_at).unwrap();
+            (written, appender.tail)
+        };
+        assert!(written(2) == written(0));
+    }
+}
