@@ -278,9 +278,6 @@ pub(crate) const DISMISSAL_INTERVAL: Duration = Duration::from_secs(1);
 /// Shortest interval between two progress notifications of a watch, as in etcd.
 pub(crate) const WATCH_PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
-/// Interval between checks whether users or roles have changed.
-pub(crate) const AUTH_POLL_INTERVAL: Duration = Duration::from_millis(100);
-
 /// At most so often, the requests of a connection count as a use of its token.
 pub(crate) const TOKEN_USE_INTERVAL: Duration = Duration::from_millis(250);
 

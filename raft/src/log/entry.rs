@@ -156,6 +156,12 @@ impl<'a> Proposals<'a> {
     }
 }
 
+/// Returns opcode and body of the commands in the data of an entry. Other data has none.
+pub(crate) fn commands_in(data: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
+    let decoded = decode(data).ok().into_iter();
+    decoded.flat_map(|(_, proposals)| proposals.raw_commands())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -315,6 +315,12 @@ impl RaftLog {
         Some(self.cache.iter().skip(skipped as usize))
     }
 
+    /// Returns the number of commands after entry `index`, as far as they are in memory.
+    pub(crate) fn cached_commands_after(&self, index: u64) -> u64 {
+        let entries = self.cache.iter().filter(|entry| entry.index > index);
+        entries.flat_map(|it| entry::commands_in(&it.data)).count() as u64
+    }
+
     /// Returns entries without their data.
     fn headers(&self, low: u64, high: u64) -> Vec<Entry> {
         let header = |index| {

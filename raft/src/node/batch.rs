@@ -42,15 +42,10 @@ fn operation(opcode: u8) -> usize {
 
 /// Returns opcode and body of the commands of an entry, unless it has to be read from the log.
 pub(super) fn commands_in_memory(entry: &ToApply) -> impl Iterator<Item = (u8, &[u8])> {
-    commands_in(match &entry.data {
+    entry::commands_in(match &entry.data {
         EntryData::Here(data) if entry.change.is_none() => data,
         _ => &[],
     })
-}
-
-fn commands_in(data: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
-    let decoded = entry::decode(data).ok().into_iter();
-    decoded.flat_map(|(_, proposals)| proposals.raw_commands())
 }
 
 /// The replies to one proposal of a batch.
@@ -124,7 +119,7 @@ impl<'a> ApplyBatch<'a> {
             EntryData::Here(data) => self.apply_entry(txn, entry, position, data, ahead),
             EntryData::At(lsn) => {
                 let data = &read_entry(reader, *lsn, entry.index)?.data;
-                let ahead = &mut Lookahead::new(commands_in(data));
+                let ahead = &mut Lookahead::new(entry::commands_in(data));
                 self.apply_entry(txn, entry, position, data, ahead)
             }
         }

@@ -78,6 +78,8 @@ impl Parts {
         log_start(&started, applied);
         let reader = started.wal.reader();
         let replayed = started.replayed.log.last();
+        let unapplied = started.replayed.log.cached_commands_after(applied);
+        started.store.backend().expect_writes(unapplied);
         let replica = Replica::new(
             settings,
             started.replayed,

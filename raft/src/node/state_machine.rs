@@ -200,6 +200,9 @@ impl StateMachine {
     /// Takes over the position, the users and the members of a published batch, and shows its log
     /// lines and counts.
     fn adopt(&mut self, published: &mut PublishedBatch) {
+        if (self.applied.index..=published.last.index).contains(&self.replayed) {
+            self.backend().expect_writes(0); // crash recovery has ended
+        }
         self.applied = published.last;
         std::mem::take(&mut published.notices).show(&self.metrics);
         if let Some(auth) = &published.auth {

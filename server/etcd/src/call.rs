@@ -11,7 +11,7 @@ use h2::{Reason, RecvStream};
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Request};
 use tokio::sync::mpsc::Receiver;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep_until};
 use varve::api::{self, Credentials, Failure, code};
 use varve::metrics::{Call, Method};
 use varve::service::GivesUp;
@@ -21,6 +21,7 @@ use crate::context::CallContext;
 use crate::methods::{self, EncodedReply, Route, UnreadCall};
 use crate::replies::{GRPC, Replies};
 use crate::requests::{CALL_BYTES, CallReceiver};
+use crate::write_table::{BegunWrite, WriteTable};
 
 /// Returns whether a request is a call of gRPC.
 pub(crate) fn is_grpc(request: &Request<RecvStream>) -> bool {
@@ -40,12 +41,11 @@ pub(crate) fn method_to_turn_away(request: &Request<RecvStream>) -> Option<Metho
 }
 
 /// The things that a client says about a call.
-struct CallMetadata<'l> {
-    credentials: Credentials,
+pub(crate) struct CallMetadata<'l> {
+    pub(crate) credentials: Credentials,
     /// The user in the certificate, if it counts.
-    user: Option<&'l str>,
-    needs_leader: bool,
-    encoding: Option<HeaderValue>,
+    pub(crate) user: Option<&'l str>,
+    pub(crate) needs_leader: bool,
 }
 
 impl<'l> CallMetadata<'l> {
@@ -57,7 +57,6 @@ impl<'l> CallMetadata<'l> {
             credentials: token.map_or(Credentials::None, |it| Credentials::parse(it.as_bytes())),
             user: link.peer.user(&link.service.http.cors, headers),
             needs_leader: needs_leader(headers),
-            encoding: headers.get("grpc-encoding").cloned(),
         }
     }
 }
@@ -103,14 +102,25 @@ fn is_error(failure: &Failure, error: ApiError) -> bool {
     failure.message.starts_with(&error.to_string())
 }
 
-/// Begins a call, and returns its rest. Its method is dropped as soon as the client is gone.
-pub(crate) fn answer(
-    link: &CallContext,
+/// A call that has no status yet.
+pub(crate) struct OpenCall {
+    id: u32,
+    route: Route,
+    caller: Caller,
+    pub(crate) counted: Option<Call>,
+    pub(crate) deadline: Option<Instant>,
+    pub(crate) replies: Replies,
+}
+
+/// Begins a call. Returns its rest, unless it has ended or waits in `table`.
+pub(crate) fn answer<'l>(
+    link: &'l CallContext,
     request: Request<RecvStream>,
     respond: SendResponse<Bytes>,
-) -> Option<impl Future<Output = ()>> {
+    table: &mut WriteTable,
+) -> Option<impl Future<Output = ()> + use<'l>> {
     let id = respond.stream_id().as_u32();
-    let mut replies = Replies::new(link, respond);
+    let replies = Replies::new(link, respond);
     let route = match Route::of(request.uri().path()) {
         Ok(route) => route,
         Err(failure) => {
@@ -119,64 +129,133 @@ pub(crate) fn answer(
         }
     };
     let headers = request.headers();
-    let metrics = &link.service.metrics;
     let metadata = CallMetadata::of(link, headers, route);
-    let caller = Caller {
-        is_stream: route.is_endless(),
-        is_recent: headers.get("client-api-version").is_some_and(is_recent),
-        needs_leader: metadata.needs_leader,
-    };
-    let mut call = route.method().map(|method| Call::begin(metrics, method));
+    let encoding = headers.get("grpc-encoding").cloned();
     let time = headers.get("grpc-timeout");
     let time = time.and_then(|time| api::parse_timeout(time.as_bytes()));
-    let body = request.into_body();
-    Some(async move {
-        let outcome = {
-            let gives_up = replies.gives_up.clone();
-            let deadline = async {
-                match time {
-                    Some(time) => sleep(time).await,
-                    None => pending().await,
+    let call = OpenCall {
+        id,
+        route,
+        caller: Caller {
+            is_stream: route.is_endless(),
+            is_recent: headers.get("client-api-version").is_some_and(is_recent),
+            needs_leader: metadata.needs_leader,
+        },
+        counted: route
+            .method()
+            .map(|method| Call::begin(&link.service.metrics, method)),
+        deadline: time.and_then(|time| Instant::now().checked_add(time)),
+        replies,
+    };
+    let mut incoming = match CallReceiver::new(link, request.into_body(), route.method(), encoding)
+    {
+        Ok(incoming) => incoming,
+        Err(failure) => {
+            call.end(link, Err(failure));
+            return None;
+        }
+    };
+    if let Some(begun) = BegunWrite::of(link, route, &metadata, &mut incoming) {
+        table.add(link, call, incoming, begun);
+        return None;
+    }
+    Some(call.run(link, metadata, incoming))
+}
+
+impl OpenCall {
+    /// Runs the call's method, which is dropped as soon as the client is gone.
+    async fn run(mut self, link: &CallContext, metadata: CallMetadata<'_>, incoming: CallReceiver) {
+        let deadline = self.deadline;
+        let gives_up = self.replies.gives_up.clone();
+        let expired = async {
+            reached(deadline).await;
+            gives_up.store(true, Ordering::Relaxed);
+        };
+        // A thousand calls wait at a time. The state of their short steps is not kept meanwhile.
+        let method = async {
+            let counted = self.counted.as_ref();
+            let opened = Box::pin(open(
+                link, self.route, counted, metadata, incoming, &gives_up,
+            ));
+            let (answer, _permit) = self.replies.unless_canceled(opened).await??;
+            match self.replies.unless_canceled(answer).await?? {
+                EncodedReply::One(only, rest)
+                    if rest.is_empty() && self.replies.may_send_at_once(&only) =>
+                {
+                    self.send_at_once(only)
                 }
-                gives_up.store(true, Ordering::Relaxed);
-            };
-            // A thousand calls wait at a time. The state of their short steps is not kept meanwhile.
-            let run = async {
-                let opened = Box::pin(open(link, route, call.as_ref(), metadata, body, &gives_up));
-                let (answer, _permit) = replies.unless_canceled(opened).await??;
-                let reply = replies.unless_canceled(answer).await??;
-                Box::pin(deliver(
-                    link,
-                    route,
-                    call.as_ref(),
-                    caller,
-                    reply,
-                    &mut replies,
-                ))
-                .await
-            };
-            tokio::select! {
-                biased;
-                outcome = run => outcome,
-                () = deadline => Err(api::deadline_exceeded()),
+                reply => Box::pin(self.deliver(link, reply)).await,
             }
         };
+        let outcome = tokio::select! {
+            biased;
+            outcome = method => outcome,
+            () = expired => Err(api::deadline_exceeded()),
+        };
+        self.end(link, outcome);
+    }
+
+    /// Sends the only message of the reply, if it [needs no credit](Replies::may_send_at_once).
+    pub(crate) fn send_at_once(&mut self, message: Bytes) -> Result<(), Failure> {
+        self.counted
+            .as_ref()
+            .inspect(|call| call.sent(message.len()));
+        self.replies.send_at_once(message)
+    }
+
+    /// Sends the reply as fast as the client takes it.
+    pub(crate) async fn deliver(
+        &mut self,
+        link: &CallContext,
+        reply: EncodedReply,
+    ) -> Result<(), Failure> {
+        let call = self.counted.as_ref();
+        let replies = &mut self.replies;
+        match reply {
+            EncodedReply::One(first, rest) => {
+                send([first].into_iter().chain(rest), call, replies).await
+            }
+            EncodedReply::Stream(messages) => {
+                let needs_leader = self.caller.needs_leader;
+                Box::pin(stream(
+                    link,
+                    self.route,
+                    call,
+                    needs_leader,
+                    messages,
+                    replies,
+                ))
+                .await
+            }
+        }
+    }
+
+    /// Counts the call, and sends its status.
+    pub(crate) fn end(mut self, link: &CallContext, outcome: Result<(), Failure>) {
         let lacks_leader =
             matches!(&outcome, Err(failure) if is_error(failure, ApiError::NoLeader));
         let caller = Caller {
-            needs_leader: caller.needs_leader
+            needs_leader: self.caller.needs_leader
                 && !(lacks_leader && api::is_briefly_away(&link.service)),
-            ..caller
+            ..self.caller
         };
         let outcome = outcome.map_err(|failure| caller.understood(failure));
-        if let Some(call) = &mut call {
+        if let Some(call) = &mut self.counted {
             call.set_code(outcome.as_ref().err().map_or(0, |failure| failure.code));
         }
-        if lacks_leader && link.turn_away.refused(&link.service, id) {
-            return replies.reset(Reason::REFUSED_STREAM);
+        if lacks_leader && link.turn_away.refused(&link.service, self.id) {
+            return self.replies.reset(Reason::REFUSED_STREAM);
         }
-        replies.end(outcome);
-    })
+        self.replies.end(outcome);
+    }
+}
+
+/// Waits until a deadline, if there is one.
+pub(crate) async fn reached(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => sleep_until(deadline).await,
+        None => pending().await,
+    }
 }
 
 /// Finds out who calls. Returns the method, and the permit of a stream.
@@ -185,7 +264,7 @@ async fn open<'c>(
     route: Route,
     call: Option<&'c Call>,
     metadata: CallMetadata<'_>,
-    body: RecvStream,
+    incoming: CallReceiver,
     gives_up: &GivesUp,
 ) -> Result<
     (
@@ -196,7 +275,6 @@ async fn open<'c>(
 > {
     let service = &link.service;
     let method = route.method();
-    let incoming = CallReceiver::new(link, body, method, metadata.encoding)?;
     let permit = (route
         .is_endless()
         .then(|| service.memory.admit_stream(CALL_BYTES)))
@@ -215,25 +293,6 @@ async fn open<'c>(
         incoming,
     });
     Ok((methods::answer(route, asked), permit))
-}
-
-async fn deliver(
-    link: &CallContext,
-    route: Route,
-    call: Option<&Call>,
-    caller: Caller,
-    reply: EncodedReply,
-    replies: &mut Replies,
-) -> Result<(), Failure> {
-    match reply {
-        EncodedReply::One(first, rest) => {
-            send([first].into_iter().chain(rest), call, replies).await
-        }
-        EncodedReply::Stream(messages) => {
-            let needs_leader = caller.needs_leader;
-            Box::pin(stream(link, route, call, needs_leader, messages, replies)).await
-        }
-    }
 }
 
 /// Sends the messages of a stream, until its method ends or the client should go to another member.

@@ -30,6 +30,7 @@ use crate::output::SocketWriter;
 use crate::requests::CALL_BYTES;
 use crate::tuning::{CONNECTION_LINGER_TIMEOUT, SETTINGS_HOLD_PERIOD};
 use crate::turn_away::TurnAway;
+use crate::write_table::WriteTable;
 use crate::{call, own_wakes, pages};
 
 /// Clients cancel many calls at once when a deadline passes.
@@ -73,6 +74,7 @@ async fn run(mut client: Http2Client) -> Result<(), Box<dyn Error>> {
     let mut leaves = pin!(leaving.wait_for(|leaves| *leaves).map(drop).fuse());
     let mut is_dismissed = pin!(service.next_dismissal().fuse());
     let mut calls = FuturesUnordered::new();
+    let mut table = WriteTable::default();
     let mut is_open = false;
     let turns = poll_fn(|context| {
         is_open |= is_ready.poll_unpin(context).is_ready();
@@ -119,12 +121,15 @@ async fn run(mut client: Http2Client) -> Result<(), Box<dyn Error>> {
                     respond.send_reset(Reason::REFUSED_STREAM);
                 } else if call::is_grpc(&request) {
                     client.slot.identified();
-                    calls.extend(call::answer(&link, request, respond).map(Either::Left));
+                    calls.extend(
+                        call::answer(&link, request, respond, &mut table).map(Either::Left),
+                    );
                 } else {
                     let page = pages::answer(&link, request, respond);
                     calls.push(Either::Right(Box::pin(page)));
                 }
             }
+            calls.extend(table.take_batches(&link).map(Either::Right));
             if calls.len() == running {
                 ready!(send(context, is_open))?;
                 return Poll::Pending;
@@ -133,7 +138,7 @@ async fn run(mut client: Http2Client) -> Result<(), Box<dyn Error>> {
     });
     own_wakes::absorbed(turns).await?;
     // Input at a closed socket resets the connection, and the last replies would be lost.
-    drop((calls, connection));
+    drop((calls, table, connection));
     if is_open {
         let _ = timeout(CONNECTION_LINGER_TIMEOUT, copy(&mut input, &mut sink())).await;
     }

@@ -1,8 +1,8 @@
 //! `varve-etcd`: the node of [`varve`] with one more frontend, etcd's gRPC API.
 //!
 //! A [`connection`] speaks HTTP/2, and each of its streams is a [`call`]. [`methods`] decodes the
-//! [`requests`], calls the method of [`varve::api`], and encodes the [`replies`]. A stream that is not
-//! gRPC gets the node's [`pages`].
+//! [`requests`], calls the method of [`varve::api`], and encodes the [`replies`]. Most writes wait in
+//! a [`write_table`] meanwhile. A stream that is not gRPC gets the node's [`pages`].
 
 mod authority;
 mod call;
@@ -16,6 +16,7 @@ mod replies;
 mod requests;
 mod tuning;
 mod turn_away;
+mod write_table;
 
 use std::process::ExitCode;
 

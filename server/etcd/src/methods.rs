@@ -9,6 +9,7 @@ use tokio::sync::mpsc;
 use varve::api::{
     self, Answer, Failure, Gate, Out, RangeReply, Requests, StreamMethod, UnaryMethod, code,
 };
+use varve::memory::Charge;
 use varve::metrics::{Call, Method};
 use varve_etcd_api::protobuf::range_key;
 use varve_etcd_api::{Body, HealthRequest, HealthResponse, RangeRequest, RangeStreamResponse};
@@ -111,6 +112,23 @@ fn text_of<T>(outcome: &Result<T, Failure>) -> Option<&str> {
     outcome.as_ref().err().map(|failure| &*failure.message)
 }
 
+/// Records the end of a method with one reply, and encodes that. It takes over the request's `charge`.
+pub(crate) fn encode(
+    gate: &Gate,
+    call: Option<&Call>,
+    request_bytes: usize,
+    mut charge: Charge,
+    answer: Answer<impl Message>,
+) -> Result<Bytes, Failure> {
+    gate.finish(call, request_bytes, text_of(&answer));
+    let reply = answer?;
+    let bytes = framed(&reply.message);
+    // A short reply fits into the memory of its request.
+    let covered = charge.cover(bytes.len());
+    covered.map_err(|_| Failure::no_room(reply.is_write))?;
+    Ok(charge.hold(bytes))
+}
+
 /// Records the end of a method with a stream of replies.
 fn finish_stream(gate: &Gate, ended: Result<(), Failure>) -> Result<(), Failure> {
     gate.finish(None, 0, text_of(&ended));
@@ -185,17 +203,10 @@ impl<'c> UnreadCall<'c> {
 
     fn encode(self, answer: Answer<impl Message>) -> Result<EncodedReply, Failure> {
         let CallReceiver {
-            longest,
-            mut charge,
-            ..
+            longest, charge, ..
         } = self.incoming;
-        self.gate.finish(self.call, longest, text_of(&answer));
-        let reply = answer?;
-        let bytes = framed(&reply.message);
-        // A short reply fits into the memory of its request.
-        let covered = charge.cover(bytes.len());
-        covered.map_err(|_| Failure::no_room(reply.is_write))?;
-        Ok(EncodedReply::One(charge.hold(bytes), Vec::new()))
+        let reply = encode(&self.gate, self.call, longest, charge, answer)?;
+        Ok(EncodedReply::One(reply, Vec::new()))
     }
 
     async fn range(mut self: Box<Self>) -> Result<EncodedReply, Failure> {

@@ -102,18 +102,29 @@ impl Replies {
         Ok(())
     }
 
+    /// Returns whether `piece` is a short first message, which [`Replies::send_at_once`] takes.
+    pub(crate) fn may_send_at_once(&self, piece: &[u8]) -> bool {
+        self.body.is_none() && piece.len() <= SHORT_BYTES && self.is_eager
+    }
+
+    /// Sends the head and the first message, without waiting for the client's credit.
+    pub(crate) fn send_at_once(&mut self, piece: Bytes) -> Result<(), Failure> {
+        self.begin(head(HeaderMap::with_capacity(1)))?;
+        let body = self.body.as_mut().ok_or_else(|| gone(()))?;
+        body.send_data(piece, false).map_err(gone)
+    }
+
     /// Sends a piece as fast as the client takes it. It holds its memory until it is written to the
     /// socket.
     pub(crate) async fn send(&mut self, mut piece: Bytes) -> Result<(), Failure> {
-        let is_first = self.body.is_none();
-        let is_short = piece.len() <= SHORT_BYTES;
-        if is_first {
+        if self.may_send_at_once(&piece) {
+            return self.send_at_once(piece);
+        }
+        if self.body.is_none() {
             self.begin(head(HeaderMap::with_capacity(1)))?;
         }
+        let is_short = piece.len() <= SHORT_BYTES;
         let body = self.body.as_mut().ok_or_else(|| gone(()))?;
-        if is_first && is_short && self.is_eager {
-            return body.send_data(piece, false).map_err(gone);
-        }
         while !piece.is_empty() {
             body.reserve_capacity(piece.len());
             while body.capacity() == 0 {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use flate2::bufread::MultiGzDecoder;
+use futures_util::FutureExt;
 use h2::RecvStream;
 use http::HeaderValue;
 use tokio::sync::mpsc;
@@ -67,6 +68,34 @@ impl CallReceiver {
             (Some(message), false) => Ok(message),
             _ => Err(self.malformed("the method takes exactly one message")),
         }
+    }
+
+    /// Returns the only message of a call, if it is plain and has arrived as a whole. It stays unread.
+    pub(crate) fn peek_one<M: Body>(&mut self) -> Option<M> {
+        self.fill().now_or_never()?.ok()?;
+        if !self.body.is_end_stream() {
+            // Some clients end the call with an empty frame.
+            let more = self.next_frame().now_or_never()?.ok()??;
+            if !more.is_empty() {
+                self.unread = [&self.unread[..], &more].concat().into();
+            }
+        }
+        let (prefix, bytes) = self.unread.split_first_chunk::<PREFIX_BYTES>()?;
+        let length = bytes.len();
+        let is_whole = prefix[0] == 0 && prefix[1..] == (length as u32).to_be_bytes();
+        if !(is_whole && self.body.is_end_stream()) {
+            return None;
+        }
+        self.cover(length).ok()?;
+        protobuf::read_request(self.unread.slice(PREFIX_BYTES..)).ok()
+    }
+
+    /// Counts the message of [`CallReceiver::peek_one`] as read. Returns the memory of the call.
+    pub(crate) fn take_peeked(self) -> Charge {
+        self.service
+            .metrics
+            .count_received(self.method, self.longest);
+        self.charge
     }
 
     /// Passes all messages to a method.
@@ -145,14 +174,21 @@ impl CallReceiver {
     /// Waits for unread bytes. Returns false once the client has ended its half of the call.
     async fn fill(&mut self) -> Result<bool, Failure> {
         while self.unread.is_empty() {
-            let Some(frame) = self.body.data().await else {
+            let Some(frame) = self.next_frame().await? else {
                 return Ok(false);
             };
-            self.unread = frame.map_err(gone)?;
-            let window = self.body.flow_control();
-            window.release_capacity(self.unread.len()).map_err(gone)?;
+            self.unread = frame;
         }
         Ok(true)
+    }
+
+    async fn next_frame(&mut self) -> Result<Option<Bytes>, Failure> {
+        let frame = self.body.data().await.transpose().map_err(gone)?;
+        if let Some(frame) = &frame {
+            let window = self.body.flow_control();
+            window.release_capacity(frame.len()).map_err(gone)?;
+        }
+        Ok(frame)
     }
 
     fn cover(&mut self, length: usize) -> Result<(), Failure> {

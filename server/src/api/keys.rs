@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use varve_engine::mvcc::CommandResponse;
 use varve_etcd_api::{
-    CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, EmptyResponse, PutRequest,
+    Body, CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, EmptyResponse, PutRequest,
     PutResponse, TxnRequest, TxnResponse,
 };
 use varve_protocol::{Empty, Request};
@@ -13,7 +13,7 @@ use varve_types::{Command, ResponseHeader};
 use super::answer::command_reply;
 use super::{Answer, Failure};
 use crate::metrics::{Kind, Kinds, Metrics};
-use crate::service::{Gate, WriteOutcome};
+use crate::service::{BatchedWrite, Gate, WriteOutcome};
 
 /// Counts a read. The result is called when its reply begins, with whether it succeeded.
 pub(super) fn counted(metrics: &Metrics, kind: Kind) -> impl FnOnce(bool) {
@@ -28,10 +28,14 @@ pub async fn put(gate: &Gate, put: PutRequest) -> Answer<PutResponse> {
     gate.admit(&Request::Put(put.request())).await?;
     let written = gate.write(&Command::Put(put.request()));
     drop(put);
-    command_reply(written.await?, true, |header, response| match response {
+    command_reply(written.await?, true, put_message)
+}
+
+fn put_message(header: &ResponseHeader, response: CommandResponse) -> Option<PutResponse> {
+    match response {
         CommandResponse::Put(put) => Some(PutResponse::new(header, put)),
         _ => None,
-    })
+    }
 }
 
 pub async fn delete_range(gate: &Gate, delete: DeleteRangeRequest) -> Answer<DeleteRangeResponse> {
@@ -74,6 +78,47 @@ fn txn_message(header: &ResponseHeader, response: CommandResponse) -> Option<Txn
     match response {
         CommandResponse::Txn(txn) => Some(TxnResponse::new(header, txn)),
         _ => None,
+    }
+}
+
+/// A frequent write in two steps, so that a frontend needs no future for each one that waits.
+pub trait TwoStepWrite: Body {
+    /// The message that answers it.
+    type Response;
+
+    /// Adds it to the batch of its connection. Returns `None` if it needs the whole method, with another
+    /// gate.
+    fn begin(&self, gate: &Gate) -> Option<Result<BatchedWrite, Failure>>;
+
+    /// Returns the answer, after the batch has [ended](BatchedWrite::ended).
+    fn answer(gate: &Gate, write: BatchedWrite) -> Answer<Self::Response>;
+}
+
+impl TwoStepWrite for PutRequest {
+    type Response = PutResponse;
+
+    fn begin(&self, gate: &Gate) -> Option<Result<BatchedWrite, Failure>> {
+        let put = self.request();
+        let begun = gate.write_at_once(&Request::Put(put), &Command::Put(put))?;
+        Some(begun.map_err(Failure::from))
+    }
+
+    fn answer(gate: &Gate, write: BatchedWrite) -> Answer<PutResponse> {
+        command_reply(gate.outcome_of(write)?, true, put_message)
+    }
+}
+
+impl TwoStepWrite for TxnRequest {
+    type Response = TxnResponse;
+
+    fn begin(&self, gate: &Gate) -> Option<Result<BatchedWrite, Failure>> {
+        let txn = self.request().ok().filter(|txn| !txn.is_read_only())?;
+        let begun = gate.write_at_once(&Request::Txn(txn.clone()), &Command::Txn(txn))?;
+        Some(begun.map_err(Failure::from))
+    }
+
+    fn answer(gate: &Gate, write: BatchedWrite) -> Answer<TxnResponse> {
+        command_reply(gate.outcome_of(write)?, true, txn_message)
     }
 }
 

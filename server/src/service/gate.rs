@@ -10,13 +10,14 @@
 use std::fmt::Display;
 use std::sync::{Arc, OnceLock};
 
+use futures_util::FutureExt;
 use futures_util::future::Either;
 use parking_lot::Mutex;
 use varve_protocol::{AuthenticateRequest, AuthenticateResponse, Request, WireError};
 use varve_raft::{ReadView, Stages};
 use varve_types::Command;
 
-use super::{Credentials, GivesUp, Guarded, Needs, Service, Session, WriteOutcome};
+use super::{BatchedWrite, Credentials, GivesUp, Guarded, Needs, Service, Session, WriteOutcome};
 use crate::audit::{Origin, Pending};
 use crate::login::caller_without_password;
 use crate::metrics::{Call, Method, add};
@@ -158,13 +159,40 @@ impl Gate {
             None => Either::Right(Box::pin(self.service.write(command))),
         };
         async move {
-            let outcome = match shared {
-                Either::Left(in_batch) => in_batch?.await?,
-                Either::Right(alone) => alone.await?,
-            };
-            outcome.stages.map(|stages| self.stages.set(stages));
-            Ok(outcome)
+            match shared {
+                Either::Left(batched) => {
+                    let batched = batched?;
+                    batched.ended().await;
+                    self.outcome_of(batched)
+                }
+                Either::Right(alone) => alone.await.inspect(|it| self.note_stages(it)),
+            }
         }
+    }
+
+    /// Admits a write and adds it to the batch of its connection, if that needs no waiting. Otherwise
+    /// returns `None`, and the request can begin again at another gate.
+    pub(crate) fn write_at_once(
+        &self,
+        request: &Request<'_>,
+        command: &Command<'_>,
+    ) -> Option<Result<BatchedWrite, WireError>> {
+        // The audit log would get the request twice.
+        let session = self
+            .session
+            .as_ref()
+            .filter(|_| self.service.audit.is_none())?;
+        let admitted = self.admit(request).now_or_never()?;
+        Some(admitted.and_then(|service| session.write(service, command)))
+    }
+
+    /// Returns the outcome of this request's write, after its batch has ended.
+    pub(crate) fn outcome_of(&self, write: BatchedWrite) -> Result<WriteOutcome, WireError> {
+        write.outcome().inspect(|it| self.note_stages(it))
+    }
+
+    fn note_stages(&self, outcome: &WriteOutcome) {
+        outcome.stages.map(|stages| self.stages.set(stages));
     }
 
     /// Admits a read, and returns a view for it that the others of its connection share.

@@ -20,7 +20,6 @@ use crate::audit::Origin;
 use crate::login::caller_without_password;
 use crate::metrics::{Method, add};
 use crate::slow_log::SlowRequest;
-use crate::tuning::AUTH_POLL_INTERVAL;
 
 /// Calls its argument for everything that a request needs.
 pub(crate) type Needs<'n> = dyn Fn(&mut Check<'_>) -> Result<(), ApiError> + Sync + 'n;
@@ -210,10 +209,8 @@ pub(crate) async fn recheck_watches(service: Arc<Service>) {
     let revision = || revision_of(service.node.enabled_auth().as_deref());
     let mut known = revision();
     loop {
-        tokio::time::sleep(AUTH_POLL_INTERVAL).await;
-        let newest = revision();
-        if std::mem::replace(&mut known, newest) != newest {
-            service.hub.wake_all();
-        }
+        service.node.until(|| revision() != known).await;
+        known = revision();
+        service.hub.wake_all();
     }
 }

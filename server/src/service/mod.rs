@@ -46,7 +46,7 @@ pub use parts::{ClusterLinks, HttpSettings, Identity, Lifecycle};
 pub use peer::Peer;
 pub(crate) use readiness::get_ready;
 pub(crate) use reads::PIECE_BYTES;
-pub use session::{RunningBatch, Session};
+pub use session::{BatchedWrite, RunningBatch, Session};
 pub(crate) use snapshots::SnapshotPart;
 pub use state::{RequestLimits, Service};
 pub(crate) use token_uses::share_tokens;

@@ -27,6 +27,31 @@ type Results = Arc<SetOnce<Result<Mutex<Vec<Option<Result<WriteOutcome, WireErro
 /// A batch on its way. It wakes its requests when it ends.
 pub type RunningBatch = Pin<Box<dyn Future<Output = ()> + Send>>;
 
+/// A write's place in a batch.
+pub struct BatchedWrite {
+    results: Results,
+    position: usize,
+}
+
+impl BatchedWrite {
+    /// Returns whether both are in the same batch.
+    pub fn is_beside(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.results, &other.results)
+    }
+
+    /// Waits until its batch has ended.
+    pub async fn ended(&self) {
+        self.results.wait().await;
+    }
+
+    /// Returns its outcome, after its batch has ended.
+    pub(super) fn outcome(self) -> Result<WriteOutcome, WireError> {
+        let results = self.results.get().ok_or(ApiError::Stopped)?;
+        let own = results.as_ref().map_err(|error| *error)?.lock()[self.position].take();
+        own.unwrap_or_else(|| Err(ApiError::Stopped.into()))
+    }
+}
+
 /// The state that the requests of one connection share.
 pub struct Session {
     /// The memory of the connection.
@@ -75,22 +100,19 @@ impl Session {
         Ok(gate)
     }
 
-    /// Adds a write to the open batch. Returns the wait for its result.
+    /// Adds a write to the open batch.
     pub(super) fn write(
         &self,
         client: &Guarded,
         command: &Command<'_>,
-    ) -> Result<impl Future<Output = Result<WriteOutcome, WireError>> + use<>, WireError> {
+    ) -> Result<BatchedWrite, WireError> {
         let OpenBatches { writes, body, .. } = &mut *self.open.lock();
         body.clear();
         command.encode_body(body);
         let batch = writes.push(client, command, body)?;
-        let results = Arc::clone(&batch.waiters);
-        let position = batch.count - 1;
-        Ok(async move {
-            let results = results.wait().await.as_ref().map_err(|error| *error)?;
-            let own = results.lock()[position].take();
-            own.unwrap_or_else(|| Err(ApiError::Stopped.into()))
+        Ok(BatchedWrite {
+            results: Arc::clone(&batch.waiters),
+            position: batch.count - 1,
         })
     }
 

@@ -418,6 +418,5 @@ fn only_writes_keys(raft: &RaftNode, index: u64) -> bool {
 /// Returns opcode and body of the commands in the entries after `index`, if these are all in memory.
 fn commands_after(raft: &RaftNode, index: u64) -> Option<impl Iterator<Item = (u8, &[u8])>> {
     let entries = raft.raw.store().cached_after(index)?;
-    let decoded = entries.filter_map(|it| entry::decode(&it.data).ok());
-    Some(decoded.flat_map(|(_, proposals)| proposals.raw_commands()))
+    Some(entries.flat_map(|it| entry::commands_in(&it.data)))
 }

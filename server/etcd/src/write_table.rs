@@ -1,0 +1,197 @@
+//! The puts and transactions of a connection that wait for their batch.
+//!
+//! A thousand of them wait at a time. As rows of a table they need no futures, and one wake and one timer
+//! serve a whole batch (`papers/kubernetes.md`). A write that has to wait for anything else, such as the
+//! rest of its message or a login, runs as a [call](crate::call) like any other.
+//!
+//! A row stays until its batch ends or its deadline passes, also if its client has canceled it.
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, join_all};
+use prost::Message;
+use tokio::time::Instant;
+use varve::api::{self, Credentials, Failure, Gate, TwoStepWrite};
+use varve::memory::Charge;
+use varve::metrics::{Call, Method};
+use varve::service::BatchedWrite;
+use varve_etcd_api::{PutRequest, TxnRequest};
+
+use crate::call::{CallMetadata, OpenCall, reached};
+use crate::context::CallContext;
+use crate::methods::{self, EncodedReply, Route};
+use crate::requests::CallReceiver;
+
+/// Returns the encoded reply to a write whose batch has ended.
+type Encode = fn(AdmittedWrite, Option<&Call>) -> Result<Bytes, Failure>;
+
+/// A write that has joined a batch or was refused, without waiting.
+pub(crate) struct BegunWrite {
+    gate: Gate,
+    write: Result<BatchedWrite, Failure>,
+    encode: Encode,
+}
+
+struct AdmittedWrite {
+    gate: Gate,
+    write: BatchedWrite,
+    request_bytes: usize,
+    charge: Charge,
+}
+
+struct Row {
+    call: OpenCall,
+    admitted: AdmittedWrite,
+    encode: Encode,
+}
+
+/// The writes in the open batches of a connection, by batch.
+#[derive(Default)]
+pub(crate) struct WriteTable {
+    batches: Vec<Vec<Row>>,
+    /// The number of rows in the last batch. The next one is usually alike.
+    last_rows: usize,
+}
+
+impl BegunWrite {
+    /// Begins a put or a transaction. Returns `None`, and leaves its message unread, if it cannot.
+    pub(crate) fn of(
+        link: &CallContext,
+        route: Route,
+        metadata: &CallMetadata<'_>,
+        incoming: &mut CallReceiver,
+    ) -> Option<Self> {
+        let begin = match route {
+            Route::Etcd(Method::Put) => Self::begin::<PutRequest>,
+            Route::Etcd(Method::Txn) => Self::begin::<TxnRequest>,
+            _ => return None,
+        };
+        let lacks_leader = metadata.needs_leader && api::require_leader(&link.service).is_err();
+        // Under pressure, a canceled call must return its memory at once.
+        if metadata.credentials != Credentials::None
+            || lacks_leader
+            || link.service.memory.is_scarce()
+        {
+            return None;
+        }
+        let gate = link
+            .session
+            .gate((route.method(), true), Credentials::None, metadata.user);
+        begin(gate.now_or_never()?.ok()?, incoming)
+    }
+
+    fn begin<W: TwoStepWrite<Response: Message>>(
+        gate: Gate,
+        incoming: &mut CallReceiver,
+    ) -> Option<Self> {
+        let write = incoming.peek_one::<W>()?.begin(&gate)?;
+        let encode: Encode = |it, call| {
+            let answer = W::answer(&it.gate, it.write);
+            methods::encode(&it.gate, call, it.request_bytes, it.charge, answer)
+        };
+        Some(Self {
+            gate,
+            write,
+            encode,
+        })
+    }
+}
+
+impl WriteTable {
+    /// Adds a write, or ends its call if it was refused.
+    pub(crate) fn add(
+        &mut self,
+        link: &CallContext,
+        call: OpenCall,
+        incoming: CallReceiver,
+        begun: BegunWrite,
+    ) {
+        let BegunWrite {
+            gate,
+            write,
+            encode,
+        } = begun;
+        let request_bytes = incoming.longest;
+        let charge = incoming.take_peeked();
+        let write = match write {
+            Ok(write) => write,
+            Err(failure) => {
+                gate.finish(call.counted.as_ref(), request_bytes, Some(&failure.message));
+                return call.end(link, Err(failure));
+            }
+        };
+        let is_its_batch = |rows: &mut Vec<Row>| rows[0].admitted.write.is_beside(&write);
+        let rows = self.batches.pop_if(is_its_batch);
+        let mut rows =
+            rows.unwrap_or_else(|| Vec::with_capacity(std::mem::take(&mut self.last_rows)));
+        let admitted = AdmittedWrite {
+            gate,
+            write,
+            request_bytes,
+            charge,
+        };
+        rows.push(Row {
+            call,
+            admitted,
+            encode,
+        });
+        self.batches.push(rows);
+    }
+
+    /// Empties the table. Returns a future for each batch, which answers its calls.
+    pub(crate) fn take_batches<'l>(
+        &mut self,
+        link: &'l CallContext,
+    ) -> impl Iterator<Item = BoxFuture<'l, ()>> {
+        self.last_rows = self.batches.last().map_or(self.last_rows, Vec::len);
+        self.batches
+            .drain(..)
+            .map(|rows| answer_batch(link, rows).boxed())
+    }
+}
+
+async fn answer_batch(link: &CallContext, mut rows: Vec<Row>) {
+    while let Some(first) = rows.first() {
+        let deadline = rows.iter().filter_map(|row| row.call.deadline).min();
+        tokio::select! {
+            biased;
+            () = first.admitted.write.ended() => break,
+            () = reached(deadline) => {}
+        }
+        let now = Instant::now();
+        for row in rows.extract_if(.., |row| row.call.deadline.is_some_and(|it| it <= now)) {
+            row.call.end(link, Err(api::deadline_exceeded()));
+        }
+    }
+    let mut long_replies = Vec::new();
+    for Row {
+        mut call,
+        admitted,
+        encode,
+    } in rows
+    {
+        match encode(admitted, call.counted.as_ref()) {
+            Ok(reply) if !call.replies.may_send_at_once(&reply) => {
+                long_replies.push(deliver(link, call, reply));
+            }
+            reply => {
+                let outcome = reply.and_then(|reply| call.send_at_once(reply));
+                call.end(link, outcome);
+            }
+        }
+    }
+    if !long_replies.is_empty() {
+        join_all(long_replies).await;
+    }
+}
+
+/// Sends a reply that needs the client's credit, and ends its call.
+async fn deliver(link: &CallContext, mut call: OpenCall, reply: Bytes) {
+    let deadline = call.deadline;
+    let outcome = tokio::select! {
+        biased;
+        outcome = call.deliver(link, EncodedReply::One(reply, Vec::new())) => outcome,
+        () = reached(deadline) => Err(api::deadline_exceeded()),
+    };
+    call.end(link, outcome);
+}
