@@ -10,8 +10,6 @@ use std::time::Duration;
 
 /// Zeroes written ahead of the log at a time. A group may wait for them: 4 ms on a volume of 125 MB/s.
 pub(crate) const LOG_ZEROING_STEP_BYTES: u64 = 512 << 10;
-/// A step is at most this part of a log segment.
-pub(crate) const LOG_ZEROING_PART: u64 = 4;
 /// Groups of this mean size get no zeroes. A commit of the file system's journal has about as many bytes.
 pub(crate) const LOG_LONG_GROUP_BYTES: u64 = 16 << 10;
 /// The newest group counts for this part of that mean.

@@ -8,10 +8,7 @@ use std::ops::Range;
 
 use super::segment::Segment;
 use super::types::Lsn;
-use crate::disk::BLOCK_BYTES;
-use crate::tuning::{
-    LOG_GROUP_MEAN_PART, LOG_LONG_GROUP_BYTES, LOG_ZEROING_PART, LOG_ZEROING_STEP_BYTES,
-};
+use crate::tuning::{LOG_GROUP_MEAN_PART, LOG_LONG_GROUP_BYTES, LOG_ZEROING_STEP_BYTES};
 
 /// The size of recent groups, and the end of the zeroes.
 #[derive(Debug, Default)]
@@ -40,10 +37,7 @@ impl Zeroing {
         if has_long_groups || start >= segment.file_bytes.min(end + LOG_LONG_GROUP_BYTES) {
             return None;
         }
-        let step = LOG_ZEROING_STEP_BYTES.min(segment.file_bytes / LOG_ZEROING_PART);
-        let stop = segment
-            .file_bytes
-            .min(start + step.next_multiple_of(BLOCK_BYTES as u64));
+        let stop = segment.file_bytes.min(start + LOG_ZEROING_STEP_BYTES);
         self.zeroed = (segment.number, stop);
         Some(start..stop)
     }

@@ -53,16 +53,18 @@ fn concurrent_writers_share_syncs() {
 fn a_batch_is_one_sync() {
     let disk = SimDisk::new();
     let db = db_on(&disk).unwrap();
+    // The log writes its zeroes between these two.
     db.put(b"first", b"").unwrap();
+    db.put(b"second", b"").unwrap();
     let before = disk.sync_count();
     let mut batch = WriteBatch::new();
     for number in 0..20u8 {
         batch.put(&[number], &[0; 100]).unwrap();
     }
-    assert_eq!(db.write(&batch).unwrap(), 22);
+    assert_eq!(db.write(&batch).unwrap(), 23);
     assert_eq!(disk.sync_count() - before, 1);
     // A batch can be written again.
-    assert_eq!(db.write(&batch).unwrap(), 42);
+    assert_eq!(db.write(&batch).unwrap(), 43);
     assert_eq!(db.get(&[7]).unwrap().unwrap().version, 2);
 }
 

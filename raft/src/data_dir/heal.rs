@@ -30,9 +30,9 @@ use crate::data_dir;
 use crate::data_dir::member_file::{self, MEMBER_FILE, Owner};
 use crate::data_dir::meta;
 use crate::data_dir::store_files::StoreFiles;
+use crate::data_dir::summary_file::SUMMARY_FILE;
 use crate::data_dir::whole_file;
 use crate::error::RaftError;
-use crate::log::summary;
 use crate::membership::Membership;
 use crate::membership::identity;
 use crate::paths::{HEALING_FILE, REMOVED, SET_ASIDE};
@@ -243,9 +243,7 @@ fn parts(config: &Config, directory: &str) -> [FileGroup; 3] {
             Some(dir) => dir.join(directory),
             None => target.join("wal"),
         },
-        has: |name| {
-            name.ends_with(".wal") || name.ends_with(".spare") || name == summary::FILE_NAME
-        },
+        has: |name| name.ends_with(".wal") || name.ends_with(".spare") || name == SUMMARY_FILE,
     };
     let in_data_dir = |has| FileGroup {
         from: config.data_dir.clone(),

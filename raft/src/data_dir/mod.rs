@@ -28,6 +28,7 @@ pub(crate) mod meta;
 mod owner;
 pub(crate) mod stopped;
 pub(crate) mod store_files;
+pub(crate) mod summary_file;
 mod whole_file;
 
 use std::sync::Arc;
@@ -44,11 +45,12 @@ use crate::data_dir::member_file::Owner;
 pub use crate::data_dir::owner::REMOVED_HINT;
 pub(crate) use crate::data_dir::owner::{claim, mark_removed};
 use crate::data_dir::store_files::{FIRST_STORE, StoreFiles};
+use crate::data_dir::summary_file::SummaryFile;
 use crate::error::RaftError;
 use crate::log::RaftLog;
 use crate::log::record::{self, Marker};
 use crate::log::replay::{Replay, Replayed};
-use crate::log::summary::{LogSummary, SummaryFile};
+use crate::log::summary::LogSummary;
 use crate::membership::Membership;
 
 /// The parts of a member after its data directory was opened.

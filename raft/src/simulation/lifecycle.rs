@@ -5,8 +5,8 @@ use super::history::Outcome;
 use super::host::Condition;
 use super::schedule::SECOND;
 use super::world::World;
+use crate::data_dir::summary_file::SummaryFile;
 use crate::error::RaftError;
-use crate::log::summary::SummaryFile;
 
 impl World {
     /// Starts a member from its disk, unless it runs or its files are damaged.

@@ -123,8 +123,8 @@ fn a_lease_that_is_renewed_during_a_sleep_ends_neither_early_nor_late() {
         }
         sleeper.now += time;
     }
-    let lived = sleeper.now - renewed;
-    assert!((200 * TICK..=203 * TICK).contains(&lived), "{lived:?}");
+    let margin = 20 * TICK; // two heartbeat intervals
+    assert_eq!(sleeper.now - renewed, Duration::from_secs(2) + margin);
 }
 
 #[test]

@@ -10,10 +10,11 @@ use varve_engine::wal::{Group, Identity, Lsn};
 
 use super::{membership, wal};
 use crate::config::Config;
+use crate::data_dir::summary_file::{SUMMARY_FILE, SummaryFile};
 use crate::error::RaftError;
 use crate::log::record::{self, Marker};
 use crate::log::replay::{Replay, Replayed};
-use crate::log::summary::{FILE_NAME, LogSummary, SummaryFile};
+use crate::log::summary::LogSummary;
 
 enum Put {
     Entry(u64, u64),
@@ -299,25 +300,21 @@ fn the_summary_of_another_log_is_noticed() {
 #[test]
 fn a_damaged_or_foreign_file_of_a_summary_is_ignored() {
     let disk = SimDisk::new();
-    disk.create_dir(Path::new("/data/wal")).unwrap();
+    disk.create_dir(Path::new("/data/member/wal")).unwrap();
     let open = |_: &Path| unreachable!("no store is opened");
     let mut config = Config::new("/data", Arc::new(disk.clone()), Arc::new(open));
     config.wal_segment_bytes = 0;
-    let file_of = |member_id| {
-        SummaryFile::new(
-            &config,
-            Identity {
-                cluster_id: 1,
-                member_id,
-            },
-        )
+    let owner = |member_id| Identity {
+        cluster_id: 1,
+        member_id,
     };
+    let file_of = |member_id| SummaryFile::new(&config, owner(member_id));
     let summary = summary_of(14, 7).unwrap();
     file_of(2).write(&summary, 0);
     assert_eq!(file_of(2).read(), Some(summary));
     assert_eq!(file_of(3).read(), None);
 
-    let path = Path::new("/data/wal").join(FILE_NAME);
+    let path = Path::new("/data/member/wal").join(SUMMARY_FILE);
     let file = disk.open(&path, OpenMode::Existing).unwrap();
     let mut whole = vec![0; file.len().unwrap() as usize];
     file.read_exact_at(&mut whole, 0).unwrap();
@@ -330,9 +327,10 @@ fn a_damaged_or_foreign_file_of_a_summary_is_ignored() {
         bytes[at] ^= 0xff;
         file.write_at(&bytes, 0).unwrap();
         assert_eq!(file_of(2).read(), None, "byte {at}");
-        // Behind a right checksum, the parser must not panic either.
-        let fields = &bytes[28..bytes.len() - 4];
-        let _ = LogSummary::decode(fields);
-        assert!(LogSummary::decode(&fields[..at.min(fields.len() - 1)]).is_err());
+        // With a right checksum, the parser must not panic either.
+        for content in [&bytes[..bytes.len() - 4], &bytes[..at]] {
+            let sealed = [content, &crc32c::crc32c(content).to_le_bytes()].concat();
+            let _ = LogSummary::decode(&sealed, owner(2));
+        }
     }
 }

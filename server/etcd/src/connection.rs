@@ -8,7 +8,6 @@
 use std::error::Error;
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
@@ -22,14 +21,13 @@ use tokio::io::{copy, sink};
 use tokio::time::{sleep, timeout};
 use varve::client_port::Http2Client;
 use varve::memory::Stall;
-use varve::service::{Service, Session};
+use varve::service::Service;
 
 use crate::authority::AnyAuthority;
 use crate::context::CallContext;
 use crate::output::SocketWriter;
 use crate::requests::CALL_BYTES;
 use crate::tuning::{CONNECTION_LINGER_TIMEOUT, SETTINGS_HOLD_PERIOD};
-use crate::turn_away::TurnAway;
 use crate::write_table::WriteTable;
 use crate::{call, own_wakes, pages};
 
@@ -58,14 +56,7 @@ async fn run(mut client: Http2Client) -> Result<(), Box<dyn Error>> {
     if *leaving.borrow() {
         return Ok(());
     }
-    let link = CallContext {
-        service: Arc::clone(service),
-        session: Session::new(service, &client.peer),
-        peer: client.peer,
-        serves_http: client.serves_http,
-        is_plain: client.is_plain,
-        turn_away: TurnAway::default(),
-    };
+    let link = CallContext::new(service, client.peer, client.serves_http, client.is_plain);
     let (mut input, output) = tokio::io::split(client.stream);
     let output = SocketWriter::new(output, Stall::new(&service.memory));
     let stream = tokio::io::join(AnyAuthority::new(&mut input), &output);

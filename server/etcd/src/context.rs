@@ -16,3 +16,21 @@ pub(crate) struct CallContext {
     pub(crate) is_plain: bool,
     pub(crate) turn_away: TurnAway,
 }
+
+impl CallContext {
+    pub(crate) fn new(
+        service: &Arc<Service>,
+        peer: Peer,
+        serves_http: bool,
+        is_plain: bool,
+    ) -> Self {
+        Self {
+            service: Arc::clone(service),
+            session: Session::new(service, &peer),
+            peer,
+            serves_http,
+            is_plain,
+            turn_away: TurnAway::default(),
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! The file with the [summary](crate::log::summary) of a member's log. It is only a cache, so it is
+//! overwritten in place, and no failure matters.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use varve_engine::disk::{Disk, OpenMode};
+use varve_engine::wal::{Identity, Lsn};
+
+use crate::config::Config;
+use crate::data_dir::wal_dir;
+use crate::log::summary::LogSummary;
+use crate::tuning::SUMMARY_SEGMENT_DIVISOR;
+
+/// The name of the file in the log's directory.
+pub(crate) const SUMMARY_FILE: &str = "summary";
+
+/// A longer file is ignored. It would describe three million entries.
+const MAX_BYTES: u64 = 64 << 20;
+
+/// The file of a member's summary.
+pub(crate) struct SummaryFile {
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
+    owner: Identity,
+    /// A summary that saves fewer bytes of the log is not written.
+    least_bytes: u64,
+}
+
+impl SummaryFile {
+    pub(crate) fn new(config: &Config, owner: Identity) -> Self {
+        Self {
+            disk: Arc::clone(&config.disk),
+            path: wal_dir(config).join(SUMMARY_FILE),
+            owner,
+            least_bytes: config.wal_segment_bytes / SUMMARY_SEGMENT_DIVISOR,
+        }
+    }
+
+    /// Replaces the summary of a log that begins at `start`. A failure or a crash costs the next start
+    /// only time.
+    pub(crate) fn write(&self, summary: &LogSummary, start: Lsn) {
+        if summary.resume_at() < start + self.least_bytes {
+            return;
+        }
+        let bytes = summary.encode(self.owner);
+        let written = self
+            .disk
+            .open(&self.path, OpenMode::Create)
+            .and_then(|file| {
+                file.write_at(&bytes, 0)?;
+                file.truncate(bytes.len() as u64)?;
+                file.sync()
+            });
+        if let Err(error) = written {
+            tracing::debug!("cannot write the summary of the log: {error}");
+        }
+    }
+
+    /// Returns the summary, unless reading it fails in any way.
+    pub(crate) fn read(&self) -> Option<LogSummary> {
+        let file = self.disk.open(&self.path, OpenMode::Existing).ok()?;
+        let mut bytes = vec![0; file.len().ok().filter(|it| *it <= MAX_BYTES)? as usize];
+        file.read_exact_at(&mut bytes, 0).ok()?;
+        LogSummary::decode(&bytes, self.owner)
+    }
+}
