@@ -9,5 +9,5 @@ mod node;
 
 /// The clusters that run at the same time. They mostly wait for each other's timeouts.
 const CLUSTERS_AT_ONCE: usize = 12;
-/// A new member fills two segments with zeroes. At the default size, that is most of a test's work.
+/// A new member reserves two segments. At the default size, the members of all tests would take gigabytes.
 const WAL_SEGMENT_MIB: u32 = 4;

@@ -393,7 +393,7 @@ settings! {
          0 means no limit.",
         |config, text| config.snapshot_rate_limit_mib = number::<u32>(text)?.into();
     Storage "experimental-initial-corrupt-check" = "false" => initial_corrupt_check: boolean,
-        "Verify the whole store before serving. A damaged store is not served.";
+        "Verify the whole store and log before serving. A damaged store is not served.";
     Storage "feature-gates" = "",
         "For etcd's configurations. InitialCorruptCheck=true is --experimental-initial-corrupt-check.\n\
          Other features of etcd are accepted and change nothing.",

@@ -15,5 +15,5 @@ mod watch;
 
 /// How many tests may have a cluster at a time.
 const CLUSTERS_AT_ONCE: usize = 12;
-/// A new member fills two segments with zeroes. At the default size, that is most of a test's work.
+/// A new member reserves two segments. At the default size, the members of all tests would take gigabytes.
 const WAL_SEGMENT_MIB: u32 = 4;
