@@ -22,7 +22,7 @@ const NODE_LAYERS: &str = "main lib program gateway lifecycle
 
 /// The same for Raft.
 const RAFT_LAYERS: &str = "lib bin tests simulation node consensus snapshot data_dir wire log
-    config transport responder status error membership auth paths tuning deprecated";
+    config transport responder status error membership auth paths tuning";
 
 /// The same for the B+tree.
 const BTREE_LAYERS: &str = "mod tests verify operations write store space read file value_log page";

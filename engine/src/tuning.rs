@@ -8,16 +8,18 @@ use std::time::Duration;
 
 // ---- The write-ahead log ----
 
-/// Zeroes written ahead of the log at a time. A group may wait for them: 4 ms on a volume of 125 MB/s.
-pub(crate) const LOG_ZEROING_STEP_BYTES: u64 = 512 << 10;
+/// Zeroes written ahead of the log at a time. A group may wait for them: 8 ms on a volume of 125 MB/s.
+pub(crate) const LOG_ZEROING_STEP_BYTES: u64 = 1 << 20;
 /// Groups of this mean size get no zeroes. A commit of the file system's journal has about as many bytes.
 pub(crate) const LOG_LONG_GROUP_BYTES: u64 = 16 << 10;
 /// The newest group counts for this part of that mean.
 pub(crate) const LOG_GROUP_MEAN_PART: u64 = 64;
-/// Spares beyond the configured number stay until the log has needed no segment for this time. That is
-/// more than the time between two checkpoints, each of which releases several.
+/// The log keeps as many spares as it has needed segments in this time. That is more than the time between
+/// two checkpoints, each of which releases several.
 pub(crate) const LOG_BUSY_TIME: Duration = Duration::from_secs(40);
-/// They are truncated by so much at a time. A disk that discards the blocks takes no writes meanwhile.
+/// The time between two checks whether there are more.
+pub(crate) const LOG_SPARE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// These are truncated by so much at a time. A disk that discards the blocks takes no writes meanwhile.
 pub(crate) const LOG_REMOVAL_STEP_BYTES: u64 = 4 << 20;
 /// The pause after such a step.
 pub(crate) const LOG_REMOVAL_PAUSE: Duration = Duration::from_millis(50);

@@ -38,7 +38,6 @@ mod auth;
 mod config;
 mod consensus;
 mod data_dir;
-mod deprecated;
 mod error;
 mod log;
 mod membership;
@@ -73,9 +72,6 @@ pub use data_dir::member_file::MEMBER_FILE;
 pub use data_dir::meta::{
     auth as stored_auth, cluster_version_in, is_auth_record, members as stored_members,
 };
-#[allow(deprecated)]
-#[doc(hidden)]
-pub use deprecated::{MAX_SPIN_YIELD, SPIN_BEFORE_SLEEP};
 pub use error::{RaftError, is_damaged_store};
 pub use log::entry::push_command;
 pub use log::inspect;
@@ -101,3 +97,5 @@ pub use status::Status;
 pub use transport::{
     NoTransport, SnapshotAnnouncement, SnapshotOutcome, SnapshotStream, Transport,
 };
+#[doc(hidden)]
+pub use tuning::{MAX_SPIN_YIELD, SPIN_BEFORE_SLEEP};

@@ -241,6 +241,23 @@ pub(crate) const AWAITED_BATCH_COMMANDS: u64 = 64;
 /// At most one log line about slow batches per interval.
 pub(crate) const SLOW_APPLY_LOG_INTERVAL: Duration = Duration::from_secs(1);
 
+// Polling
+
+/// The core polls after so many proposals of one client in a row.
+pub(crate) const POLLING_PROPOSALS: u32 = 4;
+
+/// They may be this far apart.
+pub(crate) const POLLING_PROPOSAL_GAP: Duration = Duration::from_micros(700);
+
+/// How long the core then polls its queue before it sleeps. This covers a durable write of the log, or
+/// the client's turn.
+pub const SPIN_BEFORE_SLEEP: Duration = Duration::from_micros(250);
+
+/// A yield between two polls that took longer let another thread run on this CPU, so the spin ends.
+pub const MAX_SPIN_YIELD: Duration = Duration::from_micros(10);
+
+const _: () = assert!(MAX_SPIN_YIELD.as_nanos() < SPIN_BEFORE_SLEEP.as_nanos());
+
 // Linearizable reads
 
 /// Time after which an unanswered ReadIndex request is repeated, as in etcd.
@@ -251,7 +268,11 @@ const _: () = assert!(READ_INDEX_RETRY_INTERVAL.as_nanos() < BASE_REQUEST_TIMEOU
 /// ReadIndex rounds that may always be without an answer. Further readers share the next one.
 pub(crate) const MIN_READ_ROUNDS: usize = 2;
 
-/// Further rounds that may begin in one tick.
+/// Further rounds that may begin in one tick, while answers take less than that. On busy CPUs, more would
+/// only make each round smaller.
+pub(crate) const QUICK_READ_ROUNDS_PER_TICK: usize = 4;
+
+/// The same while they take longer.
 pub(crate) const READ_ROUNDS_PER_TICK: usize = 16;
 
 /// The most rounds without an answer.

@@ -146,7 +146,8 @@ impl Scrubber {
     pub fn step(&mut self, backend: &dyn Backend, wal: &WalReader) -> Duration {
         let start = *self.pass_start.get_or_insert_with(Instant::now);
         let stats = Arc::clone(&self.stats);
-        let total = backend.stats().used_bytes + wal.sealed_bytes();
+        let (log_start, log_end) = wal.range();
+        let total = backend.stats().used_bytes + (log_end - log_start);
         stats.total_bytes.store(total, Ordering::Relaxed);
         let (read_bytes, is_finished) = if self.in_log {
             let step = self.log.step(wal, SCRUB_STEP_BYTES);

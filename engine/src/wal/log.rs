@@ -304,7 +304,10 @@ impl Wal {
             let _busy = Activity::LogZeroing.begin();
             let zeroes = AlignedBuf::zeroed((range.end - range.start) as usize);
             if let Err(error) = self.active.file.write_durable(&zeroes, range.start) {
-                self.poison_unless_full(no_space(error.into()));
+                let error = self.poison_unless_full(no_space(error.into()));
+                if self.poison.is_some() {
+                    tracing::error!(%error, "the log takes no more writes");
+                }
             }
         }
     }

@@ -51,7 +51,7 @@ pub struct WalConfig {
     /// database begin at 64 KiB, and double up to this size.
     pub segment_bytes: u64,
     /// How many released segments are kept to be used again. A thread that prepares segments keeps
-    /// all of them until the log has needed none for 40 seconds.
+    /// more if the log has needed more in the last 40 seconds.
     pub spare_segments: usize,
     /// Whether a thread prepares the next segment. If not, the commit that needs it does, which
     /// makes simulations repeatable.

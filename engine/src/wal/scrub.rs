@@ -1,5 +1,5 @@
-//! The scrub of the log: reads sealed segments again from the disk and verifies every group.
-//! The last segment is young, and recovery reads the part of it that the store lacks.
+//! The scrub of the log: reads it again from the disk and verifies every group. A pass ends where the log
+//! ended at its start.
 
 use std::sync::Arc;
 
@@ -18,6 +18,8 @@ pub struct LogScrub {
     lsn: Lsn,
     /// The checksum that the next group must repeat. `None` at the start of a segment.
     prev_crc: Option<u32>,
+    /// The end of the pass, once it has begun.
+    until: Option<Lsn>,
 }
 
 /// The result of one step.
@@ -61,14 +63,22 @@ impl LogScrub {
 
     /// Returns the sealed segment that the pass is in, and the start of the next one.
     fn segment(&mut self, log: &WalReader) -> Option<(Arc<Segment>, Lsn)> {
+        let until = *self.until.get_or_insert_with(|| log.range().1);
         let segments = log.shared.segments();
-        let mut pairs = segments.iter().zip(segments.iter().skip(1));
-        let (segment, next) = pairs.find(|(_, next)| self.lsn < next.base_lsn)?;
+        let ends = segments
+            .iter()
+            .skip(1)
+            .map(|next| next.base_lsn)
+            .chain([until]);
+        let has_rest = |(segment, end): &(&Arc<Segment>, Lsn)| {
+            self.lsn.max(segment.base_lsn) < until.min(*end)
+        };
+        let (segment, end) = segments.iter().zip(ends).find(has_rest)?;
         if self.lsn < segment.base_lsn {
             self.lsn = segment.base_lsn;
             self.prev_crc = None;
         }
-        Some((segment.clone(), next.base_lsn))
+        Some((segment.clone(), end))
     }
 
     fn walk(
@@ -101,6 +111,9 @@ impl LogScrub {
             if whole.last_kind == KIND_SEAL {
                 self.lsn = end;
                 self.prev_crc = None;
+                return Ok(());
+            }
+            if Some(self.lsn) == self.until {
                 return Ok(());
             }
             if self.lsn >= end {

@@ -1,8 +1,8 @@
 //! The files of coming and of released segments.
 //!
 //! The next segment is prepared in advance, usually by a thread. Released segments are kept to
-//! be used again, because a write to a new one also changes the file's metadata. The thread keeps all of them
-//! while the log grows fast. Otherwise only a few stay.
+//! be used again, because a write to a new one also changes the file's metadata. The thread keeps as many
+//! as the log has lately needed, and at least a few.
 //!
 //! A node's segments all have the configured size. Those of a *growing* log begin small and double,
 //! as far as the disk has room.
@@ -18,6 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
+use std::time::Instant;
 
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded, unbounded};
 
@@ -30,7 +31,7 @@ use crate::activity::Activity;
 use crate::disk::{AlignedBuf, BLOCK_BYTES, Disk, DiskError, File, OpenMode};
 use crate::tuning::{
     LOG_BUSY_TIME, LOG_CLOSING_REMOVALS, LOG_REMOVAL_PAUSE, LOG_REMOVAL_STEP_BYTES,
-    LOG_TIGHT_DISK_BYTES,
+    LOG_SPARE_CHECK_INTERVAL, LOG_TIGHT_DISK_BYTES,
 };
 
 /// The size of the first segment of a growing log.
@@ -134,22 +135,21 @@ impl SegmentFiles {
         Ok(())
     }
 
-    fn has_extra_spare(&self) -> bool {
-        self.spares.len() > self.config.spare_segments || !self.spares.is_empty() && self.is_tight()
-    }
-
     /// Removes a spare if there are too many. Returns whether it did.
     fn remove_extra_spare(&mut self) -> bool {
-        let is_extra = self.has_extra_spare();
+        let is_extra = self.spares.len() > self.config.spare_segments || self.is_tight();
         let extra = self.spares.pop_if(|_| is_extra);
         // The next start finds a file that stays.
         extra.is_some_and(|spare| self.disk.remove(&spare).is_ok())
     }
 
-    /// Truncates a spare by one step if there are too many, and removes it at last. Returns whether it
-    /// did either.
-    pub(super) fn shorten_extra_spare(&mut self) -> bool {
-        let Some(spare) = self.spares.last().filter(|_| self.has_extra_spare()) else {
+    /// Truncates a spare by one step, and removes it at last, if there are more than configured and than
+    /// are `wanted`. On a tight disk none are wanted. Returns whether it did either.
+    pub(super) fn shorten_extra_spare(&mut self, wanted: usize) -> bool {
+        let count = self.spares.len();
+        let is_extra = count > self.config.spare_segments
+            && (count > wanted || self.disk.free_bytes(&self.dir) < LOG_TIGHT_DISK_BYTES);
+        let Some(spare) = self.spares.last().filter(|_| is_extra || self.is_tight()) else {
             return false;
         };
         let _busy = Activity::Truncation.begin();
@@ -376,11 +376,14 @@ impl Drop for SegmentPool {
 }
 
 fn run(mut files: SegmentFiles, queue: &Receiver<PoolJob>) -> SegmentFiles {
-    let mut pause = LOG_BUSY_TIME;
+    // The times at which the log has lately needed a segment. It will probably need as many again.
+    let mut needed_at = VecDeque::new();
+    let mut pause = LOG_SPARE_CHECK_INTERVAL;
     loop {
-        match queue.recv_timeout(std::mem::replace(&mut pause, LOG_BUSY_TIME)) {
+        match queue.recv_timeout(pause) {
             Ok(PoolJob::Prepare { number, reply }) => {
                 let _ = reply.send(files.prepare(number, 0));
+                needed_at.push_back(Instant::now());
             }
             Ok(PoolJob::Dispose(released)) => {
                 files.released.extend(released);
@@ -388,9 +391,12 @@ fn run(mut files: SegmentFiles, queue: &Receiver<PoolJob>) -> SegmentFiles {
                 files.dispose_or_warn(usize::MAX);
             }
             Err(RecvTimeoutError::Timeout) => {
-                if files.shorten_extra_spare() {
-                    pause = LOG_REMOVAL_PAUSE;
-                }
+                needed_at.retain(|at| at.elapsed() < LOG_BUSY_TIME);
+                pause = if files.shorten_extra_spare(needed_at.len()) {
+                    LOG_REMOVAL_PAUSE
+                } else {
+                    LOG_SPARE_CHECK_INTERVAL
+                };
             }
             Err(RecvTimeoutError::Disconnected) => {
                 for _ in 0..LOG_CLOSING_REMOVALS {

@@ -19,7 +19,10 @@ use varve_engine::mutations::{Mutation, is_on};
 use varve_types::ApiError;
 
 use crate::responder::{ReadView, Responder};
-use crate::tuning::{MAX_READ_ROUNDS, MAX_WAITING_READERS, MIN_READ_ROUNDS, READ_ROUNDS_PER_TICK};
+use crate::tuning::{
+    MAX_READ_ROUNDS, MAX_WAITING_READERS, MIN_READ_ROUNDS, QUICK_READ_ROUNDS_PER_TICK,
+    READ_ROUNDS_PER_TICK,
+};
 
 /// Length of a request's context: the member's id, its incarnation and the request's number.
 pub(super) const CONTEXT_BYTES: usize = 3 * size_of::<u64>();
@@ -201,7 +204,12 @@ impl ReadIndex {
     /// Refuses readers whose deadline has passed, and makes rounds without an answer due again. Runs
     /// once a tick.
     pub(crate) fn expire(&mut self, now: u64) {
-        self.spare_rounds = READ_ROUNDS_PER_TICK;
+        let is_old = |round: &ReadRound| round.asked.is_none_or(|asked| asked + 1 < now);
+        self.spare_rounds = if self.rounds.front().is_some_and(is_old) {
+            READ_ROUNDS_PER_TICK
+        } else {
+            QUICK_READ_ROUNDS_PER_TICK
+        };
         for round in &mut self.rounds {
             let is_recent = |asked: &u64| asked + self.retry_ticks > now;
             if round.asked.take_if(|asked| !is_recent(asked)).is_some() {
@@ -310,7 +318,11 @@ mod tests {
                 reads.push(reader(&errors), tick);
                 reads.has_unasked().then(|| reads.ask(tick));
             }
-            let allowed = MIN_READ_ROUNDS + tick as usize * READ_ROUNDS_PER_TICK;
+            // The first round is a whole tick old at the third.
+            let quick = tick.min(2) as usize;
+            let allowed = MIN_READ_ROUNDS
+                + quick * QUICK_READ_ROUNDS_PER_TICK
+                + (tick as usize - quick) * READ_ROUNDS_PER_TICK;
             assert_eq!(reads.rounds.len(), allowed.min(MAX_READ_ROUNDS));
         }
     }

@@ -4,6 +4,11 @@ use super::replica::Replica;
 use crate::status::ReplicaStatus;
 
 impl Replica {
+    /// Returns the number of this member's proposals that are not committed yet.
+    pub(crate) fn pending_proposals(&self) -> usize {
+        self.proposals.pending().0 + self.admission.count()
+    }
+
     /// Returns the state of the replica.
     pub(crate) fn status(&self) -> ReplicaStatus {
         let raft = &self.raft;
@@ -25,7 +30,7 @@ impl Replica {
             commit_index: raft.raw.raft.raft_log.committed,
             applied_index: raft.applied,
             leader_changes: self.leader_changes,
-            pending_proposals: self.proposals.pending().0 + self.admission.count(),
+            pending_proposals: self.pending_proposals(),
             pending_reads: self.reads.pending(),
             failed_proposals: self.proposals.failed,
             failed_reads: self.reads.failed,

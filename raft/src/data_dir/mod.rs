@@ -74,13 +74,21 @@ pub(crate) fn open(config: &Config, wal_config: WalConfig) -> Result<Started, Ra
     let identity = owner.identity;
     log_dir::check(config, &owner)?;
 
-    let (mut wal, replayed) = open_log(config, &wal_config, identity)?;
     let files = StoreFiles::of(config);
-    let replayed = match replayed {
-        Some(replayed) => replayed,
-        None => create_log(&mut wal, &files, &bootstrap, &owner, config)?,
+    let (mut wal, replayed, store) = match open_with_summary(config, &wal_config, identity, &files)?
+    {
+        Some(opened) => opened,
+        None => {
+            let (mut wal, replayed) = replay_log(config, &wal_config, identity, None)?;
+            let replayed = match replayed {
+                Some(replayed) => replayed,
+                None => create_log(&mut wal, &files, &bootstrap, &owner, config)?,
+            };
+            let store = open_store(&files, &replayed.marker)?;
+            (wal, replayed, store)
+        }
     };
-    let store = open_store(&files, &replayed)?;
+    let store = fit_to_log(store, &replayed)?;
     let engine = Some(store.backend().name().to_owned());
     if owner.is_restored() {
         owner::check_restored(config, identity, &replayed.marker.membership, &bootstrap)?;
@@ -132,24 +140,31 @@ pub(crate) fn open(config: &Config, wal_config: WalConfig) -> Result<Started, Ra
     })
 }
 
-/// Opens the log and replays its records, if it has any. Skips those that its summary covers.
-fn open_log(
+/// Opens log and store without reading the records that a summary covers. Returns `None` if there is no
+/// summary, or if it does not fit both.
+fn open_with_summary(
     config: &Config,
     wal_config: &WalConfig,
     identity: Identity,
-) -> Result<(Wal, Option<Replayed>), RaftError> {
+    files: &StoreFiles,
+) -> Result<Option<(Wal, Replayed, Store)>, RaftError> {
     let summary = SummaryFile::new(config, identity).read();
-    if let Some(summary) = summary.filter(|_| !config.initial_corrupt_check) {
-        match replay_log(config, wal_config, identity, Some(summary)) {
-            Err(RaftError::Inconsistent(why)) => {
-                tracing::warn!("reading the whole log, because with its summary {why}");
-            }
-            opened => return opened,
-        }
-    }
-    replay_log(config, wal_config, identity, None)
+    let Some(summary) = summary.filter(|_| !config.initial_corrupt_check) else {
+        return Ok(None);
+    };
+    let skipped = summary.last();
+    let (wal, replayed) = match replay_log(config, wal_config, identity, Some(summary)) {
+        Ok((wal, Some(replayed))) => (wal, replayed),
+        Ok((_, None)) | Err(RaftError::Inconsistent(_)) => return Ok(None),
+        Err(error) => return Err(error),
+    };
+    let store = open_store(files, &replayed.marker)?;
+    // A store that has lost its last checkpoint needs the skipped entries, and the log's own marker.
+    let has_skipped = store.view().applied().index >= skipped;
+    Ok(has_skipped.then_some((wal, replayed, store)))
 }
 
+/// Opens the log and replays its records, if it has any.
 fn replay_log(
     config: &Config,
     wal_config: &WalConfig,
@@ -257,16 +272,20 @@ fn check_store(store: &Store) -> Result<(), RaftError> {
     Ok(())
 }
 
-/// Opens the store that the marker names. Fails if it does not fit the log.
-fn open_store(files: &StoreFiles, replayed: &Replayed) -> Result<Store, RaftError> {
-    let Replayed { log, marker, .. } = replayed;
+/// Opens the store that the marker names.
+fn open_store(files: &StoreFiles, marker: &Marker) -> Result<Store, RaftError> {
     if marker.store != FIRST_STORE && !files.exists(marker.store)? {
         return Err(RaftError::Inconsistent(format!(
             "it names store {}, which does not exist: this member must be replaced",
             marker.store
         )));
     }
-    let mut store = Store::open(files.open(marker.store)?)?;
+    Ok(Store::open(files.open(marker.store)?)?)
+}
+
+/// Writes the founding members into an empty store. Fails if the store does not fit the log.
+fn fit_to_log(mut store: Store, replayed: &Replayed) -> Result<Store, RaftError> {
+    let Replayed { log, marker, .. } = replayed;
     let applied = store.view().applied();
     if applied.index == 0 && marker.store == FIRST_STORE && marker.index == 1 {
         let mut txn = store.begin(BatchOptions::default())?;

@@ -44,7 +44,8 @@ pub(crate) fn open(config: &Config) -> Result<StoppedMember, RaftError> {
     let replayed = replay.finish(reader.clone())?;
     let replayed = replayed.ok_or_else(|| RaftError::Inconsistent("it is empty".to_owned()))?;
     let files = StoreFiles::of(config);
-    let store = data_dir::open_store(&files, &replayed)?;
+    let store = data_dir::open_store(&files, &replayed.marker)?;
+    let store = data_dir::fit_to_log(store, &replayed)?;
     let membership = data_dir::membership(&store, &replayed.marker)?;
     Ok(StoppedMember {
         store,

@@ -190,6 +190,15 @@ impl Replay {
                 self.hard_state.commit
             )));
         }
+        if self
+            .slots
+            .first()
+            .is_some_and(|(slot, _)| slot.lsn < reader.range().0)
+        {
+            return Err(RaftError::Inconsistent(
+                "its summary names entries that it has lost".to_owned(),
+            ));
+        }
         let mut log = RaftLog::new(marker.index, marker.term, self.cache_limit, reader);
         log.set_newest_change(self.newest_change);
         let mut term = marker.term;

@@ -15,7 +15,8 @@
 //! # Invariants
 //! 1. Its entries are committed and in a durable checkpoint. They never change, and no vote depends on
 //!    their bytes. All later records are verified at each start.
-//! 2. It is only a cache. If it is missing, damaged or not of this log, a start reads the whole log.
+//! 2. It is only a cache. If it is missing, damaged, not of this log or ahead of the store, a start
+//!    reads the whole log.
 
 use raft::eraftpb::HardState;
 use varve_engine::wal::{Identity, Lsn};

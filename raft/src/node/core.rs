@@ -22,6 +22,7 @@ use crate::error::RaftError;
 use crate::log::Fetch;
 use crate::node::clock::WallClock;
 use crate::node::maintenance::MaintenanceJob;
+use crate::node::polling::Polling;
 use crate::node::shared::Shared;
 use crate::responder::ReadView;
 use crate::snapshot::outgoing::{Offer, Outgoing};
@@ -51,6 +52,7 @@ pub(crate) struct Core {
     next_tick: Option<Instant>,
     /// The ticks that the core sleeps through: see [`Replica::deferrable_ticks`].
     deferred_ticks: u32,
+    pub(crate) polling: Polling,
     /// Snapshots whose transfer broke, by member, with the tick at which they expire.
     offers: HashMap<u64, (Arc<Offer>, u64)>,
     last_snapshot_id: u64,
@@ -81,6 +83,7 @@ impl Core {
             tick,
             next_tick: None,
             deferred_ticks: 0,
+            polling: Polling::default(),
             offers: HashMap::new(),
             last_snapshot_id: incarnation,
             snapshot_chunk_bytes: config.snapshot_chunk_bytes,
@@ -94,7 +97,11 @@ impl Core {
                 membership: Some(members),
                 ..
             } => self.outlets.transport.members_changed(members),
-            TurnInput::Propose(_, proposal) => {
+            TurnInput::Propose(client, proposal) => {
+                if let Some(now) = self.replica.stopwatch.now {
+                    self.polling
+                        .note(*client, self.replica.pending_proposals() == 0, now);
+                }
                 let bytes = proposal.commands.len();
                 self.shared
                     .proposal_bytes

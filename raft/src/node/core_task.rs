@@ -50,6 +50,13 @@ impl CoreTask {
             .is_some_and(|core| !core.queue().is_empty())
     }
 
+    /// Returns whether the next input is probably due so soon that the host should poll for it.
+    pub fn should_poll(&self) -> bool {
+        self.core
+            .as_ref()
+            .is_some_and(|core| core.polling.pays(Instant::now()))
+    }
+
     /// Runs the core on this thread until the node stops.
     pub(super) fn run(mut self) {
         self.guard(pipeline::run);

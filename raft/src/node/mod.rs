@@ -28,6 +28,7 @@ mod observers;
 pub(crate) mod offline;
 mod open_batch;
 pub(crate) mod parts;
+mod polling;
 pub(crate) mod shared;
 pub(crate) mod snapshot_receiver;
 pub(crate) mod state_machine;

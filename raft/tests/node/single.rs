@@ -397,3 +397,31 @@ fn a_start_reads_only_the_log_since_the_checkpoint() {
         (52, b"2".to_vec())
     );
 }
+
+#[test]
+fn a_lost_store_is_built_again_by_the_rules_of_each_entry() {
+    let mut cluster = Cluster::start(1, |_| {});
+    let node = cluster.handle("n0");
+    for _ in 0..50 {
+        put(&node, b"k", &[7; 1000]).unwrap();
+    }
+    let too_small_for_these = Command::Quota(Quota {
+        member_id: node.member_id(),
+        bytes: 10_000,
+    });
+    propose(&node, &[too_small_for_these])
+        .recv()
+        .unwrap()
+        .unwrap();
+    let member = cluster.members.get_mut("n0").unwrap();
+    member.node.take().unwrap().shutdown().unwrap();
+    assert!(
+        member
+            .disk
+            .exists(&member.config.data_dir.join("wal/summary"))
+            .unwrap()
+    );
+    member.config.open_store = Arc::new(|_: &Path| Ok(Arc::new(Memory::new())));
+    cluster.boot("n0");
+    assert_eq!(read(&cluster.handle("n0")).unwrap().revision(), 51);
+}

@@ -83,7 +83,7 @@ impl CallReceiver {
         let (prefix, bytes) = self.unread.split_first_chunk::<PREFIX_BYTES>()?;
         let length = bytes.len();
         let is_whole = prefix[0] == 0 && prefix[1..] == (length as u32).to_be_bytes();
-        if !(is_whole && self.body.is_end_stream()) {
+        if !(is_whole && self.body.is_end_stream()) || length > self.service.limits.request_bytes {
             return None;
         }
         self.cover(length).ok()?;

@@ -8,12 +8,13 @@
 use std::io;
 use std::os::fd::AsFd;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{Notify, oneshot};
 use varve_client::tls::Stream;
-use varve_raft::{CoreTask, WakeCore};
+use varve_raft::{CoreTask, MAX_SPIN_YIELD, SPIN_BEFORE_SLEEP, WakeCore};
 
 /// A thread with a runtime of its own. Its tasks and connections end when this is dropped.
 pub struct RuntimeThread {
@@ -89,11 +90,39 @@ impl CoreThread {
 }
 
 async fn run(mut core: CoreTask, wake: Arc<Notify>) {
-    while let Some(limit) = core.turn() {
-        if limit.is_zero() {
-            tokio::task::yield_now().await;
+    loop {
+        let is_busy = core.has_inputs();
+        let Some(limit) = core.turn() else {
+            return;
+        };
+        let spin = if core.should_poll() {
+            SPIN_BEFORE_SLEEP
         } else {
+            Duration::ZERO
+        };
+        if !(is_busy && poll(&mut core, spin.min(limit)).await) {
             let _ = tokio::time::timeout(limit, wake.notified()).await;
         }
+    }
+}
+
+/// Polls the queue, and the sockets of the thread, at least once and for up to `spin`. Returns whether the
+/// core has something to do. It gives way to other threads meanwhile, so under load its next turn has more
+/// inputs.
+async fn poll(core: &mut CoreTask, spin: Duration) -> bool {
+    let started = Instant::now();
+    let mut last = started;
+    loop {
+        // Lets the tasks of this thread run, and looks at their sockets.
+        tokio::task::yield_now().await;
+        if core.has_inputs() {
+            return true;
+        }
+        std::thread::yield_now();
+        let now = Instant::now();
+        if now - last > MAX_SPIN_YIELD || now - started >= spin {
+            return false;
+        }
+        last = now;
     }
 }

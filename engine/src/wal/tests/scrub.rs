@@ -1,4 +1,4 @@
-//! The scrub finds damage in a sealed segment and names it.
+//! The scrub finds damage in a segment and names it.
 
 use super::*;
 use crate::disk::sim::{Fault, FaultOn};
@@ -40,8 +40,9 @@ fn any_flipped_bit_of_a_sealed_segment_is_found_and_its_file_named() {
     let (found, bytes) = pass(&mut scrub, &log);
     assert_eq!(found, [""; 0]);
     let segments = log.shared.segments();
-    let headers = 4096 * (segments.len() as u64 - 1);
-    assert_eq!(bytes, log.sealed_bytes() + headers);
+    let headers = 4096 * segments.len() as u64;
+    assert_eq!(bytes, log.range().1 - log.range().0 + headers);
+    assert_eq!(log.sealed_bytes(), (segments.len() as u64 - 1) * 15 * 4096);
     let mut random = Rng::new(1);
     let mut flips = 0;
     let mut in_header = 0;
@@ -88,4 +89,20 @@ fn any_flipped_bit_of_a_sealed_segment_is_found_and_its_file_named() {
     });
     let (found, _) = pass(&mut scrub, &log);
     assert!(found.len() == 1 && found[0].contains("read"), "{found:?}");
+}
+
+#[test]
+fn a_pass_covers_the_last_segment_and_does_not_chase_the_writer() {
+    let disk = SimDisk::new();
+    let (mut wal, ..) = open(&disk).unwrap();
+    let log = wal.reader();
+    let first = commit(&mut wal, &[b"record"]).first_lsn;
+    let mut scrub = LogScrub::default();
+    let mut steps = (0..).map(|_| {
+        commit(&mut wal, &[b"more"]);
+        scrub.step(&log, 1)
+    });
+    assert_eq!(steps.position(|step| step.is_finished), Some(2));
+    disk.corrupt(&segment(1), first + 33, 1).unwrap();
+    assert_eq!(pass(&mut scrub, &log).0.len(), 1);
 }

@@ -37,12 +37,12 @@ fn only_short_groups_get_zeroes_ahead() {
     let wal = &mut open_long(&disk);
     assert_eq!(
         steps_of_zeroes(&disk, wal, 500, 100),
-        4,
-        "2 MiB in steps of 512 KiB"
+        2,
+        "2 MiB in steps of 1 MiB"
     );
     steps_of_zeroes(&disk, wal, 20, 100_000);
     assert_eq!(steps_of_zeroes(&disk, wal, 100, 100_000), 0);
-    assert!(steps_of_zeroes(&disk, wal, 300, 100) > 0);
+    assert!(steps_of_zeroes(&disk, wal, 500, 100) > 0);
 }
 
 #[test]
@@ -75,11 +75,12 @@ fn an_extra_spare_is_truncated_in_steps() {
         spares: spares.to_vec(),
         released: VecDeque::new(),
     };
+    assert!(!files.shorten_extra_spare(2), "the log will need both");
     for mib in [5, 1] {
-        assert!(files.shorten_extra_spare());
+        assert!(files.shorten_extra_spare(0));
         assert_eq!(file(&disk, &spares[1]).len().unwrap(), mib << 20);
     }
-    assert!(files.shorten_extra_spare() && !disk.exists(&spares[1]).unwrap());
-    assert!(!files.shorten_extra_spare());
+    assert!(files.shorten_extra_spare(0) && !disk.exists(&spares[1]).unwrap());
+    assert!(!files.shorten_extra_spare(0));
     assert_eq!(file(&disk, &spares[0]).len().unwrap(), 9 << 20);
 }
