@@ -215,8 +215,8 @@ pub(crate) const MAX_MESSAGES_PER_LOG_WRITE: usize = 1024;
 /// ([`Wal::sync_mark`](varve_engine::wal::Wal::sync_mark)).
 pub(crate) const LOG_IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A start reads up to a log segment divided by this, rather than skip it by a summary: 1 MiB.
-pub(crate) const SUMMARY_SEGMENT_DIVISOR: u64 = 64;
+/// A start reads up to a log segment divided by this, rather than skip it by a summary: 8 MiB.
+pub(crate) const SUMMARY_SEGMENT_DIVISOR: u64 = 8;
 
 /// Largest number of finished fetches that raft-rs has not read yet.
 pub(crate) const MAX_UNREAD_FETCHES: usize = 16;

@@ -300,7 +300,7 @@ fn the_summary_of_another_log_is_noticed() {
 #[test]
 fn a_damaged_or_foreign_file_of_a_summary_is_ignored() {
     let disk = SimDisk::new();
-    disk.create_dir(Path::new("/data/member/wal")).unwrap();
+    disk.create_dir(Path::new("/data/wal")).unwrap();
     let open = |_: &Path| unreachable!("no store is opened");
     let mut config = Config::new("/data", Arc::new(disk.clone()), Arc::new(open));
     config.wal_segment_bytes = 0;
@@ -314,14 +314,18 @@ fn a_damaged_or_foreign_file_of_a_summary_is_ignored() {
     assert_eq!(file_of(2).read(), Some(summary));
     assert_eq!(file_of(3).read(), None);
 
-    let path = Path::new("/data/member/wal").join(SUMMARY_FILE);
+    let path = Path::new("/data/wal").join(SUMMARY_FILE);
     let file = disk.open(&path, OpenMode::Existing).unwrap();
     let mut whole = vec![0; file.len().unwrap() as usize];
     file.read_exact_at(&mut whole, 0).unwrap();
-    assert_eq!(
-        whole[..28],
-        *b"VARVESUM\x01\0\0\0\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0"
-    );
+    let fields = [1, 2, 1, 0, 7, 0, 3, 1, 1].map(u64::to_le_bytes);
+    let golden: [&[u8]; 4] = [
+        b"VARVESUM\x01\0\0\0",
+        fields.as_flattened(),
+        &[4, 0, 0, 0],
+        &1_u64.to_le_bytes(),
+    ];
+    assert!(whole.starts_with(&golden.concat()), "{whole:?}");
     for at in 0..whole.len() {
         let mut bytes = whole.clone();
         bytes[at] ^= 0xff;

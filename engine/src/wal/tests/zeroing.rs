@@ -36,11 +36,11 @@ fn only_short_groups_get_zeroes_ahead() {
     let disk = SimDisk::new();
     let wal = &mut open_long(&disk);
     assert_eq!(
-        steps_of_zeroes(&disk, wal, 500, 100),
+        steps_of_zeroes(&disk, wal, 400, 100),
         2,
         "2 MiB in steps of 1 MiB"
     );
-    steps_of_zeroes(&disk, wal, 20, 100_000);
+    steps_of_zeroes(&disk, wal, 30, 100_000);
     assert_eq!(steps_of_zeroes(&disk, wal, 100, 100_000), 0);
     assert!(steps_of_zeroes(&disk, wal, 500, 100) > 0);
 }
