@@ -10,8 +10,8 @@ use std::time::Duration;
 
 /// Zeroes written ahead of the log at a time. A group may wait for them: 8 ms on a volume of 125 MB/s.
 pub(crate) const LOG_ZEROING_STEP_BYTES: u64 = 1 << 20;
-/// Groups of this mean size get no zeroes. For shorter ones, the file system's journal takes as many
-/// bytes as the zeroes, and more time.
+/// Groups of this mean size get no zeroes. For shorter ones, the file system's journal takes nearly as
+/// many bytes as the zeroes, and more time.
 pub(crate) const LOG_LONG_GROUP_BYTES: u64 = 32 << 10;
 /// The newest group counts for this part of that mean.
 pub(crate) const LOG_GROUP_MEAN_PART: u64 = 64;
