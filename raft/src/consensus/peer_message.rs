@@ -112,6 +112,9 @@ impl Replica {
             {
                 return;
             }
+            MessageType::MsgRequestVote => {
+                return self.quick_election.vote(&mut self.raft, message);
+            }
             MessageType::MsgReadIndex => return self.read_index_requested(message),
             MessageType::MsgReadIndexResp => return self.read_index_answered(&message),
             MessageType::MsgPropose => {

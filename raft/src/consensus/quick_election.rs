@@ -7,7 +7,8 @@
 //! All followers stand at the same moment, and would split the vote. So for a short time a candidate
 //! withdraws for one that *precedes* it: with a longer log, or with the same log and an earlier place in
 //! the order of [`elections`]. It answers any other by asking again, because that one may have ignored
-//! its first request. If this fails, the usual timeouts follow.
+//! its first request. Late entries of the dead leader can lengthen a log between pre-vote and vote. Its
+//! member then refuses the vote, and stands itself. If all this fails, the usual timeouts follow.
 
 use std::cmp::Reverse;
 
@@ -22,10 +23,12 @@ use crate::tuning::QUICK_ELECTION_TENTHS;
 /// A member's part in the newest quick election.
 #[derive(Default)]
 pub(super) struct QuickElection {
-    /// The term of the leader that is down.
+    /// The term of the leader that is down, or of a candidate that has failed.
     term: u64,
     /// The tick at which the election ends.
     until: u64,
+    /// Whether this member was fit to lead when the election began.
+    is_fit: bool,
     /// Whether this member is about to ask for pre-votes.
     pub(super) is_due: bool,
     /// How often this member has seen its leader go down.
@@ -33,8 +36,8 @@ pub(super) struct QuickElection {
 }
 
 impl QuickElection {
-    /// Forgets the leader, if member `id` is that. With `stands`, this member becomes a candidate.
-    pub(super) fn peer_down(&mut self, raft: &mut RaftNode, id: u64, stands: bool) {
+    /// Forgets the leader, if member `id` is that. If it `is_fit`, this member becomes a candidate.
+    pub(super) fn peer_down(&mut self, raft: &mut RaftNode, id: u64, is_fit: bool) {
         let was_followed = id == raft.leader() && !raft.is_leader();
         if !was_followed || !raft.has_fourth_version() || is_on(Mutation::DownLeaderAwaited) {
             return;
@@ -43,7 +46,8 @@ impl QuickElection {
         raft.raw.raft.leader_id = INVALID_ID;
         self.term = raft.term();
         self.until = raft.tick + raft.settings.election_tenths(QUICK_ELECTION_TENTHS);
-        self.is_due = stands;
+        self.is_fit = is_fit;
+        self.is_due = is_fit;
         self.count += 1;
     }
 
@@ -85,6 +89,19 @@ impl QuickElection {
             node.election_elapsed = elapsed;
         }
         precedes
+    }
+
+    /// Answers a request for a vote. Stands for the next term if the candidate cannot win without this
+    /// member, and has a shorter log.
+    pub(super) fn vote(&mut self, raft: &mut RaftNode, request: Message) {
+        let candidate = request.from;
+        let term = request.term;
+        raft.ignore(|raw| raw.step(request));
+        let has_refused = raft.term() == term && raft.raw.raft.vote == INVALID_ID;
+        if has_refused && raft.tick < self.until && raft.is_quorum_with(candidate) {
+            self.term = term;
+            self.is_due = self.is_fit;
+        }
     }
 }
 

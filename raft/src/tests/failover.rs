@@ -264,3 +264,23 @@ fn a_candidate_asks_a_member_again_that_has_ignored_its_request_for_a_vote() {
         (follower.other, 3, 3)
     );
 }
+
+#[test]
+fn a_member_that_refuses_its_vote_for_a_shorter_log_stands_at_once() {
+    use MessageType::{MsgRequestPreVote, MsgRequestVote};
+    for (index, terms_asked) in [(2, &[4, 4][..]), (3, &[])] {
+        let mut follower = upgraded_follower();
+        follower.member.step(TurnInput::Down(follower.leader));
+        follower.member.poll();
+        let request = Message {
+            index,
+            log_term: 2,
+            ..message(MsgRequestVote, follower.other, follower.own, 3)
+        };
+        deliver(&mut follower.member, &request);
+        follower.member.complete_write();
+        let asked = sent(&follower.member.poll(), MsgRequestPreVote);
+        let terms: Vec<_> = asked.iter().map(|it| it.term).collect();
+        assert_eq!(terms, terms_asked);
+    }
+}
