@@ -56,7 +56,7 @@ fn fill(state: &dyn Snapshot, dir: &Path, options: &Options, identity: Identity)
     copy.checkpoint()?;
     let wal_dir = dir.join("wal");
     let config = WalConfig::default();
-    Wal::open_as(true, disk, &wal_dir, config, identity, &mut |_, _, _| {})?;
+    Wal::open_growing(disk, &wal_dir, config, identity, &mut |_, _, _| {})?;
     Ok(())
 }
 

@@ -71,7 +71,7 @@ pub(super) fn open<S: BatchStore>(
         }
         let disk = Arc::clone(disk);
         let config = options.wal.clone();
-        let (wal, recovered) = Wal::open_as(true, disk, wal_dir, config, identity, visit)?;
+        let (wal, recovered) = Wal::open_growing(disk, wal_dir, config, identity, visit)?;
         Ok((Some(wal), recovered))
     };
     let (mut wal, recovered) = open_log(&mut |lsn, kind, bytes| replay.visit(lsn, kind, bytes))?;

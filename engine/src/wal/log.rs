@@ -104,23 +104,20 @@ impl Wal {
         identity: Identity,
         visit: &mut Visit<'_>,
     ) -> Result<(Self, Recovered)> {
-        prepare_dir(&*disk, dir)?;
-        let found = recovery::recover(&*disk, dir, identity, first, visit)?;
+        let found = recover(&*disk, dir, identity, first, visit)?;
         Self::resume(found, false, disk, dir, config, identity)
     }
 
-    /// Opens a log like [`Wal::open`]. If it `is_growing`, its segments begin small.
-    pub(crate) fn open_as(
-        is_growing: bool,
+    /// Opens a log like [`Wal::open`], whose segments begin small.
+    pub(crate) fn open_growing(
         disk: Arc<dyn Disk>,
         dir: &Path,
         config: WalConfig,
         identity: Identity,
         visit: &mut Visit<'_>,
     ) -> Result<(Self, Recovered)> {
-        prepare_dir(&*disk, dir)?;
-        let found = recovery::recover(&*disk, dir, identity, 0, visit)?;
-        Self::resume(found, is_growing, disk, dir, config, identity)
+        let found = recover(&*disk, dir, identity, 0, visit)?;
+        Self::resume(found, true, disk, dir, config, identity)
     }
 
     /// Makes a recovered log ready for commits. Creates its first segment if it has none.
@@ -470,10 +467,17 @@ impl Drop for Wal {
     }
 }
 
-/// Creates the directory, or makes the names of its spare segments durable.
-fn prepare_dir(disk: &dyn Disk, dir: &Path) -> Result<()> {
+/// Recovers the log in `dir`. First creates the directory, or makes the names of its spare segments durable.
+fn recover(
+    disk: &dyn Disk,
+    dir: &Path,
+    identity: Identity,
+    first: Lsn,
+    visit: &mut Visit<'_>,
+) -> Result<RecoveredLog> {
     disk.create_dir(dir)?;
-    Ok(disk.sync_dir(dir)?)
+    disk.sync_dir(dir)?;
+    recovery::recover(disk, dir, identity, first, visit)
 }
 
 /// Turns a full disk into [`WalError::NoSpace`].
