@@ -6,7 +6,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use varve_etcd_api::{
-    MemberAddRequest, RangeRequest, RangeResponse, StatusResponse, WatchResponse,
+    MemberAddRequest, PutRequest, RangeRequest, RangeResponse, StatusResponse, WatchResponse,
 };
 
 use crate::client::{Grpc, everything, post};
@@ -63,6 +63,29 @@ async fn only_calls_that_need_a_leader_end_without_one() {
     assert_eq!(needy.put("a", "1").await, Err(no_leader));
     calls[0].send(create("b", |_| ()));
     calls[0].next::<()>().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_that_is_canceled_or_late_leaves_the_rest_of_its_batch_waiting() {
+    let cluster = Cluster::start(2, &["--election-timeout=3000"]);
+    let grpc = Grpc::to(&cluster.members[0]).await;
+    grpc.put("first", "1").await.unwrap();
+    let put = |key: &'static str| PutRequest {
+        key: key.into(),
+        ..PutRequest::default()
+    };
+    cluster.members[1].send_signal("STOP");
+    let canceled = grpc.start("KV/Put", put("canceled"));
+    let mut late = grpc
+        .with("grpc-timeout", "50m")
+        .start("KV/Put", put("late"));
+    let mut patient = grpc.start("KV/Put", put("patient"));
+    let status = late.status().await;
+    drop(canceled);
+    cluster.members[1].send_signal("CONT");
+    assert_eq!(status, (4, "context deadline exceeded".to_owned()));
+    patient.next::<()>().await.unwrap();
+    assert_eq!(patient.status().await, (0, String::new()));
 }
 
 /// Sends a call with a message of three bytes on a connection from [`greet`].
