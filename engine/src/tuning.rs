@@ -8,8 +8,8 @@ use std::time::Duration;
 
 // ---- The write-ahead log ----
 
-/// Zeroes written ahead of the log at a time. A group may wait for them: 8 ms on a volume of 125 MB/s.
-pub(crate) const LOG_ZEROING_STEP_BYTES: u64 = 1 << 20;
+/// Zeroes written ahead of the log at a time. A group may wait for them: 2 ms on a volume of 125 MB/s.
+pub(crate) const LOG_ZEROING_STEP_BYTES: u64 = 256 << 10;
 /// Groups of this mean size get no zeroes. For shorter ones, the file system's journal takes nearly as
 /// many bytes as the zeroes, and more time.
 pub(crate) const LOG_LONG_GROUP_BYTES: u64 = 32 << 10;
@@ -46,6 +46,8 @@ pub(crate) const FULL_DISK_RETRY_INTERVAL: Duration = Duration::from_millis(250)
 /// The time without a job after which the applier counts as idle. Also the time between two checks for
 /// background maintenance.
 pub(crate) const APPLIER_IDLE_TIME: Duration = Duration::from_secs(1);
+/// How long an applier polls for a job that it expects. This covers a client's turn and a fast sync.
+pub(crate) const APPLIER_POLLING_TIME: Duration = Duration::from_micros(400);
 
 // ---- Checkpoints (`papers/value-log.md`) ----
 

@@ -8,7 +8,8 @@ use crossbeam::channel::{Receiver, TryRecvError};
 use super::{Next, Task, receive};
 use crate::backend::Backend;
 use crate::tuning::{
-    APPLIER_IDLE_TIME, BATCHES_PER_MAINTENANCE_STEP, FULL_DISK_RETRY_INTERVAL, VACUUM_POLL_INTERVAL,
+    APPLIER_IDLE_TIME, APPLIER_POLLING_TIME, BATCHES_PER_MAINTENANCE_STEP,
+    FULL_DISK_RETRY_INTERVAL, VACUUM_POLL_INTERVAL,
 };
 
 /// A store that an [`Applier`] writes to.
@@ -35,6 +36,12 @@ pub trait Machine {
 
     /// Returns whether the last batches have written so much that a step must follow at once.
     fn is_tidy_due(&self) -> bool {
+        false
+    }
+
+    /// Returns whether the next job is probably due so soon that the applier should poll for it. The
+    /// applier asks once before each sleep.
+    fn expects_job(&mut self) -> bool {
         false
     }
 
@@ -114,6 +121,12 @@ impl<M: Machine> Task for Applier<M> {
     }
 
     fn sleep(&mut self, limit: Duration) {
+        if self.machine.expects_job() {
+            let end = Instant::now() + APPLIER_POLLING_TIME.min(limit);
+            while self.queue.is_empty() && Instant::now() < end {
+                std::thread::yield_now();
+            }
+        }
         self.jobs.extend(receive(&self.queue, limit));
     }
 

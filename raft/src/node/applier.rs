@@ -245,6 +245,10 @@ impl Machine for AppliedMember {
         self.state_machine.is_tidy_due()
     }
 
+    fn expects_job(&mut self) -> bool {
+        self.shared.has_lone_client.swap(false, Ordering::Relaxed)
+    }
+
     fn backend(&self) -> &dyn Backend {
         self.state_machine.backend()
     }

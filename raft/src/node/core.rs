@@ -101,6 +101,10 @@ impl Core {
                 if let Some(now) = self.replica.stopwatch.now {
                     self.polling
                         .note(*client, self.replica.pending_proposals() == 0, now);
+                    let is_lone = self.polling.pays(now);
+                    self.shared
+                        .has_lone_client
+                        .store(is_lone, Ordering::Relaxed);
                 }
                 let bytes = proposal.commands.len();
                 self.shared

@@ -1,4 +1,4 @@
-//! Decides whether the core polls its queue before it sleeps.
+//! Decides whether the core and the applier poll their queues before they sleep.
 //!
 //! Polling saves the time of a wake, but burns CPU time until the next input. It pays only for a client
 //! that waits for each answer from a fast disk and then sends the next write. Other clients, a cloud's

@@ -56,6 +56,8 @@ pub(crate) struct Shared {
     wake_core: WakeCore,
     /// Whether the core has work that waits for the applier.
     awaits_applier: AtomicBool,
+    /// Whether the newest proposal was that of a [lone client](super::polling). The applier clears it.
+    pub(crate) has_lone_client: AtomicBool,
     pub(crate) observers: Observers,
     /// Replaced by the applier when it installs a snapshot.
     pub(crate) current: ArcSwap<Current>,
@@ -126,6 +128,7 @@ impl Shared {
             inputs,
             wake_core,
             awaits_applier: AtomicBool::new(false),
+            has_lone_client: AtomicBool::new(false),
             observers: Observers::default(),
             current: ArcSwap::from_pointee(Current::of(&started.store, number)),
             membership: Arc::new(ArcSwap::new(Arc::clone(&started.membership))),

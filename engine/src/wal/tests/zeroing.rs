@@ -37,8 +37,8 @@ fn only_short_groups_get_zeroes_ahead() {
     let wal = &mut open_long(&disk);
     assert_eq!(
         steps_of_zeroes(&disk, wal, 400, 100),
-        2,
-        "2 MiB in steps of 1 MiB"
+        7,
+        "1.6 MiB in steps of 256 KiB"
     );
     steps_of_zeroes(&disk, wal, 30, 100_000);
     assert_eq!(steps_of_zeroes(&disk, wal, 100, 100_000), 0);
