@@ -52,3 +52,22 @@ fn is_target_directory(folder: &Path) -> bool {
 fn describes_the_package(name: &str) -> bool {
     name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") || name == "OUT_DIR"
 }
+
+/// Compiles the text of an engine in C to the shared library `NAME.so` in `folder`, and returns its path.
+/// The compiler is the one that Rust links with.
+///
+/// # Panics
+///
+/// Panics at an error or a warning of the compiler.
+pub fn c_engine(folder: &Path, name: &str, text: &str) -> PathBuf {
+    let source = folder.join(name).with_extension("c");
+    let library = source.with_extension("so");
+    let header = include_str!("../../engine/c/varve_engine.h");
+    std::fs::write(folder.join("varve_engine.h"), header).expect("a writable folder");
+    std::fs::write(&source, text).expect("a writable folder");
+    let mut cc = Command::new("cc");
+    cc.args(["-O1", "-Wall", "-Werror", "-shared", "-fPIC", "-o"]);
+    let status = cc.args([&library, &source]).status();
+    assert!(status.expect("a C compiler").success(), "{name}");
+    library
+}

@@ -88,6 +88,7 @@ pub mod mvcc;
 pub mod pipeline;
 pub mod random;
 mod sync;
+pub mod trace;
 mod tuning;
 mod varint;
 pub mod wal;

@@ -186,6 +186,13 @@ pub(crate) const SCRUB_LEAST_STEP_INTERVAL: Duration = Duration::from_millis(5);
 /// Time from opening to the first step. A starting node needs the disk for other reads.
 pub(crate) const SCRUB_START_DELAY: Duration = Duration::from_secs(60);
 
+// ---- Traces ----
+
+/// A trace notes the time again once so much has passed. A replay cannot sleep more exactly.
+pub(crate) const TRACE_TIME_STEP: Duration = Duration::from_micros(100);
+/// The memory of a trace beyond its limit. No call is as long.
+pub(crate) const TRACE_SLACK_BYTES: usize = 1 << 20;
+
 const _: () = {
     assert!(LOG_LONG_GROUP_BYTES < LOG_ZEROING_STEP_BYTES);
     assert!(GC_LEAST_STEP_BYTES <= GC_MOST_STEP_BYTES);

@@ -126,15 +126,15 @@ fn run_logged<E: Display>(
         tracing::error!("{error}");
     }
     drop(log);
-    match outcome {
-        Ok(signal) => {
-            if let (Called::Etcd, Some(signal)) = (called, signal) {
-                end_by(signal);
-            }
-            ExitCode::SUCCESS
-        }
-        Err(_) => ExitCode::from(EXIT_START),
+    if let (Called::Etcd, Ok(Some(signal))) = (called, &outcome) {
+        end_by(*signal);
     }
+    let code = if outcome.is_ok() { 0 } else { EXIT_START };
+    if varve_engine::backend::has_library() {
+        // A reader may still hold its store, and the library's destructors would free what that uses.
+        signal_hook::low_level::exit(code.into());
+    }
+    ExitCode::from(code)
 }
 
 /// Ends the process by a signal. Returns if it is process 1, which no signal ends.
@@ -175,6 +175,7 @@ fn run(config: &Config) -> Result<Option<SignalKind>, NodeError> {
         .map_err(failed("cannot start the socket threads"))?;
     let result = runtime.block_on(serve(config));
     runtime.shutdown_background();
+    crate::lifecycle::storage::RECORDER.finish();
     result
 }
 

@@ -83,10 +83,18 @@ pub enum BackendError {
         tree: u8,
     },
     /// This build has no engine of that name.
-    #[error("there is no engine {name:?}: the engines are {}", super::names::names().join(", "))]
+    #[error("there is no engine {name:?}: the engines are {}, or name a shared library such as ./mine.so", super::names::names().join(", "))]
     UnknownEngine {
         /// The name.
         name: String,
+    },
+    /// The shared library of an engine is missing, or does not fit.
+    #[error("cannot load the engine in {}: {what}", path.display())]
+    Library {
+        /// The library.
+        path: PathBuf,
+        /// The fault, and its remedy.
+        what: String,
     },
     /// The engine is read-only since a write or sync failed.
     #[error("the store stopped taking writes after an earlier error: {0}")]

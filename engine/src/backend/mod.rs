@@ -21,6 +21,8 @@
 //! | [`Snapshot`] | `applied` |
 //! | [`Batch`] | `put`, `delete`, `publish` |
 //!
+//! An engine in C or C++ is a shared [`library`] with the methods of a [`Database`].
+//!
 //! `ENGINES.md` is the guide to writing one.
 
 mod adapter;
@@ -31,6 +33,7 @@ mod error;
 #[cfg(feature = "fjall")]
 pub mod fjall;
 pub mod held;
+pub mod library;
 #[cfg(feature = "lmdb")]
 pub mod lmdb;
 pub(crate) mod lookahead;
@@ -51,7 +54,8 @@ pub use compressed::Compression;
 pub use error::{BackendError, Result};
 pub use lookahead::Lookahead;
 pub use registry::{
-    Options, default_name, named, names, open, open_store, register, register_database,
+    Options, default_name, has_library, load_library, named, names, open, open_store,
+    open_uncompressed, register, register_database,
 };
 pub use scrub::{Damage, DamageLog, ScrubStats, ScrubStep, Scrubber};
 pub use traits::{Backend, Batch, Read, Snapshot};

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use super::compressed::{self, Compression};
+use super::library::{self, Library};
 use super::memory::{self, Memory};
 use super::{Backend, BackendError, Database, Result, Wrapped};
 use crate::btree::{self, Btree};
@@ -17,6 +18,9 @@ pub type Opener = fn(&Path) -> Result<Arc<dyn Backend>>;
 
 /// The engines of other crates.
 static REGISTERED: RwLock<BTreeMap<&str, Opener>> = RwLock::new(BTreeMap::new());
+
+/// The engines in shared libraries.
+static LOADED: RwLock<BTreeMap<&str, Library>> = RwLock::new(BTreeMap::new());
 
 /// Adds an engine of another crate to this program, and makes it the default of `--engine`. Call
 /// it at the start of `main`.
@@ -43,21 +47,58 @@ fn open_database<D: Database>(path: &Path) -> Result<Arc<dyn Backend>> {
     Ok(Arc::new(Wrapped::<D>::open(path)?))
 }
 
+/// Loads the engine in a shared library, and returns its name, by which it opens from now on.
+///
+/// # Errors
+///
+/// `Library` if the file is missing or does not fit, or if another engine has its name.
+pub fn load_library(path: &Path) -> Result<&'static str> {
+    let library = Library::load(path)?;
+    let name = library.name;
+    let mut loaded = LOADED.write().unwrap_or_else(PoisonError::into_inner);
+    if names().contains(&name) || !loaded.entry(name).or_insert(library).is(library) {
+        return Err(BackendError::Library {
+            path: path.to_owned(),
+            what: format!("another engine is named {name}; choose another name"),
+        });
+    }
+    Ok(name)
+}
+
+/// Returns whether an engine was loaded from a library. The process should then end without the
+/// destructors of C++, unless all its stores are closed.
+pub fn has_library() -> bool {
+    !LOADED
+        .read()
+        .unwrap_or_else(PoisonError::into_inner)
+        .is_empty()
+}
+
 /// Returns the name of the default engine.
 pub fn default_name() -> &'static str {
     names()[0]
 }
 
-/// Returns the name of the engine `name`.
+/// Returns the name of the engine `name`. If that has a `/` or ends with `.so`, it is the path of a
+/// shared library, which this [loads](load_library) and so runs.
 ///
 /// # Errors
 ///
-/// `UnknownEngine`, which lists the engines.
+/// `UnknownEngine`, which lists the engines, or `Library`.
 pub fn named(name: &str) -> Result<&'static str> {
+    if library::is_path(name) {
+        return load_library(Path::new(name));
+    }
     let known = names().into_iter().find(|known| *known == name);
+    let known = known.or_else(|| Some(loaded(name)?.name));
     known.ok_or_else(|| BackendError::UnknownEngine {
         name: name.to_owned(),
     })
+}
+
+fn loaded(name: &str) -> Option<Library> {
+    let loaded = LOADED.read().unwrap_or_else(PoisonError::into_inner);
+    loaded.get(name).copied()
 }
 
 /// Options of all engines. Each engine uses those that concern it.
@@ -97,7 +138,24 @@ pub fn open_store(
     path: &Path,
     options: &Options,
 ) -> Result<Arc<dyn Backend>> {
-    let backend: Arc<dyn Backend> = match name {
+    compressed::wrap(
+        open_uncompressed(name, disk, path, options)?,
+        options.compression,
+    )
+}
+
+/// Opens a store like [`open_store`], but leaves [`compressed::wrap`] to the caller.
+///
+/// # Errors
+///
+/// Those of [`open_store`].
+pub fn open_uncompressed(
+    name: &str,
+    disk: &dyn Disk,
+    path: &Path,
+    options: &Options,
+) -> Result<Arc<dyn Backend>> {
+    Ok(match name {
         btree::NAME => Arc::new(Btree::open(disk, path, options.btree)?),
         memory::NAME => Arc::new(Memory::new()),
         #[cfg(feature = "lmdb")]
@@ -109,17 +167,17 @@ pub fn open_store(
         #[cfg(feature = "sqlite")]
         super::sqlite::NAME => open_database::<super::sqlite::Sqlite>(path)?,
         _ => open_registered(name, path)?,
-    };
-    compressed::wrap(backend, options.compression)
+    })
 }
 
 fn open_registered(name: &str, path: &Path) -> Result<Arc<dyn Backend>> {
     let engines = REGISTERED.read().unwrap_or_else(PoisonError::into_inner);
     let open = engines.get(name).copied();
     drop(engines);
-    match open {
-        Some(open) => open(path),
-        None => Err(BackendError::UnknownEngine {
+    match (open, loaded(name)) {
+        (Some(open), _) => open(path),
+        (None, Some(library)) => library.open(path),
+        (None, None) => Err(BackendError::UnknownEngine {
             name: name.to_owned(),
         }),
     }

@@ -49,7 +49,12 @@ pub(super) fn write(
 /// Creates the store and the log in `dir`.
 fn fill(state: &dyn Snapshot, dir: &Path, options: &Options, identity: Identity) -> Result<()> {
     let disk = Arc::new(PsyncDisk::new());
-    let copy = backend::open(&options.engine, &*disk, dir, &options.backend)?;
+    let copy = backend::open(
+        backend::named(&options.engine)?,
+        &*disk,
+        dir,
+        &options.backend,
+    )?;
     for tree in 0..MAX_TREES as u8 {
         copy_tree(state, TreeId(tree), &*copy)?;
     }

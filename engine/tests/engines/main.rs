@@ -3,4 +3,5 @@
 mod conformance;
 mod examples;
 mod flawed_engines;
+mod libraries;
 mod outside_engines;

@@ -16,7 +16,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use varve_engine::backend::Backend;
+use varve_engine::backend::{Backend, memory};
 use varve_engine::btree;
 use varve_engine::disk::{Disk, OpenMode};
 
@@ -27,7 +27,7 @@ use crate::tuning::SMALL_STORE_BYTES;
 /// The store that the first start creates.
 pub(crate) const FIRST_STORE: u64 = 1;
 
-/// A store that is removed in steps.
+/// A store that is removed after its last reader, and in steps if it is a B+tree.
 struct Retired {
     number: u64,
     /// `None` once the store is closed.
@@ -95,11 +95,15 @@ impl StoreFiles {
         Ok(())
     }
 
-    /// Closes and removes a store, or leaves a large one to [`StoreFiles::remove_step`]. Readers
-    /// that have it open can continue.
+    /// Closes and removes a small store, or leaves it to [`StoreFiles::remove_step`]. Readers that have
+    /// it open can continue.
     pub(crate) fn retire(&self, number: u64, backend: Arc<dyn Backend>) -> Result<(), RaftError> {
-        // Other engines need not count their readers, or have a single file.
-        if backend.name() != btree::NAME || backend.stats().file_bytes <= SMALL_STORE_BYTES {
+        // Other engines may open or create files until their last reader has gone.
+        let is_small = match backend.name() {
+            btree::NAME => backend.stats().file_bytes <= SMALL_STORE_BYTES,
+            name => name == memory::NAME,
+        };
+        if is_small {
             drop(backend);
             return self.remove(number);
         }
@@ -119,9 +123,10 @@ impl StoreFiles {
         let Some(Retired { number, backend }) = unused else {
             return false;
         };
-        drop(backend);
+        // Other engines need not count their readers, or have a single file.
+        let is_tree = backend.is_none_or(|it| it.name() == btree::NAME);
         // If the truncation fails, the removal may still work.
-        if self.shorten(number, bytes).unwrap_or(false) {
+        if is_tree && self.shorten(number, bytes).unwrap_or(false) {
             let backend = None;
             self.retired.lock().push(Retired { number, backend });
         } else if let Err(error) = self.remove(number) {

@@ -60,7 +60,7 @@ struct ImportArgs {
     /// has; the history before it is then compacted
     #[arg(long, default_value = "0", value_parser = clap::value_parser!(i64).range(0..))]
     bump_revision: i64,
-    /// Storage engine of the new data directory
+    /// Storage engine of the new data directory, or the path of its shared library
     #[arg(long, default_value = backend::default_name(), value_parser = backend::named)]
     engine: &'static str,
 }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use varve_engine::backend::Compression;
+use varve_engine::trace::TraceOptions;
 use varve_protocol::EtcdVersion;
 use varve_raft::InitialCluster;
 
@@ -95,6 +96,8 @@ pub struct Config {
     /// Memory for large requests and replies. 0 means a part of the machine's.
     pub client_memory_mib: u64,
     pub engine: Engine,
+    /// The path is empty if no trace is wanted.
+    pub engine_trace: TraceOptions,
     pub disk: Disk,
     /// Whether `--disk` is `auto`.
     pub disk_auto: bool,

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use varve_client::url_list::{self, unquoted};
 use varve_engine::backend::{self, Compression};
+use varve_engine::trace::MAX_TRACE_BYTES;
 use varve_raft::InitialCluster;
 
 use super::values::{
@@ -403,7 +404,19 @@ settings! {
     Storage "corrupt-check-time" = "500ms" => corrupt_check_time: duration,
         "Interval between comparisons of the members' state hashes. 0s to disable.";
     Storage "engine" = "{engine}" => engine: Engine::named,
-        "Storage engine. This build has: {engines}.";
+        "Storage engine. This build has: {engines}.\n\
+         A path such as ./mine.so loads an engine from a shared library.";
+    Storage "engine-trace" = "" => engine_trace.path: verbatim,
+        "New file for a trace of the engine's calls, without values, for `varve-bench replay`.\n\
+         It is written when the trace reaches its limit, or when the node stops.";
+    Storage "engine-trace-mib" = "128",
+        "Memory (in MiB) at which the trace ends. The store's keys may take half of it.",
+        |config, text| config.engine_trace.max_bytes = match positive::<usize>(text)? {
+            mib if mib <= MAX_TRACE_BYTES >> 20 => mib << 20,
+            _ => return Err(format!("must be at most {}", MAX_TRACE_BYTES >> 20)),
+        };
+    Storage "engine-trace-hide-keys" = "false" => engine_trace.hides_keys: boolean,
+        "Hide the text of the keys in the trace. Their lengths, order and common prefixes stay.";
     Storage "disk" = "auto",
         "Disk access: uring (io_uring, or psync if the system forbids it),\n\
          psync (pwrite and fdatasync), or auto (psync for short writes, uring for others).",

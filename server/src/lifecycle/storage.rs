@@ -2,13 +2,17 @@
 
 use std::sync::Arc;
 
-use varve_engine::backend::{self, Compression, Options};
+use varve_engine::backend::{self, Compression, Options, compressed};
 use varve_engine::disk::psync::PsyncDisk;
 use varve_engine::disk::unsynced::UnsyncedDisk;
 use varve_engine::disk::uring::UringDisk;
+use varve_engine::trace::{Recorder, TraceOptions};
 use varve_raft::StoreOpener;
 
 use crate::config::{Config, Disk, Engine};
+
+/// The trace of `--engine-trace`. It outlives the nodes that a process starts when it heals.
+pub(crate) static RECORDER: Recorder = Recorder::new();
 
 /// The disk in use.
 pub struct Storage {
@@ -52,5 +56,20 @@ impl Storage {
         };
         let disk = Arc::clone(&self.disk);
         Arc::new(move |path| backend::open_store(engine.name(), &*disk, path, &options))
+    }
+
+    /// Returns a function that opens stores like [`Storage::opener`], and records the calls of the first.
+    pub(super) fn recording_opener(
+        &self,
+        engine: Engine,
+        compression: Compression,
+        trace: TraceOptions,
+    ) -> StoreOpener {
+        let disk = Arc::clone(&self.disk);
+        Arc::new(move |path| {
+            let store =
+                backend::open_uncompressed(engine.name(), &*disk, path, &Options::default())?;
+            compressed::wrap(RECORDER.record(store, &trace), compression)
+        })
     }
 }

@@ -32,6 +32,7 @@ mod scripts;
 mod space;
 mod start;
 mod stderr;
+mod testbed;
 mod unix;
 mod users;
 mod v2;

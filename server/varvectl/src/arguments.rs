@@ -426,7 +426,7 @@ switches! {
         /// No effect: the store is not bbolt (for scripts written for etcdutl)
         #[arg(long, hide = true)]
         initial_memory_map_size: Option<u64>,
-        /// Storage engine of the new data directory
+        /// Storage engine of the new data directory, or the path of its shared library
         #[arg(long)]
         pub(crate) engine: Option<String>,
         /// From a directory, restore the end of this second: 2026-12-24T18:00:00Z, or -10m

@@ -146,9 +146,18 @@ impl<D: Database> Wrapped<D> {
     /// `Locked` if the store is open, `Foreign` if the directory has other files, `Other` if the
     /// database is older than its last checkpoint, and the errors of disk and database.
     pub fn open(path: &Path) -> Result<Self> {
+        Self::open_with(D::NAME, path, D::open)
+    }
+
+    /// Opens a store like [`Wrapped::open`], for a database that is known only at run time.
+    pub(in crate::backend) fn open_with(
+        name: &'static str,
+        path: &Path,
+        open: impl FnOnce(&Path) -> Fallible<D>,
+    ) -> Result<Self> {
         const { assert!(Self::MAX_KEY_BYTES >= varve_types::MAX_STORED_KEY_BYTES) };
-        let (dir, checkpoint) = StoreDir::open(D::NAME, path)?;
-        let database = D::open(path).map_err(fault::<D>("opening", path))?;
+        let (dir, checkpoint) = StoreDir::open(name, path)?;
+        let database = open(path).map_err(fault(&dir, "opening"))?;
         let store = Arc::new(OpenDatabase { database, dir });
         let state = Arc::new(State::newest(&store)?);
         if let Some(checkpoint) = &checkpoint {
@@ -183,21 +192,22 @@ impl<D: Database> OpenDatabase<D> {
     }
 
     fn fault(&self, action: &'static str) -> impl Fn(Box<dyn Error + Send + Sync>) -> BackendError {
-        fault::<D>(action, self.dir.path())
+        fault(&self.dir, action)
     }
 }
 
 /// Converts an error that happened during `action`.
-fn fault<D: Database>(
+fn fault(
+    dir: &StoreDir,
     action: &'static str,
-    path: &Path,
 ) -> impl Fn(Box<dyn Error + Send + Sync>) -> BackendError {
+    let path = dir.path();
     move |error| match error.downcast::<BackendError>() {
         Ok(error) => *error,
         Err(error) => match error.downcast::<io::Error>() {
             Ok(source) => io_error(action, path, *source),
             Err(error) => BackendError::Other {
-                engine: D::NAME,
+                engine: dir.engine(),
                 message: format!("{action} {}: {error}", path.display()),
             },
         },
@@ -209,7 +219,7 @@ impl<D: Database> State<D> {
         let view = store.database.view().map_err(store.fault("reading"))?;
         let value = view.get(APPLIED).map_err(store.fault("reading"))?;
         Ok(Self {
-            applied: decode_applied(D::NAME, value.as_deref())?,
+            applied: decode_applied(store.dir.engine(), value.as_deref())?,
             view,
             store: Arc::clone(store),
         })
@@ -265,7 +275,7 @@ impl<D: Database> Commit for Wrapped<D> {
 
 impl<D: Database> Backend for Wrapped<D> {
     fn name(&self) -> &'static str {
-        D::NAME
+        self.store.dir.engine()
     }
 
     fn snapshot(&self) -> Result<Arc<dyn Snapshot>> {
@@ -320,14 +330,14 @@ impl<D: Database> Backend for Wrapped<D> {
         let mut keys = KeyCheck::default();
         let mut order = Ok(());
         let visit = &mut |key: &[u8], _: &[u8]| {
-            order = keys.step(D::NAME, key);
+            order = keys.step(self.name(), key);
             break_if(order.is_err())
         };
         let scanned = state.view.scan(ALL_KEYS, Direction::Forward, visit);
         scanned.map_err(self.store.fault("checking"))?;
         order?;
         let count = state.view.count().map_err(self.store.fault("checking"))?;
-        keys.end(D::NAME, count.unwrap_or(keys.keys))?;
+        keys.end(self.name(), count.unwrap_or(keys.keys))?;
         Ok(CheckReport {
             pages: 0,
             entries: keys.entries,

@@ -102,6 +102,10 @@ impl StoreDir {
         Ok((dir, checkpoint))
     }
 
+    pub(in crate::backend) fn engine(&self) -> &'static str {
+        self.engine
+    }
+
     /// Returns the path of the directory.
     pub(in crate::backend) fn path(&self) -> &Path {
         &self.path

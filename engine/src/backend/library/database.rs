@@ -1,0 +1,213 @@
+//! The database of a library, as a [`Database`].
+//!
+//! Each call into the library is unsafe. All rely on the same facts: the library keeps the rules of the
+//! header, and [`Wrapped`](crate::backend::Wrapped) drops all views before their database.
+
+use std::any::Any;
+use std::borrow::Cow;
+use std::ffi::{CString, c_int};
+use std::io;
+use std::ops::{Bound, ControlFlow};
+use std::os::unix::ffi::OsStrExt;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::path::Path;
+use std::ptr::null_mut;
+
+use super::header::{Bytes, Change, ErrorText, Handle, MAX_KEY_BYTES, Methods, Visit};
+use crate::backend::{Bounds, Changes, Database, Direction, Fallible, View, Visitor, successor};
+
+/// Above all keys, because each begins with the number of its tree.
+const AFTER_ALL_KEYS: &[u8] = &[0xff];
+
+pub(in crate::backend) struct LibraryDatabase {
+    methods: &'static Methods,
+    db: Handle,
+}
+
+pub(in crate::backend) struct LibraryView {
+    methods: &'static Methods,
+    db: Handle,
+    view: Handle,
+}
+
+// SAFETY: the header lets any thread use a database and its views.
+unsafe impl Send for LibraryDatabase {}
+unsafe impl Sync for LibraryDatabase {}
+unsafe impl Send for LibraryView {}
+unsafe impl Sync for LibraryView {}
+
+fn required<F>(method: Option<F>) -> F {
+    method.expect("a library without it is not loaded")
+}
+
+/// Makes a call that may fail. Its errno gives the error its kind, so a full disk is recognized.
+fn checked(call: impl FnOnce(*mut ErrorText) -> c_int) -> io::Result<()> {
+    let mut text: ErrorText = [0; _];
+    let code = call(&raw mut text);
+    if code == 0 {
+        return Ok(());
+    }
+    let error = io::Error::from_raw_os_error(code.saturating_abs());
+    match text.split(|byte| *byte == 0).next() {
+        Some([]) | None => Err(error),
+        Some(text) => {
+            let text = String::from_utf8_lossy(text);
+            Err(io::Error::new(error.kind(), format!("{text}: {error}")))
+        }
+    }
+}
+
+impl LibraryDatabase {
+    pub(super) fn open_with(methods: &'static Methods, folder: &Path) -> Fallible<Self> {
+        let folder = CString::new(folder.as_os_str().as_bytes())?;
+        let mut db = null_mut();
+        // SAFETY: see the head of this file.
+        checked(|error| unsafe { required(methods.open)(folder.as_ptr(), &raw mut db, error) })?;
+        Ok(Self { methods, db })
+    }
+}
+
+impl Database for LibraryDatabase {
+    const NAME: &'static str = "library";
+    const MAX_KEY_BYTES: usize = MAX_KEY_BYTES;
+    type View = LibraryView;
+
+    fn open(_: &Path) -> Fallible<Self> {
+        Err("only its library can open it".into())
+    }
+
+    fn view(&self) -> Fallible<LibraryView> {
+        let Self { methods, db } = *self;
+        let mut view = null_mut();
+        // SAFETY: see the head of this file.
+        checked(|error| unsafe { required(methods.view)(db, &raw mut view, error) })?;
+        Ok(LibraryView { methods, db, view })
+    }
+
+    fn write(&self, changes: Changes) -> Fallible<()> {
+        let changes = changes.iter().map(|(key, value)| Change {
+            key: key.as_slice().into(),
+            value: value.as_deref().unwrap_or_default().into(),
+            is_removal: value.is_none(),
+        });
+        let changes: Vec<_> = changes.collect();
+        let write = required(self.methods.write);
+        // SAFETY: the keys and values outlive the call.
+        checked(|error| unsafe { write(self.db, changes.as_ptr(), changes.len(), error) })?;
+        Ok(())
+    }
+
+    fn sync(&self) -> Fallible<()> {
+        // SAFETY: see the head of this file.
+        checked(|error| unsafe { required(self.methods.sync)(self.db, error) })?;
+        Ok(())
+    }
+
+    fn used_bytes(&self) -> Option<u64> {
+        // SAFETY: see the head of this file.
+        self.methods.used_bytes.map(|it| unsafe { it(self.db) })
+    }
+}
+
+impl Drop for LibraryDatabase {
+    fn drop(&mut self) {
+        // SAFETY: see the head of this file.
+        unsafe { required(self.methods.close)(self.db) }
+    }
+}
+
+impl View for LibraryView {
+    fn get(&self, key: &[u8]) -> Fallible<Option<Cow<'_, [u8]>>> {
+        let get = required(self.methods.get);
+        let mut found = None;
+        let copy = &mut |_: &[u8], value: &[u8]| {
+            found = Some(Cow::Owned(value.to_vec()));
+            ControlFlow::Break(())
+        };
+        // SAFETY: see the head of this file.
+        visiting(copy, |visit, context, error| unsafe {
+            get(self.db, self.view, key.into(), visit, context, error)
+        })?;
+        Ok(found)
+    }
+
+    fn scan(
+        &self,
+        bounds: Bounds<'_>,
+        direction: Direction,
+        visitor: &mut Visitor<'_>,
+    ) -> Fallible<()> {
+        let start = match bounds.0 {
+            Bound::Included(key) => Cow::Borrowed(key),
+            Bound::Excluded(key) => Cow::Owned(successor(key)),
+            Bound::Unbounded => Cow::Borrowed(&[][..]),
+        };
+        let end = match bounds.1 {
+            Bound::Included(key) => Cow::Owned(successor(key)),
+            Bound::Excluded(key) => Cow::Borrowed(key),
+            Bound::Unbounded => Cow::Borrowed(AFTER_ALL_KEYS),
+        };
+        if start >= end {
+            return Ok(());
+        }
+        let Self { methods, db, view } = *self;
+        let [start, end] = [&*start, &*end].map(Bytes::from);
+        let is_backward = direction == Direction::Backward;
+        // SAFETY: the bounds outlive the call.
+        visiting(visitor, |visit, context, error| unsafe {
+            required(methods.scan)(db, view, start, end, is_backward, visit, context, error)
+        })?;
+        Ok(())
+    }
+
+    fn count(&self) -> Fallible<Option<u64>> {
+        let count = self.methods.count;
+        // SAFETY: see the head of this file.
+        Ok(count.map(|it| unsafe { it(self.db, self.view) }))
+    }
+}
+
+impl Drop for LibraryView {
+    fn drop(&mut self) {
+        // SAFETY: see the head of this file.
+        unsafe { required(self.methods.release)(self.db, self.view) }
+    }
+}
+
+/// The context of [`visit_entry`].
+struct Visiting<'a, 'v> {
+    visitor: &'a mut Visitor<'v>,
+    /// A panic must not unwind through the library, so it waits here.
+    panic: Option<Box<dyn Any + Send>>,
+}
+
+/// Makes a call that passes entries to `visitor`.
+fn visiting(
+    visitor: &mut Visitor<'_>,
+    call: impl FnOnce(Visit, Handle, *mut ErrorText) -> c_int,
+) -> io::Result<()> {
+    let mut context = Visiting {
+        visitor,
+        panic: None,
+    };
+    let result = checked(|error| call(visit_entry, (&raw mut context).cast(), error));
+    context.panic.map_or(result, |panic| resume_unwind(panic))
+}
+
+/// # Safety
+/// `context` is that of [`visiting`], and the bytes are valid during the call.
+unsafe extern "C" fn visit_entry(context: Handle, key: Bytes, value: Bytes) -> bool {
+    // SAFETY: the caller promises both.
+    let context = unsafe { &mut *context.cast::<Visiting<'_, '_>>() };
+    let [key, value] = [key, value].map(|bytes| match bytes.length {
+        0 => &[],
+        length => unsafe { std::slice::from_raw_parts(bytes.data, length) },
+    });
+    match catch_unwind(AssertUnwindSafe(|| (context.visitor)(key, value))) {
+        Ok(flow) => flow.is_continue(),
+        Err(panic) => {
+            context.panic = Some(panic);
+            false
+        }
+    }
+}

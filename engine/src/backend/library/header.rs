@@ -1,0 +1,79 @@
+//! The declarations of `c/varve_engine.h`, which has their rules.
+
+use std::ffi::{c_char, c_int, c_void};
+
+pub(super) const SYMBOL: &str = "varve_engine";
+pub(super) const VERSION: u32 = 1;
+pub(super) const MAX_KEY_BYTES: usize = 2048;
+
+/// A database, a view, or the context of a visitor.
+pub(super) type Handle = *mut c_void;
+
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub(super) struct Bytes {
+    pub(super) data: *const u8,
+    pub(super) length: usize,
+}
+
+impl From<&[u8]> for Bytes {
+    fn from(bytes: &[u8]) -> Self {
+        Self {
+            data: bytes.as_ptr(),
+            length: bytes.len(),
+        }
+    }
+}
+
+#[repr(C)]
+pub(super) struct Change {
+    pub(super) key: Bytes,
+    pub(super) value: Bytes,
+    pub(super) is_removal: bool,
+}
+
+pub(super) type ErrorText = [u8; 512];
+pub(super) type Visit = unsafe extern "C" fn(Handle, Bytes, Bytes) -> bool;
+
+type Failure = *mut ErrorText;
+type Get = unsafe extern "C" fn(Handle, Handle, Bytes, Visit, Handle, Failure) -> c_int;
+type Scan =
+    unsafe extern "C" fn(Handle, Handle, Bytes, Bytes, bool, Visit, Handle, Failure) -> c_int;
+
+#[repr(C)]
+pub(super) struct Methods {
+    version: u32,
+    pub(super) name: *const c_char,
+    pub(super) open: Option<unsafe extern "C" fn(*const c_char, *mut Handle, Failure) -> c_int>,
+    pub(super) close: Option<unsafe extern "C" fn(Handle)>,
+    pub(super) write: Option<unsafe extern "C" fn(Handle, *const Change, usize, Failure) -> c_int>,
+    pub(super) sync: Option<unsafe extern "C" fn(Handle, Failure) -> c_int>,
+    pub(super) view: Option<unsafe extern "C" fn(Handle, *mut Handle, Failure) -> c_int>,
+    pub(super) release: Option<unsafe extern "C" fn(Handle, Handle)>,
+    pub(super) get: Option<Get>,
+    pub(super) scan: Option<Scan>,
+    pub(super) used_bytes: Option<unsafe extern "C" fn(Handle) -> u64>,
+    pub(super) count: Option<unsafe extern "C" fn(Handle, Handle) -> u64>,
+}
+
+// SAFETY: the fields are constant, and the header lets any thread call the functions.
+unsafe impl Sync for Methods {}
+
+impl Methods {
+    /// Returns the name of the first field that must not be null, but is.
+    pub(super) fn first_missing(&self) -> Option<&'static str> {
+        let fields = [
+            ("name", self.name.is_null()),
+            ("open", self.open.is_none()),
+            ("close", self.close.is_none()),
+            ("write", self.write.is_none()),
+            ("sync", self.sync.is_none()),
+            ("view", self.view.is_none()),
+            ("release", self.release.is_none()),
+            ("get", self.get.is_none()),
+            ("scan", self.scan.is_none()),
+        ];
+        let missing = fields.into_iter().find(|(_, is_null)| *is_null);
+        missing.map(|(name, _)| name)
+    }
+}

@@ -1,0 +1,102 @@
+//! Engines in shared libraries, written in C or C++ against `c/varve_engine.h`.
+//!
+//! This file loads a library and checks that it fits. `database` calls it.
+
+// Loading a library runs its code. The user has named it, and so trusts it like the program.
+#![allow(unsafe_code)]
+
+mod database;
+mod header;
+
+use std::ffi::CStr;
+use std::path::Path;
+use std::sync::Arc;
+
+use self::database::LibraryDatabase;
+use self::header::{Methods, SYMBOL, VERSION};
+use super::{Backend, BackendError, Result, Wrapped};
+
+/// The longest key of an engine in a library.
+pub const MAX_KEY_BYTES: usize = Wrapped::<LibraryDatabase>::MAX_KEY_BYTES;
+
+/// Returns whether the name of an engine is the path of a library.
+pub fn is_path(name: &str) -> bool {
+    name.contains('/') || name.ends_with(".so")
+}
+
+/// A loaded library. It is never unloaded, because its threads may outlive its databases.
+#[derive(Clone, Copy)]
+pub(super) struct Library {
+    pub(super) name: &'static str,
+    methods: &'static Methods,
+}
+
+impl Library {
+    /// Loads the library at `path`. Fails if it is missing or does not fit the header.
+    pub(super) fn load(path: &Path) -> Result<Self> {
+        let unfit = |what| BackendError::Library {
+            path: path.to_owned(),
+            what,
+        };
+        // A name without a folder would be looked for in the system's folders.
+        let file = path.canonicalize();
+        let file = file.map_err(|error| unfit(format!("{error}; check the path")))?;
+        // SAFETY: see the head of this file.
+        let library = unsafe { libloading::os::unix::Library::open(Some(file), libc::RTLD_NOW) };
+        let library = library.map_err(|error| {
+            unfit(format!(
+                "{error}; build it for this machine with `cc -shared -fPIC`, and with its libraries"
+            ))
+        })?;
+        // SAFETY: only the address is taken.
+        let symbol = unsafe { library.get::<*const Methods>(SYMBOL.as_bytes()) };
+        let methods = symbol.ok().map(|it| *it).filter(|it| !it.is_null());
+        std::mem::forget(library);
+        let missing = || format!("it has no `{SYMBOL}`; define it as varve_engine.h declares it");
+        // SAFETY: the header declares the symbol.
+        unsafe { Self::of(methods.ok_or_else(|| unfit(missing()))?) }.map_err(unfit)
+    }
+
+    /// Checks the methods of a library.
+    ///
+    /// # Safety
+    /// `methods` points to the constant of some version of the header, which stays loaded.
+    unsafe fn of(methods: *const Methods) -> std::result::Result<Self, String> {
+        // SAFETY: all versions begin with their number.
+        let version = unsafe { methods.cast::<u32>().read() };
+        if version != VERSION {
+            return Err(format!(
+                "it has version {version} of the interface, and this program has {VERSION}; build \
+                 it with this program's varve_engine.h"
+            ));
+        }
+        // SAFETY: the version has this layout.
+        let methods = unsafe { &*methods };
+        if let Some(field) = methods.first_missing() {
+            return Err(format!("`{SYMBOL}.{field}` is NULL; set it"));
+        }
+        // SAFETY: the name is not null, and so a constant C string.
+        let name = unsafe { CStr::from_ptr(methods.name) };
+        let is_valid = |name: &&str| {
+            let is_allowed = |it: u8| it.is_ascii_lowercase() || it.is_ascii_digit();
+            (1..=16).contains(&name.len()) && name.bytes().all(is_allowed)
+        };
+        match name.to_str().ok().filter(is_valid) {
+            Some(name) => Ok(Self { name, methods }),
+            None => Err(format!(
+                "its name is {name:?}; choose 1 to 16 lower-case letters and digits"
+            )),
+        }
+    }
+
+    /// Returns whether both were loaded from the same file.
+    pub(super) fn is(self, other: Self) -> bool {
+        std::ptr::eq(self.methods, other.methods)
+    }
+
+    /// Opens the store in the directory `path`, or creates it.
+    pub(super) fn open(self, path: &Path) -> Result<Arc<dyn Backend>> {
+        let open = |folder: &Path| LibraryDatabase::open_with(self.methods, folder);
+        Ok(Arc::new(Wrapped::open_with(self.name, path, open)?))
+    }
+}

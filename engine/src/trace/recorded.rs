@@ -1,0 +1,343 @@
+//! An engine, its snapshots and its batches, which note their calls on a [`Tape`].
+//!
+//! Calls that fail are not noted, nor are hints and the steps of a vacuum: each engine has its own.
+
+use std::borrow::Cow;
+use std::cell::RefCell;
+use std::ops::{ControlFlow, Deref};
+use std::sync::Arc;
+
+use super::call::{BATCH, Call};
+use super::tape::Tape;
+use crate::backend::{
+    Applied, Backend, Batch, Bounds, CheckReport, CheckpointReason, Damage, Direction, Entry, Keep,
+    Peek, PeekVisitor, Read, Result, ScrubStep, Snapshot, Stats, Sums, TreeId, VacuumExtent,
+    ValueStats, Visitor,
+};
+use crate::forward::forward;
+
+pub(super) struct RecordedBackend {
+    inner: Arc<dyn Backend>,
+    tape: Arc<Tape>,
+}
+
+impl RecordedBackend {
+    pub(super) fn new(inner: Arc<dyn Backend>, tape: Arc<Tape>) -> Self {
+        Self { inner, tape }
+    }
+}
+
+impl Backend for RecordedBackend {
+    fn snapshot(&self) -> Result<Arc<dyn Snapshot>> {
+        if !self.tape.is_on() {
+            return self.inner.snapshot();
+        }
+        let (inner, number) = self.tape.snapshot(|| self.inner.snapshot());
+        let Some(number) = number else {
+            return inner;
+        };
+        let tape = Arc::clone(&self.tape);
+        let notes = SnapshotNotes { tape, number };
+        Ok(Arc::new(Recorded {
+            notes,
+            inner: inner?,
+        }))
+    }
+
+    fn begin(&self) -> Result<Box<dyn Batch + '_>> {
+        let inner = self.inner.begin()?;
+        if !self.tape.is_on() {
+            return Ok(inner);
+        }
+        let notes = BatchNotes {
+            tape: &self.tape,
+            calls: RefCell::default(),
+            end: Call::Abandon,
+        };
+        notes.note(Call::Begin);
+        Ok(Box::new(Recorded { notes, inner }))
+    }
+
+    fn checkpoint(&self) -> Result<Applied> {
+        self.tape.push(Call::Checkpoint);
+        self.inner.checkpoint()
+    }
+
+    forward! { inner:
+        fn name(&self) -> &'static str;
+        fn durable(&self) -> Applied;
+        fn hurry(&self);
+        fn lock_in_memory(&self);
+        fn expect_writes(&self, count: u64);
+        fn wants_checkpoint(&self, has_time: bool) -> bool;
+        fn checkpoint_reason(&self, has_time: bool) -> Option<CheckpointReason>;
+        fn lacks_room(&self) -> bool;
+        fn wants_vacuum(&self, idle: bool) -> bool;
+        fn start_vacuum(&self, extent: VacuumExtent);
+        fn vacuums(&self) -> bool;
+        fn truncate_step(&self, max_bytes: u64) -> Result<bool>;
+        fn stats(&self) -> Stats;
+        fn value_stats(&self) -> ValueStats;
+        fn check(&self) -> Result<CheckReport>;
+        fn scrub_step(&self, budget_bytes: u64) -> ScrubStep;
+        fn damage(&self) -> Damage;
+    }
+}
+
+/// A snapshot or a batch.
+struct Recorded<T, N> {
+    notes: N,
+    inner: T,
+}
+
+/// The place for the calls of a snapshot or a batch.
+trait Notes {
+    /// Returns the `from` of its reads.
+    fn number(&self) -> u64;
+    fn note(&self, call: Call<'_>);
+}
+
+struct SnapshotNotes {
+    tape: Arc<Tape>,
+    number: u64,
+}
+
+impl Notes for SnapshotNotes {
+    fn number(&self) -> u64 {
+        self.number
+    }
+
+    fn note(&self, call: Call<'_>) {
+        self.tape.push(call);
+    }
+}
+
+impl Drop for SnapshotNotes {
+    fn drop(&mut self) {
+        self.note(Call::Release(self.number));
+    }
+}
+
+/// The calls of a batch, which go to the tape together at its end.
+struct BatchNotes<'t> {
+    tape: &'t Tape,
+    calls: RefCell<Vec<u8>>,
+    end: Call<'static>,
+}
+
+impl Notes for BatchNotes<'_> {
+    fn number(&self) -> u64 {
+        BATCH
+    }
+
+    #[inline]
+    fn note(&self, call: Call<'_>) {
+        call.encode(&mut self.calls.borrow_mut());
+    }
+}
+
+impl Drop for BatchNotes<'_> {
+    fn drop(&mut self) {
+        self.note(self.end);
+        self.tape.push_batch(self.calls.get_mut());
+    }
+}
+
+/// The entries that a scan has visited.
+#[derive(Default)]
+struct Visited {
+    found: Sums,
+    is_stopped: bool,
+}
+
+impl Visited {
+    fn count(&mut self, bytes: usize, flow: ControlFlow<()>) -> ControlFlow<()> {
+        self.found.entries += 1;
+        self.found.bytes += bytes as u64;
+        self.is_stopped = flow.is_break();
+        flow
+    }
+}
+
+impl<T, N: Notes> Recorded<T, N> {
+    fn note_get(&self, tree: TreeId, key: &[u8], is_peek: bool, length: Option<usize>) {
+        let from = self.notes.number();
+        self.notes.note(Call::Get {
+            from,
+            tree,
+            key,
+            is_peek,
+            length,
+        });
+    }
+
+    fn note_scan(
+        &self,
+        tree: TreeId,
+        bounds: Bounds<'_>,
+        direction: Direction,
+        is_peek: bool,
+        visited: Visited,
+    ) {
+        let from = self.notes.number();
+        let Visited { found, is_stopped } = visited;
+        self.notes.note(Call::Scan {
+            from,
+            tree,
+            bounds,
+            direction,
+            is_peek,
+            is_stopped,
+            found,
+        });
+    }
+
+    fn note_put(&self, tree: TreeId, key: &[u8], value: &[u8], is_near: bool) {
+        let length = value.len();
+        self.notes.note(Call::Put {
+            tree,
+            key,
+            length,
+            is_near,
+        });
+    }
+}
+
+impl<T: Deref<Target: Read>, N: Notes> Read for Recorded<T, N> {
+    fn get(&self, tree: TreeId, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>> {
+        let value = self.inner.get(tree, key)?;
+        self.note_get(tree, key, false, value.as_deref().map(<[u8]>::len));
+        Ok(value)
+    }
+
+    fn peek(&self, tree: TreeId, key: &[u8]) -> Result<Option<Peek<'_>>> {
+        let value = self.inner.peek(tree, key)?;
+        self.note_get(tree, key, true, value.as_ref().map(|it| it.length));
+        Ok(value)
+    }
+
+    fn scan(
+        &self,
+        tree: TreeId,
+        bounds: Bounds<'_>,
+        direction: Direction,
+        visit: &mut Visitor<'_>,
+    ) -> Result<()> {
+        let mut visited = Visited::default();
+        self.inner
+            .scan(tree, bounds, direction, &mut |key, value| {
+                visited.count(key.len() + value.len(), visit(key, value))
+            })?;
+        self.note_scan(tree, bounds, direction, false, visited);
+        Ok(())
+    }
+
+    fn peek_scan(
+        &self,
+        tree: TreeId,
+        bounds: Bounds<'_>,
+        direction: Direction,
+        visit: &mut PeekVisitor<'_>,
+    ) -> Result<()> {
+        let mut visited = Visited::default();
+        self.inner
+            .peek_scan(tree, bounds, direction, &mut |key, value| {
+                visited.count(key.len() + value.length, visit(key, value))
+            })?;
+        self.note_scan(tree, bounds, direction, true, visited);
+        Ok(())
+    }
+
+    fn sums(&self, tree: TreeId, bounds: Bounds<'_>) -> Result<Sums> {
+        let found = self.inner.sums(tree, bounds)?;
+        let from = self.notes.number();
+        self.notes.note(Call::Sums {
+            from,
+            tree,
+            bounds,
+            found,
+        });
+        Ok(found)
+    }
+}
+
+impl Snapshot for Recorded<Arc<dyn Snapshot>, SnapshotNotes> {
+    forward! { inner:
+        fn applied(&self) -> Applied;
+        fn may_wait(&self, get: Option<(TreeId, &[u8])>) -> bool;
+    }
+}
+
+impl Batch for Recorded<Box<dyn Batch + '_>, BatchNotes<'_>> {
+    fn put(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> Result<()> {
+        self.inner.put(tree, key, value)?;
+        self.note_put(tree, key, value, false);
+        Ok(())
+    }
+
+    fn put_near(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> Result<()> {
+        self.inner.put_near(tree, key, value)?;
+        self.note_put(tree, key, value, true);
+        Ok(())
+    }
+
+    fn append(&mut self, tree: TreeId, entries: &[Entry<'_>]) -> Result<()> {
+        self.inner.append(tree, entries)?;
+        for (key, value) in entries {
+            self.note_put(tree, key, value, false);
+        }
+        Ok(())
+    }
+
+    fn put_and_keep(
+        &mut self,
+        tree: TreeId,
+        key: &[u8],
+        value: &[u8],
+        keep: Keep<'_>,
+    ) -> Result<()> {
+        self.inner.put_and_keep(tree, key, value, keep)?;
+        self.notes.note(Call::PutAndKeep {
+            tree,
+            key,
+            length: value.len(),
+            keep_tree: keep.tree,
+            keep_key: keep.key,
+            head_length: keep.head.len(),
+        });
+        Ok(())
+    }
+
+    fn delete(&mut self, tree: TreeId, key: &[u8]) -> Result<bool> {
+        let existed = self.inner.delete(tree, key)?;
+        self.notes.note(Call::Delete { tree, key, existed });
+        Ok(existed)
+    }
+
+    fn delete_range(&mut self, tree: TreeId, bounds: Bounds<'_>) -> Result<u64> {
+        let count = self.inner.delete_range(tree, bounds)?;
+        self.notes.note(Call::DeleteRange {
+            tree,
+            bounds,
+            count,
+        });
+        Ok(count)
+    }
+
+    fn publish(self: Box<Self>, applied: Applied) -> Result<()> {
+        let Self { mut notes, inner } = *self;
+        notes.tape.begin_publication();
+        inner.publish(applied)?;
+        notes.end = Call::Publish;
+        Ok(())
+    }
+
+    forward! { inner:
+        fn keeps_without_copy(&self, length: usize) -> bool;
+        fn reserve(&mut self, bytes: usize) -> Result<()>;
+        fn use_reserve(&mut self);
+        fn prefetch(&self, tree: TreeId, keys: &[&[u8]]);
+        fn read_ahead(&mut self, tree: TreeId, keys: &[&[u8]], whole: bool);
+        fn vacuum_step(&mut self) -> Result<bool>;
+    }
+}

@@ -1,0 +1,162 @@
+//! The life of a trace: its start, its thread, and its file.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::thread::JoinHandle;
+
+use super::call::Call;
+use super::file::{self, MAX_TRACE_BYTES};
+use super::hide::hide_keys;
+use super::recorded::RecordedBackend;
+use super::tape::Tape;
+use crate::backend::{ALL_KEYS, Backend, Direction, MAX_TREES, TreeId, break_if};
+use crate::sync::lock;
+use crate::tuning::TRACE_SLACK_BYTES;
+
+/// The settings of a trace.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct TraceOptions {
+    /// Its file, which must be missing or empty.
+    pub path: PathBuf,
+    /// It ends when it takes so much memory. The entries at its start may take half of that.
+    pub max_bytes: usize,
+    /// Whether its keys keep only their lengths, their order and their common prefixes.
+    pub hides_keys: bool,
+}
+
+/// Records one trace. Its failures only cause warnings.
+#[derive(Default)]
+pub struct Recorder(Mutex<Stage>);
+
+#[derive(Default)]
+enum Stage {
+    #[default]
+    Unused,
+    Recording(Arc<Tape>, JoinHandle<()>),
+    Done,
+}
+
+impl Recorder {
+    /// Returns a recorder that has not begun.
+    pub const fn new() -> Self {
+        Self(Mutex::new(Stage::Unused))
+    }
+
+    /// Returns `backend` with a recorder in front. First lists its keys. Only one thread may write to
+    /// it, and only through the result.
+    ///
+    /// A trace is of one store. A second call moves it to its `backend` if the first store has had no batch.
+    /// Otherwise it returns `backend` as it is.
+    pub fn record(&self, backend: Arc<dyn Backend>, options: &TraceOptions) -> Arc<dyn Backend> {
+        let stage = &mut *lock(&self.0);
+        match std::mem::replace(stage, Stage::Done) {
+            Stage::Unused => {}
+            Stage::Recording(tape, thread) if tape.discard_if_unused() => drop(thread.join()),
+            Stage::Recording(tape, thread) => {
+                if tape.is_on() {
+                    tracing::warn!(
+                        "the trace stays with its store, and lacks the calls of the new one"
+                    );
+                }
+                *stage = Stage::Recording(tape, thread);
+                return backend;
+            }
+            Stage::Done => return backend,
+        }
+        match start(&*backend, options) {
+            Ok((tape, thread)) => {
+                *stage = Stage::Recording(Arc::clone(&tape), thread);
+                Arc::new(RecordedBackend::new(backend, tape))
+            }
+            Err(error) => {
+                warn(options, &error);
+                backend
+            }
+        }
+    }
+
+    /// Ends the trace, and waits until its file is written.
+    pub fn finish(&self) {
+        let stage = std::mem::replace(&mut *lock(&self.0), Stage::Done);
+        if let Stage::Recording(tape, thread) = stage {
+            tape.end();
+            let _ = thread.join(); // A panic has printed its message.
+        }
+    }
+}
+
+fn warn(options: &TraceOptions, error: &io::Error) {
+    let path = options.path.display();
+    tracing::warn!("going on without the trace {path}: {error}");
+}
+
+fn start(backend: &dyn Backend, options: &TraceOptions) -> io::Result<(Arc<Tape>, JoinHandle<()>)> {
+    // Without waiting for the reader of a pipe.
+    let file = File::options()
+        .create(true)
+        .append(true)
+        .mode(0o600)
+        .custom_flags(libc::O_NONBLOCK)
+        .open(&options.path)?;
+    let found = file.metadata()?;
+    if !found.is_file() || found.len() > 0 {
+        return Err(io::Error::other(
+            "it exists already; move it away, or name another file",
+        ));
+    }
+    let max_bytes = options.max_bytes.min(MAX_TRACE_BYTES);
+    // All at once, so that no caller waits for a copy. The last call may pass the limit.
+    let mut calls = Vec::new();
+    calls.try_reserve_exact(max_bytes + TRACE_SLACK_BYTES)?;
+    list_entries(backend, max_bytes / 2, &mut calls)?;
+    let tape = Arc::new(Tape::new(calls, max_bytes));
+    let write = {
+        let tape = Arc::clone(&tape);
+        let options = options.clone();
+        move || {
+            if let Some(calls) = tape.await_end()
+                && let Err(error) = save(calls, &file, &options)
+            {
+                // The store may need the space of the part.
+                let _ = file.set_len(0);
+                warn(&options, &error);
+            }
+        }
+    };
+    let thread = std::thread::Builder::new().name("varve-trace".into());
+    let thread = thread.spawn(write)?;
+    tracing::info!("recording the trace {}", options.path.display());
+    Ok((tape, thread))
+}
+
+/// Appends a [`Call::Stored`] for each entry. Fails if they take more than `max_bytes`.
+fn list_entries(backend: &dyn Backend, max_bytes: usize, out: &mut Vec<u8>) -> io::Result<()> {
+    let state = backend.snapshot().map_err(io::Error::other)?;
+    for tree in (0..MAX_TREES as u8).map(TreeId) {
+        let listed = state.peek_scan(tree, ALL_KEYS, Direction::Forward, &mut |key, value| {
+            let length = value.length;
+            Call::Stored { tree, key, length }.encode(out);
+            break_if(out.len() > max_bytes)
+        });
+        listed.map_err(io::Error::other)?;
+        if out.len() > max_bytes {
+            return Err(io::Error::other(
+                "the store's keys take over half of its limit; raise that",
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn save(mut calls: Vec<u8>, mut file: &File, options: &TraceOptions) -> io::Result<()> {
+    if options.hides_keys {
+        hide_keys(&mut calls)?;
+    }
+    file::write(&calls, &mut file)?;
+    file.sync_all()?;
+    tracing::info!("wrote the trace {}", options.path.display());
+    Ok(())
+}

@@ -1,0 +1,91 @@
+//! Engines in shared libraries. The tests of `varve-bench` run the conformance suite on them.
+
+use std::ops::Bound;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use varve_engine::backend::{self, Applied, Direction, Options, TreeId};
+use varve_engine::disk::psync::PsyncDisk;
+use varve_testing::programs::c_engine;
+
+const TEMPLATE: &str = include_str!("../../c/template.c");
+
+#[test]
+fn a_library_that_is_missing_or_does_not_fit_is_refused_with_a_remedy() {
+    let folder = tempfile::tempdir().unwrap();
+    let folder = folder.path();
+    let changed = |name, old, new| {
+        assert!(TEMPLATE.contains(old));
+        c_engine(folder, name, &TEMPLATE.replace(old, new))
+    };
+    let first = changed("first", "\"template\"", "\"twin\"");
+    for _ in 0..2 {
+        assert_eq!(backend::load_library(&first).unwrap(), "twin");
+    }
+    assert_eq!(backend::default_name(), "btree");
+    let unlinked = "int absent(void);\nint call(void) { return absent(); }";
+    for (library, remedy) in [
+        (folder.join("none.so"), "check the path"),
+        (folder.join("first.c"), "cc -shared -fPIC"),
+        (c_engine(folder, "unlinked", unlinked), "absent"),
+        (c_engine(folder, "other", "int x;"), "no `varve_engine`"),
+        (
+            changed("newer", "= VARVE_ENGINE_VERSION", "= 2"),
+            "version 2",
+        ),
+        (
+            changed("null", ".scan = scan", ".scan = 0 ? scan : 0"),
+            "`varve_engine.scan` is NULL",
+        ),
+        (
+            changed("path", "\"template\"", "\"../up\""),
+            "lower-case letters",
+        ),
+        (
+            changed("btree", "\"template\"", "\"btree\""),
+            "another name",
+        ),
+        (
+            changed("second", "\"template\"", "\"twin\""),
+            "another name",
+        ),
+    ] {
+        let library = library.to_str().unwrap();
+        let error = backend::named(library).unwrap_err().to_string();
+        assert!(error.contains(library) && error.contains(remedy), "{error}");
+    }
+}
+
+#[test]
+fn errors_and_panics_cross_the_library() {
+    let folder = tempfile::tempdir().unwrap();
+    let refusal =
+        "size_t at = 0;\nif (count > 2) { strcpy(error->text, \"too many\"); return ENOSPC; }\n";
+    let text = TEMPLATE.replace("size_t at = 0;\n", refusal);
+    let library = c_engine(
+        folder.path(),
+        "tight",
+        &text.replace("\"template\"", "\"tight\""),
+    );
+    let name = backend::load_library(&library).unwrap();
+    let store = backend::open(name, &PsyncDisk::new(), folder.path(), &Options::default()).unwrap();
+    let put = |keys: &[&str]| {
+        let mut batch = store.begin()?;
+        for key in keys {
+            batch.put(TreeId(1), key.as_bytes(), b"")?;
+        }
+        batch.publish(Applied::default())
+    };
+    let error = put(&["a", "b"]).unwrap_err();
+    assert!(error.is_no_space() && error.to_string().contains("too many"));
+    put(&["a"]).unwrap();
+
+    let state = store.snapshot().unwrap();
+    let all = (Bound::Unbounded, Bound::Unbounded);
+    let scan = || {
+        state.scan(TreeId(1), all, Direction::Forward, &mut |_, _| {
+            panic!("in a visitor")
+        })
+    };
+    assert!(catch_unwind(AssertUnwindSafe(scan)).is_err());
+    assert_eq!(store.check().unwrap().entries, 1);
+}

@@ -1,0 +1,69 @@
+//! A node as a testbed: on an engine in C, and with a trace of its calls.
+
+use varve_engine::trace::{Call, Trace};
+use varve_testing::programs::c_engine;
+
+use crate::common::{Cluster, get, put, run_to_end};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_engine_in_c_serves_and_its_store_needs_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let text = include_str!("../../../engine/c/template.c");
+    // Those of RocksDB abort a process whose database is still open.
+    let destructor = "__attribute__((destructor)) static void end(void) { abort(); }";
+    let library = c_engine(folder.path(), "mine", &format!("{text}{destructor}"));
+    let mut cluster = Cluster::start(1, &["--engine", library.to_str().unwrap()]);
+    put(&cluster.client(), "a", "1").await.unwrap();
+    assert!(cluster.members[0].signal("TERM").success());
+
+    let flags = std::mem::take(&mut cluster.flags);
+    cluster.spawn(0);
+    assert!(!cluster.members[0].ended().success());
+    cluster.members[0].wait_for_log("template");
+    cluster.flags = flags;
+    cluster.spawn(0);
+    cluster.wait_healthy();
+    assert_eq!(get(&cluster.client(), "a").await.as_deref(), Some("1"));
+
+    let (code, text) = run_to_end(&["--engine", "none.so"], folder.path());
+    assert!(
+        code != Some(0) && text.contains("cannot load the engine in none.so"),
+        "{text}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_trace_has_sizes_but_no_values_and_is_never_overwritten() {
+    for hides_keys in [false, true] {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("trace");
+        let flags = [
+            &*format!("--engine-trace={}", file.display()),
+            &format!("--engine-trace-hide-keys={hides_keys}"),
+        ];
+        let mut cluster = Cluster::start(1, &flags);
+        put(&cluster.client(), "/secret/name", &"v".repeat(5000))
+            .await
+            .unwrap();
+        assert!(cluster.members[0].signal("TERM").success());
+
+        let trace = Trace::read(&file).unwrap();
+        let key = trace.calls().find_map(|call| match call {
+            Call::Put {
+                key,
+                length: 5000..,
+                ..
+            } => Some(key),
+            _ => None,
+        });
+        assert_eq!(key.map(<[u8]>::len), Some(12));
+        assert_eq!(key != Some(b"/secret/name"), hides_keys);
+        let bytes = std::fs::read(&file).unwrap();
+
+        cluster.spawn(0);
+        cluster.wait_healthy();
+        cluster.members[0].wait_for_log("going on without the trace");
+        assert!(cluster.members[0].signal("TERM").success());
+        assert_eq!(std::fs::read(&file).unwrap(), bytes);
+    }
+}
