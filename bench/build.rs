@@ -4,8 +4,9 @@ use std::path::Path;
 use std::process::Command;
 
 /// The sources of this program. Uncommitted changes in them add `-dirty` to the commit.
-const SOURCES: [&str; 9] = [
+const SOURCES: [&str; 10] = [
     "src",
+    "../engine/c",
     "harness/src",
     "torture/src",
     "../engine/src",

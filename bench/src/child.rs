@@ -3,10 +3,13 @@
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus};
+use std::time::Duration;
 
 use clap::Args;
 use serde_json::Value;
 use varve_harness::files::write_json;
+use varve_harness::profile::{Profile, ProfileArgs};
+use varve_harness::slow_disk::{SlowDisk, Writes};
 use varve_harness::{Error, Result};
 
 use crate::cgroup::Cgroup;
@@ -39,9 +42,11 @@ impl Drop for Running {
     }
 }
 
-/// The flags with which this program gives a process its part.
+/// The disk that the process of a part gets, and the flags with which this program gives it its part.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct PartArgs {
+    #[command(flatten)]
+    pub(crate) disk: ProfileArgs,
     /// The part of the measurement that this process makes.
     #[arg(long, alias = "trial", hide = true, requires = "store")]
     part: Option<String>,
@@ -59,6 +64,14 @@ impl PartArgs {
         self.part.as_deref().zip(self.store.as_deref())
     }
 
+    /// Returns the profile of the flags, without the round trips that an engine does not have.
+    pub(crate) fn disk_profile(&self) -> Profile {
+        Profile {
+            rtt: Duration::ZERO,
+            ..self.disk.get()
+        }
+    }
+
     /// Limits the memory that this process takes from now on.
     pub(crate) fn limit_memory(&self) -> Result<()> {
         self.group.as_deref().map_or(Ok(()), crate::cgroup::join)
@@ -73,6 +86,7 @@ pub(crate) fn leave(store: &Path, result: Value) -> Result<bool> {
 
 /// Runs this command line again for one part, and returns its result. `name` is for errors.
 pub(crate) async fn run_part<T: serde::de::DeserializeOwned>(
+    args: &PartArgs,
     name: &str,
     part: &str,
     store: &Path,
@@ -85,8 +99,17 @@ pub(crate) async fn run_part<T: serde::de::DeserializeOwned>(
         command.arg("--group").arg(cgroup.path());
     }
     // Ctrl-C reaches only this process, so that it does not look like a failure of the engine.
-    let child = command.process_group(0).spawn();
-    let mut child = Running(child.map_err(Error::io("run", Path::new("this program")))?);
+    command.process_group(0);
+    let disk = SlowDisk {
+        profile: args.disk_profile(),
+        writes: Writes::ByFlags,
+    };
+    let start = || {
+        command
+            .spawn()
+            .map_err(Error::io("run", Path::new("this program")))
+    };
+    let mut child = Running(disk.start(start)?);
     let status = wait(&mut child.0).await?;
     if !status.success() {
         let killed = cgroup.filter(|_| status.code().is_none());

@@ -7,6 +7,8 @@ use varve_harness::Result;
 use crate::commands::compare::{self, CompareArgs};
 use crate::commands::compare_builds::{self, BuildsArgs};
 use crate::commands::engines::args::{BigArgs, EnginesArgs};
+use crate::commands::engines::conformance::{self, ConformanceArgs};
+use crate::commands::engines::replay::{self, ReplayArgs};
 use crate::commands::failover::{self, FailoverArgs};
 use crate::commands::growth::{self, GrowthArgs};
 use crate::commands::interference::upkeep::{self, UpkeepArgs};
@@ -66,15 +68,33 @@ pub(crate) enum BenchCommand {
     /// Measure storage engines in this process: loads, updates, gets, scans, deletes, file sizes.
     ///
     /// All get the same work, threads and batches in flight, and sync each batch. Varve's engines run
-    /// behind their log. RocksDB takes part if its library is installed (or ROCKSDB_LIBRARY names it);
-    /// LMDB, redb, fjall and SQLite if built with --features engines.
-    #[command(after_help = "Example: varve-bench engines btree varve --keys 1000000 --dir /data")]
+    /// behind their log, and so do those in shared libraries. RocksDB and BlobDB take part if their library
+    /// is installed (or ROCKSDB_LIBRARY names it); LMDB, redb, fjall and SQLite if built with --features
+    /// engines.
+    #[command(
+        after_help = "Example: varve-bench engines btree varve --keys 1000000 --dir /data\n         \
+        varve-bench engines btree rocksdb ./mine.so --op ycsb-a --settle 10m --plots plots"
+    )]
     Engines(EnginesArgs),
-    /// Create a crate for a storage engine of your own.
+    /// Play the calls that a node has recorded on storage engines, and check their answers.
     ///
-    /// The crate has a small working engine, its conformance test, and programs that run the node and
-    /// these benchmarks with it.
-    #[command(after_help = "Example: varve-bench new-engine rocks")]
+    /// `varve --engine-trace FILE` records them. All engines run behind the trait of a node, without a log.
+    #[command(
+        after_help = "Example: varve-bench replay bench/traces/kubernetes.trace btree rocksdb"
+    )]
+    Replay(ReplayArgs),
+    /// Test an engine in a shared library against a model, with crashes and power losses.
+    ///
+    /// Power losses need root and /dev/fuse. A part that cannot run prints NOT TESTED.
+    #[command(after_help = "Example: varve-bench conformance ./mine.so")]
+    Conformance(ConformanceArgs),
+    /// Create a folder for a storage engine of your own, in Rust or C.
+    ///
+    /// A crate has a small working engine, its conformance test, and programs that run the node and
+    /// these benchmarks with it. An engine in C is a shared library, which the usual programs load.
+    #[command(
+        after_help = "Example: varve-bench new-engine rocks\n         varve-bench new-engine mine --c"
+    )]
     NewEngine(NewEngineArgs),
     /// Measure gets and updates of a store that is larger than its memory.
     ///
@@ -137,7 +157,10 @@ const QUESTIONS: [(&str, &str); 6] = [
     ("How fast is it?", "report load compare compare-builds"),
     ("Does it carry my workload?", "kubernetes watch leases"),
     ("What slows it down?", "growth interference upkeep"),
-    ("Which storage engine?", "engines big new-engine"),
+    (
+        "Which storage engine?",
+        "engines replay big new-engine conformance",
+    ),
     ("Does it survive faults?", "failover torture"),
     ("Does a result still hold?", "paper repeat"),
 ];
@@ -179,6 +202,8 @@ impl BenchCommand {
             Self::CompareBuilds(args) => Box::pin(compare_builds::run(args)),
             Self::Report(args) => Box::pin(report::run(args)),
             Self::Engines(args) => Box::pin(engines::run(args)),
+            Self::Replay(args) => Box::pin(replay::run(args)),
+            Self::Conformance(args) => Box::pin(async { conformance::run(args) }),
             Self::Big(args) => Box::pin(engines::big::run(args)),
             Self::Upkeep(args) => Box::pin(upkeep::run(args)),
             Self::Leases(args) => Box::pin(leases::run(args)),
@@ -219,14 +244,15 @@ mod tests {
                     .get_arguments()
                     .any(|it| it.get_long() == Some(flag))
             };
-            let is_other = ["paper", "repeat", "new-engine", "torture"].contains(&name);
+            let is_other =
+                ["paper", "repeat", "new-engine", "conformance", "torture"].contains(&name);
             assert!(
                 is_other || has("json") && has("plots") && has("memory-mib"),
                 "{name}"
             );
-            let starts_members = has("varve") || name == "report";
+            let has_disks = !is_other || name == "torture";
             for flag in ["cloud", "rtt", "sync-time", "disk-rate"] {
-                assert_eq!(has(flag), starts_members, "{name} --{flag}");
+                assert_eq!(has(flag), has_disks, "{name} --{flag}");
             }
         }
     }

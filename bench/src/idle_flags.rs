@@ -7,7 +7,7 @@ use itertools::Itertools;
 /// Flags, the argument that they depend on, and its values that give them an effect.
 const NEEDS: &[(&str, &str, &str)] = &[
     ("read-ratio", "op", "mixed"),
-    ("range-limit", "op", "range ycsb-e"),
+    ("range-limit", "op", "range ycsb-e mixgraph"),
     ("etcd etcd-arg etcd-keys", "systems", "etcd"),
     ("varve", "systems", "varve"),
     ("varve-etcd", "systems", "varve-etcd"),
@@ -20,12 +20,13 @@ const NEEDS: &[(&str, &str, &str)] = &[
     ("clients", "jobs", "overload"),
     ("duration", "jobs", "crash overload"),
     ("repeats", "jobs", "kill pause lost-host"),
-    ("cache-mib", "engines", "redb fjall sqlite rocksdb"),
+    ("cache-mib", "engines", "redb fjall sqlite rocksdb blobdb"),
 ];
 
 /// Commands, and the flags that they have only because they share a set of flags with others.
 const MEANINGLESS: &[(&str, &str)] = &[
     ("growth upkeep", "sweep read-ratio range-limit"),
+    ("engines big replay", "rtt"),
     ("compare-builds", "sweep compact-every varve"),
     ("compare-builds upkeep leases", "etcd etcd-arg varve-etcd"),
 ];

@@ -104,6 +104,16 @@ pub(crate) const MAX_GET_TIME: Duration = Duration::from_secs(3);
 /// How often an engine is asked whether its background maintenance has ended.
 pub(crate) const ENGINE_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
+/// The time of each mix of `engines --op`, unless a flag sets it.
+pub(crate) const MIX_TIME: Duration = Duration::from_secs(10);
+
+/// The time between two samples of a step. Each lists the store's files.
+pub(crate) const LEAST_SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
+pub(crate) const MOST_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often a replay asks whether the engine wants a checkpoint of its own, as a node does.
+pub(crate) const REPLAY_CHECKPOINT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The time for each measurement of the disk's own reads.
 pub(crate) const DISK_READ_TIME: Duration = Duration::from_secs(5);
 

@@ -97,7 +97,7 @@ fn megabytes(bytes: NonZeroU64) -> f64 {
     bytes.get() as f64 / 1e6
 }
 
-/// The flags of every command that starts members.
+/// The flags of every command that starts members or storage engines.
 #[derive(Debug, Clone, Copy, Default, Args)]
 pub struct ProfileArgs {
     /// Short for --rtt 1ms --sync-time 2ms --disk-rate 125MB/s. Each of these flags overrides its
@@ -107,10 +107,10 @@ pub struct ProfileArgs {
     /// Add this time to each round trip between members: 1ms, 500us, or 0.
     #[arg(long, value_name = "TIME", value_parser = parse_delay)]
     rtt: Option<Duration>,
-    /// Add this time to each sync of a member: 2ms, 0.5ms, or 0.
+    /// Add this time to each sync of a member or an engine: 2ms, 0.5ms, or 0.
     #[arg(long, value_name = "TIME", value_parser = parse_delay)]
     sync_time: Option<Duration>,
-    /// Limit the writes of each member to its disk: 125MB/s, 120MiB/s, or 0 for no limit.
+    /// Limit the writes of each member or engine to its disk: 125MB/s, 120MiB/s, or 0 for no limit.
     #[arg(long, value_name = "RATE", value_parser = parse_rate)]
     disk_rate: Option<u64>,
 }

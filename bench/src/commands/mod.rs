@@ -1,6 +1,6 @@
 //! The commands, each in the module of its name. `cli` parses their arguments and calls them.
 //!
-//! Three have other places: `big` is in [`engines`], `upkeep` is in [`interference`], and `torture` is
+//! Some have other places: `big`, `replay` and `conformance` are in [`engines`], `upkeep` is in [`interference`], and `torture` is
 //! a crate of its own. [`control_plane`] is `kubernetes --cluster-nodes`.
 
 pub(crate) mod compare;

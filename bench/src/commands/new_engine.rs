@@ -1,12 +1,14 @@
-//! The command `new-engine`: copies the template of a storage engine to a crate of its own.
+//! The command `new-engine`: copies the template of a storage engine to a folder of its own.
 //!
-//! The template is a crate of this repository (`engine/template`), so its tests run with all others.
+//! The templates are a crate of this repository (`engine/template`) and a file in `engine/c`, so their
+//! tests run with all others.
 
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use varve_harness::{Error, Result};
 
+use super::engines::c_engines::{HEADER, HEADER_FILE};
 use crate::usage::require;
 
 /// Pairs paths in the template's folder with their texts.
@@ -23,6 +25,7 @@ const FILES: [(&str, &str); 5] = template!(
     "src/bench.rs",
     "tests/conformance.rs"
 );
+const C_TEMPLATE: &str = include_str!("../../../engine/c/template.c");
 /// The versions of all packages.
 const LOCK: &str = include_str!("../../../Cargo.lock");
 /// The repository that this program was built from.
@@ -34,8 +37,11 @@ pub(crate) struct NewEngineArgs {
     /// The name that `--engine` takes: lower-case letters and digits.
     #[arg(value_parser = parse_name)]
     pub(crate) name: String,
-    /// The folder of the new crate [default: varve-NAME].
+    /// The new folder [default: varve-NAME].
     pub(crate) folder: Option<PathBuf>,
+    /// Start a shared library in C instead of a crate. It may also be written in C++.
+    #[arg(long)]
+    pub(crate) c: bool,
 }
 
 fn parse_name(text: &str) -> std::result::Result<String, String> {
@@ -56,17 +62,44 @@ fn parse_name(text: &str) -> std::result::Result<String, String> {
     }
 }
 
-/// Creates the crate and prints the next steps.
+/// Creates the folder and prints the next steps.
 pub(crate) fn run(args: &NewEngineArgs) -> Result<bool> {
     let name = &args.name;
     let default = || PathBuf::from(format!("varve-{name}"));
     let folder = args.folder.clone().unwrap_or_else(default);
+    let rule = format!("{} exists already: name another folder", folder.display());
+    require(!folder.exists(), &rule)?;
+    if args.c {
+        start_in_c(name, &folder)
+    } else {
+        start_in_rust(name, &folder)
+    }
+}
+
+fn start_in_c(name: &str, folder: &Path) -> Result<bool> {
+    write(&folder.join(HEADER_FILE), HEADER)?;
+    write(
+        &folder.join(format!("{name}.c")),
+        &C_TEMPLATE.replace("template", name),
+    )?;
+    println!(
+        "created {folder}: a map in memory that a checkpoint writes to a file. Next:\n\n\
+         cd {folder}\n\
+         cc -O2 -shared -fPIC {name}.c -o {name}.so\n\
+         varve-bench conformance ./{name}.so    # keep it passing; as root with power losses\n\
+         $EDITOR {name}.c                       # replace the map by your database\n\
+         varve --engine ./{name}.so             # a node on your engine\n\
+         varve-bench engines ./{name}.so rocksdb --keys 100000 --op ycsb-a --duration 2s --plots plots",
+        folder = folder.display()
+    );
+    Ok(true)
+}
+
+fn start_in_rust(name: &str, folder: &Path) -> Result<bool> {
     let repository = Path::new(REPOSITORY);
     let repository = repository
         .canonicalize()
         .map_err(Error::io("find the repository", repository))?;
-    let rule = format!("{} exists already: name another folder", folder.display());
-    require(!folder.exists(), &rule)?;
     for (file, text) in FILES {
         write(&folder.join(file), &fill_in(text, name, &repository))?;
     }
@@ -126,6 +159,7 @@ mod tests {
         let args = NewEngineArgs {
             name: "mine".into(),
             folder: Some(folder.clone()),
+            c: false,
         };
         assert!(run(&args).unwrap());
         let parts = |features: &str| {

@@ -27,7 +27,7 @@ use crate::target::system::TargetKind;
 use crate::tuning::{
     CONNECT_TIMEOUT, FILL_TIMEOUT, RETRY_BACKOFF, STOPPED_PHASE_TIMEOUT, WORKER_POLL_INTERVAL,
 };
-use crate::workload::choice::{OpMix, Workload};
+use crate::workload::choice::{KnownKeys, OpMix, Workload};
 use crate::workload::counts::Counts;
 use crate::workload::ledger::Ledger;
 use crate::workload::operation::OpKind;

@@ -33,7 +33,7 @@ const COLORS: [u32; 12] = [
     0x882255, 0x888888, 0xf0e442,
 ];
 /// Series that have the same colour in all plots, in the order of [`COLORS`].
-const USUAL: [&[&str]; 8] = [
+const USUAL: [&[&str]; 9] = [
     &["varve"],
     &["etcd", "lmdb"],
     &["redis", "redb"],
@@ -42,6 +42,7 @@ const USUAL: [&[&str]; 8] = [
     &["varve-etcd", "sqlite"],
     &["rocksdb"],
     &["memory"],
+    &["blobdb"],
 ];
 
 /// A measured value and the ends of its error bar.

@@ -7,7 +7,7 @@
 
 use clap::ValueEnum;
 
-use super::ledger::Ledger;
+use super::key_ranges::KeyRanges;
 use super::operation::OpKind;
 use super::shape::{Distribution, LoadShape};
 use crate::random::{Random, fraction, hash};
@@ -19,7 +19,7 @@ const SKEW: f64 = 0.99;
 const SCATTERED_RANKS: u64 = 10_000_000_000;
 
 /// An operation to measure.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ValueEnum)]
 pub(crate) enum OpMix {
     /// Write one key.
     Put,
@@ -48,6 +48,9 @@ pub(crate) enum OpMix {
     YcsbE,
     /// YCSB F: 50 % gets, 50 % reads of a key with a write of it afterwards.
     YcsbF,
+    /// RocksDB's mixgraph: 83 % gets, 14 % puts, 3 % ranges of 1 to --range-limit keys, mostly in a few
+    /// ranges of adjacent keys.
+    Mixgraph,
 }
 
 impl OpMix {
@@ -58,7 +61,10 @@ impl OpMix {
 
     /// Returns whether it reads keys in order.
     pub(crate) fn has_ranges(self) -> bool {
-        matches!(self, Self::Range | Self::List | Self::YcsbE)
+        matches!(
+            self,
+            Self::Range | Self::List | Self::YcsbE | Self::Mixgraph
+        )
     }
 }
 
@@ -69,6 +75,7 @@ impl Distribution {
             OpMix::Put | OpMix::Get | OpMix::Sget | OpMix::Mixed | OpMix::Range => Self::Uniform,
             OpMix::List | OpMix::Txn => Self::Uniform,
             OpMix::YcsbD => Self::Latest,
+            OpMix::Mixgraph => Self::Ranges,
             OpMix::YcsbA | OpMix::YcsbB | OpMix::YcsbC | OpMix::YcsbE | OpMix::YcsbF => {
                 Self::Zipfian
             }
@@ -78,10 +85,10 @@ impl Distribution {
 
 /// An operation of a workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct OpChoice {
-    pub(super) kind: OpKind,
+pub(crate) struct OpChoice {
+    pub(crate) kind: OpKind,
     /// Whether a write of the same key follows the read.
-    pub(super) then_writes: bool,
+    pub(crate) then_writes: bool,
 }
 
 /// Returns the operations of a load with their shares in percent.
@@ -116,6 +123,21 @@ fn shares(mix: OpMix, shape: &LoadShape) -> Vec<(OpChoice, u8)> {
         OpMix::YcsbD => vec![(get, 95), (insert, 5)],
         OpMix::YcsbE => vec![(range, 95), (insert, 5)],
         OpMix::YcsbF => vec![(get, 50), (modify, 50)],
+        OpMix::Mixgraph => vec![(get, 83), (put, 14), (range, 3)],
+    }
+}
+
+/// The keys that a workload chooses from, by their numbers.
+pub(crate) trait KnownKeys {
+    /// Returns the number of keys before any insert.
+    fn initial_keys(&self) -> u32;
+    /// Returns the number above those of all keys.
+    fn end(&self) -> u32;
+    /// Returns whether a key is known to exist.
+    fn has(&self, key: u32) -> bool;
+    /// Returns the newest known revision of a key, or 0.
+    fn known_revision(&self, _key: u32) -> i64 {
+        0
     }
 }
 
@@ -126,6 +148,7 @@ pub(crate) struct Workload {
     actions: Vec<OpChoice>,
     distribution: Distribution,
     ranks: Ranks,
+    key_ranges: KeyRanges,
     /// The popular keys are below this number. Some of them may not exist yet.
     scattered_keys: u64,
     mix: OpMix,
@@ -136,7 +159,7 @@ pub(crate) struct Workload {
 
 impl Workload {
     /// Returns the workload of thread number `thread`.
-    pub(crate) fn new(mix: OpMix, shape: &LoadShape, ledger: &Ledger, thread: usize) -> Self {
+    pub(crate) fn new(mix: OpMix, shape: &LoadShape, keys: &impl KnownKeys, thread: usize) -> Self {
         let shares = shares(mix, shape).into_iter();
         let actions = shares.flat_map(|(action, percent)| vec![action; percent.into()]);
         let actions: Vec<OpChoice> = actions.collect();
@@ -148,53 +171,55 @@ impl Workload {
             actions,
             distribution: shape.distribution.unwrap_or(Distribution::of(mix)),
             ranks: Ranks::new(SCATTERED_RANKS),
-            scattered_keys: u64::from(ledger.initial_keys()) * growth,
+            key_ranges: KeyRanges::new(keys.initial_keys()),
+            scattered_keys: u64::from(keys.initial_keys()) * growth,
             mix,
-            new_key: ledger.end().saturating_add(thread as u32),
+            new_key: keys.end().saturating_add(thread as u32),
             new_key_step: shape.threads as u32,
         }
     }
 
     /// Chooses the next operation and its key.
     #[inline]
-    pub(super) fn choose(&mut self, random: &mut Random, ledger: &Ledger) -> (OpChoice, u32) {
+    pub(crate) fn choose(&mut self, random: &mut Random, keys: &impl KnownKeys) -> (OpChoice, u32) {
         let mut action = self.actions[random.below(100) as usize];
         match &mut action.kind {
             OpKind::Put { is_new: true } => {
                 let next = self.new_key.saturating_add(self.new_key_step);
                 return (action, std::mem::replace(&mut self.new_key, next));
             }
-            OpKind::Range { limit } if self.mix == OpMix::YcsbE => {
+            OpKind::Range { limit } if matches!(self.mix, OpMix::YcsbE | OpMix::Mixgraph) => {
                 *limit = 1 + random.below(*limit);
             }
             OpKind::Range { .. } if self.mix == OpMix::List => return (action, 0),
             OpKind::Update { expected } => {
-                let key = self.existing_key(random, ledger);
-                *expected = ledger.known_revision(key);
+                let key = self.existing_key(random, keys);
+                *expected = keys.known_revision(key);
                 return (action, key);
             }
             _ => {}
         }
-        (action, self.existing_key(random, ledger))
+        (action, self.existing_key(random, keys))
     }
 
     #[inline]
-    fn existing_key(&mut self, random: &mut Random, ledger: &Ledger) -> u32 {
+    fn existing_key(&mut self, random: &mut Random, keys: &impl KnownKeys) -> u32 {
         loop {
             let key = match self.distribution {
-                Distribution::Uniform => random.below(ledger.initial_keys()),
+                Distribution::Uniform => random.below(keys.initial_keys()),
                 Distribution::Zipfian => {
                     (hash(self.ranks.choose(random)) % self.scattered_keys) as u32
                 }
+                Distribution::Ranges => self.key_ranges.choose(random),
                 Distribution::Latest => {
-                    let keys = u64::from(ledger.end());
-                    if self.ranks.count != keys {
-                        self.ranks = Ranks::new(keys);
+                    let count = u64::from(keys.end());
+                    if self.ranks.count != count {
+                        self.ranks = Ranks::new(count);
                     }
-                    (keys - 1 - self.ranks.choose(random)) as u32
+                    (count - 1 - self.ranks.choose(random)) as u32
                 }
             };
-            if ledger.has(key) {
+            if keys.has(key) {
                 return key;
             }
         }
@@ -254,6 +279,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
+    use crate::workload::ledger::Ledger;
 
     #[test]
     fn the_most_popular_keys_have_the_shares_of_the_formula() {

@@ -5,6 +5,8 @@
 //! the answer to a put has the revision of that put, and later reads show it as the key's mod
 //! revision.
 
+use super::choice::KnownKeys;
+
 /// The ledger's entry for one key.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct KeyRecord {
@@ -28,6 +30,26 @@ pub(crate) struct Ledger {
     newest_revision: i64,
 }
 
+impl KnownKeys for Ledger {
+    fn initial_keys(&self) -> u32 {
+        self.initial_keys
+    }
+
+    fn end(&self) -> u32 {
+        self.records.len() as u32
+    }
+
+    /// A key exists if it is one of `--keys`, or its insert is known to have succeeded.
+    fn has(&self, key: u32) -> bool {
+        key < self.initial_keys || self.known_revision(key) > 0
+    }
+
+    fn known_revision(&self, key: u32) -> i64 {
+        let record = self.records.get(key as usize);
+        record.map_or(0, |record| record.known_revision)
+    }
+}
+
 impl Ledger {
     pub(crate) fn new(keys: u32) -> Self {
         Self {
@@ -37,22 +59,8 @@ impl Ledger {
         }
     }
 
-    pub(crate) fn initial_keys(&self) -> u32 {
-        self.initial_keys
-    }
-
-    /// Returns the number above those of all keys.
-    pub(crate) fn end(&self) -> u32 {
-        self.records.len() as u32
-    }
-
     pub(crate) fn newest_revision(&self) -> i64 {
         self.newest_revision
-    }
-
-    /// Returns whether a key is one of `--keys`, or its insert is known to have succeeded.
-    pub(crate) fn has(&self, key: u32) -> bool {
-        key < self.initial_keys || self.known_revision(key) > 0
     }
 
     pub(crate) fn records(&self) -> &[KeyRecord] {
@@ -94,12 +102,6 @@ impl Ledger {
                 acked + u64::from(record.acknowledged),
             )
         })
-    }
-
-    /// Returns the newest known revision of a key, or 0.
-    pub(crate) fn known_revision(&self, key: u32) -> i64 {
-        let record = self.records.get(key as usize);
-        record.map_or(0, |record| record.known_revision)
     }
 
     /// Notes that a put was sent.

@@ -11,6 +11,7 @@
 pub(crate) mod choice;
 pub(crate) mod counts;
 pub(crate) mod deliveries;
+mod key_ranges;
 pub(crate) mod ledger;
 pub(crate) mod operation;
 pub(crate) mod pace;

@@ -3,6 +3,7 @@
 //! An answer shows the whole store at one revision. So every write that is known to have this
 //! revision or an older one must be in it.
 
+use super::choice::KnownKeys;
 use super::ledger::Ledger;
 use super::value;
 

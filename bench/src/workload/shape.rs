@@ -18,6 +18,8 @@ pub(crate) enum Distribution {
     Zipfian,
     /// Like zipfian, but the newest keys are the most popular.
     Latest,
+    /// Few ranges of adjacent keys get most operations, as in RocksDB's mixgraph.
+    Ranges,
 }
 
 /// The protocol of the measured operations.
@@ -57,7 +59,7 @@ pub(crate) struct LoadShape {
     /// Number of keys.
     #[arg(long, default_value_t = 100_000, value_parser = some::<u32>)]
     pub(crate) keys: u32,
-    /// The popularity of the keys [default: that of the YCSB workload, or uniform].
+    /// The popularity of the keys [default: that of YCSB or mixgraph, or uniform].
     #[arg(long, value_enum)]
     pub(crate) distribution: Option<Distribution>,
     /// Most keys in the answer to a range.

@@ -7,7 +7,7 @@
 
 use std::time::Instant;
 
-use super::choice::Workload;
+use super::choice::{KnownKeys, Workload};
 use super::counts::{Counts, Sample, UNANSWERED};
 use super::deliveries::Deliveries;
 use super::ledger::Ledger;

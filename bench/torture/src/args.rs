@@ -21,7 +21,7 @@ pub struct TortureArgs {
     #[arg(long, default_value_t = 1)]
     pub(crate) seed: u64,
     /// How long faults go on: 10s, 1m30s, 500ms, or seconds. From 5m on, a run without
-    /// --varve-arg also fails if a mechanism of the nodes never ran.
+    /// --varve-arg and --engines also fails if a mechanism of the nodes never ran.
     #[arg(long, default_value = "1m", value_parser = parse_duration)]
     pub(crate) duration: Duration,
     /// Members of the cluster.
@@ -45,6 +45,10 @@ pub struct TortureArgs {
     /// An extra argument for each node. Repeatable.
     #[arg(long, value_name = "ARG", allow_hyphen_values = true)]
     pub(crate) varve_arg: Vec<String>,
+    /// The storage engines of the members in turn, as --engine of the node takes them:
+    /// btree,./rocksdb.so,./mine.so [default: that of the node].
+    #[arg(long, value_name = "ENGINE", value_delimiter = ',')]
+    pub(crate) engines: Vec<String>,
     /// Folder for the nodes' temporary files [default: the system's].
     #[arg(long, value_name = "PATH")]
     pub(crate) dir: Option<PathBuf>,

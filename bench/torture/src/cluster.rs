@@ -56,6 +56,8 @@ pub(crate) struct Cluster {
     pub(crate) unavailable: Vec<(&'static str, String)>,
     binary: PathBuf,
     extra_args: Vec<String>,
+    /// The members take these in turn.
+    engines: Vec<String>,
     folder: TempDir,
 }
 
@@ -127,6 +129,7 @@ impl Cluster {
             unavailable,
             binary: binary.to_owned(),
             extra_args: extra_args(args, profile),
+            engines: args.engines.clone(),
             folder,
         };
         (0..count).try_for_each(|index| cluster.spawn(index))?;
@@ -185,6 +188,8 @@ impl Cluster {
         let words: Vec<_> = prefix.chain([&*self.binary]).collect();
         let mut command = NodeProcess::command(words[0]);
         command.args(&words[1..]);
+        let engine = self.engines.iter().cycle().nth(index);
+        command.args(engine.map(|engine| format!("--engine={engine}")));
         let flags = NodeFlags {
             name: &member.name,
             data_dir: &member.data_dir,

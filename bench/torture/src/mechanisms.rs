@@ -86,7 +86,8 @@ pub(crate) fn count(cluster: &Cluster, progress: &Progress, operations: &[Operat
 /// Returns the mechanisms that make a run fail because they never ran. Extra arguments for the nodes
 /// may switch any of them off.
 pub(crate) fn never_ran(args: &TortureArgs, counts: &Counters) -> Vec<&'static str> {
-    let is_judged = args.duration >= LONG_RUN && args.varve_arg.is_empty();
+    let is_judged =
+        args.duration >= LONG_RUN && args.varve_arg.is_empty() && args.engines.is_empty();
     let idle = counts.iter().filter(|(_, times)| is_judged && **times == 0);
     idle.map(|(name, _)| *name).collect()
 }

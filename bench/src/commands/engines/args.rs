@@ -1,27 +1,87 @@
-//! The command lines of `engines` and `big`.
+//! The command lines of `engines` and `big`, and the flags that `replay` shares.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, value_parser};
 use itertools::Itertools;
-use varve_harness::Result;
 use varve_harness::duration::parse_duration;
+use varve_harness::{Error, Result};
 
-use super::data::MIN_VALUE_SIZE;
+use super::flame;
 use super::results::Case;
 use super::stores::{self, MAX_THREADS, StoreArgs};
+use super::timeline::StepEnd;
 use crate::child::PartArgs;
 use crate::results::OutputArgs;
-use crate::usage::{require, some};
+use crate::usage::{name_of, require, some, some_time};
+use crate::workload::choice::OpMix;
+use crate::workload::shape::Distribution;
+use crate::workload::value::ValueSize;
+
+/// The values of a batch have about so many bytes at most.
+pub(super) const MAX_BATCH_BYTES: usize = 4 << 20;
+
+/// The folder of flame graphs without `--plots`.
+const PROFILES: &str = "varve-profiles";
+
+/// Options for each measured step.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct StepArgs {
+    /// Run each step until its rate, write amplification and space are level, but at most this long: 10m.
+    /// The figures then leave out its first third.
+    #[arg(long, value_name = "DURATION", value_parser = some_time)]
+    pub(super) settle: Option<Duration>,
+    /// Write a flame graph of each step into the folder of --plots, or into varve-profiles. Needs perf,
+    /// and slows the steps down.
+    #[arg(long)]
+    profile: bool,
+}
+
+impl StepArgs {
+    /// Fails if flame graphs are wanted but cannot be made.
+    pub(super) fn prepare(&self, output: &OutputArgs) -> Result<()> {
+        let Some(folder) = self.flame_folder(output) else {
+            return Ok(());
+        };
+        flame::check()?;
+        std::fs::create_dir_all(folder).map_err(Error::io("create", folder))
+    }
+
+    /// Returns the end of a step on a store with so many bytes. Without `--settle` it has `time`.
+    pub(super) fn end(&self, live_bytes: u64, time: Option<Duration>) -> StepEnd {
+        match self.settle {
+            Some(most) => StepEnd::Steady { live_bytes, most },
+            None => time.map_or(StepEnd::Done, StepEnd::After),
+        }
+    }
+
+    pub(super) fn flame_folder<'o>(&self, output: &'o OutputArgs) -> Option<&'o Path> {
+        let folder = output.plots.as_deref().unwrap_or(Path::new(PROFILES));
+        self.profile.then_some(folder)
+    }
+
+    /// Returns the file for the flame graph of a step, if one is wanted.
+    pub(super) fn flame_file(
+        &self,
+        output: &OutputArgs,
+        case: &Case,
+        step: &str,
+    ) -> Option<PathBuf> {
+        let words = case.row.split(|it: char| !it.is_alphanumeric());
+        let engine = words.filter(|it| !it.is_empty()).join("-");
+        let name = format!("flame-{}-{engine}.svg", case.file_name(step));
+        Some(self.flame_folder(output)?.join(name))
+    }
+}
 
 /// Options for the data, the same for every engine.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct DataArgs {
-    /// Bytes of each value.
-    #[arg(long, default_value_t = 256)]
-    pub(crate) value_size: usize,
-    /// Keys written per batch.
+    /// Bytes of each value. With --op also a range such as 100-10000, from which each write draws anew.
+    #[arg(long, value_name = "BYTES", default_value = "256")]
+    pub(crate) value_size: ValueSize,
+    /// Keys written per batch. With --op, the operations whose writes share a batch.
     #[arg(long, default_value_t = 1000, value_parser = some::<usize>)]
     pub(crate) batch: usize,
     /// Use text values that compress to about a third, instead of random bytes.
@@ -38,30 +98,44 @@ impl DataArgs {
     /// Refuses values that cannot run.
     pub(crate) fn check(&self) -> Result<()> {
         require(self.store.in_flight > 0, "--in-flight must be at least 1")?;
-        let rule = format!(
-            "--value-size must be from {MIN_VALUE_SIZE} bytes, which identify the value, to 1 MiB"
-        );
-        require((MIN_VALUE_SIZE..=1 << 20).contains(&self.value_size), &rule)?;
-        let bytes = self.batch.saturating_mul(self.value_size + 64);
+        require(
+            self.value_size.most <= 1 << 20,
+            "--value-size must be at most 1 MiB",
+        )?;
+        let bytes = self.batch.saturating_mul(self.value_size.least + 64);
         let rule = "--batch times --value-size must be below 4 MiB";
-        require(bytes <= 4 << 20, rule)
+        require(bytes <= MAX_BATCH_BYTES, rule)
+    }
+
+    pub(super) fn require_one_size(&self) -> Result<()> {
+        let rule = "a range as --value-size needs `engines --op`";
+        require(self.value_size.least == self.value_size.most, rule)
     }
 }
 
 /// Arguments of `engines`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct EnginesArgs {
-    /// Number of keys, or several numbers. The keys are random and have 19 bytes each.
+    /// Number of keys, or several numbers. The keys have 19 bytes each.
     #[arg(long, value_delimiter = ',', default_value = "1000000")]
     pub(crate) keys: Vec<u32>,
+    /// Measure these mixes one after the other on a loaded store, instead of the usual steps. With
+    /// --settle or --distribution the default is put.
+    #[arg(long, value_enum, value_delimiter = ',', conflicts_with_all = ["rounds", "scans", "rest_seconds", "in_flight"])]
+    op: Vec<OpMix>,
+    /// The popularity of the keys in a mix [default: that of YCSB or mixgraph, or uniform].
+    #[arg(long, value_enum)]
+    pub(crate) distribution: Option<Distribution>,
+    #[command(flatten)]
+    pub(crate) step: StepArgs,
     /// Number of threads that write and read, or several numbers. Each has one batch in flight.
     #[arg(long, value_delimiter = ',', default_value = "1")]
     pub(crate) threads: Vec<usize>,
     /// Measurements of each row, taken in turns. Six give intervals of more than 95 % confidence.
     #[arg(long, default_value_t = 6, value_parser = value_parser!(u16).range(1..=1000))]
     pub(crate) repeats: u16,
-    /// End updates, gets, scans and deletes after this time each, such as 2s.
-    #[arg(long = "duration", alias = "step-time", value_name = "DURATION", value_parser = parse_duration)]
+    /// End updates, gets, scans and deletes after this time each, such as 2s. A mix takes 10s by default.
+    #[arg(long = "duration", alias = "step-time", conflicts_with = "settle", value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) step_time: Option<Duration>,
     /// Fill the store with the engine's bulk load only, which is much faster for large sizes.
     #[arg(long)]
@@ -87,7 +161,7 @@ pub(crate) struct EnginesArgs {
     /// Pause after the load, before the size is taken a second time, in seconds.
     #[arg(long, default_value_t = 5)]
     pub(crate) rest_seconds: u64,
-    /// The engines to measure [default: all that are built in].
+    /// The engines to measure, or paths of shared libraries [default: all that are built in].
     #[arg(value_name = "ENGINE")]
     pub(crate) engines: Vec<String>,
     #[arg(long, hide = true, value_delimiter = ',')]
@@ -116,9 +190,33 @@ impl EnginesArgs {
         let allowed = 1..=MAX_THREADS as usize;
         require(threads.all(|count| allowed.contains(count)), &rule)?;
         self.data.check()?;
+        let mixes = self.mixes();
+        if mixes.is_empty() {
+            self.data.require_one_size()?;
+        }
+        for mix in mixes {
+            let rule = format!("--op {} needs a node: use `varve-bench load`", name_of(mix));
+            require(
+                ![OpMix::Sget, OpMix::List, OpMix::Txn].contains(&mix),
+                &rule,
+            )?;
+            let has_keys =
+                |threads: &usize| self.keys.iter().all(|keys| *keys as usize >= *threads);
+            require(
+                self.threads.iter().all(has_keys),
+                "--threads must be at most --keys",
+            )?;
+        }
         self.names()
             .iter()
             .try_for_each(|name| stores::check_name(name))
+    }
+
+    /// Returns the mixes to measure, or none for the usual steps.
+    pub(super) fn mixes(&self) -> Vec<OpMix> {
+        let needs_mix = self.step.settle.is_some() || self.distribution.is_some();
+        let mixes = self.op.iter().copied().unique();
+        mixes.pad_using(needs_mix.into(), |_| OpMix::Put).collect()
     }
 
     /// Returns the engines to measure. The baseline is always one of them.
@@ -141,7 +239,8 @@ impl EnginesArgs {
     /// Returns the rows of the tables. Those that are compared are neighbours.
     pub(super) fn cases(&self) -> Vec<Case> {
         let plain = self.threads.iter().map(|threads| (*threads, false));
-        let pipelined = Some((self.data.store.in_flight, true)).filter(|(count, _)| *count > 1);
+        let pipelined = Some((self.data.store.in_flight, true));
+        let pipelined = pipelined.filter(|(count, _)| *count > 1 && self.mixes().is_empty());
         let mut cases = Vec::new();
         for keys in self.keys.iter().copied() {
             for (in_flight, pipelined) in plain.clone().chain(pipelined) {

@@ -2,6 +2,7 @@
 //! answer can be checked.
 
 use crate::random::{Random, hash};
+use crate::workload::value::ValueSize;
 
 /// Bytes of a key.
 pub const KEY_BYTES: usize = 19;
@@ -58,12 +59,18 @@ pub(super) fn shuffle(order: &mut [u32], seed: u64) {
 /// Makes and checks values.
 pub struct Values {
     pool: Vec<u8>,
-    size: usize,
+    sizes: ValueSize,
 }
 
 impl Values {
     /// Prepares values of `size` bytes, random or made of text.
     pub fn new(size: usize, compressible: bool) -> Self {
+        Self::of_sizes(size.into(), compressible)
+    }
+
+    /// Prepares values whose size changes with each round.
+    pub(super) fn of_sizes(sizes: ValueSize, compressible: bool) -> Self {
+        let size = sizes.most;
         let words = [
             "layer ",
             "sediment ",
@@ -85,18 +92,18 @@ impl Values {
                 pool.extend_from_slice(&bits.to_le_bytes());
             }
         }
-        Self { pool, size }
+        Self { pool, sizes }
     }
 
-    /// Returns the bytes of a value.
+    /// Returns the bytes of the longest value.
     pub fn size(&self) -> usize {
-        self.size
+        self.sizes.most
     }
 
     fn rest(&self, number: u32, round: u32) -> &[u8] {
         let bits = hash(u64::from(number) << 32 | u64::from(round));
         let start = bits as usize % POOL_BYTES;
-        &self.pool[start..start + self.size - MIN_VALUE_SIZE]
+        &self.pool[start..start + self.sizes.of(bits) - MIN_VALUE_SIZE]
     }
 
     fn head(number: u32, round: u32) -> [u8; MIN_VALUE_SIZE] {
@@ -114,7 +121,7 @@ impl Values {
 
     /// Returns key `number` with its value of the load.
     pub(super) fn entry(&self, number: u32) -> (Key, Vec<u8>) {
-        let mut value = Vec::with_capacity(self.size);
+        let mut value = Vec::with_capacity(self.size());
         self.push(number, 0, &mut value);
         (key(number), value)
     }

@@ -1,7 +1,7 @@
 //! One trial of one engine, step by step. Every value that is read is checked.
 
 use std::collections::VecDeque;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use varve_harness::machine::proc_bytes;
@@ -10,6 +10,7 @@ use varve_harness::{Error, Result};
 use super::args::EnginesArgs;
 use super::counters::DiskCounters;
 use super::data::{self, Key, Values, key, shuffle};
+use super::flame::profiled;
 use super::results::{Case, Outcome, Rate};
 use super::stores::{self, BenchStore, Change, Reads, Snapshot};
 use super::workers::{Latencies, StepQueue};
@@ -47,7 +48,7 @@ impl<'a> TrialPlan<'a> {
             args,
             case,
             folder,
-            values: Values::new(args.data.value_size, args.data.compressible),
+            values: Values::new(args.data.value_size.most, args.data.compressible),
             sorted: data::sorted(case.keys).collect(),
             order: (0..case.keys).collect(),
             rounds: vec![Some(0); case.keys as usize],
@@ -61,12 +62,12 @@ impl<'a> TrialPlan<'a> {
         let args = self.args;
         let is_full = !self.case.pipelined;
         if is_full && !args.bulk {
-            let mut store = self.open()?;
+            let mut store = open_store(args, self.case, self.folder)?;
             self.bulk_load(&mut *store)?;
             store.close()?;
             std::fs::remove_dir_all(self.folder).map_err(Error::io("remove", self.folder))?;
         }
-        let mut store = self.open()?;
+        let mut store = open_store(args, self.case, self.folder)?;
         if args.bulk {
             self.bulk_load(&mut *store)?
         } else {
@@ -97,32 +98,14 @@ impl<'a> TrialPlan<'a> {
         Ok(self.outcome)
     }
 
-    fn open(&self) -> Result<Box<dyn BenchStore>> {
-        let mut settings = self.args.data.store.clone();
-        settings.cache_mib = self.args.cache_mib();
-        if !self.case.pipelined {
-            settings.in_flight = 1;
-        }
-        stores::open_engine(&self.case.row, self.folder, &settings)
-    }
-
     fn size(&self) -> Result<Option<Size>> {
         Size::of(self.folder).map(Some)
     }
 
-    /// Uses memory and frees it again. A virtual machine may have returned free pages to its host,
-    /// and the first use of each is many times slower then. No engine should pay for that.
-    fn touch_memory(&self) {
-        const PAGE: usize = 4096;
-        if self.args.memory_mib.is_some() {
-            return;
-        }
-        let available = proc_bytes("/proc/meminfo", "MemAvailable").unwrap_or(0) as usize;
-        let mut memory = vec![0u8; (self.args.touch_mib << 20).min(available / 2)];
-        for page in memory.chunks_mut(PAGE) {
-            page[0] = 1;
-        }
-        std::hint::black_box(&memory);
+    fn flame_file(&self, step: &str) -> Option<PathBuf> {
+        self.args
+            .step
+            .flame_file(&self.args.output, self.case, step)
     }
 
     fn record(&mut self, step: &str, rate: Rate) {
@@ -141,16 +124,20 @@ impl<'a> TrialPlan<'a> {
     ) -> Result<()> {
         let before = DiskCounters::settled(self.folder)?;
         let mut latencies = Latencies::new();
-        let (count, time) = work(self, store, &mut latencies)?;
-        let flushes = DiskCounters::now(self.folder).since(before).flushes;
-        let start = Instant::now();
-        store.checkpoint()?;
-        let bytes = DiskCounters::settled(self.folder)?.since(before).bytes;
+        let (count, time, flushes, later, bytes) =
+            profiled(self.flame_file(step).as_deref(), || {
+                let (count, time) = work(self, store, &mut latencies)?;
+                let flushes = DiskCounters::now(self.folder).since(before).flushes;
+                let start = Instant::now();
+                store.checkpoint()?;
+                let bytes = DiskCounters::settled(self.folder)?.since(before).bytes;
+                Ok((count, time, flushes, start.elapsed(), bytes))
+            })?;
         let payload = count * (data::KEY_BYTES + self.values.size());
         let batches = latencies.count();
         let flushes = flushes.filter(|_| batches > 0);
         let rate = Rate {
-            settled_per_second: Some(count as f64 / (time + start.elapsed()).as_secs_f64()),
+            settled_per_second: Some(count as f64 / (time + later).as_secs_f64()),
             write_amplification: bytes.map(|bytes| bytes as f64 / payload as f64),
             syncs_per_batch: flushes.map(|flushes| flushes as f64 / batches as f64),
             ..rate(count, time, &latencies)
@@ -160,7 +147,7 @@ impl<'a> TrialPlan<'a> {
     }
 
     fn bulk_load(&mut self, store: &mut dyn BenchStore) -> Result<()> {
-        self.touch_memory();
+        touch_memory(self.args);
         self.measure_writes("bulk", store, |plan, store, _| {
             let start = Instant::now();
             store.load_sorted(&mut plan.sorted.iter().map(|it| plan.values.entry(*it)))?;
@@ -179,7 +166,7 @@ impl<'a> TrialPlan<'a> {
         rounds: impl IntoIterator<Item = Option<u16>>,
         limit: Option<Duration>,
     ) -> Result<()> {
-        self.touch_memory();
+        touch_memory(self.args);
         self.measure_writes(step, store, |plan, store, latencies| {
             let mut count = 0;
             let mut time = Duration::ZERO;
@@ -260,17 +247,17 @@ impl<'a> TrialPlan<'a> {
         let newest = self.rounds.iter().flatten().max().map_or(0, |it| *it);
         let oldest = self.rounds.iter().flatten().min().map_or(0, |it| *it);
         let current = |reads: &mut Reads<'_>| store.read(reads);
-        let gets = self.measure_reads(keys, GETS_PER_SAMPLE, 1, current, |snapshot, at| {
+        let gets = self.measure_reads("get", keys, 1, current, |snapshot, at| {
             get(snapshot, &self.values, self.order[at], [oldest, newest])
         })?;
         self.record("get", gets);
         let scans = self.args.scans as usize;
         let scan = |snapshot: &dyn Snapshot, at| self.scan(snapshot, at);
-        let scan = self.measure_reads(scans, 1, SCAN, current, scan)?;
+        let scan = self.measure_reads("scan", scans, SCAN, current, scan)?;
         self.record("scan", scan);
         if has_revisions {
             let marked = |reads: &mut Reads<'_>| store.read_marked(reads);
-            let gets = self.measure_reads(keys, GETS_PER_SAMPLE, 1, marked, |snapshot, at| {
+            let gets = self.measure_reads("old_get", keys, 1, marked, |snapshot, at| {
                 get(snapshot, &self.values, self.order[at], [0, 0])
             })?;
             self.record("old_get", gets);
@@ -278,34 +265,36 @@ impl<'a> TrialPlan<'a> {
         Ok(())
     }
 
-    /// Measures `total` operations of `entries` each, and times one in `sample`. Each thread has a
-    /// snapshot of its own from `open`.
+    /// Measures `total` operations of `entries` each. Each thread has a snapshot of its own from `open`.
     fn measure_reads(
         &self,
+        step: &str,
         total: usize,
-        sample: usize,
         entries: usize,
         open: impl Fn(&mut Reads<'_>) -> Result<()> + Sync,
         operation: impl Fn(&dyn Snapshot, usize) -> Result<()> + Sync,
     ) -> Result<Rate> {
-        let queue = StepQueue::new(total, sample * 16, self.args.step_time);
-        let mut latencies = Latencies::new();
-        let start = Instant::now();
-        latencies.collect(self.case.in_flight, |latencies| {
-            open(&mut |snapshot| {
-                while let Some(piece) = queue.take() {
-                    for at in piece.clone().step_by(sample) {
-                        let start = Instant::now();
-                        operation(snapshot, at)?;
-                        latencies.record(start);
-                        let mut untimed = at + 1..piece.end.min(at + sample);
-                        untimed.try_for_each(|at| operation(snapshot, at))?;
+        let sample = if entries == 1 { GETS_PER_SAMPLE } else { 1 };
+        profiled(self.flame_file(step).as_deref(), || {
+            let queue = StepQueue::new(total, sample * 16, self.args.step_time);
+            let mut latencies = Latencies::new();
+            let start = Instant::now();
+            latencies.collect(self.case.in_flight, |latencies| {
+                open(&mut |snapshot| {
+                    while let Some(piece) = queue.take() {
+                        for at in piece.clone().step_by(sample) {
+                            let start = Instant::now();
+                            operation(snapshot, at)?;
+                            latencies.record(start);
+                            let mut untimed = at + 1..piece.end.min(at + sample);
+                            untimed.try_for_each(|at| operation(snapshot, at))?;
+                        }
                     }
-                }
-                Ok(())
-            })
-        })?;
-        Ok(rate(queue.taken() * entries, start.elapsed(), &latencies))
+                    Ok(())
+                })
+            })?;
+            Ok(rate(queue.taken() * entries, start.elapsed(), &latencies))
+        })
     }
 
     /// Scans [`SCAN`] entries from a random key.
@@ -361,6 +350,35 @@ impl<'a> TrialPlan<'a> {
             }
         })
     }
+}
+
+/// Opens the store of a case.
+pub(super) fn open_store(
+    args: &EnginesArgs,
+    case: &Case,
+    folder: &Path,
+) -> Result<Box<dyn BenchStore>> {
+    let mut settings = args.data.store.clone();
+    settings.cache_mib = args.cache_mib();
+    if !case.pipelined {
+        settings.in_flight = 1;
+    }
+    stores::open_engine(&case.row, folder, &settings)
+}
+
+/// Uses memory and frees it again. A virtual machine may have returned free pages to its host,
+/// and the first use of each is many times slower then. No engine should pay for that.
+pub(super) fn touch_memory(args: &EnginesArgs) {
+    const PAGE: usize = 4096;
+    if args.memory_mib.is_some() {
+        return;
+    }
+    let available = proc_bytes("/proc/meminfo", "MemAvailable").unwrap_or(0) as usize;
+    let mut memory = vec![0u8; (args.touch_mib << 20).min(available / 2)];
+    for page in memory.chunks_mut(PAGE) {
+        page[0] = 1;
+    }
+    std::hint::black_box(&memory);
 }
 
 fn rate(count: usize, time: Duration, latencies: &Latencies) -> Rate {

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::stores::NOT_DURABLE;
+use super::timeline::{Settling, Timeline};
+use super::workers::Latencies;
 use crate::noise::BUSY_CORES;
 use crate::size::Size;
 use crate::statistics::{Estimate, median};
@@ -16,6 +18,7 @@ const DRIFT: f64 = 1.1;
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct Case {
     pub(super) row: String,
+    /// 0 for those of a trace.
     pub(super) keys: u32,
     /// Batches in flight. Without pipelining, each has a thread, and as many threads read.
     pub(super) in_flight: usize,
@@ -28,6 +31,15 @@ impl Case {
         let load = |case: &Self| (case.keys, case.in_flight, case.pipelined);
         load(self) == load(other)
     }
+
+    /// Returns the start of the names of a step's files. It does not name the engine.
+    pub(super) fn file_name(&self, step: &str) -> String {
+        let suffix = if self.pipelined { "-pipelined" } else { "" };
+        match self.keys {
+            0 => step.to_owned(),
+            keys => format!("{step}-{keys}-{}{suffix}", self.in_flight),
+        }
+    }
 }
 
 impl std::fmt::Display for Case {
@@ -35,6 +47,9 @@ impl std::fmt::Display for Case {
         let row = &self.row;
         let keys = self.keys;
         let in_flight = self.in_flight;
+        if keys == 0 {
+            return write!(f, "{row}");
+        }
         write!(f, "{row}, {keys} keys, {in_flight} in flight")
     }
 }
@@ -42,7 +57,7 @@ impl std::fmt::Display for Case {
 /// The speed of one step.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub(super) struct Rate {
-    /// Keys or entries.
+    /// Keys, entries, operations or calls.
     pub(super) count: u64,
     pub(super) seconds: f64,
     pub(super) per_second: f64,
@@ -75,8 +90,32 @@ pub(super) struct Outcome {
     pub(super) compaction_seconds: f64,
     /// The cores that other programs used meanwhile.
     pub(super) foreign_cores: f64,
+    /// The digest of the answers of a replay.
+    pub(super) digest: Option<u64>,
+    /// The longest delay of a call in a replay in time.
+    pub(super) late_ms: Option<f64>,
+    /// The course of each mix or replay.
+    #[serde(default)]
+    pub(super) timelines: BTreeMap<String, Timeline>,
     #[serde(flatten)]
     pub(super) steps: BTreeMap<String, Rate>,
+}
+
+impl Outcome {
+    /// Adds a step with the figures of its timeline.
+    pub(super) fn add(&mut self, step: &str, timeline: Timeline, latencies: &Latencies) {
+        let last = timeline.samples.last().copied().unwrap_or_default();
+        let rate = Rate {
+            count: last.operations,
+            seconds: last.seconds,
+            per_second: timeline.measured().rate().unwrap_or(0.0),
+            latency_us: latencies.percentiles_us(),
+            write_amplification: timeline.measured().write_amplification(),
+            ..Rate::default()
+        };
+        self.steps.insert(step.into(), rate);
+        self.timelines.insert(step.into(), timeline);
+    }
 }
 
 /// An outcome with its place in the run.
@@ -157,6 +196,14 @@ pub(super) fn warnings(rows: &[Row<'_>]) -> Vec<String> {
                  with FUA",
                 row.case
             ));
+        }
+        for (step, timeline) in row.trials.iter().flat_map(|it| &it.outcome.timelines) {
+            if let Settling::Unsettled(why) = &timeline.settling {
+                warnings.push(format!(
+                    "{}: {step} has not settled: {why}; raise --settle",
+                    row.case
+                ));
+            }
         }
     }
     let trials = rows.iter().flat_map(|row| &row.trials);

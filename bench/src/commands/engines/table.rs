@@ -1,12 +1,13 @@
 //! The tables of `engines`. Each figure is the median of the repeats.
 
 use super::results::{Outcome, Rate, Row};
+use super::timeline::Settling;
 use crate::size::Size;
 use crate::statistics::Estimate;
 use crate::table::{grouped, print_table};
 
 /// The steps, by their names in the JSON and in the tables.
-pub(super) const STEPS: [(&str, &str); 7] = [
+pub(super) const STEPS: [(&str, &str); 18] = [
     ("load", "load"),
     ("update", "update"),
     ("get", "get"),
@@ -14,6 +15,17 @@ pub(super) const STEPS: [(&str, &str); 7] = [
     ("old_get", "old get"),
     ("delete", "delete"),
     ("bulk", "bulk load"),
+    ("put", "put"),
+    ("mixed", "mixed"),
+    ("range", "range"),
+    ("ycsb-a", "ycsb-a"),
+    ("ycsb-b", "ycsb-b"),
+    ("ycsb-c", "ycsb-c"),
+    ("ycsb-d", "ycsb-d"),
+    ("ycsb-e", "ycsb-e"),
+    ("ycsb-f", "ycsb-f"),
+    ("mixgraph", "mixgraph"),
+    ("replay", "replay"),
 ];
 
 /// A header, and the cell of a row if it has one.
@@ -34,7 +46,9 @@ fn print_columns(title: &str, rows: &[&Row<'_>], mut columns: Vec<Column<'_>>) {
     }
     let names = [
         column("engine", |row| Some(row.case.row.clone())),
-        column("keys", |row| Some(grouped(row.case.keys.into()))),
+        column("keys", |row| {
+            (row.case.keys > 0).then(|| grouped(row.case.keys.into()))
+        }),
         column("in flight", |row| Some(row.case.in_flight.to_string())),
         column("threads", |row| Some(row.first().threads.to_string())),
     ];
@@ -87,8 +101,14 @@ pub(super) fn line(outcome: &Outcome) -> String {
 pub(super) fn print(rows: &[Row<'_>], baseline: &str) {
     let all: Vec<_> = rows.iter().collect();
     let (pipelined, plain): (Vec<_>, Vec<_>) = rows.iter().partition(|row| row.case.pipelined);
+    let has_timelines = rows.iter().any(|row| !row.first().timelines.is_empty());
+    let first_title = if has_timelines {
+        "Operations per second:"
+    } else {
+        "Keys per second. Each thread waits for its batch:"
+    };
     for (title, rows) in [
-        ("Keys per second. Each thread waits for its batch:", &plain),
+        (first_title, &plain),
         (
             "Keys per second, with pipelining or else more threads:",
             &pipelined,
@@ -103,8 +123,15 @@ pub(super) fn print(rows: &[Row<'_>], baseline: &str) {
     print_columns(&title, &others, each_step(" ratio", &ratio));
     let title = "Latency of a batch, a get or a scan, as p50 / p99 / p99.9 / maximum:";
     print_columns(title, &all, each_step(" us", &latencies));
-    let title = "The disk. Bytes and settled rates include the checkpoint or flush after the step:";
-    print_columns(title, &all, disk());
+    let title = "The disk. Bytes and flushed rates include the checkpoint or flush after the step:";
+    print_columns(
+        title,
+        &all,
+        disk().into_iter().filter(|_| !has_timelines).collect(),
+    );
+    for (step, name) in STEPS {
+        print_columns(&format!("The course of {name}:"), &all, course(step));
+    }
     print_columns(
         "Allocated space, with Varve's log behind the +:",
         &plain,
@@ -146,7 +173,7 @@ fn disk() -> Vec<Column<'static>> {
         })
     };
     let settled = |step: &'static str| {
-        column(format!("settled {step}/s"), move |row| {
+        column(format!("flushed {step}/s"), move |row| {
             row.of(step, |it| it.settled_per_second).map(with_margins)
         })
     };
@@ -164,6 +191,35 @@ fn disk() -> Vec<Column<'static>> {
         }),
         settled("load"),
         settled("update"),
+    ]
+}
+
+fn course(step: &'static str) -> Vec<Column<'static>> {
+    let figure = |name: &str, figure: fn(&Outcome, &str) -> Option<f64>| {
+        column(name, move |row| {
+            let of_trial =
+                |it: &Outcome| figure(it, step).filter(|_| it.timelines.contains_key(step));
+            Some(grouped(row.estimate(of_trial)?.median))
+        })
+    };
+    vec![
+        figure("seconds", |it, step| Some(it.steps.get(step)?.seconds)),
+        column("settled", move |row| {
+            let all = row
+                .trials
+                .iter()
+                .map(|it| Some(&it.outcome.timelines.get(step)?.settling));
+            let all: Vec<_> = all.collect::<Option<_>>()?;
+            let has_settled = all.iter().all(|it| **it == Settling::Settled);
+            (*all[0] != Settling::NotAsked).then(|| if has_settled { "yes" } else { "NO" }.into())
+        }),
+        figure("written/byte", |it, step| {
+            it.steps.get(step)?.write_amplification
+        }),
+        figure("MB on disk", |it, step| {
+            Some(it.timelines.get(step)?.measured().mean_space()? / 1e6)
+        }),
+        figure("most late ms", |it, _| it.late_ms),
     ]
 }
 

@@ -158,9 +158,8 @@ fn steps(quick: bool, rounds: u8, profile: Profile) -> Vec<SuiteStep> {
     let round: Vec<SuiteStep> = steps.iter().filter(is_repeated).cloned().collect();
     steps.extend((1..rounds).flat_map(|_| round.clone()));
     steps.push(interference(quick, is_there(&TargetKind::Etcd)));
-    if profile.is_native() {
-        steps.push(storage_engines(quick));
-    } else {
+    steps.push(storage_engines(quick));
+    if !profile.is_native() {
         for step in &mut steps {
             step.arguments.extend(profile.flags());
         }
@@ -241,9 +240,6 @@ fn machine(args: &ReportArgs) -> Result<Machine> {
     let folder = args.dir.clone().unwrap_or_else(std::env::temp_dir);
     let profile = args.profile.get();
     SlowDisk::check(profile, &folder)?;
-    if !profile.is_native() {
-        eprintln!("with {profile}; left out: storage engines, which have no members");
-    }
     if !profile.rtt.is_zero() {
         eprintln!("--rtt acts only on three nodes of etcd and Varve; other systems run alone");
     }

@@ -32,6 +32,7 @@ use crate::table::{Table, grouped};
 /// Measures and prints everything, or only the part that this process was started for.
 pub(crate) async fn run(args: &BigArgs) -> Result<bool> {
     args.data.check()?;
+    args.data.require_one_size()?;
     super::stores::check_name(args.engine())?;
     args.child.limit_memory()?;
     match args.child.given() {
@@ -42,14 +43,17 @@ pub(crate) async fn run(args: &BigArgs) -> Result<bool> {
 }
 
 async fn measure(args: &BigArgs) -> Result<bool> {
-    let payload = u64::from(args.keys) * (KEY_BYTES + args.data.value_size) as u64;
+    let payload = u64::from(args.keys) * (KEY_BYTES + args.data.value_size.most) as u64;
     let limit = args.memory_mib.map_or(payload / 4, |mib| mib << 20);
     let base = temporary_folder("varve-engines-", args.data.dir.as_deref())?;
     // A bulk load fills pages. Otherwise pages are partly empty, and old ones wait for a checkpoint.
     let (tenths, spare_gib) = if args.bulk { (13, 4) } else { (25, 6) };
     need_space(base.path(), payload * tenths / 10 + (spare_gib << 30))?;
+    let mut disk = args.child.disk;
+    disk.set_rtt(std::time::Duration::ZERO);
     let place = SpawnArgs {
         dir: args.data.dir.clone(),
+        profile: disk,
         ..SpawnArgs::default()
     };
     let mut runner = Runner::new(Some(&place), &args.output, json!({}))?;
@@ -57,13 +61,14 @@ async fn measure(args: &BigArgs) -> Result<bool> {
         "{}: {} keys of {KEY_BYTES} bytes, values of {}, {} MB; limit {} MB, page cache included",
         args.engine(),
         grouped(f64::from(args.keys)),
-        args.data.value_size,
+        args.data.value_size.most,
         payload / 1_000_000,
         limit / 1_000_000
     );
     let store = base.path().join("store");
     let cgroup = Cgroup::make(limit)?;
-    let loaded: Loaded = child::run_part("part load", "load", &store, Some(&cgroup)).await?;
+    let loaded: Loaded =
+        child::run_part(&args.child, "part load", "load", &store, Some(&cgroup)).await?;
     let size = Size::of(&store)?;
     println!(
         "load: {} keys/s; heap {} MB; files {} MB, of which log {} MB",
@@ -81,7 +86,8 @@ async fn measure(args: &BigArgs) -> Result<bool> {
         grouped(reads.many.round()),
         disk_reads::MANY
     );
-    let limited: Worked = child::run_part("part work", "work", &store, Some(&cgroup)).await?;
+    let limited: Worked =
+        child::run_part(&args.child, "part work", "work", &store, Some(&cgroup)).await?;
     if let Some([popular, any]) = limited.disk_reads {
         println!(
             "100 gets read {popular:.1} pages from the disk if their keys are popular, else {any:.1}"
@@ -90,7 +96,7 @@ async fn measure(args: &BigArgs) -> Result<bool> {
     let figures = "load/s,open ms,first get ms,get/s,update/s,heap MB,disk reads/s";
     let mut table = Table::new("keys,value size,memory", figures);
     let mut row = |memory: &str, it: &Worked| {
-        table.numbers(&[args.keys.into(), args.data.value_size as f64]);
+        table.numbers(&[args.keys.into(), args.data.value_size.most as f64]);
         table.cell(memory).numbers(&[loaded.per_second, it.open_ms]);
         table.numbers(&[it.first_get_ms, it.gets_per_second, it.updates_per_second]);
         table.numbers(&[it.heap as f64 / 1e6, reads.one]);
@@ -100,7 +106,7 @@ async fn measure(args: &BigArgs) -> Result<bool> {
     let mut unlimited = None;
     if !args.no_unlimited {
         cache(&store)?;
-        let worked = child::run_part("part work", "work", &store, None).await?;
+        let worked = child::run_part(&args.child, "part work", "work", &store, None).await?;
         row("all cached", unlimited.insert(worked));
     }
     runner.publish(&table)?;
@@ -109,7 +115,7 @@ async fn measure(args: &BigArgs) -> Result<bool> {
         "commit": commit(),
         "row": args.engine(),
         "keys": args.keys,
-        "value_size": args.data.value_size,
+        "value_size": args.data.value_size.most,
         "batch": args.data.batch,
         "in_flight": args.data.store.in_flight,
         "limit_bytes": limit,

@@ -61,7 +61,7 @@ fn heap() -> u64 {
 /// Loads all keys into a new store in `folder`.
 pub(super) fn load(args: &BigArgs, folder: &Path) -> Result<Loaded> {
     let mut store = stores::open(args.engine(), folder, &args.data.store)?;
-    let values = Values::new(args.data.value_size, args.data.compressible);
+    let values = Values::new(args.data.value_size.most, args.data.compressible);
     let start = Instant::now();
     let step = args.keys.div_ceil(STEPS);
     let mut result = Loaded::default();
@@ -99,7 +99,7 @@ pub(super) fn load(args: &BigArgs, folder: &Path) -> Result<Loaded> {
 
 /// Opens the store in `folder`, then gets and updates random keys for `--duration` each.
 pub(super) fn work(args: &BigArgs, folder: &Path) -> Result<Worked> {
-    let values = Values::new(args.data.value_size, args.data.compressible);
+    let values = Values::new(args.data.value_size.most, args.data.compressible);
     let limit = args.duration;
     let mut result = Worked::default();
     let start = Instant::now();

@@ -14,8 +14,10 @@ mod varve;
 
 use std::path::Path;
 
-use varve_engine::backend;
+use varve_engine::backend::{self, library};
 use varve_harness::{Error, Result};
+
+use super::c_engines;
 
 pub(crate) use self::interface::{BenchStore, MAX_THREADS, NOT_DURABLE};
 pub use self::interface::{Change, Reads, Snapshot, Sorted, Store, StoreArgs};
@@ -42,13 +44,16 @@ const ENGINES: &[(&str, Opener)] = &[
     ("fjall", fjall::open),
     #[cfg(feature = "engines")]
     ("sqlite", sqlite::open),
-    (rocksdb::NAME, rocksdb::open),
+    (rocksdb::NAME, |path, args| rocksdb::open(path, args, "")),
+    (rocksdb::BLOBDB, |path, args| {
+        rocksdb::open(path, args, rocksdb::BLOB_SETTINGS)
+    }),
 ];
 
-/// Returns the names of all engines of this program. RocksDB is one if its library is installed.
+/// Returns the names of all engines of this program. RocksDB and BlobDB need their library.
 pub fn names() -> Vec<String> {
     let own = ENGINES.iter().map(|(name, _)| *name);
-    let own = own.filter(|name| *name != rocksdb::NAME || rocksdb::library().is_ok());
+    let own = own.filter(|name| !rocksdb::is_named(name) || rocksdb::library().is_ok());
     own.chain(behind_the_trait()).map(str::to_owned).collect()
 }
 
@@ -60,10 +65,14 @@ fn behind_the_trait() -> impl Iterator<Item = &'static str> {
 
 /// Fails unless [`open`] knows the engine `name`.
 pub(crate) fn check_name(name: &str) -> Result<()> {
-    if name == rocksdb::NAME {
+    if rocksdb::is_named(name) {
         return rocksdb::library().map(drop);
     }
-    let is_known = match name.strip_prefix("varve-") {
+    let engine = name.strip_prefix("varve-");
+    if engine.is_some_and(rocksdb::is_named) || library::is_path(name) {
+        return c_engines::load(revisioned(name).unwrap_or(name)).map(drop);
+    }
+    let is_known = match engine {
         Some(engine) => backend::names().contains(&engine),
         None => ENGINES.iter().any(|(own, _)| *own == name) || backend::names().contains(&name),
     };
@@ -76,10 +85,16 @@ pub(crate) fn check_name(name: &str) -> Result<()> {
         "; build with --features engines for LMDB, redb, fjall and SQLite"
     };
     Err(Error::Usage(format!(
-        "there is no engine {name:?}: the engines are {}, and varve-NAME for {}{hint}",
+        "there is no engine {name:?}: the engines are {}, paths of shared libraries, and varve-NAME for {}{hint}",
         names().join(", "),
         backend::names().join(", ")
     )))
+}
+
+/// Returns the engine below the revisioned store of this name. A folder that begins so is not meant.
+fn revisioned(name: &str) -> Option<&str> {
+    name.strip_prefix("varve-")
+        .filter(|_| !(library::is_path(name) && Path::new(name).exists()))
 }
 
 /// Opens a store of the engine `name`. `varve-ENGINE` is the revisioned store on another engine.
@@ -98,7 +113,7 @@ pub(crate) fn open_engine(
     if let Some((_, open)) = ENGINES.iter().find(|(known, _)| *known == name) {
         return open(path, args);
     }
-    match name.strip_prefix("varve-") {
+    match revisioned(name) {
         Some(engine) => varve::open_revisioned(engine, path, args),
         None => varve::open_map(name, path, args),
     }

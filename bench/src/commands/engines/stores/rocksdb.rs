@@ -16,9 +16,19 @@ use varve_harness::{Error, Result};
 
 use super::interface::{
     BenchStore, Change, Reads, Snapshot, Sorted, Store, StoreArgs, failed, wait_while,
+    write_in_batches,
 };
 
 pub(super) const NAME: &str = "rocksdb";
+/// RocksDB with key-value separation.
+pub(super) const BLOBDB: &str = "blobdb";
+/// It separates the same values as the B+tree.
+pub(super) const BLOB_SETTINGS: &str =
+    ";enable_blob_files=true;min_blob_size=65;enable_blob_garbage_collection=true";
+
+pub(super) fn is_named(name: &str) -> bool {
+    [NAME, BLOBDB].contains(&name)
+}
 
 type Handle = *mut c_void;
 type Text = *const c_char;
@@ -170,14 +180,14 @@ fn c_string(bytes: &[u8]) -> Result<CString> {
 }
 
 /// Opens a database with the settings that RocksDB's "Setup Options and Basic Tuning" recommends,
-/// except compression, which no other engine here has.
-pub(super) fn open(path: &Path, args: &StoreArgs) -> Result<Box<dyn BenchStore>> {
+/// except compression, which no other engine here has. The settings in `more` follow them.
+pub(super) fn open(path: &Path, args: &StoreArgs, more: &str) -> Result<Box<dyn BenchStore>> {
     let api = library()?;
     std::fs::create_dir_all(path).map_err(failed(NAME))?;
     let settings = format!(
         "create_if_missing=true;compression=kNoCompression;max_background_jobs=6;\
          bytes_per_sync=1048576;level_compaction_dynamic_level_bytes=true;\
-         block_based_table_factory={{block_cache={}M;filter_policy=bloomfilter:10:false}}",
+         block_based_table_factory={{block_cache={}M;filter_policy=bloomfilter:10:false}}{more}",
         args.cache_mib
     );
     let text = c_string(settings.as_bytes())?;
@@ -250,9 +260,13 @@ impl Store for Rocks {
         self.commit(changes)
     }
 
-    /// Writes table files and ingests them.
+    /// Writes table files and ingests them, except for BlobDB.
     fn load_sorted(&mut self, entries: &mut Sorted<'_>) -> Result<()> {
         const FILE_ENTRIES: usize = 250_000;
+        if self.settings.ends_with(BLOB_SETTINGS) {
+            // Ingested files would keep the values with their keys.
+            return write_in_batches(entries, &mut |changes| self.commit(changes));
+        }
         let api = self.api;
         let mut entries = entries.peekable();
         let name = c_string(self.folder.join("bulk").as_os_str().as_bytes())?;

@@ -1,4 +1,8 @@
-//! `varve-bench engines` and `repeat`, run as a user runs them.
+//! The commands for storage engines, run as a user runs them. This file has `engines` and `repeat`.
+
+mod in_c;
+mod mixes;
+mod replay;
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -25,6 +29,17 @@ fn succeed(folder: &Path, arguments: &str) -> String {
     text(&output)
 }
 
+fn fail(folder: &Path, arguments: &str) -> String {
+    let output = bench(folder, arguments).output().unwrap();
+    assert_eq!(output.status.code(), Some(1), "{}", text(&output));
+    text(&output)
+}
+
+fn has_rocksdb() -> bool {
+    let names = varve_bench::engines::stores::names();
+    names.iter().any(|name| name == "rocksdb")
+}
+
 fn read(file: &Path) -> Value {
     serde_json::from_slice(&std::fs::read(file).unwrap()).unwrap()
 }
@@ -47,7 +62,7 @@ fn all_engines_get_the_same_work() {
         // Without the feature, engines from other crates run behind Varve's log.
         let has_pipeline = match case["row"].as_str().unwrap() {
             "btree" | "memory" | "varve" => true,
-            "rocksdb" => false,
+            "rocksdb" | "blobdb" => false,
             _ => !cfg!(feature = "engines"),
         };
         let is_pipelined = case["pipelined"] == true;
@@ -71,8 +86,7 @@ fn all_engines_get_the_same_work() {
 #[test]
 #[ignore = "needs RocksDB"]
 fn rocksdb_gets_that_work_too() {
-    let names = varve_bench::engines::stores::names();
-    if !names.iter().any(|name| name == "rocksdb") {
+    if !has_rocksdb() {
         return varve_testing::skip::missing("RocksDB");
     }
     all_engines_get_the_same_work();
@@ -150,6 +164,11 @@ fn bad_input_is_refused_before_any_measurement() {
         ("engines --baseline lmbd", "no engine \"lmbd\""),
         ("engines --only btree,rocksdb", "Install librocksdb-dev"),
         ("engines --threads 1,0", "--threads"),
+        ("engines ./none.so", "cannot load the engine in ./none.so"),
+        ("engines --value-size 100-200", "needs `engines --op`"),
+        ("engines --op txn", "needs a node"),
+        ("replay other.json", "other.json: at byte 0"),
+        ("conformance btree", "name a shared library"),
         ("big --row lmbd", "no engine \"lmbd\""),
         ("repeat other.json", "names no command"),
     ] {

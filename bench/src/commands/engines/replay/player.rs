@@ -1,0 +1,421 @@
+//! Makes the calls of a trace, and checks their answers.
+//!
+//! A trace has the lengths and counts of all answers, and each is compared at once. It has no values, so a
+//! put gets random bytes that follow from the number of its call. All keys and values that are read go
+//! into a digest, which must be the same for all engines.
+
+use std::collections::HashMap;
+use std::ops::{Bound, ControlFlow};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use varve_engine::backend::{
+    self, Batch, Bounds, Direction, Keep, MAX_TREES, Read, Snapshot, Sums, TreeId,
+};
+use varve_engine::trace::{BATCH, Call, Trace};
+use varve_harness::{Error, Result};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::upkeep::Maintained;
+use crate::commands::engines::timeline::Progress;
+use crate::commands::engines::workers::Latencies;
+use crate::commands::engines::wrong_answer;
+use crate::random::hash;
+
+/// A value begins at one of so many places of the pool.
+const VALUE_STARTS: usize = 4 << 20;
+/// The bytes of a batch that fills the store.
+const LOAD_BATCH_BYTES: u64 = 4 << 20;
+
+const ALL: Bounds<'static> = (Bound::Unbounded, Bound::Unbounded);
+
+/// The times of calls and checkpoints.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Pace {
+    InTime,
+    FullSpeed,
+    /// At full speed, with a checkpoint after puts of so many bytes.
+    CheckpointEvery(u64),
+}
+
+/// An entry without its value.
+pub(super) type Stored = (TreeId, Vec<u8>, usize);
+
+pub(super) struct Player<'t, 'b> {
+    trace: &'t Trace,
+    engine: Maintained<'b>,
+    pace: Pace,
+    caller: Caller,
+    /// The bytes of puts since the last checkpoint.
+    unsynced_bytes: u64,
+    most_late: Duration,
+}
+
+impl<'t, 'b> Player<'t, 'b> {
+    /// Returns a player for an empty store. No value of the trace is longer than `longest`.
+    pub(super) fn new(
+        trace: &'t Trace,
+        engine: Maintained<'b>,
+        longest: usize,
+        pace: Pace,
+    ) -> Self {
+        let words = (0..).flat_map(|word| hash(word).to_le_bytes());
+        let caller = Caller {
+            pool: words.take(VALUE_STARTS + longest).collect(),
+            ..Caller::default()
+        };
+        Self {
+            trace,
+            engine,
+            pace,
+            caller,
+            unsynced_bytes: 0,
+            most_late: Duration::ZERO,
+        }
+    }
+
+    pub(super) fn most_late(&self) -> Duration {
+        self.most_late
+    }
+
+    fn failed(&self) -> impl Fn(backend::BackendError) -> Error + use<> {
+        let name = self.engine.backend.name();
+        move |error| Error::failed(name, error)
+    }
+
+    /// Returns the bytes of all keys and values in the store.
+    pub(super) fn live_bytes(&self) -> Result<u64> {
+        let state = self.engine.backend.snapshot().map_err(self.failed())?;
+        let sums = trees().map(|tree| Ok(state.sums(tree, ALL)?.bytes));
+        sums.sum::<backend::Result<u64>>().map_err(self.failed())
+    }
+
+    /// Returns the entries of a store with one copy, without its prefix.
+    pub(super) fn entries(&self) -> Result<Vec<Stored>> {
+        let state = self.engine.backend.snapshot().map_err(self.failed())?;
+        let mut entries = Vec::new();
+        for tree in trees() {
+            let listed = state.peek_scan(tree, ALL, Direction::Forward, &mut |key, value| {
+                entries.push((tree, self.caller.keys.plain(key).to_vec(), value.length));
+                ControlFlow::Continue(())
+            });
+            listed.map_err(self.failed())?;
+        }
+        Ok(entries)
+    }
+
+    pub(super) fn add_copy(&mut self, copy: u32, entries: &[Stored]) -> Result<()> {
+        self.caller.keys.select(Some(copy));
+        let entries = entries
+            .iter()
+            .map(|(tree, key, length)| (*tree, &key[..], *length));
+        self.load(entries, &Progress::default())
+    }
+
+    /// Gives a copy, or the whole store, the state at the start of the trace. Later calls go to it.
+    pub(super) fn reset(&mut self, copy: Option<u32>, progress: &Progress) -> Result<()> {
+        self.caller.keys.select(copy);
+        let mut batch = self.engine.backend.begin().map_err(self.failed())?;
+        for tree in trees() {
+            let deleted = batch.delete_range(tree, self.caller.keys.bounds(ALL));
+            deleted.map_err(self.failed())?;
+        }
+        self.publish(batch, progress)?;
+        let entries = self.trace.calls().map_while(|call| match call {
+            Call::Stored { tree, key, length } => Some((tree, key, length)),
+            _ => None,
+        });
+        self.load(entries, progress)
+    }
+
+    fn load<'k>(
+        &mut self,
+        entries: impl Iterator<Item = (TreeId, &'k [u8], usize)>,
+        progress: &Progress,
+    ) -> Result<()> {
+        let backend = self.engine.backend;
+        let mut batch = backend.begin().map_err(self.failed())?;
+        for (number, (tree, key, length)) in (1..).zip(entries) {
+            let length = length.min(self.caller.pool.len() - VALUE_STARTS);
+            let put = Call::Put {
+                tree,
+                key,
+                length,
+                is_near: false,
+            };
+            self.caller
+                .change(&mut *batch, number, put)
+                .map_err(self.failed())?;
+            if self.caller.put_bytes >= LOAD_BATCH_BYTES {
+                self.publish(batch, progress)?;
+                batch = backend.begin().map_err(self.failed())?;
+            }
+        }
+        self.publish(batch, progress)
+    }
+
+    fn publish(&mut self, batch: Box<dyn Batch + '_>, progress: &Progress) -> Result<()> {
+        self.engine.publish(batch).map_err(self.failed())?;
+        let put_bytes = std::mem::take(&mut self.caller.put_bytes);
+        progress.add(0, put_bytes);
+        self.unsynced_bytes += put_bytes;
+        if matches!(self.pace, Pace::CheckpointEvery(most) if self.unsynced_bytes >= most) {
+            self.unsynced_bytes = 0;
+            self.engine.begin_checkpoint();
+        }
+        Ok(())
+    }
+
+    /// Makes the calls after the first entries, until their end or that of the step. Returns the digest.
+    pub(super) fn play(&mut self, progress: &Progress, latencies: &mut Latencies) -> Result<u64> {
+        let backend = self.engine.backend;
+        let failed = self.failed();
+        let started = Instant::now();
+        let mut snapshots: HashMap<u64, Arc<dyn Snapshot>> = HashMap::new();
+        let mut open: Option<(Box<dyn Batch + 'b>, Instant)> = None;
+        self.caller.digest = 0;
+        for (number, call) in (1..).zip(self.trace.calls()) {
+            let mut is_right = true;
+            match (call, &mut open) {
+                (Call::Stored { .. }, _) => continue,
+                (Call::Time(_), _) if progress.is_over() => break,
+                (Call::Time(micros), _) => {
+                    self.await_time(started, Duration::from_micros(micros));
+                    continue;
+                }
+                (Call::Snapshot(id), _) => {
+                    drop(snapshots.insert(id, backend.snapshot().map_err(&failed)?))
+                }
+                (Call::Release(id), _) => drop(snapshots.remove(&id)),
+                (Call::Checkpoint, _) if matches!(self.pace, Pace::CheckpointEvery(_)) => {}
+                (Call::Checkpoint, _) => self.engine.begin_checkpoint(),
+                (Call::Begin, _) => {
+                    open = Some((backend.begin().map_err(&failed)?, Instant::now()))
+                }
+                (Call::Abandon, _) => open = None,
+                (Call::Publish, _) => {
+                    if let Some((batch, begun)) = open.take() {
+                        self.publish(batch, progress)?;
+                        latencies.record(begun);
+                    }
+                }
+                (Call::Get { from, .. } | Call::Scan { from, .. } | Call::Sums { from, .. }, _)
+                    if from != BATCH =>
+                {
+                    is_right = self
+                        .caller
+                        .read(&*snapshots[&from], call)
+                        .map_err(&failed)?;
+                }
+                (_, Some((batch, _))) => {
+                    is_right = self
+                        .caller
+                        .change(&mut **batch, number, call)
+                        .map_err(&failed)?;
+                }
+                (_, None) => unreachable!("a valid trace changes only open batches"),
+            }
+            if !is_right {
+                return Err(wrong_answer(format!(
+                    "call {number} of the trace is {call:?}, but the engine answers otherwise"
+                )));
+            }
+            progress.add(1, 0);
+        }
+        Ok(self.caller.digest)
+    }
+
+    fn await_time(&mut self, started: Instant, due: Duration) {
+        if self.pace == Pace::InTime {
+            let now = started.elapsed();
+            self.most_late = self.most_late.max(now.saturating_sub(due));
+            std::thread::sleep(due.saturating_sub(now));
+        }
+    }
+}
+
+fn trees() -> impl Iterator<Item = TreeId> {
+    (0..MAX_TREES as u8).map(TreeId)
+}
+
+/// Turns the keys of the trace into those of a copy.
+#[derive(Default)]
+struct CopyKeys {
+    prefix: Vec<u8>,
+    /// The prefix of the next copy.
+    end: Vec<u8>,
+    buffers: [Vec<u8>; 2],
+}
+
+impl CopyKeys {
+    fn select(&mut self, copy: Option<u32>) {
+        let prefix = |copy: u32| copy.to_be_bytes().to_vec();
+        self.prefix = copy.map(prefix).unwrap_or_default();
+        self.end = copy.map(|it| prefix(it + 1)).unwrap_or_default();
+    }
+
+    fn plain<'k>(&self, key: &'k [u8]) -> &'k [u8] {
+        key.get(self.prefix.len()..).unwrap_or_default()
+    }
+
+    fn pair(&mut self, keys: [&[u8]; 2]) -> [&[u8]; 2] {
+        for (buffer, key) in self.buffers.iter_mut().zip(keys) {
+            buffer.clear();
+            buffer.extend_from_slice(&self.prefix);
+            buffer.extend_from_slice(key);
+        }
+        self.buffers.each_ref().map(Vec::as_slice)
+    }
+
+    fn one(&mut self, key: &[u8]) -> &[u8] {
+        self.pair([key, &[]])[0]
+    }
+
+    fn bounds(&mut self, bounds: Bounds<'_>) -> Bounds<'_> {
+        self.pair([bounds.0, bounds.1].map(|bound| match bound {
+            Bound::Included(key) | Bound::Excluded(key) => key,
+            Bound::Unbounded => &[],
+        }));
+        let [start, end] = self.buffers.each_ref().map(Vec::as_slice);
+        let has_prefix = !self.prefix.is_empty();
+        let start = match bounds.0 {
+            Bound::Unbounded if has_prefix => Bound::Included(start),
+            bound => bound.map(|_| start),
+        };
+        let end = match bounds.1 {
+            Bound::Unbounded if has_prefix => Bound::Excluded(&self.end[..]),
+            bound => bound.map(|_| end),
+        };
+        (start, end)
+    }
+}
+
+/// Makes single calls. Each returns whether its answer is the recorded one.
+#[derive(Default)]
+struct Caller {
+    keys: CopyKeys,
+    pool: Vec<u8>,
+    digest: u64,
+    /// The bytes of the keys and values that were put since the last publication.
+    put_bytes: u64,
+}
+
+impl Caller {
+    fn change(
+        &mut self,
+        batch: &mut dyn Batch,
+        number: u64,
+        call: Call<'_>,
+    ) -> backend::Result<bool> {
+        let value = |length| &self.pool[hash(number) as usize % VALUE_STARTS..][..length];
+        match call {
+            Call::Put {
+                tree,
+                key,
+                length,
+                is_near,
+            } => {
+                self.put_bytes += (key.len() + length) as u64;
+                let key = self.keys.one(key);
+                if is_near {
+                    batch.put_near(tree, key, value(length))?;
+                } else {
+                    batch.put(tree, key, value(length))?;
+                }
+            }
+            Call::PutAndKeep {
+                tree,
+                key,
+                length,
+                keep_tree,
+                keep_key,
+                head_length,
+            } => {
+                self.put_bytes += (key.len() + length + keep_key.len() + head_length) as u64;
+                let [key, keep_key] = self.keys.pair([key, keep_key]);
+                let keep = Keep {
+                    tree: keep_tree,
+                    key: keep_key,
+                    head: value(head_length),
+                };
+                batch.put_and_keep(tree, key, value(length), keep)?;
+            }
+            Call::Delete { tree, key, existed } => {
+                return Ok(batch.delete(tree, self.keys.one(key))? == existed);
+            }
+            Call::DeleteRange {
+                tree,
+                bounds,
+                count,
+            } => return Ok(batch.delete_range(tree, self.keys.bounds(bounds))? == count),
+            read => return self.read(&*batch, read),
+        }
+        Ok(true)
+    }
+
+    fn read(&mut self, state: &dyn Read, call: Call<'_>) -> backend::Result<bool> {
+        let prefix_bytes = self.keys.prefix.len();
+        let digest = &mut self.digest;
+        let mut note = |bytes: &[u8]| *digest = xxh3_64_with_seed(bytes, *digest);
+        let is = |seen: Sums, found: Sums| {
+            seen.entries == found.entries
+                && seen.bytes.checked_sub(seen.entries * prefix_bytes as u64) == Some(found.bytes)
+        };
+        match call {
+            Call::Get {
+                tree,
+                key,
+                is_peek: true,
+                length,
+                ..
+            } => Ok(state.peek(tree, self.keys.one(key))?.map(|it| it.length) == length),
+            Call::Get {
+                tree, key, length, ..
+            } => {
+                let value = state.get(tree, self.keys.one(key))?;
+                note(value.as_deref().unwrap_or_default());
+                Ok(value.map(|it| it.len()) == length)
+            }
+            Call::Scan {
+                tree,
+                bounds,
+                direction,
+                is_peek,
+                is_stopped,
+                found,
+                ..
+            } => {
+                let bounds = self.keys.bounds(bounds);
+                let mut seen = Sums::default();
+                let mut visit = |key: &[u8], value: &[u8], length: usize| {
+                    note(key.get(prefix_bytes..).unwrap_or_default());
+                    note(value);
+                    seen.entries += 1;
+                    seen.bytes += (key.len() + length) as u64;
+                    if is_stopped && seen.entries >= found.entries {
+                        return ControlFlow::Break(());
+                    }
+                    ControlFlow::Continue(())
+                };
+                if is_peek {
+                    // Engines differ in the bytes that they have beside a key.
+                    state.peek_scan(tree, bounds, direction, &mut |key, it| {
+                        visit(key, &[], it.length)
+                    })?;
+                } else {
+                    state.scan(tree, bounds, direction, &mut |key, it| {
+                        visit(key, it, it.len())
+                    })?;
+                }
+                Ok(is(seen, found))
+            }
+            Call::Sums {
+                tree,
+                bounds,
+                found,
+                ..
+            } => Ok(is(state.sums(tree, self.keys.bounds(bounds))?, found)),
+            _ => unreachable!("the call is a read"),
+        }
+    }
+}

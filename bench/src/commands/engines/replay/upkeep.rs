@@ -1,0 +1,81 @@
+//! The background maintenance that a node would give an engine: checkpoints on a thread of their own, and
+//! the steps of a vacuum between batches.
+
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::time::Instant;
+
+use varve_engine::backend::{self, Applied, Backend, Batch, CheckpointPace, Upkeep};
+use varve_harness::{Error, Result};
+
+use crate::tuning::REPLAY_CHECKPOINT_CHECK_INTERVAL;
+
+/// A step of a vacuum follows so many batches, as in a node.
+const BATCHES_PER_STEP: u64 = 8;
+
+/// An engine with its maintenance.
+pub(super) struct Maintained<'b> {
+    pub(super) backend: &'b dyn Backend,
+    checkpoints: SyncSender<()>,
+    upkeep: Upkeep,
+    applied: Applied,
+}
+
+/// Runs `work` beside the thread of the checkpoints.
+pub(super) fn with_upkeep<'b, T>(
+    backend: &'b dyn Backend,
+    work: impl FnOnce(Maintained<'b>) -> Result<T>,
+) -> Result<T> {
+    let (checkpoints, requests) = sync_channel(0);
+    std::thread::scope(|scope| {
+        let thread = scope.spawn(move || make_checkpoints(backend, &requests));
+        let result = work(Maintained {
+            backend,
+            checkpoints,
+            upkeep: Upkeep::default(),
+            applied: Applied::default(),
+        });
+        let made = thread
+            .join()
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        made.map_err(|error| Error::failed(backend.name(), error))?;
+        result
+    })
+}
+
+fn make_checkpoints(backend: &dyn Backend, requests: &Receiver<()>) -> backend::Result<()> {
+    let mut pace = CheckpointPace::new(Instant::now());
+    loop {
+        let request = requests.recv_timeout(REPLAY_CHECKPOINT_CHECK_INTERVAL);
+        if request == Err(RecvTimeoutError::Disconnected) {
+            return Ok(());
+        }
+        let started = Instant::now();
+        if request.is_ok() || backend.wants_checkpoint(pace.has_time(started)) {
+            backend.checkpoint()?;
+            pace.note(started, Instant::now());
+        }
+    }
+}
+
+impl Maintained<'_> {
+    /// Starts a checkpoint, after the end of the one before.
+    pub(super) fn begin_checkpoint(&self) {
+        // If the thread has ended, its error is reported at the end.
+        let _ = self.checkpoints.send(());
+    }
+
+    pub(super) fn publish(&mut self, batch: Box<dyn Batch + '_>) -> backend::Result<()> {
+        self.applied.index += 1;
+        batch.publish(self.applied)?;
+        if self.applied.index.is_multiple_of(BATCHES_PER_STEP)
+            && self
+                .upkeep
+                .is_vacuum_on(self.backend, Instant::now(), false)
+        {
+            let mut batch = self.backend.begin()?;
+            batch.vacuum_step()?;
+            batch.publish(self.applied)?;
+        }
+        Ok(())
+    }
+}

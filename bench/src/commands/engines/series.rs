@@ -1,0 +1,315 @@
+//! A series of trials: their order, their processes, and the results so far.
+//!
+//! - Each trial has a new process and a new store, so that none inherits memory or threads.
+//! - A repeat measures each case once, and starts with another one than the repeat before.
+
+use std::path::Path;
+
+use itertools::Itertools;
+use serde_json::{Value, json};
+use varve_harness::files::temporary_folder;
+use varve_harness::interrupt::unless_interrupted;
+use varve_harness::machine::{Machine, commit};
+use varve_harness::slow_disk::SlowDisk;
+use varve_harness::{Error, Result};
+
+use super::args::StepArgs;
+use super::counters::Calibration;
+use super::results::{self, Case, Outcome, Row, Trial};
+use super::{charts, need_space, table, wrong_answer};
+use crate::cgroup::Cgroup;
+use crate::child::{self, PartArgs};
+use crate::origin;
+use crate::results::OutputArgs;
+use crate::statistics::Estimate;
+
+/// The trials that a command asks for.
+pub(super) struct SeriesPlan<'a> {
+    /// Those that are compared are neighbours.
+    pub(super) cases: Vec<Case>,
+    pub(super) baseline: String,
+    pub(super) repeats: u16,
+    /// Describes the load.
+    pub(super) settings: String,
+    /// The settings that all trials of a file of results share.
+    pub(super) parameters: Value,
+    /// The space that the largest store may take.
+    pub(super) most_bytes: u64,
+    pub(super) memory_mib: Option<u32>,
+    pub(super) dir: Option<&'a Path>,
+    pub(super) resume: bool,
+    pub(super) step: &'a StepArgs,
+    pub(super) output: &'a OutputArgs,
+    pub(super) child: &'a PartArgs,
+}
+
+impl SeriesPlan<'_> {
+    /// Measures all trials and prints the results. At a wrong answer or Ctrl-C, prints the results so far
+    /// and fails.
+    pub(super) async fn run(mut self) -> Result<bool> {
+        let base = temporary_folder("varve-engines-", self.dir)?;
+        need_space(base.path(), self.most_bytes + (4 << 30))?;
+        let disk = self.child.disk_profile();
+        SlowDisk::check(disk, base.path())?;
+        if let Some(folder) = &self.output.plots {
+            std::fs::create_dir_all(folder).map_err(Error::io("create", folder))?;
+        }
+        self.step.prepare(self.output)?;
+        self.parameters["settle_ms"] = json!(self.step.settle.map(|it| it.as_millis() as u64));
+        self.parameters["disk"] = json!(disk);
+        let args = &self;
+        let mut series = EngineTrials {
+            args,
+            trials: resumed(args, base.path())?,
+            machine: Machine::describe(Some(base.path())).with(disk),
+            calibration: Calibration::measure(base.path())?,
+        };
+        println!("{}; commit {}", series.machine, commit());
+        println!("{}", args.description());
+        let measured = unless_interrupted(series.measure(base.path())).await;
+        series.print();
+        if measured.is_err() {
+            let kept = args
+                .output
+                .json
+                .as_deref()
+                .and_then(crate::results::replaceable);
+            let advice = match kept {
+                Some(file) => format!("{} has them, and --resume goes on", file.display()),
+                None => "with --json FILE, --resume can go on after an interruption".into(),
+            };
+            let done = series.trials.len();
+            let total = series.total();
+            println!(
+                "INCOMPLETE: {done} of {total} trials, so the intervals are less sure; {advice}"
+            );
+        }
+        if let Some(folder) = &args.output.plots {
+            let rows = results::rows(&args.cases, &series.trials);
+            let mut caption = format!(
+                "{} {}; commit {}.",
+                args.description(),
+                series.machine,
+                commit()
+            );
+            if measured.is_err() {
+                caption += " The run is incomplete.";
+            }
+            charts::save(folder, &rows, &caption)?;
+        }
+        if let Some(folder) = args.step.flame_folder(args.output) {
+            println!("{} has the flame graphs", folder.display());
+        }
+        measured.map(|()| true)
+    }
+
+    /// Describes the load and the intervals.
+    fn description(&self) -> String {
+        let settings = &self.settings;
+        let settle = self
+            .step
+            .settle
+            .map(|most| format!(" Each step runs until it has settled, at most {most:?}."));
+        let memory = self
+            .memory_mib
+            .map(|mib| format!(" {mib} MiB of memory, page cache included."));
+        let figures = match Estimate::of((0..self.repeats).map(f64::from)) {
+            Some(it) if self.repeats > 1 => format!(
+                "Medians of {} repeats with {:.0} % confidence intervals",
+                self.repeats,
+                it.confidence * 100.0
+            ),
+            _ => "One run, without intervals".into(),
+        };
+        format!(
+            "{settings}{}{} {figures}.",
+            settle.unwrap_or_default(),
+            memory.unwrap_or_default()
+        )
+    }
+}
+
+/// The trials of one run.
+struct EngineTrials<'a> {
+    args: &'a SeriesPlan<'a>,
+    trials: Vec<Trial>,
+    machine: Machine,
+    calibration: Calibration,
+}
+
+impl EngineTrials<'_> {
+    fn total(&self) -> usize {
+        self.args.cases.len() * usize::from(self.args.repeats)
+    }
+
+    /// Makes the trials that are missing, and saves the results after each.
+    async fn measure(&mut self, base: &Path) -> Result<()> {
+        self.save()?;
+        let count = self.args.cases.len();
+        let repeats = usize::from(self.args.repeats);
+        for position in 0..self.total() {
+            let repeat = position / count;
+            let first = repeat * count.div_ceil(repeats);
+            let case = self.args.cases[(first + position) % count].clone();
+            let is_done = |trial: &Trial| trial.repeat == repeat && trial.case == case;
+            if self.trials.iter().any(is_done) {
+                continue;
+            }
+            let mut outcome = run_trial(self.args, &case, base).await?;
+            // A counter that missed the known write says nothing.
+            for rate in outcome.steps.values_mut() {
+                rate.write_amplification
+                    .take_if(|_| self.calibration.bytes < 1.0);
+                rate.syncs_per_batch
+                    .take_if(|_| self.calibration.syncs < 1.0);
+            }
+            self.compare_answers(&case, &outcome)?;
+            let line = table::line(&outcome);
+            let progress = format!("{}/{} {case}: {line}", position + 1, self.total());
+            self.trials.push(Trial {
+                case,
+                repeat,
+                outcome,
+            });
+            self.save()?;
+            eprintln!("{progress}");
+        }
+        Ok(())
+    }
+
+    /// Fails if a replay has read other bytes than an earlier one.
+    fn compare_answers(&self, case: &Case, outcome: &Outcome) -> Result<()> {
+        match self
+            .trials
+            .iter()
+            .find(|it| it.outcome.digest != outcome.digest)
+        {
+            Some(other) => Err(wrong_answer(format!(
+                "{} has read other keys or values than {}; `varve-bench conformance` finds the fault",
+                case.row, other.case.row
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    fn warnings(&self, rows: &[Row<'_>]) -> Vec<String> {
+        let mut warnings: Vec<_> = self.calibration.warnings().collect();
+        if cfg!(debug_assertions) {
+            warnings.push("this is a debug build: use --release".into());
+        }
+        warnings.extend(results::warnings(rows));
+        warnings
+    }
+
+    fn print(&self) {
+        let rows = results::rows(&self.args.cases, &self.trials);
+        for name in self.args.cases.iter().map(|case| &case.row).unique() {
+            let row = rows.iter().find(|row| row.case.row == *name);
+            if let Some(library) = row.and_then(|row| row.first().library.as_ref()) {
+                println!("{name}: {library}");
+            }
+        }
+        let Calibration { bytes, syncs } = self.calibration;
+        println!(
+            "for a known write, the disk counted {bytes:.2} x the bytes and {syncs:.2} x the syncs"
+        );
+        table::print(&rows, &self.args.baseline);
+        for warning in self.warnings(&rows) {
+            println!("warning: {warning}");
+        }
+    }
+
+    fn save(&self) -> Result<()> {
+        let Some(file) = &self.args.output.json else {
+            return Ok(());
+        };
+        let rows = results::rows(&self.args.cases, &self.trials);
+        let baseline = &self.args.baseline;
+        let summaries = |pipelined: bool| {
+            let chosen = rows.iter().filter(|row| row.case.pipelined == pipelined);
+            chosen
+                .map(|row| summary(row, baseline, &rows))
+                .collect::<Value>()
+        };
+        let document = json!({
+            "machine": self.machine,
+            "commit": commit(),
+            "parameters": self.args.parameters,
+            "calibration": self.calibration,
+            "baseline": baseline,
+            "warnings": self.warnings(&rows),
+            "rows": summaries(false),
+            "pipelined": summaries(true),
+            "trials": self.trials,
+        });
+        crate::results::replace(file, document, self.trials.len() == self.total()).map(drop)
+    }
+}
+
+/// Returns a case with the median and the interval of each rate, and its ratio to the baseline.
+fn summary(row: &Row<'_>, baseline: &str, rows: &[Row<'_>]) -> Value {
+    let mut summary = json!(row.case);
+    for (step, _) in table::STEPS {
+        summary[step] = json!(row.rate(step).map(|rate| json!({
+            "per_second": rate.median,
+            "low": rate.low,
+            "high": rate.high,
+            "confidence": rate.confidence,
+            "ratio": row.ratio(step, baseline, rows),
+        })));
+    }
+    summary
+}
+
+/// Returns the trials that `--resume` takes over. Fails if they do not belong to this run.
+fn resumed(args: &SeriesPlan<'_>, folder: &Path) -> Result<Vec<Trial>> {
+    let Some(file) = args
+        .output
+        .json
+        .as_ref()
+        .filter(|it| args.resume && it.exists())
+    else {
+        return Ok(Vec::new());
+    };
+    let mut old = crate::results::read(file)?;
+    let trials: Vec<Trial> =
+        serde_json::from_value(old["trials"].take()).map_err(Error::io("resume", file))?;
+    let mut differences = origin::differences(&old, folder);
+    if old["parameters"] != args.parameters {
+        differences.push(format!("the settings were {}", old["parameters"]));
+    }
+    let is_wanted = |it: &Trial| args.cases.contains(&it.case) && it.repeat < args.repeats.into();
+    if let Some(other) = trials.iter().find(|trial| !is_wanted(trial)) {
+        differences.push(format!(
+            "it also has repeat {} of {}",
+            other.repeat + 1,
+            other.case
+        ));
+    }
+    if differences.is_empty() {
+        Ok(trials)
+    } else {
+        Err(Error::Usage(format!(
+            "cannot resume {}: {}. Use the same command and build, or another file",
+            file.display(),
+            differences.join("; ")
+        )))
+    }
+}
+
+/// Makes a trial in a process of its own. Leaves neither the process nor its files behind.
+async fn run_trial(args: &SeriesPlan<'_>, case: &Case, base: &Path) -> Result<Outcome> {
+    let folder = temporary_folder("trial-", Some(base))?;
+    let limit = args.memory_mib.map(|mib| u64::from(mib) << 20);
+    let cgroup = limit.map(Cgroup::make).transpose()?;
+    let part = json!(case).to_string();
+    let store = folder.path().join("store");
+    child::run_part(
+        args.child,
+        &case.to_string(),
+        &part,
+        &store,
+        cgroup.as_ref(),
+    )
+    .await
+}

@@ -1,0 +1,282 @@
+//! The course of a step over time, and whether it has reached a steady state.
+//!
+//! A short step measures how an engine fills its buffers, not its compaction or garbage collection.
+//! D. Didona et al. show that in "Toward a Better Understanding and Evaluation of Tree Structures on Flash
+//! SSDs" (VLDB 2021). They advise to watch rate, write amplification and space until all are level.
+
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+use varve_harness::Result;
+
+use super::counters::DiskCounters;
+use crate::size::Size;
+use crate::tuning::{LEAST_SAMPLE_INTERVAL, MOST_SAMPLE_INTERVAL};
+
+/// A step that uses all its time has at least so many samples.
+const SAMPLES: u32 = 60;
+/// Fewer samples show no steady state.
+const LEAST_SAMPLES: usize = 30;
+/// The middle and the last third of a steady step differ by at most this factor.
+const LEVEL: f64 = 1.1;
+/// Before that, the disk must have written the store's keys and values so many times.
+const TURNOVERS: u64 = 3;
+/// All this must hold at so many samples in a row.
+const CONFIRMATIONS: usize = 5;
+
+/// The end of a step.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum StepEnd {
+    /// The end of its work.
+    Done,
+    /// After this time.
+    After(Duration),
+    /// The steady state of a store with so many bytes of keys and values, or else this time.
+    Steady { live_bytes: u64, most: Duration },
+}
+
+/// The counters that the threads of a step raise.
+#[derive(Default)]
+pub(super) struct Progress {
+    operations: AtomicU64,
+    put_bytes: AtomicU64,
+    is_over: AtomicBool,
+}
+
+impl Progress {
+    pub(super) fn add(&self, operations: u64, put_bytes: u64) {
+        self.operations.fetch_add(operations, Ordering::Relaxed);
+        self.put_bytes.fetch_add(put_bytes, Ordering::Relaxed);
+    }
+
+    /// Returns whether the threads should end.
+    pub(super) fn is_over(&self) -> bool {
+        self.is_over.load(Ordering::Relaxed)
+    }
+}
+
+/// The totals of a step at one moment.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub(super) struct Sample {
+    pub(super) seconds: f64,
+    pub(super) operations: u64,
+    /// Bytes of the keys and values that were put.
+    put_bytes: u64,
+    /// Bytes that the disk has written, if it counts them.
+    written_bytes: Option<u64>,
+    /// Allocated bytes of the store at this moment, with its log.
+    pub(super) space_bytes: u64,
+}
+
+/// The samples of a period, with both its ends.
+#[derive(Clone, Copy)]
+pub(super) struct Period<'s>(pub(super) &'s [Sample]);
+
+impl Period<'_> {
+    fn gain(self, total: impl Fn(&Sample) -> Option<f64>) -> Option<f64> {
+        Some(total(self.0.last()?)? - total(self.0.first()?)?)
+    }
+
+    pub(super) fn rate(self) -> Option<f64> {
+        let seconds = self.gain(|it| Some(it.seconds)).filter(|it| *it > 0.0)?;
+        Some(self.gain(|it| Some(it.operations as f64))? / seconds)
+    }
+
+    pub(super) fn write_amplification(self) -> Option<f64> {
+        let put = self
+            .gain(|it| Some(it.put_bytes as f64))
+            .filter(|it| *it > 0.0)?;
+        Some(self.gain(|it| Some(it.written_bytes? as f64))? / put)
+    }
+
+    pub(super) fn mean_space(self) -> Option<f64> {
+        let sum: u64 = self.0.iter().map(|it| it.space_bytes).sum();
+        Some(sum as f64 / self.0.len() as f64).filter(|it| it.is_finite())
+    }
+}
+
+/// Whether a step that should reach a steady state has done so.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Settling {
+    NotAsked,
+    Settled,
+    /// The text is the reason.
+    Unsettled(String),
+}
+
+/// The samples of a step.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Timeline {
+    pub(super) samples: Vec<Sample>,
+    pub(super) settling: Settling,
+}
+
+impl Timeline {
+    /// Runs `work` on a store in `folder`, and takes samples meanwhile.
+    pub(super) fn of(
+        folder: &Path,
+        end: StepEnd,
+        work: impl FnOnce(&Progress) -> Result<()>,
+    ) -> Result<Self> {
+        let sampler = Sampler {
+            folder,
+            before: DiskCounters::settled(folder)?,
+            progress: Progress::default(),
+            started: Instant::now(),
+        };
+        let first = Sample {
+            space_bytes: sampler.sample().space_bytes,
+            written_bytes: sampler.before.bytes.map(|_| 0),
+            ..Sample::default()
+        };
+        let (is_working, ended) = channel::<()>();
+        let sampler = &sampler;
+        let (worked, mut timeline) = std::thread::scope(|scope| {
+            let wait = move |time| ended.recv_timeout(time) == Err(RecvTimeoutError::Timeout);
+            let samples = scope.spawn(move || sampler.run(first, end, wait));
+            let is_working = is_working;
+            let worked = work(&sampler.progress);
+            drop(is_working);
+            (worked, samples.join().expect("the sampler does not panic"))
+        });
+        worked?;
+        if timeline.settling == Settling::NotAsked {
+            let mut last = sampler.sample();
+            last.written_bytes = DiskCounters::settled(folder)?.since(sampler.before).bytes;
+            timeline.samples.push(last);
+        }
+        Ok(timeline)
+    }
+
+    /// Returns the period that the step's figures are of. On the way to a steady state, it leaves out
+    /// the first third.
+    pub(super) fn measured(&self) -> Period<'_> {
+        match self.settling {
+            Settling::NotAsked => Period(&self.samples),
+            _ => Period(&self.samples[self.samples.len() / 3..]),
+        }
+    }
+}
+
+struct Sampler<'f> {
+    folder: &'f Path,
+    before: DiskCounters,
+    progress: Progress,
+    started: Instant,
+}
+
+impl Sampler<'_> {
+    fn sample(&self) -> Sample {
+        Sample {
+            seconds: self.started.elapsed().as_secs_f64(),
+            operations: self.progress.operations.load(Ordering::Relaxed),
+            put_bytes: self.progress.put_bytes.load(Ordering::Relaxed),
+            written_bytes: DiskCounters::now(self.folder).since(self.before).bytes,
+            space_bytes: Size::of(self.folder).unwrap_or_default().allocated,
+        }
+    }
+
+    /// Takes samples until `end`, or until `wait` returns false because the work has ended.
+    fn run(&self, first: Sample, end: StepEnd, wait: impl Fn(Duration) -> bool) -> Timeline {
+        let mut samples = vec![first];
+        let mut settling = Settling::NotAsked;
+        let most = match end {
+            StepEnd::Done => None,
+            StepEnd::After(most) | StepEnd::Steady { most, .. } => Some(most),
+        };
+        let interval = || {
+            let interval = most.unwrap_or_else(|| self.started.elapsed()) / SAMPLES;
+            interval.clamp(LEAST_SAMPLE_INTERVAL, MOST_SAMPLE_INTERVAL)
+        };
+        while !self.progress.is_over() && wait(interval()) {
+            samples.push(self.sample());
+            if let StepEnd::Steady { live_bytes, .. } = end {
+                settling = judge(&samples, live_bytes);
+            }
+            let is_late = most.is_some_and(|most| self.started.elapsed() >= most);
+            let is_over = is_late || settling == Settling::Settled;
+            self.progress.is_over.store(is_over, Ordering::Relaxed);
+        }
+        Timeline { samples, settling }
+    }
+}
+
+fn judge(samples: &[Sample], live_bytes: u64) -> Settling {
+    let ends = (0..CONFIRMATIONS).map(|back| samples.len().saturating_sub(back));
+    let mut doubts = ends.filter_map(|end| doubt(&samples[..end], live_bytes));
+    doubts.next().map_or(Settling::Settled, Settling::Unsettled)
+}
+
+/// Returns the first reason why these samples show no steady state.
+fn doubt(samples: &[Sample], live_bytes: u64) -> Option<String> {
+    let Some(last) = samples.last().filter(|_| samples.len() >= LEAST_SAMPLES) else {
+        return Some("it was too short".into());
+    };
+    let third = samples.len() / 3;
+    let middle = Period(&samples[third..=2 * third]);
+    let end = Period(&samples[2 * third..]);
+    for (name, before, after) in [
+        ("rate", middle.rate(), end.rate()),
+        (
+            "write amplification",
+            middle.write_amplification(),
+            end.write_amplification(),
+        ),
+        ("space", middle.mean_space(), end.mean_space()),
+    ] {
+        // An engine in memory writes nothing in both.
+        if let Some((before, after)) = before.zip(after)
+            && (after > before * LEVEL || before > after * LEVEL)
+        {
+            let percent = 100.0 * (after / before - 1.0);
+            return Some(format!("its {name} changed by {percent:+.0} %"));
+        }
+    }
+    let written = last.written_bytes.unwrap_or(0).max(last.put_bytes);
+    let turnovers = written as f64 / live_bytes as f64;
+    (last.put_bytes > 0 && written < TURNOVERS * live_bytes)
+        .then(|| format!("the disk wrote only {turnovers:.1} times the store's data"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Judges 60 seconds, each with the operations, written bytes and space that `second` returns.
+    fn judged(live_bytes: u64, second: impl Fn(u64) -> [u64; 3]) -> Settling {
+        let mut samples = vec![Sample::default()];
+        for at in 1..=60 {
+            let last = samples[samples.len() - 1];
+            let [operations, written, space_bytes] = second(at);
+            samples.push(Sample {
+                seconds: at as f64,
+                operations: last.operations + operations,
+                put_bytes: last.put_bytes + operations,
+                written_bytes: Some(last.written_bytes.unwrap_or(0) + written),
+                space_bytes,
+            });
+        }
+        judge(&samples, live_bytes)
+    }
+
+    #[test]
+    fn a_state_is_steady_if_all_figures_are_level_and_the_store_was_rewritten() {
+        let doubt = |text: &str| Settling::Unsettled(text.into());
+        let burst = |at| [if at < 15 { 900 } else { 100 }, 300, 7];
+        assert_eq!(judged(100, burst), Settling::Settled);
+        let falling = |at| [if at > 40 { 50 } else { 100 }, 0, 7];
+        assert_eq!(judged(100, falling), doubt("its rate changed by -50 %"));
+        let compacting = |at| [100, if at > 40 { 600 } else { 300 }, 7];
+        let rising = doubt("its write amplification changed by +100 %");
+        assert_eq!(judged(100, compacting), rising);
+        let growing = doubt("its space changed by +67 %");
+        assert_eq!(judged(100, |at| [100, 300, at]), growing);
+        let large = doubt("the disk wrote only 1.8 times the store's data");
+        assert_eq!(judged(10_000, |_| [100, 300, 7]), large);
+        assert_eq!(judge(&[Sample::default(); 9], 1), doubt("it was too short"));
+    }
+}

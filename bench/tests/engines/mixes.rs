@@ -1,0 +1,88 @@
+//! `engines --op`, with the steady state, slow disks and flame graphs.
+
+use varve_testing::programs::c_engine;
+
+use crate::in_c::TEMPLATE;
+use crate::{bench, fail, read, succeed, text};
+
+const SMALL: &str =
+    "engines --keys 2000 --batch 100 --touch-mib 0 --repeats 1 --dir . --json all.json";
+
+#[test]
+fn each_mix_runs_on_values_of_changing_length() {
+    let folder = tempfile::tempdir().unwrap();
+    let mixes = "put,get,mixed,range,ycsb-a,ycsb-b,ycsb-c,ycsb-d,ycsb-e,ycsb-f,mixgraph";
+    let flags = format!("btree --op {mixes} --value-size 16-3000 --threads 2 --duration 20ms");
+    let printed = succeed(folder.path(), &format!("{SMALL} {flags}"));
+    let result = read(&folder.path().join("all.json"));
+    let outcome = &result["trials"][0]["outcome"];
+    for mix in mixes.split(',') {
+        assert!(printed.contains(&format!(" {mix}/s |")), "{printed}");
+        assert!(outcome[mix]["count"].as_u64() >= Some(200), "{mix}");
+        let last = outcome["timelines"][mix]["samples"]
+            .as_array()
+            .unwrap()
+            .last();
+        let only_reads = ["get", "range", "ycsb-c"].contains(&mix);
+        assert_eq!(last.unwrap()["put_bytes"] == 0, only_reads, "{mix}");
+    }
+}
+
+#[test]
+fn an_engine_that_keeps_old_values_is_caught() {
+    let folder = tempfile::tempdir().unwrap();
+    let ignored = "if (is_at(old, at, it->key) && it->key.length > 1) continue;\nif (is_at(old";
+    c_engine(
+        folder.path(),
+        "stale",
+        &TEMPLATE.replace("if (is_at(old", ignored),
+    );
+    let printed = fail(
+        folder.path(),
+        &format!("{SMALL} stale.so --op ycsb-a --duration 20ms"),
+    );
+    assert!(printed.contains("wrong answer"), "{printed}");
+}
+
+#[test]
+fn a_step_that_has_not_settled_says_so_and_is_plotted() {
+    let folder = tempfile::tempdir().unwrap();
+    let flags = "btree --distribution zipfian --settle 200ms --plots plots";
+    let printed = succeed(folder.path(), &format!("{SMALL} {flags}"));
+    assert!(
+        printed.contains("put has not settled: it was too short"),
+        "{printed}"
+    );
+    for figure in ["rate", "space"] {
+        let file = folder.path().join(format!("plots/put-2000-1-{figure}.csv"));
+        assert!(std::fs::read_to_string(file).unwrap().contains("\nbtree,"));
+    }
+}
+
+#[test]
+#[ignore = "needs seccomp's notifications"]
+fn an_engine_waits_for_the_syncs_of_a_slow_disk() {
+    let folder = tempfile::tempdir().unwrap();
+    let flags = "btree --op put --duration 100ms --sync-time 30ms";
+    let printed = succeed(folder.path(), &format!("{SMALL} {flags}"));
+    assert!(printed.contains("with syncs of 30 ms"), "{printed}");
+    let result = read(&folder.path().join("all.json"));
+    let median = &result["trials"][0]["outcome"]["put"]["latency_us"][0];
+    assert!(median.as_f64() > Some(29_000.0), "{median}");
+}
+
+#[test]
+#[ignore = "needs perf"]
+fn each_step_gets_a_flame_graph() {
+    let folder = tempfile::tempdir().unwrap();
+    let line = format!("{SMALL} btree --op get,range --duration 300ms --profile");
+    let printed = text(&bench(folder.path(), &line).output().unwrap());
+    if printed.contains("cannot run perf") {
+        return varve_testing::skip::unsupported("perf is missing or not permitted");
+    }
+    for step in ["get", "range"] {
+        let file = format!("varve-profiles/flame-{step}-2000-1-btree.svg");
+        let graph = std::fs::read_to_string(folder.path().join(file)).expect(&printed);
+        assert!(graph.contains("<title>varve-bench"), "{printed}");
+    }
+}
