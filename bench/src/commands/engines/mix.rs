@@ -23,7 +23,7 @@ use crate::noise::Neighbours;
 use crate::random::Random;
 use crate::tuning::MIX_TIME;
 use crate::usage::name_of;
-use crate::workload::choice::{KnownKeys, OpMix, Workload};
+use crate::workload::choice::{KnownKeys, OpChoice, OpMix, Workload};
 use crate::workload::operation::OpKind;
 use crate::workload::shape::LoadShape;
 use crate::workload::value::key_bytes;
@@ -88,7 +88,6 @@ struct Share<'v> {
     /// For each key, the write that its value is of. 0 is the load.
     versions: Vec<u32>,
     writes: u32,
-    random: Random,
 }
 
 /// The writes of a round.
@@ -123,7 +122,6 @@ impl<'v> Share<'v> {
             // Zeroes would take their memory only later, under the limit of the engine.
             versions: (0..initial_keys).map(|_| std::hint::black_box(0)).collect(),
             writes: 0,
-            random: Random::new(thread.into()),
         }
     }
 
@@ -158,13 +156,15 @@ impl<'v> Share<'v> {
             ..LoadShape::of("")
         };
         let mut workload = Workload::new(mix, &shape, self, 0);
+        let mut random = Random::new(u64::from(self.first) << 32 | u64::from(self.writes));
         loop {
             let started = Instant::now();
             let mut round = Round::default();
             let mut operations = 0;
             store.read(&mut |snapshot| {
                 while operations < args.data.batch && round.values.len() < MAX_BATCH_BYTES {
-                    self.operate(&mut workload, snapshot, &mut round)?;
+                    let (choice, key) = workload.choose(&mut random, self);
+                    self.operate(choice, key, snapshot, &mut round)?;
                     operations += 1;
                 }
                 Ok(())
@@ -179,16 +179,14 @@ impl<'v> Share<'v> {
         }
     }
 
-    /// Makes the read of the next operation, and adds its write to the round.
+    /// Makes the read of an operation, and adds its write to the round.
     fn operate(
         &mut self,
-        workload: &mut Workload,
+        choice: OpChoice,
+        key: u32,
         snapshot: &dyn Snapshot,
         round: &mut Round,
     ) -> Result<()> {
-        let mut random = self.random.clone();
-        let (choice, key) = workload.choose(&mut random, self);
-        self.random = random;
         match choice.kind {
             OpKind::Get { .. } => self.get(snapshot, key)?,
             OpKind::Range { limit } => self.scan(snapshot, key, limit.min(self.end() - key))?,

@@ -196,7 +196,7 @@ fn disk() -> Vec<Column<'static>> {
 
 fn course(step: &'static str) -> Vec<Column<'static>> {
     let figure = |name: &str, figure: fn(&Outcome, &str) -> Option<f64>| {
-        column(name, move |row| {
+        column(format!("{name}: {step}"), move |row| {
             let of_trial =
                 |it: &Outcome| figure(it, step).filter(|_| it.timelines.contains_key(step));
             Some(grouped(row.estimate(of_trial)?.median))
@@ -204,7 +204,7 @@ fn course(step: &'static str) -> Vec<Column<'static>> {
     };
     vec![
         figure("seconds", |it, step| Some(it.steps.get(step)?.seconds)),
-        column("settled", move |row| {
+        column(format!("settled: {step}"), move |row| {
             let all = row
                 .trials
                 .iter()

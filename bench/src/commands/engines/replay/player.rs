@@ -136,6 +136,7 @@ impl<'t, 'b> Player<'t, 'b> {
         let backend = self.engine.backend;
         let mut batch = backend.begin().map_err(self.failed())?;
         for (number, (tree, key, length)) in (1..).zip(entries) {
+            // A value in the history has a head, and so may be longer than any put.
             let length = length.min(self.caller.pool.len() - VALUE_STARTS);
             let put = Call::Put {
                 tree,
