@@ -68,6 +68,8 @@ fn a_node_that_lost_its_data_pushes_no_copy_out() {
 fn a_cluster_with_lower_revisions_is_another_history() {
     let cluster = Cluster::start(1, &[]);
     let follower = Follower::start(&cluster, "");
+    // Otherwise this history may begin after revision 2.
+    await_saved(&cluster, 1);
     put_and_save(&cluster, "a b c");
     drop(follower);
     let other = cluster.start_another(1, &[]);
