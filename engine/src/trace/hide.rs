@@ -1,7 +1,7 @@
 //! Hides the text of the keys in a trace.
 //!
 //! The keys form a trie. Each byte is replaced by its rank among the bytes that follow the same prefix. So
-//! lengths, order and the length of each common prefix stay. Where all digits follow a prefix, as in a
+//! lengths, order and the length of each common prefix stay. If all digits follow a prefix, as in a
 //! counter, each rank shows its digit. No mapping that keeps the order can hide that.
 
 use std::collections::TryReserveError;

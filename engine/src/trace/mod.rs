@@ -13,11 +13,11 @@
 mod call;
 mod file;
 mod hide;
-mod recorded;
 mod recorder;
 mod tape;
 #[cfg(test)]
 mod tests;
+mod wrappers;
 
 pub use call::{BATCH, Call, MAX_VALUE_BYTES};
 pub use file::{MAX_TRACE_BYTES, Trace, TraceError};

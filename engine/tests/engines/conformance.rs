@@ -145,7 +145,7 @@ fn an_unknown_engine_is_refused_by_name() {
     assert_eq!(
         error.to_string(),
         format!(
-            "there is no engine \"lsm\": the engines are {}",
+            "there is no engine \"lsm\": the engines are {}, or name a shared library such as ./mine.so",
             names().join(", ")
         )
     );

@@ -327,6 +327,7 @@ impl Batch for Recorded<Box<dyn Batch + '_>, BatchNotes<'_>> {
     fn publish(self: Box<Self>, applied: Applied) -> Result<()> {
         let Self { mut notes, inner } = *self;
         notes.tape.begin_publication();
+        // The batch reaches the tape after the engine's lock is free, so there must be only one writer.
         inner.publish(applied)?;
         notes.end = Call::Publish;
         Ok(())
