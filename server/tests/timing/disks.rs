@@ -283,7 +283,8 @@ fn syncs_of_half_a_second_cause_no_election() {
             gate.spike(Duration::from_millis(500));
             wait_until("the spike has hit", || gate.has_spiked());
             spikes[index] += 1;
-            std::thread::sleep(Duration::from_millis(800));
+            // With spikes in most seconds, the leader would rightly hand over for its slow disk.
+            std::thread::sleep(Duration::from_millis(1500));
         }
         let latencies = writers.join().unwrap();
         println!(
