@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::Value;
 use varve_harness::files::write_json;
-use varve_harness::profile::{Profile, ProfileArgs};
+use varve_harness::profile::ProfileArgs;
 use varve_harness::slow_disk::{SlowDisk, Writes};
 use varve_harness::{Error, Result};
 
@@ -46,7 +46,7 @@ impl Drop for Running {
 #[derive(Debug, Clone, Args)]
 pub(crate) struct PartArgs {
     #[command(flatten)]
-    pub(crate) disk: ProfileArgs,
+    disk: ProfileArgs,
     /// The part of the measurement that this process makes.
     #[arg(long, alias = "trial", hide = true, requires = "store")]
     part: Option<String>,
@@ -64,12 +64,11 @@ impl PartArgs {
         self.part.as_deref().zip(self.store.as_deref())
     }
 
-    /// Returns the profile of the flags, without the round trips that an engine does not have.
-    pub(crate) fn disk_profile(&self) -> Profile {
-        Profile {
-            rtt: Duration::ZERO,
-            ..self.disk.get()
-        }
+    /// Returns the flags of the disk, without the round trips that an engine does not have.
+    pub(crate) fn disk(&self) -> ProfileArgs {
+        let mut disk = self.disk;
+        disk.set_rtt(Duration::ZERO);
+        disk
     }
 
     /// Limits the memory that this process takes from now on.
@@ -101,7 +100,7 @@ pub(crate) async fn run_part<T: serde::de::DeserializeOwned>(
     // Ctrl-C reaches only this process, so that it does not look like a failure of the engine.
     command.process_group(0);
     let disk = SlowDisk {
-        profile: args.disk_profile(),
+        profile: args.disk().get(),
         writes: Writes::ByFlags,
     };
     let start = || {

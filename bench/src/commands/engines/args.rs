@@ -193,18 +193,16 @@ impl EnginesArgs {
         let mixes = self.mixes();
         if mixes.is_empty() {
             self.data.require_one_size()?;
+        } else {
+            let mut pairs = self.threads.iter().cartesian_product(&self.keys);
+            let have_keys = pairs.all(|(threads, keys)| *threads <= *keys as usize);
+            require(have_keys, "--threads must be at most --keys")?;
         }
         for mix in mixes {
             let rule = format!("--op {} needs a node: use `varve-bench load`", name_of(mix));
             require(
                 ![OpMix::Sget, OpMix::List, OpMix::Txn].contains(&mix),
                 &rule,
-            )?;
-            let has_keys =
-                |threads: &usize| self.keys.iter().all(|keys| *keys as usize >= *threads);
-            require(
-                self.threads.iter().all(has_keys),
-                "--threads must be at most --keys",
             )?;
         }
         self.names()

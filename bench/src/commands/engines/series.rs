@@ -49,7 +49,7 @@ impl SeriesPlan<'_> {
     pub(super) async fn run(mut self) -> Result<bool> {
         let base = temporary_folder("varve-engines-", self.dir)?;
         need_space(base.path(), self.most_bytes + (4 << 30))?;
-        let disk = self.child.disk_profile();
+        let disk = self.child.disk().get();
         SlowDisk::check(disk, base.path())?;
         if let Some(folder) = &self.output.plots {
             std::fs::create_dir_all(folder).map_err(Error::io("create", folder))?;

@@ -124,11 +124,9 @@ pub(super) fn print(rows: &[Row<'_>], baseline: &str) {
     let title = "Latency of a batch, a get or a scan, as p50 / p99 / p99.9 / maximum:";
     print_columns(title, &all, each_step(" us", &latencies));
     let title = "The disk. Bytes and flushed rates include the checkpoint or flush after the step:";
-    print_columns(
-        title,
-        &all,
-        disk().into_iter().filter(|_| !has_timelines).collect(),
-    );
+    if !has_timelines {
+        print_columns(title, &all, disk());
+    }
     for (step, name) in STEPS {
         print_columns(&format!("The course of {name}:"), &all, course(step));
     }

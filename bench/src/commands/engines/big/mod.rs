@@ -49,11 +49,9 @@ async fn measure(args: &BigArgs) -> Result<bool> {
     // A bulk load fills pages. Otherwise pages are partly empty, and old ones wait for a checkpoint.
     let (tenths, spare_gib) = if args.bulk { (13, 4) } else { (25, 6) };
     need_space(base.path(), payload * tenths / 10 + (spare_gib << 30))?;
-    let mut disk = args.child.disk;
-    disk.set_rtt(std::time::Duration::ZERO);
     let place = SpawnArgs {
         dir: args.data.dir.clone(),
-        profile: disk,
+        profile: args.child.disk(),
         ..SpawnArgs::default()
     };
     let mut runner = Runner::new(Some(&place), &args.output, json!({}))?;

@@ -229,16 +229,15 @@ fn measure(
     let backend: &dyn Backend = &*backend.map_err(failed)?;
     let mut outcome = with_upkeep(backend, |upkeep| {
         let mut player = Player::new(trace, upkeep, extent.longest, args.pace());
-        let (copies, digest) = if args.has_copies() {
-            let (copies, digest) = fill(&mut player, case.keys)?;
-            (Some(copies), Some(digest))
+        let filled = if args.has_copies() {
+            Some(fill(&mut player, case.keys)?)
         } else {
             player.reset(None, &Progress::default())?;
-            (None, None)
+            None
         };
         backend.checkpoint().map_err(failed)?;
         let mut outcome = Outcome {
-            digest,
+            digest: filled.map(|(_, digest)| digest),
             ..Outcome::default()
         };
         let mut latencies = Latencies::new();
@@ -246,7 +245,7 @@ fn measure(
         let flame_file = args.step.flame_file(&args.output, case, STEP);
         let timeline = profiled(flame_file.as_deref(), || {
             Timeline::of(folder, end, |progress| {
-                match copies.zip(digest) {
+                match filled {
                     Some((copies, digest)) => {
                         let passes = args.step.settle.map_or(copies as usize, |_| usize::MAX);
                         let order = (0..copies).cycle().take(passes);
