@@ -122,6 +122,11 @@ pub(crate) enum TokenRefusal {
     Ended(String),
 }
 
+/// Returns whether this is a simple token under the newest key, also if it has ended.
+pub(crate) fn is_sealed_by(auth: &Auth, token: &str) -> bool {
+    open(auth.secret(), token).is_some()
+}
+
 /// Returns a token and its code.
 fn seal(secret: &[u8], caller: &Caller, issued: i64) -> (String, [u8; MAC_BYTES]) {
     let mut token = vec![0; MAC_BYTES];

@@ -9,6 +9,7 @@ use varve_types::{ApiError, Caller};
 use super::peer::Peer;
 use super::{Gate, Guarded, Service};
 use crate::audit::Origin;
+use crate::login::is_sealed_by;
 
 /// The words of a client about itself.
 #[derive(Debug, PartialEq, Eq)]
@@ -42,6 +43,22 @@ impl Credentials {
                 }
             }
             _ => Self::Token(value.to_owned()),
+        }
+    }
+
+    /// They may be from a member that is ahead. So if this one checks nobody, waits until it knows each
+    /// acknowledged `auth enable`. Without a leader, it goes by the state that it has.
+    pub(super) async fn await_enabling(&self, service: &Service) {
+        let auth = service.node.auth();
+        let may_be_ahead = match self {
+            _ if auth.is_enabled() => false,
+            // Each `auth enable` makes a new key, so a token under the known one is left over.
+            Self::Token(token) => !token.is_empty() && !is_sealed_by(&auth, token),
+            Self::Password(..) => true,
+            Self::None | Self::Malformed => false,
+        };
+        if may_be_ahead && service.node.status().leader != 0 {
+            let _ = service.confirm_rights().await;
         }
     }
 

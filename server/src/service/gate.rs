@@ -60,6 +60,13 @@ impl Gate {
         credentials: Credentials,
         user: Option<&str>,
     ) -> Result<Self, WireError> {
+        let never_waits = matches!(
+            method,
+            Some(Method::Authenticate | Method::Status | Method::MemberList)
+        );
+        if credentials != Credentials::None && !never_waits {
+            Box::pin(credentials.await_enabling(connection)).await;
+        }
         let named = match method {
             // A login needs no other one, and each watch of a stream is refused on its own.
             Some(Method::Authenticate | Method::Watch) => None,

@@ -7,7 +7,7 @@ use varve_protocol::{
 use varve_raft::Auth;
 use varve_types::{ApiError, AuthChange, Caller, Command, MAX_LONG_KEY_BYTES};
 
-use super::{Answer, Guarded, Service};
+use super::{Answer, Credentials, Guarded, Service};
 use crate::config::MAX_USER_BYTES;
 use crate::login::{TokenRefusal, random_bytes};
 
@@ -67,6 +67,8 @@ impl Service {
         &self,
         request: &AuthenticateRequest,
     ) -> Result<(Caller, AuthenticateResponse), WireError> {
+        let token = Credentials::Token(request.token.clone());
+        token.await_enabling(self).await;
         let caller = match &*request.token {
             "" => self.user_with(&request.name, &request.password).await?,
             _ if !self.node.auth().is_enabled() => return Err(ApiError::AuthNotEnabled.into()),

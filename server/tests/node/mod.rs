@@ -21,7 +21,7 @@ mod memory;
 mod metrics;
 mod migration;
 mod mirror;
-mod protocol;
+pub(crate) mod protocol;
 mod quota;
 mod ranges;
 mod reference;

@@ -2,8 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use varve_protocol::{AuthenticateRequest, Flags, Request};
+
 use crate::common::http::{Answer, begin_as};
 use crate::common::{Cluster, Member, wait_until};
+use crate::node::protocol::Raw;
 
 use super::{log_in, post, post_as};
 
@@ -59,6 +62,30 @@ fn all_members_know_the_same_users() {
     assert_eq!(post_as(first, &root, "auth/user/changepw", change).0, 200);
     assert_eq!(post_as(third, &token, "kv/range", r#"{"key":'a'}"#).0, 401);
     log_in(second, "joe", "new");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_has_missed_auth_enable_knows_a_new_login() {
+    let cluster = Cluster::start(3, &FLAGS);
+    let leader = cluster.leader().await;
+    let [leader, late] = [0, 1].map(|step| &cluster.members[(leader + step) % 3]);
+    assert_eq!(use_token(late, "means nothing yet"), 200);
+    let mut binary = Raw::connect(late.client_port);
+    late.send_signal("STOP");
+    let token = enable(leader);
+    let requests = [&token, "Basic cm9vdDpwdw=="].map(|login| {
+        let request = ("POST", "/v3/kv/range");
+        begin_as(late.client_port, login, request, r#"{"key":"YQ=="}"#)
+    });
+    let login = AuthenticateRequest {
+        token,
+        ..AuthenticateRequest::default()
+    };
+    binary.request(1, &Request::Authenticate(login));
+    late.send_signal("CONT");
+    let statuses = requests.map(|it| Answer::after(it).status);
+    let is_refused = binary.next().unwrap().header.flags.has(Flags::ERROR);
+    assert_eq!((statuses, is_refused), ([200, 200], false));
 }
 
 /// Returns the status of a request with a token.
