@@ -80,6 +80,9 @@ struct ExportArgs {
     /// Directory of the node's log, if it is not in the data directory
     #[arg(long, value_name = "PATH")]
     wal_dir: Option<PathBuf>,
+    /// Shared library of the stopped node's storage engine, if it has one
+    #[arg(long, value_name = "PATH", conflicts_with = "endpoints")]
+    engine: Option<PathBuf>,
     /// User of the running node, as NAME:PASSWORD
     #[arg(long, env = "VARVECTL_USER", hide_env_values = true)]
     user: Option<String>,
@@ -179,6 +182,9 @@ fn describe(import: &Import, imported: &Imported) -> String {
 }
 
 fn export(args: ExportArgs) -> Result<String, MigrateError> {
+    if let Some(library) = &args.engine {
+        backend::load_library(library)?;
+    }
     let source = match (args.from, args.endpoints) {
         (Some(path), _) => Source::Path {
             path,

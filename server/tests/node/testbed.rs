@@ -25,6 +25,18 @@ async fn an_engine_in_c_serves_and_its_store_needs_it() {
     cluster.wait_healthy();
     assert_eq!(get(&cluster.client(), "a").await.as_deref(), Some("1"));
 
+    assert!(cluster.members[0].signal("TERM").success());
+    let data_dir = cluster.members[0].data_dir.to_str().unwrap();
+    let export = ["export", "--from", data_dir, "--to", "snapshot"];
+    let (code, text) = run_to_end(&export, folder.path());
+    assert!(code != Some(0) && text.contains("shared library"), "{text}");
+    let export = [&export[..], &["--engine", "mine.so"]].concat();
+    let (code, text) = run_to_end(&export, folder.path());
+    assert!(
+        code == Some(0) && text.contains("exported 1 change"),
+        "{text}"
+    );
+
     let (code, text) = run_to_end(&["--engine", "none.so"], folder.path());
     assert!(
         code != Some(0) && text.contains("cannot load the engine in none.so"),
