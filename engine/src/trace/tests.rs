@@ -1,6 +1,11 @@
+use std::fs::File;
 use std::ops::Bound;
+use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
+
+use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
 
 use super::tape::Tape;
 use super::*;
@@ -33,7 +38,8 @@ fn stored(key: &[u8], length: usize) -> Call<'_> {
 /// Returns a valid trace with each kind of call, and their bytes.
 #[rustfmt::skip]
 fn samples() -> (Vec<Call<'static>>, Vec<&'static [u8]>) {
-    let (tree, key) = (TREE, &b"k"[..]);
+    let tree = TREE;
+    let key = &b"k"[..];
     let bounds = (Bound::Excluded(key), Bound::Unbounded);
     let found = Sums { entries: 2, bytes: 9 };
     let direction = Direction::Backward;
@@ -166,6 +172,22 @@ fn a_snapshot_during_a_publication_is_not_recorded() {
     assert_eq!(tape.snapshot(|| ()).1, Some(2));
 }
 
+#[test]
+fn a_read_after_a_pause_has_its_own_time() {
+    let tape = Tape::new(Vec::new(), 1000);
+    tape.push(Call::Release(1));
+    std::thread::sleep(Duration::from_millis(50));
+    tape.push(Call::Release(2));
+    tape.end();
+    let bytes = tape.await_end().unwrap();
+    let mut rest = &bytes[..];
+    let calls: Vec<_> = std::iter::from_fn(|| Call::decode(&mut rest)).collect();
+    assert!(
+        matches!(calls[..], [.., Call::Time(50_000..), Call::Release(2)]),
+        "{calls:?}"
+    );
+}
+
 fn put(backend: &dyn Backend, key: &[u8]) {
     let mut batch = backend.begin().unwrap();
     batch.put(TREE, key, b"value").unwrap();
@@ -210,6 +232,15 @@ fn no_failure_of_a_trace_reaches_the_store_or_another_file() {
     }
     assert_eq!(std::fs::read(path("taken")).unwrap(), b"mine");
     assert_eq!(std::fs::read(path("large store")).unwrap(), b"");
+}
+
+#[test]
+fn a_trace_whose_file_cannot_grow_is_dropped() {
+    let file = File::from(memfd_create("full", MemfdFlags::ALLOW_SEALING).unwrap());
+    fcntl_add_seals(&file, SealFlags::GROW).unwrap();
+    let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+    assert_eq!(record(Path::new(&path), 1000, 2, 500), 502);
+    assert_eq!(file.metadata().unwrap().len(), 0);
 }
 
 #[test]
