@@ -24,11 +24,10 @@ use std::ops::{ControlFlow, Deref};
 use std::sync::Arc;
 
 use super::{
-    Applied, Backend, BackendError, Batch, Bounds, CheckReport, CheckpointReason, Damage,
-    Direction, Entry, Keep, MAX_TREES, Read, Result, ScrubStep, Snapshot, Stats, Sums, TreeId,
-    VacuumExtent, ValueStats, Visitor, put_with_copy,
+    Applied, Backend, BackendError, Batch, Bounds, Direction, Entry, Keep, MAX_TREES, Read, Result,
+    Snapshot, Sums, TreeId, Visitor, put_with_copy,
 };
-use crate::forward::forward;
+use crate::forward::{forward, forward_upkeep};
 use crate::varint;
 
 /// How values are compressed.
@@ -301,25 +300,9 @@ impl Backend for Compressed<Arc<dyn Backend>> {
     }
 
     forward! { inner:
-        fn name(&self) -> &'static str;
         fn checkpoint(&self) -> Result<Applied>;
-        fn durable(&self) -> Applied;
-        fn hurry(&self);
-        fn lock_in_memory(&self);
-        fn expect_writes(&self, count: u64);
-        fn wants_checkpoint(&self, has_time: bool) -> bool;
-        fn checkpoint_reason(&self, has_time: bool) -> Option<CheckpointReason>;
-        fn lacks_room(&self) -> bool;
-        fn wants_vacuum(&self, idle: bool) -> bool;
-        fn start_vacuum(&self, extent: VacuumExtent);
-        fn vacuums(&self) -> bool;
-        fn truncate_step(&self, max_bytes: u64) -> Result<bool>;
-        fn stats(&self) -> Stats;
-        fn value_stats(&self) -> ValueStats;
-        fn check(&self) -> Result<CheckReport>;
-        fn scrub_step(&self, budget_bytes: u64) -> ScrubStep;
-        fn damage(&self) -> Damage;
     }
+    forward_upkeep!(inner);
 }
 
 #[cfg(test)]

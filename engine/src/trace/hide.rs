@@ -8,6 +8,7 @@ use std::collections::TryReserveError;
 use std::ops::Range;
 
 use super::Call;
+use crate::btree::page::common_bytes;
 
 /// Replaces all keys in these encoded calls. Fails unless there are 8 bytes of memory for each.
 pub(super) fn hide_keys(calls: &mut [u8]) -> Result<(), TryReserveError> {
@@ -18,11 +19,7 @@ pub(super) fn hide_keys(calls: &mut [u8]) -> Result<(), TryReserveError> {
     let mut hidden: Vec<u8> = Vec::new();
     for place in &places {
         let key = &mut calls[range(place)];
-        let common = key
-            .iter()
-            .zip(&previous)
-            .take_while(|(a, b)| a == b)
-            .count();
+        let common = common_bytes(key, &previous);
         hidden.truncate(common + 1);
         if let Some(rank) = hidden.get_mut(common) {
             *rank += 1;

@@ -7,7 +7,8 @@
 //! # Invariants
 //! 1. A trace begins with all entries of the store. Played in order on these, each read gets the
 //!    recorded answer.
-//! 2. Recording changes no answer of the engine, and never waits for a disk.
+//! 2. Recording changes no answer of the engine, and makes no call wait for a disk. Only its start
+//!    does, for the list of the entries.
 //! 3. With hidden keys, their text is never written to a file.
 
 mod call;

@@ -163,8 +163,10 @@ fn number_of(name: &str) -> Option<u64> {
 mod tests {
     use std::path::Path;
 
-    use varve_engine::backend::{Applied, BackendError, TreeId};
+    use varve_engine::backend::{self, Applied, BackendError, Options, TreeId};
     use varve_engine::disk::SimDisk;
+    use varve_engine::disk::psync::PsyncDisk;
+    use varve_testing::programs::c_engine;
 
     use super::*;
 
@@ -198,6 +200,26 @@ mod tests {
         drop(reader);
         let steps = (0..).take_while(|_| files.remove_step(1 << 20)).count();
         assert_eq!(steps as u64, bytes.div_ceil(1 << 20));
+        assert_eq!(files.numbers().unwrap(), []);
+    }
+
+    #[test]
+    fn the_folder_of_another_engine_stays_until_its_last_reader() {
+        let folder = tempfile::tempdir().unwrap();
+        let text = include_str!("../../../engine/c/template.c");
+        let engine = backend::load_library(&c_engine(folder.path(), "mine", text)).unwrap();
+        let opener = move |path: &Path| {
+            backend::open_store(engine, &PsyncDisk::new(), path, &Options::default())
+        };
+        let disk = Arc::new(PsyncDisk::new());
+        let files = StoreFiles::new(folder.path().to_owned(), disk, Arc::new(opener));
+        let store = files.open(1).unwrap();
+        let reader = store.snapshot().unwrap();
+        files.retire(1, store).unwrap();
+        assert!(!files.remove_step(1));
+        assert_eq!(files.numbers().unwrap(), [1]);
+        drop(reader);
+        assert!(files.remove_step(1));
         assert_eq!(files.numbers().unwrap(), []);
     }
 

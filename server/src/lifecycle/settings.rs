@@ -94,12 +94,8 @@ pub(super) fn raft_config(
     } else {
         InitialCluster::single("", join(&config.advertise_peer_urls))
     };
-    let trace = &config.engine_trace;
-    let mut open_store = if trace.path.as_os_str().is_empty() {
-        storage.opener(config.engine, config.value_compression)
-    } else {
-        storage.recording_opener(config.engine, config.value_compression, trace.clone())
-    };
+    let trace = Some(config.engine_trace.clone()).filter(|it| !it.path.as_os_str().is_empty());
+    let mut open_store = storage.recording_opener(config.engine, config.value_compression, trace);
     if config.memory_mlock {
         let open = open_store;
         open_store = Arc::new(move |path| open(path).inspect(|store| store.lock_in_memory()));

@@ -50,26 +50,24 @@ impl Storage {
 
     /// Returns a function that opens stores of `engine`.
     pub fn opener(&self, engine: Engine, compression: Compression) -> StoreOpener {
-        let options = Options {
-            compression,
-            ..Options::default()
-        };
-        let disk = Arc::clone(&self.disk);
-        Arc::new(move |path| backend::open_store(engine.name(), &*disk, path, &options))
+        self.recording_opener(engine, compression, None)
     }
 
-    /// Returns a function that opens stores like [`Storage::opener`], and records the calls of the first.
+    /// Does the same, and records the calls of the first store if there is a `trace`.
     pub(super) fn recording_opener(
         &self,
         engine: Engine,
         compression: Compression,
-        trace: TraceOptions,
+        trace: Option<TraceOptions>,
     ) -> StoreOpener {
         let disk = Arc::clone(&self.disk);
         Arc::new(move |path| {
-            let store =
+            let mut store =
                 backend::open_uncompressed(engine.name(), &*disk, path, &Options::default())?;
-            compressed::wrap(RECORDER.record(store, &trace), compression)
+            if let Some(trace) = &trace {
+                store = RECORDER.record(store, trace);
+            }
+            compressed::wrap(store, compression)
         })
     }
 }

@@ -30,10 +30,13 @@ pub(in crate::backend) struct LibraryView {
     view: Handle,
 }
 
-// SAFETY: the header lets any thread use a database and its views.
+// SAFETY: the header lets any thread use a database.
 unsafe impl Send for LibraryDatabase {}
+// SAFETY: and several at once.
 unsafe impl Sync for LibraryDatabase {}
+// SAFETY: the header lets any thread use a view, and release it.
 unsafe impl Send for LibraryView {}
+// SAFETY: and several read it at once.
 unsafe impl Sync for LibraryView {}
 
 fn required<F>(method: Option<F>) -> F {
@@ -197,10 +200,11 @@ fn visiting(
 /// # Safety
 /// `context` is that of [`visiting`], and the bytes are valid during the call.
 unsafe extern "C" fn visit_entry(context: Handle, key: Bytes, value: Bytes) -> bool {
-    // SAFETY: the caller promises both.
+    // SAFETY: the caller promises the context.
     let context = unsafe { &mut *context.cast::<Visiting<'_, '_>>() };
     let [key, value] = [key, value].map(|bytes| match bytes.length {
         0 => &[],
+        // SAFETY: the caller promises the bytes.
         length => unsafe { std::slice::from_raw_parts(bytes.data, length) },
     });
     match catch_unwind(AssertUnwindSafe(|| (context.visitor)(key, value))) {

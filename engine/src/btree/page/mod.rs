@@ -37,6 +37,7 @@ pub(super) use self::meta::{FoundMeta, META_PAGES, Meta, SECTOR_BYTES};
 pub(super) use self::position::{
     MAX_SEGMENT_VALUE_BYTES, SEGMENT_BYTES, SEGMENT_CAPACITY, SEGMENT_PAGES, ValuePlace, extent_of,
 };
+pub(crate) use self::slotted::common_bytes;
 pub(super) use self::slotted::{NewCell, common_prefix, joined};
 pub(super) use self::state::{Root, StoreState};
 pub use self::validate::decode;

@@ -261,7 +261,7 @@ pub(crate) fn common_prefix(left: KeyParts<'_>, right: KeyParts<'_>) -> usize {
 }
 
 /// Returns the length of the common prefix of two slices. Compares eight bytes at a time.
-fn common_bytes(left: &[u8], right: &[u8]) -> usize {
+pub(crate) fn common_bytes(left: &[u8], right: &[u8]) -> usize {
     let chunks = left.as_chunks::<8>().0.iter().zip(right.as_chunks().0);
     let same = 8 * chunks.take_while(|(l, r)| l == r).count();
     let rest = left[same..].iter().zip(&right[same..]);
