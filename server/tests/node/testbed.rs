@@ -5,13 +5,14 @@ use varve_testing::programs::c_engine;
 
 use crate::common::{Cluster, get, put, run_to_end};
 
+const TEMPLATE: &str = include_str!("../../../engine/c/template.c");
+
 #[tokio::test(flavor = "multi_thread")]
 async fn an_engine_in_c_serves_and_its_store_needs_it() {
     let folder = tempfile::tempdir().unwrap();
-    let text = include_str!("../../../engine/c/template.c");
     // Those of RocksDB abort a process whose database is still open.
     let destructor = "__attribute__((destructor)) static void end(void) { abort(); }";
-    let library = c_engine(folder.path(), "mine", &format!("{text}{destructor}"));
+    let library = c_engine(folder.path(), "mine", &format!("{TEMPLATE}{destructor}"));
     let mut cluster = Cluster::start(1, &["--engine", library.to_str().unwrap()]);
     put(&cluster.client(), "a", "1").await.unwrap();
     assert!(cluster.members[0].signal("TERM").success());
@@ -30,7 +31,9 @@ async fn an_engine_in_c_serves_and_its_store_needs_it() {
     let export = ["export", "--from", data_dir, "--to", "snapshot"];
     let (code, text) = run_to_end(&export, folder.path());
     assert!(code != Some(0) && text.contains("shared library"), "{text}");
-    let export = [&export[..], &["--engine", "mine.so"]].concat();
+    // An export closes its store, so it runs the destructors.
+    c_engine(folder.path(), "plain", TEMPLATE);
+    let export = [&export[..], &["--engine", "plain.so"]].concat();
     let (code, text) = run_to_end(&export, folder.path());
     assert!(
         code == Some(0) && text.contains("exported 1 change"),
