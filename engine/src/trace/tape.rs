@@ -4,8 +4,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Instant;
 
-use rustix::time::{ClockId, Timespec, clock_gettime};
-
 use super::Call;
 use crate::sync::lock;
 use crate::tuning::TRACE_TIME_STEP;
@@ -25,8 +23,6 @@ struct TapeState {
     calls: Vec<u8>,
     /// The newest [`Call::Time`].
     micros: u64,
-    /// The kernel's tick at the newest [`Tape::push`].
-    tick: Timespec,
     /// Rises before and after each publication, so it is odd during one.
     publications: u64,
     snapshots: u64,
@@ -52,34 +48,23 @@ impl Tape {
         self.is_on.load(Ordering::Relaxed)
     }
 
-    /// Appends a call outside a batch. The exact clock would be a third of its cost, so only the first
-    /// one in each tick of the kernel reads that.
     pub(super) fn push(&self, call: Call<'_>) {
-        if !self.is_on() {
-            return;
-        }
-        let tick = clock_gettime(ClockId::MonotonicCoarse);
-        let state = &mut *lock(&self.state);
-        if std::mem::replace(&mut state.tick, tick) != tick {
-            self.note_time(state);
-        }
-        self.append(state, |out| call.encode(out));
-    }
-
-    fn note_time(&self, state: &mut TapeState) {
-        let micros = self.started.elapsed().as_micros() as u64;
-        if micros >= state.micros + TRACE_TIME_STEP.as_micros() as u64 {
-            state.micros = micros;
-            self.append(state, |out| Call::Time(micros).encode(out));
+        if self.is_on() {
+            self.append(&mut lock(&self.state), |out| call.encode(out));
         }
     }
 
-    /// Appends some calls. If they do not fit, ends the tape before them.
+    /// Appends the time and some calls. If they do not fit, ends the tape before them.
     fn append(&self, state: &mut TapeState, encode: impl FnOnce(&mut Vec<u8>)) {
         if !self.is_on() {
             return;
         }
         let before = state.calls.len();
+        let micros = self.started.elapsed().as_micros() as u64;
+        if micros >= state.micros + TRACE_TIME_STEP.as_micros() as u64 {
+            state.micros = micros;
+            Call::Time(micros).encode(&mut state.calls);
+        }
         encode(&mut state.calls);
         if state.calls.len() > self.limit {
             state.calls.truncate(before);
@@ -99,7 +84,6 @@ impl Tape {
         if state.calls.len() + calls.len() > self.limit {
             return self.turn_off();
         }
-        self.note_time(state);
         self.append(state, |out| out.extend_from_slice(calls));
     }
 
@@ -114,7 +98,6 @@ impl Tape {
         }
         state.snapshots += 1;
         let number = state.snapshots;
-        self.note_time(state);
         self.append(state, |out| Call::Snapshot(number).encode(out));
         (taken, Some(number))
     }

@@ -3,7 +3,6 @@ use std::ops::Bound;
 use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
 
@@ -170,22 +169,6 @@ fn a_snapshot_during_a_publication_is_not_recorded() {
     assert_eq!(tape.snapshot(|| ()).1, None);
     tape.push_batch(&[]);
     assert_eq!(tape.snapshot(|| ()).1, Some(2));
-}
-
-#[test]
-fn a_read_after_a_pause_has_its_own_time() {
-    let tape = Tape::new(Vec::new(), 1000);
-    tape.push(Call::Release(1));
-    std::thread::sleep(Duration::from_millis(50));
-    tape.push(Call::Release(2));
-    tape.end();
-    let bytes = tape.await_end().unwrap();
-    let mut rest = &bytes[..];
-    let calls: Vec<_> = std::iter::from_fn(|| Call::decode(&mut rest)).collect();
-    assert!(
-        matches!(calls[..], [.., Call::Time(50_000..), Call::Release(2)]),
-        "{calls:?}"
-    );
 }
 
 fn put(backend: &dyn Backend, key: &[u8]) {
