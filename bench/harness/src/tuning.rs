@@ -17,6 +17,10 @@ pub(crate) const PROXY_RETRY_BACKOFF: Duration = Duration::from_millis(5);
 
 const _: () = assert!(PROXY_RETRY_BACKOFF.as_nanos() < PROXY_CONNECT_TIMEOUT.as_nanos());
 
+/// The bytes that one connection sends over a narrow link before the next one has its turn. At
+/// 16 Mbit/s, a turn takes 8 ms.
+pub(crate) const NARROW_TURN_BYTES: usize = 16 << 10;
+
 /// The limit of `--rtt` and `--sync-time`. No cluster elects a leader with a longer round trip or
 /// sync.
 pub(crate) const MAX_DELAY: Duration = Duration::from_secs(10);

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! 1. Each byte, and the end of the stream, leaves in order and no earlier than one delay after it
-//!    came. The delays of several pieces overlap.
+//!    came. The delays of several pieces overlap. Only a fault of the link loses bytes.
 //! 2. The line holds at most [`WINDOW_BYTES`] and one more piece. Then the sender has to wait.
 
 use std::collections::VecDeque;
@@ -18,17 +18,56 @@ const PIECE_BYTES: usize = 256 << 10;
 /// The memory of a piece beside its bytes.
 const OVERHEAD_BYTES: usize = 64;
 
-/// Carries the data of `source` to `sink` until it ends. Calls `await_link` before each delivery.
-pub(super) fn carry(source: &TcpStream, sink: &TcpStream, delay: Duration, await_link: impl Fn()) {
+/// The decision of a link about the bytes that are due.
+pub(super) enum Passage {
+    /// So many of them pass now.
+    Deliver(usize),
+    /// They are lost, and neither end learns of it.
+    Discard,
+    /// They are lost with their connection.
+    Close,
+}
+
+/// Carries the data of `source` to `sink` until it ends. Calls `await_link` before each delivery,
+/// with the number of bytes that are due.
+pub(super) fn carry(
+    source: &TcpStream,
+    sink: &TcpStream,
+    delay: Duration,
+    await_link: impl Fn(usize) -> Passage,
+) {
     let mut line = DelayLine {
         delay,
         pieces: VecDeque::new(),
         held_bytes: 0,
         has_ended: false,
     };
-    match line.run(source, sink, await_link) {
-        Ok(()) => drop(sink.shutdown(Shutdown::Write)),
-        Err(_) => drop(source.shutdown(Shutdown::Both)),
+    if line.run(source, sink, await_link).is_err() {
+        let _ = source.shutdown(Shutdown::Both);
+    }
+}
+
+/// Writes a piece to `sink` in the parts that the link lets pass. An empty piece ends the stream.
+fn deliver(
+    mut piece: &[u8],
+    mut sink: &TcpStream,
+    await_link: impl Fn(usize) -> Passage,
+) -> io::Result<()> {
+    loop {
+        let count = match await_link(piece.len()) {
+            Passage::Deliver(count) => count,
+            Passage::Discard => return Ok(()),
+            Passage::Close => return Err(io::ErrorKind::ConnectionReset.into()),
+        };
+        if piece.is_empty() {
+            let _ = sink.shutdown(Shutdown::Write);
+            return Ok(());
+        }
+        sink.write_all(&piece[..count])?;
+        piece = &piece[count..];
+        if piece.is_empty() {
+            return Ok(());
+        }
     }
 }
 
@@ -41,23 +80,22 @@ struct DelayLine {
 }
 
 impl DelayLine {
-    /// Returns at the end of the stream. Fails if `sink` takes no more data.
+    /// Returns at the end of the stream. Fails if `sink` takes no more data, or the link closes.
     fn run(
         &mut self,
         source: &TcpStream,
-        mut sink: &TcpStream,
-        await_link: impl Fn(),
+        sink: &TcpStream,
+        await_link: impl Fn(usize) -> Passage,
     ) -> io::Result<()> {
         let mut buffer = vec![0; PIECE_BYTES];
         loop {
             self.receive(source, &mut buffer);
             let now = Instant::now();
             while let Some((_, piece)) = self.pieces.pop_front_if(|(due, _)| *due <= now) {
-                await_link();
+                deliver(&piece, sink, &await_link)?;
                 if piece.is_empty() {
                     return Ok(());
                 }
-                sink.write_all(&piece)?;
                 self.held_bytes -= piece.len() + OVERHEAD_BYTES;
             }
         }

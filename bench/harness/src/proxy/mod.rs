@@ -1,24 +1,26 @@
-//! A proxy before each member's peer port, which delays data and can cut links.
+//! A proxy before each member's peer port, which delays data and can break links.
 //!
 //! Each direction of a connection is a `delay_line` on a thread of its own. Data on a cut link
 //! arrives late rather than never, as with TCP on a link that drops packets for a while. While a
-//! member refuses connections, its proxy does so too.
+//! member refuses connections, its proxy does so too. `links` has the state of the faults.
 
 mod delay_line;
+mod links;
 mod owner;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
 use rustix::net::{Shutdown, listen, shutdown};
 
+use self::links::{Link, Links, ProxiedConnection};
 use crate::error::{Error, Result};
 use crate::tuning::{PROXY_CONNECT_TIMEOUT, PROXY_RETRY_BACKOFF};
 use crate::wait::spawn_punctual;
@@ -27,7 +29,7 @@ const BACKLOG: i32 = 128;
 
 /// The proxies of one cluster. Dropping them closes their ports. A connection ends with its members.
 pub struct Proxies {
-    links: Arc<Links>,
+    network: Arc<Network>,
     /// One for each member.
     listeners: Vec<Arc<TcpListener>>,
     addresses: Vec<SocketAddr>,
@@ -35,12 +37,10 @@ pub struct Proxies {
 
 /// The state that the threads of all proxies share.
 #[derive(Default)]
-struct Links {
+struct Network {
     one_way: Duration,
-    /// Cut links, each as sender and receiver.
-    cuts: Mutex<BTreeSet<(usize, usize)>>,
-    repaired: Condvar,
-    /// The process of each member whose links can be cut.
+    links: Links,
+    /// The process of each member whose links can have faults.
     processes: Mutex<BTreeMap<usize, u32>>,
     is_stopped: AtomicBool,
 }
@@ -48,12 +48,12 @@ struct Links {
 impl Proxies {
     /// Returns a network without members, whose round trips take `rtt`.
     pub fn new(rtt: Duration) -> Self {
-        let links = Links {
+        let network = Network {
             one_way: rtt / 2,
-            ..Links::default()
+            ..Network::default()
         };
         Self {
-            links: Arc::new(links),
+            network: Arc::new(network),
             listeners: Vec::new(),
             addresses: Vec::new(),
         }
@@ -69,7 +69,7 @@ impl Proxies {
             listener: Arc::new(listener),
             member: self.listeners.len(),
             peer,
-            links: self.links.clone(),
+            network: self.network.clone(),
         };
         self.listeners.push(proxy.listener.clone());
         self.addresses.push(address);
@@ -82,9 +82,9 @@ impl Proxies {
         self.addresses[member]
     }
 
-    /// Notes the process of a member. Only the links of such members can be cut.
+    /// Notes the process of a member. Only the links of such members can have faults.
     pub fn note_process(&self, member: usize, process: Option<u32>) {
-        let mut processes = self.links.processes.lock();
+        let mut processes = self.network.processes.lock();
         match process {
             Some(process) => processes.insert(member, process),
             None => processes.remove(&member),
@@ -93,21 +93,41 @@ impl Proxies {
 
     /// Holds back all data from member `from` to member `to`, or lets it pass again.
     pub fn set_cut(&self, from: usize, to: usize, is_cut: bool) {
-        let mut cuts = self.links.cuts.lock();
-        if is_cut {
-            cuts.insert((from, to));
-        } else {
-            cuts.remove(&(from, to));
-            self.links.repaired.notify_all();
-        }
+        self.network.links.set_cut((from, to), is_cut);
+    }
+
+    /// Closes the connections between two members, and each new one at once, or accepts them again.
+    pub fn set_rejecting(&self, one: usize, other: usize, is_rejecting: bool) {
+        self.network.links.set_rejecting(one, other, is_rejecting);
+    }
+
+    /// Limits the data from member `from` to member `to`, or lifts the limit. All their connections
+    /// share the rate.
+    pub fn set_rate(&self, from: usize, to: usize, bytes_per_second: Option<u64>) {
+        self.network.links.set_rate((from, to), bytes_per_second);
+    }
+
+    /// Closes the connections between two members. The data that a cut holds back is lost.
+    pub fn reset(&self, one: usize, other: usize) {
+        self.network.links.reset(one, other);
+    }
+
+    /// Makes the open connections between two members dead: they take all data and deliver none, not
+    /// even their end. New connections work.
+    pub fn black_hole(&self, one: usize, other: usize) {
+        self.network.links.black_hole(one, other);
+    }
+
+    /// Closes the connections between two members that [`Self::black_hole`] has made dead.
+    pub fn close_dead(&self, one: usize, other: usize) {
+        self.network.links.close_dead(one, other);
     }
 }
 
 impl Drop for Proxies {
     fn drop(&mut self) {
-        self.links.is_stopped.store(true, Ordering::SeqCst);
-        self.links.cuts.lock().clear();
-        self.links.repaired.notify_all();
+        self.network.is_stopped.store(true, Ordering::SeqCst);
+        self.network.links.release();
         for listener in &self.listeners {
             let _ = shutdown(listener, Shutdown::Read);
         }
@@ -126,12 +146,12 @@ struct Proxy {
     member: usize,
     /// The address at which the member listens.
     peer: SocketAddr,
-    links: Arc<Links>,
+    network: Arc<Network>,
 }
 
 impl Proxy {
     fn is_running(&self) -> bool {
-        !self.links.is_stopped.load(Ordering::SeqCst)
+        !self.network.is_stopped.load(Ordering::SeqCst)
     }
 
     fn connect(&self) -> io::Result<TcpStream> {
@@ -144,8 +164,12 @@ impl Proxy {
                 self.refuse_until_reachable();
                 continue;
             };
+            let link = self.network.sender(&near).map(|it| (it, self.member));
+            if self.network.links.rejects(link) {
+                continue;
+            }
             match self.connect() {
-                Ok(far) => self.forward(near, far),
+                Ok(far) => self.forward(link, near, far),
                 Err(error) if error.kind() == ErrorKind::ConnectionRefused => {
                     let _ = shutdown(&self.listener, Shutdown::Read);
                 }
@@ -166,35 +190,42 @@ impl Proxy {
     }
 
     /// Starts the threads for both directions of a connection.
-    fn forward(&self, near: TcpStream, far: TcpStream) {
-        let sender = self.links.sender(&near);
-        let there = sender.map(|sender| (sender, self.member));
-        let back = sender.map(|sender| (self.member, sender));
-        let [near, far] = [near, far].map(Arc::new);
-        for (source, sink, link) in [(near.clone(), far.clone(), there), (far, near, back)] {
-            let _ = sink.set_nodelay(true);
-            let links = self.links.clone();
-            spawn_punctual("proxy", move || {
-                delay_line::carry(&source, &sink, links.one_way, || links.await_open(link));
-            });
+    fn forward(&self, link: Option<Link>, near: TcpStream, far: TcpStream) {
+        let Some(connection) = self.network.links.admit(link, near, far) else {
+            return;
+        };
+        for is_reply in [false, true] {
+            let connection = connection.clone();
+            let network = self.network.clone();
+            spawn_punctual("proxy", move || network.carry(&connection, is_reply));
         }
     }
 }
 
-impl Links {
+impl Network {
     /// Returns the member that opened an accepted connection, if any did.
     fn sender(&self, accepted: &TcpStream) -> Option<usize> {
         let local = accepted.peer_addr().ok()?;
         let remote = accepted.local_addr().ok()?;
-        let mut processes = self.processes.lock().clone().into_iter();
-        let found = processes.find(|(_, process)| owner::owns(*process, local, remote));
-        found.map(|(member, _)| member)
+        let processes = self.processes.lock().clone();
+        // The kernel's table can omit a socket while others close, so a failed search is repeated.
+        let mut twice = processes.iter().chain(&processes);
+        let found = twice.find(|(_, process)| owner::owns(**process, local, remote));
+        found.map(|(member, _)| *member)
     }
 
-    fn await_open(&self, link: Option<(usize, usize)>) {
-        let mut cuts = self.cuts.lock();
-        while link.is_some_and(|link| cuts.contains(&link)) {
-            self.repaired.wait(&mut cuts);
-        }
+    /// Carries the data of a connection's caller, or the replies to it, until they end.
+    fn carry(&self, connection: &ProxiedConnection, is_reply: bool) {
+        let ProxiedConnection {
+            link, near, far, ..
+        } = connection;
+        let (source, sink, link) = if is_reply {
+            (far, near, link.map(|(caller, called)| (called, caller)))
+        } else {
+            (near, far, *link)
+        };
+        let _ = sink.set_nodelay(true);
+        let await_link = |bytes| self.links.await_passage(connection, link, bytes);
+        delay_line::carry(source, sink, self.one_way, await_link);
     }
 }

@@ -18,7 +18,8 @@ pub(super) fn owns(process: u32, local: SocketAddr, remote: SocketAddr) -> bool 
 /// Returns the inode of a socket, from the text of `/proc/net/tcp`.
 fn inode_of(table: &str, local: SocketAddr, remote: SocketAddr) -> Option<&str> {
     let ends = [column(local)?, column(remote)?];
-    table.lines().skip(1).find_map(|line| {
+    let mut lines = table.lines().filter(|line| line.contains(&ends[0]));
+    lines.find_map(|line| {
         let columns: Vec<_> = line.split_ascii_whitespace().collect();
         let inode = *columns.get(9)?;
         (columns[1..3] == ends && inode != "0").then_some(inode)

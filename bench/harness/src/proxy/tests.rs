@@ -79,6 +79,94 @@ fn a_cut_link_holds_back_one_direction() {
     assert_eq!(far.read(&mut buffer).unwrap(), 5);
 }
 
+fn assert_passes(mut source: &TcpStream, mut sink: &TcpStream) {
+    source.write_all(b"?").unwrap();
+    sink.read_exact(&mut [0]).unwrap();
+}
+
+/// Checks that a connection ends without further data.
+fn assert_ends(mut socket: &TcpStream) {
+    let read = socket.read(&mut [0]).map_err(|error| error.kind());
+    assert!(matches!(read, Ok(0) | Err(ErrorKind::ConnectionReset)));
+}
+
+fn assert_silent(mut socket: &TcpStream) {
+    socket.set_read_timeout(Some(QUIET)).unwrap();
+    let read = socket.read(&mut [0]).map_err(|error| error.kind());
+    assert_eq!(read, Err(ErrorKind::WouldBlock));
+    socket.set_read_timeout(None).unwrap();
+}
+
+#[test]
+fn a_link_that_rejects_closes_open_and_new_connections() {
+    let (proxies, member) = network(Duration::ZERO);
+    let (near, far) = connect(&proxies, &member);
+    assert_passes(&near, &far);
+    proxies.set_rejecting(1, 0, true);
+    assert_ends(&near);
+    assert_ends(&far);
+    assert_ends(&TcpStream::connect(proxies.address(1)).unwrap());
+
+    proxies.set_rejecting(0, 1, false);
+    let (near, far) = connect(&proxies, &member);
+    assert_passes(&near, &far);
+}
+
+#[test]
+fn a_reset_loses_the_bytes_that_are_held() {
+    let (proxies, member) = network(Duration::ZERO);
+    let (mut near, far) = connect(&proxies, &member);
+    assert_passes(&near, &far);
+    proxies.set_cut(0, 1, true);
+    near.write_all(b"lost").unwrap();
+    proxies.reset(0, 1);
+    proxies.set_cut(0, 1, false);
+    assert_ends(&far);
+    assert_ends(&near);
+
+    let (near, far) = connect(&proxies, &member);
+    assert_passes(&near, &far);
+}
+
+#[test]
+fn a_dead_connection_swallows_its_data_and_its_end_while_a_new_one_works() {
+    let (proxies, member) = network(Duration::ZERO);
+    let (mut near, far) = connect(&proxies, &member);
+    assert_passes(&near, &far);
+    proxies.black_hole(0, 1);
+    // More than all buffers hold.
+    near.write_all(&vec![0; 32 << 20]).unwrap();
+    shutdown(&near, Shutdown::Write).unwrap();
+    assert_silent(&far);
+    assert_silent(&near);
+
+    let (new_near, new_far) = connect(&proxies, &member);
+    assert_passes(&new_near, &new_far);
+    proxies.close_dead(0, 1);
+    assert_ends(&far);
+    assert_passes(&new_near, &new_far);
+}
+
+#[test]
+fn the_connections_of_a_narrow_link_share_its_rate() {
+    let (proxies, member) = network(Duration::ZERO);
+    proxies.set_rate(0, 1, Some(1_000_000));
+    let sent = &Vec::from_iter(0..250).repeat(800);
+    let connections = [(); 2].map(|()| connect(&proxies, &member));
+    let started = Instant::now();
+    std::thread::scope(|scope| {
+        for (mut near, mut far) in connections {
+            scope.spawn(move || near.write_all(sent).unwrap());
+            scope.spawn(move || {
+                let mut received = Vec::new();
+                far.read_to_end(&mut received).unwrap();
+                assert!(received == *sent);
+            });
+        }
+    });
+    assert!(started.elapsed() >= Duration::from_millis(399));
+}
+
 #[test]
 fn a_proxy_refuses_connections_while_its_member_does() {
     let (proxies, member) = network(Duration::ZERO);

@@ -1,0 +1,220 @@
+//! The faults of the links between members, and the connections that they act on.
+//!
+//! # Invariants
+//! 1. A connection that was closed or went dead delivers no further piece of data.
+//! 2. No connection stays open on a link that rejects.
+//! 3. All connections from one member to another share the rate of that direction.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{Shutdown, TcpStream};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex};
+
+use super::delay_line::Passage;
+use crate::tuning::NARROW_TURN_BYTES;
+
+/// One direction between two members: the sender and the receiver.
+pub(super) type Link = (usize, usize);
+
+/// A connection through a proxy.
+pub(super) struct ProxiedConnection {
+    /// The caller and the called member. Faults spare a connection of an unknown caller.
+    pub(super) link: Option<Link>,
+    /// The socket to the caller.
+    pub(super) near: TcpStream,
+    /// The socket to the called member.
+    pub(super) far: TcpStream,
+    /// Changes only under the lock of [`Links`], so that no waiting thread misses it.
+    fate: Mutex<Fate>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Fate {
+    Alive,
+    /// Its sockets stay open, and its data is discarded.
+    Dead,
+    Closed,
+}
+
+impl ProxiedConnection {
+    fn close(&self) {
+        *self.fate.lock() = Fate::Closed;
+        let _ = self.near.shutdown(Shutdown::Both);
+        let _ = self.far.shutdown(Shutdown::Both);
+    }
+}
+
+/// The state of all links of a cluster.
+#[derive(Default)]
+pub(super) struct Links {
+    state: Mutex<LinkState>,
+    /// Wakes the threads that hold the data of a cut link.
+    changed: Condvar,
+}
+
+#[derive(Default)]
+struct LinkState {
+    cuts: BTreeSet<Link>,
+    /// Has both directions of each link that rejects.
+    rejecting: BTreeSet<Link>,
+    narrow: BTreeMap<Link, NarrowLink>,
+    connections: Vec<Weak<ProxiedConnection>>,
+}
+
+struct NarrowLink {
+    bytes_per_second: u64,
+    /// The end of the last turn that was given to a connection.
+    busy_until: Instant,
+}
+
+impl LinkState {
+    /// Returns the connections between two members, whichever of them has called.
+    fn between(&self, one: usize, other: usize) -> impl Iterator<Item = Arc<ProxiedConnection>> {
+        let links = [Some((one, other)), Some((other, one))];
+        let open = self.connections.iter().filter_map(Weak::upgrade);
+        open.filter(move |connection| links.contains(&connection.link))
+    }
+
+    fn rejects(&self, link: Option<Link>) -> bool {
+        link.is_some_and(|link| self.rejecting.contains(&link))
+    }
+}
+
+impl Links {
+    pub(super) fn rejects(&self, link: Option<Link>) -> bool {
+        self.state.lock().rejects(link)
+    }
+
+    /// Registers a connection. Closes it and returns `None` if its link rejects.
+    pub(super) fn admit(
+        &self,
+        link: Option<Link>,
+        near: TcpStream,
+        far: TcpStream,
+    ) -> Option<Arc<ProxiedConnection>> {
+        let mut state = self.state.lock();
+        if state.rejects(link) {
+            return None;
+        }
+        let connection = Arc::new(ProxiedConnection {
+            link,
+            near,
+            far,
+            fate: Mutex::new(Fate::Alive),
+        });
+        state.connections.retain(|it| it.strong_count() > 0);
+        state.connections.push(Arc::downgrade(&connection));
+        Some(connection)
+    }
+
+    fn change(&self, change: impl FnOnce(&mut LinkState)) {
+        change(&mut self.state.lock());
+        self.changed.notify_all();
+    }
+
+    pub(super) fn set_cut(&self, link: Link, is_cut: bool) {
+        self.change(|state| {
+            if is_cut {
+                state.cuts.insert(link);
+            } else {
+                state.cuts.remove(&link);
+            }
+        });
+    }
+
+    pub(super) fn set_rejecting(&self, one: usize, other: usize, is_rejecting: bool) {
+        let both = [(one, other), (other, one)];
+        self.change(|state| {
+            if is_rejecting {
+                state.rejecting.extend(both);
+                state.between(one, other).for_each(|it| it.close());
+            } else {
+                state.rejecting.retain(|link| !both.contains(link));
+            }
+        });
+    }
+
+    pub(super) fn set_rate(&self, link: Link, bytes_per_second: Option<u64>) {
+        let narrow = bytes_per_second.map(|bytes_per_second| NarrowLink {
+            bytes_per_second: bytes_per_second.max(1),
+            busy_until: Instant::now(),
+        });
+        let mut state = self.state.lock();
+        match narrow {
+            Some(narrow) => state.narrow.insert(link, narrow),
+            None => state.narrow.remove(&link),
+        };
+    }
+
+    pub(super) fn reset(&self, one: usize, other: usize) {
+        self.change(|state| state.between(one, other).for_each(|it| it.close()));
+    }
+
+    pub(super) fn black_hole(&self, one: usize, other: usize) {
+        self.change(|state| {
+            for connection in state.between(one, other) {
+                let mut fate = connection.fate.lock();
+                if *fate == Fate::Alive {
+                    *fate = Fate::Dead;
+                }
+            }
+        });
+    }
+
+    pub(super) fn close_dead(&self, one: usize, other: usize) {
+        self.change(|state| {
+            let connections = state.between(one, other);
+            let dead = connections.filter(|it| *it.fate.lock() == Fate::Dead);
+            dead.for_each(|it| it.close());
+        });
+    }
+
+    /// Ends all cuts and rates, so that no thread waits any longer.
+    pub(super) fn release(&self) {
+        self.change(|state| {
+            state.cuts.clear();
+            state.narrow.clear();
+        });
+    }
+
+    /// Waits until some of `bytes` may pass in the direction `link` of a connection, or are lost.
+    pub(super) fn await_passage(
+        &self,
+        connection: &ProxiedConnection,
+        link: Option<Link>,
+        bytes: usize,
+    ) -> Passage {
+        let Some(link) = link else {
+            return Passage::Deliver(bytes);
+        };
+        let bytes = self.await_turn(link, bytes);
+        let mut state = self.state.lock();
+        loop {
+            let fate = *connection.fate.lock();
+            match fate {
+                Fate::Closed => return Passage::Close,
+                Fate::Dead => return Passage::Discard,
+                Fate::Alive if state.cuts.contains(&link) => self.changed.wait(&mut state),
+                Fate::Alive => return Passage::Deliver(bytes),
+            }
+        }
+    }
+
+    /// Waits as long as a narrow link takes for one turn. Returns how many of `bytes` that carries.
+    fn await_turn(&self, link: Link, bytes: usize) -> usize {
+        let mut state = self.state.lock();
+        let Some(narrow) = state.narrow.get_mut(&link) else {
+            return bytes;
+        };
+        let bytes = bytes.min(NARROW_TURN_BYTES);
+        let now = Instant::now();
+        let time = Duration::from_secs_f64(bytes as f64 / narrow.bytes_per_second as f64);
+        narrow.busy_until = narrow.busy_until.max(now) + time;
+        let wait = narrow.busy_until - now;
+        drop(state);
+        std::thread::sleep(wait);
+        bytes
+    }
+}
