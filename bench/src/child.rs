@@ -34,7 +34,7 @@ pub(crate) async fn wait(child: &mut Child) -> Result<ExitStatus> {
 }
 
 /// A process that ends when this is dropped.
-struct Running(Child);
+pub(crate) struct Running(pub(crate) Child);
 
 impl Drop for Running {
     fn drop(&mut self) {

@@ -17,6 +17,7 @@ use crate::commands::kubernetes::{self, KubernetesArgs};
 use crate::commands::leases::args::LeasesArgs;
 use crate::commands::load::{self, LoadArgs};
 use crate::commands::new_engine::{self, NewEngineArgs};
+use crate::commands::outages::{self, OutagesArgs};
 use crate::commands::paper::{self, PaperArgs};
 use crate::commands::repeat::{self, RepeatArgs};
 use crate::commands::report::{self, ReportArgs};
@@ -143,6 +144,15 @@ pub(crate) enum BenchCommand {
     /// back. Needs no root. Takes about two minutes for each store.
     #[command(after_help = "Example: varve-bench failover etcd varve-etcd --plots plots")]
     Failover(FailoverArgs),
+    /// Count the harm that a bad network does to real clients, with the same faults for each store.
+    ///
+    /// Processes of etcdctl watch, lock, elect and keep leases alive, while the links between three
+    /// members drop, reject, reset, go dead or become narrow. Needs etcdctl, and no root.
+    #[command(
+        after_help = "Example: varve-bench outages etcd varve-etcd --duration 20m\n         \
+        varve-bench outages --faults drop:all:5.5s,reject --duration 1m"
+    )]
+    Outages(OutagesArgs),
     /// Break a cluster in every way that this machine allows, and check the clients' answers.
     ///
     /// Prints the longest pause of writes after each kind of fault, and whether the history was
@@ -161,7 +171,7 @@ const QUESTIONS: [(&str, &str); 6] = [
         "Which storage engine?",
         "engines replay big new-engine conformance",
     ),
-    ("Does it survive faults?", "failover torture"),
+    ("Does it survive faults?", "failover outages torture"),
     ("Does a result still hold?", "paper repeat"),
 ];
 
@@ -211,6 +221,7 @@ impl BenchCommand {
             Self::Growth(args) => Box::pin(growth::run(args)),
             Self::Interference(args) => Box::pin(interference::run(args)),
             Self::Failover(args) => Box::pin(failover::run(args)),
+            Self::Outages(args) => Box::pin(outages::run(args)),
             Self::Watch(args) => Box::pin(watch::run(args)),
             Self::Paper(args) => Box::pin(async { paper::run(args) }),
             Self::Repeat(args) => Box::pin(async { repeat::run(args) }),

@@ -56,7 +56,7 @@ pub(crate) struct SpawnArgs {
     /// Whether clients and members need certificates.
     #[arg(skip)]
     pub(crate) has_tls: bool,
-    /// Whether [`Cluster::set_cut`] works. The members then talk through proxies.
+    /// Whether [`Cluster::proxies`] can break links. The members then talk through proxies.
     #[arg(skip)]
     pub(crate) can_cut_links: bool,
     /// Whether [`Cluster::set_sync_time`] works. The members then run on slow disks.
@@ -81,6 +81,16 @@ impl SpawnArgs {
         });
         let binary = given.map_or_else(|| target.installed(), Ok)?;
         Ok(Program::new(target, binary))
+    }
+
+    /// Finds all programs as [`Self::find_all`] does. Fails if a system has no gRPC.
+    pub(crate) fn find_with_grpc(&self, systems: &[System]) -> Result<Vec<Program>> {
+        for System { target, .. } in systems {
+            let has_grpc = matches!(target, TargetKind::VarveEtcd | TargetKind::Etcd);
+            let rule = format!("{} has no gRPC: name varve-etcd or etcd", target.name());
+            require(has_grpc, &rule)?;
+        }
+        self.find_all(systems)
     }
 
     /// Finds all programs. Those of the same system get numbers: `varve-1`, `varve-2`.
@@ -279,10 +289,15 @@ impl Cluster {
         self.nodes.iter().map(ticks).sum::<u64>() * noise::NANOS_PER_TICK
     }
 
+    /// Returns the proxies, which make the faults of links.
+    pub(crate) fn proxies(&self) -> &Proxies {
+        let proxies = self.proxies.as_ref().filter(|_| self.args.can_cut_links);
+        proxies.expect("the cluster was started with `can_cut_links`")
+    }
+
     /// Holds back all data between two nodes, or lets it pass again.
     pub(crate) fn set_cut(&self, one: usize, other: usize, is_cut: bool) {
-        let proxies = self.proxies.as_ref().filter(|_| self.args.can_cut_links);
-        let proxies = proxies.expect("the cluster was started with `can_cut_links`");
+        let proxies = self.proxies();
         proxies.set_cut(one, other, is_cut);
         proxies.set_cut(other, one, is_cut);
     }
@@ -310,7 +325,13 @@ impl Cluster {
         let _ = self.nodes[index].wait();
     }
 
-    /// Starts a node that was killed.
+    /// Stops a node with SIGTERM, and waits for its end. Kills it if that takes too long.
+    pub(crate) async fn stop(&mut self, index: usize) {
+        send_signal(&self.nodes[index], Signal::TERM);
+        ended(&mut self.nodes[index], NODE_STOP_TIMEOUT).await;
+    }
+
+    /// Starts a node that was killed or stopped.
     pub(crate) fn restart(&mut self, index: usize) -> Result<()> {
         let _ = self.nodes[index].wait();
         self.nodes[index] = self.spawn(index, "new")?;

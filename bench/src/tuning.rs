@@ -199,6 +199,92 @@ pub(crate) const DISTANT_GET_INTERVAL: Duration = Duration::from_millis(2);
 /// The time of this load at each member.
 pub(crate) const DISTANT_GET_TIME: Duration = Duration::from_secs(1);
 
+// `outages`
+
+/// The lengths of the faults of links. They lie on both sides of each timeout of a member with default
+/// flags: 0.3 s, an election at 1 to 1.4 s, isolation at 1.5 s, and 2, 3, 4, 5 and 7 s.
+pub(crate) const FAULT_LENGTHS: [Duration; 10] = [
+    Duration::from_millis(200),
+    Duration::from_millis(600),
+    Duration::from_millis(1200),
+    Duration::from_millis(1450),
+    Duration::from_millis(1800),
+    Duration::from_millis(2500),
+    Duration::from_millis(3500),
+    Duration::from_millis(4500),
+    Duration::from_millis(5500),
+    Duration::from_millis(8000),
+];
+
+/// How long a link holds its data before a reset. Both times are too short for an election.
+pub(crate) const RESET_HOLDS: [Duration; 2] = [Duration::from_millis(200), HOLD_BEFORE_RESTART];
+
+/// How long a link holds its data before the reset that precedes a restart of the leader. Each writer
+/// with a short deadline gives up a put meanwhile.
+pub(crate) const HOLD_BEFORE_RESTART: Duration = Duration::from_millis(600);
+
+/// The times from a reset to the stop of the leader. They end before a member gives up a request.
+pub(crate) const RESTART_DELAYS: [Duration; 2] =
+    [Duration::from_secs(2), Duration::from_millis(3500)];
+
+/// The longest time for which the links of a follower that catches up stay narrow. It is twice the time
+/// that its backlog needs.
+pub(crate) const NARROW_CATCH_UP_LIMIT: Duration = Duration::from_secs(40);
+
+/// The time between two large puts while a link is narrow. They need a little more than its rate.
+pub(crate) const BALLAST_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The time without a fault after the cluster and its watches have recovered.
+pub(crate) const CALM_TIME: Duration = Duration::from_secs(3);
+
+/// How long a watch may take for a new event once all members are healthy. It covers the backoff with
+/// which Go's client reconnects to a member that was down.
+pub(crate) const WATCH_RECOVERY_TIMEOUT: Duration = Duration::from_secs(45);
+
+/// The time between two puts of the quiet key while a watch has not recovered.
+pub(crate) const QUIET_PUT_INTERVAL: Duration = Duration::from_millis(300);
+
+/// How often the members are asked for their role, and a client that waits checks for its turn.
+pub(crate) const OUTAGE_POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The deadline of the calls that prepare a fault or a client, and of compactions.
+pub(crate) const OUTAGE_CHORE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The time between two compactions to the newest revision.
+pub(crate) const OUTAGE_COMPACTION_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The time between two puts of the busy key, whether or not the earlier ones are answered. It bounds
+/// the error of the longest pause.
+pub(crate) const BUSY_PUT_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A longer time without an acknowledged put of the busy key counts as a pause.
+pub(crate) const MIN_COUNTED_PAUSE: Duration = Duration::from_secs(1);
+
+/// The deadline of each call of a writer that reads its own writes.
+pub(crate) const SHORT_DEADLINE: Duration = Duration::from_millis(400);
+
+/// The time for which a writer with short deadlines rests before each put.
+pub(crate) const SHORT_WRITER_REST: Duration = Duration::from_millis(100);
+
+const _: () = assert!(
+    SHORT_DEADLINE.as_nanos() + SHORT_WRITER_REST.as_nanos() < HOLD_BEFORE_RESTART.as_nanos()
+);
+
+/// The deadline of a probe, as the kubelet has it by default, and the time between two probes.
+pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The TTL of the leases that are renewed through the faults.
+pub(crate) const SHORT_LEASE_TTL: Duration = Duration::from_secs(5);
+
+/// The time between two renewals of a short lease, and the deadline of each.
+pub(crate) const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The TTL of the session of a lock, which is etcd's default for sessions. No fault lasts so long.
+pub(crate) const LOCK_SESSION_TTL: Duration = Duration::from_secs(60);
+
+/// The head start of the lock's holder and of the first candidate.
+pub(crate) const HOLDER_HEAD_START: Duration = Duration::from_millis(500);
+
 // `leases`
 
 /// How long the last answers may take.

@@ -14,6 +14,7 @@ pub(crate) mod kubernetes;
 pub(crate) mod leases;
 pub(crate) mod load;
 pub(crate) mod new_engine;
+pub(crate) mod outages;
 pub(crate) mod paper;
 pub(crate) mod repeat;
 pub(crate) mod report;

@@ -24,14 +24,16 @@ use crate::workload::value::KEYS_END;
 
 pub(crate) const PUT: &str = "/etcdserverpb.KV/Put";
 pub(crate) const RANGE: &str = "/etcdserverpb.KV/Range";
-const DELETE_RANGE: &str = "/etcdserverpb.KV/DeleteRange";
+pub(crate) const DELETE_RANGE: &str = "/etcdserverpb.KV/DeleteRange";
 const DEFRAGMENT: &str = "/etcdserverpb.Maintenance/Defragment";
 pub(crate) const TXN: &str = "/etcdserverpb.KV/Txn";
 pub(crate) const COMPACT: &str = "/etcdserverpb.KV/Compact";
 pub(crate) const WATCH: &str = "/etcdserverpb.Watch/Watch";
-const STATUS: &str = "/etcdserverpb.Maintenance/Status";
-const LEASE_GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
+pub(crate) const STATUS: &str = "/etcdserverpb.Maintenance/Status";
+pub(crate) const LEASE_GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
 const LEASE_REVOKE: &str = "/etcdserverpb.Lease/LeaseRevoke";
+pub(crate) const LEASE_KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
+pub(crate) const HEALTH_CHECK: &str = "/grpc.health.v1.Health/Check";
 const MEMBER_ADD: &str = "/etcdserverpb.Cluster/MemberAdd";
 const WINDOW: u32 = 16 << 20;
 /// The limit of calls until the server's settings arrive. No server announces this odd number.

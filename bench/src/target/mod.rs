@@ -1,5 +1,6 @@
 //! The systems under test, each with its own protocol.
 
+pub(crate) mod balancer;
 mod chore;
 pub(crate) mod etcd;
 mod grpc;

@@ -1,10 +1,9 @@
 //! The command `failover`: measures how much the clients of three members notice of a fault.
 //!
 //! [`jobs`] has the faults, and a [`trial`] is the cluster of one run. [`traffic`] sends calls through
-//! a [`balancer`] and checks their answers. [`watcher`] notes when the events arrive. [`outcome`] makes
+//! a balancer and checks their answers. [`watcher`] notes when the events arrive. [`outcome`] makes
 //! the table and the plots.
 
-mod balancer;
 mod jobs;
 mod outcome;
 mod traffic;
@@ -20,8 +19,8 @@ use self::outcome::{FailoverJob, FailoverOutcome};
 use crate::cluster::SpawnArgs;
 use crate::results::OutputArgs;
 use crate::runner::Runner;
-use crate::target::system::{Program, System, TargetKind};
-use crate::usage::{name_of, require, some};
+use crate::target::system::{Program, System};
+use crate::usage::{name_of, some};
 
 /// Arguments of `failover`.
 #[derive(Debug, Clone, Args)]
@@ -41,21 +40,10 @@ pub(crate) struct FailoverArgs {
     output: OutputArgs,
 }
 
-impl FailoverArgs {
-    fn programs(&self) -> Result<Vec<Program>> {
-        for System { target, .. } in &self.systems {
-            let has_grpc = matches!(target, TargetKind::VarveEtcd | TargetKind::Etcd);
-            let rule = format!("{} has no gRPC: name varve-etcd or etcd", target.name());
-            require(has_grpc, &rule)?;
-        }
-        self.spawn.find_all(&self.systems)
-    }
-}
-
 /// Runs the jobs on each store and prints the results. Returns whether all jobs ran and all answers
 /// were right.
 pub(crate) async fn run(args: &FailoverArgs) -> Result<bool> {
-    let programs = args.programs()?;
+    let programs = args.spawn.find_with_grpc(&args.systems)?;
     let parameters = json!({ "repeats": args.repeats });
     let mut runner = Runner::new(Some(&args.spawn), &args.output, parameters)?;
     let mut outcomes = Vec::new();
@@ -143,7 +131,8 @@ mod tests {
 
     #[test]
     fn a_store_without_grpc_is_refused() {
-        let error = parsed(&["varve"]).programs().unwrap_err();
+        let args = parsed(&["varve"]);
+        let error = args.spawn.find_with_grpc(&args.systems).unwrap_err();
         assert!(error.to_string().starts_with("varve has no gRPC"));
     }
 

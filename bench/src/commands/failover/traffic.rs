@@ -16,8 +16,8 @@ use prost::Message;
 use varve_etcd_api::RangeResponse;
 use varve_types::KeyValue;
 
-use super::balancer::Balancer;
 use crate::statistics::median;
+use crate::target::balancer::Balancer;
 use crate::target::etcd::{PUT, RANGE, put_request, range_request};
 
 /// The range of all keys.

@@ -6,10 +6,10 @@ use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 use varve_harness::{Error, Result};
 
-use super::balancer::Balancer;
 use super::outcome::{FailoverJob, FailoverOutcome};
 use super::traffic::{KEYS, Traffic};
 use crate::cluster::{Cluster, SpawnArgs};
+use crate::target::balancer::Balancer;
 use crate::target::system::Program;
 use crate::target::{Admin, Chore};
 use crate::tuning::{

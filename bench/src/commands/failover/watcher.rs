@@ -10,8 +10,8 @@ use bytes::{Bytes, BytesMut};
 use tokio::time::sleep;
 use varve_etcd_api::{KeyValue, WatchRequest};
 
-use super::balancer::Balancer;
 use super::traffic::{KEYS, Traffic, longest_gap};
+use crate::target::balancer::Balancer;
 use crate::target::etcd::{WATCH, framed, next_chunk, next_events};
 use crate::tuning::{
     LATE_AFTER, MISSED_EVENT_TIMEOUT, MISSING_EVENTS_POLL_INTERVAL, RECONNECT_BACKOFF,

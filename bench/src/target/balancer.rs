@@ -8,25 +8,26 @@
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::task::Poll;
+use std::time::Duration;
 
 use bytes::Bytes;
 use h2::RecvStream;
 use h2::client::{ResponseFuture, SendRequest};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use varve_harness::http::authority;
 use varve_harness::{Error, Result};
 
-use crate::target::etcd::{self, Answer, CallError, Http2};
+use super::etcd::{self, Answer, CallError, Http2};
 use crate::tuning::{CONNECT_TIMEOUT, FAILOVER_CALL_TIMEOUT, RECONNECT_BACKOFF};
 
 /// For each endpoint, its connection if that takes calls.
 type ReadyConnections = Vec<Option<SendRequest<Bytes>>>;
 
-pub(super) struct Balancer {
+pub(crate) struct Balancer {
     /// Whether it repeats a call that a GOAWAY has refused.
-    pub(super) repeats_refused: bool,
+    pub(crate) repeats_refused: bool,
     endpoints: Vec<String>,
     ready: watch::Sender<ReadyConnections>,
     /// The endpoint whose turn is next.
@@ -37,7 +38,7 @@ pub(super) struct Balancer {
 
 impl Balancer {
     /// Waits until each endpoint takes calls.
-    pub(super) async fn connect(endpoints: &[String]) -> Result<Self> {
+    pub(crate) async fn connect(endpoints: &[String]) -> Result<Self> {
         let mut balancer = Self {
             repeats_refused: false,
             endpoints: endpoints.to_vec(),
@@ -60,29 +61,50 @@ impl Balancer {
 
     /// Makes a call with a deadline. Returns the index of the last endpoint that got it, if any did,
     /// and the answer.
-    pub(super) async fn call(&self, path: &str, message: Bytes) -> (Option<usize>, Answer) {
+    pub(crate) async fn call(&self, path: &str, message: Bytes) -> (Option<usize>, Answer) {
+        self.attempt(path, message, None).await
+    }
+
+    /// Makes a call whose deadline the server knows, as that of Go's client is.
+    pub(crate) async fn call_within(
+        &self,
+        deadline: Duration,
+        path: &str,
+        message: Bytes,
+    ) -> Answer {
+        self.attempt(path, message, Some(deadline)).await.1
+    }
+
+    async fn attempt(
+        &self,
+        path: &str,
+        message: Bytes,
+        deadline: Option<Duration>,
+    ) -> (Option<usize>, Answer) {
+        let due = Instant::now() + deadline.unwrap_or(FAILOVER_CALL_TIMEOUT);
         let mut member = None;
         let attempts = async {
             let mut may_repeat = self.repeats_refused;
             loop {
                 let (index, send) = self.pick().await;
                 member = Some(index);
-                let response = self.start(index, send, path, message.clone());
+                let left = deadline.map(|_| due - Instant::now());
+                let response = self.start(index, send, path, message.clone(), left);
                 match response.map_err(CallError::Broken)?.await {
                     Err(error) if may_repeat && is_refused(&error) => may_repeat = false,
                     head => return etcd::receive_rest(head.map_err(etcd::broken)?).await,
                 }
             }
         };
-        let answer = timeout(FAILOVER_CALL_TIMEOUT, attempts).await;
+        let answer = timeout_at(due, attempts).await;
         let too_late = |_| Err(CallError::Status("deadline exceeded".into()));
         (member, answer.unwrap_or_else(too_late))
     }
 
     /// Sends one message without a deadline. Returns the bytes of the answers, unless the call breaks.
-    pub(super) async fn stream(&self, path: &str, message: Bytes) -> Option<RecvStream> {
+    pub(crate) async fn stream(&self, path: &str, message: Bytes) -> Option<RecvStream> {
         let (index, send) = self.pick().await;
-        let response = self.start(index, send, path, message).ok()?;
+        let response = self.start(index, send, path, message, None).ok()?;
         Some(response.await.ok()?.into_body())
     }
 
@@ -92,8 +114,14 @@ impl Balancer {
         mut send: SendRequest<Bytes>,
         path: &str,
         message: Bytes,
+        time_left: Option<Duration>,
     ) -> std::result::Result<ResponseFuture, String> {
-        let head = etcd::request(authority(&self.endpoints[index]), path)?;
+        let mut head = etcd::request(authority(&self.endpoints[index]), path)?;
+        if let Some(left) = time_left {
+            let value = format!("{}m", left.as_millis()).parse();
+            head.headers_mut()
+                .insert("grpc-timeout", value.expect("digits are valid in a header"));
+        }
         etcd::start(&mut send, &head, message)
     }
 
@@ -116,6 +144,19 @@ impl Balancer {
 /// Returns whether a call ended because its stream is above the last one of a GOAWAY.
 fn is_refused(error: &h2::Error) -> bool {
     error.is_go_away() && error.is_remote()
+}
+
+/// Makes one call on a new connection, after the server's settings have arrived. It has no deadline.
+pub(crate) async fn call_once(endpoint: &str, path: &str, message: Bytes) -> Answer {
+    let (mut send, mut connection) = etcd::open(endpoint).await.map_err(CallError::Broken)?;
+    if !takes_calls_until(&send, &mut connection, etcd::has_settings).await {
+        return Err(CallError::Broken("the connection takes no calls".into()));
+    }
+    let head = etcd::request(authority(endpoint), path).map_err(CallError::Broken)?;
+    let response = etcd::start(&mut send, &head, message).map_err(CallError::Broken)?;
+    let mut carrier = JoinSet::new();
+    carrier.spawn(connection);
+    etcd::receive(response).await
 }
 
 /// Opens one connection to an endpoint after the other, and offers each while it takes calls.

@@ -1,0 +1,101 @@
+//! Reads the output of `etcdctl watch --write-out json`, and finds gaps and repeats in it.
+//!
+//! A watch has one key, which is never deleted. So the versions of its events count up by one.
+
+use serde::Deserialize;
+
+/// A line of output that holds a response.
+#[derive(Deserialize)]
+struct PrintedResponse {
+    #[serde(rename = "Events")]
+    events: Option<Vec<PrintedEvent>>,
+    /// Go's logs are JSON too, and lack this field.
+    #[serde(rename = "Canceled")]
+    _is_canceled: bool,
+}
+
+#[derive(Deserialize)]
+struct PrintedEvent {
+    kv: KeyChange,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+pub(super) struct KeyChange {
+    pub(super) mod_revision: i64,
+    pub(super) version: i64,
+}
+
+/// Returns the events in a line of output. Returns `None` for other text, such as an error.
+pub(super) fn parse(line: &str) -> Option<Vec<KeyChange>> {
+    if line.starts_with("progress notify: ") {
+        return Some(Vec::new());
+    }
+    let response: PrintedResponse = serde_json::from_str(line).ok()?;
+    let events = response.events.into_iter().flatten();
+    Some(events.map(|event| event.kv).collect())
+}
+
+/// The place of an event among those of its watch.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum EventOrder {
+    Next,
+    /// So many events are missing before it.
+    AfterGap(u64),
+    Repeated,
+}
+
+impl KeyChange {
+    /// Compares this event with the newest one that its watch had before.
+    pub(super) fn order_after(self, newest: Option<Self>) -> EventOrder {
+        match newest.map_or(1, |newest| self.version - newest.version) {
+            1 => EventOrder::Next,
+            ..=0 => EventOrder::Repeated,
+            step => EventOrder::AfterGap(step as u64 - 1),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn change(mod_revision: i64, version: i64) -> KeyChange {
+        KeyChange {
+            mod_revision,
+            version,
+        }
+    }
+
+    #[test]
+    fn events_are_read_and_progress_has_none() {
+        let two = r#"{"Header":{"cluster_id":14841639068965178418,"revision":9},"Events":[{"kv":{"key":"aw==","create_revision":4,"mod_revision":4,"version":1,"value":"MQ=="}},{"kv":{"key":"aw==","create_revision":4,"mod_revision":9,"version":2}}],"CompactRevision":0,"Canceled":false,"Created":false}"#;
+        assert_eq!(parse(two), Some(vec![change(4, 1), change(9, 2)]));
+        for events in ["[]", "null"] {
+            let none = format!(r#"{{"Header":{{}},"Events":{events},"Canceled":false}}"#);
+            assert_eq!(parse(&none), Some(Vec::new()));
+        }
+        assert_eq!(parse("progress notify: 17"), Some(Vec::new()));
+    }
+
+    #[test]
+    fn errors_and_logs_are_not_responses() {
+        for line in [
+            "Error: watch is canceled by the server",
+            r#"{"level":"warn","msg":"retrying of unary invoker failed"}"#,
+            r#"{"Header":{"#,
+            "",
+        ] {
+            assert_eq!(parse(line), None, "{line}");
+        }
+    }
+
+    #[test]
+    fn gaps_and_repeats_are_found() {
+        let newest = Some(change(20, 5));
+        assert_eq!(change(20, 5).order_after(None), EventOrder::Next);
+        assert_eq!(change(29, 6).order_after(newest), EventOrder::Next);
+        assert_eq!(change(29, 8).order_after(newest), EventOrder::AfterGap(2));
+        assert_eq!(change(20, 5).order_after(newest), EventOrder::Repeated);
+        assert_eq!(change(11, 3).order_after(newest), EventOrder::Repeated);
+    }
+}

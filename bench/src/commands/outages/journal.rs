@@ -1,0 +1,292 @@
+//! The faults and the harm of one store's run, and the table that compares the stores.
+
+use std::cell::{Cell, RefCell};
+use std::fmt::Display;
+use std::time::{Duration, Instant};
+
+use itertools::Itertools;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use crate::plot::{Axis, Plot};
+use crate::table::Table;
+use crate::target::system::{Program, TargetKind};
+
+/// A time is worse than etcd's if it is longer by this factor, and by [`WORSE_SECONDS`].
+const WORSE_FACTOR: f64 = 1.1;
+const WORSE_SECONDS: f64 = 0.2;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum HarmKind {
+    ClientExited,
+    /// Go's client gives a lease up by itself after a TTL without an answer.
+    KeepAliveExited,
+    LeaseLost,
+    EventMissed,
+    EventRepeated,
+    /// A put that its writer had given up has overwritten a later, acknowledged one.
+    WriteUndone,
+    WriteLost,
+    ProbeFailed,
+    LeaderChanged,
+    WritesPaused,
+}
+
+/// The rows of the table that count harm.
+const COUNTED_ROWS: [(HarmKind, &str); 10] = [
+    (HarmKind::ClientExited, "clients that exited"),
+    (HarmKind::KeepAliveExited, "keep-alives that gave up"),
+    (HarmKind::LeaseLost, "leases lost"),
+    (HarmKind::EventMissed, "events missed"),
+    (HarmKind::EventRepeated, "events repeated"),
+    (HarmKind::WriteUndone, "writes undone"),
+    (HarmKind::WriteLost, "acknowledged writes lost"),
+    (HarmKind::ProbeFailed, "failed probes"),
+    (HarmKind::LeaderChanged, "changes of the leader"),
+    (HarmKind::WritesPaused, "pauses of writes over 1 s"),
+];
+
+#[derive(Serialize)]
+struct FaultRecord {
+    /// Counts from 1.
+    number: usize,
+    /// The time from the start of the run.
+    second: f64,
+    /// The fault as `--faults` reads it.
+    fault: String,
+    /// The members that had the roles.
+    members: String,
+}
+
+#[derive(Serialize)]
+struct HarmRecord {
+    second: f64,
+    kind: HarmKind,
+    count: u64,
+    client: String,
+    /// The last output of the client, or its error.
+    detail: String,
+    /// The number of the last fault that had begun, or 0.
+    after_fault: usize,
+}
+
+/// The events of one store's run. It prints each as it happens.
+pub(super) struct Journal {
+    pub(super) program: Program,
+    started: Instant,
+    faults: RefCell<Vec<FaultRecord>>,
+    harms: RefCell<Vec<HarmRecord>>,
+    longest_pause: Cell<Duration>,
+    longest_catch_up: Cell<Duration>,
+    /// The reason why the run ended before its last fault.
+    pub(super) failure: RefCell<Option<String>>,
+}
+
+/// A cell of the table.
+struct HarmFigure {
+    row: &'static str,
+    value: f64,
+    is_time: bool,
+}
+
+impl HarmFigure {
+    fn is_worse_than(&self, other: &Self) -> bool {
+        if !self.is_time {
+            return self.value > other.value;
+        }
+        self.value > other.value * WORSE_FACTOR && self.value > other.value + WORSE_SECONDS
+    }
+}
+
+impl Journal {
+    pub(super) fn new(program: &Program) -> Self {
+        Self {
+            program: program.clone(),
+            started: Instant::now(),
+            faults: RefCell::default(),
+            harms: RefCell::default(),
+            longest_pause: Cell::default(),
+            longest_catch_up: Cell::default(),
+            failure: RefCell::default(),
+        }
+    }
+
+    /// Prints a line with the store and the time, and returns that time in seconds.
+    pub(super) fn print(&self, line: impl Display) -> f64 {
+        let second = self.started.elapsed().as_millis() as f64 / 1000.0;
+        println!("{} {second:7.1} s  {line}", self.program.name);
+        second
+    }
+
+    pub(super) fn note_fault(&self, fault: impl Display, members: String) {
+        let mut faults = self.faults.borrow_mut();
+        let number = faults.len() + 1;
+        faults.push(FaultRecord {
+            number,
+            second: self.print(format_args!("fault {number}: {fault} ({members})")),
+            fault: fault.to_string(),
+            members,
+        });
+    }
+
+    pub(super) fn note_harm(&self, kind: HarmKind, client: &str, detail: impl Display) {
+        self.note_harms(kind, 1, client, detail);
+    }
+
+    pub(super) fn note_harms(
+        &self,
+        kind: HarmKind,
+        count: u64,
+        client: &str,
+        detail: impl Display,
+    ) {
+        let faults = self.faults.borrow();
+        let cause = faults
+            .last()
+            .map_or("before the first fault".into(), |last| {
+                format!("after fault {}, {}", last.number, last.fault)
+            });
+        let name = json!(kind);
+        let name = name.as_str().unwrap_or_default();
+        self.harms.borrow_mut().push(HarmRecord {
+            second: self.print(format_args!("  {name}: {client}: {detail} [{cause}]")),
+            kind,
+            count,
+            client: client.to_owned(),
+            detail: detail.to_string(),
+            after_fault: faults.len(),
+        });
+    }
+
+    pub(super) fn note_pause(&self, pause: Duration) {
+        self.longest_pause.update(|longest| longest.max(pause));
+    }
+
+    pub(super) fn note_catch_up(&self, time: Duration) {
+        self.longest_catch_up.update(|longest| longest.max(time));
+    }
+
+    fn count(&self, kind: HarmKind) -> u64 {
+        let harms = self.harms.borrow();
+        let of_kind = harms.iter().filter(|harm| harm.kind == kind);
+        of_kind.map(|harm| harm.count).sum()
+    }
+
+    /// Returns whether the run reached its end without a wrong answer.
+    pub(super) fn is_right(&self) -> bool {
+        let wrong = [
+            HarmKind::EventMissed,
+            HarmKind::EventRepeated,
+            HarmKind::WriteLost,
+        ];
+        self.failure.borrow().is_none() && wrong.iter().all(|kind| self.count(*kind) == 0)
+    }
+
+    fn figures(&self) -> Vec<HarmFigure> {
+        let counts = COUNTED_ROWS.map(|(kind, row)| HarmFigure {
+            row,
+            value: self.count(kind) as f64,
+            is_time: false,
+        });
+        let times = [
+            ("longest pause of writes, s", self.longest_pause.get()),
+            ("longest catch-up, s", self.longest_catch_up.get()),
+        ];
+        let times = times.map(|(row, time)| HarmFigure {
+            row,
+            value: (time.as_secs_f64() * 100.0).round() / 100.0,
+            is_time: true,
+        });
+        counts.into_iter().chain(times).collect()
+    }
+
+    pub(super) fn to_json(&self) -> Value {
+        let figures = self.figures().into_iter();
+        json!({
+            "store": self.program.name,
+            "figures": Value::from_iter(figures.map(|it| (it.row, it.value))),
+            "faults": self.faults,
+            "harms": self.harms,
+            "failure": self.failure,
+        })
+    }
+}
+
+/// Returns the table of harm, with a column for each store.
+pub(super) fn table(journals: &[Journal]) -> Table {
+    let mut table = Table::new("harm", &journals.iter().map(|it| it.program.name).join(","));
+    let columns: Vec<_> = journals.iter().map(Journal::figures).collect();
+    for (at, figure) in columns.first().into_iter().flatten().enumerate() {
+        table.cell(figure.row);
+        for column in &columns {
+            table.numbers(&[column[at].value]);
+        }
+    }
+    table
+}
+
+/// Returns a plot of the rows that count harm.
+pub(super) fn plot(journals: &[Journal], caption: &str) -> Plot {
+    let mut plot = Plot::bars("Harm to clients", caption, Axis::linear("count"));
+    for journal in journals {
+        for (kind, row) in COUNTED_ROWS {
+            plot.add_bar(journal.program.name, row, journal.count(kind) as f64);
+        }
+    }
+    plot
+}
+
+/// Returns each Varve with the rows in which it is worse than the first etcd, if there is one.
+pub(super) fn worse_rows(journals: &[Journal]) -> Vec<(&'static str, Vec<&'static str>)> {
+    let is_etcd = |journal: &&Journal| journal.program.target == TargetKind::Etcd;
+    let Some(etcd) = journals.iter().find(is_etcd).map(Journal::figures) else {
+        return Vec::new();
+    };
+    let compare = |varve: &Journal| {
+        let pairs = varve.figures().into_iter().zip(&etcd);
+        let worse = pairs.filter(|(own, etcd)| own.is_worse_than(etcd));
+        (varve.program.name, worse.map(|(own, _)| own.row).collect())
+    };
+    journals
+        .iter()
+        .filter(|it| !is_etcd(it))
+        .map(compare)
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn journal(target: TargetKind) -> Journal {
+        Journal::new(&Program::new(target, "unused".into()))
+    }
+
+    #[test]
+    fn a_harm_names_its_fault_and_only_a_wrong_answer_fails_the_run() {
+        let journal = journal(TargetKind::Etcd);
+        journal.note_fault("drop:all:1s", "n1 leads".into());
+        journal.note_harm(HarmKind::WriteUndone, "writer at n1", "");
+        assert!(journal.is_right());
+        journal.note_harms(HarmKind::EventMissed, 3, "busy watch at n1", "");
+        assert!(!journal.is_right());
+        let json = journal.to_json();
+        assert_eq!(json["harms"][0]["after_fault"], json["faults"][0]["number"]);
+        assert_eq!(json["figures"]["events missed"], 3.0);
+    }
+
+    #[test]
+    fn any_higher_count_is_worse_but_only_a_clearly_longer_time() {
+        let journals = [TargetKind::Etcd, TargetKind::VarveEtcd].map(journal);
+        let [etcd, varve] = &journals;
+        etcd.note_harm(HarmKind::ProbeFailed, "", "");
+        varve.note_harm(HarmKind::LeaseLost, "", "");
+        etcd.note_pause(Duration::from_millis(8000));
+        varve.note_pause(Duration::from_millis(8500));
+        varve.note_catch_up(Duration::from_secs(1));
+        let rows = vec!["leases lost", "longest catch-up, s"];
+        assert_eq!(worse_rows(&journals), [("varve-etcd", rows)]);
+        assert_eq!(worse_rows(&journals[1..]), []);
+    }
+}

@@ -1,0 +1,270 @@
+//! The command `outages`: counts the harm that faults of the network do to real clients.
+//!
+//! [`schedule`] plans the faults, and [`nemesis`] makes them. The clients share a [`scene`]:
+//! [`bystanders`] are processes of `etcdctl`, whose [`events`] are checked, and [`holders`], [`probes`]
+//! and [`writers`] make their own calls. All report to a [`journal`], which makes the table.
+
+mod bystanders;
+mod events;
+mod holders;
+mod journal;
+mod nemesis;
+mod probes;
+mod scene;
+mod schedule;
+mod writers;
+
+use std::cell::Cell;
+use std::convert::Infallible;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use futures_util::future::LocalBoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use serde_json::json;
+use tokio::time::sleep;
+use varve_harness::interrupt::unless_interrupted;
+use varve_harness::{Error, Result};
+
+use self::bystanders::Bystander;
+use self::journal::Journal;
+use self::nemesis::Nemesis;
+use self::scene::{MEMBERS, Scene};
+use self::schedule::{DEFAULT_FAULTS, FaultPattern, PlannedFault};
+use self::writers::SteadyWriter;
+use crate::cluster::SpawnArgs;
+use crate::results::OutputArgs;
+use crate::runner::Runner;
+use crate::target::system::{Program, System};
+use crate::tuning::{MAX_JOB_TIME, OUTAGE_COMPACTION_INTERVAL, SHORT_LEASE_TTL};
+use crate::usage::{require, some_time};
+
+/// Arguments of `outages`.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct OutagesArgs {
+    /// The stores: varve-etcd or etcd, or NAME=PATH of its program.
+    #[arg(default_values = ["varve-etcd"], value_name = "SYSTEM")]
+    systems: Vec<System>,
+    /// The time of the faults and the calm between them, for each store. Recoveries add to it.
+    #[arg(long, default_value = "20m", value_parser = some_time)]
+    duration: Duration,
+    /// Chooses the targets and the lengths of the faults.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// The faults, which come in turn, each as KIND, KIND:TARGET or KIND:TARGET:LENGTH.
+    ///
+    /// The kinds are drop, reject, reset, dead, narrow, reset-restart and catch-up. The targets are
+    /// leader, follower, link and all.
+    #[arg(long, value_delimiter = ',', default_value = DEFAULT_FAULTS)]
+    faults: Vec<FaultPattern>,
+    /// Compact only before each fault, so that no watch falls behind a compaction during one.
+    #[arg(long)]
+    calm_compactions: bool,
+    /// The program of etcd's client.
+    #[arg(long, value_name = "PATH", default_value = "etcdctl")]
+    etcdctl: PathBuf,
+    #[command(flatten)]
+    spawn: SpawnArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+/// Runs the same faults on each store, and prints the table of harm. Returns whether all runs reached
+/// their end without a wrong answer.
+pub(crate) async fn run(args: &OutagesArgs) -> Result<bool> {
+    require(args.duration <= MAX_JOB_TIME, "--duration is at most 24h")?;
+    let programs = args.spawn.find_with_grpc(&args.systems)?;
+    let etcdctl = bystanders::etcdctl_version(&args.etcdctl)?;
+    let faults = schedule::plan(&args.faults, args.seed, args.duration);
+    let parameters = json!({
+        "seed": args.seed,
+        "seconds": args.duration.as_secs_f64(),
+        "calm_compactions": args.calm_compactions,
+        "etcdctl": etcdctl,
+    });
+    let mut runner = Runner::new(Some(&args.spawn), &args.output, parameters)?;
+    runner.spawn.can_cut_links = true;
+    println!("{} faults from seed {}; {etcdctl}", faults.len(), args.seed);
+    let mut journals = Vec::new();
+    let mut measured = Ok(());
+    for program in &programs {
+        measured = measure(args, &faults, program, &mut runner, &mut journals).await;
+        if measured.is_err() {
+            break;
+        }
+    }
+    publish(&journals, &mut runner)?;
+    measured.and_then(|()| runner.finish())
+}
+
+/// Runs the faults on one store, and keeps its journal even if the run ends early. Fails at an interrupt.
+async fn measure(
+    args: &OutagesArgs,
+    faults: &[PlannedFault],
+    program: &Program,
+    runner: &mut Runner,
+    journals: &mut Vec<Journal>,
+) -> Result<()> {
+    let journal = Journal::new(program);
+    let ended = unless_interrupted(Box::pin(endure(args, faults, runner, &journal))).await;
+    if let Err(error) = &ended {
+        journal.print(format_args!("the run ends early: {error}"));
+        journal.failure.replace(Some(error.to_string()));
+    }
+    runner.is_right &= journal.is_right();
+    runner.keep("runs", journal.to_json())?;
+    journals.push(journal);
+    match ended {
+        Err(Error::Interrupted) => ended,
+        _ => Ok(()),
+    }
+}
+
+/// Starts a cluster and its clients, and makes the faults.
+async fn endure(
+    args: &OutagesArgs,
+    faults: &[PlannedFault],
+    runner: &Runner,
+    journal: &Journal,
+) -> Result<()> {
+    let mut cluster = runner.start(&journal.program, MEMBERS.len()).await?;
+    let scene = &Scene::connect(journal, cluster.endpoints()).await?;
+    let bystanders = &Bystander::all();
+    let writer = SteadyWriter::default();
+    let script = async {
+        let cluster = &mut cluster;
+        Nemesis {
+            cluster,
+            scene,
+            bystanders,
+        }
+        .run(faults)
+        .await?;
+        // A lease that the last fault has harmed may end this much later.
+        sleep(SHORT_LEASE_TTL).await;
+        writer.verify(scene).await
+    };
+    let ended = tokio::select! {
+        ended = script => ended,
+        failed = run_clients(args, scene, bystanders, &writer) => failed.map(|never| match never {}),
+    };
+    writer.end_pause(scene);
+    let ended = ended.and_then(|()| cluster.check_alive());
+    // After SIGTERM, a leader would wait for its hand-over to a member that is gone.
+    MEMBERS
+        .into_iter()
+        .for_each(|member| cluster.signal_kill(member));
+    ended
+}
+
+/// Runs all clients. Returns only if `etcdctl` cannot be started.
+async fn run_clients(
+    args: &OutagesArgs,
+    scene: &Scene<'_>,
+    bystanders: &[Bystander],
+    writer: &SteadyWriter,
+) -> Result<Infallible> {
+    let newest_term = Cell::new(0);
+    let mut own: Vec<LocalBoxFuture<'_, Infallible>> = vec![Box::pin(writer.run(scene))];
+    for member in MEMBERS {
+        own.push(Box::pin(writers::write_and_read_back(scene, member)));
+        own.push(Box::pin(probes::probe(scene, member)));
+        own.push(Box::pin(probes::count_elections(
+            scene,
+            member,
+            &newest_term,
+        )));
+    }
+    for number in 0..holders::HOLDERS {
+        own.push(Box::pin(holders::hold(scene, number)));
+    }
+    if !args.calm_compactions {
+        own.push(Box::pin(compact_regularly(scene)));
+    }
+    let own = own.into_iter().map(|client| client.map(Ok).boxed_local());
+    let processes = bystanders
+        .iter()
+        .map(|it| it.run(scene, &args.etcdctl).boxed_local());
+    let mut clients: FuturesUnordered<_> = own.chain(processes).collect();
+    clients.next().await.expect("a run has clients")
+}
+
+async fn compact_regularly(scene: &Scene<'_>) -> Infallible {
+    loop {
+        sleep(OUTAGE_COMPACTION_INTERVAL).await;
+        // Without a quorum it fails, and the next one makes up for it.
+        let _ = scene.compact().await;
+    }
+}
+
+/// Prints and keeps the table of harm, and the rows in which a Varve is worse than etcd.
+fn publish(journals: &[Journal], runner: &mut Runner) -> Result<()> {
+    let table = journal::table(journals);
+    table.print();
+    runner.keep("tables", json!(table.rows))?;
+    runner.plot("outages", &journal::plot(journals, &runner.caption()))?;
+    if journals.iter().any(|it| it.failure.borrow().is_some()) {
+        println!("\nA run ended early, so its column covers fewer faults.");
+        return Ok(());
+    }
+    for (store, rows) in journal::worse_rows(journals) {
+        if rows.is_empty() {
+            println!("\n{store} is worse than etcd in no row.");
+        } else {
+            println!("\n{store} is worse than etcd in: {}.", rows.join("; "));
+        }
+        runner.keep("worse_than_etcd", json!({ "store": store, "rows": rows }))?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::FromArgMatches;
+    use varve_testing::skip;
+
+    use super::*;
+    use crate::figures::list;
+
+    fn parsed(words: &[&str]) -> OutagesArgs {
+        let command = OutagesArgs::augment_args(clap::Command::new("test").no_binary_name(true));
+        OutagesArgs::from_arg_matches(&command.get_matches_from(words)).unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_missing_etcdctl_is_reported_before_a_cluster_starts() {
+        let args = parsed(&["etcd=unused", "--etcdctl=/nonexistent/etcdctl"]);
+        let error = run(&args).await.unwrap_err().to_string();
+        assert!(error.ends_with("pass --etcdctl PATH"), "{error}");
+    }
+
+    #[tokio::test]
+    #[ignore = "needs etcdctl"]
+    async fn short_outages_harm_no_client() {
+        let faults = "drop:follower:2.5s,reset-restart:link:2s,drop:all:5.5s,\
+            reject:follower:2.5s,dead:link:1.8s,drop:leader:2.5s";
+        let mut args = parsed(&["--calm-compactions", "--duration=34s", "--faults", faults]);
+        if bystanders::etcdctl_version(&args.etcdctl).is_err() {
+            return skip::missing("etcdctl");
+        }
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("results.json");
+        let programs = varve_testing::programs::build(&["varve-etcd"], &[]);
+        args.spawn.varve_etcd = Some(programs.join("varve-etcd"));
+        args.output.json = Some(path.clone());
+        assert!(run(&args).await.unwrap());
+
+        let run = &crate::results::read(&path).unwrap()["runs"][0];
+        assert_eq!(list(&run["faults"]).len(), args.faults.len());
+        for row in [
+            "clients that exited",
+            "leases lost",
+            "events missed",
+            "writes undone",
+        ] {
+            assert_eq!(run["figures"][row], 0.0, "{row}: {:#}", run["harms"]);
+        }
+    }
+}

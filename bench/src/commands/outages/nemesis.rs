@@ -1,0 +1,313 @@
+//! Makes the faults of a schedule, and lets the cluster and its watches recover after each.
+
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use itertools::Itertools;
+use tokio::time::{sleep, timeout};
+use varve_etcd_api::{DeleteRangeRequest, RangeResponse};
+use varve_harness::{Error, Result};
+
+use super::bystanders::Bystander;
+use super::journal::HarmKind;
+use super::probes::leading_term;
+use super::scene::{MEMBERS, QUIET_KEY, Reply, Scene, ask, member_name, put, revision_of};
+use super::schedule::{FaultKind, FaultTarget, PlannedFault};
+use crate::cluster::Cluster;
+use crate::random::Random;
+use crate::target::etcd::{self, DELETE_RANGE, RANGE, framed};
+use crate::tuning::{
+    BALLAST_INTERVAL, CALM_TIME, HEALTH_TIMEOUT, HOLD_BEFORE_RESTART, OUTAGE_CHORE_TIMEOUT,
+    OUTAGE_POLL_INTERVAL, PROBE_TIMEOUT, QUIET_PUT_INTERVAL, WATCH_RECOVERY_TIMEOUT,
+};
+
+/// The rate of each direction of a narrow link: 16 Mbit/s.
+const NARROW_BYTES_PER_SECOND: u64 = 2_000_000;
+/// The size of a value that fills a narrow link.
+const BALLAST_BYTES: usize = 250_000;
+/// The number of such values that a follower misses: 40 MB, or 20 s on a narrow link.
+const BACKLOG_VALUES: u64 = 160;
+
+/// The two members of a link.
+type Pair = (usize, usize);
+
+pub(super) struct Nemesis<'a> {
+    pub(super) cluster: &'a mut Cluster,
+    pub(super) scene: &'a Scene<'a>,
+    pub(super) bystanders: &'a [Bystander],
+}
+
+impl Nemesis<'_> {
+    /// Makes one fault after the other. Fails if a member exits, or the cluster does not recover.
+    pub(super) async fn run(&mut self, faults: &[PlannedFault]) -> Result<()> {
+        self.recover().await?;
+        for fault in faults {
+            retry("a compaction", async || self.scene.compact().await).await?;
+            self.scene.is_calm.set(false);
+            self.inflict(fault).await?;
+            self.recover().await?;
+        }
+        Ok(())
+    }
+
+    async fn inflict(&mut self, fault: &PlannedFault) -> Result<()> {
+        let leader = self.leader().await?;
+        let follower = (leader + fault.follower_step) % MEMBERS.len();
+        let links = &links_of(fault.target, leader, follower);
+        self.scene
+            .journal
+            .note_fault(fault, describe(links, leader));
+        match fault.kind {
+            FaultKind::Drop => self.drop_data(links, fault.length).await,
+            FaultKind::Reject => self.reject(links, fault.length).await,
+            FaultKind::Reset => self.reset(links, fault.length).await,
+            FaultKind::Dead => self.black_hole(links, fault.length).await,
+            FaultKind::Narrow => self.fill_narrow_links(links, leader, fault.length).await?,
+            FaultKind::ResetRestart => self.reset_and_restart(links, fault.length).await?,
+            FaultKind::CatchUp => self.catch_up(links, follower, fault.length).await?,
+        }
+        Ok(())
+    }
+
+    async fn drop_data(&self, links: &[Pair], length: Duration) {
+        each(links, |one, other| self.cluster.set_cut(one, other, true));
+        sleep(length).await;
+        each(links, |one, other| self.cluster.set_cut(one, other, false));
+    }
+
+    async fn reject(&self, links: &[Pair], length: Duration) {
+        let proxies = self.cluster.proxies();
+        each(links, |one, other| proxies.set_rejecting(one, other, true));
+        sleep(length).await;
+        each(links, |one, other| proxies.set_rejecting(one, other, false));
+    }
+
+    async fn reset(&self, links: &[Pair], hold: Duration) {
+        each(links, |one, other| self.cluster.set_cut(one, other, true));
+        sleep(hold).await;
+        each(links, |one, other| self.cluster.proxies().reset(one, other));
+        each(links, |one, other| self.cluster.set_cut(one, other, false));
+    }
+
+    /// Closes the dead connections in the end, because etcd would keep some of them for ever.
+    async fn black_hole(&self, links: &[Pair], length: Duration) {
+        let proxies = self.cluster.proxies();
+        each(links, |one, other| proxies.black_hole(one, other));
+        sleep(length).await;
+        each(links, |one, other| proxies.close_dead(one, other));
+    }
+
+    async fn fill_narrow_links(
+        &self,
+        links: &[Pair],
+        leader: usize,
+        length: Duration,
+    ) -> Result<()> {
+        self.set_rate(links, Some(NARROW_BYTES_PER_SECOND));
+        let fill = async {
+            for number in (0..BACKLOG_VALUES).cycle() {
+                let _ = tokio::join!(self.put_ballast(leader, number), sleep(BALLAST_INTERVAL));
+            }
+        };
+        let _ = timeout(length, fill).await;
+        self.set_rate(links, None);
+        self.delete_ballast().await
+    }
+
+    async fn reset_and_restart(&mut self, links: &[Pair], delay: Duration) -> Result<()> {
+        self.reset(links, HOLD_BEFORE_RESTART).await;
+        sleep(delay).await;
+        let leader = self.leader().await?;
+        self.stop(leader).await;
+        self.cluster.restart(leader)
+    }
+
+    /// Keeps the links narrow until the follower has its backlog, but no longer than `limit`.
+    async fn catch_up(&mut self, links: &[Pair], follower: usize, limit: Duration) -> Result<()> {
+        self.stop(follower).await;
+        let leader = self.leader().await?;
+        let mut revision = 0;
+        for number in 0..BACKLOG_VALUES {
+            revision = retry("a large put", async || {
+                self.put_ballast(leader, number).await
+            })
+            .await?;
+        }
+        self.set_rate(links, Some(NARROW_BYTES_PER_SECOND));
+        self.cluster.restart(follower)?;
+        let started = Instant::now();
+        let outcome = match timeout(limit, self.await_revision(follower, revision)).await {
+            Ok(()) => "has caught up",
+            Err(_) => "has not caught up",
+        };
+        let time = started.elapsed();
+        let name = member_name(follower);
+        self.scene.journal.note_catch_up(time);
+        self.scene
+            .journal
+            .print(format_args!("  {name} {outcome} after {time:.1?}"));
+        self.set_rate(links, None);
+        self.delete_ballast().await
+    }
+
+    fn set_rate(&self, links: &[Pair], bytes_per_second: Option<u64>) {
+        let proxies = self.cluster.proxies();
+        each(links, |one, other| {
+            proxies.set_rate(one, other, bytes_per_second);
+            proxies.set_rate(other, one, bytes_per_second);
+        });
+    }
+
+    async fn stop(&mut self, member: usize) {
+        self.scene
+            .journal
+            .print(format_args!("  stopping {}", member_name(member)));
+        self.scene.stopped.set(Some(member));
+        self.cluster.stop(member).await;
+    }
+
+    /// Puts a large value that cannot be compressed. Returns its revision.
+    async fn put_ballast(&self, member: usize, number: u64) -> Reply<i64> {
+        let mut random = Random::new(number);
+        let mut value = vec![0; BALLAST_BYTES];
+        for word in value.as_chunks_mut().0 {
+            *word = random.next_u64().to_le_bytes();
+        }
+        let key = format!("ballast/{number}");
+        put(
+            &self.scene.members[member],
+            OUTAGE_CHORE_TIMEOUT,
+            &key,
+            &value,
+        )
+        .await
+    }
+
+    async fn delete_ballast(&self) -> Result<()> {
+        let request = framed(&DeleteRangeRequest {
+            key: "ballast/".into(),
+            range_end: "ballast0".into(),
+            prev_kv: false,
+        });
+        let client = &self.scene.anywhere;
+        let delete =
+            async || ask(client, OUTAGE_CHORE_TIMEOUT, DELETE_RANGE, request.clone()).await;
+        retry("a deletion", delete).await
+    }
+
+    async fn await_revision(&self, member: usize, revision: i64) {
+        loop {
+            let request = etcd::range_request(QUIET_KEY.as_bytes(), b"", 0, true);
+            let read = ask(&self.scene.members[member], PROBE_TIMEOUT, RANGE, request).await;
+            if read.is_ok_and(|it: RangeResponse| revision_of(it.header) >= revision) {
+                return;
+            }
+            sleep(OUTAGE_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns the member that leads in the highest term.
+    async fn leader(&self) -> Result<usize> {
+        let search = async || {
+            let terms = join_all(MEMBERS.map(|member| leading_term(self.scene, member))).await;
+            let leader = terms
+                .iter()
+                .position_max()
+                .filter(|at| terms[*at].is_some());
+            leader.ok_or("no member leads".to_owned())
+        };
+        retry("the search for the leader", search).await
+    }
+
+    /// Waits until the members are healthy and the watches have recovered, and then for a calm time.
+    async fn recover(&mut self) -> Result<()> {
+        self.cluster.wait_healthy(HEALTH_TIMEOUT).await?;
+        self.scene.is_calm.set(true);
+        self.await_watches().await?;
+        sleep(CALM_TIME).await;
+        self.scene.stopped.set(None);
+        Ok(())
+    }
+
+    /// Waits until each watch has printed a new event, and notes those that stay silent. The quiet key is
+    /// written repeatedly, because a watch that has just been started may miss the first put.
+    async fn await_watches(&self) -> Result<()> {
+        let put_quiet =
+            async || put(&self.scene.anywhere, OUTAGE_CHORE_TIMEOUT, QUIET_KEY, b"x").await;
+        let revision = retry("a put", put_quiet).await?;
+        let started = Instant::now();
+        let lagging = || self.bystanders.iter().filter(|it| it.lags_behind(revision));
+        while started.elapsed() < WATCH_RECOVERY_TIMEOUT {
+            sleep(QUIET_PUT_INTERVAL).await;
+            if lagging().next().is_none() {
+                return Ok(());
+            }
+            retry("a put", put_quiet).await?;
+        }
+        for watch in lagging() {
+            let detail =
+                format!("no event from revision {revision} on in {WATCH_RECOVERY_TIMEOUT:?}");
+            self.scene
+                .journal
+                .note_harm(HarmKind::EventMissed, &watch.name, detail);
+        }
+        Ok(())
+    }
+}
+
+/// Repeats `attempt` until it works. Fails with its last error if a cluster would be healthy by then.
+async fn retry<T>(subject: &str, attempt: impl AsyncFn() -> Reply<T>) -> Result<T> {
+    let started = Instant::now();
+    loop {
+        match attempt().await {
+            Ok(answer) => return Ok(answer),
+            Err(error) if started.elapsed() > HEALTH_TIMEOUT => {
+                return Err(Error::failed(
+                    subject,
+                    format!("fails for {HEALTH_TIMEOUT:?}: {error}"),
+                ));
+            }
+            Err(_) => sleep(OUTAGE_POLL_INTERVAL).await,
+        }
+    }
+}
+
+fn each(links: &[Pair], action: impl Fn(usize, usize)) {
+    links.iter().for_each(|(one, other)| action(*one, *other));
+}
+
+fn links_of(target: FaultTarget, leader: usize, follower: usize) -> Vec<Pair> {
+    let is_hit = |(one, other): &Pair| {
+        let has = |member| [*one, *other].contains(&member);
+        match target {
+            FaultTarget::Leader => has(leader),
+            FaultTarget::Follower => has(follower),
+            FaultTarget::Link => has(leader) && has(follower),
+            FaultTarget::All => true,
+        }
+    };
+    [(0, 1), (0, 2), (1, 2)]
+        .into_iter()
+        .filter(is_hit)
+        .collect()
+}
+
+fn describe(links: &[Pair], leader: usize) -> String {
+    let name = |(one, other): &Pair| format!("{}-{}", member_name(*one), member_name(*other));
+    let links = links.iter().map(name).join(" ");
+    format!("links {links}, {} leads", member_name(leader))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn targets_follow_the_roles() {
+        let links = |target| links_of(target, 2, 0);
+        assert_eq!(links(FaultTarget::Leader), [(0, 2), (1, 2)]);
+        assert_eq!(links(FaultTarget::Follower), [(0, 1), (0, 2)]);
+        assert_eq!(links(FaultTarget::Link), [(0, 2)]);
+        assert_eq!(links(FaultTarget::All).len(), 3);
+    }
+}

@@ -1,0 +1,82 @@
+//! The clients that ask the members how they are: probes with a deadline, and the search for the leader.
+
+use std::cell::Cell;
+use std::convert::Infallible;
+
+use prost::Message;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use varve_etcd_api::{EmptyRequest, HealthRequest, HealthResponse, StatusResponse};
+
+use super::journal::HarmKind;
+use super::scene::{QUIET_KEY, Reply, Scene, ask, member_name};
+use crate::target::balancer::call_once;
+use crate::target::etcd::{self, HEALTH_CHECK, RANGE, STATUS, framed};
+use crate::tuning::{OUTAGE_POLL_INTERVAL, PROBE_TIMEOUT};
+
+/// The status of a healthy server in `grpc.health.v1`.
+const SERVING: u32 = 1;
+
+/// Probes a member, and notes each failure. A member that a fault has stopped is excused until it has
+/// passed both probes again, as with a startup probe of Kubernetes.
+pub(super) async fn probe(scene: &Scene<'_>, member: usize) -> Infallible {
+    let is_stopped = || scene.stopped.get() == Some(member);
+    let mut has_been_down = false;
+    loop {
+        let began = Instant::now();
+        let read = etcd::range_request(QUIET_KEY.as_bytes(), b"", 0, true);
+        let read = ask::<()>(&scene.members[member], PROBE_TIMEOUT, RANGE, read);
+        let (health, read) = tokio::join!(check_health(&scene.endpoints[member]), read);
+        let has_passed = health.is_ok() && read.is_ok();
+        if is_stopped() || has_been_down {
+            has_been_down = !has_passed;
+        } else {
+            for (probe, answer) in [("health check", health), ("serializable read", read)] {
+                if let Err(error) = answer {
+                    let name = format!("{probe} at {}", member_name(member));
+                    scene.journal.note_harm(HarmKind::ProbeFailed, &name, error);
+                }
+            }
+        }
+        sleep_until(began + PROBE_TIMEOUT).await;
+    }
+}
+
+/// Checks a member's health over gRPC as the kubelet does: on a new connection.
+async fn check_health(endpoint: &str) -> Reply<()> {
+    let call = call_once(endpoint, HEALTH_CHECK, framed(&HealthRequest::default()));
+    let answer = timeout(PROBE_TIMEOUT, call).await;
+    let answer = answer.map_err(|_| "deadline exceeded")??;
+    match HealthResponse::decode(answer).map(|it| it.status) {
+        Ok(SERVING) => Ok(()),
+        Ok(status) => Err(format!("not serving: status {status}")),
+        Err(error) => Err(format!("malformed answer: {error}")),
+    }
+}
+
+/// Returns the term in which a member leads, or `None` if it does not or gives no answer.
+pub(super) async fn leading_term(scene: &Scene<'_>, member: usize) -> Option<u64> {
+    let request = framed(&EmptyRequest {});
+    let status = ask(&scene.members[member], PROBE_TIMEOUT, STATUS, request);
+    let status: StatusResponse = status.await.ok()?;
+    (status.leader == status.header?.member_id).then_some(status.raft_term)
+}
+
+/// Notes each election that a member wins. `newest_term` is that of the last known leader, or 0.
+pub(super) async fn count_elections(
+    scene: &Scene<'_>,
+    member: usize,
+    newest_term: &Cell<u64>,
+) -> Infallible {
+    loop {
+        if let Some(term) = leading_term(scene, member).await
+            && term > newest_term.get()
+            && newest_term.replace(term) > 0
+        {
+            let detail = format!("leads in term {term}");
+            scene
+                .journal
+                .note_harm(HarmKind::LeaderChanged, &member_name(member), detail);
+        }
+        sleep(OUTAGE_POLL_INTERVAL).await;
+    }
+}

@@ -1,0 +1,104 @@
+//! The state that the faults and the clients of one run share, and the calls that several of them make.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message;
+use tokio::time::sleep;
+use varve_etcd_api::{CompactionRequest, PutResponse, RangeResponse, ResponseHeader};
+use varve_harness::Result;
+
+use super::journal::Journal;
+use crate::target::balancer::Balancer;
+use crate::target::etcd::{self, COMPACT, PUT, RANGE, framed};
+use crate::tuning::{OUTAGE_CHORE_TIMEOUT, OUTAGE_POLL_INTERVAL};
+
+pub(super) const MEMBERS: [usize; 3] = [0, 1, 2];
+
+/// The key that changes many times a second.
+pub(super) const BUSY_KEY: &str = "busy";
+/// The key that changes only after each fault.
+pub(super) const QUIET_KEY: &str = "quiet";
+
+/// The answer to a call, or its error in words.
+pub(super) type Reply<T> = std::result::Result<T, String>;
+
+pub(super) struct Scene<'a> {
+    pub(super) journal: &'a Journal,
+    pub(super) endpoints: Vec<String>,
+    /// A client of each member.
+    pub(super) members: Vec<Balancer>,
+    /// A client that takes turns among the members.
+    pub(super) anywhere: Balancer,
+    /// Whether all members have been healthy since the last fault.
+    pub(super) is_calm: Cell<bool>,
+    /// The member that the present fault has stopped, even if it has started it again.
+    pub(super) stopped: Cell<Option<usize>>,
+}
+
+impl<'a> Scene<'a> {
+    pub(super) async fn connect(journal: &'a Journal, endpoints: Vec<String>) -> Result<Self> {
+        let mut members = Vec::new();
+        for endpoint in endpoints.chunks(1) {
+            members.push(Balancer::connect(endpoint).await?);
+        }
+        Ok(Self {
+            journal,
+            members,
+            anywhere: Balancer::connect(&endpoints).await?,
+            endpoints,
+            is_calm: Cell::new(true),
+            stopped: Cell::new(None),
+        })
+    }
+
+    pub(super) async fn await_calm(&self) {
+        while !self.is_calm.get() {
+            sleep(OUTAGE_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Compacts the history up to the newest revision.
+    pub(super) async fn compact(&self) -> Reply<()> {
+        let read = etcd::range_request(QUIET_KEY.as_bytes(), b"", 0, false);
+        let read: RangeResponse = ask(&self.anywhere, OUTAGE_CHORE_TIMEOUT, RANGE, read).await?;
+        let request = framed(&CompactionRequest {
+            revision: revision_of(read.header),
+            physical: false,
+        });
+        ask(&self.anywhere, OUTAGE_CHORE_TIMEOUT, COMPACT, request).await
+    }
+}
+
+/// Returns the name that a member has in its flags and its log.
+pub(super) fn member_name(member: usize) -> String {
+    format!("n{}", member + 1)
+}
+
+/// Makes a call with a deadline, and decodes its answer.
+pub(super) async fn ask<T: Message + Default>(
+    client: &Balancer,
+    deadline: Duration,
+    path: &str,
+    request: Bytes,
+) -> Reply<T> {
+    let answer = client.call_within(deadline, path, request).await?;
+    T::decode(answer).map_err(|error| format!("malformed answer: {error}"))
+}
+
+/// Puts a key, and returns the revision of the put.
+pub(super) async fn put(
+    client: &Balancer,
+    deadline: Duration,
+    key: &str,
+    value: &[u8],
+) -> Reply<i64> {
+    let request = etcd::put_request(key.as_bytes(), value);
+    let answer: PutResponse = ask(client, deadline, PUT, request).await?;
+    Ok(revision_of(answer.header))
+}
+
+pub(super) fn revision_of(header: Option<ResponseHeader>) -> i64 {
+    header.map_or(0, |header| header.revision)
+}

@@ -1,0 +1,223 @@
+//! The faults of a run, which follow from the flags alone.
+//!
+//! A fault names its members by role, so each store gets the same schedule whichever member leads.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+use clap::ValueEnum;
+use itertools::Itertools;
+
+use crate::random::Random;
+use crate::tuning::{CALM_TIME, FAULT_LENGTHS, NARROW_CATCH_UP_LIMIT, RESET_HOLDS, RESTART_DELAYS};
+use crate::usage::{name_of, some_time};
+
+/// One round of faults without `--faults`. A catch-up takes as long as six other faults.
+pub(super) const DEFAULT_FAULTS: &str =
+    "drop,reject,reset,dead,narrow,reset-restart,drop,reject,drop,dead,reset-restart,drop,catch-up";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub(super) enum FaultKind {
+    /// The links hold their data, without an error.
+    Drop,
+    /// Open connections are closed, and new ones at once.
+    Reject,
+    /// The links hold their data, and then lose it with their connections.
+    Reset,
+    /// Open connections swallow their data, and new ones work.
+    Dead,
+    /// The links have a low rate, and large puts fill them.
+    Narrow,
+    /// A reset, and after the fault's length a graceful restart of the leader.
+    ResetRestart,
+    /// A follower misses many writes, and gets them over narrow links.
+    CatchUp,
+}
+
+impl FaultKind {
+    fn lengths(self) -> &'static [Duration] {
+        match self {
+            Self::Drop | Self::Reject | Self::Dead | Self::Narrow => &FAULT_LENGTHS,
+            Self::Reset => &RESET_HOLDS,
+            Self::ResetRestart => &RESTART_DELAYS,
+            Self::CatchUp => &[NARROW_CATCH_UP_LIMIT],
+        }
+    }
+
+    fn targets(self) -> &'static [FaultTarget] {
+        match self {
+            Self::CatchUp => &[FaultTarget::Follower],
+            _ => FaultTarget::value_variants(),
+        }
+    }
+}
+
+/// The links that a fault acts on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(super) enum FaultTarget {
+    /// Both links of the leader.
+    Leader,
+    /// Both links of a follower.
+    Follower,
+    /// The link between the leader and a follower.
+    Link,
+    /// All three links.
+    All,
+}
+
+/// An element of `--faults`: `KIND[:TARGET[:LENGTH]]`. The seed chooses the missing parts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct FaultPattern {
+    kind: FaultKind,
+    target: Option<FaultTarget>,
+    length: Option<Duration>,
+}
+
+impl FromStr for FaultPattern {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let mut parts = text.splitn(3, ':');
+        let kind = choice(
+            parts.next().unwrap_or_default(),
+            FaultKind::value_variants(),
+        )?;
+        let target = parts.next().map(|name| choice(name, kind.targets()));
+        Ok(Self {
+            kind,
+            target: target.transpose()?,
+            length: parts.next().map(some_time).transpose()?,
+        })
+    }
+}
+
+/// Returns the choice with this name, or an error that lists all.
+fn choice<T: ValueEnum + Copy>(name: &str, choices: &[T]) -> Result<T, String> {
+    let found = choices.iter().find(|it| name_of(**it) == name);
+    let names = choices.iter().map(|it| name_of(*it)).join(", ");
+    found
+        .copied()
+        .ok_or(format!("`{name}` is not one of: {names}"))
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct PlannedFault {
+    pub(super) kind: FaultKind,
+    pub(super) target: FaultTarget,
+    pub(super) length: Duration,
+    /// The distance from the leader to the follower that is meant: 1 or 2.
+    pub(super) follower_step: usize,
+}
+
+impl fmt::Display for PlannedFault {
+    /// Writes the fault as `--faults` reads it.
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let kind = name_of(self.kind);
+        let target = name_of(self.target);
+        write!(out, "{kind}:{target}:{}s", self.length.as_secs_f64())
+    }
+}
+
+/// Returns faults of `patterns` in turn, until they and their calm times fill `duration`.
+pub(super) fn plan(patterns: &[FaultPattern], seed: u64, duration: Duration) -> Vec<PlannedFault> {
+    let mut random = Random::new(seed);
+    let mut targets = BTreeMap::new();
+    let mut lengths = BTreeMap::new();
+    let mut faults = Vec::new();
+    let mut planned = Duration::ZERO;
+    for &FaultPattern {
+        kind,
+        target,
+        length,
+    } in patterns.iter().cycle()
+    {
+        if planned >= duration {
+            break;
+        }
+        let targets = targets.entry(kind).or_default();
+        let lengths = lengths.entry(kind).or_default();
+        let fault = PlannedFault {
+            kind,
+            target: target.unwrap_or_else(|| draw(targets, kind.targets(), &mut random)),
+            length: length.unwrap_or_else(|| draw(lengths, kind.lengths(), &mut random)),
+            follower_step: 1 + random.below(2) as usize,
+        };
+        planned = planned
+            .saturating_add(fault.length)
+            .saturating_add(CALM_TIME);
+        faults.push(fault);
+    }
+    faults
+}
+
+/// Takes a random element out of `left`, which is refilled from `all` when it is empty. So each element
+/// comes once before any comes again.
+fn draw<T: Copy>(left: &mut Vec<T>, all: &[T], random: &mut Random) -> T {
+    if left.is_empty() {
+        left.extend(all);
+    }
+    left.swap_remove(random.below(left.len() as u32) as usize)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn planned(patterns: &str, seed: u64, seconds: u64) -> Vec<PlannedFault> {
+        let patterns: Vec<_> = patterns.split(',').map(|it| it.parse().unwrap()).collect();
+        plan(&patterns, seed, Duration::from_secs(seconds))
+    }
+
+    #[test]
+    fn the_same_seed_gives_the_same_faults() {
+        let faults = planned(DEFAULT_FAULTS, 1, 1200);
+        assert_eq!(faults, planned(DEFAULT_FAULTS, 1, 1200));
+        assert_ne!(faults, planned(DEFAULT_FAULTS, 2, 1200));
+        assert!(faults.starts_with(&planned(DEFAULT_FAULTS, 1, 60)));
+    }
+
+    #[test]
+    fn a_default_run_has_each_kind_with_each_of_its_targets_and_lengths() {
+        let faults = planned(DEFAULT_FAULTS, 1, 1200);
+        for kind in FaultKind::value_variants() {
+            let of_kind = || faults.iter().filter(|fault| fault.kind == *kind);
+            for target in kind.targets() {
+                assert!(of_kind().any(|it| it.target == *target), "{kind:?}");
+            }
+            for length in kind.lengths() {
+                assert!(of_kind().any(|it| it.length == *length), "{kind:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_length_lies_between_any_two_timeouts() {
+        let timeouts = [
+            0, 300, 1000, 1400, 1500, 2000, 3000, 4000, 5000, 7000, 60_000,
+        ];
+        for (below, above) in timeouts.into_iter().tuple_windows() {
+            let is_between = |length: &Duration| (below + 1..above).contains(&length.as_millis());
+            assert!(FAULT_LENGTHS.iter().any(is_between), "{below} to {above}");
+        }
+    }
+
+    #[test]
+    fn complete_patterns_give_a_fixed_schedule() {
+        let faults = planned("drop:all:5.5s,reset:link:0.6s", 7, 15);
+        let expected = "drop:all:5.5s,reset:link:0.6s,drop:all:5.5s";
+        assert_eq!(faults.iter().join(","), expected);
+    }
+
+    #[test]
+    fn a_wrong_pattern_is_explained() {
+        for (text, error) in [
+            ("flood", "`flood` is not one of: drop, reject"),
+            ("catch-up:all", "`all` is not one of: follower"),
+            ("drop:all:0", "must not be zero"),
+        ] {
+            assert!(text.parse::<FaultPattern>().unwrap_err().starts_with(error));
+        }
+    }
+}
