@@ -276,8 +276,12 @@ pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The TTL of the leases that are renewed through the faults.
 pub(crate) const SHORT_LEASE_TTL: Duration = Duration::from_secs(5);
 
-/// The time between two renewals of a short lease, and the deadline of each.
+/// The time from one renewal of a short lease to the next. It is also their deadline, if the holder may
+/// go to another member.
 pub(crate) const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The deadline of a renewal whose holder has only one member. It outlasts each fault of a link.
+pub(crate) const BOUND_RENEWAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The TTL of the session of a lock, which is etcd's default for sessions. No fault lasts so long.
 pub(crate) const LOCK_SESSION_TTL: Duration = Duration::from_secs(60);

@@ -24,7 +24,7 @@ use super::holders::grant_with_key;
 use super::journal::{HarmKind, Journal};
 use super::scene::{BUSY_KEY, MEMBERS, QUIET_KEY, Scene, member_name};
 use crate::child::{self, Running};
-use crate::tuning::{HOLDER_HEAD_START, LOCK_SESSION_TTL, OUTAGE_POLL_INTERVAL};
+use crate::tuning::{CONNECT_TIMEOUT, HOLDER_HEAD_START, LOCK_SESSION_TTL, OUTAGE_POLL_INTERVAL};
 
 /// The lines of a process that are kept for the report of its exit. The reason often precedes the last.
 const LAST_LINES: usize = 2;
@@ -145,6 +145,8 @@ impl Bystander {
             None => scene.endpoints.join(","),
         };
         let mut command = Command::new(etcdctl);
+        // On a busy machine, the start of all processes can outlast the default.
+        command.arg(format!("--dial-timeout={CONNECT_TIMEOUT:?}"));
         command
             .args(["--endpoints", &endpoints])
             .args(words.split(' '));

@@ -5,7 +5,8 @@
 
 use std::convert::Infallible;
 
-use tokio::time::{Instant, sleep, sleep_until};
+use itertools::Itertools;
+use tokio::time::{Instant, sleep};
 use varve_etcd_api::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseIdRequest, LeaseKeepAliveResponse, PutRequest,
 };
@@ -13,45 +14,70 @@ use varve_etcd_api::{
 use super::journal::HarmKind;
 use super::scene::{MEMBERS, Reply, Scene, ask, member_name};
 use crate::target::etcd::{LEASE_GRANT, LEASE_KEEP_ALIVE, PUT, framed};
-use crate::tuning::{OUTAGE_POLL_INTERVAL, RENEWAL_INTERVAL, SHORT_LEASE_TTL};
+use crate::tuning::{
+    BOUND_RENEWAL_TIMEOUT, OUTAGE_POLL_INTERVAL, RENEWAL_INTERVAL, SHORT_LEASE_TTL,
+};
 
-/// The number of holders. Their renewals are spread evenly over the interval.
-pub(super) const HOLDERS: u32 = 12;
+/// The number of holders of each kind. Their renewals are spread evenly over the interval.
+const HOLDERS_OF_A_KIND: u32 = 12;
 
-/// Holds one lease after the other, and notes each that the cluster ends.
-pub(super) async fn hold(scene: &Scene<'_>, number: u32) -> Infallible {
-    let name = format!("holder {number}");
-    loop {
-        scene.await_calm().await;
-        sleep(RENEWAL_INTERVAL * number / HOLDERS).await;
-        let lease = grant_with_key(scene, &name).await;
-        let detail = renew_until_lost(scene, lease, number as usize % MEMBERS.len()).await;
-        scene.journal.note_harm(HarmKind::LeaseLost, &name, detail);
-    }
+pub(super) struct Holder {
+    number: u32,
+    /// Whether it stays at its member and waits long for each answer. Otherwise it has a short deadline,
+    /// and goes to the next member after a failure.
+    is_bound: bool,
 }
 
-/// Renews a lease at `member`, and at the next one after each failure. Describes the end of the lease.
-async fn renew_until_lost(scene: &Scene<'_>, id: i64, mut member: usize) -> String {
-    let mut renewed = Instant::now();
-    loop {
-        let began = Instant::now();
-        let request = framed(&LeaseIdRequest { id });
-        let answer = ask(
-            &scene.members[member],
-            RENEWAL_INTERVAL,
-            LEASE_KEEP_ALIVE,
-            request,
-        );
-        match answer.await {
-            Ok(LeaseKeepAliveResponse { ttl: 1.., .. }) => renewed = Instant::now(),
-            Ok(_) => {
-                let member = member_name(member);
-                let age = renewed.elapsed();
-                return format!("{member} has no lease {id:x}, {age:.1?} after its last renewal");
-            }
-            Err(_) => member = (member + 1) % MEMBERS.len(),
+impl Holder {
+    /// Returns the holders of a run.
+    pub(super) fn all() -> impl Iterator<Item = Self> {
+        let kinds = (0..HOLDERS_OF_A_KIND).cartesian_product([false, true]);
+        kinds.map(|(number, is_bound)| Self { number, is_bound })
+    }
+
+    /// Holds one lease after the other, and notes each that the cluster ends.
+    pub(super) async fn run(self, scene: &Scene<'_>) -> Infallible {
+        let member = self.number as usize % MEMBERS.len();
+        let (kind, name) = if self.is_bound {
+            let name = format!("holder {} at {}", self.number, member_name(member));
+            (HarmKind::BoundLeaseLost, name)
+        } else {
+            let name = format!("holder {} at all members", self.number);
+            (HarmKind::LeaseLost, name)
+        };
+        loop {
+            scene.await_calm().await;
+            sleep(RENEWAL_INTERVAL * self.number / HOLDERS_OF_A_KIND).await;
+            let lease = grant_with_key(scene, &name).await;
+            let detail = self.renew_until_lost(scene, lease, member).await;
+            scene.journal.note_harm(kind, &name, detail);
         }
-        sleep_until(began + RENEWAL_INTERVAL).await;
+    }
+
+    /// Renews a lease, first at `member`. Returns a description of the lease's end.
+    async fn renew_until_lost(&self, scene: &Scene<'_>, id: i64, mut member: usize) -> String {
+        let deadline = if self.is_bound {
+            BOUND_RENEWAL_TIMEOUT
+        } else {
+            RENEWAL_INTERVAL
+        };
+        let mut renewed = Instant::now();
+        loop {
+            let request = framed(&LeaseIdRequest { id });
+            match ask(&scene.members[member], deadline, LEASE_KEEP_ALIVE, request).await {
+                Ok(LeaseKeepAliveResponse { ttl: 1.., .. }) => renewed = Instant::now(),
+                Ok(_) => {
+                    let member = member_name(member);
+                    let age = renewed.elapsed();
+                    return format!(
+                        "{member} has no lease {id:x}, {age:.1?} after its last renewal"
+                    );
+                }
+                Err(_) if self.is_bound => {}
+                Err(_) => member = (member + 1) % MEMBERS.len(),
+            }
+            sleep(RENEWAL_INTERVAL).await;
+        }
     }
 }
 

@@ -23,6 +23,8 @@ pub(super) enum HarmKind {
     /// Go's client gives a lease up by itself after a TTL without an answer.
     KeepAliveExited,
     LeaseLost,
+    /// The holder had only one member, so a long isolation of that member suffices.
+    BoundLeaseLost,
     EventMissed,
     EventRepeated,
     /// A put that its writer had given up has overwritten a later, acknowledged one.
@@ -34,10 +36,11 @@ pub(super) enum HarmKind {
 }
 
 /// The rows of the table that count harm.
-const COUNTED_ROWS: [(HarmKind, &str); 10] = [
+const COUNTED_ROWS: [(HarmKind, &str); 11] = [
     (HarmKind::ClientExited, "clients that exited"),
     (HarmKind::KeepAliveExited, "keep-alives that gave up"),
     (HarmKind::LeaseLost, "leases lost"),
+    (HarmKind::BoundLeaseLost, "leases lost at one member"),
     (HarmKind::EventMissed, "events missed"),
     (HarmKind::EventRepeated, "events repeated"),
     (HarmKind::WriteUndone, "writes undone"),

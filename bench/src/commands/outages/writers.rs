@@ -119,10 +119,10 @@ impl OwnWrites {
     /// Returns a harm for each key whose stored value is older than its acknowledged one, once.
     fn check(&mut self, stored: &BTreeMap<u64, u64>) -> Vec<(HarmKind, String)> {
         let mut harms = Vec::new();
-        for (key, acknowledged) in &mut self.acknowledged {
+        self.acknowledged.retain(|key, acknowledged| {
             let found = stored.get(key).copied().unwrap_or(0);
             if found >= *acknowledged {
-                continue;
+                return true;
             }
             let kind = if self.given_up.contains(&(*key, found)) {
                 HarmKind::WriteUndone
@@ -132,8 +132,8 @@ impl OwnWrites {
             let detail =
                 format!("key {key} has value {found} after {acknowledged} was acknowledged");
             harms.push((kind, detail));
-            *acknowledged = found;
-        }
+            false
+        });
         harms
     }
 }
