@@ -21,6 +21,10 @@ const _: () = assert!(PROXY_RETRY_BACKOFF.as_nanos() < PROXY_CONNECT_TIMEOUT.as_
 /// 16 Mbit/s, a turn takes 8 ms.
 pub(crate) const NARROW_TURN_BYTES: usize = 16 << 10;
 
+/// After an idle time, a narrow link sends the bytes of this period at once. So it keeps its rate on a
+/// busy machine, whose threads wake up late.
+pub(crate) const NARROW_BURST_PERIOD: Duration = Duration::from_millis(50);
+
 /// The limit of `--rtt` and `--sync-time`. No cluster elects a leader with a longer round trip or
 /// sync.
 pub(crate) const MAX_DELAY: Duration = Duration::from_secs(10);

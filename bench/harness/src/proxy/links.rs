@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex};
 
 use super::delay_line::Passage;
-use crate::tuning::NARROW_TURN_BYTES;
+use crate::tuning::{NARROW_BURST_PERIOD, NARROW_TURN_BYTES};
 
 /// One direction between two members: the sender and the receiver.
 pub(super) type Link = (usize, usize);
@@ -211,8 +211,8 @@ impl Links {
         let bytes = bytes.min(NARROW_TURN_BYTES);
         let now = Instant::now();
         let time = Duration::from_secs_f64(bytes as f64 / narrow.bytes_per_second as f64);
-        narrow.busy_until = narrow.busy_until.max(now) + time;
-        let wait = narrow.busy_until - now;
+        narrow.busy_until = narrow.busy_until.max(now - NARROW_BURST_PERIOD) + time;
+        let wait = narrow.busy_until.saturating_duration_since(now);
         drop(state);
         std::thread::sleep(wait);
         bytes

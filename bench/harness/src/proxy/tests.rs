@@ -150,10 +150,10 @@ fn a_dead_connection_swallows_its_data_and_its_end_while_a_new_one_works() {
 #[test]
 fn the_connections_of_a_narrow_link_share_its_rate() {
     let (proxies, member) = network(Duration::ZERO);
-    proxies.set_rate(0, 1, Some(1_000_000));
     let sent = &Vec::from_iter(0..250).repeat(800);
     let connections = [(); 2].map(|()| connect(&proxies, &member));
     let started = Instant::now();
+    proxies.set_rate(0, 1, Some(1_000_000));
     std::thread::scope(|scope| {
         for (mut near, mut far) in connections {
             scope.spawn(move || near.write_all(sent).unwrap());
