@@ -2,10 +2,21 @@
 
 use std::net::SocketAddr;
 
+use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketType, netlink, recv, send, socket};
+
+/// The type of the request and of the reply of `sock_diag(7)`.
+const SOCK_DIAG_BY_FAMILY: u16 = 20;
+/// The place of the inode in that reply: behind `nlmsghdr`, at the end of `inet_diag_msg`.
+const INODE_OFFSET: usize = 84;
+
 /// Returns whether a process has the socket from `local` to `remote`, in any network namespace.
 pub(super) fn owns(process: u32, local: SocketAddr, remote: SocketAddr) -> bool {
-    let table = std::fs::read_to_string(format!("/proc/{process}/net/tcp")).unwrap_or_default();
-    let Some(inode) = inode_of(&table, local, remote) else {
+    // The table takes milliseconds to read, which is too long for members that poll each other.
+    let from_table = || {
+        let table = std::fs::read_to_string(format!("/proc/{process}/net/tcp")).ok()?;
+        inode_of(&table, local, remote)?.parse().ok()
+    };
+    let Some(inode) = look_up(local, remote).or_else(from_table) else {
         return false;
     };
     let wanted = format!("socket:[{inode}]");
@@ -13,6 +24,38 @@ pub(super) fn owns(process: u32, local: SocketAddr, remote: SocketAddr) -> bool 
     let files = files.into_iter().flatten().flatten();
     let mut targets = files.filter_map(|file| std::fs::read_link(file.path()).ok());
     targets.any(|target| target.as_os_str() == wanted.as_str())
+}
+
+/// Asks the kernel for the inode of a socket. Finds none in another network namespace.
+fn look_up(local: SocketAddr, remote: SocketAddr) -> Option<u32> {
+    let (SocketAddr::V4(local), SocketAddr::V4(remote)) = (local, remote) else {
+        return None;
+    };
+    let request = [
+        // `nlmsghdr`: length, type, the flag of a request, sequence and port.
+        &72_u32.to_ne_bytes()[..],
+        &SOCK_DIAG_BY_FAMILY.to_ne_bytes(),
+        &1_u16.to_ne_bytes(),
+        &[0; 8],
+        // `inet_diag_req_v2`: IPv4, TCP, any state, both ends, any interface and any cookie.
+        &[2, 6, 0, 0],
+        &[0xff; 4],
+        &local.port().to_be_bytes(),
+        &remote.port().to_be_bytes(),
+        &local.ip().octets(),
+        &[0; 12],
+        &remote.ip().octets(),
+        &[0; 12],
+        &[0; 4],
+        &[0xff; 8],
+    ];
+    let protocol = Some(netlink::SOCK_DIAG);
+    let kernel = socket(AddressFamily::NETLINK, SocketType::DGRAM, protocol).ok()?;
+    send(&kernel, &request.concat(), SendFlags::empty()).ok()?;
+    let mut reply = [0; 512];
+    recv(&kernel, &mut reply, RecvFlags::DONTWAIT).ok()?;
+    let inode = u32::from_ne_bytes(*reply[INODE_OFFSET..].first_chunk()?);
+    (reply[4..6] == SOCK_DIAG_BY_FAMILY.to_ne_bytes()).then_some(inode)
 }
 
 /// Returns the inode of a socket, from the text of `/proc/net/tcp`.
