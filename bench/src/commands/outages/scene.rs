@@ -37,16 +37,23 @@ pub(super) struct Scene<'a> {
     pub(super) stopped: Cell<Option<usize>>,
 }
 
+/// Returns a client that repeats a call which a GOAWAY has named as unprocessed, as those of gRPC do.
+async fn connect(endpoints: &[String]) -> Result<Balancer> {
+    let mut client = Balancer::connect(endpoints).await?;
+    client.repeats_refused = true;
+    Ok(client)
+}
+
 impl<'a> Scene<'a> {
     pub(super) async fn connect(journal: &'a Journal, endpoints: Vec<String>) -> Result<Self> {
         let mut members = Vec::new();
         for endpoint in endpoints.chunks(1) {
-            members.push(Balancer::connect(endpoint).await?);
+            members.push(connect(endpoint).await?);
         }
         Ok(Self {
             journal,
             members,
-            anywhere: Balancer::connect(&endpoints).await?,
+            anywhere: connect(&endpoints).await?,
             endpoints,
             is_calm: Cell::new(true),
             stopped: Cell::new(None),
