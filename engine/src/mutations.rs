@@ -91,6 +91,16 @@ pub enum Mutation {
     SlowLeaderLeads,
     /// A member that reaches nobody lets its clients wait.
     IsolationUnnoticed,
+    /// A member sends a write although its caller has left.
+    AbandonedSent,
+    /// A member sends a lost write again although a later one has taken effect.
+    OvertakenRepeated,
+    /// Writes that a broken connection may have lost stay in the admission window.
+    LostWritesFillWindow,
+    /// A member counts as silent while a long message of it arrives.
+    ArrivingBytesUnheard,
+    /// The clock of leases runs on without a quorum.
+    LeasesAgeWithoutQuorum,
 }
 
 impl Mutation {
@@ -98,7 +108,7 @@ impl Mutation {
     /// models in `btree/tests/models.rs` and the B+tree's crash test find those of the B+tree, and
     /// `tests/mvcc/agreement.rs` finds `BudgetHalved`. `tests/mvcc/hardships.rs` finds those of large
     /// kernel pages, damage and full disks.
-    pub const ALL: [(&'static str, Self); 31] = [
+    pub const ALL: [(&'static str, Self); 36] = [
         ("ack-before-sync", Self::AckBeforeSync),
         ("vote-not-persisted", Self::VoteNotPersisted),
         ("term-forgotten", Self::TermForgotten),
@@ -130,6 +140,11 @@ impl Mutation {
         ("cut-link-ignored", Self::CutLinkIgnored),
         ("slow-leader-leads", Self::SlowLeaderLeads),
         ("isolation-unnoticed", Self::IsolationUnnoticed),
+        ("abandoned-sent", Self::AbandonedSent),
+        ("overtaken-repeated", Self::OvertakenRepeated),
+        ("lost-writes-fill-window", Self::LostWritesFillWindow),
+        ("arriving-bytes-unheard", Self::ArrivingBytesUnheard),
+        ("leases-age-without-quorum", Self::LeasesAgeWithoutQuorum),
     ];
 
     /// The bugs that `varve-bench torture` finds by power loss, on nodes with real files.

@@ -8,23 +8,31 @@ use varve_engine::mvcc::{Reply, View};
 use varve_types::{ApiError, Command, push_command};
 
 type Respond<T> = Box<dyn FnOnce(Result<T, ApiError>) + Send>;
+type Abandoned = Box<dyn Fn() -> Vec<usize> + Send>;
 
 /// Takes the answer to one request, exactly once. A responder that is dropped unused answers
 /// [`ApiError::Stopped`], so that no caller waits for a node that has stopped.
 ///
 /// Its function runs on any thread of the node, or on the caller's before the request returns.
 /// It must not block.
-pub struct Responder<T>(Option<Respond<T>>);
+pub struct Responder<T> {
+    respond: Option<Respond<T>>,
+    /// See [`Responder::with_abandoned`].
+    abandoned: Option<Abandoned>,
+}
 
 impl<T> Responder<T> {
     /// Returns a responder that passes the answer to `respond`.
     pub fn new(respond: impl FnOnce(Result<T, ApiError>) + Send + 'static) -> Self {
-        Self(Some(Box::new(respond)))
+        Self {
+            respond: Some(Box::new(respond)),
+            abandoned: None,
+        }
     }
 
     /// Answers the request. After a timeout or [`ApiError::Stopped`] it may still take effect.
     pub fn respond(mut self, answer: Result<T, ApiError>) {
-        if let Some(respond) = self.0.take() {
+        if let Some(respond) = self.respond.take() {
             respond(answer);
         }
     }
@@ -35,9 +43,43 @@ impl<T> Responder<T> {
     }
 }
 
+impl Responder<Replies> {
+    /// Lets the node ask which commands of the proposal nobody waits for any more. `abandoned` returns
+    /// their positions among the replies, and must not block.
+    ///
+    /// The node asks each time before it sends the proposal to a leader. It leaves these commands out,
+    /// and their replies are [`ApiError::Timeout`].
+    #[must_use]
+    pub fn with_abandoned(mut self, abandoned: impl Fn() -> Vec<usize> + Send + 'static) -> Self {
+        self.abandoned = Some(Box::new(abandoned));
+        self
+    }
+
+    /// Returns the positions of the commands whose callers have left, in any order.
+    pub(crate) fn abandoned(&self) -> Vec<usize> {
+        self.abandoned.as_ref().map_or_else(Vec::new, |ask| ask())
+    }
+
+    /// Returns a responder that turns the replies at these positions into timeouts, because their
+    /// commands were left out.
+    pub(crate) fn timing_out(self, positions: Vec<usize>) -> Self {
+        if positions.is_empty() {
+            return self;
+        }
+        Self::new(move |mut answer| {
+            for position in positions {
+                if let Ok(Some(reply)) = answer.as_mut().map(|it| it.replies.get_mut(position)) {
+                    reply.result = Err(ApiError::Timeout);
+                }
+            }
+            self.respond(answer);
+        })
+    }
+}
+
 impl<T> Drop for Responder<T> {
     fn drop(&mut self) {
-        if let Some(respond) = self.0.take() {
+        if let Some(respond) = self.respond.take() {
             respond(Err(ApiError::Stopped));
         }
     }

@@ -61,6 +61,8 @@ pub(crate) struct ReplicaStatus {
     pub(crate) hand_overs: u64,
     /// Whether this member has lost touch with its cluster.
     pub(crate) is_isolated: bool,
+    /// See [`NodeHandle::had_outage`](crate::NodeHandle::had_outage).
+    pub(crate) had_outage: bool,
     /// Whether so many voters refuse connections that the rest are no quorum.
     pub(crate) is_quorum_down: bool,
     /// Ticks since a log write completed, while writes are in flight.

@@ -48,10 +48,14 @@ pub(crate) const MAX_TERM_STEP: u64 = 1 << 20;
 /// Appends that may be on their way to a follower. Each has up to 1 MiB, or one longer entry.
 pub(crate) const MAX_APPENDS_IN_FLIGHT: usize = 512;
 
-/// The same for a follower that lacks more than as many MiB.
-pub(crate) const MAX_LONG_APPENDS_IN_FLIGHT: usize = 8;
+/// Maximum MiB of appends in flight to a follower that is far behind.
+pub(crate) const MAX_APPEND_WINDOW_MIB: usize = 8;
 
-const _: () = assert!(MAX_LONG_APPENDS_IN_FLIGHT <= MAX_APPENDS_IN_FLIGHT);
+const _: () = assert!(MAX_APPEND_WINDOW_MIB <= MAX_APPENDS_IN_FLIGHT);
+
+/// Half-life of the count of acknowledged bytes that sets a follower's window of appends. A heartbeat
+/// waits about twice as long behind a full window. With longer round trips the window does not grow.
+pub(crate) const APPEND_WINDOW_HALF_LIFE_MICROS: u64 = 250_000;
 
 /// How many bytes of other members' messages may wait for the core. Further ones are dropped, which
 /// Raft tolerates.
@@ -123,7 +127,7 @@ pub(crate) const SLOWER: Slowness = Slowness {
 
 const _: () = assert!(SLOWER.factor < MUCH_SLOWER.factor && SLOWER.micros < MUCH_SLOWER.micros);
 
-/// The next three count at least this election timeout. An operator who shortens it wants quick
+/// Minimum election timeout for the times of isolation and for the grace period of leases. An operator who shortens it wants quick
 /// elections, and no refusals after each hiccup.
 pub(crate) const MIN_ISOLATION_UNIT_MICROS: u64 = 1_000_000;
 
@@ -286,6 +290,14 @@ pub(crate) const MAX_HELD_READS: usize = 64;
 
 // Leases
 
+/// Leases stop ageing once a leader has heard no quorum, or a follower no leader, for this many
+/// heartbeat intervals.
+pub(crate) const LEASE_SILENCE_HEARTBEATS: u64 = 3;
+
+/// After an outage of about an election timeout or more, leases stand still for this many more tenths of
+/// an election timeout. Links and clients come back only after their backoff.
+pub(crate) const LEASE_GRACE_ELECTION_TENTHS: u64 = 20;
+
 /// Requests of clients that wait for the leader's answer.
 pub(crate) const MAX_LEASE_REQUESTS: usize = 100_000;
 
@@ -352,6 +364,10 @@ pub(crate) const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How long a physical compaction waits for clients that still read the old history.
 pub(crate) const COMPACTION_READER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long the members of a cluster keep compacted history for watches that a failing member ends.
+/// It covers the time until that member notices its isolation, and the client's reconnection.
+pub(crate) const WATCH_RESUME_PERIOD: Duration = Duration::from_secs(5);
 
 /// Readers keep compacted history until all stored history is as large as the quota, or as this if
 /// the quota is smaller. Otherwise a slow reader could fill the disk.

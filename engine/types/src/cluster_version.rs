@@ -11,6 +11,7 @@ use std::fmt;
 /// | 2 | a5b6eb5 | history gives way; a transaction may delete an open range and put a key in it |
 /// | 3 | 8597b81 | the version is part of the membership; previous values count before compression; a negative revision in a transaction is compacted; keys of 16 KiB; requests of 32 MiB |
 /// | 4 | 0.2.0 | each entry has the leader's time; a transaction whose reply would be cut is refused; proposals are bound to a term; announcements and reports between members |
+/// | 5 | the next | a member answers the bytes of long messages, so silence shows a dead connection |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClusterVersion(pub u8);
 
@@ -31,8 +32,10 @@ impl ClusterVersion {
     pub const THIRD: Self = Self(3);
     /// The first version whose log has the time of each write.
     pub const FOURTH: Self = Self(4);
+    /// The first version whose members answer on a connection for as long as its bytes arrive.
+    pub const FIFTH: Self = Self(5);
     /// The highest version that this release can follow.
-    pub const NEWEST: Self = Self::FOURTH;
+    pub const NEWEST: Self = Self::FIFTH;
 
     /// Returns the name of the role that keeps a cluster from rising above this version.
     pub fn hold_role(self) -> String {

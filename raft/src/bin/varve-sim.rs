@@ -228,6 +228,12 @@ fn find_mutations(arguments: &Arguments, name: &str) -> bool {
         // This bug shows only when members leave, and rarely.
         let profile = match mutation {
             Mutation::UnsettledCommit => arguments.profile.or(Some(Profile::Membership)),
+            // Only this profile has the rules that these break.
+            Mutation::AbandonedSent
+            | Mutation::OvertakenRepeated
+            | Mutation::LostWritesFillWindow
+            | Mutation::ArrivingBytesUnheard
+            | Mutation::LeasesAgeWithoutQuorum => arguments.profile.or(Some(Profile::BadLinks)),
             // This one shows when a leader is cut off from the others but not from a client.
             Mutation::DeposedRenewal => arguments.profile.or(Some(Profile::Network)),
             _ => arguments.profile,

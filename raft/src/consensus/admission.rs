@@ -206,7 +206,7 @@ impl Replica {
     fn has_room(&self) -> bool {
         let voters = self.raft.membership.voters();
         let window = self.raft.settings.max_pending_bytes / WINDOW_DIVISOR / voters.count().max(1);
-        self.proposals.pending().1 + self.admission.applying_bytes <= window
+        self.proposals.window_bytes() + self.admission.applying_bytes <= window
     }
 
     /// Refuses proposals that have waited too long, and dropped ones after half that time. Visiting

@@ -96,7 +96,7 @@ impl CommittedEntries {
         &mut self,
         entries: Vec<Entry>,
         log: &mut RaftLog,
-        mut parts: impl FnMut(&Entry) -> (Responders, Option<ToChange>, Option<Stages>),
+        mut parts: impl FnMut(&Entry) -> (Responders, Option<Box<ToChange>>, Option<Stages>),
     ) {
         let Some(last) = entries.last().map(|entry| entry.index) else {
             return;

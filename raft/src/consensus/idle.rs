@@ -19,7 +19,7 @@ impl Replica {
         let interval = self.raft.settings.heartbeat_ticks;
         let until_due = if self.raft.is_leader() {
             let until_heartbeat = interval.saturating_sub(raft.heartbeat_elapsed() as u64);
-            until_heartbeat.min(self.lessor.ticks_until_due(self.raft.tick))
+            until_heartbeat.min(self.lessor.ticks_until_due())
         } else {
             // The next heartbeat usually wakes it first.
             (interval + interval / 2).saturating_sub(raft.election_elapsed as u64)

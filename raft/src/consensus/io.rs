@@ -35,7 +35,9 @@ pub(crate) enum TurnInput {
         from: u64,
         bytes: Bytes,
     },
-    /// The transport reports that a member is unreachable.
+    /// Bytes of a member's message arrive, but the message is not complete yet.
+    Arriving(u64),
+    /// The transport reports that a member is unreachable, or that messages to it may be lost.
     Unreachable(u64),
     /// The connection to a member has broken, and its host refuses a new one.
     Down(u64),
@@ -124,7 +126,7 @@ pub(crate) struct ToApply {
     /// The responders of its proposals. Empty if another member proposed them.
     pub(crate) responders: Responders,
     /// Set if the entry changes the membership.
-    pub(crate) change: Option<ToChange>,
+    pub(crate) change: Option<Box<ToChange>>,
     /// Set if this member proposed it.
     pub(crate) stages: Option<Stages>,
 }

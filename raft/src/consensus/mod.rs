@@ -8,6 +8,7 @@
 //! | [`admission`] | writes of this member's clients that wait for room in the log |
 //! | [`proposals`] | writes of this member's clients until they are committed |
 //! | [`backpressure`] | proposals of other members until the log has room for them |
+//! | [`flow_control`] | how many appends may be on their way to each follower |
 //! | [`read_index`] | linearizable reads until they may be served |
 //! | [`early_commit`] | what the followers know of commits |
 //! | [`quick_election`] | the election after the leader's process has ended |
@@ -34,6 +35,7 @@ mod backpressure;
 mod committed;
 pub(crate) mod early_commit;
 mod elections;
+mod flow_control;
 mod health;
 mod idle;
 pub(crate) mod io;

@@ -24,7 +24,7 @@ impl Replica {
         if self.raft.membership.is_removed(from) || is_out || is_strange {
             return;
         }
-        self.raft.heard_of(from);
+        self.raft.message_arrived(from);
         if let Err(reason) = self.take_message(from, bytes)
             && self.raft.tick >= self.quiet_until
         {
@@ -69,7 +69,7 @@ impl Replica {
                 taken.map_err(unreadable)?;
             }
             Some(&wire::REPORT) => {
-                let taken = self.leadership.message(&self.raft, from, bytes);
+                let taken = self.leadership.message(&mut self.raft, from, bytes);
                 taken.map_err(unreadable)?;
             }
             Some(&wire::PROBE) => {}
@@ -127,7 +127,7 @@ impl Replica {
             MessageType::MsgAppend | MessageType::MsgHeartbeat => {
                 self.leaders_commit = self.leaders_commit.max(message.commit);
             }
-            MessageType::MsgAppendResponse => self.raft.pace_appends(message.from),
+            MessageType::MsgAppendResponse => return self.raft.append_answered(message),
             _ => {}
         }
         self.raft.ignore(|raw| raw.step(message));

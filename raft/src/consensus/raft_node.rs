@@ -6,19 +6,19 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use raft::eraftpb::{ConfState, Entry, HardState, Message, MessageType};
-use raft::{INVALID_ID, ProgressState, RawNode, StateRole};
+use raft::{INVALID_ID, RawNode, StateRole};
 use varve_engine::mutations::{Mutation, is_on};
-use varve_engine::wal::FIRST_MAX_PAYLOAD_BYTES;
 use varve_types::ClusterVersion;
 
+use super::flow_control::Flow;
 use super::{elections, raft_logger};
 use crate::error::RaftError;
 use crate::log::RaftLog;
 use crate::log::entry;
 use crate::membership::Membership;
 use crate::tuning::{
-    MAX_APPENDS_IN_FLIGHT, MAX_LONG_APPENDS_IN_FLIGHT, MAX_PROMOTION_LAG, MAX_TERM_STEP,
-    MIN_ISOLATION_UNIT_MICROS, STEP_ASIDE_ELECTION_TENTHS,
+    MAX_APPENDS_IN_FLIGHT, MAX_PROMOTION_LAG, MAX_TERM_STEP, MIN_ISOLATION_UNIT_MICROS,
+    STEP_ASIDE_ELECTION_TENTHS,
 };
 
 /// Settings of a replica, in ticks and bytes.
@@ -85,7 +85,9 @@ pub(crate) struct RaftNode {
     pub(crate) outbox: Vec<(u64, Bytes)>,
     /// The tick at which each member was last heard of.
     heard: BTreeMap<u64, u64>,
-    /// Members that the transport has failed to reach since then.
+    /// The tick since which a long message of each member is arriving, if one is.
+    arriving: BTreeMap<u64, u64>,
+    /// Members that the transport has failed to reach since they were last heard of.
     unreachable: BTreeSet<u64>,
     /// Those of them whose host has refused a connection.
     down: BTreeSet<u64>,
@@ -93,8 +95,8 @@ pub(crate) struct RaftNode {
     pub(super) announcement: Announcement,
     /// The tick until which this member wants another one to lead.
     aside_until: u64,
-    /// The tick at which this leader last repeated its probe of each member.
-    probed: BTreeMap<u64, u64>,
+    /// The pace of this leader's appends to each member.
+    pub(super) flows: BTreeMap<u64, Flow>,
 }
 
 impl RaftNode {
@@ -148,11 +150,12 @@ impl RaftNode {
             applied,
             outbox: Vec::new(),
             heard: BTreeMap::new(),
+            arriving: BTreeMap::new(),
             unreachable: BTreeSet::new(),
             down: BTreeSet::new(),
             announcement: Announcement::default(),
             aside_until: 0,
-            probed: BTreeMap::new(),
+            flows: BTreeMap::new(),
         })
     }
 
@@ -296,55 +299,6 @@ impl RaftNode {
         self.raw.raft.step(message)
     }
 
-    /// Limits the appends to a follower by how much it lacks. After its acknowledgement raft-rs sends
-    /// all that it may as one message, and a link drops a message that is too long.
-    pub(super) fn pace_appends(&mut self, id: u64) {
-        let Some(next) = self.raw.raft.prs().get(id).map(|it| it.next_idx) else {
-            return;
-        };
-        let log = self.raw.store();
-        let is_near = log.has_at_most(next, (MAX_LONG_APPENDS_IN_FLIGHT as u64) << 20);
-        let mut coming = (next..)
-            .map_while(|index| log.slot(index))
-            .take(MAX_APPENDS_IN_FLIGHT);
-        let appends = if is_near {
-            MAX_APPENDS_IN_FLIGHT
-        } else if coming.any(|slot| slot.bytes as usize > FIRST_MAX_PAYLOAD_BYTES) {
-            1
-        } else {
-            MAX_LONG_APPENDS_IN_FLIGHT
-        };
-        self.raw.raft.adjust_max_inflight_msgs(id, appends);
-    }
-
-    /// Steps the answer to a heartbeat. If a probe of its sender has no answer yet, raft-rs would repeat
-    /// that append of up to 1 MiB. Each round of reads has a heartbeat, so only some answers may do that.
-    pub(super) fn heartbeat_answered(&mut self, answer: Message) {
-        let id = answer.from;
-        let progress = self.raw.raft.mut_prs().get_mut(id);
-        let Some(probe) = progress.filter(|it| it.state == ProgressState::Probe && it.paused)
-        else {
-            return self.ignore(|raw| raw.step(answer));
-        };
-        let interval = self.settings.heartbeat_ticks.div_ceil(2);
-        if self
-            .probed
-            .get(&id)
-            .is_none_or(|last| last + interval <= self.tick)
-        {
-            self.probed.insert(id, self.tick);
-            return self.ignore(|raw| raw.step(answer));
-        }
-        // This is the only state in which raft-rs sends nothing.
-        probe.state = ProgressState::Snapshot;
-        self.ignore(|raw| raw.step(answer));
-        let progress = self.raw.raft.mut_prs().get_mut(id);
-        if let Some(probe) = progress.filter(|it| it.state == ProgressState::Snapshot) {
-            probe.state = ProgressState::Probe;
-            probe.pause();
-        }
-    }
-
     /// Lets this member prefer any other leader for a while. [`super::leadership`] acts on it.
     pub(super) fn step_aside(&mut self) {
         self.aside_until = self.tick + self.settings.election_tenths(STEP_ASIDE_ELECTION_TENTHS);
@@ -354,11 +308,40 @@ impl RaftNode {
         self.tick < self.aside_until
     }
 
+    /// Notes that a whole message of a member has arrived.
+    pub(super) fn message_arrived(&mut self, id: u64) {
+        self.arriving.remove(&id);
+        self.heard_of(id);
+    }
+
     /// Notes a sign of life from a member.
-    pub(super) fn heard_of(&mut self, id: u64) {
+    fn heard_of(&mut self, id: u64) {
         self.heard.insert(id, self.tick);
         if self.unreachable.remove(&id) {
             self.down.remove(&id);
+        }
+    }
+
+    /// Notes that a long message of a member arrives. Its heartbeats, or its answers to them, wait behind
+    /// that message, so the bytes count in their place.
+    pub(super) fn bytes_arrive(&mut self, id: u64) {
+        let is_other_member = id != self.own_id() && self.membership.get(id).is_some();
+        if !is_other_member || is_on(Mutation::ArrivingBytesUnheard) {
+            return;
+        }
+        self.arriving.entry(id).or_insert(self.tick);
+        self.heard_of(id);
+        self.note_active(id);
+        if id == self.leader() {
+            self.raw.raft.election_elapsed = 0;
+        }
+    }
+
+    /// Counts a member for the quorum that a leader must hear to lead on. Only liveness depends on that:
+    /// no read trusts it.
+    pub(super) fn note_active(&mut self, id: u64) {
+        if let Some(progress) = self.raw.raft.mut_prs().get_mut(id) {
+            progress.recent_active = true;
         }
     }
 
@@ -366,6 +349,7 @@ impl RaftNode {
     pub(super) fn unreachable(&mut self, id: u64) {
         if self.heard.contains_key(&id) {
             self.unreachable.insert(id);
+            self.flows.entry(id).or_default().note_loss();
         }
         self.raw.report_unreachable(id);
     }
@@ -388,6 +372,22 @@ impl RaftNode {
     /// Returns whether another member was heard of within so many ticks.
     pub(super) fn is_heard(&self, id: u64, ticks: u64) -> bool {
         self.heard.get(&id).is_some_and(|at| at + ticks > self.tick)
+    }
+
+    /// Returns whether one message of a member has been arriving for so many ticks, and still is.
+    pub(super) fn awaits_long_message(&self, ticks: u64) -> bool {
+        let mut arriving = self.arriving.iter();
+        arriving.any(|(id, since)| since + ticks <= self.tick && self.is_heard(*id, ticks))
+    }
+
+    /// Returns whether a leader has heard a quorum within so many ticks, or a follower its leader.
+    pub(super) fn hears_quorum(&self, ticks: u64) -> bool {
+        if !self.is_leader() {
+            return self.is_heard(self.leader(), ticks);
+        }
+        let voters = || self.membership.voters();
+        let heard = voters().filter(|it| it.id == self.own_id() || self.is_heard(it.id, ticks));
+        2 * heard.count() > voters().count()
     }
 
     /// Returns whether a member was heard of within an election timeout, and the transport has not
@@ -413,7 +413,8 @@ impl RaftNode {
         self.heard.retain(|id, _| membership.get(*id).is_some());
         self.unreachable.retain(|id| self.heard.contains_key(id));
         self.down.retain(|id| self.heard.contains_key(id));
-        self.probed.retain(|id, _| membership.get(*id).is_some());
+        self.arriving.retain(|id, _| self.heard.contains_key(id));
+        self.flows.retain(|id, _| membership.get(*id).is_some());
         self.membership = membership;
     }
 

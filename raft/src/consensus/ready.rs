@@ -161,6 +161,7 @@ impl Replica {
                 responder: reconfiguration.committed(&tagged, own_id),
                 tagged,
             });
+            let change = change.map(Box::new);
             // The state machine reports an entry that cannot be read.
             let header = is_proposal(entry).then(|| entry::decode(&entry.data).ok());
             let Some((header, _)) = header.flatten() else {

@@ -156,7 +156,8 @@ impl Replica {
             TurnInput::Leases(request) => self.lessor.request(&self.raft, request),
             TurnInput::AwaitRefusal(responder) => self.await_refusal.push(responder),
             TurnInput::Peer { from, bytes } => self.peer_message(from, &bytes),
-            TurnInput::Unreachable(id) => self.raft.unreachable(id),
+            TurnInput::Arriving(id) => self.raft.bytes_arrive(id),
+            TurnInput::Unreachable(id) => self.unreachable(id),
             TurnInput::Down(id) => self.peer_down(id),
             TurnInput::Persisted {
                 ticket,
@@ -275,6 +276,9 @@ impl Replica {
         if self.is_isolated {
             self.lessor.refuse_all(ApiError::NoLeader);
         }
+        if self.refusal().is_some() {
+            self.leadership.note_outage(&self.raft);
+        }
         if self.refusal().is_some() && !was_refusing {
             self.refuse_unadmitted(u64::MAX, ApiError::NoLeader);
             self.proposals.give_up();
@@ -282,9 +286,17 @@ impl Replica {
         }
     }
 
+    fn unreachable(&mut self, id: u64) {
+        self.raft.unreachable(id);
+        // A leader that this member has forgotten can come back in the same term.
+        if [id, raft::INVALID_ID].contains(&self.raft.leader()) {
+            self.proposals.doubt_sent();
+        }
+    }
+
     fn peer_down(&mut self, id: u64) {
         self.raft.peer_down(id);
-        self.leadership.peer_down(id);
+        self.leadership.peer_down(&self.raft, id);
         let is_fit = self.raft.raw.raft.promotable() && self.refusal().is_none();
         self.quick_election.peer_down(&mut self.raft, id, is_fit);
     }
@@ -330,7 +342,7 @@ impl Replica {
     ) {
         self.reconfiguration.applied(&mut self.raft, changes);
         if !changes.is_empty() {
-            self.lessor.members_changed(&self.raft);
+            self.lessor.members_changed();
         }
         if let Some(membership) = membership {
             let is_removed = membership.is_removed(self.raft.own_id());

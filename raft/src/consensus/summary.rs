@@ -42,6 +42,7 @@ impl Replica {
             quick_elections: self.quick_election.count,
             hand_overs: self.leadership.hand_overs,
             is_isolated: self.is_isolated,
+            had_outage: self.leadership.had_outage(raft),
             is_quorum_down: raft.is_quorum_down(),
             log_waits_ticks: self.health.log_waited(raft.tick),
             is_disk_stuck: self.health.is_log_stuck(),

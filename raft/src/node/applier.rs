@@ -13,6 +13,7 @@ use varve_types::ApiError;
 use crate::consensus::io::{ApplyJob, TurnInput};
 use crate::data_dir::meta;
 use crate::error::RaftError;
+use crate::node::recent_history::RecentHistory;
 use crate::node::shared::{Current, Shared};
 use crate::node::state_machine::{AppliedBatch, StateMachine};
 use crate::responder::Responder;
@@ -27,6 +28,7 @@ pub(crate) struct AppliedMember {
     surveys: Vec<Responder<()>>,
     /// Callers waiting for physical compaction.
     compactions: Vec<Responder<()>>,
+    recent_history: RecentHistory,
     /// Since when compacted history is only kept for readers.
     kept_since: Option<Instant>,
     /// Callers waiting for the vacuum in progress.
@@ -42,6 +44,7 @@ impl AppliedMember {
     pub(crate) fn new(state_machine: StateMachine, shared: Arc<Shared>) -> Self {
         Self {
             state_machine,
+            recent_history: RecentHistory::new(shared.view().compacted()),
             shared,
             surveys: Vec::new(),
             compactions: Vec::new(),
@@ -117,6 +120,21 @@ impl AppliedMember {
             }
         }
         self.refuse_vacuums(ApiError::NoSpace);
+    }
+
+    /// Returns the oldest revision to keep for watches that another member may send here. Nothing is
+    /// kept for them if the disk is full, or if a caller waits for the space.
+    fn oldest_to_resume(&mut self, now: Instant) -> i64 {
+        let shared = &self.shared;
+        let compacted = shared.view().compacted();
+        let is_space_wanted = !self.compactions.is_empty()
+            || !self.next_vacuum.is_empty()
+            || shared.is_store_full.load(Ordering::Relaxed)
+            || shared.is_on_reserve.load(Ordering::Relaxed);
+        if is_space_wanted || shared.decides_alone() {
+            self.recent_history = RecentHistory::new(compacted);
+        }
+        self.recent_history.oldest_needed(compacted, now)
     }
 
     fn note_room(&self) {
@@ -196,7 +214,8 @@ impl Machine for AppliedMember {
                 responder.respond(Ok(()));
             }
         }
-        let more = match self.state_machine.tidy(now, is_idle) {
+        let oldest = self.oldest_to_resume(now);
+        let more = match self.state_machine.tidy(now, is_idle, oldest) {
             Err(error) if error.is_no_space() => {
                 self.refuse_vacuums(ApiError::NoSpace);
                 return Err(error);

@@ -146,6 +146,12 @@ impl NodeHandle {
         }
     }
 
+    /// Takes the transport's report that bytes of a long message from a member arrive. That member then
+    /// does not count as silent. Report it about once in a heartbeat interval.
+    pub fn peer_is_sending(&self, id: u64) {
+        self.shared.input(TurnInput::Arriving(id));
+    }
+
     /// Takes the transport's report that a member is unreachable, or that messages to it were
     /// dropped.
     pub fn peer_unreachable(&self, id: u64) {
@@ -315,8 +321,15 @@ impl NodeHandle {
         self.shared.refuses_requests()
     }
 
-    /// Returns whether the hosts of so many voters refuse connections that the rest are no quorum. No
-    /// other member takes writes then, unless a firewall does the refusing.
+    /// Returns whether this member or another voter was cut off, stalled or stopped within the last 5 s.
+    /// The watches that such a member has ended may resume in history that was compacted meanwhile, so
+    /// the members of a cluster keep that history for as long.
+    pub fn had_outage(&self) -> bool {
+        self.shared.had_outage()
+    }
+
+    /// Returns whether the hosts of so many voters refuse connections that the rest are no quorum. A
+    /// firewall or a proxy may do the refusing, while the other members go on.
     pub fn is_quorum_down(&self) -> bool {
         self.shared.is_quorum_down()
     }

@@ -29,6 +29,7 @@ pub(crate) mod offline;
 mod open_batch;
 pub(crate) mod parts;
 mod polling;
+mod recent_history;
 pub(crate) mod shared;
 pub(crate) mod snapshot_receiver;
 pub(crate) mod state_machine;

@@ -56,6 +56,7 @@ pub fn open_stopped(config: &Config) -> Result<(Store, u64), RaftError> {
             tagged,
             responder: None,
         });
+        let change = change.map(Box::new);
         let job = ApplyJob::Entry(ToApply {
             index,
             term: entry.term,

@@ -109,6 +109,7 @@ struct SharedStatus {
     must_heal: AtomicBool,
     is_store_stuck: AtomicBool,
     refuses_requests: AtomicBool,
+    had_outage: AtomicBool,
     is_quorum_down: AtomicBool,
 }
 
@@ -204,6 +205,7 @@ impl Shared {
         flag(&own.must_heal, status.must_heal);
         flag(&own.is_removed, status.is_removed);
         flag(&own.refuses_requests, status.refuses_requests);
+        flag(&own.had_outage, status.had_outage);
         flag(&own.is_quorum_down, status.is_quorum_down);
         set(&own.doubted_remover, status.doubted_remover);
         // Must be visible before any message of this turn leaves; see `NodeHandle::read`.
@@ -287,6 +289,10 @@ impl Shared {
 
     pub(crate) fn refuses_requests(&self) -> bool {
         self.status.refuses_requests.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn had_outage(&self) -> bool {
+        self.status.had_outage.load(Ordering::Relaxed)
     }
 
     pub(crate) fn is_quorum_down(&self) -> bool {

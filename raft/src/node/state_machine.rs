@@ -427,12 +427,18 @@ impl StateMachine {
         &**self.store.backend()
     }
 
-    /// Makes one step of compaction or vacuum, as [`Store::tidy`].
-    pub(crate) fn tidy(&mut self, now: Instant, is_idle: bool) -> Result<bool, RaftError> {
+    /// Makes one step of compaction or vacuum, as [`Store::tidy`]. Keeps the history from `oldest` on,
+    /// and that of the readers.
+    pub(crate) fn tidy(
+        &mut self,
+        now: Instant,
+        is_idle: bool,
+        oldest: i64,
+    ) -> Result<bool, RaftError> {
         let view = self.store.view();
         let is_compacted = view.compaction_pending();
         if is_compacted {
-            let mut needed = self.watchers.oldest_needed(view.compacted(), now);
+            let mut needed = oldest.min(self.watchers.oldest_needed(view.compacted(), now));
             if needed < view.compacted() {
                 let bytes = self.membership.quota_bytes().max(MIN_READER_HISTORY_BYTES);
                 needed = view.oldest_within(needed, bytes)?;

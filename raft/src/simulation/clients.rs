@@ -8,16 +8,23 @@ use super::event::Event;
 use super::history::{Action, Condition, Operation, Outcome};
 use super::plan::Profile;
 use super::requests;
+use super::schedule::Micros;
 use super::script::Step;
 use super::world::World;
 
 /// The clients share this many connections to a member, so that their writes are pipelined.
 const CONNECTIONS: usize = 3;
 
+/// The deadline of an impatient client. It is shorter than an election.
+const SHORT_TIMEOUT_US: Micros = 300_000;
+
 impl World {
     /// Plans when the members' answers reach their clients.
     pub(super) fn deliver_answers(&mut self) {
         for (operation, outcome) in self.answers.take() {
+            if matches!(outcome, Outcome::Refused(ApiError::Timeout)) {
+                self.count("abandoned write left out");
+            }
             let outcome = Box::new(outcome);
             self.after_about(self.plan.latency_us, Event::Response(operation, outcome));
         }
@@ -51,8 +58,19 @@ impl World {
         let life = self.hosts[&member].lives;
         let request = Event::Request(operation, member, life);
         self.after_about(self.plan.latency_us, request);
-        self.schedule
-            .after(self.plan.request_timeout_us, Event::GiveUp(operation));
+        let timeout = match self.plan.profile.impatience_interval() {
+            Some(interval) if operation.is_multiple_of(interval) => SHORT_TIMEOUT_US,
+            _ => self.plan.request_timeout_us,
+        };
+        self.schedule.after(timeout, Event::GiveUp(operation));
+    }
+
+    /// Lets a client stop waiting for an operation. Its member can see that.
+    pub(super) fn give_up(&mut self, operation: usize) {
+        if self.operations[operation].returned.is_none() {
+            self.callers.give_up(operation);
+            self.response(operation, Outcome::Unknown);
+        }
     }
 
     /// Delivers a request to its member.
@@ -66,6 +84,7 @@ impl World {
         };
         let action = &self.operations[number].action;
         let connection = (self.client_of[number] % CONNECTIONS) as u64;
+        let caller = (connection, self.callers.abandoned(number));
         let deletes = |step: &Step| matches!(step, Step::Delete { .. });
         match action {
             _ if action.is_serializable() => {
@@ -77,12 +96,12 @@ impl World {
                 let answers = self.answers.clone();
                 let action = action.clone();
                 requests::announce(&node.handle, steps, move |surveyed| match surveyed {
-                    Ok(()) => requests::send(&handle, connection, number, &action, &answers),
+                    Ok(()) => requests::send(&handle, caller, number, &action, &answers),
                     Err(error) => answers.push((number, Outcome::NotDone(error))),
                 });
             }
             _ => {
-                requests::send(&node.handle, connection, number, action, &self.answers);
+                requests::send(&node.handle, caller, number, action, &self.answers);
                 if action.is_write() {
                     let pipeline = self.pipelines.entry((member, life, connection));
                     pipeline.or_default().push(number);
@@ -109,6 +128,7 @@ impl World {
         self.clients[client].waits_for = None;
         let is_done = !matches!(outcome, Outcome::Unknown | Outcome::NotDone(_));
         if is_done && self.operations[number].action.is_write() {
+            self.callers.acknowledge(number);
             let now = self.schedule.now();
             let term = self.invariants.terms_led();
             self.sessions.promises.served(now, term);

@@ -3,13 +3,16 @@
 use raft::eraftpb::MessageType;
 
 use super::event::Event;
-use super::network::Packet;
+use super::network::{Link, Packet};
 use super::node::{SimNode, SimTransfer};
 use super::nonsense::MAX_OVERHEARD;
 use super::world::World;
 use crate::consensus::io::TurnInput;
 use crate::transport::SnapshotStream;
 use crate::wire;
+
+/// The time between two reports that bytes of a long message arrive.
+const ARRIVAL_US: usize = 100_000;
 
 impl World {
     /// Sends a message and plans its arrival.
@@ -29,6 +32,8 @@ impl World {
         if let Ok(message) = wire::decode(&bytes) {
             let checked = self.invariants.sent(id, &message);
             self.require(checked);
+            let checked = self.callers.check_sent(id, &message);
+            self.require(checked);
             // A repeated proposal would be applied twice. Real transports deliver it once.
             may_repeat = message.get_msg_type() != MessageType::MsgPropose;
             let is_heartbeat = message.get_msg_type() == MessageType::MsgHeartbeat;
@@ -36,10 +41,14 @@ impl World {
                 self.pause_if_due(id);
             }
         }
+        let carried = self.network.transmit(link, now, bytes.len());
+        for at in carried.clone().step_by(ARRIVAL_US).skip(1) {
+            self.schedule.at(at, Event::Bytes(link));
+        }
         let packet = self.network.packet(link, life, to_life, bytes);
         let plan = &self.plan;
         let rng = &mut self.rng;
-        let arrivals = self.network.send(plan, rng, now, link, may_repeat);
+        let arrivals = self.network.send(plan, rng, carried.end, link, may_repeat);
         if arrivals.is_empty() && self.network.is_cut(link) && self.rng.chance(5) {
             self.input(id, TurnInput::Unreachable(to));
         }
@@ -66,6 +75,14 @@ impl World {
             return self.input(from, TurnInput::Removed { by: to });
         }
         self.with_node(to, |node| node.handle.peer_messages(from, [packet.bytes]));
+    }
+
+    /// Tells a member that a long message is on its way to it.
+    pub(super) fn bytes_arrive(&mut self, (from, to): Link) {
+        if self.node(from).is_some() && !self.network.is_cut((from, to)) {
+            self.count("long message heard");
+            self.with_node(to, |node| node.handle.peer_is_sending(from));
+        }
     }
 
     /// Begins a snapshot transfer.

@@ -1,5 +1,6 @@
 //! The events in the schedule.
 
+use super::bad_links::LinkStep;
 use super::failovers::Expectation;
 use super::history::Outcome;
 use super::network::{Link, Packet};
@@ -14,6 +15,8 @@ pub(super) enum Event {
     Turn(u64, u64),
     /// A message reaches its receiver.
     Arrival(Packet),
+    /// Some bytes of a long message reach its receiver.
+    Bytes(Link),
     /// A member tries to connect to one whose process has ended.
     Refused(Link),
     /// A log write is complete.
@@ -47,6 +50,8 @@ pub(super) enum Event {
     Repair(Repair),
     /// The time for the answer to a member's failure is over.
     Expect(u64, Expectation),
+    /// A fault of links goes on.
+    LinkStep(LinkStep),
     /// A member's process starts.
     Start(u64, u64),
     /// The operator changes the membership.
@@ -61,6 +66,7 @@ pub(super) enum Repair {
     /// A partition of these links ends.
     Links(Vec<Link>),
     LinkSpeed(Link),
+    LinkRate(Link),
     /// A member's disk has space again and returns no more errors.
     Disk(u64),
     DiskSpeed(u64),

@@ -3,7 +3,6 @@
 use std::hash::Hasher;
 
 use super::event::Event;
-use super::history::Outcome;
 use super::host::Host;
 use super::mechanisms;
 use super::plan::Profile;
@@ -42,7 +41,7 @@ impl World {
             let quiet = match self.plan.profile {
                 Profile::SlowDisks => 5 * SECOND,
                 Profile::StuckDisks | Profile::FullStores => 3 * SECOND,
-                Profile::Pauses | Profile::Failovers => 2 * SECOND,
+                Profile::Pauses | Profile::Failovers | Profile::BadLinks => 2 * SECOND,
                 _ => self.random_delay(self.plan.fault_us),
             };
             self.schedule.after(quiet, Event::Fault);
@@ -101,6 +100,7 @@ impl World {
                 self.check_defragmented(id);
             }
             Event::Arrival(packet) => self.arrival(packet),
+            Event::Bytes(link) => self.bytes_arrive(link),
             Event::Refused((from, to)) => self.connection_refused(from, to),
             Event::Stream(number) => self.stream(number),
             Event::Client(client) => self.client(client),
@@ -108,11 +108,12 @@ impl World {
             Event::Response(operation, outcome) => self.response(operation, *outcome),
             Event::SteadyWrite(id, gap) => self.steady_write(id, gap),
             Event::Session(session) => self.session(session),
-            Event::GiveUp(operation) => self.response(operation, Outcome::Unknown),
+            Event::GiveUp(operation) => self.give_up(operation),
             Event::Watch(watcher) => self.watch(watcher),
             Event::Fault => self.fault(),
             Event::Repair(repair) => self.repair(repair),
             Event::Expect(id, expectation) => self.expect(id, expectation),
+            Event::LinkStep(step) => self.take_link_step(step),
             Event::Start(id, life) => {
                 if self.hosts.get(&id).is_some_and(|host| host.lives == life) {
                     self.start(id);

@@ -38,6 +38,7 @@ impl World {
             Profile::FullStores => self.stall_one_store(leader.or(self.leader()).unwrap_or(id)),
             Profile::Pauses => self.pause_one(id),
             Profile::Failovers => self.fail_one(id),
+            Profile::BadLinks => self.spoil_links(id),
             Profile::Network => self.network_fault(id),
             Profile::Disks | Profile::Single => self.disk_fault(id),
             Profile::BitRot if self.rng.chance(25) => self.flip_bits(id),
@@ -54,7 +55,7 @@ impl World {
     fn network_fault(&mut self, id: u64) {
         let others: Vec<u64> = self.hosts.keys().copied().filter(|o| *o != id).collect();
         let long = self.random_delay(2 * SECOND);
-        match self.rng.below(11) {
+        match self.rng.below(12) {
             0 => self.cut_off(id, long),
             1 => {
                 self.count_fault("partition");
@@ -92,8 +93,8 @@ impl World {
             6 => {
                 self.count_fault("connections broken");
                 for other in others {
-                    self.network.break_connection((id, other));
-                    self.network.break_connection((other, id));
+                    self.reset((id, other));
+                    self.reset((other, id));
                     // A proxy or a firewall may refuse the next one.
                     if self.rng.chance(30) {
                         self.input(other, TurnInput::Down(id));
@@ -107,6 +108,13 @@ impl World {
                 for other in others {
                     let until = self.schedule.now() + self.random_delay(SECOND);
                     self.network.stall((other, id), until);
+                }
+            }
+            10 => {
+                self.count_fault("narrow link");
+                if let Some(other) = self.pick(&others) {
+                    let rate = 30_000 + self.rng.below(300_000);
+                    self.narrow((id, other), rate, long);
                 }
             }
             _ => {
@@ -297,6 +305,7 @@ impl World {
         match repair {
             Repair::Links(links) => self.network.restore(&links),
             Repair::LinkSpeed(link) => self.network.slow(link, 1),
+            Repair::LinkRate(link) => self.network.set_rate(link, None),
             Repair::Disk(id) => self.with_host(id, host::Host::repair_disk),
             Repair::DiskSpeed(id) => self.with_host(id, |host| host.disk_factor = 1),
         }

@@ -16,11 +16,11 @@ type Profiles = &'static [Profile];
 #[rustfmt::skip]
 const ANY: Profiles = &[
     Everything, Membership, Disks, Network, BitRot, Fair, Single, SlowDisks, StuckDisks, FullStores, Pauses,
-    Failovers,
+    Failovers, BadLinks,
 ];
 #[rustfmt::skip]
 const PEERS: Profiles =
-    &[Everything, Membership, Disks, Network, BitRot, Fair, SlowDisks, StuckDisks, FullStores, Pauses, Failovers];
+    &[Everything, Membership, Disks, Network, BitRot, Fair, SlowDisks, StuckDisks, FullStores, Pauses, Failovers, BadLinks];
 /// Leaders change, and followers lag.
 const OUTAGES: Profiles = &[Everything, Membership, Disks, Network, BitRot, StuckDisks];
 
@@ -41,6 +41,7 @@ const GAUGED: &[(&str, Profiles, Gauge)] = &[
     ("election after a broken connection", &[Everything, Disks, Network, Failovers], |node| get(&node.metrics().quick_elections)),
     ("leadership offered to a better member", &[Everything, Network, StuckDisks, Failovers], |node| get(&node.metrics().hand_overs)),
     ("isolation noticed", &[Everything, Network, Failovers], |node| node.replica().status().is_isolated.into()),
+    ("history kept for resumed watches", &[Everything, Network, Failovers], |node| has_resumable_history(node).into()),
     ("stuck disk noticed", &[Everything, Disks, StuckDisks], |node| get(&node.metrics().disk_stalls)),
     ("stuck store noticed", &[Everything, Disks, FullStores], |node| node.replica().status().is_store_stuck.into()),
     ("backlog reached its limit", OUTAGES, |node| (!node.replica().takes_entries()).into()),
@@ -77,6 +78,9 @@ const COUNTED: &[(&str, Profiles)] = &[
         ],
     ),
     ("write refused by the window", OUTAGES),
+    ("abandoned write left out", &[Everything, Network, BadLinks]),
+    ("write passed after a reset", &[BadLinks]),
+    ("long message heard", &[BadLinks]),
     (
         "start from a summary of the log",
         &[Everything, Disks, Single],
@@ -103,6 +107,12 @@ fn has_unknown_time(node: &SimNode) -> bool {
     let view = node.view();
     let has_time = |revision| view.time_of(revision).is_ok_and(|time| time.is_some());
     !has_time(view.revision()) && has_time(view.revision() - 1)
+}
+
+/// Returns whether a watch could resume before the compacted revision, after an outage.
+fn has_resumable_history(node: &SimNode) -> bool {
+    let view = node.view();
+    node.handle.had_outage() && view.resumed(view.compacted() - 2).compacted() < view.compacted()
 }
 
 fn get(counter: &AtomicU64) -> u64 {

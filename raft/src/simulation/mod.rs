@@ -14,13 +14,13 @@
 //! | time | `schedule`, `event`, `event_loop` |
 //! | machines: disks, clocks, starts, crashes | `host`, `lifecycle` |
 //! | connections between members | `network`, `delivery` |
-//! | clients and their requests | `clients`, `requests`, `script` |
+//! | clients and their requests | `clients`, `callers`, `requests`, `script` |
 //! | clients with leases and a lock | `sessions` |
 //! | watchers | `watchers` |
 //! | slow readers that hold history | `readers` |
 //! | an operator who changes the membership, sets quotas and holds the cluster version | `operator` |
 //! | incremental backups, defragmentation | `maintenance` |
-//! | faults, and the size and speed of everything | `faults`, `failovers`, `nonsense`, `pauses`, `stuck_disks`, `plan` |
+//! | faults, and the size and speed of everything | `faults`, `failovers`, `bad_links`, `nonsense`, `pauses`, `stuck_disks`, `plan` |
 //!
 //! # Checks
 //!
@@ -42,6 +42,9 @@
 //! - A leader whose log hangs, or whose store hangs or is full, stops leading (`stuck_disks`).
 //! - While a quorum works, the clients of each healthy member complete writes (`progress`).
 //! - A single failure of a leader, a disk or a link fails no write at another member (`failovers`).
+//! - Narrow links move no leader, a reset delays no later write, and time without a quorum ends no
+//!   lease that is renewed (`bad_links`).
+//! - No member sends a write after its client has given up, or after a later one took effect (`callers`).
 //! - The entries that a member holds for its disk are bounded (`invariants`).
 //!
 //! At the end, `verdict` repairs everything. The cluster must answer again, all members must
@@ -80,6 +83,8 @@
 //! 2. Prove that it works: add a deliberate bug to `varve_engine::mutations` and its list `ALL`,
 //!    and run `varve-sim --mutation NAME` in a build with the feature `mutations`.
 
+mod bad_links;
+mod callers;
 mod clients;
 mod delivery;
 mod event;

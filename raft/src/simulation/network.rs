@@ -3,15 +3,17 @@
 //! A connection keeps the order of its messages. It loses some and delivers some twice in a row.
 //! When it breaks, all messages in flight are lost. Each connection has its own delays, so messages
 //! of different members overtake each other. A connection can also stall, and so do those to a
-//! paused process. Their messages then arrive late, in bursts, and none is lost.
+//! paused process. Their messages then arrive late, in bursts, and none is lost. A narrow connection
+//! carries one message after the other, at its rate.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use bytes::Bytes;
 use varve_engine::disk::sim::Rng;
 
 use super::plan::RunPlan;
-use super::schedule::Micros;
+use super::schedule::{Micros, SECOND};
 
 /// The longest time between two bursts of a connection that has stalled.
 const BURST_GAP_US: Micros = 2_000;
@@ -29,6 +31,10 @@ struct SimConnection {
     factor: u64,
     /// Until then it stalls, or delivers messages that a stall has delayed.
     stalled_until: Micros,
+    /// Its rate in bytes a second, while it is narrow.
+    rate: Option<u64>,
+    /// Until then it carries the bytes of earlier messages.
+    busy_until: Micros,
 }
 
 #[derive(Default)]
@@ -66,7 +72,20 @@ impl Network {
         }
     }
 
-    /// Sends a message. Returns when it arrives: once, twice, or not at all.
+    /// Returns the time in which a connection carries a message of so many bytes.
+    pub(super) fn transmit(&mut self, link: Link, now: Micros, bytes: usize) -> Range<Micros> {
+        let connection = self.connections.entry(link).or_default();
+        let start = now.max(connection.busy_until);
+        let long = connection.rate.map_or(0, |it| bytes as u64 * SECOND / it);
+        connection.busy_until = start + long;
+        start..start + long
+    }
+
+    pub(super) fn set_rate(&mut self, link: Link, bytes_per_second: Option<u64>) {
+        self.connections.entry(link).or_default().rate = bytes_per_second;
+    }
+
+    /// Sends a message whose last byte leaves `now`. Returns when it arrives: once, twice, or not at all.
     pub(super) fn send(
         &mut self,
         plan: &RunPlan,
@@ -167,6 +186,7 @@ impl Network {
         self.cut.clear();
         for connection in self.connections.values_mut() {
             connection.factor = 1;
+            connection.rate = None;
         }
     }
 }

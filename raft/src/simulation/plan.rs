@@ -35,12 +35,14 @@ pub enum Profile {
     Crowded,
     /// One failure at a time, which only that member's clients may notice: of a process, a disk or links
     Failovers,
+    /// One fault of links at a time: they become narrow, are reset, or are all cut
+    BadLinks,
 }
 
 impl Profile {
     /// Returns the profile of a seed. The ones with many kinds of faults come up most often.
     pub(super) fn of(seed: u64) -> Self {
-        const BY_SEED: [Profile; 19] = [
+        const BY_SEED: [Profile; 21] = [
             Profile::Everything,
             Profile::Membership,
             Profile::Disks,
@@ -60,14 +62,29 @@ impl Profile {
             Profile::Failovers,
             Profile::Network,
             Profile::Failovers,
+            Profile::BadLinks,
+            Profile::BadLinks,
         ];
         BY_SEED[(seed % BY_SEED.len() as u64) as usize]
     }
 
-    /// Returns whether all members run, and all messages arrive soon.
-    pub(super) fn is_connected(self) -> bool {
+    /// Returns whether no member is down or cut off while the others go on. Then a lease must live for as
+    /// long as its holder renews it.
+    pub(super) fn keeps_leases(self) -> bool {
         use Profile::*;
-        matches!(self, Fair | SlowDisks | StuckDisks | FullStores | Crowded)
+        matches!(
+            self,
+            Fair | SlowDisks | StuckDisks | FullStores | Crowded | BadLinks
+        )
+    }
+
+    /// Returns the number of operations of which one has a short deadline, if any has.
+    pub(super) fn impatience_interval(self) -> Option<usize> {
+        match self {
+            Self::BadLinks => Some(2),
+            Self::Everything | Self::Network | Self::Failovers => Some(8),
+            _ => None,
+        }
     }
 }
 
@@ -185,6 +202,15 @@ impl RunPlan {
                 tick_us: 20_000,
                 max_pending_bytes: 1 << 20,
                 think_us: self.think_us.max(30_000),
+                fault_us: 300_000,
+                ..self
+            },
+            // The usual load must fit a narrow link.
+            Profile::BadLinks => Self {
+                heartbeat_ticks: 5,
+                tick_us: 20_000,
+                max_pending_bytes: 1 << 20,
+                think_us: 100_000,
                 fault_us: 300_000,
                 ..self
             },

@@ -98,7 +98,7 @@ impl Promises {
         }
     }
 
-    /// Notes that a holder sends a keep-alive while all members are connected. If that is in time, the
+    /// Notes that a holder sends a keep-alive in a run that keeps leases. If that is in time, the
     /// lease must live on, however long the answer takes.
     pub(super) fn asked(&mut self, lease: i64, now: Micros, percent: u64) {
         if let Some(promise) = self.leases.get_mut(&lease)

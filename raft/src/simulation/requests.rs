@@ -133,10 +133,11 @@ pub(super) fn old_revisions(action: &Action) -> Vec<i64> {
     revisions
 }
 
-/// Sends a write or a linearizable read to a member. Writes take turns by `connection`.
+/// Sends a write or a linearizable read to a member. Writes take turns by `connection`, and
+/// `abandoned` says whether the client has given up.
 pub(super) fn send(
     node: &NodeHandle,
-    connection: u64,
+    (connection, abandoned): (u64, impl Fn() -> Vec<usize> + Send + 'static),
     number: usize,
     action: &Action,
     answers: &Answers,
@@ -145,7 +146,8 @@ pub(super) fn send(
     let sent = action.clone();
     if action.is_write() {
         let respond = move |answer| answers.push((number, outcome_of_write(&sent, answer)));
-        let proposal = Proposal::of(&command(action), Responder::new(respond));
+        let responder = Responder::new(respond).with_abandoned(abandoned);
+        let proposal = Proposal::of(&command(action), responder);
         return node.propose_for(connection, proposal);
     }
     node.read(Responder::new(move |answer| {

@@ -7,8 +7,8 @@
 //!
 //! [`super::promises`] checks:
 //!
-//! 1. A lease lives as long as its holder was told, by the fastest clock of the plan. While all
-//!    members are connected, it also lives while its keep-alive waits.
+//! 1. A lease lives as long as its holder was told, by the fastest clock of the plan. Unless a
+//!    member is down or cut off alone, it also lives while its keep-alive waits or is refused.
 //! 2. A lease without keep-alives ends soon after its time, as long as a leader serves.
 //! 3. Only the first client in the queue passes with its token, and tokens never decrease.
 
@@ -22,6 +22,7 @@ use varve_types::{
 
 use super::event::Event;
 use super::inbox::Inbox;
+use super::plan::Profile;
 use super::promises::{GUARDED, LATE_US, Promises, QUEUE};
 use super::requests;
 use super::schedule::{Micros, SECOND};
@@ -230,7 +231,7 @@ impl World {
             return;
         }
         promise.open += 1;
-        if self.plan.profile.is_connected() {
+        if self.plan.profile.keeps_leases() {
             let percent = 100 - self.plan.drift_percent;
             let promises = &mut self.sessions.promises;
             promises.asked(lease, self.schedule.now(), percent);
@@ -266,7 +267,9 @@ impl World {
         let key = queue_key(lease);
         match phase {
             ClientPhase::Grant => {
-                let ttl = 1 + self.rng.below(3);
+                // A second is too short for the time until members notice an outage. Nodes grant two.
+                let least = 1 + u64::from(self.plan.profile == Profile::BadLinks);
+                let ttl = least + self.rng.below(3);
                 let id = self.sessions.promises.begin(ttl * SECOND);
                 self.sessions.all[number].lease = id;
                 let ttl = ttl as i64;

@@ -179,6 +179,19 @@ fn single_failures_fail_no_write_at_other_members() {
     at_least(&report, &least);
 }
 
+#[test]
+fn bad_links_move_no_leader_end_no_lease_and_revive_no_write() {
+    let report = runs(Profile::BadLinks, 20);
+    let least = [
+        ("narrow links", 4),
+        ("long message heard", 100),
+        ("all links cut", 4),
+        ("write passed after a reset", 4),
+        ("abandoned write left out", 4),
+    ];
+    at_least(&report, &least);
+}
+
 /// Runs that found a bug once, each with that bug.
 #[test]
 fn seeds_that_failed_once() {

@@ -10,6 +10,8 @@ use parking_lot::Mutex;
 use varve_engine::disk::sim::Rng;
 use varve_engine::mvcc::{MvccError, Store};
 
+use super::bad_links::BadLinks;
+use super::callers::Callers;
 use super::event::Event;
 use super::history::{Ledger, Operation};
 use super::host::Host;
@@ -65,6 +67,8 @@ pub(super) struct World {
     pub(super) outcomes: Outcomes,
     pub(super) sessions: Sessions,
     pub(super) progress: Progress,
+    pub(super) callers: Callers,
+    pub(super) bad_links: BadLinks,
     pub(super) watchers: Vec<SimWatcher>,
     pub(super) backup: Option<Store>,
     pub(super) ledger: Ledger,
@@ -114,6 +118,8 @@ impl World {
             outcomes: Outcomes::default(),
             sessions: Sessions::default(),
             progress: Progress::default(),
+            callers: Callers::default(),
+            bad_links: BadLinks::default(),
             watchers: Vec::new(),
             backup: None,
             ledger: Ledger::default(),

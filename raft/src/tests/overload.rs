@@ -260,8 +260,8 @@ fn waiting_writes_learn_that_there_is_no_leader() {
 
 #[test]
 fn a_follower_that_is_far_behind_gets_the_log_in_parts() {
-    // No two of these entries share a message.
-    assert_eq!(parts_of(25, 600_000), [8, 8, 9]);
+    // No two of these entries share a message. The window grows with the acknowledged bytes.
+    assert_eq!(parts_of(25, 600_000), [1, 1, 1, 2, 2, 3, 5, 10]);
     assert_eq!(parts_of(3, 5 << 20), [1, 1, 1]);
 }
 

@@ -136,7 +136,13 @@ impl Scenario {
                 let value = Vec::new();
                 let answers = self.puts.clone();
                 let node = &self.actor(at).node;
-                requests::send(&node.handle, 0, 0, &Action::Put { key, value }, &answers);
+                requests::send(
+                    &node.handle,
+                    (0, Vec::new),
+                    0,
+                    &Action::Put { key, value },
+                    &answers,
+                );
             }
             ["add", name, "at", at] => {
                 let member = Member {

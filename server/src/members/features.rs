@@ -90,7 +90,7 @@ mod tests {
             early_compaction: true,
             auto_compaction: AutoCompaction::Revisions(9),
         };
-        let golden = "early-compaction\n{\"follows\":4,\"wishes\":{\"quotaBytes\":7,\
+        let golden = "early-compaction\n{\"follows\":5,\"wishes\":{\"quotaBytes\":7,\
             \"earlyCompaction\":true,\"autoCompaction\":{\"Revisions\":9}}}\n";
         assert_eq!(wishes.answer(), golden);
         for (body, follows, wishes) in [

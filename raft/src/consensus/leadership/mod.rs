@@ -24,7 +24,7 @@ use super::raft_node::RaftNode;
 use crate::membership::Member;
 use crate::tuning::{
     CUT_LINK_PACE, DAMAGE_PACE, HandOverPace, LEADERLESS_ELECTION_TENTHS, MAX_APPLY_GAP,
-    OFFER_ELECTION_TENTHS, PREFERENCE_PACE, REPORT_ELECTION_TENTHS,
+    OFFER_ELECTION_TENTHS, PREFERENCE_PACE, REPORT_ELECTION_TENTHS, WATCH_RESUME_PERIOD,
 };
 use peers::Peers;
 use policy::{Candidate, Reason};
@@ -46,6 +46,8 @@ pub(super) struct Leadership {
     last_offer: Option<u64>,
     /// The last tick at which this member had a leader.
     led_at: Option<u64>,
+    /// The last tick at which a member may have been sending its clients away.
+    outage_at: Option<u64>,
     /// The number of offers that this member has made.
     pub(super) hand_overs: u64,
 }
@@ -54,18 +56,35 @@ impl Leadership {
     /// Takes another member's report. Fails if it is malformed.
     pub(super) fn message(
         &mut self,
-        raft: &RaftNode,
+        raft: &mut RaftNode,
         from: u64,
         bytes: &[u8],
     ) -> Result<(), DecodeError> {
         let (report, hears) = Report::decode(bytes)?;
         self.peers.note(raft, from, report, hears);
+        if hears {
+            // It cannot answer heartbeats that wait behind a long append.
+            raft.note_active(from);
+        }
         Ok(())
     }
 
     /// Notes that a member's process has ended.
-    pub(super) fn peer_down(&mut self, id: u64) {
+    pub(super) fn peer_down(&mut self, raft: &RaftNode, id: u64) {
         self.peers.forget(id);
+        self.note_outage(raft);
+    }
+
+    /// Notes that this member or another one may be sending its clients away.
+    pub(super) fn note_outage(&mut self, raft: &RaftNode) {
+        self.outage_at = Some(raft.tick);
+    }
+
+    /// Returns whether a member may have sent its clients away within the last [`WATCH_RESUME_PERIOD`].
+    pub(super) fn had_outage(&self, raft: &RaftNode) -> bool {
+        let micros_since = |at| u128::from((raft.tick - at) * raft.settings.tick_micros);
+        self.outage_at
+            .is_some_and(|at| micros_since(at) < WATCH_RESUME_PERIOD.as_micros())
     }
 
     pub(super) fn leader_changed(&mut self, raft: &RaftNode) {
@@ -90,6 +109,9 @@ impl Leadership {
     pub(super) fn tick(&mut self, raft: &mut RaftNode, health: &Health) {
         if raft.leader() != INVALID_ID {
             self.led_at = Some(raft.tick);
+        }
+        if self.peers.has_failing_voter(raft) {
+            self.note_outage(raft);
         }
         let interval = raft.settings.election_tenths(REPORT_ELECTION_TENTHS);
         if raft.tick.is_multiple_of(interval) {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::report::Report;
+use super::report::{Condition, Report};
 use crate::consensus::raft_node::RaftNode;
 use crate::tuning::{DEAF_ELECTION_TENTHS, ISOLATION_ELECTION_TENTHS};
 
@@ -10,6 +10,8 @@ struct Peer {
     report: Report,
     /// The tick since which all its reports say that it does not hear this member.
     deaf_since: Option<u64>,
+    /// Whether any of its reports has said that it hears this member.
+    has_heard: bool,
 }
 
 /// The voters that have sent a report.
@@ -19,9 +21,14 @@ pub(super) struct Peers(BTreeMap<u64, Peer>);
 impl Peers {
     /// Takes the report of a member that `hears` this one, or does not.
     pub(super) fn note(&mut self, raft: &RaftNode, from: u64, report: Report, hears: bool) {
-        let earlier = self.0.get(&from).and_then(|peer| peer.deaf_since);
-        let deaf_since = (!hears).then(|| earlier.unwrap_or(raft.tick));
-        self.0.insert(from, Peer { report, deaf_since });
+        let earlier = self.0.get(&from);
+        let deaf_since = earlier.and_then(|peer| peer.deaf_since);
+        let peer = Peer {
+            report,
+            deaf_since: (!hears).then(|| deaf_since.unwrap_or(raft.tick)),
+            has_heard: hears || earlier.is_some_and(|peer| peer.has_heard),
+        };
+        self.0.insert(from, peer);
         self.0.retain(|id, _| raft.membership.get(*id).is_some());
     }
 
@@ -42,6 +49,18 @@ impl Peers {
         };
         let linked = raft.other_voters().filter(is_linked).count();
         u8::try_from(linked).unwrap_or(u8::MAX)
+    }
+
+    /// Returns whether a voter is stalled or stopping, or has lost a link to this member that worked.
+    pub(super) fn has_failing_voter(&self, raft: &RaftNode) -> bool {
+        let is_failing = |id| {
+            self.0.get(&id).is_some_and(|peer| {
+                peer.report.condition >= Condition::Leaves
+                    || peer.has_heard && peer.deaf_since.is_some()
+                    || !raft.is_heard(id, raft.settings.election_ticks)
+            })
+        };
+        raft.other_voters().any(is_failing)
     }
 
     /// Returns whether this member has lately reached its leader, or enough voters to elect one.

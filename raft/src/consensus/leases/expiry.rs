@@ -18,10 +18,10 @@ const NO_PROPOSER: u64 = 0;
 
 impl Lessor {
     /// Returns the ticks until [`Lessor::end_due_leases`] can have work.
-    pub(in crate::consensus) fn ticks_until_due(&self, now: u64) -> u64 {
+    pub(in crate::consensus) fn ticks_until_due(&self) -> u64 {
         let inquiry_end = self.inquiry.as_ref().map(|inquiry| inquiry.until);
         let first = self.table.next_timer().into_iter().chain(inquiry_end).min();
-        first.map_or(u64::MAX, |at| at.saturating_sub(now))
+        first.map_or(u64::MAX, |at| at.saturating_sub(self.clock.now()))
     }
 
     /// Ends the leases whose time is over, and asks for the deadlines that are unsure. The leader
@@ -30,7 +30,7 @@ impl Lessor {
         if !self.is_ready(raft) {
             return;
         }
-        let now = raft.tick;
+        let now = self.clock.now();
         if matches!(&self.inquiry, Some(inquiry) if inquiry.until <= now) {
             self.close_inquiry(raft);
         }

@@ -12,7 +12,7 @@ pub(super) struct Inquiry {
     pub(super) tag: Tag,
     ids: Vec<i64>,
     answers: BTreeMap<u64, Vec<LeaseTime>>,
-    /// The tick at which the leader decides with the answers that it has.
+    /// The time of the leases' clock at which the leader decides with the answers that it has.
     pub(super) until: u64,
 }
 
@@ -39,7 +39,7 @@ impl Lessor {
     /// Asks all members for the deadlines of `ids`. One inquiry runs at a time. The others wait
     /// for their next turn.
     pub(super) fn inquire(&mut self, raft: &mut RaftNode, mut ids: Vec<i64>) {
-        let now = raft.tick;
+        let now = self.clock.now();
         if self.inquiry.is_some() {
             return ids.iter().for_each(|id| self.table.look_at(*id, now + 1));
         }
@@ -47,7 +47,7 @@ impl Lessor {
             self.table.look_at(id, now + 1);
         }
         let tag = self.next_tag(raft.term());
-        let own = ids.iter().map(|id| self.known_time(*id, now)).collect();
+        let own = ids.iter().map(|id| self.known_time(*id)).collect();
         let message = LeaseMessage::Inquiry(tag, ids.clone()).encode();
         raft.send_to_others(&message);
         self.inquiry = Some(Inquiry {
@@ -76,7 +76,7 @@ impl Lessor {
             return;
         };
         let (voters, quorum) = voters(raft);
-        let now = raft.tick;
+        let now = self.clock.now();
         let term = raft.term();
         for (position, id) in inquiry.ids.iter().enumerate() {
             let Some(lease) = self.table.get(*id).filter(|lease| lease.term != term) else {
@@ -85,7 +85,7 @@ impl Lessor {
             let latest = self.table.end_of(self.led_since, lease.ttl);
             let known = inquiry.millis_left(position, &voters, quorum);
             let known = known.map(|millis| now.saturating_add(self.table.ticks_of_millis(millis)));
-            let deadline = known.map_or(latest, |known| latest.min(known + self.table.clock.delay));
+            let deadline = known.map_or(latest, |known| latest.min(known + self.table.units.delay));
             self.table.set_deadline(*id, deadline, term);
             self.table.look_at(*id, deadline);
         }

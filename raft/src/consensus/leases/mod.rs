@@ -13,8 +13,9 @@
 //!    keep-alive. If too few members know one, the lease gets its full time from the election on.
 //!
 //! A keep-alive counts from its arrival at the leader, and for as long as it waits there. So no lease
-//! ends because the leader is slow to answer.
+//! ends because the leader is slow to answer. And time without a quorum does not count: see [`clock`].
 
+mod clock;
 mod expiry;
 mod inquiry;
 mod message;
@@ -30,9 +31,10 @@ use super::raft_node::{RaftNode, Settings};
 use crate::log::entry;
 use crate::responder::Responder;
 use crate::tuning::MAX_LEASE_REQUESTS;
+use clock::LeaseClock;
 use inquiry::Inquiry;
 use message::{LeaseMessage, Tag};
-use table::{Clock, Lease};
+use table::{Lease, TickUnits};
 
 pub(super) use message::KINDS;
 pub use message::LeaseTime;
@@ -71,9 +73,9 @@ impl Question {
     }
 
     /// Gives the leases of a keep-alive their full time at this leader, unless their end is decided.
-    fn keep_alive(&self, table: &mut LeaseTable, raft: &RaftNode) {
+    fn keep_alive(&self, table: &mut LeaseTable, now: u64, term: u64) {
         if self.renew && !is_on(Mutation::WaitingRenewalIgnored) {
-            table.keep_alive(&self.ids, raft.tick, raft.term());
+            table.keep_alive(&self.ids, now, term);
         }
     }
 }
@@ -92,6 +94,8 @@ struct KeepAliveRound {
 #[derive(Default)]
 pub(super) struct Lessor {
     table: LeaseTable,
+    /// All times of `table` and `inquiry` are those of this clock.
+    clock: LeaseClock,
     /// Requests that wait for the leader's answer, by number, with the tick at which each is
     /// refused.
     waiting: BTreeMap<u64, (u64, LeaseRequest)>,
@@ -105,9 +109,9 @@ pub(super) struct Lessor {
     questions: Vec<Question>,
     round: Option<KeepAliveRound>,
     inquiry: Option<Inquiry>,
-    /// The tick at which the leader last changed.
+    /// The time of `clock` at which the leader last changed.
     led_since: u64,
-    /// The tick at which the members last changed. A quorum of the former ones may have noted
+    /// The time of `clock` at which the members last changed. A quorum of the former ones may have noted
     /// earlier keep-alives, so this member does not claim to know them.
     members_since: u64,
 }
@@ -115,7 +119,7 @@ pub(super) struct Lessor {
 impl Lessor {
     /// Starts with the leases of the store. `last` is the last index of the log.
     pub(super) fn new(settings: &Settings, mut table: LeaseTable, last: u64) -> Self {
-        table.clock = Clock {
+        table.units = TickUnits {
             tick_micros: settings.tick_micros,
             // After a pause, a member handles what has arrived before its clock catches up.
             delay: 2 * settings.heartbeat_ticks,
@@ -137,19 +141,19 @@ impl Lessor {
             0
         };
         for change in changes {
-            self.table.change(change, raft.tick, term);
+            self.table.change(change, self.clock.now(), term);
         }
     }
 
     /// Continues with the leases of another store.
     pub(super) fn replaced(&mut self, mut table: LeaseTable) {
-        table.clock = self.table.clock;
+        table.units = self.table.units;
         self.table = table;
     }
 
     /// Notes that the members have changed.
-    pub(super) fn members_changed(&mut self, raft: &RaftNode) {
-        self.members_since = raft.tick;
+    pub(super) fn members_changed(&mut self) {
+        self.members_since = self.clock.now();
     }
 
     fn next_tag(&mut self, term: u64) -> Tag {
@@ -180,13 +184,13 @@ impl Lessor {
         self.questions.clear();
         if self.inherited.is_some() {
             // Its decisions end with its term, and it may soon lead again.
-            let again = raft.tick + raft.settings.request_timeout_ticks;
+            let again = self.clock.now() + raft.settings.request_timeout_ticks;
             self.table.forget_decisions(again);
         }
         self.inherited = None;
         self.round = None;
         self.inquiry = None;
-        self.led_since = raft.tick;
+        self.led_since = self.clock.now();
     }
 
     /// Returns whether this leader knows every lease: it has applied all that was committed
@@ -205,7 +209,7 @@ impl Lessor {
             let ids = request.ids.clone();
             if raft.is_leader() {
                 let question = Question::new(raft, raft.own_id(), number, renew, ids);
-                question.keep_alive(&mut self.table, raft);
+                question.keep_alive(&mut self.table, self.clock.now(), raft.term());
                 self.questions.push(question);
             } else {
                 let question = LeaseMessage::Question { number, renew, ids };
@@ -226,7 +230,7 @@ impl Lessor {
 
     /// Begins a round that answers the questions whose index is applied.
     fn begin_round(&mut self, raft: &mut RaftNode) {
-        let now = raft.tick;
+        let now = self.clock.now();
         let term = raft.term();
         let mut renewed = Vec::new();
         let mut answers = Vec::new();
@@ -245,7 +249,7 @@ impl Lessor {
             tag,
             renewed,
             noted_by: HashSet::from([raft.own_id()]),
-            sent_at: now,
+            sent_at: raft.tick,
             answers,
         });
         self.send_round(raft);
@@ -306,7 +310,7 @@ impl Lessor {
                 // Its sender asks again after a change of leader.
                 if raft.is_leader() && self.questions.len() < MAX_LEASE_REQUESTS {
                     let question = Question::new(raft, from, number, renew, ids);
-                    question.keep_alive(&mut self.table, raft);
+                    question.keep_alive(&mut self.table, self.clock.now(), raft.term());
                     self.questions.push(question);
                 }
             }
@@ -315,7 +319,7 @@ impl Lessor {
             }
             LeaseMessage::Renewed(tag, ids) if is_from_leader(&tag) => {
                 for id in ids {
-                    self.table.renew(id, raft.tick, tag.term);
+                    self.table.renew(id, self.clock.now(), tag.term);
                 }
                 raft.outbox.push((from, LeaseMessage::Noted(tag).encode()));
             }
@@ -326,7 +330,7 @@ impl Lessor {
                 }
             }
             LeaseMessage::Inquiry(tag, ids) if is_from_leader(&tag) => {
-                let times = ids.iter().map(|id| self.known_time(*id, raft.tick));
+                let times = ids.iter().map(|id| self.known_time(*id));
                 let known = LeaseMessage::Known(tag, times.collect());
                 raft.outbox.push((from, known.encode()));
             }
@@ -345,7 +349,8 @@ impl Lessor {
 
     /// Returns how long a lease lives, or an unknown time if this member may have missed a
     /// keep-alive that a quorum has noted.
-    fn known_time(&self, id: i64, now: u64) -> LeaseTime {
+    fn known_time(&self, id: i64) -> LeaseTime {
+        let now = self.clock.now();
         let is_known = |lease: &&Lease| {
             let since = self.table.end_of(self.members_since, lease.ttl);
             lease.term != 0 && lease.deadline >= since
@@ -359,6 +364,7 @@ impl Lessor {
 
     /// Does what is due once a tick.
     pub(super) fn tick(&mut self, raft: &mut RaftNode) {
+        self.clock.tick(raft);
         let now = raft.tick;
         while let Some(first) = self.waiting.first_entry()
             && first.get().0 <= now
@@ -394,12 +400,12 @@ impl Lessor {
 
     /// Extends the leases whose keep-alives wait for the applier or for a quorum.
     fn keep_waiting_alive(&mut self, raft: &RaftNode) {
+        let now = self.clock.now();
         for question in &self.questions {
-            question.keep_alive(&mut self.table, raft);
+            question.keep_alive(&mut self.table, now, raft.term());
         }
         if let Some(round) = &self.round {
-            self.table
-                .keep_alive(&round.renewed, raft.tick, raft.term());
+            self.table.keep_alive(&round.renewed, now, raft.term());
         }
     }
 }

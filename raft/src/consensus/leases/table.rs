@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashMap};
 use super::message::LeaseTime;
 use varve_engine::mvcc::{LeaseChange, MvccError, View};
 
-/// A lease. Times are ticks of this member.
+/// A lease. Times are ticks of this member's [clock for leases](super::clock).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Lease {
     /// The granted time to live in seconds. 0 if it has ended and the last of its keys are
@@ -20,9 +20,9 @@ pub(super) struct Lease {
     timer: u64,
 }
 
-/// How a member counts time.
+/// The length of a member's ticks, and their precision.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Clock {
+pub(super) struct TickUnits {
     /// Microseconds in a tick.
     pub(super) tick_micros: u64,
     /// Ticks that a member may be late with the message or the request that it handles.
@@ -44,7 +44,7 @@ pub(crate) struct LeaseTable {
     leases: HashMap<i64, Lease>,
     /// When to look at each lease.
     timers: BTreeSet<(u64, i64)>,
-    pub(super) clock: Clock,
+    pub(super) units: TickUnits,
 }
 
 impl LeaseTable {
@@ -62,25 +62,25 @@ impl LeaseTable {
     /// before.
     pub(super) fn end_of(&self, now: u64, ttl: i64) -> u64 {
         let micros = ttl.max(0).unsigned_abs().saturating_mul(1_000_000);
-        let ticks = micros.div_ceil(self.clock.tick_micros.max(1));
-        now.saturating_add(self.clock.delay + ticks)
+        let ticks = micros.div_ceil(self.units.tick_micros.max(1));
+        now.saturating_add(self.units.delay + ticks)
     }
 
     /// Returns how many of `count` things per second fall into one tick, and at least 1.
     pub(super) fn per_tick(&self, count: u64) -> usize {
-        let count = count * self.clock.tick_micros / 1_000_000;
+        let count = count * self.units.tick_micros / 1_000_000;
         usize::try_from(count).map_or(usize::MAX, |it| it.max(1))
     }
 
     /// Returns the milliseconds in this number of ticks.
     pub(super) fn millis(&self, ticks: u64) -> u64 {
-        ticks.saturating_mul(self.clock.tick_micros) / 1000
+        ticks.saturating_mul(self.units.tick_micros) / 1000
     }
 
     /// Returns the ticks in this number of milliseconds, rounded up.
     pub(super) fn ticks_of_millis(&self, millis: u64) -> u64 {
         let micros = millis.saturating_mul(1000);
-        micros.div_ceil(self.clock.tick_micros.max(1))
+        micros.div_ceil(self.units.tick_micros.max(1))
     }
 
     pub(super) fn get(&self, id: i64) -> Option<&Lease> {
@@ -233,7 +233,7 @@ mod tests {
     /// A tick has 10 ms.
     fn new() -> LeaseTable {
         LeaseTable {
-            clock: Clock {
+            units: TickUnits {
                 tick_micros: 10_000,
                 delay: 1,
             },

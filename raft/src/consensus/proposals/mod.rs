@@ -11,7 +11,10 @@
 //!    which it was sent: only that term's leader may append it. Once an entry of a later term is
 //!    committed and this one was not, it is certainly lost, and is sent again. After a snapshot that is
 //!    not certain, so its clients get an error. The crate `varve-model` checks these rules.
+//! 3. A proposal is not sent again once a later one of this member is committed. It would undo that one.
+//! 4. No command is sent, for the first time or again, after its caller has left: see [`abandoned`].
 
+mod abandoned;
 #[cfg(test)]
 mod tests;
 
@@ -52,9 +55,13 @@ pub(crate) type Responders = Vec<Option<Responder<Replies>>>;
 struct WaitingProposal {
     deadline: u64,
     bytes: usize,
+    /// Whether a broken connection may have lost it.
+    is_in_doubt: bool,
     /// Its error, if its entry may never reach this member: its leader has failed, or a snapshot may
     /// contain it.
     lost: Option<ApiError>,
+    /// The positions of its commands that were replaced, because their callers had left.
+    left_out: Vec<usize>,
     /// `None` once the proposal has its answer or is committed.
     responder: Option<Responder<Replies>>,
 }
@@ -86,6 +93,8 @@ pub(crate) struct Proposals {
     waiting: VecDeque<WaitingProposal>,
     first_number: u64,
     waiting_bytes: usize,
+    /// The part of `waiting_bytes` that belongs to proposals in doubt.
+    doubted_bytes: usize,
     timeout_ticks: u64,
     /// The term of the last leader that failed, while proposals that were sent to it wait.
     lost_term: Option<u64>,
@@ -122,6 +131,12 @@ impl Proposals {
         (self.waiting.len(), self.waiting_bytes)
     }
 
+    /// Returns the bytes of the waiting proposals that count for the admission window. Those in doubt do
+    /// not: only the commit of a later proposal can show that they are lost.
+    pub(crate) fn window_bytes(&self) -> usize {
+        self.waiting_bytes - self.doubted_bytes
+    }
+
     /// Queues a proposal, or refuses it if it is too large.
     pub(crate) fn push(&mut self, proposal: Proposal, now: u64) {
         if proposal.commands.len() > MAX_PROPOSAL_BYTES {
@@ -135,7 +150,9 @@ impl Proposals {
         self.waiting.push_back(WaitingProposal {
             deadline,
             bytes,
+            is_in_doubt: false,
             lost: None,
+            left_out: Vec::new(),
             responder: Some(proposal.responder),
         });
         self.queued.push_back(QueuedProposal {
@@ -151,11 +168,14 @@ impl Proposals {
         responder.refuse(error);
     }
 
-    /// Packs queued proposals into an entry of about [`ENTRY_TARGET_BYTES`], and returns it.
+    /// Returns the next entry to send.
     pub(crate) fn next_entry(&mut self) -> Option<Bytes> {
-        if let Some(entry) = self.packed.pop_front() {
-            return Some(entry);
-        }
+        let entry = self.packed.pop_front().or_else(|| self.pack_queued())?;
+        Some(self.without_abandoned(entry))
+    }
+
+    /// Packs queued proposals into an entry of about [`ENTRY_TARGET_BYTES`], and returns it.
+    fn pack_queued(&mut self) -> Option<Bytes> {
         let mut bytes = 0;
         let mut replies = 0;
         let mut count = 0;
@@ -213,6 +233,7 @@ impl Proposals {
         let is_this = |bound: &BoundEntry| bound.header.number == header.number;
         if let Some(position) = self.bound.iter().position(is_this) {
             self.bound.remove(position);
+            self.refuse_overtaken(position);
         }
         // The first ones may have timed out and be forgotten.
         let forgotten = self.first_number.saturating_sub(header.number);
@@ -225,12 +246,38 @@ impl Proposals {
         let end = (start + header.count as usize - forgotten).min(self.waiting.len());
         let mut responders = Responders::new();
         responders.resize_with(forgotten, || None);
-        responders.extend(self.waiting.range_mut(start..end).map(|waiting| {
-            self.waiting_bytes -= std::mem::take(&mut waiting.bytes);
-            waiting.responder.take()
-        }));
+        responders.extend((start..end).map(|position| self.take_responder(position)));
         self.forget_answered();
         responders
+    }
+
+    /// Refuses the proposals of the first `count` bound entries, because a later one is committed. Links
+    /// and leaders keep the order of entries, so these are lost.
+    fn refuse_overtaken(&mut self, count: usize) {
+        if count == 0 || is_on(Mutation::OvertakenRepeated) {
+            return;
+        }
+        let overtaken: Vec<_> = self.bound.drain(..count).map(|it| it.header).collect();
+        for header in overtaken {
+            let end = header.number + u64::from(header.count);
+            for number in header.number.max(self.first_number)..end {
+                let position = (number - self.first_number) as usize;
+                self.refuse_waiting(position, ApiError::TimeoutConnectionLost);
+            }
+        }
+    }
+
+    /// Notes that the proposals that were sent so far may never reach the leader's log.
+    pub(crate) fn doubt_sent(&mut self) {
+        if is_on(Mutation::LostWritesFillWindow) {
+            return;
+        }
+        let sent = self.sent();
+        for waiting in self.waiting.iter_mut().take(sent) {
+            if !std::mem::replace(&mut waiting.is_in_doubt, true) {
+                self.doubted_bytes += waiting.bytes;
+            }
+        }
     }
 
     /// Notes that the leader of `term` has failed. Proposals that were sent to it may be lost.
@@ -340,11 +387,21 @@ impl Proposals {
 
     /// Refuses one waiting proposal, unless it has its answer already.
     fn refuse_waiting(&mut self, position: usize, error: ApiError) {
-        let waiting = &mut self.waiting[position];
-        if let Some(responder) = waiting.responder.take() {
-            self.waiting_bytes -= std::mem::take(&mut waiting.bytes);
+        if let Some(responder) = self.take_responder(position) {
             self.refuse(responder, error);
         }
+    }
+
+    /// Ends the wait of a proposal. Returns its responder, unless it has its answer already.
+    fn take_responder(&mut self, position: usize) -> Option<Responder<Replies>> {
+        let waiting = &mut self.waiting[position];
+        let bytes = std::mem::take(&mut waiting.bytes);
+        self.waiting_bytes -= bytes;
+        if waiting.is_in_doubt {
+            self.doubted_bytes -= bytes;
+        }
+        let left_out = std::mem::take(&mut waiting.left_out);
+        Some(waiting.responder.take()?.timing_out(left_out))
     }
 
     /// Returns how many of the waiting proposals may have reached a leader.

@@ -2,6 +2,9 @@
 
 use std::sync::{Arc, Mutex};
 
+use varve_engine::mvcc::{CommandResponse, Reply};
+use varve_types::{opcode, push_command};
+
 use super::*;
 
 struct Test {
@@ -313,4 +316,72 @@ fn a_bound_entry_is_not_sent_again_after_a_snapshot_or_its_timeout() {
     assert!(!test.proposals.awaits_fate(9));
     test.proposals.settled(9, 10);
     assert_eq!(test.proposals.next_entry(), None);
+}
+
+#[test]
+fn an_entry_is_refused_and_never_repeated_once_a_later_one_is_committed() {
+    let mut test = Test::new();
+    let [_, committed, last] = [(); 3].map(|()| test.send_bound(7));
+    assert_eq!(test.commit(test.header(&committed)), [true]);
+    assert_eq!(test.refused(), [(0, ApiError::TimeoutConnectionLost)]);
+    test.proposals.settled(8, 0);
+    assert_eq!(test.proposals.next_entry(), Some(last));
+    assert_eq!(test.proposals.next_entry(), None);
+}
+
+#[test]
+fn proposals_in_doubt_leave_the_window_but_still_count_as_memory() {
+    let mut test = Test::new();
+    let doubted = test.send_bound(7);
+    let (_, bytes) = test.proposals.pending();
+    test.push(10, 0);
+    test.proposals.doubt_sent();
+    test.proposals.doubt_sent();
+    assert_eq!(test.proposals.window_bytes(), bytes);
+    assert_eq!(test.proposals.pending(), (2, 2 * bytes));
+    test.commit(test.header(&doubted));
+    assert_eq!(test.proposals.window_bytes(), bytes);
+}
+
+#[test]
+fn only_awaited_commands_are_sent_again_and_the_others_time_out() {
+    let mut test = Test::new();
+    let mut commands = Vec::new();
+    for opcode in [opcode::CALLER, opcode::PUT, opcode::DELETE_RANGE] {
+        push_command(&mut commands, opcode, b"body");
+    }
+    let abandoned = Arc::new(Mutex::new(Vec::new()));
+    let (results, answer) = std::sync::mpsc::channel();
+    let left = abandoned.clone();
+    let responder = Responder::new(move |all| results.send(all).unwrap());
+    let proposal = Proposal {
+        commands: commands.into(),
+        count: 3,
+        reply_bytes: 0,
+        responder: responder.with_abandoned(move || left.lock().unwrap().clone()),
+    };
+    test.proposals.push(proposal, 0);
+    let opcodes = |entry: &[u8]| Vec::from_iter(entry::commands_in(entry).map(|(it, _)| it));
+    let first = test.proposals.next_entry().unwrap();
+    assert_eq!(opcodes(&first), [opcode::PUT, opcode::DELETE_RANGE]);
+    test.proposals.bind(test.header(&first), 7, first);
+
+    abandoned.lock().unwrap().push(0);
+    test.proposals.settled(8, 0);
+    let again = test.proposals.next_entry().unwrap();
+    assert_eq!(opcodes(&again), [opcode::TXN, opcode::DELETE_RANGE]);
+    let header = entry::validate(&again).unwrap();
+    let reply = Reply {
+        revision: 1,
+        result: Ok(CommandResponse::Compaction),
+    };
+    let responder = test.proposals.committed(header).remove(0).unwrap();
+    responder.respond(Ok(Replies {
+        term: 8,
+        replies: vec![reply.clone(); 2],
+        stages: None,
+    }));
+    let replies = answer.recv().unwrap().unwrap().replies;
+    assert_eq!(replies[0].result, Err(ApiError::Timeout));
+    assert_eq!(replies[1], reply);
 }

@@ -1,0 +1,148 @@
+//! Flow control: how many appends a leader has on their way to a follower.
+//!
+//! All messages to a member share one connection. Heartbeats, read indexes and answers about leases
+//! wait behind the appends, so a narrow link must not get more than it delivers in a moment.
+//!
+//! # Invariants
+//! 1. A follower that lacks more than its *window* gets only that much at a time. The window follows
+//!    the bytes that it has lately acknowledged, from 1 MiB to [`MAX_APPEND_WINDOW_MIB`].
+//! 2. The leader takes appends for lost only if the follower answers heartbeats for a while, and no
+//!    append. A single answer proves nothing: it overtakes the acknowledgement, which waits for a sync.
+
+use raft::ProgressState;
+use raft::eraftpb::Message;
+use varve_engine::wal::FIRST_MAX_PAYLOAD_BYTES;
+
+use super::raft_node::RaftNode;
+use crate::tuning::{APPEND_WINDOW_HALF_LIFE_MICROS, MAX_APPEND_WINDOW_MIB, MAX_APPENDS_IN_FLIGHT};
+
+/// The appends to one follower.
+pub(super) struct Flow {
+    /// Acknowledged bytes, halved once in each [`APPEND_WINDOW_HALF_LIFE_MICROS`].
+    recent_bytes: u64,
+    /// The number of the half-life in which `recent_bytes` was last updated.
+    period: u64,
+    /// The tick since which the follower answers heartbeats, but none of the appends that block others.
+    blocked_since: Option<u64>,
+}
+
+impl Default for Flow {
+    /// Returns the flow to a follower that has never answered, so the first probe may be lost.
+    fn default() -> Self {
+        Self {
+            recent_bytes: 0,
+            period: 0,
+            blocked_since: Some(0),
+        }
+    }
+}
+
+impl Flow {
+    /// Notes that the transport has dropped messages, so that no append is worth waiting for.
+    pub(super) fn note_loss(&mut self) {
+        self.blocked_since = Some(0);
+    }
+
+    /// Notes acknowledged `bytes`, and returns the window in MiB. They count only from the next call on,
+    /// because even the narrowest link delivers a whole append at one moment.
+    fn acknowledge(&mut self, period: u64, bytes: u64) -> usize {
+        let halvings = period - std::mem::replace(&mut self.period, period);
+        self.recent_bytes >>= halvings.min(63);
+        let window = 1 + (self.recent_bytes >> 20).min(MAX_APPEND_WINDOW_MIB as u64 - 1);
+        self.recent_bytes += bytes;
+        self.blocked_since = None;
+        window as usize
+    }
+}
+
+impl RaftNode {
+    /// Steps the answer to an append, after which raft-rs sends all that the window allows.
+    pub(super) fn append_answered(&mut self, answer: Message) {
+        let id = answer.from;
+        if let Some(appends) = self.appends_in_flight(&answer) {
+            self.raw.raft.adjust_max_inflight_msgs(id, appends);
+        }
+        self.ignore(|raw| raw.step(answer));
+    }
+
+    /// Returns how many appends may be on their way after `answer`, or `None` if raft-rs will ignore it.
+    fn appends_in_flight(&mut self, answer: &Message) -> Option<usize> {
+        if !self.is_leader() || answer.term != self.term() {
+            return None;
+        }
+        let progress = self.raw.raft.prs().get(answer.from)?;
+        let log = self.raw.store();
+        let bytes = if progress.state == ProgressState::Replicate && !answer.reject {
+            let slots = (progress.matched + 1..=answer.index).map_while(|index| log.slot(index));
+            slots.map(|slot| u64::from(slot.bytes)).sum()
+        } else {
+            0 // It may have had these entries before.
+        };
+        let period = self.tick * self.settings.tick_micros / APPEND_WINDOW_HALF_LIFE_MICROS;
+        let flow = self.flows.entry(answer.from).or_default();
+        let window = flow.acknowledge(period, bytes);
+
+        let has = if answer.reject {
+            answer.reject_hint
+        } else {
+            answer.index
+        };
+        if log.has_at_most(has.max(progress.matched) + 1, (window as u64) << 20) {
+            return Some(MAX_APPENDS_IN_FLIGHT);
+        }
+        // raft-rs joins the appends into one message, and a link drops a message that is too long.
+        let mut coming = (progress.next_idx..)
+            .map_while(|index| log.slot(index))
+            .take(MAX_APPENDS_IN_FLIGHT);
+        let has_long_entry = coming.any(|slot| slot.bytes as usize > FIRST_MAX_PAYLOAD_BYTES);
+        Some(if has_long_entry { 1 } else { window })
+    }
+
+    /// Steps the answer to a heartbeat. raft-rs would take it for a sign that appends are lost, and
+    /// send up to 1 MiB beyond the window: see invariant 2.
+    pub(super) fn heartbeat_answered(&mut self, answer: Message) {
+        let id = answer.from;
+        let Some(progress) = self.raw.raft.mut_prs().get_mut(id) else {
+            return self.ignore(|raw| raw.step(answer));
+        };
+        let flow = self.flows.entry(id).or_default();
+        let since = *flow.blocked_since.get_or_insert(self.tick);
+        let is_lost = since + self.settings.heartbeat_ticks.div_ceil(2) <= self.tick;
+        if !progress.is_paused() || is_lost {
+            flow.blocked_since = None;
+            // The window may have shrunk far below the appends that are lost.
+            while progress.ins.full() {
+                progress.ins.free_first_one();
+            }
+            return self.ignore(|raw| raw.step(answer));
+        }
+        // This is the only state in which raft-rs sends nothing.
+        let state = std::mem::replace(&mut progress.state, ProgressState::Snapshot);
+        let paused = progress.paused;
+        self.ignore(|raw| raw.step(answer));
+        let progress = self.raw.raft.mut_prs().get_mut(id);
+        if let Some(progress) = progress.filter(|it| it.state == ProgressState::Snapshot) {
+            progress.state = state;
+            progress.paused = paused;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn the_window_follows_the_rate_of_the_link() {
+        let mut narrow = Flow::default();
+        for period in (0..20).step_by(2) {
+            assert_eq!(narrow.acknowledge(period, MIB), 1);
+        }
+        let mut wide = Flow::default();
+        let windows = [1, 2, 4, 8, 8].map(|mib| wide.acknowledge(0, mib * MIB));
+        assert_eq!(windows, [1, 2, 4, 8, 8]);
+        assert_eq!(wide.acknowledge(1000, MIB), 1);
+    }
+}

@@ -1,0 +1,181 @@
+//! Faults of links, one at a time, that must cost clients no more than they would on etcd.
+//!
+//! | fault | rule |
+//! |---|---|
+//! | links become narrow, and carry a long write | the leader stays |
+//! | a reset loses a full window of writes | the next write at that member passes at once |
+//! | no member hears another | no lease ends whose holder keeps renewing it (`promises`) |
+//!
+//! A reset is often followed by a change of the leader, which tempts the member to send its lost writes
+//! again. `callers` checks that.
+
+use varve_types::{Command, DeleteRangeRequest};
+
+use super::event::{Event, Repair};
+use super::inbox::Inbox;
+use super::network::Link;
+use super::schedule::{Micros, SECOND};
+use super::world::World;
+use crate::consensus::io::TurnInput;
+use crate::responder::{Proposal, Responder};
+
+/// The connection of this module's writes.
+const CONNECTION: u64 = u64::MAX - 1;
+
+/// A narrow link needs 2.5 s for the long write.
+const NARROW_BYTES_PER_SECOND: u64 = 60_000;
+const LONG_WRITE_BYTES: usize = 150_000;
+
+/// More than a member's admission window.
+const WINDOW_WRITE_BYTES: usize = 50_000;
+
+/// The time in which a connection delivers nothing before its reset.
+const STALL_US: Micros = 400_000;
+
+/// A later step of a fault.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum LinkStep {
+    Reset(Link),
+    /// The write after a reset must have its answer by now.
+    ExpectWrite,
+    ReplaceLeader,
+    /// No more than this number of terms may have had a leader.
+    ExpectTerms(u64),
+}
+
+#[derive(Default)]
+pub(super) struct BadLinks {
+    /// The next fault begins no earlier.
+    pub(super) calm_at: Micros,
+    /// The successes of writes after a reset.
+    written: Inbox<()>,
+}
+
+impl World {
+    /// Begins a fault, unless the last one is not over.
+    pub(super) fn spoil_links(&mut self, id: u64) {
+        let now = self.schedule.now();
+        if !self.is_settled() {
+            // The members then still need each other's reports.
+            self.bad_links.calm_at = self.bad_links.calm_at.max(now + SECOND);
+        }
+        let Some(leader) = self.leader().filter(|_| now >= self.bad_links.calm_at) else {
+            return;
+        };
+        let long = match self.rng.below(4) {
+            0 => self.narrow_links(leader, id),
+            1 => self.cut_all(),
+            _ if id != leader => self.stall_before_reset((id, leader)),
+            _ => return,
+        };
+        self.bad_links.calm_at = now + long + SECOND;
+    }
+
+    /// Returns whether all members run at cluster version 4 or later, and serve under one leader.
+    fn is_settled(&self) -> bool {
+        let leader = self.leader();
+        let serves = |id: &u64| {
+            self.node(*id).is_some_and(|node| {
+                let raft = &node.replica().raft;
+                raft.has_fourth_version()
+                    && Some(raft.leader()) == leader
+                    && !node.handle.refuses_requests()
+            })
+        };
+        self.hosts.keys().all(serves)
+    }
+
+    /// Narrows all links of member `id`, and sends a long write there. Returns the length of the fault.
+    fn narrow_links(&mut self, leader: u64, id: u64) -> Micros {
+        self.count_fault("narrow links");
+        let long = 6 * SECOND;
+        let others = self.hosts.keys().filter(|other| **other != id);
+        let links: Vec<_> = others.flat_map(|it| [(id, *it), (*it, id)]).collect();
+        for link in links {
+            self.narrow(link, NARROW_BYTES_PER_SECOND, long);
+        }
+        let writer = if self.rng.chance(50) { leader } else { id };
+        self.write_bytes(writer, LONG_WRITE_BYTES, Inbox::default());
+        let step = LinkStep::ExpectTerms(self.invariants.terms_led());
+        self.schedule.after(long, Event::LinkStep(step));
+        long
+    }
+
+    pub(super) fn narrow(&mut self, link: Link, bytes_per_second: u64, long: Micros) {
+        self.network.set_rate(link, Some(bytes_per_second));
+        self.schedule
+            .after(long, Event::Repair(Repair::LinkRate(link)));
+    }
+
+    /// Cuts all links. Returns the length of the fault, with the election after it.
+    fn cut_all(&mut self) -> Micros {
+        self.count_fault("all links cut");
+        let long = self.random_delay(3 * SECOND);
+        let ids = || self.hosts.keys().copied();
+        let links = ids().flat_map(|one| ids().map(move |other| (one, other)));
+        self.cut(links.collect(), long);
+        long + 2 * SECOND
+    }
+
+    /// Fills a follower's window while its connection delivers nothing. Returns the length of the fault.
+    fn stall_before_reset(&mut self, link: Link) -> Micros {
+        self.count_fault("connection reset");
+        self.network.stall(link, self.schedule.now() + STALL_US + 1);
+        self.write_bytes(link.0, WINDOW_WRITE_BYTES, Inbox::default());
+        let reset = Event::LinkStep(LinkStep::Reset(link));
+        self.schedule.after(STALL_US, reset);
+        STALL_US + 2 * SECOND
+    }
+
+    /// Breaks a connection, and tells its sender.
+    pub(super) fn reset(&mut self, link: Link) {
+        self.network.break_connection(link);
+        self.input(link.0, TurnInput::Unreachable(link.1));
+    }
+
+    pub(super) fn take_link_step(&mut self, step: LinkStep) {
+        match step {
+            _ if self.is_healing => {}
+            LinkStep::Reset(link) => {
+                self.reset(link);
+                self.write_bytes(link.0, 1, self.bad_links.written.clone());
+                self.schedule
+                    .after(SECOND, Event::LinkStep(LinkStep::ExpectWrite));
+            }
+            LinkStep::ExpectWrite => {
+                if self.bad_links.written.take().is_empty() {
+                    self.violation("a write after a reset has not passed within a second");
+                }
+                self.count("write passed after a reset");
+                if self.rng.chance(70) {
+                    self.after_about(200_000, Event::LinkStep(LinkStep::ReplaceLeader));
+                }
+            }
+            LinkStep::ReplaceLeader => {
+                if let Some(leader) = self.leader() {
+                    self.input(leader, TurnInput::HandOver);
+                }
+            }
+            LinkStep::ExpectTerms(terms) if self.invariants.terms_led() > terms => {
+                self.violation(&format!(
+                    "a narrow link moved the leader: {}",
+                    self.states()
+                ));
+            }
+            LinkStep::ExpectTerms(_) => {}
+        }
+    }
+
+    /// Sends a write of about so many bytes that changes nothing. `written` hears of its success.
+    fn write_bytes(&mut self, id: u64, bytes: usize, written: Inbox<()>) {
+        let key = vec![b'-'; bytes];
+        let command = Command::DeleteRange(DeleteRangeRequest::key(&key));
+        let responder = Responder::new(move |answer| {
+            if answer.is_ok() {
+                written.push(());
+            }
+        });
+        let proposal = Proposal::of(&command, responder);
+        self.with_node(id, |node| node.handle.propose_for(CONNECTION, proposal));
+    }
+}

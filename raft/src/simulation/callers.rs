@@ -1,0 +1,77 @@
+//! Clients that give their writes up, and the check that no member revives a write.
+//!
+//! A member must not send a put to a leader
+//! 1. after its client has given it up, or
+//! 2. after a put that this member first sent later was acknowledged.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use raft::eraftpb::{Message, MessageType};
+use varve_types::{Command, opcode};
+
+use super::promises::owns_key;
+use crate::log::entry;
+
+#[derive(Default)]
+pub(super) struct Callers {
+    /// The operations that their clients have given up.
+    given_up: Arc<Mutex<BTreeSet<usize>>>,
+    /// For each put that a member has sent: that member, and the put's place among all first sendings.
+    sent: BTreeMap<usize, (u64, usize)>,
+    /// The highest place of each member's acknowledged puts.
+    acknowledged: BTreeMap<u64, usize>,
+}
+
+impl Callers {
+    /// Returns the function with which a member finds out that this operation is given up.
+    pub(super) fn abandoned(&self, operation: usize) -> impl Fn() -> Vec<usize> + use<> {
+        let given_up = Arc::clone(&self.given_up);
+        move || Vec::from_iter(given_up.lock().contains(&operation).then_some(0))
+    }
+
+    pub(super) fn give_up(&mut self, operation: usize) {
+        self.given_up.lock().insert(operation);
+    }
+
+    pub(super) fn acknowledge(&mut self, operation: usize) {
+        if let Some((member, place)) = self.sent.get(&operation) {
+            let highest = self.acknowledged.entry(*member).or_default();
+            *highest = (*place).max(*highest);
+        }
+    }
+
+    /// Checks a message of member `id`. Below cluster version 4, it may only pass a proposal on.
+    pub(super) fn check_sent(&mut self, id: u64, message: &Message) -> Result<(), String> {
+        if message.get_msg_type() != MessageType::MsgPropose || message.log_term == 0 {
+            return Ok(());
+        }
+        let entries = message.entries.iter();
+        let commands = entries.flat_map(|it| entry::commands_in(&it.data));
+        for operation in commands.filter_map(operation_of) {
+            let next = self.sent.len();
+            let (_, place) = *self.sent.entry(operation).or_insert((id, next));
+            if self.given_up.lock().contains(&operation) {
+                return Err(format!("{id:x} sends put {operation}, which is given up"));
+            }
+            if self.acknowledged.get(&id).is_some_and(|it| *it > place) {
+                return Err(format!("{id:x} sends put {operation} after a later one"));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the number of a client's put, with which its value begins.
+fn operation_of((kind, body): (u8, &[u8])) -> Option<usize> {
+    if kind != opcode::PUT {
+        return None;
+    }
+    match Command::decode_body(kind, body) {
+        Ok(Command::Put(put)) if !owns_key(put.key) => {
+            Some(u64::from_be_bytes(*put.value.first_chunk()?) as usize)
+        }
+        _ => None,
+    }
+}
