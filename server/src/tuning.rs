@@ -216,9 +216,9 @@ pub(crate) const WEBSOCKET_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const STREAM_DRAIN_PERIOD: Duration = Duration::from_millis(200);
 
 /// If the input ends this soon after a request, the client may still want the reply.
-pub(crate) const HTTP_HALF_CLOSE_WINDOW: Duration = Duration::from_millis(100);
+pub(crate) const HALF_CLOSE_WINDOW: Duration = Duration::from_millis(100);
 
-/// How long such a request may wait.
+/// How long an HTTP request may wait if its client has closed its side right after it.
 pub(crate) const HTTP_HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long the gateway may take to connect to one endpoint.
@@ -289,7 +289,7 @@ pub(crate) const TOKEN_SHARE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 // Connections between members.
 
-/// Timeout of a connection attempt, a handshake or a write.
+/// Timeout of a connection attempt, a handshake, or the write of a short frame.
 pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Backoff between two connection attempts.
@@ -304,8 +304,20 @@ pub(crate) const PROCESS_DOWN_BACKOFF_MAX: Duration = Duration::from_millis(100)
 /// down. Late messages of the dead process can undo the first. A firewall's refusals go on for ever.
 pub(crate) const PROCESS_DOWN_NEWS_PERIOD: Duration = Duration::from_millis(500);
 
-/// Interval between two measurements of the time that a member takes to answer.
-pub(crate) const PEER_PING_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval between two pings on a connection for messages.
+pub(crate) const PEER_PING_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A connection for messages is replaced if its receiver answers nothing for this long after a ping.
+pub(crate) const PEER_ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The timeout of a ping to a member of 0.2.0 or earlier, which answers only after all earlier bytes.
+pub(crate) const OLD_PEER_ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A receiver that gets bytes but no ping for this long sends an answer anyway.
+pub(crate) const PEER_RECEIPT_INTERVAL: Duration = Duration::from_millis(1500);
+
+/// Least interval between two reports to the replica that a long frame is arriving.
+pub(crate) const PEER_ARRIVAL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A host counts as dead if sent bytes are not acknowledged for this long.
 pub(crate) const PEER_ACK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -315,6 +327,9 @@ pub(crate) const PEER_KEEPALIVE_IDLE: Duration = Duration::from_secs(5);
 
 /// Interval between its further probes.
 pub(crate) const PEER_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a connection is offered to another member before a new one replaces it.
+pub(crate) const OFFER_LIFETIME: Duration = Duration::from_secs(20);
 
 /// Delay after an offer has failed. The member's link logs the reason.
 pub(crate) const OFFER_RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -374,6 +389,9 @@ const _: () = assert!(is_shorter(MEMBER_LIST_CONFIRM_TIMEOUT, MEMBER_LIST_TIMEOU
 const _: () = assert!(is_shorter(LEAVE_TIMEOUT, STAY_PROMISE_TTL));
 // A member answers that DNS is slow before the joining node gives up.
 const _: () = assert!(is_shorter(JOIN_DNS_TIMEOUT, MEMBER_CHANGE_TIMEOUT));
+// A link that works is answered in time, and an idle one needs no receipts.
+const _: () = assert!(is_shorter(PEER_PING_INTERVAL, PEER_RECEIPT_INTERVAL));
+const _: () = assert!(is_shorter(PEER_RECEIPT_INTERVAL, PEER_ANSWER_TIMEOUT));
 // A part of a reply tries more than once.
 const _: () = assert!(is_shorter(MEMORY_RETRY_INTERVAL, REPLY_MEMORY_TIMEOUT));
 // Growth is measured over several samples.

@@ -17,7 +17,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::AbortHandle;
 use varve_protocol::{
-    Decoder, Empty, ErrorCode, Flags, Frame, FrameError, Request, Step, WireError, opcode,
+    Decoder, Empty, ErrorCode, Flags, Frame, FrameError, Request, Step, WaitCancelRequest,
+    WireError, opcode,
 };
 use varve_types::{ApiError, DecodeError, Reader};
 
@@ -233,15 +234,23 @@ impl Drop for NodeConnection {
     }
 }
 
-/// Removes the entry of a call whose future is dropped.
+/// Removes the entry of a call whose future is dropped. Tells the node if it is a write without an
+/// answer, so that the node does not send it to a later leader.
 struct Forget<'c> {
     shared: &'c ConnectionCore,
     id: u64,
+    is_write: bool,
 }
 
 impl Drop for Forget<'_> {
     fn drop(&mut self) {
-        self.shared.state.lock().waiting.remove(&self.id);
+        let mut state = self.shared.state.lock();
+        let is_unanswered = state.waiting.remove(&self.id).is_some();
+        if is_unanswered && self.is_write && state.ended.is_none() {
+            state.queue(&Request::WaitCancel(WaitCancelRequest { request: self.id }));
+            drop(state);
+            self.shared.work.notify_one();
+        }
     }
 }
 
@@ -316,6 +325,14 @@ impl NodeConnection {
         let _forget = Forget {
             shared: &self.shared,
             id,
+            is_write: matches!(
+                request.opcode(),
+                opcode::PUT
+                    | opcode::DELETE_RANGE
+                    | opcode::TXN
+                    | opcode::LEASE_GRANT
+                    | opcode::LEASE_REVOKE
+            ),
         };
         answer.await.map_err(|_| self.shared.lost(true, SHUTDOWN))?
     }

@@ -50,6 +50,8 @@ pub struct Watch {
 #[derive(Debug)]
 struct WatchStream {
     replies: ReplyStream,
+    /// Whether the node has confirmed this stream.
+    is_open: bool,
     /// Events of an incomplete revision.
     pending: Vec<Event>,
     /// Bytes that were received and not yet returned as credit.
@@ -131,6 +133,7 @@ impl Watch {
         let window = self.request.credit;
         match stream.read(window, &mut self.last_header).await {
             Ok(FrameOutcome::Opened(revision)) => {
+                stream.is_open = true;
                 self.open = true;
                 self.learners.clear();
                 if self.request.start_revision == 0 {
@@ -146,8 +149,13 @@ impl Watch {
             }
             Ok(FrameOutcome::Nothing) => Ok(FrameOutcome::Nothing),
             Err(StreamEnd::Resume) => {
+                let was_open = stream.is_open;
                 self.stream = None;
                 self.client.leave_current();
+                if !was_open {
+                    // The only endpoint may be stopping, and refuse each attempt at once.
+                    sleep(WAIT_RETRY_INTERVAL).await;
+                }
                 Ok(FrameOutcome::Nothing)
             }
             Err(StreamEnd::Learner(error)) => {
@@ -187,6 +195,7 @@ impl Watch {
                         replies.cancel = Some(Request::WatchCancel(cancel));
                         return Ok(WatchStream {
                             replies,
+                            is_open: false,
                             pending: Vec::new(),
                             taken: 0,
                         });

@@ -21,6 +21,8 @@ use crate::context::CallContext;
 use crate::methods::{self, EncodedReply, Route, UnreadCall};
 use crate::replies::{GRPC, Replies};
 use crate::requests::{CALL_BYTES, CallReceiver};
+use crate::returns::CallPrint;
+use crate::turn_away::Redirect;
 use crate::write_table::{BegunWrite, WriteTable};
 
 /// Returns whether a request is a call of gRPC.
@@ -31,13 +33,6 @@ pub(crate) fn is_grpc(request: &Request<RecvStream>) -> bool {
 
 fn needs_leader(headers: &HeaderMap) -> bool {
     headers.get("hasleader").is_some_and(|it| it == "true")
-}
-
-/// Returns the method of a call that may be turned away. A client that requires a leader wants to hear
-/// that there is none.
-pub(crate) fn method_to_turn_away(request: &Request<RecvStream>) -> Option<Method> {
-    let method = Route::of(request.uri().path()).ok()?.method();
-    method.filter(|_| !needs_leader(request.headers()))
 }
 
 /// The things that a client says about a call.
@@ -102,11 +97,16 @@ fn is_error(failure: &Failure, error: ApiError) -> bool {
     failure.message.starts_with(&error.to_string())
 }
 
+fn lacks_leader(outcome: &Result<(), Failure>) -> bool {
+    matches!(outcome, Err(failure) if is_error(failure, ApiError::NoLeader))
+}
+
 /// A call that has no status yet.
 pub(crate) struct OpenCall {
     id: u32,
     route: Route,
     caller: Caller,
+    redirect: Redirect,
     pub(crate) counted: Option<Call>,
     pub(crate) deadline: Option<Instant>,
     pub(crate) replies: Replies,
@@ -133,9 +133,13 @@ pub(crate) fn answer<'l>(
     let encoding = headers.get("grpc-encoding").cloned();
     let time = headers.get("grpc-timeout");
     let time = time.and_then(|time| api::parse_timeout(time.as_bytes()));
+    // A client that requires a leader wants to hear that there is none. It opens a stream again.
+    let may_move = !metadata.needs_leader || route.is_endless();
+    let movable = route.method().filter(|_| may_move);
     let call = OpenCall {
         id,
         route,
+        redirect: link.turn_away.begin(&link.service, id, movable),
         caller: Caller {
             is_stream: route.is_endless(),
             is_recent: headers.get("client-api-version").is_some_and(is_recent),
@@ -155,7 +159,9 @@ pub(crate) fn answer<'l>(
             return None;
         }
     };
-    if let Some(begun) = BegunWrite::of(link, route, &metadata, &mut incoming) {
+    if call.redirect == Redirect::Never
+        && let Some(begun) = BegunWrite::of(link, route, &metadata, &mut incoming)
+    {
         table.add(link, call, incoming, begun);
         return None;
     }
@@ -164,7 +170,20 @@ pub(crate) fn answer<'l>(
 
 impl OpenCall {
     /// Runs the call's method, which is dropped as soon as the client is gone.
-    async fn run(mut self, link: &CallContext, metadata: CallMetadata<'_>, incoming: CallReceiver) {
+    async fn run(
+        mut self,
+        link: &CallContext,
+        metadata: CallMetadata<'_>,
+        mut incoming: CallReceiver,
+    ) {
+        let hash = match self.redirect {
+            Redirect::Never => 0,
+            _ => incoming.peek_hash(),
+        };
+        if self.redirect == Redirect::BeforeStart && Box::pin(self.is_redirected(link, hash)).await
+        {
+            return self.turn_away();
+        }
         let deadline = self.deadline;
         let gives_up = self.replies.gives_up.clone();
         let expired = async {
@@ -192,7 +211,30 @@ impl OpenCall {
             outcome = method => outcome,
             () = expired => Err(api::deadline_exceeded()),
         };
+        let is_refused = self.redirect == Redirect::IfRefused && lacks_leader(&outcome);
+        if is_refused && Box::pin(self.is_redirected(link, hash)).await {
+            return self.turn_away();
+        }
         self.end(link, outcome);
+    }
+
+    /// Waits until it is decided whether the client repeats the call at another member.
+    fn is_redirected<'l>(
+        &self,
+        link: &'l CallContext,
+        hash: u64,
+    ) -> impl Future<Output = bool> + use<'l> {
+        let deadline = self.deadline;
+        link.turn_away
+            .redirects(&link.service, self.id, CallPrint { deadline, hash })
+    }
+
+    /// Counts the call, and ends it as one that was not processed.
+    fn turn_away(mut self) {
+        if let Some(call) = &mut self.counted {
+            call.set_code(code::UNAVAILABLE);
+        }
+        self.replies.reset(Reason::REFUSED_STREAM);
     }
 
     /// Sends the only message of the reply, if it [needs no credit](Replies::may_send_at_once).
@@ -216,7 +258,9 @@ impl OpenCall {
                 send([first].into_iter().chain(rest), call, replies).await
             }
             EncodedReply::Stream(messages) => {
-                let needs_leader = self.caller.needs_leader;
+                // A stream of watches ends itself, after it has reported their progress.
+                let is_watch = self.route == Route::Etcd(Method::Watch);
+                let needs_leader = self.caller.needs_leader && !is_watch;
                 Box::pin(stream(
                     link,
                     self.route,
@@ -232,19 +276,14 @@ impl OpenCall {
 
     /// Counts the call, and sends its status.
     pub(crate) fn end(mut self, link: &CallContext, outcome: Result<(), Failure>) {
-        let lacks_leader =
-            matches!(&outcome, Err(failure) if is_error(failure, ApiError::NoLeader));
         let caller = Caller {
             needs_leader: self.caller.needs_leader
-                && !(lacks_leader && api::is_briefly_away(&link.service)),
+                && !(lacks_leader(&outcome) && api::is_briefly_away(&link.service)),
             ..self.caller
         };
         let outcome = outcome.map_err(|failure| caller.understood(failure));
         if let Some(call) = &mut self.counted {
             call.set_code(outcome.as_ref().err().map_or(0, |failure| failure.code));
-        }
-        if lacks_leader && link.turn_away.refused(&link.service, self.id) {
-            return self.replies.reset(Reason::REFUSED_STREAM);
         }
         self.replies.end(outcome);
     }
@@ -286,6 +325,7 @@ async fn open<'c>(
     let kind = (method, route.is_unary());
     let mut gate = link.session.gate(kind, credentials, metadata.user).await?;
     gate.gives_up = gives_up.clone();
+    gate.needs_leader = metadata.needs_leader;
     let asked = Box::new(UnreadCall {
         link,
         call,

@@ -10,11 +10,10 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::task::{Context, Poll, ready};
 
-use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use h2::server::{Builder, SendResponse};
+use h2::server::Builder;
 use h2::{Reason, RecvStream};
 use http::Request;
 use tokio::io::{copy, sink};
@@ -107,7 +106,7 @@ async fn run(mut client: Http2Client) -> Result<(), Box<dyn Error>> {
                 };
                 // This client does not wait for the settings. Probes over HTTP/2 do not.
                 is_open = true;
-                if !admits(&link, &request, &respond) {
+                if !admits(&link, &request) {
                     turn_away();
                     respond.send_reset(Reason::REFUSED_STREAM);
                 } else if call::is_grpc(&request) {
@@ -116,6 +115,8 @@ async fn run(mut client: Http2Client) -> Result<(), Box<dyn Error>> {
                         call::answer(&link, request, respond, &mut table).map(Either::Left),
                     );
                 } else {
+                    link.turn_away
+                        .begin(service, respond.stream_id().as_u32(), None);
                     let page = pages::answer(&link, request, respond);
                     calls.push(Either::Right(Box::pin(page)));
                 }
@@ -137,18 +138,9 @@ async fn run(mut client: Http2Client) -> Result<(), Box<dyn Error>> {
 }
 
 /// Returns whether a request may begin. Most clients repeat one that is refused, even a write.
-fn admits(
-    link: &CallContext,
-    request: &Request<RecvStream>,
-    respond: &SendResponse<Bytes>,
-) -> bool {
-    let service = &link.service;
-    let has_missed_goaway = service.is_draining() && call::is_grpc(request);
-    let id = respond.stream_id().as_u32();
-    !has_missed_goaway
-        && link
-            .turn_away
-            .admits(service, id, || call::method_to_turn_away(request))
+fn admits(link: &CallContext, request: &Request<RecvStream>) -> bool {
+    let has_missed_goaway = link.service.is_draining() && call::is_grpc(request);
+    !has_missed_goaway && !link.turn_away.is_decided()
 }
 
 /// Waits until a new connection gets its settings.

@@ -27,10 +27,10 @@ impl CallContext {
         Self {
             service: Arc::clone(service),
             session: Session::new(service, &peer),
+            turn_away: TurnAway::new(&peer.address),
             peer,
             serves_http,
             is_plain,
-            turn_away: TurnAway::default(),
         }
     }
 }

@@ -14,6 +14,7 @@ mod own_wakes;
 mod pages;
 mod replies;
 mod requests;
+mod returns;
 mod tuning;
 mod turn_away;
 mod write_table;

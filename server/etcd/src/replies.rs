@@ -4,7 +4,7 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::sync::atomic::Ordering;
-use std::task::{Poll, ready};
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use h2::server::SendResponse;
@@ -87,13 +87,18 @@ impl Replies {
             if let Poll::Ready(done) = Pin::new(&mut work).poll(context) {
                 return Poll::Ready(Ok(done));
             }
-            let reset = ready!(match &mut self.body {
-                Some(body) => body.poll_reset(context),
-                None => self.respond.poll_reset(context),
-            });
-            self.gives_up.store(reset.is_ok(), Ordering::Relaxed);
-            Poll::Ready(Err(gone(())))
+            self.poll_canceled(context).map(Err)
         })
+    }
+
+    /// Returns the outcome of the call once the client has canceled it, or is gone.
+    pub(crate) fn poll_canceled(&mut self, context: &mut Context<'_>) -> Poll<Failure> {
+        let reset = ready!(match &mut self.body {
+            Some(body) => body.poll_reset(context),
+            None => self.respond.poll_reset(context),
+        });
+        self.gives_up.store(reset.is_ok(), Ordering::Relaxed);
+        Poll::Ready(gone(()))
     }
 
     /// Sends the head of the reply.

@@ -1,5 +1,6 @@
 //! The messages of a client. Each has five bytes in front: whether it is compressed, and its length.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io::Read;
 use std::sync::Arc;
 
@@ -27,6 +28,8 @@ const SLACK_BYTES: usize = 512 << 10;
 /// more copy.
 pub(crate) const CALL_BYTES: usize = 8 << 10;
 const COPIES: usize = 2;
+/// The bytes of a message that [`CallReceiver::peek_hash`] looks at. They fit into any first frame.
+const HASHED_BYTES: usize = 1 << 10;
 
 /// The receiving half of a call.
 pub(crate) struct CallReceiver {
@@ -88,6 +91,16 @@ impl CallReceiver {
         }
         self.cover(length).ok()?;
         protobuf::read_request(self.unread.slice(PREFIX_BYTES..)).ok()
+    }
+
+    /// Returns a hash of the method and of the first bytes of the message, if those have arrived. They
+    /// stay unread.
+    pub(crate) fn peek_hash(&mut self) -> u64 {
+        // The next read reports an error again.
+        let _ = self.fill().now_or_never();
+        let start = &self.unread[..self.unread.len().min(HASHED_BYTES)];
+        let method = self.method.map(|it| it as usize);
+        BuildHasherDefault::<DefaultHasher>::new().hash_one((method, start))
     }
 
     /// Counts the message of [`CallReceiver::peek_one`] as read. Returns the memory of the call.

@@ -3,66 +3,132 @@
 //! A GOAWAY frame names the last call that the server may have acted on. gRPC's clients repeat later
 //! ones on another connection, even writes. `h2` always names the newest call, so this module writes
 //! the frame itself. The client then connects again, and uses its other members until it gets this one's
-//! settings. A connection is sent away when the trouble begins, or at its first call that needs a leader.
+//! settings. A connection is sent away when the trouble begins, or after a call that needs a leader.
 //!
-//! Invariant: a call after the last *kept* one has had no effect. Such a call has not begun, or it is a
-//! range. Calls that need no leader are kept and served, so that operators can look at such a member.
+//! A client repeats a call only once. If it has [no other member](crate::returns), it would fail with
+//! gRPC's own error, and its reads would wait for each new connection. Such a client *stays*, and is
+//! served as by etcd.
+//!
+//! Invariant: a call after the last *kept* one has had no effect. Such a call has not begun, or it can
+//! be repeated. Calls that need no leader are served, so that operators can look at such a member.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep_until};
 use varve::metrics::Method;
 use varve::service::Service;
 use varve_types::ApiError;
 
+use crate::returns::{CallPrint, Visit};
+use crate::tuning::FIRST_CALLS_PERIOD;
+
 const GOAWAY: u8 = 7;
 const NO_ERROR: u32 = 0;
 
+/// When a call is considered for another member.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Redirect {
+    Never,
+    /// It needs a leader.
+    BeforeStart,
+    /// It is a range, and may be serializable.
+    IfRefused,
+}
+
 /// The calls of one connection that its client must not repeat.
-#[derive(Default)]
 pub(crate) struct TurnAway {
+    visit: Visit,
     last_kept: AtomicU32,
     /// Whether the client is sent away.
     is_decided: AtomicBool,
     is_sent: AtomicBool,
+    plan: Mutex<Plan>,
+}
+
+/// The fate of a connection while the member sends its clients away.
+#[derive(Clone, Copy)]
+enum Plan {
+    Open,
+    /// The client is sent away at this time, unless another call shows that it must stay.
+    Leaves(Instant),
+    /// The client stays until then.
+    Stays(Instant),
 }
 
 impl TurnAway {
-    /// Returns whether the call of stream `id` may begin. If not, the client repeats it. `method` is only
-    /// asked while the member sends its clients away, and returns `None` for a call that must begin.
-    pub(crate) fn admits(
-        &self,
-        service: &Service,
-        id: u32,
-        method: impl FnOnce() -> Option<Method>,
-    ) -> bool {
-        if self.is_decided() {
-            return false;
+    /// Begins with a new connection from `address`.
+    pub(crate) fn new(address: &str) -> Self {
+        Self {
+            visit: Visit::new(address, Instant::now()),
+            last_kept: AtomicU32::new(0),
+            is_decided: AtomicBool::new(false),
+            is_sent: AtomicBool::new(false),
+            plan: Mutex::new(Plan::Open),
         }
-        match service.sends_clients_away().then(method).flatten() {
-            // It may be serializable.
-            Some(Method::Range | Method::RangeStream) => return true,
-            Some(method) if !may_be_served_alone(method) => {
-                self.decide();
-                return false;
+    }
+
+    /// Takes the new call of stream `id`. `method` is `None` for a call that must not go elsewhere.
+    pub(crate) fn begin(&self, service: &Service, id: u32, method: Option<Method>) -> Redirect {
+        let is_kept = match method.filter(|_| service.sends_clients_away()) {
+            Some(Method::Range | Method::RangeStream) => return Redirect::IfRefused,
+            Some(method) if !may_be_served_alone(method) => return Redirect::BeforeStart,
+            None | Some(Method::Alarm | Method::Defragment | Method::Snapshot) => true,
+            // GOAWAY could not name an earlier call that waits for it.
+            Some(_) => !matches!(*self.plan.lock(), Plan::Leaves(_)),
+        };
+        if is_kept {
+            self.keep(id);
+        }
+        Redirect::Never
+    }
+
+    /// Decides about the call of stream `id`, which this member cannot serve. Returns whether the client
+    /// will repeat it, so that it must get no reply. Otherwise it goes on here.
+    pub(crate) async fn redirects(&self, service: &Service, id: u32, call: CallPrint) -> bool {
+        if let Plan::Leaves(at) = self.make_plan(id, call) {
+            // Calls that are repeated on this connection get their answers meanwhile.
+            sleep_until(at).await;
+            let mut plan = self.plan.lock();
+            match *plan {
+                Plan::Leaves(_) if service.sends_clients_away() => self.decide(),
+                Plan::Leaves(_) => *plan = Plan::Open,
+                Plan::Open | Plan::Stays(_) => {}
             }
-            _ => {}
         }
-        self.last_kept.store(id, Ordering::Relaxed);
-        true
+        self.keep(id);
+        id > self.last_kept.load(Ordering::Relaxed)
     }
 
-    /// Takes the refusal of the call of stream `id` for lack of a leader. Returns whether the client will
-    /// repeat the call, so that it must get no reply.
-    pub(crate) fn refused(&self, service: &Service, id: u32) -> bool {
-        if service.sends_clients_away() {
-            self.decide();
+    fn make_plan(&self, id: u32, call: CallPrint) -> Plan {
+        let now = Instant::now();
+        let mut plan = self.plan.lock();
+        if matches!(*plan, Plan::Stays(until) if now < until) {
+            return *plan;
         }
-        self.is_decided() && id > self.last_kept.load(Ordering::Relaxed)
+        if let Some(until) = self.visit.stays_until(&call, now) {
+            *plan = Plan::Stays(until);
+        } else if !matches!(*plan, Plan::Leaves(_)) {
+            // The ids of a client's streams are odd.
+            self.keep(id.saturating_sub(2));
+            self.visit.note_departure(Some(call), now);
+            *plan = Plan::Leaves(now + FIRST_CALLS_PERIOD);
+        }
+        *plan
     }
 
-    /// Sends the client away. The calls that it has begun go on.
+    /// Lets GOAWAY name the call of stream `id`, unless that frame is decided.
+    fn keep(&self, id: u32) {
+        if !self.is_decided() {
+            self.last_kept.fetch_max(id, Ordering::Relaxed);
+        }
+    }
+
+    /// Sends the client away. The calls that are kept go on.
     pub(crate) fn decide(&self) {
-        self.is_decided.store(true, Ordering::Relaxed);
+        if !self.is_decided.swap(true, Ordering::Relaxed) {
+            self.visit.note_departure(None, Instant::now());
+        }
     }
 
     pub(crate) fn is_decided(&self) -> bool {

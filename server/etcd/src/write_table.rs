@@ -4,7 +4,11 @@
 //! serve a whole batch (`papers/kubernetes.md`). A write that has to wait for anything else, such as the
 //! rest of its message or a login, runs as a [call](crate::call) like any other.
 //!
-//! A row stays until its batch ends or its deadline passes, also if its client has canceled it.
+//! A row ends early if its deadline passes or its client cancels it. Its write is then not sent to a
+//! leader any more.
+
+use std::future::poll_fn;
+use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -20,6 +24,7 @@ use varve_etcd_api::{PutRequest, TxnRequest};
 use crate::call::{CallMetadata, OpenCall, reached};
 use crate::context::CallContext;
 use crate::methods::{self, EncodedReply, Route};
+use crate::replies::gone;
 use crate::requests::CallReceiver;
 
 /// Returns the encoded reply to a write whose batch has ended.
@@ -153,10 +158,12 @@ impl WriteTable {
 async fn answer_batch(link: &CallContext, mut rows: Vec<Row>) {
     while let Some(first) = rows.first() {
         let deadline = rows.iter().filter_map(|row| row.call.deadline).min();
+        let ended = first.admitted.write.end_of_batch();
         tokio::select! {
             biased;
-            () = first.admitted.write.ended() => break,
+            () = ended => break,
             () = reached(deadline) => {}
+            () = poll_fn(|context| end_canceled(link, &mut rows, context)) => {}
         }
         let now = Instant::now();
         for row in rows.extract_if(.., |row| row.call.deadline.is_some_and(|it| it <= now)) {
@@ -183,6 +190,16 @@ async fn answer_batch(link: &CallContext, mut rows: Vec<Row>) {
     if !long_replies.is_empty() {
         join_all(long_replies).await;
     }
+}
+
+/// Ends the rows that their client has canceled. Returns once there were any.
+fn end_canceled(link: &CallContext, rows: &mut Vec<Row>, context: &mut Context<'_>) -> Poll<()> {
+    let mut ended = Poll::Pending;
+    for row in rows.extract_if(.., |row| row.call.replies.poll_canceled(context).is_ready()) {
+        row.call.end(link, Err(gone(())));
+        ended = Poll::Ready(());
+    }
+    ended
 }
 
 /// Sends a reply that needs the client's credit, and ends its call.

@@ -18,10 +18,11 @@ pub fn require_leader(service: &Service) -> Result<(), Failure> {
 }
 
 /// Returns the error with which a stalled or isolated member ends a stream of watches. Clients with
-/// `hasleader` give their watches up after `no leader`, so they get that only as late as in etcd.
+/// `hasleader` give their watches up after `no leader`, so they get that no earlier than in etcd. It
+/// notices the loss of its leader up to one election timeout later than this member.
 pub(super) fn dismissal(service: &Service) -> ApiError {
     if service.lifecycle.dismissals.stalled_for()
-        < MAX_LEADERLESS_ELECTIONS * service.cluster.election_timeout
+        < (MAX_LEADERLESS_ELECTIONS + 1) * service.cluster.election_timeout
     {
         return ApiError::LeaderChanged;
     }
@@ -31,9 +32,9 @@ pub(super) fn dismissal(service: &Service) -> ApiError {
 /// Returns whether this member sends its clients away, but not for so long that streams with `hasleader`
 /// must hear of it. They go on at another member, or here once the trouble is over.
 pub fn is_briefly_away(service: &Service) -> bool {
-    service.sends_clients_away()
-        && !service.node.is_quorum_down()
-        && dismissal(service) == ApiError::LeaderChanged
+    // The links may work again, while the election is not over.
+    let is_away = service.sends_clients_away() || service.lifecycle.dismissals.is_recent();
+    is_away && dismissal(service) == ApiError::LeaderChanged
 }
 
 /// Waits until this member sends its clients away, and their replies have had time to leave.

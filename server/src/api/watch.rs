@@ -6,9 +6,13 @@
 //!   store.
 //! - A report of progress follows all events up to its revision, and none after it. Clients resume
 //!   there, so they would lose or repeat events otherwise.
+//! - Before the member ends a watch, it reports its progress. A quiet watch would otherwise resume at
+//!   the revision of its last event, which may be compacted by now.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::ops::ControlFlow;
+use std::pin::pin;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -19,7 +23,7 @@ use varve_etcd_api::{Enum, Event, Filter, WatchCreateRequest, WatchRequest, Watc
 use varve_protocol::{self as protocol, Request, WireError};
 use varve_types::{ApiError, EventRef};
 
-use super::leader::dismissal;
+use super::leader::{dismissal, leader_lost};
 use super::{Failure, Out, Requests};
 use crate::memory::Charge;
 use crate::metrics::{CODES, Kind, Kinds, add, subtract};
@@ -46,7 +50,7 @@ const NO_WATCH: i64 = -1;
 /// Serves a stream until the client is gone, also after its last request and its last watch.
 pub async fn watch(
     gate: &Gate,
-    mut requests: Requests<WatchRequest>,
+    requests: Requests<WatchRequest>,
     out: &Out<WatchResponse>,
 ) -> Result<(), Failure> {
     // Each watch is checked on its own.
@@ -60,18 +64,11 @@ pub async fn watch(
         ready: Arc::default(),
         next_id: 0,
     };
-    let interval = service.limits.progress_interval;
-    let mut report = std::pin::pin!(sleep(interval));
-    loop {
-        tokio::select! {
-            Some(request) = requests.recv() => stream.take(gate, request).await?,
-            () = stream.ready.signal.notified() => stream.send_events().await?,
-            () = &mut report => {
-                stream.report_quiet().await?;
-                report.set(sleep(interval));
-            }
-        }
+    let Err(failure) = stream.serve(gate, requests).await;
+    for (id, open) in std::mem::take(&mut stream.watches) {
+        stream.report_end(id, &open).await?;
     }
+    Err(failure)
 }
 
 /// The watches of a stream that may have events to send.
@@ -98,6 +95,28 @@ struct WatchCall<'s> {
 }
 
 impl WatchCall<'_> {
+    /// Takes requests and sends events, until the stream must end.
+    async fn serve(
+        &mut self,
+        gate: &Gate,
+        mut requests: Requests<WatchRequest>,
+    ) -> Result<Infallible, Failure> {
+        let interval = self.service.limits.progress_interval;
+        let mut report = pin!(sleep(interval));
+        let mut lost = pin!(leader_lost(self.service));
+        loop {
+            tokio::select! {
+                Some(request) = requests.recv() => self.take(gate, request).await?,
+                () = self.ready.signal.notified() => self.send_events().await?,
+                () = &mut report => {
+                    self.report_quiet().await?;
+                    report.set(sleep(interval));
+                }
+                failure = &mut lost, if gate.needs_leader => return Err(failure),
+            }
+        }
+    }
+
     async fn take(&mut self, gate: &Gate, request: WatchRequest) -> Result<(), WireError> {
         if let Some(create) = request.create_request {
             let mut kinds = Kinds::default();
@@ -196,6 +215,9 @@ impl WatchCall<'_> {
             _ => self.revision(),
         };
         let open = OpenWatch {
+            // Without a start, etcd's clients would resume at the revision of `created`, and get its event.
+            told: cursor.revision() - i64::from(create.start_revision == 0),
+            is_inside_message: false,
             cursor,
             created,
             fragments: create.fragment,
@@ -233,8 +255,12 @@ impl WatchCall<'_> {
             Err(error) if error.api() == Some(ApiError::NoLeader) => {
                 Err(dismissal(self.service).into())
             }
+            Err(error) if error.api() == Some(ApiError::Stopped) => Err(error),
             Err(error) => {
-                self.watches.remove(&id);
+                let is_resumable = error.api() != Some(ApiError::Compacted);
+                if let Some(open) = self.watches.remove(&id).filter(|_| is_resumable) {
+                    self.report_end(id, &open).await?;
+                }
                 self.out.send(canceled(self.service, id, &error)).await?;
                 Ok(false)
             }
@@ -257,6 +283,15 @@ impl WatchCall<'_> {
             self.out.send(progress).await?;
         }
         Ok(())
+    }
+
+    /// Tells the client of a watch that ends where to resume, unless it knows that already.
+    async fn report_end(&self, id: i64, open: &OpenWatch) -> Result<(), WireError> {
+        let revision = open.cursor.resume_revision();
+        if revision <= open.told || open.is_inside_message {
+            return Ok(());
+        }
+        self.out.send(message(self.service, revision, id)).await
     }
 
     /// Reports the progress of the watches that want it, and had no events since the last call.
@@ -284,6 +319,10 @@ struct OpenWatch {
     cursor: WatchCursor,
     /// The store's revision when the watch was created.
     created: i64,
+    /// The revision after which etcd's clients would resume: usually that of the last event that was sent.
+    told: i64,
+    /// Whether the cursor has passed events that the client has not got in a complete message.
+    is_inside_message: bool,
     /// Whether events may be divided among messages.
     fragments: bool,
     report: QuietReport,
@@ -315,7 +354,9 @@ impl OpenWatch {
                 sent,
                 charge: out.account.wait(wanted).await,
             };
-            let end = self.fill(service, &mut draft, last).await?;
+            let end = self.fill(service, &mut draft, last).await;
+            self.is_inside_message |= end.is_err() && draft.count > 0;
+            let end = end?;
             let is_cut = matches!(end, MessageEnd::NoMemory(_)) && self.cursor.is_partial();
             if is_cut && !self.fragments {
                 self.cursor.repeat_partial();
@@ -336,7 +377,11 @@ impl OpenWatch {
             next.fragment = is_fragment;
             self.report.note_events();
             sent += draft.bytes;
+            let revision = self.cursor.revision();
+            self.told = draft.last.map_or(self.told, |last| last.min(revision));
+            self.is_inside_message = true;
             out.send_events(draft.charge, next, draft.events).await?;
+            self.is_inside_message = is_fragment;
             if !is_fragment {
                 return Ok(end == MessageEnd::Complete && self.cursor.settle());
             }

@@ -28,10 +28,15 @@ impl Connection {
     /// space, because it holds no complete frame.
     pub(super) fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut buffer = ReadBuf::new(&mut self.input.bytes[self.input.filled..]);
-        ready!(Pin::new(&mut self.stream).poll_read(context, &mut buffer))?;
+        let read = Pin::new(&mut self.stream).poll_read(context, &mut buffer);
+        if read.is_pending() && self.in_flight.requests > 0 {
+            self.departures.input_paused();
+        }
+        ready!(read)?;
         let count = buffer.filled().len();
         if count == 0 {
             self.ended = true;
+            self.departures.input_ended();
             self.tasks.input_ended();
             if let Err(error) = self
                 .input
@@ -42,6 +47,7 @@ impl Connection {
             }
             return Poll::Ready(Ok(()));
         }
+        self.departures.input_arrived();
         self.input.filled += count;
         self.memory.stall.moved(count);
         add(&self.service.metrics.received_bytes, count as u64);

@@ -186,7 +186,13 @@ impl Connection {
             }
             Request::Ping(_) => encode_reply(out, opcode::PING, id, &service.own_header(), &Empty),
             Request::SnapshotCredit(credit) => self.tasks.add_credit(credit.snapshot, credit.bytes),
-            Request::WaitCancel(cancel) => self.tasks.cancel(cancel.request),
+            Request::WaitCancel(cancel) => {
+                self.tasks.cancel(cancel.request);
+                if self.in_flight.requests > 0 {
+                    self.departures
+                        .cancel(cancel.request, to.writes.batches.len());
+                }
+            }
             _ => {
                 let new = || WatchSet::new(service.clone(), Arc::clone(&self.inbox));
                 self.watches.get_or_insert_with(new).take(id, request, out);

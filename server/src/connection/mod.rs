@@ -16,6 +16,7 @@
 mod batches;
 mod budget;
 mod calls;
+mod departures;
 mod inbox;
 mod input;
 mod intake;

@@ -9,6 +9,7 @@ use varve_protocol::{WireError, encode_error};
 
 use super::batches::Unconfirmed;
 use super::calls::Calls;
+use super::departures::Departures;
 use super::inbox::{Inbox, Mail};
 use super::limits::LimitShare;
 use super::open_tasks::Tasks;
@@ -38,6 +39,7 @@ pub struct Connection {
     pub(super) in_flight: LimitShare,
     /// Batches of writes that cannot be proposed yet. No further input is taken meanwhile.
     pub(super) queued: VecDeque<RunningBatch>,
+    pub(super) departures: Departures,
     /// Requests that wait until this member knows who may do what.
     pub(super) unconfirmed: Vec<Unconfirmed>,
     pub(super) reads: PendingReads,
@@ -74,6 +76,7 @@ impl Connection {
             input: InputBuffer::new(service.limits.request_bytes),
             in_flight: LimitShare::default(),
             queued: VecDeque::new(),
+            departures: Departures::default(),
             unconfirmed: Vec::new(),
             reads: PendingReads::default(),
             watches: None,

@@ -39,6 +39,8 @@ const DUPLICATE_ID: &str = "etcdserver: mvcc: duplicate watch ID provided on the
 
 struct Watch {
     cursor: WatchCursor,
+    /// The revision of the last event that was sent, or the one before the watch's first.
+    told: i64,
     /// Bytes of frames that the client allows to send.
     credit: i64,
     report: QuietReport,
@@ -146,6 +148,7 @@ impl WatchSet {
             notices.set_missed_tick_behavior(MissedTickBehavior::Delay);
         }
         let watch = Watch {
+            told: cursor.revision(),
             cursor,
             credit: Some(request.credit.into())
                 .filter(|it| *it > 0)
@@ -158,12 +161,18 @@ impl WatchSet {
         self.woken(&[id]);
     }
 
-    /// Ends a watch for this reason.
+    /// Ends a watch for this reason. The header has the revision after which the client can resume.
     fn end(&mut self, id: u64, error: WireError, out: &mut Vec<u8>) {
-        if let Some(Watch { cursor, .. }) = self.watches.remove(&id) {
+        if let Some(Watch { cursor, told, .. }) = self.watches.remove(&id) {
             self.weight -= cursor.range.weight();
             let mut header = self.service.own_header();
-            header.revision = header.revision.min(cursor.revision());
+            header.revision = header.revision.min(cursor.resume_revision());
+            // Clients of earlier releases resume only after events and progress.
+            let is_resumed = matches!(error.api(), Some(ApiError::NoLeader | ApiError::Stopped))
+                || error.api().is_some_and(ApiError::is_about_user);
+            if is_resumed && header.revision > told && !cursor.is_partial() {
+                encode_watch(out, id, &header, &WatchResponse::Progress);
+            }
             encode_watch(out, id, &header, &WatchResponse::Canceled(error));
         }
     }
@@ -306,6 +315,7 @@ impl Watch {
                 return ControlFlow::Break(());
             }
             writer.push(&event);
+            self.told = event.kv.mod_revision;
             ControlFlow::Continue(())
         });
         let is_partial = self.cursor.is_partial();

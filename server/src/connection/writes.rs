@@ -55,10 +55,12 @@ impl Connection {
     pub(super) fn propose(&mut self, writes: &mut Writes<BatchRequests>) {
         for batch in writes.batches.drain(..) {
             let inbox = Arc::clone(&self.inbox);
-            self.queued
-                .push_back(Box::pin(batch.propose(move |asked, committed| {
-                    inbox.deliver(asked.load, Delivery::Writes(asked, committed));
-                })));
+            let ids = batch.waiters.requests.iter().map(|(request, _)| request.id);
+            let abandoned = self.departures.add_batch(ids.collect());
+            let proposing = batch.propose(abandoned, move |asked, committed| {
+                inbox.deliver(asked.load, Delivery::Writes(asked, committed));
+            });
+            self.queued.push_back(Box::pin(proposing));
             // The connection polls again before it sleeps.
             self.poll_queued(&mut Context::from_waker(Waker::noop()));
         }

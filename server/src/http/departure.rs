@@ -1,13 +1,14 @@
 //! Notices that a client is gone while its request waits, or that it does not read.
 //!
 //! A client that has closed only its sending side, as `nc` does, looks like one that has left. So the
-//! end of the input ends only requests that could wait forever. All others are answered.
+//! end of the input ends only requests that could wait forever, and writes, which must not take effect
+//! long after their client has left. All others are answered.
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -15,7 +16,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use varve_client::tls::Stream;
 
 use crate::memory::Stall;
-use crate::tuning::{HTTP_HALF_CLOSE_TIMEOUT, HTTP_HALF_CLOSE_WINDOW};
+use crate::tuning::{HALF_CLOSE_WINDOW, HTTP_HALF_CLOSE_TIMEOUT};
 
 /// A connection that is observed while hyper does not read it. One task uses all its clones.
 #[derive(Clone)]
@@ -26,8 +27,10 @@ struct ClientInput {
     stall: Option<Stall>,
     /// A byte that was read in search of the end.
     ahead: Option<u8>,
-    /// When the last request arrived, if it could wait forever.
-    waits_since: Option<Instant>,
+    /// Whether the present request ends with its client.
+    is_observed: bool,
+    /// Since when the input has been silent during that request.
+    quiet_since: Option<Instant>,
 }
 
 impl Observed {
@@ -36,36 +39,41 @@ impl Observed {
             stream,
             stall,
             ahead: None,
-            waits_since: None,
+            is_observed: false,
+            quiet_since: None,
         })))
     }
 
-    /// Notes a new request.
-    pub(super) fn begin(&self, could_wait_forever: bool) {
-        self.0.lock().waits_since = could_wait_forever.then(Instant::now);
+    /// Sets whether the present request ends once its client seems to have left.
+    pub(super) fn end_with_client(&self, ends: bool) {
+        self.0.lock().is_observed = ends;
     }
 
     /// Returns once the client has given up a request. Poll it after the connection each time.
     pub(super) async fn departure(&self) {
-        while poll_fn(|context| self.poll_end(context)).await < HTTP_HALF_CLOSE_WINDOW {
+        while poll_fn(|context| self.poll_end(context)).await < HALF_CLOSE_WINDOW {
             tokio::time::sleep(HTTP_HALF_CLOSE_TIMEOUT).await;
         }
     }
 
-    /// Returns how long the request has waited, if its input has ended.
+    /// Returns for how long the input was silent before its end, once it has ended.
     fn poll_end(&self, context: &mut Context<'_>) -> Poll<Duration> {
         let mut input = self.0.lock();
-        let (Some(since), None) = (input.waits_since, input.ahead) else {
+        if !input.is_observed || input.ahead.is_some() {
             return Poll::Pending;
-        };
+        }
         let mut byte = [0];
         let mut byte = ReadBuf::new(&mut byte);
-        if ready!(Pin::new(&mut input.stream).poll_read(context, &mut byte)).is_err() {
+        let Poll::Ready(read) = Pin::new(&mut input.stream).poll_read(context, &mut byte) else {
+            input.quiet_since.get_or_insert_with(Instant::now);
+            return Poll::Pending;
+        };
+        if read.is_err() {
             return Poll::Ready(Duration::MAX);
         }
         input.ahead = byte.filled().first().copied();
         if input.ahead.is_none() {
-            return Poll::Ready(since.elapsed());
+            return Poll::Ready(input.quiet_since.map_or(Duration::ZERO, |it| it.elapsed()));
         }
         // hyper may wait for this byte.
         context.waker().wake_by_ref();
@@ -80,11 +88,17 @@ impl AsyncRead for Observed {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let mut input = self.0.lock();
+        let before = buffer.filled().len();
         if let Some(byte) = input.ahead.take_if(|_| buffer.remaining() > 0) {
             buffer.put_slice(&[byte]);
-            return Poll::Ready(Ok(()));
         }
-        Pin::new(&mut input.stream).poll_read(context, buffer)
+        // Also after that byte, or a long body would arrive one byte at a time.
+        let read = Pin::new(&mut input.stream).poll_read(context, buffer);
+        if buffer.filled().len() == before {
+            return read;
+        }
+        input.quiet_since = None;
+        Poll::Ready(Ok(()))
     }
 }
 

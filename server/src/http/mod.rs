@@ -170,9 +170,18 @@ async fn serve_site(site: &Site, stream: Stream, port: Port) {
         if request.headers().contains_key(UPGRADE) {
             request.extensions_mut().insert(successor.clone());
         }
-        stream.begin(v3::waits(request.uri()) || v2::waits(request.uri()));
+        let uri = request.uri();
+        let waits = v3::waits(uri) || v2::waits(uri);
+        let writes = v3::writes(uri) || v2::has(uri.path()) && !request.method().is_safe();
+        stream.end_with_client(waits || writes);
+        let stream = &stream;
         let request = request.map(|body| body.map_err(std::io::Error::other).boxed());
-        async move { Ok::<_, Infallible>(site.answer(request, port, is_plain).await) }
+        async move {
+            let reply = site.answer(request, port, is_plain).await;
+            // The reply to a write may take any time to leave.
+            stream.end_with_client(waits);
+            Ok::<_, Infallible>(reply)
+        }
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())

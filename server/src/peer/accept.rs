@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -12,11 +13,15 @@ use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 use varve_client::tls::Stream;
+use varve_protocol::opcode;
 use varve_protocol::peer::{self, Channel, PeerFrame, PeerHello, Refusal};
 use varve_raft::NodeHandle;
 use varve_types::ClusterVersion;
 
-use super::handshake::{FrameReader, PeerError, prepare, read_hello, refusal_of, welcome, write};
+use super::handshake::{
+    Arrival, FrameReader, PeerError, prepare, read_hello, refusal_of, welcome, write,
+};
+use super::liveness::{Receipts, ping};
 use super::thread::adopt;
 use super::{Peers, TransportState, snapshot_in};
 use crate::admission::{Admission, MAX_UNIDENTIFIED_PEERS, Slot};
@@ -229,10 +234,11 @@ impl PeerPort {
         let _open = OpenGuard::new(&counters.connections);
         let mut reader = FrameReader::new(stream);
         let mut changes = self.shared.changes.subscribe();
+        let mut receipts = Receipts::new(Instant::now());
         loop {
             let replaced = async { newest.wait_for(|newest| *newest > number).await.is_ok() };
-            let frame = tokio::select! {
-                frame = reader.next() => frame?,
+            let arrival = tokio::select! {
+                arrival = reader.next_arrival() => arrival?,
                 // The member has reconnected, so this connection is dead even if it is
                 // still open.
                 _ = replaced => return Err(PeerError::Replaced),
@@ -245,20 +251,28 @@ impl PeerPort {
                     return Err(PeerError::Refused(refusal));
                 }
             };
-            let Some(frame) = frame else {
-                return Ok(());
+            let frame = match arrival {
+                Arrival::Frame(frame) => Some(frame),
+                Arrival::Part => None,
+                Arrival::End => return Ok(()),
             };
             self.shared.check_follows(follows)?;
+            let now = Instant::now();
+            let kind = frame.as_ref().map(|frame| frame.header.opcode);
+            if receipts.must_answer(now, kind == Some(opcode::PEER_PING)) {
+                write(reader.stream(), &ping(), PEER_TIMEOUT).await?;
+            }
+            let Some(frame) = frame else {
+                if receipts.must_report(now) {
+                    node.peer_is_sending(from);
+                }
+                continue;
+            };
             add(&counters.received_bytes, frame.body.len() as u64);
             add(&self.shared.metrics.peer_received_frames, 1);
             let messages = match PeerFrame::decode(frame.header.opcode, &frame.body)? {
                 PeerFrame::Messages(messages) => messages,
-                PeerFrame::Ping(ping) => {
-                    let mut out = Vec::new();
-                    peer::encode_ping(&mut out, &ping);
-                    write(reader.stream(), &out, PEER_TIMEOUT).await?;
-                    continue;
-                }
+                PeerFrame::Ping(_) => continue,
                 _ => return Err(PeerError::Unexpected(frame.header.opcode)),
             };
             // The lock is held during delivery, so the first message of a newer

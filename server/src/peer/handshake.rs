@@ -38,6 +38,8 @@ pub(super) enum PeerError {
     Io(#[from] io::Error),
     #[error("no answer within {PEER_TIMEOUT:?}")]
     Timeout,
+    #[error("nothing that was sent has been answered for {0:?}")]
+    Unanswered(Duration),
     #[error(transparent)]
     Frame(#[from] FrameError),
     #[error(transparent)]
@@ -85,6 +87,14 @@ impl PeerError {
     }
 }
 
+/// The result of a read from another member.
+pub(super) enum Arrival {
+    Frame(OwnedFrame),
+    /// Bytes of a frame that is not complete yet.
+    Part,
+    End,
+}
+
 /// Reads frames of the peer protocol.
 pub(super) struct FrameReader<R> {
     stream: R,
@@ -109,15 +119,26 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// loses no input.
     pub(super) async fn next(&mut self) -> Result<Option<OwnedFrame>, PeerError> {
         loop {
-            if let Some(frame) = self.decoder.next_owned(&mut self.buffer)? {
-                return Ok(Some(frame));
-            }
-            self.buffer.reserve(READ_BYTES);
-            if self.stream.read_buf(&mut self.buffer).await? == 0 {
-                self.decoder.finish(&self.buffer)?;
-                return Ok(None);
+            match self.next_arrival().await? {
+                Arrival::Frame(frame) => return Ok(Some(frame)),
+                Arrival::Part => {}
+                Arrival::End => return Ok(None),
             }
         }
+    }
+
+    /// Does the same, but also returns after each read that completes no frame.
+    pub(super) async fn next_arrival(&mut self) -> Result<Arrival, PeerError> {
+        if let Some(frame) = self.decoder.next_owned(&mut self.buffer)? {
+            return Ok(Arrival::Frame(frame));
+        }
+        self.buffer.reserve(READ_BYTES);
+        if self.stream.read_buf(&mut self.buffer).await? == 0 {
+            self.decoder.finish(&self.buffer)?;
+            return Ok(Arrival::End);
+        }
+        let frame = self.decoder.next_owned(&mut self.buffer)?;
+        Ok(frame.map_or(Arrival::Part, Arrival::Frame))
     }
 
     /// Returns the stream, to write to it.

@@ -4,21 +4,22 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use tokio::io::{AsyncWriteExt, WriteHalf};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 use varve_client::Backoff;
 use varve_client::tls::Stream;
-use varve_protocol::Empty;
-use varve_protocol::peer::{self, Channel, MessagesWriter, PeerFrame, Refusal};
+use varve_protocol::peer::{Channel, MessagesWriter, Refusal};
 use varve_types::ClusterVersion;
 
 use super::TransportState;
-use super::handshake::{FrameReader, PeerError, connect, write};
+use super::handshake::{PeerError, connect};
+use super::liveness::{Pings, ping_ticks};
 use super::thread::adopt;
 use crate::metrics::{OpenGuard, Peer, add};
 use crate::tuning::{
-    PEER_PING_INTERVAL, PEER_TIMEOUT, PROCESS_DOWN_BACKOFF_MAX, PROCESS_DOWN_NEWS_PERIOD,
-    RECONNECT_BACKOFF_MAX, RECONNECT_BACKOFF_MIN,
+    PROCESS_DOWN_BACKOFF_MAX, PROCESS_DOWN_NEWS_PERIOD, RECONNECT_BACKOFF_MAX,
+    RECONNECT_BACKOFF_MIN,
 };
 
 /// Limit of queued messages per member, in bytes. The largest entry fits, and heartbeats beside it.
@@ -94,15 +95,19 @@ impl PeerLink {
         self.wake.notify_one();
     }
 
+    /// Empties the queue, and returns what it held. A closed link stays closed.
+    fn take_queued(&self) -> Queue {
+        let mut queue = self.lock();
+        let queued = std::mem::take(&mut *queue);
+        queue.closed = queued.closed;
+        queued
+    }
+
     /// Drops the queued messages. Returns false if the link is closed.
     fn drop_queued(&self) -> bool {
-        let mut queue = self.lock();
-        add(&self.peer.send_failures, queue.messages.len() as u64);
-        queue.messages.clear();
-        queue.bytes = 0;
-        queue.dropped = false;
-        queue.moved = false;
-        !queue.closed
+        let queued = self.take_queued();
+        add(&self.peer.send_failures, queued.messages.len() as u64);
+        !queued.closed
     }
 
     async fn run(&self, shared: &Arc<TransportState>, to: u64) {
@@ -171,7 +176,7 @@ impl PeerLink {
         }
     }
 
-    /// Sends until the connection breaks or the link is closed.
+    /// Sends until the connection breaks, stays unanswered, or the link is closed.
     async fn serve(
         &self,
         shared: &TransportState,
@@ -179,70 +184,60 @@ impl PeerLink {
         stream: Stream,
         follows: ClusterVersion,
     ) -> Result<(), PeerError> {
-        let mut reader = FrameReader::new(stream);
+        let (input, output) = tokio::io::split(stream);
+        let pings = Pings::default();
+        tokio::select! {
+            biased;
+            // The member may have said why it closes the connection.
+            Err(error) = pings.await_answers(input, &self.peer, follows) => Err(error),
+            ended = self.send(shared, to, output, follows, &pings) => ended,
+        }
+    }
+
+    /// Writes messages and pings until the link is closed. A write may take any time, because a narrow
+    /// link is not a broken one.
+    async fn send(
+        &self,
+        shared: &TransportState,
+        to: u64,
+        mut output: WriteHalf<Stream>,
+        follows: ClusterVersion,
+        pings: &Pings,
+    ) -> Result<(), PeerError> {
         let mut out = Vec::new();
-        let mut asked = None;
-        let mut pings = tokio::time::interval(PEER_PING_INTERVAL);
+        let mut ticks = ping_ticks();
         self.wake.notify_one();
         loop {
             tokio::select! {
-                _ = pings.tick(), if asked.is_none() => {
-                    asked = Some(Instant::now());
-                    peer::encode_ping(&mut out, &Empty);
-                    write(reader.stream(), &out, PEER_TIMEOUT).await?;
-                    out.clear();
+                _ = ticks.tick() => {
+                    pings.ask(&mut output).await?;
+                    continue;
                 }
-                () = self.wake.notified() => {
-                    let (messages, dropped, closed, moved) = {
-                        let mut queue = self.lock();
-                        queue.bytes = 0;
-                        let dropped = std::mem::take(&mut queue.dropped);
-                        let messages = std::mem::take(&mut queue.messages);
-                        (messages, dropped, queue.closed, queue.moved)
-                    };
-                    if dropped {
-                        shared.unreachable(to);
-                    }
-                    shared.check_follows(follows)?;
-                    let mut messages = messages.iter();
-                    while push_frame(&mut messages, &mut out) {
-                        let started = Instant::now();
-                        // In pieces, so that the timeout applies to a bounded amount.
-                        for bytes in out.chunks(FRAME_BYTES) {
-                            write(reader.stream(), bytes, PEER_TIMEOUT).await?;
-                            add(&self.peer.sent_bytes, bytes.len() as u64);
-                        }
-                        add(&shared.metrics.peer_sent_frames, 1);
-                        shared.metrics.peer_times.note(to, Some(started.elapsed()));
-                        out.clear();
-                    }
-                    out.shrink_to(4 * FRAME_BYTES);
-                    // Tells a removed member that it was removed.
-                    if closed {
-                        return Ok(());
-                    }
-                    if moved {
-                        tracing::info!("member {to:x} has moved to {:?}", shared.urls_of(to));
-                        return Ok(());
-                    }
-                }
-                // The other side sends only answers to pings, and the reason for closing the
-                // connection.
-                frame = reader.next() => match frame? {
-                    None => return Err(std::io::Error::from(std::io::ErrorKind::ConnectionReset).into()),
-                    Some(frame) => match PeerFrame::decode(frame.header.opcode, &frame.body)? {
-                        PeerFrame::Refused(refusal) => {
-                            return Err(PeerError::RefusedByPeer(refusal));
-                        }
-                        PeerFrame::Ping(_) => {
-                            if let Some(asked) = asked.take() {
-                                let took = Instant::elapsed(&asked);
-                                self.peer.round_trips.observe(took, 1);
-                            }
-                        }
-                        _ => return Err(PeerError::Unexpected(frame.header.opcode)),
-                    },
-                },
+                () = self.wake.notified() => {}
+            }
+            let queued = self.take_queued();
+            if queued.dropped {
+                shared.unreachable(to);
+            }
+            shared.check_follows(follows)?;
+            let mut messages = queued.messages.iter();
+            while push_frame(&mut messages, &mut out) {
+                let started = Instant::now();
+                output.write_all(&out).await?;
+                output.flush().await?;
+                add(&self.peer.sent_bytes, out.len() as u64);
+                add(&shared.metrics.peer_sent_frames, 1);
+                shared.metrics.peer_times.note(to, Some(started.elapsed()));
+                out.clear();
+            }
+            out.shrink_to(4 * FRAME_BYTES);
+            // Tells a removed member that it was removed.
+            if queued.closed {
+                return Ok(());
+            }
+            if queued.moved {
+                tracing::info!("member {to:x} has moved to {:?}", shared.urls_of(to));
+                return Ok(());
             }
         }
     }
@@ -288,6 +283,7 @@ fn jittered(delay: Duration, salt: u64) -> Duration {
 
 #[cfg(test)]
 mod tests {
+    use varve_protocol::peer::PeerFrame;
     use varve_protocol::{DEFAULT_PEER_LIMIT, Decoder};
 
     use super::*;

@@ -8,6 +8,7 @@
 //! Invariants:
 //! - Messages to a member arrive in order or not at all. Unsent messages of a broken
 //!   connection are dropped, and a replaced connection delivers nothing more.
+//! - A connection is replaced if its receiver stops answering, and never because it is slow.
 //! - The queue to a member is bounded in bytes. If it is full, messages are dropped and
 //!   the member is reported as unreachable. Raft sends them again.
 //! - With certificates, a connection carries messages only for the member whose peer URLs the
@@ -18,6 +19,7 @@
 mod accept;
 mod handshake;
 mod link;
+mod liveness;
 mod offer;
 mod pace;
 mod snapshot_in;

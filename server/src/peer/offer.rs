@@ -15,7 +15,7 @@ use varve_types::ClusterVersion;
 use super::handshake::{PeerError, dial, own_hello, read_hello, write};
 use super::{PeerPort, TransportState};
 use crate::members::peer_client;
-use crate::tuning::{OFFER_RETRY_INTERVAL, PEER_TIMEOUT};
+use crate::tuning::{OFFER_LIFETIME, OFFER_RETRY_INTERVAL, PEER_TIMEOUT};
 
 impl PeerPort {
     /// Keeps offers open to all other members, until the node stops.
@@ -62,7 +62,8 @@ impl PeerPort {
     }
 }
 
-/// Offers a connection, and waits until the member takes it.
+/// Offers a connection, and waits until the member takes it. Fails after [`OFFER_LIFETIME`], because an
+/// idle connection can die unnoticed behind a proxy.
 async fn offer_at(
     shared: &TransportState,
     to: u64,
@@ -83,7 +84,8 @@ async fn offer_at(
     let mut offer = Vec::new();
     peer::encode_offer(&mut offer, &own_hello(shared, to, Channel::Messages));
     write(&mut stream, &offer, PEER_TIMEOUT).await?;
-    match read_hello(&mut stream).await? {
+    let taken = timeout(OFFER_LIFETIME, read_hello(&mut stream)).await;
+    match taken.unwrap_or(Err(PeerError::Timeout))? {
         (hello, false) if hello.from == to => Ok((stream, hello)),
         _ => Err(PeerError::Other("another member answers".to_owned())),
     }

@@ -38,8 +38,9 @@ pub(crate) struct WatchCursor {
 
 impl WatchCursor {
     /// Opens a watch. The subscriber must read it until it [settles](WatchCursor::settle), and is
-    /// then woken with `id`. Fails if its first revision is compacted or the node has too many
-    /// watches.
+    /// then woken with `id`. Fails if the node has too many watches, or if its first revision is
+    /// compacted. Just after [an outage](varve_raft::NodeHandle::had_outage), it is enough that this
+    /// revision is still stored.
     pub(crate) fn open(
         client: &Guarded,
         request: &WatchRequest<'_>,
@@ -50,6 +51,12 @@ impl WatchCursor {
         let next = match request.start_revision {
             0 => view.revision() + 1,
             start if start >= view.compacted().max(0) => start,
+            // A failing member may have ended this watch before the compaction reached it.
+            start @ 1..
+                if client.node.had_outage() && view.resumed(start - 1).compacted() < start =>
+            {
+                start
+            }
             _ => return Err(WireError::compacted(view.compacted().max(0))),
         };
         let range = OwnedRange::new(request.key, request.range_end);
@@ -87,6 +94,13 @@ impl WatchCursor {
         Some(self.client.hub.done_below(self.hub_key)? - 1)
     }
 
+    /// Returns the revision after which the reader must resume, if the watch ends now. That is later than
+    /// [`WatchCursor::revision`] if other keys have changed since the last read.
+    pub(crate) fn resume_revision(&self) -> i64 {
+        let (next, _) = self.client.hub.source(self.hub_key, self.next);
+        next.main - 1
+    }
+
     /// Returns whether the revision of the last event may have further ones.
     pub(crate) fn is_partial(&self) -> bool {
         self.next.sub > 0 && self.next.main == self.last
@@ -99,7 +113,8 @@ impl WatchCursor {
 
     /// Passes the next events to `take`. If that breaks off, the next read begins with the same event.
     /// Returns whether there were no more. Fails if they are compacted, or if the client may no longer
-    /// read them. Fails with [`ApiError::NoLeader`] if the client must resume at another member.
+    /// read them. Fails with [`ApiError::NoLeader`] or [`ApiError::Stopped`] if the client must resume at
+    /// another member.
     pub(crate) fn read(
         &mut self,
         mut take: impl FnMut(EventRef<'_>) -> ControlFlow<()>,
@@ -108,7 +123,12 @@ impl WatchCursor {
         let range = self.range.range();
         let options = &self.options;
         if client.lifecycle.dismissals.count() != self.dismissals {
-            return Err(ApiError::NoLeader.into());
+            let is_leaving = *client.lifecycle.leaving.borrow();
+            return Err(WireError::from(if is_leaving {
+                ApiError::Stopped
+            } else {
+                ApiError::NoLeader
+            }));
         }
         let (next, source) = client.hub.source(self.hub_key, self.next);
         let view = client.node.view();

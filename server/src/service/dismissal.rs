@@ -1,8 +1,9 @@
 //! Sends clients to other members whenever this one cannot serve them.
 //!
 //! A stalled or isolated member ends its watches, which would stay silent. It does so again each second,
-//! instead of refusing new ones: clients that know no other member come back at once. While the
-//! processes of the quorum are down, watches miss nothing, and stay as in etcd. A removed member drains.
+//! instead of refusing new ones: clients that know no other member come back at once. It cannot
+//! know whether the others go on, because a firewall refuses connections as a dead process does. A member
+//! that stops or was removed ends its watches too.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,6 +23,8 @@ pub(crate) struct Dismissals {
     count: AtomicU64,
     /// The first one since the member last worked.
     first: Mutex<Option<Instant>>,
+    /// The newest one.
+    last: Mutex<Option<Instant>>,
     /// Changes when the member begins to send its clients away.
     began: watch::Sender<()>,
 }
@@ -29,6 +32,12 @@ pub(crate) struct Dismissals {
 impl Dismissals {
     pub(super) fn count(&self) -> u64 {
         self.count.load(Ordering::SeqCst)
+    }
+
+    /// Returns whether clients may still be resuming watches that this member has ended.
+    pub(crate) fn is_recent(&self) -> bool {
+        let last = *self.last.lock();
+        last.is_some_and(|it| it.elapsed() < 2 * DISMISSAL_INTERVAL)
     }
 
     /// Returns for how long this member has been stalled.
@@ -48,6 +57,13 @@ impl Service {
             && !*self.lifecycle.leaving.borrow()
     }
 
+    /// Ends all open watches. Their frontends first tell each where to resume.
+    pub(super) fn end_watches(&self) {
+        let dismissals = &self.lifecycle.dismissals;
+        dismissals.count.fetch_add(1, Ordering::SeqCst);
+        self.hub.wake_all();
+    }
+
     /// Waits until this member next begins to [send its clients away](Service::sends_clients_away).
     pub async fn next_dismissal(&self) {
         // The sender lives as long as the service.
@@ -62,17 +78,16 @@ pub(crate) async fn dismiss_clients(service: Arc<Service>) {
         if refusal == ApiError::Stopped {
             return service.drain();
         }
-        let is_first = dismissals.first.lock().is_none();
+        // The member may have recovered just after the last look.
+        let is_first = dismissals.first.lock().is_none() || !dismissals.is_recent();
         if is_first {
             *dismissals.first.lock() = Some(Instant::now());
         }
         if is_first && service.sends_clients_away() {
             dismissals.began.send_replace(());
         }
-        if !service.node.is_quorum_down() {
-            dismissals.count.fetch_add(1, Ordering::SeqCst);
-            service.hub.wake_all();
-        }
+        *dismissals.last.lock() = Some(Instant::now());
+        service.end_watches();
         sleep(DISMISSAL_INTERVAL).await;
         if !service.node.refuses_requests() {
             *dismissals.first.lock() = None;

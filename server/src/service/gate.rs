@@ -37,6 +37,8 @@ pub struct Gate {
     stages: OnceLock<Stages>,
     /// A frontend sets this before it drops a request that its client has canceled.
     pub gives_up: GivesUp,
+    /// A frontend sets this if the client wants a stream of watches to end once the member has no leader.
+    pub needs_leader: bool,
 }
 
 impl Gate {
@@ -49,6 +51,7 @@ impl Gate {
             subject: OnceLock::new(),
             stages: OnceLock::new(),
             gives_up: GivesUp::default(),
+            needs_leader: false,
         }
     }
 

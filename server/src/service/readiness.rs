@@ -115,6 +115,7 @@ impl Service {
     /// Sends clients to other members, and waits until they are gone.
     pub(crate) async fn send_away(&self) {
         self.lifecycle.leaving.send_replace(true);
+        self.end_watches();
         let _ = timeout(SEND_AWAY_TIMEOUT, self.lifecycle.leaving.closed()).await;
     }
 
@@ -122,6 +123,7 @@ impl Service {
     pub fn drain(&self) {
         self.lifecycle.leaving.send_replace(true);
         self.lifecycle.draining.store(true, Ordering::Relaxed);
+        self.end_watches();
     }
 
     /// Returns whether new requests are refused.

@@ -22,33 +22,58 @@ const BATCH_BYTES: usize = 2 << 10;
 /// A batch begins as large as the last one, up to this size.
 const MAX_HINT_BYTES: usize = 64 << 10;
 
-/// The results of a batch. Each write takes its own.
-type Results = Arc<SetOnce<Result<Mutex<Vec<Option<Result<WriteOutcome, WireError>>>>, ApiError>>>;
+/// The outcomes of a batch. Each write takes its own.
+type Outcomes = Mutex<Vec<Option<Result<WriteOutcome, WireError>>>>;
+
+/// The state that a batch shares with the callers of its writes.
+#[derive(Default)]
+struct SharedBatch {
+    results: SetOnce<Result<Outcomes, ApiError>>,
+    /// The positions of the writes whose callers have left.
+    abandoned: Mutex<Vec<usize>>,
+}
+
 /// A batch on its way. It wakes its requests when it ends.
 pub type RunningBatch = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// A write's place in a batch.
+/// A write's place in a batch. Once it is dropped, the write is not sent to a leader any more.
 pub struct BatchedWrite {
-    results: Results,
+    batch: Arc<SharedBatch>,
     position: usize,
 }
 
 impl BatchedWrite {
     /// Returns whether both are in the same batch.
     pub fn is_beside(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.results, &other.results)
+        Arc::ptr_eq(&self.batch, &other.batch)
     }
 
     /// Waits until its batch has ended.
     pub async fn ended(&self) {
-        self.results.wait().await;
+        self.batch.results.wait().await;
+    }
+
+    /// Does the same with a future that may outlive this write.
+    pub fn end_of_batch(&self) -> impl Future<Output = ()> + use<> {
+        let batch = Arc::clone(&self.batch);
+        async move {
+            batch.results.wait().await;
+        }
     }
 
     /// Returns its outcome, after its batch has ended.
     pub(super) fn outcome(self) -> Result<WriteOutcome, WireError> {
-        let results = self.results.get().ok_or(ApiError::Stopped)?;
+        let results = self.batch.results.get().ok_or(ApiError::Stopped)?;
         let own = results.as_ref().map_err(|error| *error)?.lock()[self.position].take();
         own.unwrap_or_else(|| Err(ApiError::Stopped.into()))
+    }
+}
+
+impl Drop for BatchedWrite {
+    fn drop(&mut self) {
+        if !self.batch.results.initialized() {
+            self.batch.abandoned.lock().push(self.position);
+        }
     }
 }
 
@@ -62,7 +87,7 @@ pub struct Session {
 struct OpenBatches {
     /// The user of the last request. The next one is usually the same.
     client: Guarded,
-    writes: Writes<Results>,
+    writes: Writes<Arc<SharedBatch>>,
     /// The encoding of the last write.
     body: Vec<u8>,
     /// The view for which linearizable reads wait.
@@ -111,7 +136,7 @@ impl Session {
         command.encode_body(body);
         let batch = writes.push(client, command, body)?;
         Ok(BatchedWrite {
-            results: Arc::clone(&batch.waiters),
+            batch: Arc::clone(&batch.waiters),
             position: batch.count - 1,
         })
     }
@@ -145,18 +170,20 @@ impl Session {
         batches
     }
 
-    fn commit(&self, client: &Guarded, batch: ClientBatch<Results>) -> RunningBatch {
+    fn commit(&self, client: &Guarded, batch: ClientBatch<Arc<SharedBatch>>) -> RunningBatch {
         // The batch may wait for longer than its calls.
         let charge = self.account.charge(BATCH_BYTES + batch.commands.capacity());
         let client = client.clone();
-        let results = Arc::clone(&batch.waiters);
+        let shared = Arc::clone(&batch.waiters);
+        let callers = Arc::clone(&shared);
+        let abandoned = move || callers.abandoned.lock().clone();
         Box::pin(async move {
             let committed = match charge {
-                Ok(_charge) => batch.commit().await,
+                Ok(_charge) => batch.commit(abandoned).await,
                 Err(error) => Err(error),
             };
             let all = committed.map(|all| Mutex::new(all.results(&client).map(Some).collect()));
-            drop(results.set(all));
+            drop(shared.results.set(all));
         })
     }
 }

@@ -153,7 +153,13 @@ impl<W> ClientBatch<W> {
 
 impl<W: Send + 'static> ClientBatch<W> {
     /// Returns once the batch is proposed or refused. `respond` gets the answer, on any thread.
-    pub(crate) async fn propose(mut self, respond: impl FnOnce(W, Committed) + Send + 'static) {
+    /// `abandoned` returns the positions of the writes whose callers have left: see
+    /// [`Responder::with_abandoned`].
+    pub(crate) async fn propose(
+        mut self,
+        abandoned: impl Fn() -> Vec<usize> + Send + 'static,
+        respond: impl FnOnce(W, Committed) + Send + 'static,
+    ) {
         let client = self.client;
         let count = self.count;
         let kinds = self.kinds;
@@ -193,15 +199,19 @@ impl<W: Send + 'static> ClientBatch<W> {
         if !self.revoked.is_empty() {
             responder = client.service().after_revocations(self.revoked, responder);
         }
+        let responder = responder.with_abandoned(abandoned);
         client.submit(self.commands, count, self.reply_bytes, responder);
     }
 
     /// Proposes the batch, and waits until it is committed and applied here.
-    pub(super) async fn commit(self) -> Result<Committed, ApiError> {
+    pub(super) async fn commit(
+        self,
+        abandoned: impl Fn() -> Vec<usize> + Send + 'static,
+    ) -> Result<Committed, ApiError> {
         let (sender, receiver) = oneshot::channel();
         // The caller may have given up.
         let respond = |_, committed| wakes::soon(|| drop(sender.send(committed)));
-        self.propose(respond).await;
+        self.propose(abandoned, respond).await;
         receiver.await.map_err(|_| ApiError::Stopped)
     }
 }
@@ -442,7 +452,8 @@ impl Guarded {
         Ok((version < least).then_some(least))
     }
 
-    /// Proposes one command, and returns the reply once it is committed and applied here.
+    /// Proposes one command, and returns the reply once it is committed and applied here. Once the future
+    /// is dropped, the command is not sent to a leader any more.
     pub(crate) fn write<'g>(
         &'g self,
         command: &Command<'_>,
@@ -451,7 +462,10 @@ impl Guarded {
         let checked = writes.push(self, command, &encoded(command)).map(drop);
         async move {
             checked?;
-            let committed = writes.batches.remove(0).commit().await?;
+            let caller = Arc::new(());
+            let presence = Arc::downgrade(&caller);
+            let abandoned = move || Vec::from_iter((presence.strong_count() == 0).then_some(0));
+            let committed = writes.batches.remove(0).commit(abandoned).await?;
             let result = committed.results(self).next();
             result.unwrap_or_else(|| Err(ApiError::Stopped.into()))
         }

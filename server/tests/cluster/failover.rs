@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tokio::time::sleep;
-use varve_types::ApiError;
+use varve_types::{ApiError, ClusterVersion};
 
 use crate::common::{Cluster, get, put, wait_for_version, wait_until};
 
@@ -11,7 +11,7 @@ use crate::common::{Cluster, get, put, wait_for_version, wait_until};
 async fn upgraded(mut cluster: Cluster) -> (Cluster, usize) {
     (0..3).for_each(|index| cluster.spawn(index));
     cluster.wait_healthy();
-    wait_for_version(&cluster.members, 4);
+    wait_for_version(&cluster.members, ClusterVersion::NEWEST.0);
     let leader = cluster.leader().await;
     (cluster, leader)
 }
@@ -68,7 +68,7 @@ async fn the_member_with_the_highest_priority_leads() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_learner_does_not_count_as_isolated_when_leadership_moves() {
     let mut cluster = Cluster::found(3, 4, &[]);
-    wait_for_version(&cluster.members[..3], 4);
+    wait_for_version(&cluster.members[..3], ClusterVersion::NEWEST.0);
     let urls = cluster
         .members
         .iter()
@@ -80,7 +80,7 @@ async fn a_learner_does_not_count_as_isolated_when_leadership_moves() {
         .await
         .unwrap();
     cluster.spawn(3);
-    wait_for_version(&cluster.members, 4);
+    wait_for_version(&cluster.members, ClusterVersion::NEWEST.0);
     // Each of these seconds brings reports of the followers, which never hear a learner.
     for _ in 0..2 {
         sleep(Duration::from_secs(1)).await;

@@ -17,6 +17,7 @@ mod join;
 mod large;
 mod locks;
 mod membership;
+mod outages;
 mod peer_port;
 mod quota;
 mod replication;

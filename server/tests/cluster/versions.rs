@@ -51,7 +51,7 @@ async fn welcomes_the_third(cluster: &Cluster) -> bool {
     stream.write_all(&bytes).unwrap();
     let length = stream.read(&mut answer).unwrap();
     let answer = String::from_utf8_lossy(&answer[..length]);
-    let is_welcome = answer.contains("0.2.0+cluster.4");
+    let is_welcome = answer.contains("0.2.0+cluster.5");
     assert!(is_welcome || answer.contains("cannot follow"), "{answer}");
     is_welcome
 }
@@ -98,7 +98,7 @@ async fn the_version_rises_as_far_as_members_and_operator_allow() {
         let (out, error, _) = run_varvectl(&[&start, words].concat());
         out + &error
     };
-    let shown = |state| format!("cluster version {state}\n{endpoint} follows up to version 4\n");
+    let shown = |state| format!("cluster version {state}\n{endpoint} follows up to version 5\n");
 
     // That release would refuse the transaction when it applies it.
     assert_eq!(
@@ -130,12 +130,12 @@ async fn the_version_rises_as_far_as_members_and_operator_allow() {
         "{errors:?}"
     );
     assert!(ctl(&["release"]).contains(", not held\n"));
-    wait_for_version(&cluster.members[..2], 4);
+    wait_for_version(&cluster.members[..2], 5);
     assert_eq!(put_beyond_old_limits(&cluster.members[0]).await, [""; 0]);
     becomes(SECOND_RELEASE);
     assert!(!welcomes_the_third(&cluster).await, "however late it comes");
-    assert!(ctl(&["hold", "2"]).contains("has risen to 4 already"));
-    assert_eq!(ctl(&[]), shown("4, not held"));
+    assert!(ctl(&["hold", "2"]).contains("has risen to 5 already"));
+    assert_eq!(ctl(&[]), shown("5, not held"));
 }
 
 #[tokio::test]

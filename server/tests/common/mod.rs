@@ -179,9 +179,13 @@ impl Member {
         self.process_status("Threads:")
     }
 
+    pub fn process_id(&self) -> u32 {
+        self.child.as_ref().unwrap().0.id()
+    }
+
     /// Returns the number in a line of the process's status.
     pub fn process_status(&self, name: &str) -> usize {
-        let id = self.child.as_ref().unwrap().0.id();
+        let id = self.process_id();
         let status = std::fs::read_to_string(format!("/proc/{id}/status")).unwrap();
         let field = status.lines().find_map(|line| line.strip_prefix(name));
         let number = field.unwrap().trim_end_matches("kB").trim();

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use varve_etcd_api::{
-    MemberAddRequest, PutRequest, RangeRequest, RangeResponse, StatusResponse, WatchResponse,
+    HealthResponse, MemberAddRequest, PutRequest, RangeRequest, RangeResponse, StatusResponse,
+    WatchResponse,
 };
 
 use crate::client::{Grpc, everything, post};
@@ -45,8 +46,9 @@ fn wait_until_alive(member: &Member) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_calls_that_need_a_leader_end_without_one() {
-    let mut cluster = Cluster::start(2, &[]);
+async fn watches_get_their_progress_before_they_end_without_a_leader() {
+    // Three such timeouts usually pass before the member counts as isolated.
+    let mut cluster = Cluster::start(2, &["--election-timeout=250", "--heartbeat-interval=25"]);
     let grpc = Grpc::to(&cluster.members[0]).await;
     let needy = grpc.with("hasleader", "true");
     let mut calls = [grpc.open("Watch/Watch"), needy.open("Watch/Watch")];
@@ -54,15 +56,88 @@ async fn only_calls_that_need_a_leader_end_without_one() {
         call.send(create("a", |_| ()));
         call.next::<()>().await.unwrap();
     }
+    let revision = grpc.put("other", "1").await.unwrap();
     cluster.members[1].kill();
-    let no_leader = (14, "etcdserver: no leader".to_owned());
-    assert_eq!(calls[1].status().await, no_leader);
+    for call in &mut calls {
+        let progress: WatchResponse = call.next().await.unwrap();
+        assert_eq!(progress.header.unwrap().revision, revision);
+        assert!(progress.events.is_empty() && !progress.canceled);
+        assert_eq!(call.status().await.0, 14);
+    }
     let needy = Grpc::to(&cluster.members[0])
         .await
         .with("hasleader", "true");
+    let no_leader = (14, "etcdserver: no leader".to_owned());
     assert_eq!(needy.put("a", "1").await, Err(no_leader));
-    calls[0].send(create("b", |_| ()));
-    calls[0].next::<()>().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_the_awaited_writes_of_a_batch_go_to_the_next_leader() {
+    let mut cluster = Cluster::start(3, &["--election-timeout=3000"]);
+    let leader = cluster.leader().await;
+    let grpc = Grpc::to(&cluster.members[(leader + 1) % 3]).await;
+    grpc.put("first", "1").await.unwrap();
+    let put = |key: &'static str| PutRequest {
+        key: key.into(),
+        ..PutRequest::default()
+    };
+    cluster.members[leader].send_signal("STOP");
+    let canceled = grpc.start("KV/Put", put("canceled"));
+    let hasty = grpc.with("grpc-timeout", "200m");
+    let mut late = hasty.start("KV/Put", put("late"));
+    let mut patient = grpc.start("KV/Put", put("patient"));
+    assert_eq!(late.status().await.0, 4);
+    drop(canceled);
+    // This round trip follows the cancellation.
+    grpc.call::<()>("Maintenance/Status", ()).await.unwrap();
+    cluster.members[leader].kill();
+    patient.next::<()>().await.unwrap();
+    let keys: Vec<_> = grpc
+        .all()
+        .await
+        .unwrap()
+        .kvs
+        .into_iter()
+        .map(|it| it.key)
+        .collect();
+    assert_eq!(keys, ["first", "patient"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_without_another_member_stays_and_hears_that_there_is_no_leader() {
+    let mut cluster = Cluster::start(2, &[]);
+    Grpc::to(&cluster.members[0])
+        .await
+        .put("a", "1")
+        .await
+        .unwrap();
+    cluster.members[1].kill();
+    let member = &cluster.members[0];
+    member.wait_for_metric("varve_raft_isolated", 1.0..);
+    // As gRPC does, the client repeats a call that was turned away, with the rest of its time.
+    let deadline = Instant::now() + PATIENCE;
+    let grpc = loop {
+        let grpc = Grpc::to(member).await;
+        let left = (deadline - Instant::now()).as_micros();
+        assert!(left > 0, "the client is sent away each time");
+        let timed = grpc.with("grpc-timeout", &format!("{left}u"));
+        let mut call = timed.start("Lease/LeaseLeases", ());
+        if let Ok(head) = (&mut call.head).await {
+            assert_eq!(head.headers()["grpc-message"], "etcdserver: no leader");
+            break grpc;
+        }
+    };
+    let stale = RangeRequest {
+        serializable: true,
+        ..everything()
+    };
+    let found: RangeResponse = grpc.call("KV/Range", stale).await.unwrap();
+    assert_eq!(found.kvs.len(), 1);
+    let no_leader = (14, "etcdserver: no leader".to_owned());
+    assert_eq!(grpc.all().await.unwrap_err(), no_leader);
+    assert_eq!(grpc.put("a", "2").await, Err(no_leader));
+    let health = grpc.call::<HealthResponse>("grpc.health.v1.Health/Check", ());
+    assert_eq!(health.await.unwrap().status, 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -130,7 +205,8 @@ async fn an_isolated_member_lets_clients_repeat_their_calls_elsewhere() {
     cluster.members[1].send_signal("STOP");
     let member = &cluster.members[0];
     assert_eq!(last_stream(&mut idle).await, 0);
-    // Clients resume their watches after this.
+    // Clients resume their watches after this progress and this error.
+    watch.next::<WatchResponse>().await.unwrap();
     assert_eq!(
         watch.status().await,
         (14, "etcdserver: leader changed".to_owned())
@@ -138,6 +214,9 @@ async fn an_isolated_member_lets_clients_repeat_their_calls_elsewhere() {
 
     for method in ["KV/Put", "KV/Range"] {
         let mut socket = greet(member).await;
+        // The client has used other members meanwhile, so these calls have not waited.
+        assert_eq!(next_frame(&mut socket).await, SETTINGS);
+        sleep(Duration::from_millis(100)).await;
         send_call(&mut socket, 1, "Maintenance/Status", KEY).await;
         send_call(&mut socket, 3, method, KEY).await;
         assert_eq!(last_stream(&mut socket).await, 1, "{method}");
@@ -154,7 +233,7 @@ async fn an_isolated_member_lets_clients_repeat_their_calls_elsewhere() {
     let no_leader = (14, "etcdserver: no leader".to_owned());
     let refusal = grpc.with("hasleader", "true").put("b", "1").await;
     assert_eq!(refusal, Err(no_leader.clone()));
-    // A watch that needs a leader hears it only after three election timeouts.
+    // A watch that needs a leader hears it only after four election timeouts.
     loop {
         let needy = Grpc::to(member).await.with("hasleader", "true");
         let status = needy.open("Watch/Watch").status().await;
@@ -218,6 +297,8 @@ async fn a_stopping_member_sends_clients_away_and_answers_their_calls() {
     send_call(&mut idle, 1, "KV/Put", b"\x0a\x01b").await;
     // A refusal has no frame of data.
     while next_frame(&mut idle).await != 0 {}
+    let progress: WatchResponse = watch.next().await.unwrap();
+    assert!(progress.events.is_empty() && !progress.canceled);
     assert_eq!(
         watch.status().await,
         (14, "etcdserver: server stopped".to_owned())

@@ -256,6 +256,18 @@ pub(super) fn waits(uri: &hyper::Uri) -> bool {
     )
 }
 
+/// Returns whether a request may change keys, leases, users or roles.
+pub(super) fn writes(uri: &hyper::Uri) -> bool {
+    use crate::metrics::Method::*;
+    matches!(
+        path(uri.path()).and_then(crate::metrics::Method::of_path),
+        Some(Put | DeleteRange | Txn | LeaseGrant | LeaseRevoke | Unlock | Proclaim | Resign)
+            | Some(AuthEnable | AuthDisable | UserAdd | UserDelete | UserChangePassword)
+            | Some(UserGrantRole | UserRevokeRole | RoleAdd | RoleDelete)
+            | Some(RoleGrantPermission | RoleRevokePermission)
+    )
+}
+
 /// Answers a request to `path`.
 pub(super) async fn answer(
     service: &Arc<Service>,
@@ -329,7 +341,9 @@ impl Caller<'_> {
         let method = call.map(Call::method);
         let opening =
             async { Ok(Gate::open(&connection, method, self.credentials, self.user).await?) };
-        let gate = Arc::new(terms.within(pin!(opening)).await?);
+        let mut gate = terms.within(pin!(opening)).await?;
+        let terms = terms.leave_to(&mut gate, method);
+        let gate = Arc::new(gate);
         let request_bytes = input.body.len();
         let asked = RawRequest {
             service: Arc::clone(self.service),

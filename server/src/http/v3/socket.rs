@@ -103,6 +103,8 @@ async fn serve(caller: Caller<'_>, path: &str, connection: Upgraded) {
         }
     };
     let (last, code) = match ended {
+        // A stream of watches has sent its last lines itself.
+        Ok(()) if is_endless && *service.leaving().borrow() => (None, CloseCode::GOING_AWAY),
         Ok(()) | Err(Interruption::Closed) => (None, CloseCode::NORMAL_CLOSURE),
         Err(Interruption::BrokenOff) => (None, CloseCode::INTERNAL_SERVER_ERROR),
         Err(Interruption::Failed(error, code)) if is_stream(method) => {

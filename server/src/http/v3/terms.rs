@@ -8,7 +8,8 @@ use hyper::HeaderMap;
 use tokio::time::{Instant, sleep_until};
 
 use crate::api::{self, Failure, code};
-use crate::service::Service;
+use crate::metrics::Method;
+use crate::service::{Gate, Service};
 use crate::tuning::MAX_HTTP_DEADLINE;
 
 /// The conditions under which a client wants its call to go on.
@@ -57,6 +58,15 @@ impl Terms {
             outcome = step => outcome,
             failure = self.expiry() => Err(failure),
         }
+    }
+
+    /// Lets a stream of watches look for the leader itself, because it reports their progress before it
+    /// ends. Returns the terms that are left to the frontend.
+    pub(super) fn leave_to(mut self, gate: &mut Gate, method: Option<Method>) -> Self {
+        if method == Some(Method::Watch) {
+            gate.needs_leader = std::mem::take(&mut self.needs_leader);
+        }
+        self
     }
 
     /// Waits until a stream must end.

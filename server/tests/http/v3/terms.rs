@@ -66,24 +66,28 @@ fn a_call_ends_at_its_deadline() {
 }
 
 #[test]
-fn only_calls_that_need_a_leader_end_without_one() {
+fn only_calls_that_need_a_leader_fail_without_one() {
     let mut cluster = Cluster::start(2, &[]);
     let mut stream = ask(&cluster.members[0], NEEDS_LEADER, "watch", WATCH);
     assert!(stream.chunk().unwrap().contains("created"));
-    let mut sockets = [NEEDS_LEADER, "Grpc-Metadata-hasleader: false"].map(|header| {
-        let mut socket = Socket::open(&cluster.members[0], "watch", header);
-        assert_eq!(socket.ask(WATCH)["result"]["created"], true);
-        socket
-    });
+    let mut socket = Socket::open(&cluster.members[0], "watch", NEEDS_LEADER);
+    assert_eq!(socket.ask(WATCH)["result"]["created"], true);
     cluster.members[1].kill();
-    let text = "etcdserver: no leader";
-    let last = format!(
-        r#"{{"error":{{"grpc_code":14,"http_code":503,"message":"{text}","http_status":"Service Unavailable"}}}}"#
+    // Both get their progress first.
+    assert!(stream.chunk().unwrap().contains(r#""revision":"1""#));
+    assert!(
+        stream
+            .body()
+            .starts_with(r#"{"error":{"grpc_code":14,"http_code":503,"#)
     );
-    assert_eq!(stream.body().trim_end(), last);
-    assert_eq!(sockets[0].text(), last);
-    assert_eq!(sockets[1].ask(WATCH)["result"]["created"], true);
+    assert_eq!(socket.json()["result"]["header"]["revision"], "1");
+    assert_eq!(socket.json()["error"]["grpc_code"], 14);
     let member = &cluster.members[0];
+    member.wait_for_metric("etcd_server_has_leader", ..1.0);
+    let text = "etcdserver: no leader";
+    assert_refused(ask(member, NEEDS_LEADER, "watch", WATCH), 503, 14, text);
+    let mut socket = Socket::open(member, "watch", "Grpc-Metadata-hasleader: false");
+    assert_eq!(socket.ask(WATCH)["result"]["created"], true);
     let local = r#"{"key":'a',"serializable":true}"#;
     assert_refused(ask(member, NEEDS_LEADER, "kv/range", local), 503, 14, text);
     assert_eq!(post(member, "kv/range", local).0, 200);

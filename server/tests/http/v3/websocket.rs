@@ -323,6 +323,7 @@ fn a_websocket_is_a_connection_and_ends_when_its_member_stops() {
     member.wait_for_metric("varve_connections", 4.0..=4.0);
     assert!(member.signal("TERM").success());
     for mut socket in sockets {
+        assert_eq!(socket.json()["result"]["header"]["revision"], "1");
         assert_eq!(socket.json()["error"]["grpc_code"], 14);
         assert_eq!(socket.close_code(), 1001);
     }

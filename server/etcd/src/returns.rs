@@ -1,0 +1,137 @@
+//! Recognises a client that has no other member to go to.
+//!
+//! A member that sends its clients away holds back the settings of each new connection. A client with a
+//! working member sends its calls there meanwhile. So a call that has *waited* for the settings shows
+//! that its client has none.
+//!
+//! | in the last second, the client's host was | a call has waited if |
+//! |---|---|
+//! | not sent away | it arrives right after the settings |
+//! | sent away | it repeats the call for which that happened: with the same message and deadline |
+//!
+//! A busy client has new calls right after the settings too, so only the second row is certain. After a
+//! wrong guess, calls fail that another member would have served, as they do with etcd.
+
+use std::collections::VecDeque;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::tuning::{FIRST_CALLS_PERIOD, RETURN_PERIOD, SETTINGS_HOLD_PERIOD, STAY_PERIOD};
+
+/// Capacity of [`DEPARTURES`].
+const MAX_DEPARTURES: usize = 4096;
+
+/// The clients that this process has lately sent away, oldest first.
+static DEPARTURES: Mutex<VecDeque<Departure>> = Mutex::new(VecDeque::new());
+
+struct Departure {
+    host: String,
+    at: Instant,
+    /// The call that its client is going to repeat, if there is one.
+    call: Option<CallPrint>,
+}
+
+/// The things that stay the same when a client repeats a call.
+#[derive(Clone, Copy)]
+pub(crate) struct CallPrint {
+    pub(crate) deadline: Option<Instant>,
+    /// The hash of its method, and of the start of its message.
+    pub(crate) hash: u64,
+}
+
+impl CallPrint {
+    fn is_like(&self, other: &Self) -> bool {
+        // The deadline of a new call is later by the time for which the settings were held back.
+        let has_same_deadline = match (self.deadline, other.deadline) {
+            (Some(one), Some(other)) => one.max(other) - one.min(other) < SETTINGS_HOLD_PERIOD / 2,
+            (one, other) => one == other,
+        };
+        has_same_deadline && self.hash == other.hash
+    }
+}
+
+/// One connection of a client.
+pub(crate) struct Visit {
+    host: String,
+    accepted: Instant,
+}
+
+impl Visit {
+    pub(crate) fn new(address: &str, accepted: Instant) -> Self {
+        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+        Self {
+            host: host.to_owned(),
+            accepted,
+        }
+    }
+
+    /// Notes that the client is sent away, and which call it is going to repeat.
+    pub(crate) fn note_departure(&self, call: Option<CallPrint>, now: Instant) {
+        let mut departures = DEPARTURES.lock();
+        let is_old = |it: &mut Departure| it.at + 2 * RETURN_PERIOD < now;
+        while departures.pop_front_if(is_old).is_some() {}
+        if departures.len() < MAX_DEPARTURES {
+            departures.push_back(Departure {
+                host: self.host.clone(),
+                at: now,
+                call,
+            });
+        }
+    }
+
+    /// Returns until when the client stays, if this call has waited for the connection. It arrives `now`.
+    pub(crate) fn stays_until(&self, call: &CallPrint, now: Instant) -> Option<Instant> {
+        let departures = DEPARTURES.lock();
+        let is_own = |it: &&Departure| {
+            (it.at..it.at + RETURN_PERIOD).contains(&self.accepted) && it.host == self.host
+        };
+        let mut own = departures.iter().filter(is_own).peekable();
+        if own.peek().is_none() {
+            let end = self.accepted + SETTINGS_HOLD_PERIOD + FIRST_CALLS_PERIOD;
+            return (now < end).then_some(end);
+        }
+        let is_repeated = own.any(|it| it.call.is_some_and(|it| it.is_like(call)));
+        is_repeated.then_some(now + STAY_PERIOD)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn only_a_call_that_has_waited_lets_its_client_stay() {
+        let start = Instant::now();
+        let at = |millis| start + Duration::from_millis(millis);
+        let opened = at(10) + SETTINGS_HOLD_PERIOD;
+        let visit = |host: &str| Visit::new(&format!("{host}:40000"), at(10));
+        let call = |millis: Option<u64>, hash| CallPrint {
+            deadline: millis.map(at),
+            hash,
+        };
+        let stay = |host, call| visit(host).stays_until(&call, opened);
+
+        assert_eq!(
+            stay("new", call(None, 1)),
+            Some(opened + FIRST_CALLS_PERIOD)
+        );
+        assert_eq!(visit("new").stays_until(&call(None, 1), at(900)), None);
+
+        visit("busy").note_departure(None, start);
+        assert_eq!(stay("busy", call(None, 1)), None);
+        visit("busy").note_departure(Some(call(Some(3000), 1)), start);
+        assert_eq!(stay("busy", call(Some(3260), 1)), None);
+        assert_eq!(stay("busy", call(Some(3000), 2)), None);
+        assert_eq!(
+            stay("busy", call(Some(3002), 1)),
+            Some(opened + STAY_PERIOD)
+        );
+
+        visit("[::1]").note_departure(Some(call(None, 1)), start);
+        assert_eq!(stay("[::1]", call(None, 2)), None);
+        assert_eq!(stay("[::1]", call(None, 1)), Some(opened + STAY_PERIOD));
+    }
+}

@@ -1,0 +1,115 @@
+//! Knows which writes of a connection its client has given up, so that the replica does not send them.
+//!
+//! A client gives a write up with WAIT_CANCEL, and all of them by closing the connection. A client that
+//! closes only its sending side, as `nc` does, looks the same. But it does so right after its requests.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Instant;
+
+use parking_lot::Mutex;
+
+use super::limits::MAX_IN_FLIGHT;
+use crate::tuning::HALF_CLOSE_WINDOW;
+
+/// The connection's side. Dropping it gives all writes up.
+#[derive(Default)]
+pub(super) struct Departures {
+    shared: Arc<Mutex<GivenUp>>,
+    /// The number of batches so far.
+    batches: u64,
+    /// Since when requests are in flight and the socket has no input.
+    quiet_since: Option<Instant>,
+}
+
+#[derive(Default)]
+struct GivenUp {
+    has_left: bool,
+    /// Canceled request ids, each with the number of batches at that time. A later batch may reuse the id.
+    canceled: HashMap<u64, u64>,
+}
+
+impl Departures {
+    /// Notes a batch with these request ids. Returns a function that lists the positions of those that
+    /// are given up.
+    pub(super) fn add_batch(&mut self, ids: Vec<u64>) -> impl Fn() -> Vec<usize> + use<> {
+        self.batches += 1;
+        let batch = self.batches;
+        let shared = Arc::clone(&self.shared);
+        move || {
+            let GivenUp { has_left, canceled } = &*shared.lock();
+            if !has_left && canceled.is_empty() {
+                return Vec::new();
+            }
+            let is_canceled = |id| canceled.get(id).is_some_and(|batches| *batches >= batch);
+            let positions = 0..ids.len();
+            positions
+                .filter(|at| *has_left || is_canceled(&ids[*at]))
+                .collect()
+        }
+    }
+
+    /// Notes that the client has given up the request `id`. It may be in one of the `open_batches` that
+    /// are added next.
+    pub(super) fn cancel(&mut self, id: u64, open_batches: usize) {
+        let canceled = &mut self.shared.lock().canceled;
+        if canceled.len() >= 2 * MAX_IN_FLIGHT {
+            // At least half of them have their answers by now.
+            let mut ages: Vec<_> = canceled.values().copied().collect();
+            let (_, median, _) = ages.select_nth_unstable(MAX_IN_FLIGHT);
+            canceled.retain(|_, batches| batches > median);
+        }
+        canceled.insert(id, self.batches + open_batches as u64);
+    }
+
+    /// Notes that the socket has no input while requests are in flight.
+    pub(super) fn input_paused(&mut self) {
+        self.quiet_since.get_or_insert_with(Instant::now);
+    }
+
+    pub(super) fn input_arrived(&mut self) {
+        self.quiet_since = None;
+    }
+
+    /// Notes the end of the input. After a pause, that means that the client has left.
+    pub(super) fn input_ended(&mut self) {
+        let is_late = |since: Instant| since.elapsed() >= HALF_CLOSE_WINDOW;
+        self.shared.lock().has_left = self.quiet_since.is_some_and(is_late);
+    }
+}
+
+impl Drop for Departures {
+    fn drop(&mut self) {
+        self.shared.lock().has_left = true;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cancel_gives_up_one_earlier_write_and_a_departure_all() {
+        let mut departures = Departures::default();
+        let first = departures.add_batch(vec![7, 8, 9]);
+        departures.cancel(8, 0);
+        let second = departures.add_batch(vec![8]);
+        departures.input_paused();
+        departures.input_arrived();
+        departures.input_ended();
+        assert_eq!((first(), second()), (vec![1], vec![]));
+        drop(departures);
+        assert_eq!((first(), second()), (vec![0, 1, 2], vec![0]));
+    }
+
+    #[test]
+    fn old_cancels_take_bounded_memory() {
+        let mut departures = Departures::default();
+        for id in 0..5 * MAX_IN_FLIGHT as u64 {
+            departures.cancel(id, 1);
+            let abandoned = departures.add_batch(vec![id]);
+            assert_eq!(abandoned(), [0]);
+            assert!(departures.shared.lock().canceled.len() <= 2 * MAX_IN_FLIGHT);
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! Decides whether a connection for messages works: it does while the receiver says that bytes arrive.
+//!
+//! A write proves nothing, because the kernel or a proxy takes the bytes. Nor does a slow write prove a
+//! fault. So the sender pings, and replaces the connection if the receiver stays silent. A ping can wait
+//! behind long messages. The receiver then answers the bytes that it gets meanwhile.
+
+use std::convert::Infallible;
+use std::io::ErrorKind;
+use std::time::Instant;
+
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::time::{Interval, MissedTickBehavior, interval};
+use varve_protocol::Empty;
+use varve_protocol::peer::{self, PeerFrame};
+use varve_types::ClusterVersion;
+
+use super::handshake::{FrameReader, PeerError};
+use crate::metrics::Peer;
+use crate::tuning::{
+    OLD_PEER_ANSWER_TIMEOUT, PEER_ANSWER_TIMEOUT, PEER_ARRIVAL_INTERVAL, PEER_PING_INTERVAL,
+    PEER_RECEIPT_INTERVAL,
+};
+
+/// Returns the clock of pings. Its ticks do not catch up after a pause of this process.
+pub(super) fn ping_ticks() -> Interval {
+    let mut ticks = interval(PEER_PING_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    ticks
+}
+
+/// Returns the frame of a ping, which is also its answer.
+pub(super) fn ping() -> Vec<u8> {
+    let mut frame = Vec::new();
+    peer::encode_ping(&mut frame, &Empty);
+    frame
+}
+
+/// The sender's side.
+#[derive(Default)]
+pub(super) struct Pings {
+    /// When the ping was sent that has no answer yet.
+    asked: Mutex<Option<Instant>>,
+}
+
+impl Pings {
+    /// Sends a ping, unless one is unanswered.
+    pub(super) async fn ask(
+        &self,
+        output: &mut (impl AsyncWrite + Unpin),
+    ) -> Result<(), PeerError> {
+        if self.asked.lock().is_none() {
+            *self.asked.lock() = Some(Instant::now());
+            output.write_all(&ping()).await?;
+            output.flush().await?;
+        }
+        Ok(())
+    }
+
+    /// Reads answers until the connection ends, the receiver refuses it, or an answer is overdue.
+    pub(super) async fn await_answers(
+        &self,
+        input: impl AsyncRead + Unpin,
+        peer: &Peer,
+        follows: ClusterVersion,
+    ) -> Result<Infallible, PeerError> {
+        let timeout = if follows >= ClusterVersion::FIFTH {
+            PEER_ANSWER_TIMEOUT
+        } else {
+            OLD_PEER_ANSWER_TIMEOUT
+        };
+        let mut reader = FrameReader::new(input);
+        let mut ticks = ping_ticks();
+        let mut silent_ticks = 0;
+        // The first of these ticks is that of the ping.
+        while silent_ticks * PEER_PING_INTERVAL <= timeout {
+            let frame = tokio::select! {
+                biased;
+                frame = reader.next() => frame?,
+                _ = ticks.tick() => {
+                    silent_ticks += 1;
+                    continue;
+                }
+            };
+            let frame = frame.ok_or_else(|| std::io::Error::from(ErrorKind::ConnectionReset))?;
+            match PeerFrame::decode(frame.header.opcode, &frame.body)? {
+                PeerFrame::Ping(_) => silent_ticks = 0,
+                PeerFrame::Refused(refusal) => return Err(PeerError::RefusedByPeer(refusal)),
+                _ => return Err(PeerError::Unexpected(frame.header.opcode)),
+            }
+            if let Some(asked) = self.asked.lock().take() {
+                peer.round_trips.observe(asked.elapsed(), 1);
+            }
+        }
+        Err(PeerError::Unanswered(timeout))
+    }
+}
+
+/// The receiver's side.
+pub(super) struct Receipts {
+    /// When the sender last got an answer.
+    answered: Instant,
+    /// When the replica last learned that the sender is there.
+    reported: Instant,
+}
+
+impl Receipts {
+    pub(super) fn new(now: Instant) -> Self {
+        Self {
+            answered: now,
+            reported: now,
+        }
+    }
+
+    /// Notes that bytes have arrived. Returns whether they are due an answer.
+    pub(super) fn must_answer(&mut self, now: Instant, is_ping: bool) -> bool {
+        let is_due = is_ping || now - self.answered >= PEER_RECEIPT_INTERVAL;
+        if is_due {
+            self.answered = now;
+        }
+        is_due
+    }
+
+    /// Notes that a part of a frame has arrived. Returns whether the replica is due a report of that.
+    pub(super) fn must_report(&mut self, now: Instant) -> bool {
+        let is_due = now - self.reported >= PEER_ARRIVAL_INTERVAL;
+        if is_due {
+            self.reported = now;
+        }
+        is_due
+    }
+}
