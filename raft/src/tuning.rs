@@ -127,8 +127,8 @@ pub(crate) const SLOWER: Slowness = Slowness {
 
 const _: () = assert!(SLOWER.factor < MUCH_SLOWER.factor && SLOWER.micros < MUCH_SLOWER.micros);
 
-/// Minimum election timeout for the times of isolation and for the grace period of leases. An operator who shortens it wants quick
-/// elections, and no refusals after each hiccup.
+/// Minimum election timeout for the times of isolation and for the grace period of leases. An operator
+/// who shortens it wants quick elections, and no refusals after each hiccup.
 pub(crate) const MIN_ISOLATION_UNIT_MICROS: u64 = 1_000_000;
 
 /// A member that hears neither a leader nor a quorum for so long sends its clients away. A shorter

@@ -22,9 +22,11 @@ use crate::responder::{Proposal, Responder};
 /// The connection of this module's writes.
 const CONNECTION: u64 = u64::MAX - 1;
 
-/// A narrow link needs 2.5 s for the long write.
 const NARROW_BYTES_PER_SECOND: u64 = 60_000;
 const LONG_WRITE_BYTES: usize = 150_000;
+
+/// The time that a narrow link needs for the long write.
+pub(super) const LONG_WRITE_US: Micros = LONG_WRITE_BYTES as u64 * SECOND / NARROW_BYTES_PER_SECOND;
 
 /// More than a member's admission window.
 const WINDOW_WRITE_BYTES: usize = 50_000;

@@ -20,6 +20,7 @@ use varve_types::{
     LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 
+use super::bad_links::LONG_WRITE_US;
 use super::event::Event;
 use super::inbox::Inbox;
 use super::plan::Profile;
@@ -200,6 +201,8 @@ impl World {
         }
         let late_us = match self.plan.fault_us {
             0 => LATE_US,
+            // Leases do not age while keep-alives may wait behind that write.
+            _ if self.plan.profile == Profile::BadLinks => LATE_AFTER_FAULTS_US + LONG_WRITE_US,
             _ => LATE_AFTER_FAULTS_US,
         };
         let checked = promises.check_late(now, self.plan.drift_percent, late_us);
