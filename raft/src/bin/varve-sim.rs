@@ -236,6 +236,7 @@ fn find_mutations(arguments: &Arguments, name: &str) -> bool {
             | Mutation::LeasesAgeWithoutQuorum => arguments.profile.or(Some(Profile::BadLinks)),
             // This one shows when a leader is cut off from the others but not from a client.
             Mutation::DeposedRenewal => arguments.profile.or(Some(Profile::Network)),
+            Mutation::ContextRepeated => arguments.profile.or(Some(Profile::Pauses)),
             _ => arguments.profile,
         };
         let arguments = &Arguments {

@@ -41,10 +41,11 @@ impl Peers {
         self.0.get(&id).map(|peer| peer.report)
     }
 
-    /// Returns the number of other voters that this member hears, and that hear it.
+    /// Returns the number of other voters that this member hears, and that have not said that they do not
+    /// hear it. A voter's first report can wait behind a long message.
     pub(super) fn links(&self, raft: &RaftNode) -> u8 {
         let is_linked = |id: &u64| {
-            let hears = self.0.get(id).is_some_and(|peer| peer.deaf_since.is_none());
+            let hears = self.0.get(id).is_none_or(|peer| peer.deaf_since.is_none());
             hears && raft.is_heard(*id, raft.settings.election_ticks)
         };
         let linked = raft.other_voters().filter(is_linked).count();
