@@ -94,7 +94,7 @@ mod tests {
             \"earlyCompaction\":true,\"autoCompaction\":{\"Revisions\":9}}}\n";
         assert_eq!(wishes.answer(), golden);
         for (body, follows, wishes) in [
-            (golden, 4, Some(wishes)),
+            (golden, 5, Some(wishes)),
             ("{\"follows\":5,\"more\":1}", 5, None),
             ("early-compaction", 2, None),
             ("404 page not found\n", 1, None),
