@@ -25,7 +25,8 @@ const RAFT_LAYERS: &str = "lib bin tests simulation node consensus snapshot data
     config transport responder status error membership auth paths tuning";
 
 /// The same for the B+tree.
-const BTREE_LAYERS: &str = "mod tests verify operations write store space read file value_log page";
+const BTREE_LAYERS: &str =
+    "mod tests verify operations write store scrub_position space read file value_log page";
 
 /// The same for `varve-bench`: the commands, their frame, the load, and then small parts.
 const BENCH_LAYERS: &str = "main lib cli idle_flags commands

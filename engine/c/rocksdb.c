@@ -22,22 +22,27 @@
 #define BLOB_SETTINGS ""
 #endif
 
-/* Those that "Setup Options and Basic Tuning" in RocksDB's wiki recommends, without compression. */
+/* Those that "Setup Options and Basic Tuning" in RocksDB's wiki recommends, without compression.
+ * Each sync adds lines to LOG and a record to MANIFEST, so both get a limit. */
 static const char SETTINGS[] =
     "create_if_missing=true;compression=kNoCompression;max_background_jobs=6;"
     "bytes_per_sync=1048576;level_compaction_dynamic_level_bytes=true;"
+    "max_log_file_size=4194304;keep_log_file_num=4;max_manifest_file_size=4194304;"
     "block_based_table_factory={block_cache=1G;filter_policy=bloomfilter:10:false}" BLOB_SETTINGS;
 
 typedef struct {
     const rocksdb_snapshot_t *snapshot;
     rocksdb_readoptions_t *options;
+    bool fills_cache;
 } state;
 
 /* Turns a message of RocksDB into an error, and frees it. NULL means success. */
 static int outcome(char *message, varve_error *error) {
     if (!message) return 0;
     snprintf(error->text, sizeof error->text, "%s", message);
-    int code = strstr(message, "No space left") ? ENOSPC : EIO;
+    int code = EIO;
+    if (strstr(message, "Corruption")) code = EBADMSG;
+    if (strstr(message, "No space left")) code = ENOSPC;
     rocksdb_free(message);
     return code;
 }
@@ -84,9 +89,15 @@ static int flush(void *db, varve_error *error) {
 static int take_view(void *db, void **view, varve_error *error) {
     state *it = *view = malloc(sizeof(state));
     if (!it) return ENOMEM;
-    *it = (state){rocksdb_create_snapshot(db), rocksdb_readoptions_create()};
+    *it = (state){rocksdb_create_snapshot(db), rocksdb_readoptions_create(), true};
     rocksdb_readoptions_set_snapshot(it->options, it->snapshot);
     return 0;
+}
+
+static int take_scrub_view(void *db, void **view, varve_error *error) {
+    int code = take_view(db, view, error);
+    if (code == 0) ((state *)*view)->fills_cache = false;
+    return code;
 }
 
 static void release_view(void *db, void *view) {
@@ -115,6 +126,7 @@ static int scan(void *db, void *view, varve_bytes start, varve_bytes end, bool i
     /* With its bounds, the iterator does not walk over the tombstones beyond them. */
     rocksdb_readoptions_t *options = rocksdb_readoptions_create();
     rocksdb_readoptions_set_snapshot(options, ((state *)view)->snapshot);
+    rocksdb_readoptions_set_fill_cache(options, ((state *)view)->fills_cache);
     rocksdb_readoptions_set_iterate_lower_bound(options, start.data, start.length);
     rocksdb_readoptions_set_iterate_upper_bound(options, end.data, end.length);
     rocksdb_iterator_t *at = rocksdb_create_iterator(db, options);
@@ -146,4 +158,5 @@ const varve_engine_methods varve_engine = {
     .release = release_view,
     .get = get,
     .scan = scan,
+    .scrub_view = take_scrub_view,
 };

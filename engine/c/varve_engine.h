@@ -1,4 +1,4 @@
-/* A storage engine for Varve, as a shared library in C or C++: version 1.
+/* A storage engine for Varve, as a shared library in C or C++: version 2. Version 1 loads too.
  *
  * The library defines the constant `varve_engine`. `varve --engine ./mine.so` loads it, and never
  * unloads it. The engine is one ordered map of byte strings. Varve adds batches, the write-ahead
@@ -10,15 +10,18 @@
  * Ownership. Each side frees only its own memory. Bytes that are passed to a function, in either
  * direction, are valid until that function returns. The pointer of empty bytes may be NULL.
  *
- * Threads. Any thread may call any function. `write` and `view` run one at a time, and so does
- * `sync`, but beside them. `get`, `scan`, `release`, `used_bytes` and `count` run on many threads at
- * once, and beside all others. Several may read the same view. A process may have several databases
- * open, in different folders.
+ * Threads. Any thread may call any function. `write`, `view` and `scrub_view` run one at a time, and
+ * so does `sync`, but beside them. `get`, `scan`, `release`, `used_bytes` and `count` run on many
+ * threads at once, and beside all others. Several may read the same view. A process may have several
+ * databases open, in different folders.
  *
  * Errors. A function returns 0, or a positive errno such as EIO. It may also write a text to
  * `error`. A `write` that fails must have changed nothing. After ENOSPC or EDQUOT, Varve repeats a
  * `write` or `sync` later. Any other error of these two stops the node. No C++ exception or longjmp
  * may leave a function.
+ *
+ * Damage. Any function reports damaged files, such as a wrong checksum, as EBADMSG. A member of a
+ * cluster then heals: it sets its files aside, and gets the store of another member.
  */
 #ifndef VARVE_ENGINE_H
 #define VARVE_ENGINE_H
@@ -32,7 +35,7 @@
 extern "C" {
 #endif
 
-#define VARVE_ENGINE_VERSION 1
+#define VARVE_ENGINE_VERSION 2
 #define VARVE_MAX_KEY_BYTES 2048
 
 typedef struct {
@@ -96,6 +99,10 @@ typedef struct {
 
     /* Optional, may be NULL: returns the number of keys in a view, for the integrity check. */
     uint64_t (*count)(void *db, void *view);
+
+    /* Optional, may be NULL, since version 2: like `view`, but reads of this view fill no cache.
+     * The scrub scans all of it once a day, so that the engine verifies its files. */
+    int (*scrub_view)(void *db, void **view, varve_error *error);
 } varve_engine_methods;
 
 __attribute__((visibility("default"))) extern const varve_engine_methods varve_engine;

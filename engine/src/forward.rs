@@ -17,7 +17,7 @@ macro_rules! forward {
     };
 }
 
-/// Does that for all methods of a `Backend` but `snapshot`, `begin` and `checkpoint`.
+/// Does that for all methods of a `Backend` but `snapshot`, `scrub_snapshot`, `begin` and `checkpoint`.
 macro_rules! forward_upkeep {
     ($field:tt) => {
         $crate::forward::forward! { $field:
@@ -37,6 +37,8 @@ macro_rules! forward_upkeep {
             fn value_stats(&self) -> $crate::backend::ValueStats;
             fn check(&self) -> $crate::backend::Result<$crate::backend::CheckReport>;
             fn scrub_step(&self, budget_bytes: u64) -> $crate::backend::ScrubStep;
+            fn scrub_position(&self) -> Vec<u8>;
+            fn resume_scrub(&self, position: &[u8]);
             fn damage(&self) -> $crate::backend::Damage;
         }
     };

@@ -82,6 +82,7 @@ pub mod btree;
 pub mod db;
 pub mod disk;
 mod forward;
+pub mod job;
 #[doc(hidden)]
 pub mod mutations;
 pub mod mvcc;

@@ -121,6 +121,8 @@ pub(crate) const VACUUM_MOST_MOVED_PAGES: u64 = 16_384;
 pub(crate) const VACUUM_STEP_BYTES: u64 = 4 << 20;
 /// The time between two questions to the engine whether a vacuum pays.
 pub(crate) const VACUUM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The time between two checks doubles after each vacuum that frees nothing, at most so many times.
+pub(crate) const VACUUM_BACKOFF_DOUBLINGS: u32 = 6;
 /// The time between two checks of the applier while a vacuum waits for the next checkpoint.
 pub(crate) const VACUUM_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The time between two turns of the task for checkpoints while a caller waits for a vacuum, which
@@ -179,12 +181,16 @@ pub(crate) const LEAST_NOTED_ACTIVITY: Duration = Duration::from_millis(5);
 
 // ---- The scrub ----
 
-/// About so many bytes are read in a step.
+/// The bytes that the scrub reads in one step, approximately.
 pub(crate) const SCRUB_STEP_BYTES: u64 = 256 << 10;
-/// The least time between two steps. It leaves the disk to others even if a pass is due soon.
+/// The least time between two steps of the scrub. It leaves the disk to others even if a pass is late.
 pub(crate) const SCRUB_LEAST_STEP_INTERVAL: Duration = Duration::from_millis(5);
-/// Time from opening to the first step. A starting node needs the disk for other reads.
+/// Time from opening to the first step of the scrub. A starting node needs the disk for other reads.
 pub(crate) const SCRUB_START_DELAY: Duration = Duration::from_secs(60);
+/// The first step of the scrub waits at most for its interval divided by this: a minute of a day.
+pub(crate) const SCRUB_START_DIVISOR: u32 = 24 * 60;
+/// The share of its interval over which a pass of the scrub is spread. The rest is for a store that grows.
+pub(crate) const SCRUB_PASS_SHARE: f64 = 0.8;
 
 // ---- Traces ----
 

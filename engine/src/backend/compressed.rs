@@ -154,11 +154,10 @@ fn decode<'v>(mut stored: &'v [u8], out: &'v mut Vec<u8>) -> Option<&'v [u8]> {
 }
 
 fn damaged(tree: TreeId, key: &[u8]) -> BackendError {
-    BackendError::Other {
+    BackendError::Corrupt {
         engine: "compression",
-        message: format!(
-            "tree {}, key {:?}: the compressed value is invalid; the store is damaged: \
-             restore it from a backup",
+        what: format!(
+            "tree {}, key {:?}: the compressed value is invalid; restore the store from a backup",
             tree.0,
             String::from_utf8_lossy(key)
         ),
@@ -289,6 +288,12 @@ impl Batch for Compressed<Box<dyn Batch + '_>> {
 impl Backend for Compressed<Arc<dyn Backend>> {
     fn snapshot(&self) -> Result<Arc<dyn Snapshot>> {
         let inner = self.inner.snapshot()?;
+        let compression = self.compression;
+        Ok(Arc::new(Compressed { inner, compression }))
+    }
+
+    fn scrub_snapshot(&self) -> Result<Arc<dyn Snapshot>> {
+        let inner = self.inner.scrub_snapshot()?;
         let compression = self.compression;
         Ok(Arc::new(Compressed { inner, compression }))
     }

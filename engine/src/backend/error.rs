@@ -35,6 +35,14 @@ pub enum BackendError {
         /// The damage.
         what: String,
     },
+    /// The store is damaged, and its engine names no page.
+    #[error("{engine}: the store is damaged: {what}")]
+    Corrupt {
+        /// The engine's name.
+        engine: &'static str,
+        /// The damage.
+        what: String,
+    },
     /// The file belongs to another program or engine.
     #[error("{}: {what}", path.display())]
     Foreign {
@@ -117,6 +125,16 @@ impl BackendError {
     pub(crate) fn other(engine: &'static str, message: impl Into<String>) -> Self {
         let message = message.into();
         Self::Other { engine, message }
+    }
+
+    pub(crate) fn corrupt(engine: &'static str, what: impl Into<String>) -> Self {
+        let what = what.into();
+        Self::Corrupt { engine, what }
+    }
+
+    /// Whether stored data is damaged. A member of a cluster then heals.
+    pub fn is_damage(&self) -> bool {
+        matches!(self, Self::Damaged { .. } | Self::Corrupt { .. })
     }
 
     /// Whether the disk is full. The failed batch or checkpoint changed nothing and can

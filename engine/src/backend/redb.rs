@@ -40,6 +40,7 @@ pub struct Redb(::redb::Database);
 fn fault(error: impl Into<::redb::Error>) -> Box<dyn Error + Send + Sync> {
     match error.into() {
         ::redb::Error::Io(error) => error.into(),
+        ::redb::Error::Corrupted(what) => BackendError::corrupt(NAME, what).into(),
         ::redb::Error::PreviousIo => {
             BackendError::Latched("an earlier read, write or sync failed".to_owned()).into()
         }

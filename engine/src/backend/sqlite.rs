@@ -54,6 +54,9 @@ pub struct SqliteView(Arc<Mutex<Connection>>);
 fn fault(error: rusqlite::Error) -> Box<dyn Error + Send + Sync> {
     match error.sqlite_error_code() {
         Some(ErrorCode::DiskFull) => io::Error::new(io::ErrorKind::StorageFull, error).into(),
+        Some(ErrorCode::DatabaseCorrupt) => {
+            io::Error::new(io::ErrorKind::InvalidData, error).into()
+        }
         _ => error.into(),
     }
 }

@@ -96,11 +96,30 @@ pub trait Backend: Send + Sync {
 
     /// Reads the next part of the durable state from the disk, about `budget_bytes`, and
     /// verifies it: see [`scrub`](super::scrub). The store remembers its place. A checkpoint waits for it.
+    ///
+    /// The default ends a pass without reading. The scrub then reads the [entries](Backend::scrub_snapshot).
     fn scrub_step(&self, _budget_bytes: u64) -> ScrubStep {
         ScrubStep {
             is_finished: true,
             ..ScrubStep::default()
         }
+    }
+
+    /// Returns the place of [`Backend::scrub_step`] in its pass, or no bytes at its start.
+    fn scrub_position(&self) -> Vec<u8> {
+        Vec::new()
+    }
+
+    /// Continues a pass at a [position](Backend::scrub_position) from before the store was opened.
+    fn resume_scrub(&self, _position: &[u8]) {}
+
+    /// Returns the newest published state for a scrub that reads all entries. These reads should not fill
+    /// a cache, which would hide damage in the files from the next pass.
+    ///
+    /// # Errors
+    /// Those of [`Backend::snapshot`].
+    fn scrub_snapshot(&self) -> Result<Arc<dyn Snapshot>> {
+        self.snapshot()
     }
 
     /// Returns the damage found since the store was opened.

@@ -4,7 +4,10 @@
 use std::time::{Duration, Instant};
 
 use super::{Backend, VacuumExtent};
-use crate::tuning::{FREEING_CHECKPOINT_INTERVAL, FREEING_CHECKPOINT_PART, VACUUM_CHECK_INTERVAL};
+use crate::tuning::{
+    FREEING_CHECKPOINT_INTERVAL, FREEING_CHECKPOINT_PART, VACUUM_BACKOFF_DOUBLINGS,
+    VACUUM_CHECK_INTERVAL,
+};
 
 /// The reason why a checkpoint is due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,7 +70,12 @@ impl CheckpointPace {
 /// time, because the engine has no clock.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Upkeep {
+    /// When the store was last checked for a vacuum, or was last in one.
     last_look: Option<Instant>,
+    /// The size of the file and of its dead values before the last vacuum, until that has ended.
+    before: Option<(u64, u64)>,
+    /// The vacuums in a row that have freed nothing, for example because a reader holds the end of the file.
+    futile: u32,
 }
 
 impl Upkeep {
@@ -75,19 +83,33 @@ impl Upkeep {
     /// written for a while.
     pub fn is_vacuum_on(&mut self, backend: &dyn Backend, now: Instant, idle: bool) -> bool {
         if backend.vacuums() {
+            self.last_look = Some(now);
             return true;
         }
+        if let Some((file_before, dead_before)) = self.before.take() {
+            let (file, dead) = sizes(backend);
+            let is_futile = file >= file_before && dead >= dead_before;
+            self.futile = if is_futile { self.futile + 1 } else { 0 };
+        }
+        let doublings = if backend.lacks_room() { 0 } else { self.futile };
+        let pause = VACUUM_CHECK_INTERVAL * (1 << doublings.min(VACUUM_BACKOFF_DOUBLINGS));
         let last = *self.last_look.get_or_insert(now);
-        if now.duration_since(last) < VACUUM_CHECK_INTERVAL {
+        if now.duration_since(last) < pause {
             return false;
         }
         self.last_look = Some(now);
         if !backend.wants_vacuum(idle) {
             return false;
         }
+        self.before = Some(sizes(backend));
         backend.start_vacuum(VacuumExtent::Spare { idle });
         true
     }
+}
+
+/// Returns the size of the file, and of the dead values in it.
+fn sizes(backend: &dyn Backend) -> (u64, u64) {
+    (backend.stats().file_bytes, backend.value_stats().dead_bytes)
 }
 
 #[cfg(test)]

@@ -24,6 +24,7 @@
 //! | `operations` | opens a store, and makes its batches, snapshots and checkpoints |
 //! | `write` | changes a tree: put, split, merge, bulk load, deletion of a range, and the steps of a vacuum |
 //! | `store` | holds what all handles of an open store share |
+//! | `scrub_position` | holds the place of the scrub in its pass |
 //! | `space` | allocates and frees pages, and decides when to get space back |
 //! | `read` | finds keys, scans ranges and counts them |
 //! | `file` | maps the file, and pins the states that readers see |
@@ -36,6 +37,7 @@ mod file;
 mod operations;
 pub mod page;
 mod read;
+mod scrub_position;
 mod space;
 mod store;
 #[cfg(test)]
@@ -49,11 +51,12 @@ use std::sync::{Arc, LazyLock};
 
 use self::file::MemoryLock;
 use self::operations::{BtreeSnapshot, WriteBatch, checkpoint, open, truncation};
+use self::scrub_position::ScrubPosition;
 use self::store::TreeStore;
 use self::verify::{check, scrub};
 use crate::backend::{
-    Applied, Backend, Batch, CheckReport, CheckpointReason, Damage, Result, ScrubStep, Snapshot,
-    Stats, VacuumExtent, ValueStats,
+    ALL_KEYS, Applied, Backend, Batch, CheckReport, CheckpointReason, Damage, Direction, Result,
+    ScrubStep, Snapshot, Stats, VacuumExtent, ValueStats, first_key,
 };
 use crate::disk::{Disk, memory_bytes};
 use crate::tuning::{DENSE_WRITES_PER_SEGMENT, DIRTY_MEMORY_PART, LEAST_DIRTY_BYTES};
@@ -220,7 +223,20 @@ impl Backend for Btree {
     }
 
     fn scrub_step(&self, budget_bytes: u64) -> ScrubStep {
-        scrub::step(&self.store, budget_bytes)
+        // If the last leaf is damaged, the pass goes to the end of the tree and reports it.
+        let last_key = |tree| {
+            let newest = self.snapshot().ok()?;
+            first_key(&*newest, tree, ALL_KEYS, Direction::Backward).ok()?
+        };
+        scrub::step(&self.store, budget_bytes, &last_key)
+    }
+
+    fn scrub_position(&self) -> Vec<u8> {
+        self.store.scrub().encode()
+    }
+
+    fn resume_scrub(&self, position: &[u8]) {
+        *self.store.scrub() = ScrubPosition::decode(position).unwrap_or_default();
     }
 
     fn damage(&self) -> Damage {

@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use super::file::{PageFile, PublishedStates};
 use super::page::{Meta, PAGE_BYTES};
+use super::scrub_position::ScrubPosition;
 use super::space::{FreeMap, Horizon, Space};
 use crate::backend::{Applied, BackendError, Result, Stats};
 use crate::disk::Disk;
@@ -211,20 +212,6 @@ impl TreeStore {
             checkpoint_bytes: space.replaced_pages() * page,
         }
     }
-}
-
-/// The position of a pass.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) enum ScrubPosition {
-    /// At the meta page.
-    #[default]
-    Start,
-    /// In a tree, at a key. All lower keys are done.
-    Tree(usize, Vec<u8>),
-    /// At a page of the free map.
-    FreeMap(usize),
-    /// At a segment of values.
-    Segment(usize),
 }
 
 /// The name that `--engine` takes.

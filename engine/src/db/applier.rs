@@ -173,7 +173,16 @@ impl<S: BatchStore> Machine for Batches<S> {
     }
 
     fn tidy(&mut self, _now: Instant, is_idle: bool) -> Result<bool> {
-        let step = self.store.maintain(is_idle);
+        if self.gate.maintenance_damage().is_some() {
+            return Ok(false);
+        }
+        let step = self.store.maintain(is_idle).or_else(|error| {
+            if error.damage().is_none() {
+                return Err(error);
+            }
+            self.gate.end_maintenance(&error);
+            Ok(false)
+        });
         let is_full = step.as_ref().is_err_and(DbError::is_no_space);
         self.gate.note_maintenance(!is_full);
         step

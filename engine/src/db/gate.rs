@@ -64,6 +64,8 @@ struct Flow<T> {
     /// The lsn of the last batch in the last checkpoint.
     durable: Lsn,
     steps_without_room: u32,
+    /// The damage that maintenance has met. It rests from then on, and writes go on.
+    maintenance_damage: Option<String>,
     /// The first error that stopped the store.
     stopped: Option<String>,
 }
@@ -103,6 +105,7 @@ impl<T> Gate<T> {
                 spare_groups: Vec::new(),
                 durable,
                 steps_without_room: 0,
+                maintenance_damage: None,
                 stopped: None,
             }),
             room: Condvar::new(),
@@ -253,11 +256,16 @@ impl<T> Gate<T> {
     }
 
     /// Waits until `is_done`, and makes the checkpoints that maintenance needs meanwhile. Fails if maintenance
-    /// finds no room on the disk.
+    /// finds no room on the disk, or has met damage.
     pub(super) fn await_maintenance(&self, path: &Path, is_done: impl Fn() -> bool) -> Result<()> {
         self.note_maintenance(true);
         while !is_done() {
             self.check_writable()?;
+            if let Some(what) = self.maintenance_damage() {
+                return Err(
+                    crate::backend::BackendError::corrupt(self.backend.name(), what).into(),
+                );
+            }
             if lock(&self.flow).steps_without_room >= MOST_STEPS_WITHOUT_ROOM {
                 let full = ErrorKind::StorageFull.into();
                 return Err(DiskError::io("vacuum", path, 0, full).into());
@@ -271,6 +279,17 @@ impl<T> Gate<T> {
             std::thread::sleep(VACUUM_CALLER_POLL_INTERVAL);
         }
         Ok(())
+    }
+
+    /// Returns the damage that has ended maintenance.
+    pub(super) fn maintenance_damage(&self) -> Option<String> {
+        lock(&self.flow).maintenance_damage.clone()
+    }
+
+    /// Ends maintenance, which would meet the same damage at each step.
+    pub(super) fn end_maintenance(&self, damage: &DbError) {
+        tracing::error!("compaction and vacuum are off: {damage}");
+        lock(&self.flow).maintenance_damage = Some(damage.to_string());
     }
 
     /// Notes whether a step of maintenance has found room on the disk.

@@ -23,10 +23,12 @@ use super::batch_store::{BatchStore, applied};
 use super::directory::{Access, Directory};
 use super::error::{DbError, Result};
 use super::gate::{Gate, Queues};
+use super::identity;
 use super::options::Options;
 use super::recovery;
 use super::upkeep;
 use crate::backend::{Backend, ScrubStats, Scrubber};
+use crate::mvcc;
 use crate::pipeline::{self, Applier, Scrub, Task};
 use crate::tuning::{CLOSING_DEAD_BYTES, LOG_MARK_DELAY};
 use crate::wal::{Group, Identity, LogWriter, Wal};
@@ -86,6 +88,11 @@ pub(super) fn open<S: BatchStore>(
     let upkeep = upkeep::task(gate, upkeep_queue, directory);
     open.spawn_task("checkpoint", upkeep)?;
     if let Some(scrubber) = Scrubber::new(options.scrub_interval) {
+        let Directory { disk, wal, .. } = &open.directory;
+        let mut scrubber = scrubber.with_bookmark(Arc::clone(disk), wal);
+        if identity == identity::DB {
+            scrubber = scrubber.with_checksums(mvcc::entry_checksum);
+        }
         let (stop, stopped) = bounded(0);
         let stats = scrubber.stats();
         let backend = move || Arc::clone(&backend);

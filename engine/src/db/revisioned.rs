@@ -371,7 +371,7 @@ impl Db {
     pub fn damage(&self) -> Damage {
         let store = self.store.gate().backend().damage();
         match self.store.scrub_stats() {
-            Some(stats) => store.and(stats.log_damage()),
+            Some(stats) => store.and(stats.damage()),
             None => store,
         }
     }

@@ -44,7 +44,12 @@ struct LongKeys<S> {
 
 /// Returns the newest state of `backend`, with its long keys.
 pub(super) fn snapshot(backend: &dyn Backend) -> Result<Arc<dyn Snapshot>> {
-    let view = LongKeys::new(backend.snapshot()?)?;
+    joined(backend.snapshot()?)
+}
+
+/// Returns a stored state with its long keys.
+pub(super) fn joined(stored: Arc<dyn Snapshot>) -> Result<Arc<dyn Snapshot>> {
+    let view = LongKeys::new(stored)?;
     Ok(match view.last_node {
         None => view.stored,
         Some(_) => Arc::new(view),

@@ -35,6 +35,7 @@
 
 mod budget;
 mod check;
+mod checksum;
 mod compaction;
 mod deletion;
 mod entries;
@@ -70,6 +71,7 @@ mod write;
 use crate::backend::TreeId;
 
 pub use check::MvccReport;
+pub use checksum::entry_checksum;
 pub use deletion::{DeletionLimits, announcement};
 pub use error::{MvccError, Result};
 pub use events::{EventBatch, LiveEvents};

@@ -56,6 +56,10 @@ impl View {
         &*self.snapshot
     }
 
+    pub(super) fn into_entries(self) -> Arc<dyn Snapshot> {
+        self.snapshot
+    }
+
     pub(super) fn state(&self) -> &MvccState {
         &self.state
     }

@@ -28,11 +28,16 @@ pub trait Machine {
     fn apply(&mut self, jobs: &mut VecDeque<Self::Job>) -> Result<(), Self::Error>;
 
     /// Makes one step of compaction or vacuum. Returns whether there is more to do. `is_idle`
-    /// says that no job arrived for a while.
+    /// says that no write arrived for a while.
     ///
     /// # Errors
     /// The store's. Any but a [full disk](Machine::is_no_space) ends the applier.
     fn tidy(&mut self, now: Instant, is_idle: bool) -> Result<bool, Self::Error>;
+
+    /// Returns whether a job may change the store. Only such jobs end the store's idle time.
+    fn is_write(_job: &Self::Job) -> bool {
+        true
+    }
 
     /// Returns whether the last batches have written so much that a step must follow at once.
     fn is_tidy_due(&self) -> bool {
@@ -140,7 +145,9 @@ impl<M: Machine> Task for Applier<M> {
                 Ok(Next::End)
             };
         }
-        self.last_job = Some(now);
+        if self.jobs.iter().any(M::is_write) {
+            self.last_job = Some(now);
+        }
         if is_open
             && let Some(at) = self.retry_at
             && now < at

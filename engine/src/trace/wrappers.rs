@@ -43,6 +43,10 @@ impl Backend for RecordedBackend {
         }))
     }
 
+    fn scrub_snapshot(&self) -> Result<Arc<dyn Snapshot>> {
+        self.inner.scrub_snapshot()
+    }
+
     fn begin(&self) -> Result<Box<dyn Batch + '_>> {
         let inner = self.inner.begin()?;
         if !self.tape.is_on() {

@@ -40,6 +40,20 @@ pub struct LogScrubStep {
 type Fault = (Lsn, WalError);
 
 impl LogScrub {
+    /// Returns a pass that goes on at the start of the segment with `lsn`. It trusts nothing else from before
+    /// a restart, because the log may be another one by now.
+    pub(crate) fn from_segment_of(lsn: Lsn) -> Self {
+        Self {
+            lsn,
+            ..Self::default()
+        }
+    }
+
+    /// Returns the position before which everything is done.
+    pub(crate) fn lsn(&self) -> Lsn {
+        self.lsn
+    }
+
     /// Continues the pass by about `budget` bytes, within one segment.
     pub fn step(&mut self, log: &WalReader, budget: u64) -> LogScrubStep {
         let mut step = LogScrubStep::default();
@@ -74,7 +88,7 @@ impl LogScrub {
             self.lsn.max(segment.base_lsn) < until.min(*end)
         };
         let (segment, end) = segments.iter().zip(ends).find(has_rest)?;
-        if self.lsn < segment.base_lsn {
+        if self.lsn < segment.base_lsn || self.prev_crc.is_none() {
             self.lsn = segment.base_lsn;
             self.prev_crc = None;
         }

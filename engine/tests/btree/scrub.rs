@@ -217,6 +217,40 @@ fn beside_writes_checkpoints_and_a_vacuum_nothing_whole_is_called_damaged() {
 }
 
 #[test]
+fn a_pass_does_not_follow_a_growing_tree_and_goes_on_after_a_restart() {
+    let disk = new_disk(false);
+    let append = |store: &Btree, round: u64| {
+        let mut batch = store.begin().expect("a batch");
+        for number in 200 * round..200 * (round + 1) {
+            batch
+                .put(TreeId(1), &number.to_be_bytes(), &[7; 60])
+                .expect("put");
+        }
+        batch
+            .publish(Applied {
+                term: 1,
+                index: round + 1,
+            })
+            .expect("publish");
+        store.checkpoint().expect("checkpoint");
+    };
+    let store = open(&disk).expect("a new store");
+    (0..5).for_each(|round| append(&store, round));
+    drop(store);
+    let mut position = Vec::new();
+    let has_ended = (5..100).any(|round| {
+        let store = open(&disk).expect("the store");
+        append(&store, round);
+        store.resume_scrub(&position);
+        let step = store.scrub_step(1);
+        assert!(step.damage.is_empty(), "{:?}", step.damage);
+        position = store.scrub_position();
+        step.is_finished
+    });
+    assert!(has_ended);
+}
+
+#[test]
 fn an_older_version_of_a_page_which_the_disk_brought_back_is_found() {
     let disk = new_disk(false);
     let store = open(&disk).expect("a new store");

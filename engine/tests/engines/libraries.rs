@@ -29,8 +29,8 @@ fn a_library_that_is_missing_or_does_not_fit_is_refused_with_a_remedy() {
         (c_engine(folder, "unlinked", unlinked), "absent"),
         (c_engine(folder, "other", "int x;"), "no `varve_engine`"),
         (
-            changed("newer", "= VARVE_ENGINE_VERSION", "= 2"),
-            "version 2",
+            changed("newer", "= VARVE_ENGINE_VERSION", "= 3"),
+            "version 3",
         ),
         (
             changed("null", ".scan = scan", ".scan = 0 ? scan : 0"),
@@ -53,6 +53,31 @@ fn a_library_that_is_missing_or_does_not_fit_is_refused_with_a_remedy() {
         let error = backend::named(library).unwrap_err().to_string();
         assert!(error.contains(library) && error.contains(remedy), "{error}");
     }
+}
+
+#[test]
+fn a_library_of_version_1_loads_and_can_report_damage() {
+    let folder = tempfile::tempdir().unwrap();
+    let refusal =
+        "size_t at = 0;\nif (count > 1) { strcpy(error->text, \"wrong sum\"); return EBADMSG; }\n";
+    let text = TEMPLATE.replace("size_t at = 0;\n", refusal);
+    // Whatever follows the fields of version 1 is not called.
+    let text = text.replace("= VARVE_ENGINE_VERSION", "= 1, .scrub_view = (void *)1");
+    let library = c_engine(
+        folder.path(),
+        "old",
+        &text.replace("\"template\"", "\"old\""),
+    );
+    let name = backend::load_library(&library).unwrap();
+    let store = backend::open(name, &PsyncDisk::new(), folder.path(), &Options::default()).unwrap();
+    store.scrub_snapshot().unwrap();
+    let mut batch = store.begin().unwrap();
+    batch.put(TreeId(1), b"a", b"").unwrap();
+    let error = batch.publish(Applied::default()).unwrap_err();
+    assert!(
+        error.is_damage() && error.to_string().contains("wrong sum"),
+        "{error}"
+    );
 }
 
 #[test]

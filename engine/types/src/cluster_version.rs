@@ -32,7 +32,8 @@ impl ClusterVersion {
     pub const THIRD: Self = Self(3);
     /// The first version whose log has the time of each write.
     pub const FOURTH: Self = Self(4);
-    /// The first version whose members answer on a connection for as long as its bytes arrive.
+    /// The first version whose members answer on a connection for as long as its bytes arrive, and get the
+    /// deadlines of leases back after a restart.
     pub const FIFTH: Self = Self(5);
     /// The highest version that this release can follow.
     pub const NEWEST: Self = Self::FIFTH;

@@ -31,7 +31,8 @@ use crate::sync::lock;
 
 pub use super::overlay::Changes;
 
-/// The result of operations on a [`Database`]. The operator `?` accepts any error.
+/// The result of operations on a [`Database`]. The operator `?` accepts any error. Report damage, such as a
+/// wrong checksum, as an [`io::Error`] of the kind `InvalidData`: a member of a cluster then heals.
 pub type Fallible<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
 /// A database with one ordered key space.
@@ -70,6 +71,14 @@ pub trait Database: Send + Sync + Sized + 'static {
     /// # Errors
     /// Any. The store then takes no more writes, unless it is an [`io::Error`] of a full disk.
     fn sync(&self) -> Fallible<()>;
+
+    /// Returns a view whose reads fill no cache, if the database has such views. The scrub reads all of it.
+    ///
+    /// # Errors
+    /// Any. The pass of the scrub then does not count.
+    fn scrub_view(&self) -> Option<Fallible<Self::View>> {
+        None
+    }
 
     /// Returns how much of the files is in use, if the database knows it.
     fn used_bytes(&self) -> Option<u64> {
@@ -143,7 +152,7 @@ impl<D: Database> Wrapped<D> {
     /// Opens the store in the directory `path`, or creates one.
     ///
     /// # Errors
-    /// `Locked` if the store is open, `Foreign` if the directory has other files, `Other` if the
+    /// `Locked` if the store is open, `Foreign` if the directory has other files, `Corrupt` if the
     /// database is older than its last checkpoint, and the errors of disk and database.
     pub fn open(path: &Path) -> Result<Self> {
         Self::open_with(D::NAME, path, D::open)
@@ -205,6 +214,10 @@ fn fault(
     move |error| match error.downcast::<BackendError>() {
         Ok(error) => *error,
         Err(error) => match error.downcast::<io::Error>() {
+            Ok(source) if source.kind() == io::ErrorKind::InvalidData => {
+                let what = format!("{action} {}: {source}", path.display());
+                BackendError::corrupt(dir.engine(), what)
+            }
             Ok(source) => io_error(action, path, *source),
             Err(error) => BackendError::Other {
                 engine: dir.engine(),
@@ -216,7 +229,11 @@ fn fault(
 
 impl<D: Database> State<D> {
     fn newest(store: &Arc<OpenDatabase<D>>) -> Result<Self> {
-        let view = store.database.view().map_err(store.fault("reading"))?;
+        Self::of(store, store.database.view())
+    }
+
+    fn of(store: &Arc<OpenDatabase<D>>, view: Fallible<D::View>) -> Result<Self> {
+        let view = view.map_err(store.fault("reading"))?;
         let value = view.get(APPLIED).map_err(store.fault("reading"))?;
         Ok(Self {
             applied: decode_applied(store.dir.engine(), value.as_deref())?,
@@ -323,6 +340,18 @@ impl<D: Database> Backend for Wrapped<D> {
             readers: self.held.get(),
             ..Stats::default()
         }
+    }
+
+    fn scrub_snapshot(&self) -> Result<Arc<dyn Snapshot>> {
+        // A database takes views and writes one at a time.
+        let writer = lock(&self.writer);
+        let view = self.store.database.scrub_view();
+        drop(writer);
+        let state = match view {
+            Some(view) => Arc::new(State::of(&self.store, view)?),
+            None => self.newest(),
+        };
+        Ok(Arc::new(self.held.hold(state)))
     }
 
     fn check(&self) -> Result<CheckReport> {

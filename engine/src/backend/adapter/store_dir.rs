@@ -196,10 +196,10 @@ impl StoreDir {
         if recovered.index > promised.index || recovered == promised {
             return Ok(());
         }
-        Err(BackendError::Other {
+        Err(BackendError::Corrupt {
             engine: self.engine,
-            message: format!(
-                "{}: the store is damaged: it recovered up to log entry {} of term {}, but its last \
+            what: format!(
+                "{}: it recovered up to log entry {} of term {}, but its last \
                  checkpoint was at entry {} of term {}; set the directory aside and restore it \
                  from a backup",
                 self.path.display(),
@@ -248,15 +248,15 @@ fn encode(engine: &str, complete: bool, checkpoint: &Checkpoint) -> Vec<u8> {
 }
 
 /// Reads the record in the file at `path`.
-fn decode(engine: &str, path: &Path, bytes: &[u8]) -> Result<(bool, Checkpoint)> {
+fn decode(engine: &'static str, path: &Path, bytes: &[u8]) -> Result<(bool, Checkpoint)> {
     let path = path.to_owned();
     let Some((version, name, complete, checkpoint)) = parse(bytes) else {
-        let what = "the checkpoint record is incomplete: the store is damaged; set the directory \
-                    aside and restore it from a backup";
-        return Err(BackendError::Foreign {
-            path,
-            what: what.to_owned(),
-        });
+        let what = format!(
+            "{}: the checkpoint record is incomplete; set the directory aside and restore it from a \
+             backup",
+            path.display()
+        );
+        return Err(BackendError::corrupt(engine, what));
     };
     if version != VERSION {
         let what = format!("it has format {version}, this version reads format {VERSION}");

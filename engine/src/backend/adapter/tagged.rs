@@ -129,9 +129,9 @@ pub(in crate::backend) struct KeyCheck {
 impl KeyCheck {
     /// Checks the next key: it must be in order and belong to a tree.
     pub(in crate::backend) fn step(&mut self, engine: &'static str, key: &[u8]) -> Result<()> {
-        let damaged = |what| BackendError::Other {
+        let damaged = |what| BackendError::Corrupt {
             engine,
-            message: format!("key {} {what}: the store is damaged", key.escape_ascii()),
+            what: format!("key {} {what}", key.escape_ascii()),
         };
         if self.keys > 0 && key <= self.previous.as_slice() {
             return Err(damaged("is out of order"));
@@ -153,12 +153,9 @@ impl KeyCheck {
         if counted == self.keys {
             return Ok(());
         }
-        Err(BackendError::Other {
+        Err(BackendError::Corrupt {
             engine,
-            message: format!(
-                "{} keys are stored but {counted} are counted: the store is damaged",
-                self.keys
-            ),
+            what: format!("{} keys are stored but {counted} are counted", self.keys),
         })
     }
 }
@@ -191,10 +188,10 @@ pub(in crate::backend) fn decode_applied(
     };
     let applied = Applied::decode_field(&mut Reader::new(value), "applied").ok();
     let applied = applied.filter(|_| value.len() == Applied::LEAST_SIZE);
-    applied.ok_or_else(|| BackendError::Other {
+    applied.ok_or_else(|| BackendError::Corrupt {
         engine,
-        message: format!(
-            "the record of the applied log entry has {} bytes instead of 16: the store is damaged",
+        what: format!(
+            "the record of the applied log entry has {} bytes instead of 16",
             value.len()
         ),
     })

@@ -51,6 +51,12 @@ fn fault(error: ::fjall::Error) -> Box<dyn Error + Send + Sync> {
         ::fjall::Error::Io(error) | ::fjall::Error::Storage(::fjall::LsmError::Io(error)) => {
             error.into()
         }
+        ::fjall::Error::Storage(
+            error @ (::fjall::LsmError::ChecksumMismatch { .. }
+            | ::fjall::LsmError::InvalidHeader(_)
+            | ::fjall::LsmError::InvalidTag(_)
+            | ::fjall::LsmError::InvalidTrailer),
+        ) => BackendError::corrupt(NAME, error.to_string()).into(),
         ::fjall::Error::Poisoned => {
             BackendError::Latched("an earlier write or sync of fjall failed".to_owned()).into()
         }

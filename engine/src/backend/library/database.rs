@@ -13,7 +13,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::Path;
 use std::ptr::null_mut;
 
-use super::header::{Bytes, Change, ErrorText, Handle, MAX_KEY_BYTES, Methods, Visit};
+use super::Library;
+use super::header::{Bytes, Change, ErrorText, Handle, MAX_KEY_BYTES, Methods, TakeView, Visit};
 use crate::backend::{Bounds, Changes, Database, Direction, Fallible, View, Visitor, successor};
 
 /// Above all keys, because each begins with the number of its tree.
@@ -21,6 +22,7 @@ const AFTER_ALL_KEYS: &[u8] = &[0xff];
 
 pub(in crate::backend) struct LibraryDatabase {
     methods: &'static Methods,
+    scrub_view: Option<TakeView>,
     db: Handle,
 }
 
@@ -43,7 +45,8 @@ fn required<F>(method: Option<F>) -> F {
     method.expect("a library without it is not loaded")
 }
 
-/// Makes a call that may fail. Its errno gives the error its kind, so a full disk is recognized.
+/// Makes a call that may fail. Its errno gives the error its kind, so that a full disk and damage are
+/// recognized.
 fn checked(call: impl FnOnce(*mut ErrorText) -> c_int) -> io::Result<()> {
     let mut text: ErrorText = [0; _];
     let code = call(&raw mut text);
@@ -51,22 +54,39 @@ fn checked(call: impl FnOnce(*mut ErrorText) -> c_int) -> io::Result<()> {
         return Ok(());
     }
     let error = io::Error::from_raw_os_error(code.saturating_abs());
-    match text.split(|byte| *byte == 0).next() {
-        Some([]) | None => Err(error),
-        Some(text) => {
-            let text = String::from_utf8_lossy(text);
-            Err(io::Error::new(error.kind(), format!("{text}: {error}")))
-        }
-    }
+    let text = text.split(|byte| *byte == 0).next().unwrap_or_default();
+    let text = String::from_utf8_lossy(text);
+    Err(match code.saturating_abs() {
+        libc::EBADMSG => io::Error::new(io::ErrorKind::InvalidData, text),
+        _ if text.is_empty() => error,
+        _ => io::Error::new(error.kind(), format!("{text}: {error}")),
+    })
 }
 
 impl LibraryDatabase {
-    pub(super) fn open_with(methods: &'static Methods, folder: &Path) -> Fallible<Self> {
+    pub(super) fn open_with(library: Library, folder: &Path) -> Fallible<Self> {
+        let Library {
+            methods,
+            scrub_view,
+            ..
+        } = library;
         let folder = CString::new(folder.as_os_str().as_bytes())?;
         let mut db = null_mut();
         // SAFETY: see the head of this file.
         checked(|error| unsafe { required(methods.open)(folder.as_ptr(), &raw mut db, error) })?;
-        Ok(Self { methods, db })
+        Ok(Self {
+            methods,
+            scrub_view,
+            db,
+        })
+    }
+
+    fn take_view(&self, take: TakeView) -> Fallible<LibraryView> {
+        let Self { methods, db, .. } = *self;
+        let mut view = null_mut();
+        // SAFETY: see the head of this file.
+        checked(|error| unsafe { take(db, &raw mut view, error) })?;
+        Ok(LibraryView { methods, db, view })
     }
 }
 
@@ -80,11 +100,11 @@ impl Database for LibraryDatabase {
     }
 
     fn view(&self) -> Fallible<LibraryView> {
-        let Self { methods, db } = *self;
-        let mut view = null_mut();
-        // SAFETY: see the head of this file.
-        checked(|error| unsafe { required(methods.view)(db, &raw mut view, error) })?;
-        Ok(LibraryView { methods, db, view })
+        self.take_view(required(self.methods.view))
+    }
+
+    fn scrub_view(&self) -> Option<Fallible<LibraryView>> {
+        self.scrub_view.map(|take| self.take_view(take))
     }
 
     fn write(&self, changes: Changes) -> Fallible<()> {

@@ -3,7 +3,7 @@
 use std::ffi::{c_char, c_int, c_void};
 
 pub(super) const SYMBOL: &str = "varve_engine";
-pub(super) const VERSION: u32 = 1;
+pub(super) const VERSION: u32 = 2;
 pub(super) const MAX_KEY_BYTES: usize = 2048;
 
 /// A database, a view, or the context of a visitor.
@@ -36,10 +36,12 @@ pub(super) type ErrorText = [u8; 512];
 pub(super) type Visit = unsafe extern "C" fn(Handle, Bytes, Bytes) -> bool;
 
 type Failure = *mut ErrorText;
+pub(super) type TakeView = unsafe extern "C" fn(Handle, *mut Handle, Failure) -> c_int;
 type Get = unsafe extern "C" fn(Handle, Handle, Bytes, Visit, Handle, Failure) -> c_int;
 type Scan =
     unsafe extern "C" fn(Handle, Handle, Bytes, Bytes, bool, Visit, Handle, Failure) -> c_int;
 
+/// The fields of version 1, with which all versions begin.
 #[repr(C)]
 pub(super) struct Methods {
     version: u32,
@@ -48,12 +50,19 @@ pub(super) struct Methods {
     pub(super) close: Option<unsafe extern "C" fn(Handle)>,
     pub(super) write: Option<unsafe extern "C" fn(Handle, *const Change, usize, Failure) -> c_int>,
     pub(super) sync: Option<unsafe extern "C" fn(Handle, Failure) -> c_int>,
-    pub(super) view: Option<unsafe extern "C" fn(Handle, *mut Handle, Failure) -> c_int>,
+    pub(super) view: Option<TakeView>,
     pub(super) release: Option<unsafe extern "C" fn(Handle, Handle)>,
     pub(super) get: Option<Get>,
     pub(super) scan: Option<Scan>,
     pub(super) used_bytes: Option<unsafe extern "C" fn(Handle) -> u64>,
     pub(super) count: Option<unsafe extern "C" fn(Handle, Handle) -> u64>,
+}
+
+/// The fields of version 2.
+#[repr(C)]
+pub(super) struct MethodsOfVersion2 {
+    first: Methods,
+    pub(super) scrub_view: Option<TakeView>,
 }
 
 // SAFETY: the fields are constant, and the header lets any thread call the functions.

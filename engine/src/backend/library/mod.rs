@@ -13,7 +13,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use self::database::LibraryDatabase;
-use self::header::{Methods, SYMBOL, VERSION};
+use self::header::{Methods, MethodsOfVersion2, SYMBOL, TakeView, VERSION};
 use super::{Backend, BackendError, Result, Wrapped};
 
 /// The longest key of an engine in a library.
@@ -29,6 +29,7 @@ pub fn is_path(name: &str) -> bool {
 pub(super) struct Library {
     pub(super) name: &'static str,
     methods: &'static Methods,
+    scrub_view: Option<TakeView>,
 }
 
 impl Library {
@@ -64,13 +65,18 @@ impl Library {
     unsafe fn of(methods: *const Methods) -> std::result::Result<Self, String> {
         // SAFETY: all versions begin with their number.
         let version = unsafe { methods.cast::<u32>().read() };
-        if version != VERSION {
+        if !(1..=VERSION).contains(&version) {
             return Err(format!(
                 "it has version {version} of the interface, and this program has {VERSION}; build \
                  it with this program's varve_engine.h"
             ));
         }
-        // SAFETY: the version has this layout.
+        let scrub_view = match version {
+            1 => None,
+            // SAFETY: the version has this layout.
+            _ => unsafe { (*methods.cast::<MethodsOfVersion2>()).scrub_view },
+        };
+        // SAFETY: all versions begin with these fields.
         let methods = unsafe { &*methods };
         if let Some(field) = methods.first_missing() {
             return Err(format!("`{SYMBOL}.{field}` is NULL; set it"));
@@ -82,7 +88,11 @@ impl Library {
             (1..=16).contains(&name.len()) && name.bytes().all(is_allowed)
         };
         match name.to_str().ok().filter(is_valid) {
-            Some(name) => Ok(Self { name, methods }),
+            Some(name) => Ok(Self {
+                name,
+                methods,
+                scrub_view,
+            }),
             None => Err(format!(
                 "its name is {name:?}; choose 1 to 16 lower-case letters and digits"
             )),
@@ -96,7 +106,7 @@ impl Library {
 
     /// Opens the store in the directory `path`, or creates it.
     pub(super) fn open(self, path: &Path) -> Result<Arc<dyn Backend>> {
-        let open = |folder: &Path| LibraryDatabase::open_with(self.methods, folder);
+        let open = |folder: &Path| LibraryDatabase::open_with(self, folder);
         Ok(Arc::new(Wrapped::open_with(self.name, path, open)?))
     }
 }

@@ -115,6 +115,9 @@ fn fault(action: &'static str, data: &Path) -> impl Fn(heed::Error) -> BackendEr
     let other = |message| BackendError::other(NAME, message);
     move |error| match error {
         heed::Error::Io(source) => io_error(action, data, source),
+        heed::Error::Mdb(error @ (MdbError::Corrupted | MdbError::PageNotFound)) => {
+            BackendError::corrupt(NAME, format!("{action} {}: {error}", data.display()))
+        }
         heed::Error::Mdb(MdbError::MapFull) => other(format!(
             "{action}: the store has reached the {MAP_BYTES} bytes of its map, or as much of them \
              as the process's limit of address space allows"

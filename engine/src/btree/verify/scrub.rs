@@ -14,17 +14,19 @@
 //! - Checkpoints may run between two steps. A pass therefore continues at a key, not at a page,
 //!   and visits every page that was there all the time.
 //! - Each step visits at least one page of the lowest level or one long value, whatever its
-//!   budget. So a pass ends.
+//!   budget. A tree ends at the key that was its last one when the pass reached it. So a pass does not
+//!   follow the end of the undo log.
 //! - Pages below a damaged branch cannot be visited. The pass continues after them.
 
-use crate::backend::{MAX_TREES, ScrubStep};
+use crate::backend::{MAX_TREES, ScrubStep, TreeId};
 use crate::btree::file::{PageFile, disk_error};
 use crate::btree::operations::checkpoint;
 use crate::btree::page::{
     self, CRC_BYTES, HEADER_BYTES, Kind, MAX_DEPTH, Meta, OverflowRef, PAGE_BYTES, PageLink, Place,
     TreePage, extent_of, joined,
 };
-use crate::btree::store::{LastCheckpoint, ScrubPosition, TreeStore};
+use crate::btree::scrub_position::ScrubPosition;
+use crate::btree::store::{LastCheckpoint, TreeStore};
 use crate::btree::value_log::Segment;
 use crate::disk::AlignedBuf;
 
@@ -34,8 +36,11 @@ const RUN_PART_PAGES: u64 = 64;
 const CHANGED_IN_MEMORY: &str =
     "is intact on the disk, but has changed in memory: test the memory of this machine";
 
-/// Continues the pass until `budget` bytes are read or the pass ends.
-pub(crate) fn step(store: &TreeStore, budget: u64) -> ScrubStep {
+type LastKey<'k> = &'k dyn Fn(TreeId) -> Option<Vec<u8>>;
+
+/// Continues the pass until `budget` bytes are read or the pass ends. `last_key` returns the newest last key
+/// of a tree.
+pub(crate) fn step(store: &TreeStore, budget: u64, last_key: LastKey<'_>) -> ScrubStep {
     let mut position = store.scrub();
     if *position == ScrubPosition::Start {
         // If it fails, the pass covers the checkpoint before. The next batch or checkpoint
@@ -46,6 +51,7 @@ pub(crate) fn step(store: &TreeStore, budget: u64) -> ScrubStep {
     let mut walk = Scrubber {
         page_file: store.page_file(),
         last_checkpoint: &last,
+        last_key,
         budget,
         step: ScrubStep::default(),
         buffer: AlignedBuf::new(),
@@ -64,6 +70,7 @@ pub(crate) fn step(store: &TreeStore, budget: u64) -> ScrubStep {
 struct Scrubber<'s> {
     page_file: &'s PageFile,
     last_checkpoint: &'s LastCheckpoint,
+    last_key: LastKey<'s>,
     budget: u64,
     step: ScrubStep,
     buffer: AlignedBuf,
@@ -80,15 +87,16 @@ impl Scrubber<'_> {
         match position {
             ScrubPosition::Start => {
                 self.meta_page(meta);
-                ScrubPosition::Tree(0, Vec::new())
+                self.start_of(0)
             }
-            ScrubPosition::Tree(tree, from) => {
-                let Some(root) = meta.state.roots.get(tree).filter(|root| root.page != 0) else {
-                    return next_tree(tree);
-                };
-                match self.subtree(PageLink::root(root, meta.state.number), &from) {
-                    Some(key) => ScrubPosition::Tree(tree, key),
-                    None => next_tree(tree),
+            ScrubPosition::Tree { tree, from, until } => {
+                let root = meta.state.roots.get(usize::from(tree));
+                let root = root.filter(|root| root.page != 0);
+                let link = root.map(|root| PageLink::root(root, meta.state.number));
+                let next = link.and_then(|link| self.subtree(link, &from));
+                match next.filter(|key| until.as_ref().is_none_or(|last| key <= last)) {
+                    Some(from) => ScrubPosition::Tree { tree, from, until },
+                    None => self.start_of(tree.saturating_add(1)),
                 }
             }
             ScrubPosition::FreeMap(index) => {
@@ -114,6 +122,18 @@ impl Scrubber<'_> {
                 self.segment(extent_of(index).page, *segment);
                 ScrubPosition::Segment(index + 1)
             }
+        }
+    }
+
+    /// Returns the start of a tree, or of the free map after the last tree.
+    fn start_of(&self, tree: u8) -> ScrubPosition {
+        if usize::from(tree) >= MAX_TREES {
+            return ScrubPosition::FreeMap(0);
+        }
+        ScrubPosition::Tree {
+            tree,
+            from: Vec::new(),
+            until: (self.last_key)(TreeId(tree)),
         }
     }
 
@@ -279,11 +299,4 @@ impl Scrubber<'_> {
         let error = self.page_file.damaged(number, what);
         self.step.damage.push(error);
     }
-}
-
-fn next_tree(tree: usize) -> ScrubPosition {
-    if tree + 1 < MAX_TREES {
-        return ScrubPosition::Tree(tree + 1, Vec::new());
-    }
-    ScrubPosition::FreeMap(0)
 }

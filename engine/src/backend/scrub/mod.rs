@@ -1,0 +1,325 @@
+//! Scrubbing: everything on the disk is read and verified from time to time.
+//!
+//! A checksum detects damage only when a page is read. A page that nobody reads for a
+//! year decays unnoticed, until the other copies of it have decayed too. (Bairavasundaram
+//! et al., "An analysis of latent sector errors in disk drives", 2007, found most of such
+//! errors by scrubbing.)
+//!
+//! [`Scrubber`] makes passes over store and log. It needs a thread of its own, because a step waits for
+//! the disk. An engine without [a scrub of its own](Backend::scrub_step) has all its entries read.
+//!
+//! Invariants:
+//! 1. A pass ends within its interval if the disk is fast enough: each pause is a share of the time left.
+//! 2. A pass ends at any rate of writes. Once it has read more than the store holds, its steps grow, and
+//!    no checkpoint moves the end during a step.
+//! 3. A pass goes on after a restart, from its bookmark.
+//! 4. A pass counts only if it has read or reported all of store and log.
+
+mod bookmark;
+mod damage;
+mod entries;
+
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant, SystemTime};
+
+use self::bookmark::{Bookmark, BookmarkFile};
+use self::entries::EntryScan;
+use super::{Backend, BackendError, Result};
+use crate::disk::Disk;
+use crate::job::JobStatus;
+use crate::sync::lock;
+use crate::tuning::{
+    SCRUB_LEAST_STEP_INTERVAL, SCRUB_PASS_SHARE, SCRUB_START_DELAY, SCRUB_START_DIVISOR,
+    SCRUB_STEP_BYTES,
+};
+use crate::wal::{LogScrub, WalReader};
+
+pub use bookmark::BOOKMARK_FILE;
+pub use damage::{Damage, DamageLog};
+pub use entries::{Checksums, EntryChecksum};
+
+/// The result of one step.
+#[derive(Debug, Default)]
+pub struct ScrubStep {
+    /// Bytes read.
+    pub read_bytes: u64,
+    /// Whether the pass is complete. The next step then starts a new one.
+    pub is_finished: bool,
+    /// Each place that is damaged or cannot be read.
+    pub damage: Vec<BackendError>,
+}
+
+/// Progress of scrubbing, for metrics.
+#[derive(Debug, Default)]
+pub struct ScrubStats {
+    /// Complete passes over store and log since the start.
+    pub passes: AtomicU64,
+    /// Bytes read since the start.
+    pub read_bytes: AtomicU64,
+    /// Bytes read by the current pass.
+    pub pass_bytes: AtomicU64,
+    /// Approximate number of bytes that a pass has to read.
+    pub total_bytes: AtomicU64,
+    /// Damaged places found in store and log.
+    pub errors: AtomicU64,
+    job: JobStatus,
+    last_pass: Mutex<Option<Instant>>,
+    log_damage: DamageLog,
+    entry_damage: DamageLog,
+}
+
+impl ScrubStats {
+    /// Returns when the last complete pass since the start ended.
+    pub fn last_pass(&self) -> Option<Instant> {
+        *lock(&self.last_pass)
+    }
+
+    /// Returns the time of the last complete pass, also before a restart, and whether one is overdue.
+    pub fn job(&self) -> &JobStatus {
+        &self.job
+    }
+
+    /// Returns the damage found in the log.
+    pub fn log_damage(&self) -> Damage {
+        self.log_damage.damage()
+    }
+
+    /// Returns the damage that [`Backend::damage`] does not know of: in the log, and in an engine without a
+    /// scrub of its own.
+    pub fn damage(&self) -> Damage {
+        self.entry_damage.damage().and(self.log_damage())
+    }
+}
+
+/// The part of the files that a pass is reading.
+#[derive(Debug)]
+enum Stage {
+    /// The store, with the engine's own scrub.
+    Store,
+    /// The store, entry by entry.
+    Entries(EntryScan),
+    Log(LogScrub),
+}
+
+/// Makes the steps of a scrub, and spreads them over time.
+#[derive(Debug)]
+pub struct Scrubber {
+    interval: Duration,
+    stats: Arc<ScrubStats>,
+    stage: Stage,
+    /// When the current pass began, or when the next one is due.
+    began: SystemTime,
+    /// Whether the current pass has left out a part for another reason than damage.
+    has_gap: bool,
+    checksums: Checksums,
+    bookmark_file: Option<BookmarkFile>,
+    /// The position of the engine's scrub before a restart, until the engine has it.
+    resume_at: Option<Vec<u8>>,
+}
+
+impl Scrubber {
+    /// Plans one pass per `interval`. Returns `None` if the interval is zero.
+    pub fn new(interval: Duration) -> Option<Self> {
+        let scrubber = Self {
+            interval: interval.min(JobStatus::LONGEST_LIMIT),
+            stats: Arc::default(),
+            stage: Stage::Store,
+            began: SystemTime::now(),
+            has_gap: false,
+            checksums: EntryChecksum::none,
+            bookmark_file: None,
+            resume_at: None,
+        };
+        scrubber.set_deadline();
+        (!interval.is_zero()).then_some(scrubber)
+    }
+
+    /// Keeps the progress in the file [`BOOKMARK_FILE`] of `directory`, and goes on from there.
+    #[must_use]
+    pub fn with_bookmark(mut self, disk: Arc<dyn Disk>, directory: &Path) -> Self {
+        let file = BookmarkFile::new(disk, directory);
+        if let Some(bookmark) = file.read() {
+            self.began = self.began.min(bookmark.began);
+            self.stats.job.set_completed(bookmark.completed);
+            // Without a position, the pass begins again.
+            if bookmark.lsn.is_some() || !bookmark.position.is_empty() {
+                let pass_bytes = &self.stats.pass_bytes;
+                pass_bytes.store(bookmark.pass_bytes, Ordering::Relaxed);
+            }
+            match bookmark.lsn {
+                Some(lsn) => self.stage = Stage::Log(LogScrub::from_segment_of(lsn)),
+                None => self.resume_at = Some(bookmark.position),
+            }
+            self.set_deadline();
+        }
+        self.bookmark_file = Some(file);
+        self
+    }
+
+    /// Verifies the entries of an engine without a scrub of its own against `checksums`.
+    #[must_use]
+    pub fn with_checksums(self, checksums: Checksums) -> Self {
+        Self { checksums, ..self }
+    }
+
+    /// Returns the progress.
+    pub fn stats(&self) -> Arc<ScrubStats> {
+        Arc::clone(&self.stats)
+    }
+
+    /// Returns how long to wait before the first step.
+    pub fn first_pause(&self) -> Duration {
+        SCRUB_START_DELAY.min(self.interval / SCRUB_START_DIVISOR)
+    }
+
+    /// Makes a step. Returns how long to wait before the next one.
+    pub fn step(&mut self, backend: &dyn Backend, wal: &WalReader) -> Duration {
+        let (log_start, log_end) = wal.range();
+        let store_bytes = backend.stats().used_bytes + backend.value_stats().dead_bytes;
+        let total = store_bytes + (log_end - log_start);
+        if matches!(&self.stage, Stage::Log(log) if log.lsn() > log_end && self.stats.read_bytes.load(Ordering::Relaxed) == 0)
+        {
+            // The bookmark is that of another log.
+            self.stage = Stage::Store;
+            self.stats.pass_bytes.store(0, Ordering::Relaxed);
+        }
+        let done = self.stats.pass_bytes.load(Ordering::Relaxed);
+        self.stats.total_bytes.store(total, Ordering::Relaxed);
+        // The clock may have gone back.
+        self.began = self.began.min(SystemTime::now());
+        let step = self.read(backend, wal, step_budget(done, total));
+        let add = |counter: &AtomicU64, count| counter.fetch_add(count, Ordering::Relaxed);
+        add(&self.stats.read_bytes, step.read_bytes);
+        add(&self.stats.pass_bytes, step.read_bytes);
+        add(&self.stats.errors, step.damage.len() as u64);
+        let pause = if step.is_finished {
+            self.end_pass()
+        } else if matches!(self.stage, Stage::Entries(_)) {
+            Duration::ZERO // the scan holds a snapshot, and so the space of old entries
+        } else {
+            self.pause_after(step.read_bytes, total.saturating_sub(done))
+        };
+        self.save_bookmark(backend);
+        pause.max(SCRUB_LEAST_STEP_INTERVAL)
+    }
+
+    /// Reads about `budget` bytes in the current stage, and goes on to the next stage at its end.
+    fn read(&mut self, backend: &dyn Backend, wal: &WalReader, budget: u64) -> ScrubStep {
+        let step = match &mut self.stage {
+            Stage::Store => {
+                if let Some(position) = self.resume_at.take() {
+                    backend.resume_scrub(&position);
+                }
+                let is_first = self.stats.pass_bytes.load(Ordering::Relaxed) == 0;
+                let step = backend.scrub_step(budget);
+                if is_first && step.is_finished && step.read_bytes == 0 && step.damage.is_empty() {
+                    return self.begin_scan(backend);
+                }
+                Ok(step)
+            }
+            Stage::Entries(scan) => scan.step(SCRUB_STEP_BYTES),
+            Stage::Log(log) => return log_step(log, wal, budget, &self.stats),
+        };
+        self.after_store_step(step)
+    }
+
+    fn begin_scan(&mut self, backend: &dyn Backend) -> ScrubStep {
+        let scan = EntryScan::begin(backend, self.checksums);
+        let begun = scan.map(|scan| self.stage = Stage::Entries(scan));
+        self.after_store_step(begun.map(|()| ScrubStep::default()))
+    }
+
+    /// Goes on to the log if the store is done, or if its entries cannot be read.
+    fn after_store_step(&mut self, step: Result<ScrubStep>) -> ScrubStep {
+        let mut step = step.unwrap_or_else(|error| self.failed(error));
+        if std::mem::take(&mut step.is_finished) {
+            self.stage = Stage::Log(LogScrub::default());
+        }
+        step
+    }
+
+    /// Returns the last step of a scan of entries that has failed.
+    fn failed(&mut self, error: BackendError) -> ScrubStep {
+        let mut step = ScrubStep {
+            is_finished: true,
+            ..ScrubStep::default()
+        };
+        if entries::is_unreadable(&error) {
+            self.stats.entry_damage.note(0, &error);
+            step.damage.push(error);
+        } else {
+            tracing::warn!("this pass of the scrub leaves out the store: {error}");
+            self.has_gap = true;
+        }
+        step
+    }
+
+    /// Returns the pause after a step that has read `read` of the bytes `left`.
+    fn pause_after(&self, read: u64, left: u64) -> Duration {
+        if read >= left {
+            return Duration::ZERO;
+        }
+        let end = self.began + self.interval.mul_f64(SCRUB_PASS_SHARE);
+        time_until(end).mul_f64(read as f64 / left as f64)
+    }
+
+    /// Counts the pass. Returns the time until the next one.
+    fn end_pass(&mut self) -> Duration {
+        self.stage = Stage::Store;
+        self.stats.pass_bytes.store(0, Ordering::Relaxed);
+        self.began = SystemTime::now().max(self.began + self.interval);
+        if !std::mem::take(&mut self.has_gap) {
+            self.stats.passes.fetch_add(1, Ordering::Relaxed);
+            *lock(&self.stats.last_pass) = Some(Instant::now());
+            self.stats.job.complete();
+            self.set_deadline();
+        }
+        time_until(self.began)
+    }
+
+    fn set_deadline(&self) {
+        self.stats.job.expect_by(self.began + self.interval);
+    }
+
+    fn save_bookmark(&self, backend: &dyn Backend) {
+        let Some(file) = self.bookmark_file.as_ref().filter(|_| !self.has_gap) else {
+            return;
+        };
+        file.write(&Bookmark {
+            began: self.began,
+            completed: self.stats.job.completed(),
+            pass_bytes: self.stats.pass_bytes.load(Ordering::Relaxed),
+            lsn: match &self.stage {
+                Stage::Log(log) => Some(log.lsn()),
+                Stage::Store | Stage::Entries(_) => None,
+            },
+            position: backend.scrub_position(),
+        });
+    }
+}
+
+fn log_step(log: &mut LogScrub, wal: &WalReader, budget: u64, stats: &ScrubStats) -> ScrubStep {
+    let step = log.step(wal, budget);
+    if let Some(error) = &step.damage {
+        stats.errors.fetch_add(1, Ordering::Relaxed);
+        stats.log_damage.note(step.lsn, error);
+    }
+    ScrubStep {
+        read_bytes: step.read_bytes,
+        is_finished: step.is_finished,
+        damage: Vec::new(),
+    }
+}
+
+/// Returns the bytes of the next step of a pass that has read `done` of `total` bytes. They double with
+/// each quarter beyond the total: see invariant 2.
+fn step_budget(done: u64, total: u64) -> u64 {
+    let quarters = done.saturating_sub(total) / (total / 4).max(SCRUB_STEP_BYTES);
+    SCRUB_STEP_BYTES << quarters.min(32)
+}
+
+fn time_until(time: SystemTime) -> Duration {
+    time.duration_since(SystemTime::now()).unwrap_or_default()
+}
