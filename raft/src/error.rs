@@ -122,7 +122,7 @@ impl RaftError {
                 case,
                 Case::DamagedMiddle | Case::DamagedHeader | Case::MissingSegment
             ),
-            Self::Engine(error) => matches!(error, BackendError::Damaged { .. }),
+            Self::Engine(error) => error.is_damage(),
             Self::Store(error) => is_damaged_store(error),
             _ => false,
         }
@@ -143,10 +143,8 @@ impl RaftError {
 
 /// Returns whether the store found a damaged page or entry.
 pub fn is_damaged_store(error: &MvccError) -> bool {
-    matches!(
-        error,
-        MvccError::Backend(BackendError::Damaged { .. })
-            | MvccError::Damaged { .. }
-            | MvccError::HalfLoaded
-    )
+    match error {
+        MvccError::Backend(error) => error.is_damage(),
+        error => matches!(error, MvccError::Damaged { .. } | MvccError::HalfLoaded),
+    }
 }

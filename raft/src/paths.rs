@@ -19,3 +19,6 @@ pub fn member_dir(data_dir: &Path) -> PathBuf {
     }
     data_dir.to_owned()
 }
+
+/// The file in the log's directory with the remaining times of leases.
+pub(crate) const LEASE_FILE: &str = "leases";

@@ -43,6 +43,8 @@ pub(crate) struct ReplicaStatus {
     /// Whether its state differs, too.
     pub(crate) must_heal: bool,
     pub(crate) state_checks: u64,
+    /// Answers to these comparisons.
+    pub(crate) state_answers: u64,
     pub(crate) state_mismatches: u64,
     pub(crate) last_index: u64,
     pub(crate) commit_index: u64,

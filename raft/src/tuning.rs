@@ -127,8 +127,8 @@ pub(crate) const SLOWER: Slowness = Slowness {
 
 const _: () = assert!(SLOWER.factor < MUCH_SLOWER.factor && SLOWER.micros < MUCH_SLOWER.micros);
 
-/// Minimum election timeout for the times of isolation and for the grace period of leases. An operator
-/// who shortens it wants quick elections, and no refusals after each hiccup.
+/// Minimum election timeout for the times of isolation and for the grace period of leases. A shorter
+/// one is meant to give quick elections, and no refusals after each hiccup.
 pub(crate) const MIN_ISOLATION_UNIT_MICROS: u64 = 1_000_000;
 
 /// A member that hears neither a leader nor a quorum for so long sends its clients away. A shorter
@@ -376,3 +376,14 @@ pub(crate) const MIN_READER_HISTORY_BYTES: u64 = 64 << 20;
 /// A store up to this size is removed at once. A larger one is truncated in steps, because its
 /// removal takes seconds.
 pub(crate) const SMALL_STORE_BYTES: u64 = 16 << 20;
+
+// Deadlines of background jobs. A job that misses one goes on, and the metrics show it as overdue.
+
+/// The time by which a checkpoint or a comparison of states may exceed its interval.
+pub(crate) const PERIODIC_JOB_DELAY: Duration = Duration::from_secs(10 * 60);
+
+/// The time for the removal of compacted history.
+pub(crate) const COMPACTION_DEADLINE: Duration = Duration::from_secs(30 * 60);
+
+/// The time for a vacuum, which may move the whole store.
+pub(crate) const VACUUM_DEADLINE: Duration = Duration::from_secs(2 * 60 * 60);

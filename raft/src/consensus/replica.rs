@@ -13,7 +13,7 @@ use std::sync::Arc;
 use raft::SnapshotStatus;
 use raft::eraftpb::Message;
 use varve_engine::mutations::{Mutation, is_on};
-use varve_types::ApiError;
+use varve_types::{ApiError, ClusterVersion};
 
 use super::admission::Admission;
 use super::backpressure::Backpressure;
@@ -23,7 +23,7 @@ use super::elections;
 use super::health::{DiskWork, Health};
 use super::io::{AppliedLeases, TurnInput, TurnOutput};
 use super::leadership::Leadership;
-use super::leases::{LeaseTable, Lessor};
+use super::leases::{LeaseTable, LeaseTime, Lessor};
 use super::log_writes::LogWrites;
 use super::proposals::Proposals;
 use super::quick_election::QuickElection;
@@ -342,7 +342,7 @@ impl Replica {
     ) {
         self.reconfiguration.applied(&mut self.raft, changes);
         if !changes.is_empty() {
-            self.lessor.members_changed();
+            self.lessor.members_changed(&self.raft);
         }
         if let Some(membership) = membership {
             let is_removed = membership.is_removed(self.raft.own_id());
@@ -365,6 +365,25 @@ impl Replica {
             self.reads.refuse_all(ApiError::Stopped);
             self.lessor.refuse_all(ApiError::Stopped);
         }
+    }
+
+    /// Returns the times that leases have left, for the next start. An earlier release would ignore them, and
+    /// leave them outdated.
+    pub(crate) fn lease_times(&self) -> Vec<(i64, LeaseTime)> {
+        if self.raft.membership.cluster_version() < ClusterVersion::FIFTH {
+            return Vec::new();
+        }
+        self.lessor.known_times()
+    }
+
+    /// Takes the [times of leases](Replica::lease_times) from the last stop.
+    pub(crate) fn restore_lease_times(&mut self, times: &[(i64, LeaseTime)]) {
+        self.lessor.restore(times);
+    }
+
+    #[cfg(feature = "simulation")]
+    pub(crate) fn lease_sources(&self) -> super::leases::LeaseSources {
+        self.lessor.sources()
     }
 
     /// After a checkpoint up to `durable`: drops log entries that neither the store nor

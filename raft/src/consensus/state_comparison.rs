@@ -36,6 +36,23 @@ pub(crate) struct StateHash {
     pub(crate) unversioned: u128,
 }
 
+impl StateHash {
+    /// The `unversioned` hash of a member that is past the entry, from cluster version 5 on.
+    pub(crate) const NOT_COMPARED: u128 = u128::MAX;
+
+    /// Returns whether this answer equals the leader's state, as far as it was compared.
+    pub(crate) fn agrees_with(self, leader: Self) -> bool {
+        self == leader || self == leader.versioned()
+    }
+
+    fn versioned(self) -> Self {
+        Self {
+            unversioned: Self::NOT_COMPARED,
+            ..self
+        }
+    }
+}
+
 message!(StateHash {
     revision,
     hash,
@@ -105,7 +122,11 @@ pub(super) struct StateComparison {
     pub(super) differs: bool,
     /// The tick at which the alarm was last proposed for each member.
     raised: BTreeMap<u64, u64>,
+    /// The tick of the next round. A new leader begins one soon, however long the interval is.
+    due_at: u64,
     checks: u64,
+    /// The answers that this member has got as a leader.
+    pub(super) answers: u64,
     mismatches: u64,
 }
 
@@ -162,6 +183,17 @@ impl StateComparison {
 
 /// Judges the answers of a round. `voters` names all voters; learners may have answered too.
 fn judge(states: &BTreeMap<u64, StateHash>, voters: &[u64]) -> RoundVerdict {
+    let mut complete = states.clone();
+    complete.retain(|_, state| state.unversioned != StateHash::NOT_COMPARED);
+    let verdict = vote(&complete, voters);
+    if complete.len() == states.len() || matches!(verdict, RoundVerdict::Differ(_)) {
+        return verdict;
+    }
+    let versioned = states.iter().map(|(id, state)| (*id, state.versioned()));
+    vote(&versioned.collect(), voters)
+}
+
+fn vote(states: &BTreeMap<u64, StateHash>, voters: &[u64]) -> RoundVerdict {
     let mut found = states.values();
     let first = found.next();
     if found.all(|state| Some(state) == first) {
@@ -189,12 +221,13 @@ impl StateComparison {
         if !raft.is_leader() {
             self.rounds.clear();
             self.unclear_rounds = 0;
+            self.due_at = raft.tick + self.interval_ticks.min(raft.settings.election_ticks);
             return None;
         }
-        let interval = self.interval_ticks;
-        if interval == 0 || !raft.tick.is_multiple_of(interval) || self.newest.index == 0 {
+        if self.interval_ticks == 0 || raft.tick < self.due_at || self.newest.index == 0 {
             return None;
         }
+        self.due_at = raft.tick.saturating_add(self.interval_ticks);
         let own_id = raft.own_id();
         if raft.membership.members().all(|member| member.id == own_id) {
             return None;
@@ -221,10 +254,11 @@ impl StateComparison {
             return Ok(Vec::new());
         }
         let mut rounds = self.rounds.iter_mut();
-        let Some(round) = rounds.find(|round| round.mark.index == answer.index) else {
+        let Some(round) = rounds.rfind(|round| round.mark.index == answer.index) else {
             return Ok(Vec::new());
         };
         round.answers.insert(from, answer.state);
+        self.answers += 1;
         let mark = round.mark;
         let states = round.answers.clone();
         let verdict = judge(&states, &voter_ids(raft));
@@ -304,6 +338,19 @@ mod tests {
             unversioned: 0,
         };
         list.iter().map(|(id, hash)| (*id, state(*hash))).collect()
+    }
+
+    #[test]
+    fn a_member_that_is_past_the_entry_has_no_vote_on_leases_and_users() {
+        let judge = |unversioned: [u128; 3]| {
+            let mut states = states(&[(1, 7), (2, 7), (3, 7)]);
+            for (state, hash) in states.values_mut().zip(unversioned) {
+                state.unversioned = hash;
+            }
+            judge(&states, &[1, 2, 3])
+        };
+        assert_eq!(judge([1, StateHash::NOT_COMPARED, 2]), RoundVerdict::Same);
+        assert_eq!(judge([1, 2, 2]), RoundVerdict::Differ(vec![1]));
     }
 
     #[test]

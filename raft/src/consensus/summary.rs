@@ -25,6 +25,7 @@ impl Replica {
             is_corrupt: raft.is_corrupt(),
             must_heal: raft.is_corrupt() && self.comparison.differs,
             state_checks,
+            state_answers: self.comparison.answers,
             state_mismatches,
             last_index: raft.raw.raft.raft_log.last_index(),
             commit_index: raft.raw.raft.raft_log.committed,

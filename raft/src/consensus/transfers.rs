@@ -91,7 +91,14 @@ impl Transfers {
         match self.needed_after(matched, raft.tick) {
             Some(needed) if needed < for_followers => {
                 let most = settings.catchup_bytes * TRANSFER_CATCHUP_FACTOR;
-                needed.max(log.index_with_bytes(durable, most))
+                let oldest = log.index_with_bytes(durable, most);
+                if oldest > needed {
+                    tracing::warn!(
+                        "over {most} bytes were logged while a member gets a snapshot, so it will \
+                         need another one; raise --snapshot-rate-limit-mib, or write less"
+                    );
+                }
+                needed.max(oldest)
             }
             _ => for_followers,
         }

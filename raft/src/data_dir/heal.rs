@@ -21,6 +21,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use varve_engine::backend::scrub::BOOKMARK_FILE;
 use varve_engine::disk::Disk;
 use varve_engine::mvcc::Store;
 use varve_engine::wal::Identity;
@@ -35,7 +36,7 @@ use crate::data_dir::whole_file;
 use crate::error::RaftError;
 use crate::membership::Membership;
 use crate::membership::identity;
-use crate::paths::{HEALING_FILE, REMOVED, SET_ASIDE};
+use crate::paths::{HEALING_FILE, LEASE_FILE, REMOVED, SET_ASIDE};
 
 const FIRST_LINE: &str = "varve healing 1";
 /// The largest number of such directories.
@@ -243,7 +244,11 @@ fn parts(config: &Config, directory: &str) -> [FileGroup; 3] {
             Some(dir) => dir.join(directory),
             None => target.join("wal"),
         },
-        has: |name| name.ends_with(".wal") || name.ends_with(".spare") || name == SUMMARY_FILE,
+        has: |name| {
+            name.ends_with(".wal")
+                || name.ends_with(".spare")
+                || [SUMMARY_FILE, BOOKMARK_FILE, LEASE_FILE].contains(&name)
+        },
     };
     let in_data_dir = |has| FileGroup {
         from: config.data_dir.clone(),

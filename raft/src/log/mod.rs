@@ -5,7 +5,8 @@
 //! write-ahead log.
 //!
 //! The core must not wait for the disk. If a follower lags so far that its entries are not cached,
-//! raft-rs gets a temporary error and the log reader gets a [`Fetch`]. Its result wakes raft-rs up.
+//! raft-rs gets a temporary error and the log reader gets a [`Fetch`]. Its result wakes raft-rs up. If an applied
+//! entry cannot be read, a follower that needs it gets a snapshot instead.
 //!
 //! | module | subject |
 //! |---|---|
@@ -95,6 +96,8 @@ pub(crate) struct RaftLog {
     initial: RaftState,
     reader: WalReader,
     fetches: RefCell<Fetches>,
+    /// The newest entry that the log reader could not read, or 0.
+    unreadable: u64,
     /// Describes the snapshot that a follower would get now.
     snapshot: Snapshot,
 }
@@ -124,6 +127,7 @@ impl RaftLog {
             initial: RaftState::default(),
             reader,
             fetches: RefCell::default(),
+            unreadable: 0,
             snapshot: Snapshot::default(),
         }
     }
@@ -231,6 +235,7 @@ impl RaftLog {
             }
         }
         self.handed = self.handed.min(self.last());
+        self.unreadable = self.unreadable.min(self.last());
         self.drop_fetched();
     }
 
@@ -276,6 +281,7 @@ impl RaftLog {
         self.first = index + 1;
         self.before_term = term;
         self.handed = index;
+        self.unreadable = 0;
         self.drop_fetched();
     }
 
@@ -378,6 +384,11 @@ impl RaftLog {
             .all(|entry| self.term_at(entry.index) == Some(entry.term));
         let fetches = self.fetches.get_mut();
         let context = fetches.waiting.remove(&low)?;
+        // No snapshot replaces an entry that is not applied yet.
+        if entries.is_empty() && low <= self.snapshot.get_metadata().index {
+            self.unreadable = self.unreadable.max(low);
+            return Some(context);
+        }
         if entries.is_empty() || !still_ours {
             return None; // raft-rs asks again with the next heartbeat
         }
@@ -453,6 +464,10 @@ impl Storage for RaftLog {
         };
         let cache_first = self.cache_first();
         if low < cache_first {
+            if context.can_async() && low <= self.unreadable {
+                // raft-rs sends a snapshot.
+                return Err(raft::Error::Store(StorageError::Compacted));
+            }
             if context.can_async()
                 && let Some(mut entries) = self.fetches.borrow_mut().done.remove(&low)
             {

@@ -18,12 +18,18 @@ use crate::node::shared::{Current, Shared};
 use crate::node::state_machine::{AppliedBatch, StateMachine};
 use crate::responder::Responder;
 use crate::snapshot::incoming::LoadedStore;
-use crate::tuning::COMPACTION_READER_TIMEOUT;
+use crate::tuning::{
+    COMPACTION_DEADLINE, COMPACTION_READER_TIMEOUT, MAX_APPLY_BATCH_ENTRIES, VACUUM_DEADLINE,
+};
 
 /// The state machine, with the callers that wait for its maintenance.
 pub(crate) struct AppliedMember {
     pub(crate) state_machine: StateMachine,
     shared: Arc<Shared>,
+    /// The most entries in the next batch.
+    batch_entries: usize,
+    /// Whether maintenance has met damage. It then rests until another store replaces this one.
+    is_maintenance_off: bool,
     /// Callers waiting to propose a large deletion.
     surveys: Vec<Responder<()>>,
     /// Callers waiting for physical compaction.
@@ -46,6 +52,8 @@ impl AppliedMember {
             state_machine,
             recent_history: RecentHistory::new(shared.view().compacted()),
             shared,
+            batch_entries: MAX_APPLY_BATCH_ENTRIES,
+            is_maintenance_off: false,
             surveys: Vec::new(),
             compactions: Vec::new(),
             kept_since: None,
@@ -98,6 +106,7 @@ impl AppliedMember {
             batch.index
         );
         self.report(batch);
+        self.is_maintenance_off = false;
         let backend = Arc::clone(old.backend());
         drop(old);
         shared.files.retire(old_number, backend)
@@ -106,6 +115,7 @@ impl AppliedMember {
     /// Answers the leader's state comparison once this member has applied up to its index.
     fn answer_comparison(&mut self) {
         if let Some(compared) = self.state_machine.compared() {
+            self.shared.metrics.comparison_job.complete();
             self.shared.input(compared);
         }
     }
@@ -137,6 +147,29 @@ impl AppliedMember {
         self.recent_history.oldest_needed(compacted, now)
     }
 
+    /// Notes the start and the end of compaction and vacuum, for monitoring.
+    fn note_jobs(&self) {
+        let metrics = &self.shared.metrics;
+        let is_compacting = self.state_machine.compaction_pending();
+        metrics
+            .compaction_job
+            .observe(is_compacting, COMPACTION_DEADLINE);
+        metrics
+            .vacuum_job
+            .observe(self.backend().vacuums(), VACUUM_DEADLINE);
+    }
+
+    /// Answers all callers that wait for maintenance. A deletion needs no survey.
+    fn give_up_maintenance(&mut self) {
+        for responder in self.surveys.drain(..) {
+            responder.respond(Ok(()));
+        }
+        for responder in self.compactions.drain(..) {
+            responder.refuse(ApiError::Corrupt);
+        }
+        self.refuse_vacuums(ApiError::Corrupt);
+    }
+
     fn note_room(&self) {
         let lacks_room = self.backend().lacks_room();
         self.shared
@@ -151,6 +184,24 @@ impl AppliedMember {
             .is_vacuum_awaited
             .store(false, Ordering::Relaxed);
     }
+}
+
+/// Calls `apply` for a batch of at most `limit` entries. If the disk is full, it tries the first entry alone,
+/// which may make the room that the others lack. The limit then doubles with each batch, so the work on failed
+/// batches stays proportional to the entries that were applied.
+fn apply_what_fits<T>(
+    limit: &mut usize,
+    mut apply: impl FnMut(usize) -> Result<T, RaftError>,
+) -> Result<T, RaftError> {
+    let batch = match apply(*limit) {
+        Err(error) if error.is_no_space() && *limit > 1 => {
+            *limit = 1;
+            apply(1)?
+        }
+        batch => batch?,
+    };
+    *limit = MAX_APPLY_BATCH_ENTRIES.min(2 * *limit);
+    Ok(batch)
 }
 
 /// Answers the clients that wait for committed entries. The other members apply these meanwhile.
@@ -170,11 +221,9 @@ impl Machine for AppliedMember {
 
     fn apply(&mut self, jobs: &mut VecDeque<ApplyJob>) -> Result<(), RaftError> {
         if let Some(ApplyJob::Entry(_)) = jobs.front() {
-            let mut applied = self.state_machine.apply(jobs, self.shared.term());
-            if applied.as_ref().is_err_and(RaftError::is_no_space) {
-                // It may make the room that those behind it lack.
-                applied = self.state_machine.apply_first(jobs, self.shared.term());
-            }
+            let term = self.shared.term();
+            let apply = |most| self.state_machine.apply_up_to(most, jobs, term);
+            let applied = apply_what_fits(&mut self.batch_entries, apply);
             self.note_room();
             let is_full = applied.as_ref().is_err_and(RaftError::is_no_space);
             self.shared.is_store_full.store(is_full, Ordering::Relaxed);
@@ -209,6 +258,11 @@ impl Machine for AppliedMember {
 
     fn tidy(&mut self, now: Instant, is_idle: bool) -> Result<bool, RaftError> {
         self.note_room();
+        self.note_jobs();
+        if self.is_maintenance_off {
+            self.give_up_maintenance();
+            return Ok(false);
+        }
         if !self.state_machine.survey_pending() {
             for responder in self.surveys.drain(..) {
                 responder.respond(Ok(()));
@@ -220,8 +274,16 @@ impl Machine for AppliedMember {
                 self.refuse_vacuums(ApiError::NoSpace);
                 return Err(error);
             }
+            // The member serves on until the others can do without it, and then heals.
+            Err(error) if error.is_damage() => {
+                tracing::warn!("compaction and vacuum are off, because the store is damaged");
+                self.shared.note_damage(error.to_string());
+                self.is_maintenance_off = true;
+                return Ok(true);
+            }
             result => result?,
         };
+        self.note_jobs();
         if self.state_machine.compaction_pending() {
             return Ok(more); // a vacuum starts after it, to free that space as well
         }
@@ -260,6 +322,10 @@ impl Machine for AppliedMember {
         Ok(more)
     }
 
+    fn is_write(job: &ApplyJob) -> bool {
+        !matches!(job, ApplyJob::Compare { .. })
+    }
+
     fn is_tidy_due(&self) -> bool {
         self.state_machine.is_tidy_due()
     }
@@ -274,5 +340,40 @@ impl Machine for AppliedMember {
 
     fn is_no_space(error: &RaftError) -> bool {
         error.is_no_space()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use varve_engine::backend::BackendError;
+
+    use super::*;
+
+    #[test]
+    fn a_replay_on_a_full_disk_takes_linear_time() {
+        let full = || BackendError::Io {
+            action: "growing",
+            path: "store".into(),
+            offset: 0,
+            source: std::io::ErrorKind::StorageFull.into(),
+        };
+        for fitting in [1, 7, 100] {
+            let mut limit = MAX_APPLY_BATCH_ENTRIES;
+            let mut applied = 0;
+            let mut tried = 0;
+            while applied < 10_000 {
+                let batch = apply_what_fits(&mut limit, |most| {
+                    tried += most;
+                    (most <= fitting)
+                        .then_some(most)
+                        .ok_or_else(|| RaftError::Engine(full()))
+                });
+                applied += batch.unwrap();
+            }
+            assert!(
+                tried <= MAX_APPLY_BATCH_ENTRIES + 3 * applied,
+                "{tried} for {applied}"
+            );
+        }
     }
 }

@@ -21,6 +21,7 @@ use crate::consensus::replica::Replica;
 use crate::error::RaftError;
 use crate::log::Fetch;
 use crate::node::clock::WallClock;
+use crate::node::lease_file::LeaseFile;
 use crate::node::maintenance::MaintenanceJob;
 use crate::node::polling::Polling;
 use crate::node::shared::Shared;
@@ -57,6 +58,7 @@ pub(crate) struct Core {
     offers: HashMap<u64, (Arc<Offer>, u64)>,
     last_snapshot_id: u64,
     snapshot_chunk_bytes: usize,
+    lease_file: LeaseFile,
 }
 
 impl Core {
@@ -78,6 +80,7 @@ impl Core {
             output: TurnOutput::default(),
             inputs,
             outlets,
+            lease_file: LeaseFile::new(config, shared.identity),
             shared,
             clock,
             tick,
@@ -150,9 +153,12 @@ impl Core {
         Ok(())
     }
 
-    /// Leaves a summary for the checkpoint that follows the end of the core.
-    fn stop(&self) -> Next {
-        *self.shared.last_summary.lock() = self.replica.summarize_log(self.replica.raft.applied);
+    /// Saves the times of leases, and leaves a summary for the checkpoint that follows. The core gets no turn
+    /// after this.
+    pub(crate) fn stop(&self) -> Next {
+        let applied = self.replica.raft.applied;
+        self.lease_file.write(applied, &self.replica.lease_times());
+        *self.shared.last_summary.lock() = self.replica.summarize_log(applied);
         Next::End
     }
 

@@ -20,8 +20,8 @@ pub(crate) struct LogReader {
 }
 
 impl LogReader {
-    /// Reads the entries up to the first that cannot be read. raft-rs sends a snapshot if they
-    /// are too few, for example because the log was released meanwhile.
+    /// Reads the entries up to the first that cannot be read, because it is damaged or was released
+    /// meanwhile. A follower that needs that one gets a snapshot.
     fn read(&self, fetch: Fetch) {
         let mut entries = Vec::with_capacity(fetch.positions.len());
         for (index, lsn) in (fetch.low..).zip(fetch.positions) {

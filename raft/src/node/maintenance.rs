@@ -17,7 +17,7 @@ use crate::log::summary::LogSummary;
 use crate::node::shared::Shared;
 use crate::snapshot::incoming::LoadedStore;
 use crate::snapshot::outgoing::Offer;
-use crate::tuning::MAINTENANCE_INTERVAL;
+use crate::tuning::{MAINTENANCE_INTERVAL, PERIODIC_JOB_DELAY};
 
 /// Slow work that the core leaves to the maintenance thread.
 pub(crate) enum MaintenanceJob {
@@ -29,7 +29,33 @@ pub(crate) enum MaintenanceJob {
     Summarize(Box<LogSummary>),
 }
 
-pub(crate) struct NodeOwner(Arc<Shared>);
+pub(crate) struct NodeOwner {
+    shared: Arc<Shared>,
+    checkpoint_interval: Duration,
+    /// Zero if the members do not compare their states.
+    comparison_interval: Duration,
+}
+
+impl NodeOwner {
+    /// Sets the deadlines of the periodic jobs, for monitoring.
+    fn expect_jobs(&self, backend: &dyn Backend, applied: u64) {
+        let metrics = &self.shared.metrics;
+        let limit = |interval: Duration| interval.saturating_add(PERIODIC_JOB_DELAY);
+        if applied > backend.durable().index {
+            metrics
+                .checkpoint_job
+                .expect_within(limit(self.checkpoint_interval));
+        }
+        let is_alone = self.shared.membership.load().members().count() < 2;
+        if is_alone || self.comparison_interval.is_zero() {
+            metrics.comparison_job.expect_nothing();
+        } else {
+            metrics
+                .comparison_job
+                .expect_within(limit(self.comparison_interval));
+        }
+    }
+}
 
 pub(crate) type Maintenance = UpkeepTask<NodeOwner>;
 
@@ -50,7 +76,12 @@ pub(crate) fn task(
     };
     let schedule = Checkpointer::new(policy, now, covered);
     let schedule = schedule.with_max_log_bytes(config.checkpoint_max_bytes);
-    UpkeepTask::new(NodeOwner(shared), jobs, schedule)
+    let owner = NodeOwner {
+        shared,
+        checkpoint_interval: config.checkpoint_interval,
+        comparison_interval: config.corrupt_check_time,
+    };
+    UpkeepTask::new(owner, jobs, schedule)
 }
 
 impl StoreOwner for NodeOwner {
@@ -62,7 +93,7 @@ impl StoreOwner for NodeOwner {
         &self,
         jobs: Vec<MaintenanceJob>,
     ) -> Result<Option<(Arc<dyn Backend>, Position)>, RaftError> {
-        let Self(shared) = self;
+        let shared = &self.shared;
         for job in jobs {
             match job {
                 MaintenanceJob::Discard(loaded) => {
@@ -85,26 +116,28 @@ impl StoreOwner for NodeOwner {
             applied: shared.metrics.applied_index.load(Ordering::Relaxed),
             log_end: shared.wal_stats.end_lsn.load(Ordering::Relaxed),
         };
-        Ok(Some((Arc::clone(&shared.current.load().backend), position)))
+        let backend = Arc::clone(&shared.current.load().backend);
+        self.expect_jobs(&*backend, position.applied);
+        Ok(Some((backend, position)))
     }
 
     fn is_awaited(&self) -> bool {
-        self.0.is_vacuum_awaited.load(Ordering::Relaxed)
+        self.shared.is_vacuum_awaited.load(Ordering::Relaxed)
     }
 
     fn checkpoint(&self) -> Result<u64, RaftError> {
-        checkpoint(&self.0)
+        checkpoint(&self.shared)
     }
 
     fn remove_step(&self, bytes: u64) -> bool {
-        self.0.files.remove_step(bytes)
+        self.shared.files.remove_step(bytes)
     }
 
     /// A vacuum cannot continue on a full disk.
     fn note_if_full(&self, error: &RaftError) -> bool {
         if error.is_no_space() {
             let refusal = ApplyJob::RefuseVacuums(ApiError::NoSpace);
-            self.0.input(TurnInput::ForApplier(refusal));
+            self.shared.input(TurnInput::ForApplier(refusal));
         }
         error.is_no_space()
     }
@@ -121,6 +154,7 @@ pub(crate) fn checkpoint(shared: &Shared) -> Result<u64, RaftError> {
     let index = current.backend.checkpoint()?.index;
     let duration = &shared.metrics.checkpoint_duration;
     duration.observe(started.elapsed());
+    shared.metrics.checkpoint_job.complete();
     // The memory engine starts empty, so it needs the whole log at the next start.
     if current.backend.name() != memory::NAME {
         shared.input(TurnInput::Checkpointed(index));

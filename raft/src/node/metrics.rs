@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use varve_engine::job::JobStatus;
 use varve_engine::wal;
 
 /// Upper bounds of a histogram's buckets, in microseconds. One more bucket counts longer times.
@@ -102,6 +103,8 @@ pub struct Metrics {
     pub is_leader: AtomicBool,
     /// State comparisons that this member started as leader.
     pub state_checks: AtomicU64,
+    /// Answers to them.
+    pub state_answers: AtomicU64,
     /// Answers to them after which the known states did not all agree.
     pub state_mismatches: AtomicU64,
     /// ReadIndex requests to the leader.
@@ -165,6 +168,14 @@ pub struct Metrics {
     pub is_installing: AtomicBool,
     /// Snapshots from other members that this one installed.
     pub snapshots_received: AtomicU64,
+    /// Checkpoints of the store.
+    pub checkpoint_job: JobStatus,
+    /// The removal of compacted history that no reader needs.
+    pub compaction_job: JobStatus,
+    /// Vacuums, with their garbage collection and truncation.
+    pub vacuum_job: JobStatus,
+    /// Comparisons of this member's state with that of another one.
+    pub comparison_job: JobStatus,
 }
 
 #[cfg(test)]

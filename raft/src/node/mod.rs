@@ -20,6 +20,7 @@ pub(crate) mod clock;
 pub(crate) mod core;
 pub(crate) mod core_task;
 pub(crate) mod handle;
+mod lease_file;
 pub(crate) mod log_reader;
 pub(crate) mod maintenance;
 pub(crate) mod metrics;
@@ -46,6 +47,7 @@ use std::time::{Duration, Instant};
 use crossbeam::channel::{self, Receiver, Sender};
 use varve_engine::backend::Scrubber;
 use varve_engine::disk::Disk;
+use varve_engine::mvcc;
 use varve_engine::pipeline::{self, Scrub, Task};
 use varve_engine::wal::{Wal, WalConfig};
 
@@ -119,7 +121,7 @@ impl Node {
         };
         let settings = |member_id| settings(&config, member_id);
         let (parts, handle) = Parts::open(&config, settings, surroundings)?;
-        let (threads, core) = Threads::spawn(parts, &handle.shared, config.scrub_interval)?;
+        let (threads, core) = Threads::spawn(parts, &handle.shared, scrubber(&config))?;
         let node = Self {
             handle,
             threads: Some(threads),
@@ -250,6 +252,11 @@ pub(crate) fn settings(config: &Config, member_id: u64) -> Settings {
     }
 }
 
+fn scrubber(config: &Config) -> Option<Scrubber> {
+    let scrubber = Scrubber::new(config.scrub_interval)?.with_checksums(mvcc::entry_checksum);
+    Some(scrubber.with_bookmark(Arc::clone(&config.disk), &data_dir::wal_dir(config)))
+}
+
 /// Returns a random number from the keys that std draws for its hash maps. It is below half of
 /// the range, so that counting up from it does not overflow.
 fn random() -> u64 {
@@ -261,7 +268,7 @@ impl Threads {
     fn spawn(
         parts: Parts,
         shared: &Arc<Shared>,
-        scrub_interval: Duration,
+        scrubber: Option<Scrubber>,
     ) -> Result<(Self, CoreTask), RaftError> {
         let Parts {
             core,
@@ -291,7 +298,7 @@ impl Threads {
                 run(log_reader, "log reader", shared);
             })?,
         ];
-        if let Some(scrubber) = Scrubber::new(scrub_interval) {
+        if let Some(scrubber) = scrubber {
             let _ = shared.scrub.set(scrubber.stats());
             tasks.push(spawn("varve-scrub", shared, move |shared| {
                 let backend = || Arc::clone(&shared.current.load().backend);

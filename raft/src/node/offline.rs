@@ -65,7 +65,7 @@ pub fn open_stopped(config: &Config) -> Result<(Store, u64), RaftError> {
             change,
             stages: None,
         });
-        machine.apply(&mut VecDeque::from([job]), entry.term)?;
+        machine.apply_up_to(1, &mut VecDeque::from([job]), entry.term)?;
     }
     Ok((machine.into_store(), left_out))
 }

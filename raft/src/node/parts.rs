@@ -19,6 +19,7 @@ use crate::node::applier::AppliedMember;
 use crate::node::clock::WallClock;
 use crate::node::core::{Core, Outlets};
 use crate::node::handle::NodeHandle;
+use crate::node::lease_file::LeaseFile;
 use crate::node::log_reader::LogReader;
 use crate::node::maintenance::{self, Maintenance};
 use crate::node::shared::{Shared, WakeCore};
@@ -80,13 +81,14 @@ impl Parts {
         let replayed = started.replayed.log.last();
         let unapplied = started.replayed.log.cached_commands_after(applied);
         started.store.backend().expect_writes(unapplied);
-        let replica = Replica::new(
+        let mut replica = Replica::new(
             settings,
             started.replayed,
             Arc::clone(&started.membership),
             applied,
             LeaseTable::of_store(&started.store.view())?,
         )?;
+        replica.restore_lease_times(&LeaseFile::new(config, started.identity).take(applied)?);
         let core = Arc::clone(&shared);
         let (log, log_queue) = LogWriter::new(started.wal, LOG_IDLE_TIMEOUT, move |completion| {
             core.input(persisted(completion));

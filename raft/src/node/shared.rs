@@ -228,6 +228,10 @@ impl Shared {
         set(&metrics.hand_overs, status.hand_overs);
         set(&metrics.state_checks, status.state_checks);
         set(&metrics.state_mismatches, status.state_mismatches);
+        if metrics.state_answers.load(Ordering::Relaxed) != status.state_answers {
+            set(&metrics.state_answers, status.state_answers);
+            metrics.comparison_job.complete();
+        }
         let changes = status.leader_changes;
         if metrics.leader_changes.swap(changes, Ordering::Relaxed) != changes {
             let now = SystemTime::now().duration_since(UNIX_EPOCH);
@@ -399,7 +403,7 @@ impl Shared {
     pub(crate) fn known_damage(&self) -> Damage {
         let store = self.current.load().backend.damage();
         match self.scrub.get() {
-            Some(stats) => store.and(stats.log_damage()),
+            Some(stats) => store.and(stats.damage()),
             None => store,
         }
     }

@@ -15,7 +15,7 @@ use arc_swap::ArcSwap;
 use varve_engine::backend::{Applied, Backend, Upkeep, VacuumExtent};
 use varve_engine::mvcc::{BatchOptions, LiveEvents, Published, Store, View};
 use varve_engine::wal::WalReader;
-use varve_types::AlarmKind;
+use varve_types::{AlarmKind, ClusterVersion};
 
 use crate::auth::Auth;
 use crate::consensus::io::{AppliedLeases, ApplyJob, ToApply, TurnInput};
@@ -31,7 +31,7 @@ use crate::node::open_batch::{BatchWork, OpenBatch, PublishedBatch};
 use crate::node::watchers::Watchers;
 use crate::responder::{Replies, Responder, Stages};
 use crate::snapshot::incoming::LoadedStore;
-use crate::tuning::{MAX_APPLY_BATCH_ENTRIES, MIN_READER_HISTORY_BYTES, SLOW_APPLY_LOG_INTERVAL};
+use crate::tuning::{MIN_READER_HISTORY_BYTES, SLOW_APPLY_LOG_INTERVAL};
 
 /// The owner of the store's writer.
 pub(crate) struct StateMachine {
@@ -156,30 +156,13 @@ impl StateMachine {
         options
     }
 
-    /// Applies the entries at the front of `jobs` as one batch, publishes it, answers its
+    /// Applies up to `most_entries` at the front of `jobs` as one batch, publishes it, answers its
     /// proposals with `term`, and removes the entries. If there are many replies or commands,
     /// it leaves some entries for the next batch.
     ///
     /// Fails if the store or the log does. Nothing has changed then, so the caller can try
     /// again when a full disk has space.
-    pub(crate) fn apply(
-        &mut self,
-        jobs: &mut VecDeque<ApplyJob>,
-        term: u64,
-    ) -> Result<AppliedBatch, RaftError> {
-        self.apply_up_to(MAX_APPLY_BATCH_ENTRIES, jobs, term)
-    }
-
-    /// Does the same for the first entry alone.
-    pub(crate) fn apply_first(
-        &mut self,
-        jobs: &mut VecDeque<ApplyJob>,
-        term: u64,
-    ) -> Result<AppliedBatch, RaftError> {
-        self.apply_up_to(1, jobs, term)
-    }
-
-    fn apply_up_to(
+    pub(crate) fn apply_up_to(
         &mut self,
         most_entries: usize,
         jobs: &mut VecDeque<ApplyJob>,
@@ -382,7 +365,11 @@ impl StateMachine {
         let revision = mark.state.revision;
         if applied > mark.index && revision <= state.revision {
             let hash = view.hash_at(revision).ok()?;
-            let unversioned = mark.state.unversioned;
+            let unversioned = if self.membership.cluster_version() >= ClusterVersion::FIFTH {
+                StateHash::NOT_COMPARED
+            } else {
+                mark.state.unversioned
+            };
             state = StateHash {
                 revision,
                 hash,
@@ -392,7 +379,7 @@ impl StateMachine {
         Some(TurnInput::Compared {
             to,
             mark: StateMark { state, ..mark },
-            differs: state != mark.state,
+            differs: !state.agrees_with(mark.state),
         })
     }
 

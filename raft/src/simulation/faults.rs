@@ -9,6 +9,7 @@ use super::event::{Event, Repair};
 use super::host::{self, Condition, EIO, fault};
 use super::network::Link;
 use super::node::Planned;
+use super::node::SimNode;
 use super::plan::Profile;
 use super::schedule::{Micros, SECOND};
 use super::world::World;
@@ -150,6 +151,11 @@ impl World {
                 for id in self.running() {
                     self.lose_power(id);
                 }
+            }
+            5 if self.rng.chance(50) => {
+                self.count_fault("orderly stop");
+                self.with_node(id, SimNode::stop);
+                self.kill(id);
             }
             5 => {
                 self.count_fault("kill");

@@ -42,6 +42,8 @@ const GAUGED: &[(&str, Profiles, Gauge)] = &[
     ("leadership offered to a better member", &[Everything, Network, StuckDisks, Failovers], |node| get(&node.metrics().hand_overs)),
     ("isolation noticed", &[Everything, Network, Failovers], |node| node.replica().status().is_isolated.into()),
     ("history kept for resumed watches", &[Everything, Network, Failovers], |node| has_resumable_history(node).into()),
+    ("lease's deadline learned from the leader", OUTAGES, |node| node.replica().lease_sources().learned),
+    ("lease's deadline kept over a stop", &[Everything, Disks, Single], |node| node.replica().lease_sources().saved),
     ("stuck disk noticed", &[Everything, Disks, StuckDisks], |node| get(&node.metrics().disk_stalls)),
     ("stuck store noticed", &[Everything, Disks, FullStores], |node| node.replica().status().is_store_stuck.into()),
     ("backlog reached its limit", OUTAGES, |node| (!node.replica().takes_entries()).into()),
@@ -70,6 +72,7 @@ const COUNTED: &[(&str, Profiles)] = &[
     ("members changed", &[Membership, BitRot]),
     ("damaged member replaced", &[BitRot]),
     ("entries read back from the log", OUTAGES),
+    ("unreadable entry replaced by a snapshot", OUTAGES),
     ("message postponed", &[Everything, Network, Pauses]),
     (
         "steady write done",

@@ -346,6 +346,24 @@ impl SimNode {
         self.parts.log_reader.turn(now).map(drop)
     }
 
+    /// Answers the next request for old entries as if the first one could not be read.
+    pub(super) fn fail_fetch(&mut self) {
+        if let Ok(fetch) = self.parts.log_reader.fetches.try_recv() {
+            let low = fetch.low;
+            let entries = Vec::new();
+            self.handle
+                .shared
+                .input(TurnInput::Fetched { low, entries });
+        }
+    }
+
+    /// Ends the core and makes a checkpoint, as an orderly stop does.
+    pub(super) fn stop(&mut self) {
+        self.parts.core.stop();
+        // A member with a faulty disk stops without one.
+        let _ = self.handle.checkpoint();
+    }
+
     /// Number of snapshots from other members that it installed.
     pub(super) fn installed(&self) -> u64 {
         self.metrics().snapshots_received.load(Ordering::Relaxed)

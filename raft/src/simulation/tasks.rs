@@ -163,6 +163,10 @@ impl World {
 
     pub(super) fn fetch(&mut self, id: u64) {
         self.count("entries read back from the log");
+        if self.rng.chance(10) {
+            self.count("unreadable entry replaced by a snapshot");
+            self.with_node(id, SimNode::fail_fetch);
+        }
         let now = self.now();
         let mut done = Ok(());
         self.with_node(id, |node| done = node.fetch(now));

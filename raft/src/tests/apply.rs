@@ -20,6 +20,7 @@ use crate::log::entry;
 use crate::node::metrics::Metrics;
 use crate::node::state_machine::StateMachine;
 use crate::responder::{Replies, Responder};
+use crate::tuning::MAX_APPLY_BATCH_ENTRIES;
 
 /// Returns a responder that records the number of keys in each answer.
 fn count_keys(keys: &Arc<Mutex<Vec<usize>>>) -> Responder<Replies> {
@@ -78,7 +79,9 @@ fn a_failed_batch_counts_no_early_compaction() {
     });
     let put = Command::Put(PutRequest::new(b"k", &[7; 3000]));
     let mut jobs = VecDeque::from([to_apply(1, &quota, &keys)]);
-    machine.apply(&mut jobs, 1).unwrap();
+    machine
+        .apply_up_to(MAX_APPLY_BATCH_ENTRIES, &mut jobs, 1)
+        .unwrap();
     let compactions = || metrics.early_compactions.load(Ordering::Relaxed);
     let mut index = 1;
     while machine.view().compacted() <= 0 {
@@ -92,10 +95,16 @@ fn a_failed_batch_counts_no_early_compaction() {
             stages: None,
             change: None,
         }));
-        assert!(machine.apply(&mut jobs, 1).is_err());
+        assert!(
+            machine
+                .apply_up_to(MAX_APPLY_BATCH_ENTRIES, &mut jobs, 1)
+                .is_err()
+        );
         assert_eq!(compactions(), 0);
         jobs.pop_back();
-        machine.apply(&mut jobs, 1).unwrap();
+        machine
+            .apply_up_to(MAX_APPLY_BATCH_ENTRIES, &mut jobs, 1)
+            .unwrap();
     }
     assert_eq!(compactions(), 1);
 }
@@ -137,7 +146,9 @@ fn a_batch_ends_when_its_answers_get_large() {
     }
     let mut batches = Vec::new();
     while !entries.is_empty() {
-        let batch = machine.apply(&mut entries, 1).unwrap();
+        let batch = machine
+            .apply_up_to(MAX_APPLY_BATCH_ENTRIES, &mut entries, 1)
+            .unwrap();
         assert_eq!(machine.view().applied().index, batch.index);
         batches.push((batch.index, keys.lock().unwrap().len()));
     }
@@ -178,7 +189,7 @@ fn a_batch_that_failed_on_a_full_disk_can_be_repeated_and_is_answered_once() {
     }
     disk.set_capacity(Some(disk.used_bytes() + (1 << 20)));
     for _ in 0..3 {
-        let Err(error) = machine.apply(&mut entries, 1) else {
+        let Err(error) = machine.apply_up_to(MAX_APPLY_BATCH_ENTRIES, &mut entries, 1) else {
             panic!("two megabytes fit into one");
         };
         assert!(error.is_no_space(), "{error}");
@@ -186,7 +197,9 @@ fn a_batch_that_failed_on_a_full_disk_can_be_repeated_and_is_answered_once() {
         assert_eq!(*keys.lock().unwrap(), [0; 0]);
     }
     disk.set_capacity(None);
-    let batch = machine.apply(&mut entries, 1).unwrap();
+    let batch = machine
+        .apply_up_to(MAX_APPLY_BATCH_ENTRIES, &mut entries, 1)
+        .unwrap();
     assert_eq!((batch.index, entries.len()), (21, 0));
     assert_eq!(metrics.leases_granted.load(Ordering::Relaxed), 1);
     assert_eq!(machine.view().revision(), 21);
@@ -211,7 +224,9 @@ fn entries_keep_the_leaders_time_in_one_batch_and_in_a_replay() {
             })
         });
         let mut jobs: VecDeque<_> = entries.collect();
-        machine.apply(&mut jobs, 1).unwrap();
+        machine
+            .apply_up_to(MAX_APPLY_BATCH_ENTRIES, &mut jobs, 1)
+            .unwrap();
         let stored = [2, 3, 4, 5].map(|revision| machine.view().time_of(revision).unwrap());
         assert_eq!(stored, times.map(Some));
     }

@@ -194,15 +194,18 @@ fn entries_for_a_lagging_follower_are_fetched() {
         .entries(12, 31, 400, GetEntriesContext::empty(true))
         .unwrap();
     assert_eq!(entries, fetched);
-    // Failed reads and replaced entries are not used.
-    for answer in [vec![], vec![entry(12, 2)]] {
-        assert_eq!(
-            log.entries(12, 31, 400, GetEntriesContext::empty(true)),
-            waits
-        );
-        assert_eq!(log.take_fetches().len(), 1);
-        assert!(log.fetched(12, answer).is_none());
-    }
+    let read = |log: &RaftLog, low| log.entries(low, 31, 400, GetEntriesContext::empty(true));
+    // Replaced entries are not used.
+    assert_eq!(read(&log, 12), waits);
+    assert!(log.fetched(12, vec![entry(12, 2)]).is_none());
+    // A failed read is repeated only while no snapshot has that entry.
+    assert_eq!(read(&log, 12), waits);
+    assert!(log.fetched(12, Vec::new()).is_none());
+    log.set_applied(12, ConfState::default());
+    assert_eq!(read(&log, 12), waits);
+    assert!(log.fetched(12, Vec::new()).is_some());
+    assert_eq!(read(&log, 12), Err(Error::Store(StorageError::Compacted)));
+    assert_eq!(read(&log, 13), waits);
 }
 
 #[test]

@@ -22,6 +22,7 @@ use crate::membership::initial_cluster::InitialCluster;
 use crate::node::state_machine::StateMachine;
 use crate::responder::ReadView;
 use crate::test_stores::TestStores;
+use crate::tuning::MAX_APPLY_BATCH_ENTRIES;
 
 pub(crate) struct Member {
     pub(crate) config: Config,
@@ -220,7 +221,10 @@ impl Member {
     pub(crate) fn apply(&mut self) {
         while let Some(job) = self.jobs.front() {
             if let ApplyJob::Entry(_) = job {
-                let batch = self.state_machine.apply(&mut self.jobs, 0).unwrap();
+                let batch = self
+                    .state_machine
+                    .apply_up_to(MAX_APPLY_BATCH_ENTRIES, &mut self.jobs, 0)
+                    .unwrap();
                 self.step(TurnInput::Applied {
                     index: batch.index,
                     membership: batch.membership,

@@ -47,7 +47,10 @@ impl Lessor {
             self.table.look_at(id, now + 1);
         }
         let tag = self.next_tag(raft.term());
-        let own = ids.iter().map(|id| self.known_time(*id)).collect();
+        let own = ids
+            .iter()
+            .map(|id| self.table.known_time(*id, now))
+            .collect();
         let message = LeaseMessage::Inquiry(tag, ids.clone()).encode();
         raft.send_to_others(&message);
         self.inquiry = Some(Inquiry {

@@ -2,13 +2,14 @@
 //!
 //! | first byte | message | then |
 //! |---|---|---|
-//! | 16 | a member's question to the leader | `[u64 number][u8 renew]` and ids |
+//! | 16 | a member's question to the leader | `[u64 number][u8 purpose]` and ids |
 //! | 17 | the leader's answer | `[u64 number]` and times |
 //! | 18 | keep-alives that the leader wants noted | `[u64 term][u64 number]` and ids |
 //! | 19 | they are noted | `[u64 term][u64 number]` |
 //! | 20 | a new leader's question about deadlines | `[u64 term][u64 number]` and ids |
 //! | 21 | the answer | `[u64 term][u64 number]` and times |
 //!
+//! The purpose is 0 for the time to live, 1 for a renewal, and from cluster version 5 on 2 for the deadline.
 //! Ids are `[u32 count]` and an `i64` each. Times are `[u32 count]`, and for each `[i64 ttl]`
 //! and `[u64 milliseconds left]`, where a time to live of 0 stands for an unknown one.
 
@@ -16,6 +17,7 @@ use bytes::Bytes;
 use varve_types::fields::{Field, message, nested};
 use varve_types::{DecodeError, Reader};
 
+use super::Purpose;
 use crate::wire;
 
 /// The first byte of the first and of the last message.
@@ -60,7 +62,7 @@ nested!(Tag, 16);
 pub(super) enum LeaseMessage {
     Question {
         number: u64,
-        renew: bool,
+        purpose: Purpose,
         ids: Vec<i64>,
     },
     Answer {
@@ -81,9 +83,13 @@ impl LeaseMessage {
             out
         }
         Bytes::from(match self {
-            Self::Question { number, renew, ids } => {
+            Self::Question {
+                number,
+                purpose,
+                ids,
+            } => {
                 let mut out = wire::start(16, number);
-                out.push(u8::from(*renew));
+                out.push(*purpose as u8);
                 ids.encode_field(&mut out);
                 out
             }
@@ -101,7 +107,12 @@ impl LeaseMessage {
         let message = match kind {
             16 => Self::Question {
                 number: reader.u64("number")?,
-                renew: reader.u8("whether to renew")? != 0,
+                purpose: match reader.u8("purpose")? {
+                    0 => Purpose::TimeToLive,
+                    1 => Purpose::Renewal,
+                    2 => Purpose::Deadline,
+                    _ => return Err(reader.error("purpose")),
+                },
                 ids: Field::decode_field(reader, "leases")?,
             },
             17 => Self::Answer {
@@ -124,7 +135,9 @@ impl LeaseMessage {
 pub(crate) fn describe(bytes: &[u8]) -> Option<String> {
     Some(match LeaseMessage::decode(bytes).ok()? {
         LeaseMessage::Question {
-            renew: true, ids, ..
+            purpose: Purpose::Renewal,
+            ids,
+            ..
         } => format!("renew leases {ids:?}"),
         LeaseMessage::Question { ids, .. } => format!("how long do leases {ids:?} live?"),
         LeaseMessage::Renewed(_, ids) => format!("note the renewal of leases {ids:?}"),
@@ -152,13 +165,13 @@ mod tests {
             millis_left: 9_500,
         };
         let number = 7;
-        let renew = true;
+        let purpose = Purpose::Deadline;
         let ids = vec![1, -2];
         let times = vec![time, LeaseTime::default()];
         for message in [
             LeaseMessage::Question {
                 number,
-                renew,
+                purpose,
                 ids: ids.clone(),
             },
             LeaseMessage::Answer {

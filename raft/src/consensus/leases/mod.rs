@@ -12,6 +12,9 @@
 //!    the lease. The latest deadline counts, because one member of every quorum noted the last
 //!    keep-alive. If too few members know one, the lease gets its full time from the election on.
 //!
+//! A member that has restarted, got a snapshot or seen the members change does not know the deadlines. It
+//! gets them back, or each round of restarts would give all leases their full time: see [`relearning`].
+//!
 //! A keep-alive counts from its arrival at the leader, and for as long as it waits there. So no lease
 //! ends because the leader is slow to answer. And time without a quorum does not count: see [`clock`].
 
@@ -19,6 +22,7 @@ mod clock;
 mod expiry;
 mod inquiry;
 mod message;
+mod relearning;
 mod table;
 
 use std::collections::{BTreeMap, HashSet};
@@ -34,12 +38,15 @@ use crate::tuning::MAX_LEASE_REQUESTS;
 use clock::LeaseClock;
 use inquiry::Inquiry;
 use message::{LeaseMessage, Tag};
-use table::{Lease, TickUnits};
+use relearning::Relearning;
+use table::TickUnits;
 
 pub(super) use message::KINDS;
 pub use message::LeaseTime;
 #[cfg(test)]
 pub(crate) use message::describe;
+#[cfg(feature = "simulation")]
+pub(crate) use table::LeaseSources;
 pub(crate) use table::LeaseTable;
 
 /// A client's question about leases. The answer has a time for each id.
@@ -50,11 +57,22 @@ pub(crate) struct LeaseRequest {
     pub(crate) responder: Responder<Vec<LeaseTime>>,
 }
 
+/// The reason for a question about leases.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    /// A client asks for the least time that they live.
+    TimeToLive = 0,
+    /// A client gives them their full time again.
+    Renewal = 1,
+    /// A member asks for the most time that they live: see [`relearning`].
+    Deadline = 2,
+}
+
 /// A question that this leader has to answer.
 struct Question {
     from: u64,
     number: u64,
-    renew: bool,
+    purpose: Purpose,
     ids: Vec<i64>,
     /// The leader must have applied this index first, because the client may know of leases that
     /// were created up to there.
@@ -62,11 +80,11 @@ struct Question {
 }
 
 impl Question {
-    fn new(raft: &RaftNode, from: u64, number: u64, renew: bool, ids: Vec<i64>) -> Self {
+    fn new(raft: &RaftNode, from: u64, number: u64, purpose: Purpose, ids: Vec<i64>) -> Self {
         Self {
             from,
             number,
-            renew,
+            purpose,
             ids,
             index: raft.read_index(),
         }
@@ -74,7 +92,7 @@ impl Question {
 
     /// Gives the leases of a keep-alive their full time at this leader, unless their end is decided.
     fn keep_alive(&self, table: &mut LeaseTable, now: u64, term: u64) {
-        if self.renew && !is_on(Mutation::WaitingRenewalIgnored) {
+        if self.purpose == Purpose::Renewal && !is_on(Mutation::WaitingRenewalIgnored) {
             table.keep_alive(&self.ids, now, term);
         }
     }
@@ -111,9 +129,7 @@ pub(super) struct Lessor {
     inquiry: Option<Inquiry>,
     /// The time of `clock` at which the leader last changed.
     led_since: u64,
-    /// The time of `clock` at which the members last changed. A quorum of the former ones may have noted
-    /// earlier keep-alives, so this member does not claim to know them.
-    members_since: u64,
+    relearning: Relearning,
 }
 
 impl Lessor {
@@ -142,6 +158,7 @@ impl Lessor {
         };
         for change in changes {
             self.table.change(change, self.clock.now(), term);
+            self.relearning.forget(change.id);
         }
     }
 
@@ -149,11 +166,14 @@ impl Lessor {
     pub(super) fn replaced(&mut self, mut table: LeaseTable) {
         table.units = self.table.units;
         self.table = table;
+        self.relearning = Relearning::default();
     }
 
-    /// Notes that the members have changed.
-    pub(super) fn members_changed(&mut self) {
-        self.members_since = self.clock.now();
+    /// Notes that the members have changed. A quorum of the former ones may have noted earlier keep-alives,
+    /// so this member knows only the deadlines that it has set as the present leader.
+    pub(super) fn members_changed(&mut self, raft: &RaftNode) {
+        self.table.doubt_all(raft.is_leader().then(|| raft.term()));
+        self.relearning = Relearning::default();
     }
 
     fn next_tag(&mut self, term: u64) -> Tag {
@@ -190,6 +210,7 @@ impl Lessor {
         self.inherited = None;
         self.round = None;
         self.inquiry = None;
+        self.relearning = Relearning::default();
         self.led_since = self.clock.now();
     }
 
@@ -205,14 +226,22 @@ impl Lessor {
     /// Sends what waits to the leader. As leader, begins a round.
     pub(super) fn send_queued(&mut self, raft: &mut RaftNode) {
         for (&number, (_, request)) in self.waiting.range(self.unsent..) {
-            let renew = request.renew;
+            let purpose = if request.renew {
+                Purpose::Renewal
+            } else {
+                Purpose::TimeToLive
+            };
             let ids = request.ids.clone();
             if raft.is_leader() {
-                let question = Question::new(raft, raft.own_id(), number, renew, ids);
+                let question = Question::new(raft, raft.own_id(), number, purpose, ids);
                 question.keep_alive(&mut self.table, self.clock.now(), raft.term());
                 self.questions.push(question);
             } else {
-                let question = LeaseMessage::Question { number, renew, ids };
+                let question = LeaseMessage::Question {
+                    number,
+                    purpose,
+                    ids,
+                };
                 raft.outbox.push((raft.leader(), question.encode()));
             }
         }
@@ -236,7 +265,10 @@ impl Lessor {
         let mut answers = Vec::new();
         for question in self.questions.extract_if(.., |it| it.index <= raft.applied) {
             let times = question.ids.iter().map(|id| {
-                if question.renew && !self.table.is_over(*id, now, term) {
+                if question.purpose == Purpose::Deadline {
+                    return self.table.deadline_set_in(term, *id, now);
+                }
+                if question.purpose == Purpose::Renewal && !self.table.is_over(*id, now, term) {
                     self.table.renew(*id, now, term);
                     renewed.push(*id);
                 }
@@ -306,15 +338,23 @@ impl Lessor {
         let message = LeaseMessage::decode(bytes)?;
         let is_from_leader = |tag: &Tag| tag.term == raft.term() && from == raft.leader();
         match message {
-            LeaseMessage::Question { number, renew, ids } => {
+            LeaseMessage::Question {
+                number,
+                purpose,
+                ids,
+            } => {
                 // Its sender asks again after a change of leader.
                 if raft.is_leader() && self.questions.len() < MAX_LEASE_REQUESTS {
-                    let question = Question::new(raft, from, number, renew, ids);
+                    if purpose == Purpose::Deadline {
+                        self.inquire_for_member(raft, &ids);
+                    }
+                    let question = Question::new(raft, from, number, purpose, ids);
                     question.keep_alive(&mut self.table, self.clock.now(), raft.term());
                     self.questions.push(question);
                 }
             }
             LeaseMessage::Answer { number, times } if from == raft.leader() => {
+                self.learn_deadlines(raft, number, &times);
                 self.answered(number, times);
             }
             LeaseMessage::Renewed(tag, ids) if is_from_leader(&tag) => {
@@ -330,7 +370,9 @@ impl Lessor {
                 }
             }
             LeaseMessage::Inquiry(tag, ids) if is_from_leader(&tag) => {
-                let times = ids.iter().map(|id| self.known_time(*id));
+                let times = ids
+                    .iter()
+                    .map(|id| self.table.known_time(*id, self.clock.now()));
                 let known = LeaseMessage::Known(tag, times.collect());
                 raft.outbox.push((from, known.encode()));
             }
@@ -347,24 +389,25 @@ impl Lessor {
         Ok(())
     }
 
-    /// Returns how long a lease lives, or an unknown time if this member may have missed a
-    /// keep-alive that a quorum has noted.
-    fn known_time(&self, id: i64) -> LeaseTime {
-        let now = self.clock.now();
-        let is_known = |lease: &&Lease| {
-            let since = self.table.end_of(self.members_since, lease.ttl);
-            lease.term != 0 && lease.deadline >= since
-        };
-        let lease = self.table.get(id).filter(is_known);
-        lease.map_or_else(LeaseTime::default, |lease| LeaseTime {
-            ttl: lease.ttl,
-            millis_left: self.table.millis(lease.deadline.saturating_sub(now)),
-        })
+    /// Returns the leases whose deadlines this member knows, with the time that they have left.
+    pub(super) fn known_times(&self) -> Vec<(i64, LeaseTime)> {
+        self.table.known_times(self.clock.now())
+    }
+
+    /// Takes the [known times](Lessor::known_times) from before an orderly stop.
+    pub(super) fn restore(&mut self, times: &[(i64, LeaseTime)]) {
+        self.table.restore(times, self.clock.now());
+    }
+
+    #[cfg(feature = "simulation")]
+    pub(super) fn sources(&self) -> LeaseSources {
+        self.table.sources
     }
 
     /// Does what is due once a tick.
     pub(super) fn tick(&mut self, raft: &mut RaftNode) {
         self.clock.tick(raft);
+        self.ask_for_deadlines(raft);
         let now = raft.tick;
         while let Some(first) = self.waiting.first_entry()
             && first.get().0 <= now
@@ -390,7 +433,9 @@ impl Lessor {
     /// the only other working voter may hang, and leases need no disk.
     fn skip_announced_writes(&mut self, raft: &RaftNode) {
         let committed = raft.raw.raft.raft_log.committed;
-        let waits = |question: &Question| question.renew && question.index > committed;
+        let waits = |question: &Question| {
+            question.purpose == Purpose::Renewal && question.index > committed
+        };
         if self.questions.iter().any(waits) && only_writes_keys(raft, committed) {
             for question in self.questions.iter_mut().filter(|it| waits(it)) {
                 question.index = committed;

@@ -13,9 +13,10 @@ pub(super) struct Lease {
     pub(super) ttl: i64,
     /// It ends at this tick unless it is renewed.
     pub(super) deadline: u64,
-    /// The term of the leader from which this member knows the deadline. 0 if it only guesses,
-    /// because it was not there.
+    /// The term of the leader from which this member has the deadline, or 0.
     pub(super) term: u64,
+    /// Whether the deadline covers each keep-alive that a quorum with this member has noted.
+    is_known: bool,
     /// The tick of its entry in `timers`. A keep-alive leaves it behind.
     timer: u64,
 }
@@ -38,13 +39,25 @@ pub(super) struct Due {
     pub(super) unsure: Vec<i64>,
 }
 
+/// How many deadlines a member has got back.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct LeaseSources {
+    /// From the leader.
+    pub(crate) learned: u64,
+    /// From before an orderly stop.
+    pub(crate) saved: u64,
+}
+
 /// The leases of this member's store.
 #[derive(Debug, Default)]
 pub(crate) struct LeaseTable {
     leases: HashMap<i64, Lease>,
     /// When to look at each lease.
     timers: BTreeSet<(u64, i64)>,
+    /// The leases whose deadlines are unknown, or from before a stop.
+    outdated: BTreeSet<i64>,
     pub(super) units: TickUnits,
+    pub(super) sources: LeaseSources,
 }
 
 impl LeaseTable {
@@ -96,6 +109,9 @@ impl LeaseTable {
                 _ => self.end_of(now, ttl),
             };
             self.insert(change.id, ttl, deadline, term);
+            if term == 0 {
+                self.look_at(change.id, now);
+            }
         }
     }
 
@@ -104,8 +120,12 @@ impl LeaseTable {
             ttl,
             deadline,
             term,
+            is_known: term != 0,
             timer: deadline,
         };
+        if !lease.is_known && ttl != 0 {
+            self.outdated.insert(id);
+        }
         self.leases.insert(id, lease);
         self.timers.insert((deadline, id));
     }
@@ -113,6 +133,7 @@ impl LeaseTable {
     fn remove(&mut self, id: i64) {
         if let Some(lease) = self.leases.remove(&id) {
             self.timers.remove(&(lease.timer, id));
+            self.outdated.remove(&id);
         }
     }
 
@@ -123,6 +144,8 @@ impl LeaseTable {
         };
         lease.deadline = deadline;
         lease.term = term;
+        lease.is_known = true;
+        self.outdated.remove(&id);
         // The timer may be early, but never late.
         if deadline < lease.timer {
             self.look_at(id, deadline);
@@ -162,6 +185,77 @@ impl LeaseTable {
         }
     }
 
+    /// Returns the most that a lease has left, or an unknown time if this member may have missed a keep-alive.
+    pub(super) fn known_time(&self, id: i64, now: u64) -> LeaseTime {
+        let lease = self.get(id).filter(|lease| lease.is_known);
+        lease.map_or_else(LeaseTime::default, |lease| LeaseTime {
+            ttl: lease.ttl,
+            millis_left: self.millis(lease.deadline.saturating_sub(now)),
+        })
+    }
+
+    /// Returns the same, but only if the leader of `term` has set the deadline.
+    pub(super) fn deadline_set_in(&self, term: u64, id: i64, now: u64) -> LeaseTime {
+        match self.get(id) {
+            Some(lease) if lease.term == term => self.known_time(id, now),
+            _ => LeaseTime::default(),
+        }
+    }
+
+    /// Returns all known times, in the order of the timers.
+    pub(super) fn known_times(&self, now: u64) -> Vec<(i64, LeaseTime)> {
+        let times = self
+            .timers
+            .iter()
+            .map(|&(_, id)| (id, self.known_time(id, now)));
+        times.filter(|(_, time)| time.ttl != 0).collect()
+    }
+
+    /// Takes the [known times](LeaseTable::known_times) from before a stop. They stay outdated, because a
+    /// quorum may have gone on meanwhile.
+    pub(super) fn restore(&mut self, times: &[(i64, LeaseTime)], now: u64) {
+        for &(id, time) in times {
+            if self.take_time(id, time, now, 0) {
+                self.outdated.insert(id);
+                self.sources.saved += 1;
+            }
+        }
+    }
+
+    /// Takes the time that the leader of `term` has named, unless the lease was renewed since the question.
+    pub(super) fn learn(&mut self, id: i64, time: LeaseTime, now: u64, term: u64) {
+        // The answer may have waited while this member's clock stood still.
+        if self.outdated.contains(&id) && self.take_time(id, time, now + self.units.delay, term) {
+            self.sources.learned += 1;
+        }
+    }
+
+    /// Sets the deadline of a lease from the time that it had left at tick `at`. Returns false if the time is
+    /// unknown, or that of another lease.
+    fn take_time(&mut self, id: i64, time: LeaseTime, at: u64, term: u64) -> bool {
+        let fits = time.ttl != 0 && self.get(id).is_some_and(|lease| lease.ttl == time.ttl);
+        if fits {
+            let deadline = at.saturating_add(self.ticks_of_millis(time.millis_left));
+            self.set_deadline(id, deadline, term);
+        }
+        fits
+    }
+
+    /// Returns the leases whose deadlines this member should get from the leader.
+    pub(super) fn outdated(&self) -> impl Iterator<Item = i64> {
+        self.outdated.iter().copied()
+    }
+
+    /// Counts all deadlines as unknown, except those that were set in the term `except`.
+    pub(super) fn doubt_all(&mut self, except: Option<u64>) {
+        for (id, lease) in &mut self.leases {
+            if lease.ttl != 0 && Some(lease.term) != except {
+                lease.is_known = false;
+                self.outdated.insert(*id);
+            }
+        }
+    }
+
     /// Looks at a lease again at tick `at`.
     pub(super) fn look_at(&mut self, id: i64, at: u64) {
         if let Some(lease) = self.leases.get_mut(&id) {
@@ -195,7 +289,7 @@ impl LeaseTable {
                 self.timers.remove(&(at, id));
                 continue;
             };
-            if lease.deadline > now {
+            if lease.deadline > now && (lease.is_known || lease.term != 0) {
                 self.look_at(id, lease.deadline);
                 continue;
             }
