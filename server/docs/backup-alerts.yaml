@@ -22,3 +22,10 @@ groups:
           severity: warning
         annotations:
           summary: The cluster does not continue the backup on {{ $labels.instance }}. It was restored, or has lost its data.
+      - alert: VarveBackupRetentionIsOverdue
+        expr: time() - varve_backup_retention_timestamp_seconds > 6 * 3600
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: Old backups on {{ $labels.instance }} are not removed. The follower's output says why.

@@ -28,6 +28,7 @@ use crate::lifecycle::{address_space, founder, open_files, orphans, systemd};
 use crate::logging::{Log, LogLevel, LogOptions, Output};
 use crate::members::FormerCluster;
 use crate::task::boxed;
+use crate::tuning::MAX_BLOCKING_THREADS;
 use crate::tuning::{FAILED_STOP_TIMEOUT, SYSTEMD_READY_TIMEOUT};
 
 /// Runs the command line of this process as `varve` does. Programs with an engine of their own call
@@ -169,6 +170,7 @@ fn run(config: &Config) -> Result<Option<SignalKind>, NodeError> {
     varve_engine::disk::sigbus::install().map_err(failed("cannot handle SIGBUS"))?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(config.workers.into())
+        .max_blocking_threads(MAX_BLOCKING_THREADS)
         .thread_name("varve-socket")
         .enable_all()
         .build()

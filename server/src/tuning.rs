@@ -177,6 +177,13 @@ pub(crate) const HISTORY_READER_POLL_INTERVAL_MIN: Duration = Duration::from_mil
 /// Interval between checks whether a snapshot is in the way.
 pub(crate) const SLOW_SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The time by which automatic compaction may exceed its interval before it counts as overdue.
+pub(crate) const AUTO_COMPACTION_DELAY: Duration = Duration::from_secs(30 * 60);
+
+/// Automatic compaction first runs this long after the start, unless its interval is shorter. Usually there is
+/// a leader by then.
+pub(crate) const AUTO_COMPACTION_START_DELAY: Duration = Duration::from_secs(10);
+
 // Connections of clients.
 
 /// Interval between accepts that fail, for example because file descriptors have run out.
@@ -287,6 +294,18 @@ pub(crate) const TOKEN_QUERY_INTERVAL_MIN: Duration = Duration::from_millis(250)
 /// Least interval between two regular rounds of them.
 pub(crate) const TOKEN_SHARE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
+/// The most threads for work that blocks, beside the socket threads. Further work waits for one of them.
+pub(crate) const MAX_BLOCKING_THREADS: usize = 64;
+
+/// A scan of at most so many keys, which are in memory, runs on its socket thread.
+pub(crate) const SHORT_SCAN_KEYS: usize = 256;
+
+/// A scan that runs on its socket thread has at most so many bytes of keys and values.
+pub(crate) const SHORT_SCAN_BYTES: usize = 256 << 10;
+
+/// A watch is busy for this time after an event. It then gets no report of progress at its end.
+pub(crate) const BUSY_WATCH_PERIOD: Duration = Duration::from_secs(10);
+
 // Connections between members.
 
 /// Timeout of a connection attempt, a handshake, or the write of a short frame.
@@ -309,6 +328,9 @@ pub(crate) const PEER_PING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A connection for messages is replaced if its receiver answers nothing for this long after a ping.
 pub(crate) const PEER_ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The timeout of a ping is at least so many election timeouts.
+pub(crate) const PEER_ANSWER_ELECTION_TIMEOUTS: u32 = 3;
 
 /// The timeout of a ping to a member of 0.2.0 or earlier, which answers only after all earlier bytes.
 pub(crate) const OLD_PEER_ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -349,6 +371,13 @@ pub(crate) const SNAPSHOT_BUSY_POLL_INTERVAL: Duration = Duration::from_millis(2
 
 /// Delay before a failed snapshot is reported, and so before the next attempt.
 pub(crate) const SNAPSHOT_FAILURE_DELAY: Duration = Duration::from_millis(500);
+
+/// After a refusal, the next snapshot waits so many times as long as the refused one has taken. It starts at
+/// the first byte again, and may well fill the receiver's disk again.
+pub(crate) const SNAPSHOT_REFUSAL_BACKOFF: u32 = 10;
+
+/// The longest delay after a refused snapshot. The sender holds a view of its store meanwhile.
+pub(crate) const SNAPSHOT_REFUSAL_DELAY_MAX: Duration = Duration::from_secs(120);
 
 /// How long the receiver may take to load one part.
 pub(crate) const SNAPSHOT_PART_TIMEOUT: Duration = Duration::from_secs(30);

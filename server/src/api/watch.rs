@@ -7,13 +7,15 @@
 //! - A report of progress follows all events up to its revision, and none after it. Clients resume
 //!   there, so they would lose or repeat events otherwise.
 //! - Before the member ends a watch, it reports its progress. A quiet watch would otherwise resume at
-//!   the revision of its last event, which may be compacted by now.
+//!   the revision of its last event, which may be compacted by now. A busy watch needs no report, and
+//!   Kubernetes would pass it on as a bookmark, also to clients that have asked for none.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::ops::ControlFlow;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Instant;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -28,6 +30,7 @@ use super::{Failure, Out, Requests};
 use crate::memory::Charge;
 use crate::metrics::{CODES, Kind, Kinds, add, subtract};
 use crate::service::{Gate, Service, WatchCursor};
+use crate::tuning::BUSY_WATCH_PERIOD;
 use crate::watch::{QuietReport, Subscriber};
 
 /// A message gets no further revisions once it has this size, because many clients refuse more than
@@ -217,6 +220,7 @@ impl WatchCall<'_> {
         let open = OpenWatch {
             // Without a start, etcd's clients would resume at the revision of `created`, and get its event.
             told: cursor.revision() - i64::from(create.start_revision == 0),
+            event_at: None,
             is_inside_message: false,
             cursor,
             created,
@@ -285,10 +289,13 @@ impl WatchCall<'_> {
         Ok(())
     }
 
-    /// Tells the client of a watch that ends where to resume, unless it knows that already.
+    /// Tells the client of a watch that ends where to resume, unless it knows a revision that will do.
     async fn report_end(&self, id: i64, open: &OpenWatch) -> Result<(), WireError> {
         let revision = open.cursor.resume_revision();
-        if revision <= open.told || open.is_inside_message {
+        let is_recent = |at: Instant| at.elapsed() < BUSY_WATCH_PERIOD;
+        let is_busy = open.event_at.is_some_and(is_recent)
+            && open.told >= self.service.node.view().compacted();
+        if revision <= open.told || is_busy || open.is_inside_message {
             return Ok(());
         }
         self.out.send(message(self.service, revision, id)).await
@@ -321,6 +328,8 @@ struct OpenWatch {
     created: i64,
     /// The revision after which etcd's clients would resume: usually that of the last event that was sent.
     told: i64,
+    /// When the last event was sent.
+    event_at: Option<Instant>,
     /// Whether the cursor has passed events that the client has not got in a complete message.
     is_inside_message: bool,
     /// Whether events may be divided among messages.
@@ -379,6 +388,7 @@ impl OpenWatch {
             sent += draft.bytes;
             let revision = self.cursor.revision();
             self.told = draft.last.map_or(self.told, |last| last.min(revision));
+            self.event_at = Some(Instant::now());
             self.is_inside_message = true;
             out.send_events(draft.charge, next, draft.events).await?;
             self.is_inside_message = is_fragment;

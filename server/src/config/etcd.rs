@@ -48,7 +48,7 @@ unused! {
         ["compaction-batch-limit", "compaction-sleep-interval"] [];
     "--corrupt-check-time compares the members":
         ["compact-hash-check-time"] ["experimental-compact-hash-check-enabled"];
-    "leases keep their remaining time when the leader changes":
+    "leases always keep their remaining time over restarts and changes of the leader":
         [] ["experimental-enable-lease-checkpoint", "experimental-enable-lease-checkpoint-persist"];
     "a member always asks the others before it stands for election":
         [] ["pre-vote"];

@@ -1,6 +1,7 @@
 //! Puts a node together: its threads, the replica, the service and its tasks.
 
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use tokio::task::JoinSet;
@@ -14,6 +15,7 @@ use super::storage::Storage;
 use super::{agreement, auto_compaction, force_new_cluster, formation, founder, quota};
 use crate::audit::{AuditLog, AuditOptions};
 use crate::config::Config;
+use crate::config::PortTls;
 use crate::login::Login;
 use crate::metrics::Metrics;
 use crate::peer::{CoreThread, Peers, RuntimeThread};
@@ -49,6 +51,7 @@ impl RunningNode {
             Arc::clone(&metrics),
             ports.dialer.clone(),
             config.snapshot_rate_limit_mib << 20,
+            raft.election_timeout,
         );
         let healed_from = varve_raft::healed_from(&raft);
         let damaged_sets = count_damaged_sets(&raft)?;
@@ -70,6 +73,7 @@ impl RunningNode {
         let service = Arc::new(Service {
             identity: identity(config, storage, &handle),
             http: http_settings(config),
+            certificates: certificates(config),
             lifecycle: Lifecycle::new(healed_from, damaged_sets),
             cluster: cluster_links(config, &ports.dialer),
             node: handle,
@@ -99,6 +103,12 @@ impl RunningNode {
             created: None,
         })
     }
+}
+
+fn certificates(config: &Config) -> Vec<(&'static str, PathBuf)> {
+    let ports = [("client", &config.tls.clients), ("peer", &config.tls.peers)];
+    let file = |(name, port): (_, &PortTls)| Some((name, port.files.cert.clone()?));
+    ports.into_iter().filter_map(file).collect()
 }
 
 /// Opens the data directory, and runs the replica on its thread.

@@ -18,8 +18,8 @@ use crate::lifecycle::agreement::ask_members;
 use crate::log_limit::LogLimit;
 use crate::service::{Guarded, Service};
 use crate::tuning::{
-    AUTO_COMPACTION_INTERVAL_MAX, MAINTENANCE_WARNING_INTERVAL, REVISION_COUNT_POLL_INTERVAL,
-    REVISION_TIME_TOLERANCE,
+    AUTO_COMPACTION_DELAY, AUTO_COMPACTION_INTERVAL_MAX, AUTO_COMPACTION_START_DELAY,
+    MAINTENANCE_WARNING_INTERVAL, REVISION_COUNT_POLL_INTERVAL, REVISION_TIME_TOLERANCE,
 };
 
 /// History that is compacted before [`AUTO_COMPACTION_INTERVAL_MAX`] has passed.
@@ -44,41 +44,66 @@ pub(super) async fn run(service: Arc<Service>) {
             (REVISION_COUNT_POLL_INTERVAL, Policy::Count { kept, last })
         }
     };
+    let job = &service.metrics.auto_compaction;
+    let mut pause = interval.min(AUTO_COMPACTION_START_DELAY);
     loop {
-        let view = service.node.view();
-        let newest = view.revision();
-        let compacted = view.compacted();
-        let revision = policy.revision(Instant::now(), newest, compacted, |age| {
-            let age = age.saturating_add(REVISION_TIME_TOLERANCE).as_secs();
-            let age = i64::try_from(age).unwrap_or(i64::MAX);
-            // An error of the store is reported elsewhere.
-            let found = view.revision_at(wall_clock().saturating_sub(age));
-            found.ok().flatten()
-        });
-        drop(view);
-        let leads = service.node.metrics().is_leader.load(Ordering::Relaxed);
-        // Revision 1 is the empty store.
-        let is_useful = |revision: &i64| leads && *revision > compacted.max(1);
-        if let Some(revision) = revision.filter(is_useful)
-            && let Some(answers) = ask_members(&service).await
-        {
-            let mut others = answers
-                .iter()
-                .filter_map(|(id, answer)| Some((id, answer.as_ref()?.wishes?.auto_compaction)));
-            match others.find(|(_, other)| !retention.covers(*other)) {
-                None => compact(&Guarded::for_node(&service), revision).await,
-                Some((id, other)) if warnings.pass().is_some() => tracing::warn!(
-                    "this leader does not compact, because at member {id:x} {other}; give all \
-                     members the same --auto-compaction-mode and --auto-compaction-retention"
-                ),
-                Some(_) => {}
+        let revision = due_revision(&service, &mut policy);
+        if !service.node.metrics().is_leader.load(Ordering::Relaxed) {
+            job.expect_nothing();
+        } else if let Some(revision) = revision {
+            job.expect_within(interval + AUTO_COMPACTION_DELAY);
+            if may_compact(&service, &warnings).await
+                && compact(&Guarded::for_node(&service), revision).await
+            {
+                job.complete();
             }
         }
-        tokio::time::sleep(interval).await;
+        tokio::time::sleep(std::mem::replace(&mut pause, interval)).await;
     }
 }
 
-async fn compact(node: &Guarded, revision: i64) {
+/// Returns the revision to compact at, if it is time and there is such history.
+fn due_revision(service: &Service, policy: &mut Policy) -> Option<i64> {
+    let view = service.node.view();
+    let compacted = view.compacted();
+    let revision = policy.revision(Instant::now(), view.revision(), compacted, |age| {
+        let age = age.saturating_add(REVISION_TIME_TOLERANCE).as_secs();
+        let age = i64::try_from(age).unwrap_or(i64::MAX);
+        // An error of the store is reported elsewhere.
+        let found = view.revision_at(wall_clock().saturating_sub(age));
+        found.ok().flatten()
+    })?;
+    // Revision 1 is the empty store.
+    if revision <= compacted.max(1) {
+        service.metrics.auto_compaction.expect_nothing();
+        return None;
+    }
+    Some(revision)
+}
+
+/// Returns whether no other member is set to keep more history than this one.
+async fn may_compact(service: &Arc<Service>, warnings: &LogLimit) -> bool {
+    let retention = service.cluster.wishes.auto_compaction;
+    let Some(answers) = ask_members(service).await else {
+        return false;
+    };
+    let mut others = answers
+        .iter()
+        .filter_map(|(id, answer)| Some((id, answer.as_ref()?.wishes?.auto_compaction)));
+    let Some((id, other)) = others.find(|(_, other)| !retention.covers(*other)) else {
+        return true;
+    };
+    if warnings.pass().is_some() {
+        tracing::warn!(
+            "this leader does not compact, because at member {id:x} {other}; give all members the \
+             same --auto-compaction-mode and --auto-compaction-retention"
+        );
+    }
+    false
+}
+
+/// Returns whether the history before `revision` is compacted.
+async fn compact(node: &Guarded, revision: i64) -> bool {
     let request = CompactionRequest {
         revision,
         physical: false,
@@ -87,8 +112,12 @@ async fn compact(node: &Guarded, revision: i64) {
         Ok(_) => tracing::debug!("compacted the history before revision {revision}"),
         // A client was faster.
         Err(error) if error.api() == Some(ApiError::Compacted) => {}
-        Err(error) => tracing::warn!("automatic compaction at revision {revision}: {error}"),
+        Err(error) => {
+            tracing::warn!("automatic compaction at revision {revision}: {error}");
+            return false;
+        }
     }
+    true
 }
 
 /// Decides which history may go.

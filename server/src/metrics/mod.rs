@@ -35,6 +35,7 @@ pub struct Metrics {
     read_times: [[Histogram; Kind::ALL.len()]; 2],
     write_times: [[Histogram; Kind::ALL.len()]; 2],
     pub calls: Calls,
+    pub(crate) auto_compaction: varve_engine::job::JobStatus,
     /// Requests answered with an error.
     pub failed: AtomicU64,
     /// Batches of writes proposed by connections.

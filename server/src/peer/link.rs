@@ -14,6 +14,7 @@ use varve_types::ClusterVersion;
 
 use super::TransportState;
 use super::handshake::{PeerError, connect};
+use super::liveness;
 use super::liveness::{Pings, ping_ticks};
 use super::thread::adopt;
 use crate::metrics::{OpenGuard, Peer, add};
@@ -186,10 +187,11 @@ impl PeerLink {
     ) -> Result<(), PeerError> {
         let (input, output) = tokio::io::split(stream);
         let pings = Pings::default();
+        let timeout = liveness::answer_timeout(follows, shared.election_timeout);
         tokio::select! {
             biased;
             // The member may have said why it closes the connection.
-            Err(error) = pings.await_answers(input, &self.peer, follows) => Err(error),
+            Err(error) = pings.await_answers(input, &self.peer, timeout) => Err(error),
             ended = self.send(shared, to, output, follows, &pings) => ended,
         }
     }

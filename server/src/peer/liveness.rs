@@ -6,7 +6,7 @@
 
 use std::convert::Infallible;
 use std::io::ErrorKind;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
@@ -18,8 +18,8 @@ use varve_types::ClusterVersion;
 use super::handshake::{FrameReader, PeerError};
 use crate::metrics::Peer;
 use crate::tuning::{
-    OLD_PEER_ANSWER_TIMEOUT, PEER_ANSWER_TIMEOUT, PEER_ARRIVAL_INTERVAL, PEER_PING_INTERVAL,
-    PEER_RECEIPT_INTERVAL,
+    OLD_PEER_ANSWER_TIMEOUT, PEER_ANSWER_ELECTION_TIMEOUTS, PEER_ANSWER_TIMEOUT,
+    PEER_ARRIVAL_INTERVAL, PEER_PING_INTERVAL, PEER_RECEIPT_INTERVAL,
 };
 
 /// Returns the clock of pings. Its ticks do not catch up after a pause of this process.
@@ -43,6 +43,17 @@ pub(super) struct Pings {
     asked: Mutex<Option<Instant>>,
 }
 
+/// Returns the time for an answer from a member that `follows` this cluster version. An operator who has raised
+/// the election timeout expects slower answers.
+pub(super) fn answer_timeout(follows: ClusterVersion, election_timeout: Duration) -> Duration {
+    let least = if follows >= ClusterVersion::FIFTH {
+        PEER_ANSWER_TIMEOUT
+    } else {
+        OLD_PEER_ANSWER_TIMEOUT
+    };
+    least.max(election_timeout * PEER_ANSWER_ELECTION_TIMEOUTS)
+}
+
 impl Pings {
     /// Sends a ping, unless one is unanswered.
     pub(super) async fn ask(
@@ -62,13 +73,8 @@ impl Pings {
         &self,
         input: impl AsyncRead + Unpin,
         peer: &Peer,
-        follows: ClusterVersion,
+        timeout: Duration,
     ) -> Result<Infallible, PeerError> {
-        let timeout = if follows >= ClusterVersion::FIFTH {
-            PEER_ANSWER_TIMEOUT
-        } else {
-            OLD_PEER_ANSWER_TIMEOUT
-        };
         let mut reader = FrameReader::new(input);
         let mut ticks = ping_ticks();
         let mut silent_ticks = 0;

@@ -28,6 +28,7 @@ mod thread;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::runtime::Handle;
@@ -65,6 +66,8 @@ pub(crate) struct TransportState {
     log_limit: LogLimit,
     /// Limits the rate of all outgoing snapshots together.
     snapshot_pace: SendPace,
+    /// `--election-timeout`.
+    election_timeout: Duration,
     /// Peer URLs of connecting members that are not in the membership yet.
     newcomers: Mutex<HashMap<u64, Vec<String>>>,
     /// The connection that each member has offered last.
@@ -157,6 +160,7 @@ impl Peers {
         metrics: Arc<Metrics>,
         dialer: Dialer,
         snapshot_bytes_per_second: u64,
+        election_timeout: Duration,
     ) -> Self {
         Self {
             shared: Arc::new(TransportState {
@@ -167,6 +171,7 @@ impl Peers {
                 node: OnceLock::new(),
                 log_limit: LogLimit::new(WARNING_INTERVAL),
                 snapshot_pace: SendPace::new(snapshot_bytes_per_second),
+                election_timeout,
                 newcomers: Mutex::default(),
                 offered: Mutex::default(),
                 changes: watch::Sender::new(0),

@@ -18,7 +18,10 @@ use varve_raft::{SnapshotAnnouncement, SnapshotOutcome, SnapshotStream};
 use super::TransportState;
 use super::handshake::{FrameReader, PeerError, connect, write};
 use crate::metrics::{Peer, add};
-use crate::tuning::{SNAPSHOT_FAILURE_DELAY, SNAPSHOT_INSTALL_TIMEOUT, SNAPSHOT_PART_TIMEOUT};
+use crate::tuning::{
+    SNAPSHOT_FAILURE_DELAY, SNAPSHOT_INSTALL_TIMEOUT, SNAPSHOT_PART_TIMEOUT,
+    SNAPSHOT_REFUSAL_BACKOFF, SNAPSHOT_REFUSAL_DELAY_MAX,
+};
 
 /// Limit of parts that the receiver has not loaded yet.
 const WINDOW: u64 = 16;
@@ -31,7 +34,7 @@ pub(super) async fn send(shared: &TransportState, to: u64, mut stream: Box<dyn S
     let mut transfer = counters.snapshots_out.begin();
     let mut sender = match Sender::begin(shared, to, &mut *stream).await {
         Ok(sender) => sender,
-        Err(error) => return stream.finished(failed(to, &error).await),
+        Err(error) => return stream.finished(failed(to, &error, Duration::ZERO).await),
     };
     let (parts_in, parts_out) = mpsc::channel(READ_AHEAD);
     let (report, reported) = oneshot::channel();
@@ -48,21 +51,25 @@ pub(super) async fn send(shared: &TransportState, to: u64, mut stream: Box<dyn S
             transfer.complete();
             SnapshotOutcome::Delivered
         }
-        Err(error) => failed(to, &error).await,
+        Err(error) => failed(to, &error, sender.started.elapsed()).await,
     };
     // Fails only when the process ends.
     let _ = report.send(outcome);
 }
 
 /// Returns the outcome of a failed transfer after a pause, because Raft retries
-/// immediately.
-async fn failed(to: u64, error: &PeerError) -> SnapshotOutcome {
-    tracing::warn!("snapshot to member {to:x} failed: {error}");
-    sleep(SNAPSHOT_FAILURE_DELAY).await;
-    match error {
-        PeerError::SnapshotRefused(_) => SnapshotOutcome::Refused,
-        _ => SnapshotOutcome::Broken,
-    }
+/// immediately. A broken transfer resumes, but the time that a refused one `took` is wasted.
+async fn failed(to: u64, error: &PeerError, took: Duration) -> SnapshotOutcome {
+    let (outcome, backoff) = match error {
+        PeerError::SnapshotRefused(_) => {
+            (SnapshotOutcome::Refused, took * SNAPSHOT_REFUSAL_BACKOFF)
+        }
+        _ => (SnapshotOutcome::Broken, Duration::ZERO),
+    };
+    let pause = backoff.clamp(SNAPSHOT_FAILURE_DELAY, SNAPSHOT_REFUSAL_DELAY_MAX);
+    tracing::warn!("snapshot to member {to:x} failed: {error}; trying again in {pause:.1?}");
+    sleep(pause).await;
+    outcome
 }
 
 /// Reads the chunks. `None` marks the end. If it is missing, reading failed.

@@ -67,20 +67,26 @@ impl Dated {
         })
     }
 
+    /// Goes on after an error, and returns the first one. The oldest files come first, because their removal
+    /// makes room for the compression of the others.
     fn tidy_now(&self, path: &Path) -> io::Result<()> {
         let mut files = older_files(path)?;
         files.sort_by(|one, other| other.cmp(one));
         let oldest = self.now().checked_sub(i64::from(self.max_days).days());
-        for (at, (time, file)) in files.iter().enumerate() {
+        let mut outcome = Ok(());
+        for (at, (time, file)) in files.iter().enumerate().rev() {
             let is_extra = self.max_files > 0 && at >= self.max_files;
             let is_old = self.max_days > 0 && oldest.as_ref().is_ok_and(|oldest| time < oldest);
             if is_extra || is_old {
-                fs::remove_file(file)?;
+                outcome = outcome.and(fs::remove_file(file));
             } else if self.compress && !file.to_string_lossy().ends_with(COMPRESSED) {
-                compress(file)?;
+                let unfinished = file.with_added_extension("unfinished");
+                let compressed = compress(file, &unfinished);
+                outcome =
+                    outcome.and(compressed.inspect_err(|_| drop(fs::remove_file(unfinished))));
             }
         }
-        Ok(())
+        outcome
     }
 }
 
@@ -115,16 +121,15 @@ fn older_files(path: &Path) -> io::Result<Vec<(DateTime, PathBuf)>> {
     Ok(found)
 }
 
-fn compress(path: &Path) -> io::Result<()> {
+fn compress(path: &Path, unfinished: &Path) -> io::Result<()> {
     let mut file = File::open(path)?;
     let mode = file.metadata()?.permissions().mode();
-    let unfinished = path.with_added_extension("unfinished");
     let mut options = OpenOptions::new();
     let out = options.write(true).create(true).truncate(true).mode(mode);
-    let mut encoder = GzEncoder::new(out.open(&unfinished)?, Compression::default());
+    let mut encoder = GzEncoder::new(out.open(unfinished)?, Compression::default());
     io::copy(&mut file, &mut encoder)?;
     encoder.finish()?;
-    fs::rename(&unfinished, path.with_added_extension(&COMPRESSED[1..]))?;
+    fs::rename(unfinished, path.with_added_extension(&COMPRESSED[1..]))?;
     fs::remove_file(path)
 }
 

@@ -86,6 +86,8 @@ impl RotatingFile {
 
     /// Appends whole lines, and removes those from `lines` that are written.
     pub(crate) fn append(&mut self, lines: &mut &[u8]) -> io::Result<()> {
+        // A failed rotation is not repeated for the same line.
+        let mut has_rotated = false;
         while !lines.is_empty() {
             let room = self.max_length.saturating_sub(self.length);
             let fitting = match lines.get(..usize::try_from(room).unwrap_or(usize::MAX)) {
@@ -93,7 +95,7 @@ impl RotatingFile {
                 None => lines.len(),
             };
             let count = match fitting {
-                0 if self.length > 0 => {
+                0 if self.length > 0 && !std::mem::replace(&mut has_rotated, true) => {
                     if let Err(error) = self.rotate() {
                         let path = self.path.display();
                         tracing::error!("cannot begin a new file, so {path} grows: {error}");
@@ -113,6 +115,7 @@ impl RotatingFile {
             }
             self.length += count as u64;
             *lines = rest;
+            has_rotated = false;
         }
         Ok(())
     }

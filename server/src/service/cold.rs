@@ -1,11 +1,15 @@
 //! Reads that need the disk. A page fault on a socket thread would stall all its connections.
 
+use std::ops::ControlFlow;
+
 use tokio::task::{block_in_place, spawn_blocking};
+use varve_engine::backend::Direction;
 use varve_engine::mvcc::View;
-use varve_types::RangeRequest;
+use varve_types::{KeyRange, RangeRequest};
 
 use super::Service;
 use crate::metrics::add;
+use crate::tuning::{SHORT_SCAN_BYTES, SHORT_SCAN_KEYS};
 
 /// Returns whether the request is for one key, which should be [fetched](Service::fetch) first.
 #[inline]
@@ -23,6 +27,28 @@ pub(super) fn scan<T>(view: &View, step: impl FnOnce() -> T) -> T {
     } else {
         step()
     }
+}
+
+/// Returns whether a scan of `range` may run on a socket thread. Moving that thread's other tasks may start a
+/// thread, which takes longer than such a scan, and keeps memory.
+pub(super) fn is_short_scan(view: &View, range: KeyRange<'_>) -> bool {
+    let mut keys = 0;
+    let mut bytes = 0;
+    let mut is_short = !view.may_wait(None);
+    if is_short {
+        // The scan itself reports any error.
+        let _ = view.scan(range, 0, Direction::Forward, &mut |kv| {
+            keys += 1;
+            bytes += kv.key.len() + kv.value.len();
+            is_short = keys <= SHORT_SCAN_KEYS && bytes <= SHORT_SCAN_BYTES;
+            if is_short {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
+        });
+    }
+    is_short
 }
 
 impl Service {

@@ -38,6 +38,8 @@ pub struct Service {
     pub identity: Identity,
     /// The settings of the HTTP frontend, and the limits of its log lines.
     pub http: HttpSettings,
+    /// The ports with a certificate from a file, and that file.
+    pub(crate) certificates: Vec<(&'static str, PathBuf)>,
     /// How this member began, and whether it is ready, stalled or stopping.
     pub lifecycle: Lifecycle,
     /// The state with which this member finds and asks the others.

@@ -8,15 +8,15 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
-use tokio_rustls::rustls::server::NoServerSessionStorage;
-use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
+use tokio_rustls::rustls::server::{NoServerSessionStorage, ResolvesServerCert};
+use tokio_rustls::rustls::sign::SingleCertAndKey;
 use tokio_rustls::rustls::{CertificateError, Error, ServerConfig};
 use varve_client::tls::files::ReloadCell;
 use varve_client::tls::{Stream, TlsError, TlsPolicy, Trust, explain};
 use varve_raft::layout::FIXTURES;
 
 use super::identity::{AllowedNames, ClientVerifier, common_name};
-use super::self_signed;
+use super::self_signed::SelfSigned;
 use crate::config::{Called, Config, Port, PortTls, Url};
 use crate::log_limit::LogLimit;
 use crate::tuning::{TLS_HANDSHAKE_TIMEOUT, TLS_LINGER_TIMEOUT, WARNING_INTERVAL};
@@ -75,8 +75,8 @@ impl Acceptor {
             let side = if port == Port::Peer { "peer" } else { "client" };
             let directory = config.data_dir.join(FIXTURES).join(side);
             let directory = (config.called == Called::Etcd).then_some(directory);
-            let made = self_signed::certificate(hosts, years, directory.as_deref(), &provider);
-            own = Some(made.map_err(Error::General)?);
+            let made = SelfSigned::new(hosts, years, directory, provider);
+            own = Some(Arc::new(made.map_err(Error::General)?));
         }
         let paths = settings.files.paths();
         let names_users = settings.client_cert_auth;
@@ -187,14 +187,16 @@ pub(crate) async fn linger(mut socket: Stream) {
 fn server_config(
     settings: &PortTls,
     policy: &TlsPolicy,
-    self_signed: Option<Arc<CertifiedKey>>,
+    self_signed: Option<Arc<SelfSigned>>,
 ) -> Result<ServerConfig, TlsError> {
     let provider = policy.provider();
-    let own = match self_signed {
-        Some(own) => Some(own),
-        None => settings.files.identity(&provider)?,
+    let own: Arc<dyn ResolvesServerCert> = if let Some(own) = self_signed {
+        own
+    } else {
+        let own = settings.files.identity(&provider)?;
+        let own = own.ok_or_else(|| Error::General("no certificate is set".to_owned()))?;
+        Arc::new(SingleCertAndKey::from(own))
     };
-    let own = own.ok_or_else(|| Error::General("no certificate is set".to_owned()))?;
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(policy.versions())?;
     let builder = if settings.files.ca.is_some() {
@@ -208,7 +210,7 @@ fn server_config(
     } else {
         builder.with_no_client_auth()
     };
-    let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(own)));
+    let mut config = builder.with_cert_resolver(own);
     // A resumed session would skip the check of the client's certificate, which may have expired.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;

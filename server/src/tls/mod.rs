@@ -8,6 +8,7 @@
 
 mod acceptor;
 mod dialer;
+pub(crate) mod expiry;
 #[cfg(test)]
 mod forms;
 mod identity;

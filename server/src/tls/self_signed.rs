@@ -4,35 +4,93 @@
 //! attacker.
 
 use std::io::{self, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use jiff::{Timestamp, ToSpan, tz::TimeZone};
+use parking_lot::Mutex;
 use rcgen::{CertificateParams, DnType, KeyPair, date_time_ymd};
 use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
+use tokio_rustls::rustls::server::{ClientHello, ResolvesServerCert};
 use tokio_rustls::rustls::sign::CertifiedKey;
 use varve_client::tls::TlsFiles;
 use varve_engine::disk::psync::create_dirs;
 use varve_migrate::output::Output;
 
-/// Makes a certificate for the given hosts, which is valid for some years. If there is a `directory`,
-/// the certificate is kept there for later starts: clients may trust a copy of it.
-pub(super) fn certificate(
+use super::expiry;
+
+/// A certificate for some hosts, which is replaced when it has expired.
+#[derive(Debug)]
+pub(super) struct SelfSigned {
+    hosts: Vec<String>,
+    years: u16,
+    /// The folder that keeps it for later starts, because clients may trust a copy of it.
+    directory: Option<PathBuf>,
+    provider: Arc<CryptoProvider>,
+    current: Mutex<Arc<CertifiedKey>>,
+}
+
+impl SelfSigned {
+    /// Takes the certificate in `directory`, or makes one that is valid for some years.
+    pub(super) fn new(
+        hosts: Vec<String>,
+        years: u16,
+        directory: Option<PathBuf>,
+        provider: Arc<CryptoProvider>,
+    ) -> Result<Self, String> {
+        let file = |name| directory.as_ref().map(|directory| directory.join(name));
+        let kept = TlsFiles {
+            cert: file("cert.pem"),
+            key: file("key.pem"),
+            ..TlsFiles::default()
+        };
+        let current = match kept.identity(&provider) {
+            Ok(Some(kept)) => kept,
+            _ => make(hosts.clone(), years, directory.as_deref(), &provider)?,
+        };
+        let own = Self {
+            hosts,
+            years,
+            directory,
+            provider,
+            current: Mutex::new(current),
+        };
+        own.valid_at(Timestamp::now());
+        Ok(own)
+    }
+
+    /// Returns the certificate, or a new one if it has expired by `now`.
+    fn valid_at(&self, now: Timestamp) -> Arc<CertifiedKey> {
+        let mut current = self.current.lock();
+        let end = current.cert.first().and_then(expiry::of);
+        if end.is_some_and(|end| end < now.as_second()) {
+            let directory = self.directory.as_deref();
+            match make(self.hosts.clone(), self.years, directory, &self.provider) {
+                Ok(new) => {
+                    tracing::warn!("replaced the self-signed certificate, which had expired");
+                    *current = new;
+                }
+                Err(error) => tracing::error!("{error}"),
+            }
+        }
+        Arc::clone(&current)
+    }
+}
+
+impl ResolvesServerCert for SelfSigned {
+    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        Some(self.valid_at(Timestamp::now()))
+    }
+}
+
+/// Makes a certificate, and keeps it in `directory`.
+fn make(
     hosts: Vec<String>,
     years: u16,
     directory: Option<&Path>,
     provider: &CryptoProvider,
 ) -> Result<Arc<CertifiedKey>, String> {
-    let file = |name| directory.map(|directory| directory.join(name));
-    let kept = TlsFiles {
-        cert: file("cert.pem"),
-        key: file("key.pem"),
-        ..TlsFiles::default()
-    };
-    if let Ok(Some(kept)) = kept.identity(provider) {
-        return Ok(kept);
-    }
     let failed = |error: &dyn std::fmt::Display| format!("cannot make a certificate: {error}");
     let today = Timestamp::now().to_zoned(TimeZone::UTC).date();
     let last = today.checked_add(i32::from(years).years());
@@ -76,13 +134,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_kept_certificate_is_used_again_unless_it_is_damaged() {
+    fn a_kept_certificate_is_used_again_unless_it_is_damaged_or_expired() {
         let directory = tempfile::tempdir().unwrap();
-        let provider = TlsPolicy::default().provider();
-        let make = || certificate(vec!["a".to_owned()], 1, Some(directory.path()), &provider);
-        let first = make().unwrap();
-        assert_eq!(make().unwrap().cert, first.cert);
+        let start = || {
+            let kept = Some(directory.path().to_owned());
+            SelfSigned::new(
+                vec!["a".to_owned()],
+                1,
+                kept,
+                TlsPolicy::default().provider(),
+            )
+            .unwrap()
+        };
+        let after = |days: i64| {
+            start()
+                .valid_at(Timestamp::now() + (24 * days).hours())
+                .cert
+                .clone()
+        };
+        let first = after(0);
+        assert_eq!(after(360), first);
+        let second = after(370);
+        assert_ne!(second, first);
+        assert_eq!(after(0), second);
         std::fs::write(directory.path().join("key.pem"), "").unwrap();
-        assert_ne!(make().unwrap().cert, first.cert);
+        assert_ne!(after(0), second);
     }
 }

@@ -9,6 +9,7 @@ use serde_json::Value;
 use crate::common::{Cluster, free_port, get, http, put, run_varvectl, wait_until};
 
 const QUERIES: &str = include_str!("dashboards.txt");
+const ALERTS: &str = include_str!("../../docs/alerts.yaml");
 
 struct Prometheus {
     process: Child,
@@ -23,6 +24,8 @@ impl Prometheus {
         std::fs::create_dir_all(&folder).unwrap();
         let config = serde_json::json!({
             "global": { "scrape_interval": "500ms" },
+            // It does not start with a rule that it cannot read.
+            "rule_files": [concat!(env!("CARGO_MANIFEST_DIR"), "/docs/*alerts.yaml")],
             "scrape_configs": [{
                 "job_name": "etcd",
                 "static_configs": [{ "targets": cluster.endpoints() }],
@@ -118,6 +121,19 @@ async fn dashboards_and_alert_rules_find_their_data() {
     for round in 1..=2 {
         work(&cluster, round).await;
         scraped(2 * round);
+    }
+    let page = cluster.members[0].get("/metrics").1;
+    for rule in ALERTS
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix("expr: "))
+    {
+        let mut words = rule.split(|it: char| !it.is_ascii_lowercase() && it != '_');
+        let metric = words.find(|word| word.starts_with("varve_") || word.starts_with("etcd_"));
+        // These members have no certificates, and may lack io_uring.
+        if !rule.contains("certificate") && !rule.contains("fallback") {
+            assert!(page.contains(metric.unwrap()), "{rule}");
+            assert_eq!(prometheus.ask(rule), [""; 0], "{rule}");
+        }
     }
     let lines = QUERIES.lines().filter(|line| !line.starts_with('#'));
     for line in lines.filter(|line| !line.is_empty()) {

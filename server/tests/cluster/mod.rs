@@ -1,5 +1,6 @@
 //! Clusters of several node processes.
 
+mod ageing;
 mod auto_compaction;
 mod backup;
 mod corruption;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::{env, fs};
 
-use crate::common::{Cluster, run_to_end, wait_until};
+use crate::common::{Cluster, run_to_end};
 
 const UPDATE: &str = "VARVE_UPDATE_DOCS=1 cargo test -p varve --test main reference";
 
@@ -47,18 +47,10 @@ fn the_page_of_flags_is_current() {
 
 #[test]
 fn the_page_of_metrics_is_current() {
-    // With these flags, and after a pass of the scrub, a node has all metrics.
-    let flags = [
-        "--metrics=extensive",
-        "--audit-log=audit.log",
-        "--scrub-interval=200ms",
-    ];
+    // With these flags, a node has all metrics.
+    let flags = ["--metrics=extensive", "--audit-log=audit.log"];
     let cluster = Cluster::start(1, &flags);
-    let mut text = String::new();
-    wait_until("the scrub has made a pass", || {
-        text = cluster.members[0].get("/metrics").1;
-        text.contains("varve_scrub_last_pass_age_seconds")
-    });
+    let text = cluster.members[0].get("/metrics").1;
     // The order stays, because some texts refer to the metric before them.
     let mut rows = Vec::new();
     let mut names = BTreeSet::new();

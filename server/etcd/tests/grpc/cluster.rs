@@ -56,8 +56,15 @@ async fn watches_get_their_progress_before_they_end_without_a_leader() {
         call.send(create("a", |_| ()));
         call.next::<()>().await.unwrap();
     }
+    let mut busy = grpc.open("Watch/Watch");
+    busy.send(create("busy", |_| ()));
+    busy.next::<()>().await.unwrap();
+    grpc.put("busy", "1").await.unwrap();
+    busy.next::<()>().await.unwrap();
     let revision = grpc.put("other", "1").await.unwrap();
     cluster.members[1].kill();
+    // Kubernetes would pass a report on as a bookmark.
+    assert!(busy.next::<WatchResponse>().await.is_err());
     for call in &mut calls {
         let progress: WatchResponse = call.next().await.unwrap();
         assert_eq!(progress.header.unwrap().revision, revision);

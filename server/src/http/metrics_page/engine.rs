@@ -165,24 +165,31 @@ impl Samples for Milliseconds<'_> {
 }
 
 pub(super) fn scrub(page: &mut Page, service: &Service) {
+    // Damage that a request has met is not counted by each engine.
+    let is_damaged = service.node.damage().is_some();
+    let places = service.node.known_damage().places.max(is_damaged.into());
     metrics! { page:
-        gauge "varve_damaged_places" = service.node.known_damage().places,
+        gauge "varve_damaged_places" = places,
             "Damaged pages of the store and damaged groups of the log.";
     }
     let Some(stats) = service.node.scrub_stats() else {
         return;
     };
     let progress = get(&stats.pass_bytes) as f64 / get(&stats.total_bytes).max(1) as f64;
-    let age = stats.last_pass().map(|ended| ended.elapsed().as_secs());
+    let since = stats
+        .job()
+        .completed()
+        .unwrap_or(service.identity.started_at);
+    let age = since.elapsed().unwrap_or_default().as_secs();
     metrics! { page:
         counter "varve_scrub_passes_total" = stats.passes,
             "Complete passes of the scrub since the start.";
         counter "varve_scrub_read_bytes_total" = stats.read_bytes, "Bytes that the scrub has read.";
         counter "varve_scrub_errors_total" = stats.errors,
             "Damaged places found by the scrub. Each pass counts them again.";
-        gauge "varve_scrub_progress_ratio" = progress.min(1.0),
+        gauge "varve_scrub_progress_ratio" = progress.min(0.99),
             "Completed part of the current scrub pass.";
         gauge "varve_scrub_last_pass_age_seconds" = age,
-            "Time since the scrub last completed a pass.";
+            "Time since the scrub last completed a pass, or since the start if it never has.";
     }
 }

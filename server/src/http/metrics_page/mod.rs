@@ -16,6 +16,7 @@ macro_rules! metrics {
 
 mod calls;
 mod engine;
+mod jobs;
 mod labels;
 mod peers;
 mod process;
@@ -33,6 +34,7 @@ pub(super) fn render(service: &Service) -> String {
     engine::store(&mut page, service);
     engine::maintenance(&mut page, service);
     engine::scrub(&mut page, service);
+    jobs::jobs(&mut page, service);
     server::counters(&mut page, &service.metrics);
     requests(&mut page, service);
     calls::calls(&mut page, service);

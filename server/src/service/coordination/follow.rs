@@ -51,7 +51,7 @@ async fn follow(service: Guarded, keys: QueueKeys, shared: Arc<QueueState>, mut 
     loop {
         let permit = service.memory.long_reads.wait(1).await;
         let view = service.node.view();
-        let read = tokio::task::block_in_place(|| shared.read(&keys, &view));
+        let read = shared.read(&keys, &view);
         drop(permit);
         if let Err(error) = &read {
             // Damage is reported, and the member heals.

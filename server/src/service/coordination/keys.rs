@@ -7,6 +7,8 @@ use varve_engine::backend::Direction;
 use varve_engine::mvcc::{MvccError, View};
 use varve_types::{KeyRange, KeyValue, KeyValueRef, MAX_LONG_KEY_BYTES};
 
+use crate::service::cold;
+
 /// Length of the longest id without its sign.
 const MAX_DIGITS: usize = 16;
 /// Length of the longest name of a lock or election.
@@ -57,12 +59,25 @@ impl QueueKeys {
     ) -> Result<(), MvccError> {
         let (start, end) = self.range();
         let range = KeyRange::new(&start, &end);
-        view.scan(range, 0, Direction::Forward, &mut |kv| {
-            if self.contain(kv.key) {
-                visit(kv);
-            }
-            ControlFlow::Continue(())
-        })
+        let mut scan = || {
+            view.scan(range, 0, Direction::Forward, &mut |kv| {
+                if self.contain(kv.key) {
+                    visit(kv);
+                }
+                ControlFlow::Continue(())
+            })
+        };
+        if cold::is_short_scan(view, range) {
+            scan()
+        } else {
+            tokio::task::block_in_place(scan)
+        }
+    }
+
+    /// Returns whether there are so few keys that [`QueueKeys::scan`] needs no permit for a long read.
+    pub(super) fn are_few(&self, view: &View) -> bool {
+        let (start, end) = self.range();
+        cold::is_short_scan(view, KeyRange::new(&start, &end))
     }
 }
 

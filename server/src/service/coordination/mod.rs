@@ -28,7 +28,7 @@ mod ticket;
 
 use std::sync::atomic::Ordering;
 
-use varve_engine::mvcc::CommandResponse;
+use varve_engine::mvcc::{CommandResponse, View};
 use varve_protocol::{
     CampaignRequest, CampaignResponse, Empty, LeaderKey, LeaderRequest, LeaderResponse,
     LockRequest, LockResponse, ProclaimRequest, Request, ResignRequest, UnlockRequest, WireError,
@@ -46,7 +46,7 @@ pub use ticket::GivesUp;
 use crate::service::{Answer, Guarded};
 use crate::tuning::{LOCK_LEADER_POLL_INTERVAL, LOCK_RETRY_INTERVAL};
 use follow::join_queue;
-use keys::first_in;
+use keys::{QueueKeys, first_in};
 use queue::LockQueue;
 use retry::is_temporary;
 use ticket::Ticket;
@@ -140,12 +140,17 @@ impl Guarded {
 
     /// Returns the leader of an election.
     pub(crate) async fn leader(&self, request: &LeaderRequest) -> Answer<LeaderResponse> {
-        self.read_long(&Request::Leader(request.clone()), false, |view| {
+        let read = |view: &View| {
             let kv = first_in(view, &request.name).map_err(|it| self.wire_error(&it, view))?;
             let kv = kv.ok_or(ApiError::ElectionNoLeader)?;
             Ok(LeaderResponse { kv })
-        })
-        .await
+        };
+        let needed = &Request::Leader(request.clone());
+        if QueueKeys::new(&request.name).are_few(&self.node.view()) {
+            self.read_short(needed, read).await
+        } else {
+            self.read_long(needed, false, read).await
+        }
     }
 
     /// Reports the leaders of an election from now on.

@@ -75,7 +75,7 @@ impl Observation {
         let view = self.service.next_view(&|check| needed.needs(check))?;
         let leader = match first {
             // The queue may lag behind the view.
-            _ if self.is_new => tokio::task::block_in_place(|| first_in(&view, &self.request.name)),
+            _ if self.is_new => first_in(&view, &self.request.name),
             Some(first) => view
                 .get(&first.key, |kv| kv.to_owned())
                 .map(|kv| kv.filter(|kv| kv.create_revision == first.created)),

@@ -452,15 +452,20 @@ impl<'a> Follower<'a> {
         let own = self.current.clone().filter(|_| self.is_continued);
         let work = beside_the_sockets(move || {
             let chains = Chain::all(&directory)?;
-            let is_broken = own.is_some_and(|own| !is_whole_up_to(&own, &chains));
-            retention.remove_old(&directory, &chains)?;
-            Outcome::Ok((is_broken, History::all(chains).len()))
+            let is_whole = own.map(|own| is_whole_up_to(&own, &chains));
+            let removal = retention.remove_old(&directory, &chains);
+            let is_broken = is_whole.is_some_and(|is_whole| !is_whole || removal.is_newest_damaged);
+            Outcome::Ok((is_broken, History::all(chains).len(), removal.outcome))
         });
         match self.beside(work).await? {
-            Ok((is_broken, histories)) => {
+            Ok((is_broken, histories, removed)) => {
                 self.reporter.histories = histories;
+                match removed {
+                    Ok(()) => self.reporter.cleaned_at = self.clock.second(),
+                    Err(failure) => failure.report(),
+                }
                 if is_broken {
-                    self.abandon("a file of the newest chain is missing or cut off");
+                    self.abandon("a file of the newest chain is missing, cut off or damaged");
                 }
             }
             Err(failure) => failure.report(),

@@ -18,6 +18,8 @@ pub(super) struct Reporter {
     pub(super) saved_at: Instant,
     /// The number of histories in the directory.
     pub(super) histories: usize,
+    /// The second at which the retention has last removed all that was due, or 0.
+    pub(super) cleaned_at: i64,
     /// When the last report was made, and whether it told of a setback.
     reported: Option<(Instant, bool)>,
     measured_at: Option<Instant>,
@@ -35,6 +37,7 @@ impl Reporter {
             durable,
             saved_at: Instant::now(),
             histories,
+            cleaned_at: 0,
             reported: None,
             measured_at: None,
         };
@@ -100,6 +103,11 @@ impl Reporter {
                 "varve_backup_histories",
                 "Histories in the directory. With more than one, a restore asks which is meant.",
                 self.histories as i64,
+            ),
+            (
+                "varve_backup_retention_timestamp_seconds",
+                "When the retention has last removed all chains that were due, or 0.",
+                self.cleaned_at,
             ),
         ];
         let mut page = String::new();

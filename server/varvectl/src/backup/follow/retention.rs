@@ -47,8 +47,9 @@ impl Retention {
         ends.iter().map(|end| covered - end + self.idle).collect()
     }
 
-    /// Removes unfinished chains and old ones. `chains` are those of `directory`.
-    pub(super) fn remove_old(self, directory: &Path, chains: &[Chain]) -> Outcome {
+    /// Removes unfinished chains and old ones. `chains` are those of `directory`. A folder that cannot be
+    /// removed keeps no other one.
+    pub(super) fn remove_old(self, directory: &Path, chains: &[Chain]) -> Removal {
         let ages = self.ages(chains);
         let verified: Vec<_> = chains.iter().map(|_| OnceCell::new()).collect();
         let is_old = |position: usize| {
@@ -62,20 +63,38 @@ impl Retention {
             let mut later = (position + 1..chains.len()).rev();
             self.age > 0 && ages[position] > self.age && later.any(replaces_it)
         };
+        let mut outcome = Ok(());
         let positions: Vec<_> = (0..chains.len()).collect();
         for together in positions.chunk_by(|a, b| chains[*a].folder == chains[*b].folder) {
             if together.iter().copied().all(is_old) {
                 let folder = &chains[together[0]].folder;
                 let unfinished = folder.with_extension("part");
-                fs::rename(folder, unfinished).map_err(cannot("remove", folder))?;
+                let renamed = fs::rename(folder, unfinished);
+                outcome = outcome.and(renamed.map_err(cannot("remove", folder)));
             }
         }
-        for number in names(directory, |name| folder_number(name.strip_suffix(".part")?))? {
-            let folder = directory.join(folder_name(number)).with_extension("part");
-            fs::remove_dir_all(&folder).map_err(cannot("remove", &folder))?;
+        Removal {
+            outcome: outcome.and(remove_unfinished(directory)),
+            is_newest_damaged: verified.last().is_some_and(|it| it.get() == Some(&false)),
         }
-        Ok(())
     }
+}
+
+/// The result of a run of the retention.
+pub(super) struct Removal {
+    /// The first failure.
+    pub(super) outcome: Outcome,
+    /// Whether the newest chain was verified, and cannot be restored.
+    pub(super) is_newest_damaged: bool,
+}
+
+fn remove_unfinished(directory: &Path) -> Outcome {
+    let mut outcome = Ok(());
+    for number in names(directory, |name| folder_number(name.strip_suffix(".part")?))? {
+        let folder = directory.join(folder_name(number)).with_extension("part");
+        outcome = outcome.and(fs::remove_dir_all(&folder).map_err(cannot("remove", &folder)));
+    }
+    outcome
 }
 
 #[cfg(test)]

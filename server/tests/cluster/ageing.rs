@@ -1,0 +1,138 @@
+//! Background jobs end, and no failure repeats for ever, also with restarts and damage.
+
+use std::fs;
+use std::os::unix::fs::FileExt;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::sleep;
+use varve_client::{Lock, Session};
+use varve_types::PutRequest;
+
+use crate::common::damage::files;
+use crate::common::fill::insist;
+use crate::common::{Cluster, get, put, wait_for_version};
+
+const LAST_SCRUB: &str = "varve_job_last_completion_timestamp_seconds{task=\"scrub\"}";
+
+/// Restarts the members in turn, with a second in between, until `is_done`. Fails after 40 restarts.
+async fn restart_until(
+    cluster: &mut Cluster,
+    signal: &str,
+    is_done: impl AsyncFn(&Cluster) -> bool,
+) {
+    for member in (0..cluster.members.len()).cycle().take(40) {
+        cluster.members[member].signal(signal);
+        cluster.spawn(member);
+        cluster.wait_healthy();
+        sleep(Duration::from_secs(1)).await;
+        if is_done(cluster).await {
+            return;
+        }
+    }
+    panic!("40 restarts have passed");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_scrub_ends_although_restarts_are_more_frequent() {
+    let mut cluster = Cluster::start(1, &[]);
+    assert_eq!(cluster.members[0].metric(LAST_SCRUB), 0.0);
+    let client = cluster.client();
+    for number in 0..200_u8 {
+        client
+            .put(&PutRequest::new(&[number], &[number; 16_000]))
+            .await
+            .unwrap();
+    }
+    cluster.flags.push("--scrub-interval=8s".to_owned());
+    let has_scrubbed = async |cluster: &Cluster| cluster.members[0].metric(LAST_SCRUB) > 0.0;
+    restart_until(&mut cluster, "KILL", has_scrubbed).await;
+}
+
+/// Checks that a lease that nobody renews ends, and not early, while the members restart in turn.
+async fn a_lease_ends(members: usize, signal: &str) {
+    const TTL: Duration = Duration::from_secs(8);
+    let mut cluster = Cluster::start(members, &[]);
+    wait_for_version(&cluster.members, 5);
+    let client = cluster.client();
+    let asked = std::time::Instant::now();
+    let lease = client
+        .lease_grant(TTL.as_secs() as i64, 0)
+        .await
+        .unwrap()
+        .body
+        .id;
+    client
+        .put(&PutRequest {
+            lease,
+            ..PutRequest::new(b"held", b"")
+        })
+        .await
+        .unwrap();
+    let has_ended = async |_: &Cluster| insist(|| client.get(b"held")).await.is_none();
+    restart_until(&mut cluster, signal, has_ended).await;
+    assert!(asked.elapsed() >= TTL);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn a_lease_ends_while_three_members_are_killed_in_turn() {
+    a_lease_ends(3, "KILL").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn a_lease_ends_while_a_single_member_is_restarted() {
+    a_lease_ends(1, "TERM").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_gets_a_snapshot_instead_of_a_damaged_entry() {
+    const MARK: &str = "the record that decays";
+    let mut cluster = Cluster::start(3, &[]);
+    let leader = cluster.leader().await;
+    let [behind, lost] = [1, 2].map(|step| (leader + step) % 3);
+    cluster.members[behind].signal("TERM");
+    let client = cluster.members[leader].client();
+    put(&client, "early", MARK).await.unwrap();
+    // After so much log, a start reads only its summary.
+    let value = vec![1; 1 << 19];
+    let later = PutRequest::new(b"later", &value);
+    for _ in 0..24 {
+        insist(|| client.put(&later)).await;
+    }
+    cluster.members[lost].kill();
+    cluster.members[leader].signal("TERM");
+    let segment = &files(&cluster.members[leader].files().join("wal"), "wal")[0];
+    let content = fs::read(segment).unwrap();
+    let at = content
+        .windows(MARK.len())
+        .position(|it| it == MARK.as_bytes());
+    let file = fs::File::options().write(true).open(segment).unwrap();
+    file.write_all_at(b"#", at.unwrap() as u64).unwrap();
+
+    cluster.spawn(leader);
+    cluster.spawn(behind);
+    cluster.members[leader].wait_for_log("cannot read entry");
+    cluster.members[behind].wait_for_log("replaced store");
+    let client = cluster.members[behind].client();
+    insist(|| put(&client, "again", "yes")).await;
+    assert_eq!(get(&client, "early").await.as_deref(), Some(MARK));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn locks_of_many_names_start_no_threads() {
+    let cluster = Cluster::start(1, &[]);
+    let client = cluster.client();
+    let session = Session::open(&client, Duration::from_secs(600))
+        .await
+        .unwrap();
+    let before = cluster.members[0].threads();
+    for round in 0..5 {
+        let names = (0..300).map(|number| format!("job/{round}/{number}"));
+        let locks = join_all(names.map(|name| Lock::acquire(&session, name))).await;
+        assert!(locks.iter().all(Result::is_ok));
+    }
+    let after = cluster.members[0].threads();
+    assert!(after <= before + 4, "{before} threads became {after}");
+}
