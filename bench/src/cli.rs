@@ -21,6 +21,7 @@ use crate::commands::outages::{self, OutagesArgs};
 use crate::commands::paper::{self, PaperArgs};
 use crate::commands::repeat::{self, RepeatArgs};
 use crate::commands::report::{self, ReportArgs};
+use crate::commands::soak::{self, SoakArgs};
 use crate::commands::watch::args::WatchLoadArgs;
 use crate::commands::{engines, leases, watch};
 use crate::{idle_flags, origin};
@@ -153,6 +154,12 @@ pub(crate) enum BenchCommand {
         varve-bench outages --faults drop:all:5.5s,reject --duration 1m"
     )]
     Outages(OutagesArgs),
+    /// Run members for days of their time in minutes, and check that each job ends and nothing keeps growing.
+    ///
+    /// The members get a fast clock, Kubernetes' writes, watches, leases, locks, logins, a continuous
+    /// backup, restarts and flipped bits. Needs a C compiler, and no root.
+    #[command(after_help = "Example: varve-bench soak --days 7 --nodes 3 --plots plots")]
+    Soak(SoakArgs),
     /// Break a cluster in every way that this machine allows, and check the clients' answers.
     ///
     /// Prints the longest pause of writes after each kind of fault, and whether the history was
@@ -171,7 +178,7 @@ const QUESTIONS: [(&str, &str); 6] = [
         "Which storage engine?",
         "engines replay big new-engine conformance",
     ),
-    ("Does it survive faults?", "failover outages torture"),
+    ("Does it survive faults?", "failover outages soak torture"),
     ("Does a result still hold?", "paper repeat"),
 ];
 
@@ -222,6 +229,7 @@ impl BenchCommand {
             Self::Interference(args) => Box::pin(interference::run(args)),
             Self::Failover(args) => Box::pin(failover::run(args)),
             Self::Outages(args) => Box::pin(outages::run(args)),
+            Self::Soak(args) => Box::pin(soak::run(args)),
             Self::Watch(args) => Box::pin(watch::run(args)),
             Self::Paper(args) => Box::pin(async { paper::run(args) }),
             Self::Repeat(args) => Box::pin(async { repeat::run(args) }),

@@ -62,6 +62,9 @@ pub(crate) struct SpawnArgs {
     /// Whether [`Cluster::set_sync_time`] works. The members then run on slow disks.
     #[arg(skip)]
     pub(crate) can_slow_disks: bool,
+    /// A library that each node loads first.
+    #[arg(skip)]
+    pub(crate) preload: Option<PathBuf>,
     /// Limit the memory of each node, with its page cache. Needs root.
     #[arg(long, value_name = "MIB")]
     pub(crate) memory_mib: Option<u32>,
@@ -197,6 +200,7 @@ impl Cluster {
         let log = self.log(index);
         let limited = self.cgroups.get(index).map(|it| it.command(binary));
         let mut command = limited.unwrap_or_else(|| Command::new(binary));
+        command.envs(self.args.preload.iter().map(|it| ("LD_PRELOAD", it)));
         let extra = match target {
             TargetKind::Varve | TargetKind::VarveEtcd => &self.args.varve_arg,
             TargetKind::Etcd => &self.args.etcd_arg,
@@ -275,6 +279,11 @@ impl Cluster {
     /// Returns the folder with the nodes' data and logs.
     pub(crate) fn path(&self) -> &Path {
         self.folder.path()
+    }
+
+    /// Returns the id of a node's process.
+    pub(crate) fn pid(&self, index: usize) -> u32 {
+        self.nodes[index].id()
     }
 
     /// Returns the most memory that a node has, without mapped files.

@@ -10,6 +10,7 @@ pub(crate) const NANOS_PER_TICK: u64 = 10_000_000;
 // Columns of `/proc/PID/stat`, counted from the end of the program's name.
 pub(crate) const MAJOR_FAULTS: &[usize] = &[9];
 pub(crate) const BUSY_TICKS: &[usize] = &[11, 12];
+pub(crate) const THREADS: &[usize] = &[17];
 const USER_TICKS_WITH_CHILDREN: &[usize] = &[11, 13];
 
 /// Returns the sum of some counters of a process, or 0 if it is gone.

@@ -340,3 +340,24 @@ pub(crate) const LAST_EVENTS_POLL_INTERVAL: Duration = Duration::from_millis(10)
 
 /// How long the members may take to be healthy at the end of a run.
 pub(crate) const FINAL_HEALTH_TIMEOUT: Duration = Duration::from_secs(10);
+
+// `soak`
+
+/// The members' time between two restarts. Each of three restarts more often than the scrub's interval.
+pub(crate) const SOAK_RESTART_INTERVAL: Duration = Duration::from_secs(6 * 60 * 60);
+
+/// The members' time in which the scrub must complete a pass, or find a flipped bit. The bit may lie just
+/// behind the pass that runs.
+pub(crate) const SOAK_SCRUB_DEADLINE: Duration = Duration::from_secs(2 * 24 * 60 * 60);
+
+/// The true time that a job may exceed its deadline. The disk and the processor are not faster for a member.
+pub(crate) const SOAK_TRUE_SLACK: Duration = Duration::from_secs(10);
+
+/// The true age that the backup may have at the end of a soak.
+pub(crate) const SOAK_BACKUP_AGE_MAX: Duration = Duration::from_secs(30);
+
+/// The true time between two counts of a member's threads, and between two looks at a starting member.
+pub(crate) const SOAK_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// The most threads of a member in a soak, on a machine with up to 16 cores.
+pub(crate) const SOAK_THREADS_MAX: usize = 100;

@@ -18,4 +18,5 @@ pub(crate) mod outages;
 pub(crate) mod paper;
 pub(crate) mod repeat;
 pub(crate) mod report;
+pub(crate) mod soak;
 pub(crate) mod watch;

@@ -1,0 +1,186 @@
+//! The command `soak`: days of a cluster's time in minutes.
+//!
+//! The members run on a fast [`clock`], under a steady [`load`] and with a [`backup`]. The [`keeper`] restarts
+//! them, does [`damage`], and measures their [`vitals`].
+
+mod backup;
+mod clock;
+mod damage;
+mod keeper;
+mod load;
+mod vitals;
+
+use clap::Args;
+use serde_json::json;
+use varve_harness::files::temporary_folder;
+use varve_harness::interrupt::unless_interrupted;
+use varve_harness::{Error, Result};
+
+use self::backup::Backup;
+use self::clock::{DAY, FastClock};
+use self::keeper::{Findings, Keeper};
+use self::load::Load;
+use crate::cluster::SpawnArgs;
+use crate::results::OutputArgs;
+use crate::runner::Runner;
+use crate::table::grouped;
+use crate::target::system::{Program, System, TargetKind};
+use crate::usage::{require, some, within};
+
+/// The flags of each member. Raft's timeouts are the longest that a node takes, because a true millisecond is
+/// about a second for it. For the same reason a login must be cheap.
+const FLAGS: [&str; 4] = [
+    "--election-timeout=50000",
+    "--heartbeat-interval=10000",
+    "--bcrypt-cost=4",
+    "--quota-backend-bytes=0",
+];
+
+/// Arguments of `soak`.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct SoakArgs {
+    /// The store: varve or varve-etcd, or NAME=PATH of its program. varvectl must be beside it.
+    #[arg(default_value = "varve-etcd", value_name = "SYSTEM")]
+    system: System,
+    /// The length of the run, by the members' clocks.
+    #[arg(long, default_value_t = 7.0, value_parser = within(1.0, 3650.0))]
+    days: f64,
+    /// The number of members.
+    #[arg(long, default_value_t = 1, value_parser = some::<usize>)]
+    nodes: usize,
+    /// How many times as fast the members' clocks run.
+    #[arg(long, default_value_t = 800, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    speed: u32,
+    /// The most updates in a second of the members.
+    #[arg(long, default_value_t = 25, value_parser = some::<u32>)]
+    rate: u32,
+    #[command(flatten)]
+    spawn: SpawnArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+/// Runs a soak, and prints its vitals and faults. Returns whether it found none.
+pub(crate) async fn run(args: &SoakArgs) -> Result<bool> {
+    let is_varve = matches!(
+        args.system.target,
+        TargetKind::Varve | TargetKind::VarveEtcd
+    );
+    require(
+        is_varve,
+        "the fast clock works only for varve and varve-etcd",
+    )?;
+    let program = args.spawn.find(&args.system)?;
+    let parameters =
+        json!({ "days": args.days, "nodes": args.nodes, "speed": args.speed, "rate": args.rate });
+    let mut runner = Runner::new(Some(&args.spawn), &args.output, parameters)?;
+    let folder = temporary_folder("varve-clock-", None)?;
+    runner.spawn.preload = Some(clock::compile(args.speed, folder.path())?);
+    runner.spawn.varve_arg.splice(..0, FLAGS.map(str::to_owned));
+    let minutes = args.days * 24.0 * 60.0 / f64::from(args.speed);
+    println!(
+        "{} days of {} × {} take {minutes:.1} minutes",
+        args.days, args.nodes, program.name
+    );
+    let mut findings = Findings::default();
+    let ended = unless_interrupted(Box::pin(soak(args, &program, &runner, &mut findings))).await;
+    publish(findings, &mut runner)?;
+    ended.and_then(|()| runner.finish())
+}
+
+async fn soak(
+    args: &SoakArgs,
+    program: &Program,
+    runner: &Runner,
+    findings: &mut Findings,
+) -> Result<()> {
+    let mut cluster = runner.start(program, args.nodes).await?;
+    let endpoints = &cluster.endpoints();
+    let clock = FastClock::start(args.speed);
+    let load = Load::prepare(endpoints, clock).await;
+    let load = &load.map_err(|error| Error::failed("the setup", error.to_string()))?;
+    let varvectl = program.binary.with_file_name("varvectl");
+    let backup = &Backup::start(&varvectl, endpoints, cluster.path(), clock)?;
+    let mut keeper = Keeper::new(
+        &mut cluster,
+        load,
+        backup,
+        clock,
+        DAY.mul_f64(args.days),
+        findings,
+    );
+    let ended = tokio::select! {
+        ended = keeper.run() => ended,
+        never = load.run(args.rate) => match never {},
+    };
+    let rate = load.writes.get() as f64 / clock.now().as_secs_f64();
+    println!("\n{rate:.1} updates in a second of the members");
+    for (name, count) in [
+        ("updates", &load.writes),
+        ("events", &load.events),
+        ("locks", &load.locks),
+        ("logins", &load.logins),
+    ] {
+        println!("{} {name}", grouped(count.get() as f64));
+        if count.get() == 0 {
+            findings
+                .faults
+                .insert(name.to_owned(), format!("the load has no {name}"));
+        }
+    }
+    println!("{} failed calls", grouped(load.failed_calls.get() as f64));
+    ended
+}
+
+fn publish(findings: Findings, runner: &mut Runner) -> Result<()> {
+    let slowest = findings.days_to_find.iter().copied().fold(0.0, f64::max);
+    println!(
+        "{} restarts, {} passes of the scrub",
+        findings.restarts, findings.scrubs
+    );
+    println!(
+        "{} flipped bits found, after at most {slowest:.1} days",
+        findings.days_to_find.len()
+    );
+    let (table, growing) = findings.vitals.judge();
+    table.print();
+    for (name, plot) in findings.vitals.plots(&runner.caption()) {
+        runner.plot(&format!("soak {name}"), &plot)?;
+    }
+    let faults: Vec<_> = findings.faults.into_values().chain(growing).collect();
+    println!("\n{} faults", faults.len());
+    faults.iter().for_each(|fault| println!("- {fault}"));
+    runner.is_right &= faults.is_empty();
+    runner.keep("tables", json!(table.rows))?;
+    runner.keep("runs", json!({ "faults": faults, "days_to_find": findings.days_to_find, "scrubs": findings.scrubs }))
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::FromArgMatches;
+
+    use super::*;
+    use crate::figures::list;
+
+    #[tokio::test]
+    #[ignore = "slow"]
+    async fn a_member_stays_healthy_for_days() {
+        let command = SoakArgs::augment_args(clap::Command::new("test").no_binary_name(true));
+        let matches = command.get_matches_from(["varve", "--days=4", "--speed=2000", "--rate=1"]);
+        let mut args = SoakArgs::from_arg_matches(&matches).unwrap();
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("results.json");
+        let programs = varve_testing::programs::build(&["varve", "varvectl"], &[]);
+        args.spawn.varve = Some(programs.join("varve"));
+        args.output.json = Some(path.clone());
+        run(&args).await.unwrap();
+
+        let run = &crate::results::read(&path).unwrap()["runs"][0];
+        // Other tests share the machine, so true times say nothing.
+        let is_of_time = |fault: &str| fault.contains("CPU time") || fault.contains("start time");
+        let mut faults = list(&run["faults"]).iter().filter_map(|it| it.as_str());
+        assert!(faults.all(is_of_time), "{run:#}");
+        assert!(run["scrubs"].as_u64() >= Some(2), "{run:#}");
+        assert!(!list(&run["days_to_find"]).is_empty(), "{run:#}");
+    }
+}
