@@ -347,6 +347,14 @@ impl Cluster {
         Ok(())
     }
 
+    /// Starts a node again if it has exited.
+    pub(crate) fn revive(&mut self, index: usize) -> Result<()> {
+        match self.nodes[index].try_wait() {
+            Ok(Some(_)) => self.restart(index),
+            _ => Ok(()),
+        }
+    }
+
     /// Stops one node after the other with SIGTERM. Returns whether each ended within `limit`.
     pub(crate) async fn terminate(&mut self, limit: Duration) -> bool {
         let mut have_ended = true;

@@ -43,7 +43,6 @@ const GAUGED: &[(&str, Profiles, Gauge)] = &[
     ("isolation noticed", &[Everything, Network, Failovers], |node| node.replica().status().is_isolated.into()),
     ("history kept for resumed watches", &[Everything, Network, Failovers], |node| has_resumable_history(node).into()),
     ("lease's deadline learned from the leader", OUTAGES, |node| node.replica().lease_sources().learned),
-    ("lease's deadline kept over a stop", &[Everything, Disks, Single], |node| node.replica().lease_sources().saved),
     ("stuck disk noticed", &[Everything, Disks, StuckDisks], |node| get(&node.metrics().disk_stalls)),
     ("stuck store noticed", &[Everything, Disks, FullStores], |node| node.replica().status().is_store_stuck.into()),
     ("backlog reached its limit", OUTAGES, |node| (!node.replica().takes_entries()).into()),
@@ -86,6 +85,10 @@ const COUNTED: &[(&str, Profiles)] = &[
     ("long message heard", &[BadLinks]),
     (
         "start from a summary of the log",
+        &[Everything, Disks, Single],
+    ),
+    (
+        "lease's deadline kept over a stop",
         &[Everything, Disks, Single],
     ),
     ("tick deferred", ANY),

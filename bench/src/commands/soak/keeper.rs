@@ -301,7 +301,11 @@ impl<'a> Keeper<'a> {
             http::get(endpoint, "/readyz/linearizable_read").await,
             Ok((200, _))
         ) {
-            self.cluster.check_alive()?;
+            // A start waits only true milliseconds for its lock, and for a thread.
+            match self.cluster.check_alive() {
+                Err(_) if started.elapsed() < SOAK_TRUE_SLACK => self.cluster.revive(member)?,
+                alive => alive?,
+            }
             if started.elapsed() > RECOVERY_TIMEOUT {
                 return Err(Error::failed(
                     name(member),

@@ -5,20 +5,22 @@
 
 use std::cell::Cell;
 use std::convert::Infallible;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{MissedTickBehavior, interval, sleep};
 use varve_client::{Client, ClientConfig, ClientError, Credentials, Request, WatchRequest};
 use varve_protocol::{LockRequest, LockResponse};
 use varve_types::{
-    AuthChange, Compare, CompareTarget, PutRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest,
+    ApiError, AuthChange, Compare, CompareTarget, PutRequest, RangeRequest, RequestOp, ResponseOp,
+    TxnRequest,
 };
 
 use super::clock::{FastClock, HOUR};
 use crate::random::Random;
+use crate::tuning::{HEALTH_TIMEOUT, SOAK_POLL_INTERVAL};
 
 pub(super) const ROOT: &str = "root";
 pub(super) const PASSWORD: &str = "soak";
@@ -71,13 +73,16 @@ impl Load {
         endpoints: &[String],
         clock: FastClock,
     ) -> Result<Self, ClientError> {
-        let anonymous = Client::connect(endpoints, ClientConfig::default()).await?;
+        let config = ClientConfig {
+            credentials: Some(Credentials::new(ROOT, PASSWORD)),
+            ..ClientConfig::default()
+        };
+        let client = Client::new(endpoints, config)?;
         for number in 0..COLD_VALUES {
             let key = format!("/cold/{number:03}");
             let value = cold_value(number);
-            anonymous
-                .put(&PutRequest::new(key.as_bytes(), &value))
-                .await?;
+            let put = PutRequest::new(key.as_bytes(), &value);
+            insist(async || client.put(&put).await.map(drop)).await?;
         }
         let root = || ROOT.to_owned();
         for change in [
@@ -91,14 +96,14 @@ impl Load {
             },
             AuthChange::Enable { secret: Vec::new() },
         ] {
-            anonymous.change_auth(change).await?;
+            insist(async || match client.change_auth(change.clone()).await {
+                Err(error) if error.api() != Some(ApiError::UserExists) => Err(error),
+                _ => Ok(()),
+            })
+            .await?;
         }
-        let config = ClientConfig {
-            credentials: Some(Credentials::new(ROOT, PASSWORD)),
-            ..ClientConfig::default()
-        };
         Ok(Self {
-            client: Client::new(endpoints, config)?,
+            client,
             clock,
             writes: Cell::default(),
             events: Cell::default(),
@@ -232,6 +237,17 @@ impl Load {
         self.client.authenticate(ROOT, PASSWORD).await?;
         add(&self.logins, 1);
         Ok(())
+    }
+}
+
+/// Repeats a call of the setup, because a short delay is a timeout for the members.
+async fn insist(call: impl AsyncFn() -> Result<(), ClientError>) -> Result<(), ClientError> {
+    let started = Instant::now();
+    loop {
+        match call().await {
+            Err(_) if started.elapsed() < HEALTH_TIMEOUT => sleep(SOAK_POLL_INTERVAL).await,
+            outcome => return outcome,
+        }
     }
 }
 
