@@ -147,7 +147,8 @@ impl Mutation {
         ("leases-age-without-quorum", Self::LeasesAgeWithoutQuorum),
     ];
 
-    /// The bugs that `varve-bench torture` finds by power loss, on nodes with real files.
+    /// The bugs that only a power loss on real files shows: in `varve-bench torture`, or in the tests of
+    /// `varve-power`.
     pub const ON_REAL_FILES: [(&'static str, Self); 3] = [
         ("ack-before-sync", Self::AckBeforeSync),
         ("files-not-synced", Self::FilesNotSynced),

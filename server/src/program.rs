@@ -28,8 +28,7 @@ use crate::lifecycle::{address_space, founder, open_files, orphans, systemd};
 use crate::logging::{Log, LogLevel, LogOptions, Output};
 use crate::members::FormerCluster;
 use crate::task::boxed;
-use crate::tuning::MAX_BLOCKING_THREADS;
-use crate::tuning::{FAILED_STOP_TIMEOUT, SYSTEMD_READY_TIMEOUT};
+use crate::tuning::{FAILED_STOP_TIMEOUT, MAX_BLOCKING_THREADS, SYSTEMD_READY_TIMEOUT};
 
 /// Runs the command line of this process as `varve` does. Programs with an engine of their own call
 /// it after [`varve_engine::backend::register`].

@@ -114,7 +114,59 @@ fn sizes(backend: &dyn Backend) -> (u64, u64) {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicU64, Ordering};
+
     use super::*;
+    use crate::backend::memory::Memory;
+    use crate::backend::{Applied, Batch, Result, Snapshot, Stats};
+    use crate::forward::forward;
+
+    /// A store that always wants a vacuum, and whose size a test sets.
+    #[derive(Debug)]
+    struct Wasteful {
+        store: Memory,
+        file_bytes: AtomicU64,
+    }
+
+    impl Backend for Wasteful {
+        forward! { store:
+            fn name(&self) -> &'static str;
+            fn snapshot(&self) -> Result<Arc<dyn Snapshot>>;
+            fn begin(&self) -> Result<Box<dyn Batch + '_>>;
+            fn checkpoint(&self) -> Result<Applied>;
+            fn durable(&self) -> Applied;
+        }
+
+        fn wants_vacuum(&self, _idle: bool) -> bool {
+            true
+        }
+
+        fn stats(&self) -> Stats {
+            Stats {
+                file_bytes: self.file_bytes.load(Ordering::Relaxed),
+                ..Stats::default()
+            }
+        }
+    }
+
+    #[test]
+    fn the_pause_doubles_until_a_vacuum_frees_something() {
+        let backend = Wasteful {
+            store: Memory::new(),
+            file_bytes: AtomicU64::new(2),
+        };
+        let start = Instant::now();
+        let mut upkeep = Upkeep::default();
+        let mut starts_in = |seconds: std::ops::Range<u64>| -> Vec<u64> {
+            let at = |second| start + Duration::from_secs(second);
+            let starts = seconds.filter(|it| upkeep.is_vacuum_on(&backend, at(*it), true));
+            starts.collect()
+        };
+        assert_eq!(starts_in(0..192), [1, 3, 7, 15, 31, 63, 127, 191]);
+        backend.file_bytes.store(1, Ordering::Relaxed);
+        assert_eq!(starts_in(192..200), [192, 194, 198]);
+    }
 
     #[test]
     fn a_checkpoint_has_time_when_the_last_one_was_long_ago_for_what_it_took() {

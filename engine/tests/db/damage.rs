@@ -252,3 +252,20 @@ fn a_store_that_goes_on_after_damage_is_right_or_says_so() {
     }
     assert!(refused_writes > 0);
 }
+
+#[test]
+fn damage_that_a_compaction_meets_ends_maintenance_but_not_writes() {
+    let dir = tempfile::tempdir().unwrap();
+    let db = marked_db(dir.path());
+    let revision = db.write(&puts(0..5000, &[2; 200])).unwrap();
+    db.close().unwrap();
+    let content = tree(dir.path());
+    for (at, _) in (0..).zip(content.windows(4)).filter(|it| it.1 == b"2500") {
+        overwrite(dir.path(), at, b"#");
+    }
+    let db = Db::open(dir.path(), options()).unwrap();
+    let error = db.compact(revision).and_then(|()| db.vacuum()).unwrap_err();
+    assert!(is_damage(&error), "{error}");
+    db.put(b"later", b"yes").unwrap();
+    assert_eq!(db.get(b"later").unwrap().unwrap().value, b"yes");
+}

@@ -29,7 +29,7 @@ mod owner;
 pub(crate) mod stopped;
 pub(crate) mod store_files;
 pub(crate) mod summary_file;
-mod whole_file;
+pub(crate) mod whole_file;
 
 use std::sync::Arc;
 

@@ -8,7 +8,7 @@ use varve_engine::disk::{Disk, OpenMode};
 use varve_engine::wal::{Identity, Lsn};
 
 use crate::config::Config;
-use crate::data_dir::wal_dir;
+use crate::data_dir::{wal_dir, whole_file};
 use crate::log::summary::LogSummary;
 use crate::tuning::SUMMARY_SEGMENT_DIVISOR;
 
@@ -59,9 +59,7 @@ impl SummaryFile {
 
     /// Returns the summary, unless reading it fails in any way.
     pub(crate) fn read(&self) -> Option<LogSummary> {
-        let file = self.disk.open(&self.path, OpenMode::Existing).ok()?;
-        let mut bytes = vec![0; file.len().ok().filter(|it| *it <= MAX_BYTES)? as usize];
-        file.read_exact_at(&mut bytes, 0).ok()?;
+        let bytes = whole_file::read_optional(&*self.disk, &self.path, MAX_BYTES)?;
         LogSummary::decode(&bytes, self.owner)
     }
 }

@@ -1,5 +1,5 @@
-//! Reads and replaces small text files of a data directory as a whole. After a crash the file has
-//! either the old text or the new one.
+//! Reads and replaces small files of a data directory as a whole. After a crash the file has either the old
+//! text or the new one.
 
 use std::path::Path;
 
@@ -37,6 +37,14 @@ pub(crate) fn read(disk: &dyn Disk, path: &Path) -> Result<String, RaftError> {
     let mut bytes = vec![0; file.len()?.min(MAX_BYTES) as usize];
     let read = file.read_at(&mut bytes, 0)?;
     Ok(String::from_utf8_lossy(&bytes[..read]).into_owned())
+}
+
+/// Reads a file that a member can do without. Returns `None` if that fails, or if it has more than `max_bytes`.
+pub(crate) fn read_optional(disk: &dyn Disk, path: &Path, max_bytes: u64) -> Option<Vec<u8>> {
+    let file = disk.open(path, OpenMode::Existing).ok()?;
+    let mut bytes = vec![0; file.len().ok().filter(|it| *it <= max_bytes)? as usize];
+    file.read_exact_at(&mut bytes, 0).ok()?;
+    Some(bytes)
 }
 
 /// Returns the format that the first line of `text` has after `name`. Fails if it is not between 1

@@ -235,7 +235,6 @@ impl RaftLog {
             }
         }
         self.handed = self.handed.min(self.last());
-        self.unreadable = self.unreadable.min(self.last());
         self.drop_fetched();
     }
 

@@ -17,7 +17,7 @@ use varve_types::fields::Field;
 
 use crate::config::Config;
 use crate::consensus::leases::LeaseTime;
-use crate::data_dir::wal_dir;
+use crate::data_dir::{wal_dir, whole_file};
 use crate::error::RaftError;
 use crate::paths::LEASE_FILE;
 
@@ -64,13 +64,8 @@ impl LeaseFile {
         if !self.disk.exists(&path)? {
             return Ok(Vec::new());
         }
-        let read = || {
-            let file = self.disk.open(&path, OpenMode::Existing).ok()?;
-            let mut bytes = vec![0; file.len().ok().filter(|it| *it <= MAX_BYTES)? as usize];
-            file.read_exact_at(&mut bytes, 0).ok()?;
-            decode(self.owner, applied, &bytes)
-        };
-        let times = read().unwrap_or_default();
+        let bytes = whole_file::read_optional(&*self.disk, &path, MAX_BYTES);
+        let times = decode(self.owner, applied, &bytes.unwrap_or_default()).unwrap_or_default();
         self.disk.remove(&path)?;
         self.disk.sync_dir(&self.directory)?;
         Ok(times)

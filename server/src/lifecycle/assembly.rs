@@ -14,8 +14,7 @@ use super::settings::{client_memory, cluster_links, http_settings, identity, req
 use super::storage::Storage;
 use super::{agreement, auto_compaction, force_new_cluster, formation, founder, quota};
 use crate::audit::{AuditLog, AuditOptions};
-use crate::config::Config;
-use crate::config::PortTls;
+use crate::config::{Config, PortTls};
 use crate::login::Login;
 use crate::metrics::Metrics;
 use crate::peer::{CoreThread, Peers, RuntimeThread};

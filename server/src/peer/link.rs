@@ -14,8 +14,7 @@ use varve_types::ClusterVersion;
 
 use super::TransportState;
 use super::handshake::{PeerError, connect};
-use super::liveness;
-use super::liveness::{Pings, ping_ticks};
+use super::liveness::{self, Pings, ping_ticks};
 use super::thread::adopt;
 use crate::metrics::{OpenGuard, Peer, add};
 use crate::tuning::{

@@ -57,19 +57,22 @@ pub(super) async fn send(shared: &TransportState, to: u64, mut stream: Box<dyn S
     let _ = report.send(outcome);
 }
 
-/// Returns the outcome of a failed transfer after a pause, because Raft retries
-/// immediately. A broken transfer resumes, but the time that a refused one `took` is wasted.
+/// Returns the outcome of a failed transfer after a pause, because Raft retries immediately.
 async fn failed(to: u64, error: &PeerError, took: Duration) -> SnapshotOutcome {
-    let (outcome, backoff) = match error {
-        PeerError::SnapshotRefused(_) => {
-            (SnapshotOutcome::Refused, took * SNAPSHOT_REFUSAL_BACKOFF)
-        }
-        _ => (SnapshotOutcome::Broken, Duration::ZERO),
-    };
-    let pause = backoff.clamp(SNAPSHOT_FAILURE_DELAY, SNAPSHOT_REFUSAL_DELAY_MAX);
+    let (outcome, pause) = outcome_and_pause(error, took);
     tracing::warn!("snapshot to member {to:x} failed: {error}; trying again in {pause:.1?}");
     sleep(pause).await;
     outcome
+}
+
+/// A broken transfer resumes, but the time that a refused one `took` is wasted.
+fn outcome_and_pause(error: &PeerError, took: Duration) -> (SnapshotOutcome, Duration) {
+    let PeerError::SnapshotRefused(_) = error else {
+        return (SnapshotOutcome::Broken, SNAPSHOT_FAILURE_DELAY);
+    };
+    let pause = took * SNAPSHOT_REFUSAL_BACKOFF;
+    let pause = pause.clamp(SNAPSHOT_FAILURE_DELAY, SNAPSHOT_REFUSAL_DELAY_MAX);
+    (SnapshotOutcome::Refused, pause)
 }
 
 /// Reads the chunks. `None` marks the end. If it is missing, reading failed.
@@ -238,5 +241,19 @@ impl<'s> Sender<'s> {
             PeerFrame::Refused(refusal) => Err(PeerError::RefusedByPeer(refusal)),
             _ => Err(PeerError::Unexpected(frame.header.opcode)),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_refused_transfer_waits_by_its_length() {
+        let refused = PeerError::SnapshotRefused("the disk is full".to_owned());
+        let pause = |error, took| outcome_and_pause(error, Duration::from_secs(took)).1;
+        let millis = [0, 3, 600].map(|took| pause(&refused, took).as_millis());
+        assert_eq!(millis, [500, 30_000, 120_000]);
+        assert_eq!(pause(&PeerError::Unexpected(0), 3).as_millis(), 500);
     }
 }

@@ -152,6 +152,24 @@ mod tests {
     }
 
     #[test]
+    fn a_file_that_cannot_be_removed_keeps_no_other() {
+        let folder = tempfile::tempdir().unwrap();
+        let of_year = |year| {
+            let name = format!("node-{year}-01-01T00-00-00.000.log");
+            folder.path().join(name)
+        };
+        fs::write(of_year(2019), "goes").unwrap();
+        fs::create_dir(of_year(2020)).unwrap();
+        fs::write(of_year(2021), "goes").unwrap();
+        let dated = Dated {
+            max_days: 30,
+            ..Dated::default()
+        };
+        assert!(dated.tidy_now(&folder.path().join("node.log")).is_err());
+        assert!(!of_year(2019).exists() && !of_year(2021).exists());
+    }
+
+    #[test]
     fn old_files_are_compressed_and_then_removed() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("node.log");

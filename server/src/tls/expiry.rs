@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use tokio_rustls::rustls::pki_types::CertificateDer;
-use tokio_rustls::rustls::pki_types::pem::PemObject;
+use varve_client::tls::files::certificates;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 pub(super) fn of(certificate: &CertificateDer<'_>) -> Option<i64> {
@@ -13,6 +13,5 @@ pub(super) fn of(certificate: &CertificateDer<'_>) -> Option<i64> {
 
 /// Returns the earliest end among the certificates in a file.
 pub(crate) fn of_file(path: &Path) -> Option<i64> {
-    let chain = CertificateDer::pem_file_iter(path).ok()?;
-    chain.map_while(Result::ok).filter_map(|it| of(&it)).min()
+    certificates(path).ok()?.iter().filter_map(of).min()
 }

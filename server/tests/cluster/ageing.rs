@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::sleep;
 use varve_client::{Lock, Session};
-use varve_types::PutRequest;
+use varve_types::{CompactionRequest, PutRequest};
 
 use crate::common::damage::files;
 use crate::common::fill::insist;
@@ -118,6 +118,35 @@ async fn a_follower_gets_a_snapshot_instead_of_a_damaged_entry() {
     let client = cluster.members[behind].client();
     insist(|| put(&client, "again", "yes")).await;
     assert_eq!(get(&client, "early").await.as_deref(), Some(MARK));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn damage_that_a_compaction_meets_stops_no_node() {
+    let mut cluster = Cluster::start(1, &["--scrub-interval=0"]);
+    let client = cluster.client();
+    let keys: Vec<_> = (0..2000).map(|it| format!("key/{it:04}")).collect();
+    for value in ["old", "new"] {
+        let puts = join_all(keys.iter().map(|key| put(&client, key, value))).await;
+        assert!(puts.iter().all(Result::is_ok));
+    }
+    assert!(cluster.members[0].signal("TERM").success());
+    let store = &files(&cluster.members[0].files(), ".btree")[0];
+    let content = fs::read(store).unwrap();
+    let file = fs::File::options().write(true).open(store).unwrap();
+    for (at, _) in (0..).zip(content.windows(4)).filter(|it| it.1 == b"1000") {
+        file.write_all_at(b"#", at).unwrap();
+    }
+
+    cluster.spawn(0);
+    let client = cluster.client();
+    insist(|| client.get(b"key/0000")).await;
+    let compaction = CompactionRequest {
+        revision: 4001,
+        physical: true,
+    };
+    assert!(client.compact(&compaction).await.is_err());
+    cluster.members[0].wait_for_log("compaction and vacuum are off");
+    assert_eq!(get(&client, "key/0000").await.as_deref(), Some("new"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -111,6 +111,8 @@ pub struct Scrubber {
     stage: Stage,
     /// When the current pass began, or when the next one is due.
     began: SystemTime,
+    /// Whether there was a step since the start.
+    has_stepped: bool,
     /// Whether the current pass has left out a part for another reason than damage.
     has_gap: bool,
     checksums: Checksums,
@@ -127,6 +129,7 @@ impl Scrubber {
             stats: Arc::default(),
             stage: Stage::Store,
             began: SystemTime::now(),
+            has_stepped: false,
             has_gap: false,
             checksums: EntryChecksum::none,
             bookmark_file: None,
@@ -179,8 +182,8 @@ impl Scrubber {
         let (log_start, log_end) = wal.range();
         let store_bytes = backend.stats().used_bytes + backend.value_stats().dead_bytes;
         let total = store_bytes + (log_end - log_start);
-        if matches!(&self.stage, Stage::Log(log) if log.lsn() > log_end && self.stats.read_bytes.load(Ordering::Relaxed) == 0)
-        {
+        let is_first_step = !std::mem::replace(&mut self.has_stepped, true);
+        if is_first_step && matches!(&self.stage, Stage::Log(log) if log.lsn() > log_end) {
             // The bookmark is that of another log.
             self.stage = Stage::Store;
             self.stats.pass_bytes.store(0, Ordering::Relaxed);

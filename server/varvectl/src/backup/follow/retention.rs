@@ -128,6 +128,20 @@ mod tests {
     }
 
     #[test]
+    fn a_folder_that_cannot_be_removed_keeps_no_other() {
+        let directory = tempfile::tempdir().unwrap();
+        let unfinished = |number| {
+            let folder = directory.path().join(folder_name(number));
+            folder.with_extension("part")
+        };
+        fs::create_dir(unfinished(1)).unwrap();
+        fs::write(unfinished(2), "no folder").unwrap();
+        fs::create_dir(unfinished(3)).unwrap();
+        assert!(remove_unfinished(directory.path()).is_err());
+        assert!(!unfinished(1).exists() && !unfinished(3).exists());
+    }
+
+    #[test]
     fn a_jump_of_the_clock_counts_as_a_short_pause() {
         let day = 86_400;
         assert_eq!(ages(&[&[0], &[10, day], &[day + 10]]), [115, 5, 5]);
