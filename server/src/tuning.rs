@@ -434,3 +434,7 @@ const _: () = assert!(is_shorter(DISCOVERY_BACKOFF_MIN, DISCOVERY_BACKOFF_MAX));
 const _: () = assert!(is_shorter(AGREEMENT_BACKOFF_MIN, AGREEMENT_BACKOFF_MAX));
 const _: () = assert!(is_shorter(RECONNECT_BACKOFF_MIN, PROCESS_DOWN_BACKOFF_MAX));
 const _: () = assert!(is_shorter(PROCESS_DOWN_BACKOFF_MAX, RECONNECT_BACKOFF_MAX));
+
+/// A shorter duration from a number without a unit gets a warning, wherever it is set. It is probably meant as
+/// seconds, and not as nanoseconds.
+pub(crate) const SHORTEST_MEANT_DURATION: Duration = Duration::from_millis(10);

@@ -15,6 +15,7 @@ mod auth;
 mod cluster_version;
 mod codec;
 mod command;
+mod duration;
 mod error;
 #[doc(hidden)]
 pub mod fields;
@@ -31,6 +32,8 @@ pub use auth::{Access, AuthChange, Caller, Check, Need, Permission};
 pub use cluster_version::ClusterVersion;
 pub use codec::{DecodeError, Reader, flags, put_bytes, put_count, put_i64};
 pub use command::{Command, Commands, MemberAttributes, Quota, opcode, push_command};
+#[doc(hidden)]
+pub use duration::parse_duration;
 pub use error::ApiError;
 pub use key_range::KeyRange;
 pub use lease::{

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::values::duration;
+use super::values::{duration, lacks_unit};
 
 /// Longest name of a user or role. Each proposal of a user has its name.
 pub(crate) const MAX_USER_BYTES: usize = 1024;
@@ -53,7 +53,7 @@ impl AuthToken {
                 Some(("pub-key", file)) => options.public_key = Some(file.into()),
                 Some(("priv-key", file)) => options.private_key = Some(file.into()),
                 Some(("sign-method", method)) => options.method = method.to_owned(),
-                Some(("ttl", ttl)) => options.ttl = duration(ttl)?,
+                Some(("ttl", ttl)) => options.ttl = time_to_live(ttl)?,
                 _ => {
                     let known = "pub-key, priv-key, sign-method or ttl";
                     return Err(format!("unknown option {part:?}, expected {known}"));
@@ -68,6 +68,29 @@ impl AuthToken {
         }
         Ok(Self::Jwt(options))
     }
+}
+
+/// Parses the option `ttl`. A token lives for whole seconds, so a number that is less than one in nanoseconds
+/// counts seconds.
+fn time_to_live(text: &str) -> Result<Duration, String> {
+    let ttl = duration(text)?;
+    Ok(if lacks_unit(text) && ttl.as_secs() == 0 {
+        Duration::from_secs(ttl.subsec_nanos().into())
+    } else {
+        ttl
+    })
+}
+
+/// Returns a warning if the `ttl` in a value of `--auth-token` has no unit.
+pub(super) fn unit_warning(text: &str) -> Option<String> {
+    let mut given = text
+        .split(',')
+        .filter_map(|it| it.trim().strip_prefix("ttl="));
+    let text = given.next_back().filter(|it| lacks_unit(it))?;
+    let ttl = time_to_live(text).ok()?;
+    Some(format!(
+        "ttl={text} in --auth-token has no unit, and counts as {ttl:?}: add one, as in ttl=5m"
+    ))
 }
 
 #[cfg(test)]

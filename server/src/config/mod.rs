@@ -28,6 +28,7 @@ mod urls;
 mod validate;
 mod values;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 pub(crate) use auth::MAX_USER_BYTES;
@@ -114,30 +115,37 @@ pub fn load_as(
         // A test checks that every default is valid.
         (setting.set)(&mut config, setting.default()).map_err(ConfigError::Invalid)?;
     }
-    let mut apply = |name: &'static str, text: &str| {
+    let mut unit_warnings = BTreeMap::new();
+    let mut apply = |name: &'static str, text: &str, is_in_file| {
         given.retain(|earlier| *earlier != name);
         let setting = options::find(name);
         if setting.map_or(Ok(true), |setting| setting.take(&mut config, text))? {
             given.push(name);
         }
+        // Only the last value counts.
+        let warning = setting.and_then(|it| it.unit_warning(text, is_in_file));
+        unit_warnings.insert(name, warning);
         Ok::<_, String>(())
     };
     for (name, text) in &from_file {
-        apply(name, text).map_err(|why| ConfigError::File {
+        apply(name, text, true).map_err(|why| ConfigError::File {
             path: path.clone().unwrap_or_default(),
             why: format!("invalid value {text:?} for {name}: {why}"),
         })?;
     }
     for variable in &environment.settings {
-        apply(variable.flag, &variable.value).map_err(|why| ConfigError::Environment {
+        apply(variable.flag, &variable.value, false).map_err(|why| ConfigError::Environment {
             variable: variable.name.clone(),
             value: variable.value.clone(),
             why,
         })?;
     }
     for (name, text) in &flags.settings {
-        apply(name, text).map_err(|why| flags::invalid(name, text, &why))?;
+        apply(name, text, false).map_err(|why| flags::invalid(name, text, &why))?;
     }
+    config
+        .warnings
+        .extend(unit_warnings.into_values().flatten());
     let about_variables = environment.warnings(called, &flags.settings);
     config.warnings.extend(about_variables);
     config.warnings.extend(etcd::warnings(&given));

@@ -9,12 +9,14 @@ use varve_client::url_list::{self, unquoted};
 use varve_engine::backend::{self, Compression};
 use varve_engine::trace::MAX_TRACE_BYTES;
 use varve_raft::InitialCluster;
+use varve_types::parse_duration;
 
 use super::values::{
-    address, boolean, duration, list, number, path, positive, trimmed, verbatim, word,
+    address, boolean, duration, lacks_unit, list, number, path, positive, trimmed, verbatim, word,
 };
-use super::{AuthToken, ClusterState, Config, Console, Disk, Engine, LogLevel, Url, etcd};
+use super::{AuthToken, ClusterState, Config, Console, Disk, Engine, LogLevel, Url, auth, etcd};
 use crate::logging::{Output, RotationOptions};
+use crate::tuning::SHORTEST_MEANT_DURATION;
 
 /// The section of `--help` that lists a setting. The sections have these titles and this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -88,6 +90,24 @@ impl Setting {
             return Err(why);
         }
         (self.set)(config, default).map(|()| false)
+    }
+
+    /// Returns a warning if a value that was taken is a duration without a unit. etcd's config files have
+    /// nanoseconds, so there it takes a value too short to be meant.
+    pub(super) fn unit_warning(&self, text: &str, is_in_file: bool) -> Option<String> {
+        let (name, default) = (self.name, self.default);
+        let text = unquoted(text);
+        if name == "auth-token" {
+            return auth::unit_warning(text);
+        }
+        let is_duration = default != "0" && parse_duration(default).is_ok();
+        let value = duration(text).ok()?;
+        let is_meant = is_in_file && value >= SHORTEST_MEANT_DURATION;
+        (is_duration && lacks_unit(text) && !is_meant).then(|| {
+            format!(
+                "--{name} {text} has no unit, and counts as {value:?}: add one, as in {default}"
+            )
+        })
     }
 }
 

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
+use varve_types::parse_duration;
+
 /// Parses a whole number, also as templates print it: `8.589934592e+09`, `1000.0`, `1_000`.
 pub(super) fn number<T: FromStr>(text: &str) -> Result<T, String> {
     let mut text = text.trim().replace('_', "");
@@ -46,39 +48,15 @@ pub(super) fn positive<T: FromStr + PartialOrd + From<u8>>(text: &str) -> Result
 /// Parses a duration as Go does, such as `1h30m` or `250ms`. A bare number means
 /// nanoseconds.
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
-    let malformed = || "parse error".to_owned();
-    if let Ok(nanos) = number(text) {
-        return Ok(Duration::from_nanos(nanos));
+    match number(text) {
+        Ok(nanos) => Ok(Duration::from_nanos(nanos)),
+        Err(_) => parse_duration(text).map_err(|_| "parse error".to_owned()),
     }
-    let mut total = Duration::ZERO;
-    let mut rest = text;
-    while !rest.is_empty() {
-        let digits = rest
-            .find(|c: char| !c.is_ascii_digit() && c != '.')
-            .ok_or_else(malformed)?;
-        let (number, tail) = rest.split_at(digits);
-        let unit = tail
-            .find(|c: char| c.is_ascii_digit())
-            .unwrap_or(tail.len());
-        let (unit, tail) = tail.split_at(unit);
-        let seconds = match unit {
-            "h" => 3600.0,
-            "m" => 60.0,
-            "s" => 1.0,
-            "ms" => 1e-3,
-            "us" | "µs" => 1e-6,
-            "ns" => 1e-9,
-            _ => return Err(malformed()),
-        };
-        let number: f64 = number.parse().map_err(|_| malformed())?;
-        let part = Duration::try_from_secs_f64(number * seconds).map_err(|_| malformed())?;
-        total = total.checked_add(part).ok_or_else(malformed)?;
-        rest = tail;
-    }
-    if text.is_empty() {
-        return Err(malformed());
-    }
-    Ok(total)
+}
+
+/// Returns whether a duration is a number other than 0, without a unit.
+pub(super) fn lacks_unit(text: &str) -> bool {
+    number::<u64>(text).is_ok_and(|number| number > 0)
 }
 
 /// Parses a path. An empty text means none.

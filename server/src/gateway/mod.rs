@@ -20,10 +20,14 @@ use crate::lifecycle::systemd;
 use crate::log_limit::LogLimit;
 use crate::socket::{Arrivals, set_options};
 use crate::task::boxed;
-use crate::tuning::{GATEWAY_KEEPALIVE_INTERVAL, WARNING_INTERVAL};
+use crate::tuning::{GATEWAY_KEEPALIVE_INTERVAL, SHORTEST_MEANT_DURATION, WARNING_INTERVAL};
 
 /// Forwards connections. Returns only if the gateway cannot start.
 pub(crate) async fn run(config: &GatewayConfig) -> Result<Infallible, String> {
+    let delay = config.retry_delay;
+    if delay < SHORTEST_MEANT_DURATION {
+        tracing::warn!("--retry-delay counts as {delay:?}: if it has no unit, add one, as in 1m");
+    }
     let routes = endpoints::find(config).await?;
     let failed = |error| format!("cannot listen on {}: {error}", config.listen_addr);
     let listener = TcpListener::bind(&config.listen_addr).await;

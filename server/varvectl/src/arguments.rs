@@ -4,11 +4,11 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use varve_types::parse_duration;
 
 use crate::backup::HistoryId;
 use crate::backup::follow::FollowArgs;
 use crate::flags::{GoFlag, switches};
-use crate::go_format::parse_duration;
 use crate::go_format::parse_int;
 use crate::time::parse_time;
 

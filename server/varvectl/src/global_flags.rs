@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use clap::Args;
+use varve_types::parse_duration;
 
 use crate::flags::GoFlag;
-use crate::go_format::parse_duration;
 use crate::tls::TlsFlags;
 
 /// Flags of every command. Missing ones are read from the environment.

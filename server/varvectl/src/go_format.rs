@@ -2,47 +2,6 @@
 
 use std::time::Duration;
 
-/// Parses a duration such as `5s`, `1m30s`, `1.5h` or `300ms`.
-pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
-    let quoted = quote(text.as_bytes());
-    let invalid = || format!("time: invalid duration {quoted}");
-    let mut rest = text.strip_prefix('+').unwrap_or(text);
-    if rest == "0" {
-        return Ok(Duration::ZERO);
-    }
-    if rest.is_empty() {
-        return Err(invalid());
-    }
-    let mut total = 0.0;
-    while !rest.is_empty() {
-        let number_end = rest
-            .find(|c: char| !c.is_ascii_digit() && c != '.')
-            .unwrap_or(rest.len());
-        let number: f64 = rest[..number_end].parse().map_err(|_| invalid())?;
-        rest = &rest[number_end..];
-        let unit_end = rest
-            .find(|c: char| c.is_ascii_digit() || c == '.')
-            .unwrap_or(rest.len());
-        let unit = &rest[..unit_end];
-        rest = &rest[unit_end..];
-        let seconds = match unit {
-            "" => return Err(format!("time: missing unit in duration {quoted}")),
-            "ns" => 1e-9,
-            "us" | "µs" | "μs" => 1e-6,
-            "ms" => 1e-3,
-            "s" => 1.0,
-            "m" => 60.0,
-            "h" => 3600.0,
-            _ => {
-                let unit = quote(unit.as_bytes());
-                return Err(format!("time: unknown unit {unit} in duration {quoted}"));
-            }
-        };
-        total += number * seconds;
-    }
-    Duration::try_from_secs_f64(total).map_err(|_| invalid())
-}
-
 /// Prints a duration as Go's `String` does: `1.234567ms`, `2s`, `1m30s`.
 pub(crate) fn duration(duration: Duration) -> String {
     let nanos = duration.as_nanos();
@@ -222,28 +181,6 @@ pub(crate) fn size(bytes: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn durations_in() {
-        for (text, millis) in [
-            ("5s", 5000),
-            ("0", 0),
-            ("1m30s", 90_000),
-            ("1.5h", 5_400_000),
-            ("300ms", 300),
-            ("+2s", 2000),
-            (".5s", 500),
-        ] {
-            assert_eq!(parse_duration(text), Ok(Duration::from_millis(millis)));
-        }
-        let message = |text| parse_duration(text).unwrap_err();
-        assert_eq!(message("5"), "time: missing unit in duration \"5\"");
-        assert_eq!(message(""), "time: invalid duration \"\"");
-        assert_eq!(message("x"), "time: invalid duration \"x\"");
-        assert_eq!(message("-5s"), "time: invalid duration \"-5s\"");
-        assert_eq!(message("1..5s"), "time: invalid duration \"1..5s\"");
-        assert_eq!(message("5d"), "time: unknown unit \"d\" in duration \"5d\"");
-    }
 
     #[test]
     fn durations_out() {

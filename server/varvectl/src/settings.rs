@@ -5,11 +5,12 @@ use std::cell::OnceCell;
 use std::time::Duration;
 
 use varve_client::{Client, ClientConfig, ClientError, Credentials, SrvLookup, url_list};
+use varve_types::parse_duration;
 
 use crate::called::Called;
 use crate::failure::{CtlError, Outcome, failed};
 use crate::global_flags::Global;
-use crate::go_format::{parse_bool, parse_duration, quote};
+use crate::go_format::{parse_bool, quote};
 use crate::output::note;
 use crate::password::credentials;
 use crate::printer::{Format, Printer};

@@ -1,8 +1,7 @@
 //! Points in time on the command line.
 
 use jiff::Timestamp;
-
-use crate::go_format::parse_duration;
+use varve_types::parse_duration;
 
 /// Parses `2026-12-24T18:00:00Z`, or a time before now such as `-10m`. Returns the seconds since
 /// 1970 in the one case, and in the other the seconds before now, as a number of 0 or less.

@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
+use varve_types::parse_duration;
 
 use crate::flags::GoFlag;
-use crate::go_format::parse_duration;
 use crate::tls::path;
 
 /// A command line client for the API of etcd 2.

@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use tokio::time::sleep;
 use varve_protocol::SnapshotBase;
-use varve_types::ApiError;
+use varve_types::{ApiError, parse_duration};
 
 use self::claim::Claim;
 use self::clock::SteadyClock;
@@ -38,7 +38,6 @@ use super::name::{
     ChainFile, ChainId, HistoryId, folder_name, folder_number, random_id, short_cluster_id,
 };
 use crate::failure::{CtlError, Outcome, bail_args, failed};
-use crate::go_format::parse_duration;
 use crate::output::note;
 use crate::restore::{DEFAULT_BUMP, base_of, beside_the_sockets, outline};
 use crate::settings::Settings;

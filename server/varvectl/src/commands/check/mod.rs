@@ -8,13 +8,13 @@ use clap::{Args, Subcommand};
 use tokio::time::Instant;
 use varve_client::http::Method;
 use varve_client::{CompactionRequest, DeleteRangeRequest, RangeRequest};
-use varve_types::KeyRange;
+use varve_types::{KeyRange, parse_duration};
 
 use self::load::{PutPace, Sizes, Summary, Writers};
 use super::http;
 use crate::failure::{CtlError, EXIT_ERROR, Outcome, bail_input, exit_unless, failed};
 use crate::flags::{GoFlag, switches};
-use crate::go_format::{parse_duration, quote};
+use crate::go_format::quote;
 use crate::output::{say, to_stdout};
 use crate::settings::Settings;
 use crate::tuning::CHECK_CLEANUP_TIMEOUT;

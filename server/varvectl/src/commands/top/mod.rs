@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use varve_client::{Client, ClientError};
 use varve_protocol::{SpaceLine, SpaceRequest, WatchRequest};
-use varve_types::counted;
+use varve_types::{counted, parse_duration};
 
 use self::keyboard::Keyboard;
 use self::screen::{Screen, sparkline, time};
@@ -18,7 +18,7 @@ use super::load::{self, ClusterLoad, READS, Traffic, WRITES};
 use super::signals::{Signals, ended_by};
 use crate::failure::{CtlError, Outcome, failed};
 use crate::flags::{GoFlag, switches};
-use crate::go_format::{parse_duration, size};
+use crate::go_format::size;
 use crate::settings::Settings;
 use crate::tuning::{TOP_CHANGES_TIMEOUT, TOP_INTERVAL_MIN};
 
