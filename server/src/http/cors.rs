@@ -6,7 +6,7 @@
 
 use hyper::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
-    HeaderValue, ORIGIN,
+    HeaderValue, ORIGIN, SEC_WEBSOCKET_KEY, USER_AGENT,
 };
 use hyper::{HeaderMap, StatusCode};
 
@@ -37,10 +37,17 @@ pub(super) fn is_own_page(request: &HeaderMap, over_tls: bool) -> bool {
     };
     let (page, port) = match origin.split_once("://") {
         Some(("https", page)) => (page, ":443"),
-        Some(("http", page)) if !over_tls => (page, ":80"),
+        Some(("http", page)) if !over_tls || is_websocket_library(request) => (page, ":80"),
         _ => return false,
     };
     page.eq_ignore_ascii_case(host.strip_suffix(port).unwrap_or(host))
+}
+
+/// Returns whether a program asks for a WebSocket. Some name the node as their origin, with `http` also over
+/// TLS. A browser would have such a page from a forger on the network, and pages cannot hide their browser.
+fn is_websocket_library(request: &HeaderMap) -> bool {
+    let is_browser = |agent: &HeaderValue| agent.as_bytes().starts_with(b"Mozilla/");
+    request.contains_key(SEC_WEBSOCKET_KEY) && !request.get(USER_AGENT).is_some_and(is_browser)
 }
 
 /// Returns the reply to a request from a page that may not use the API.
@@ -128,6 +135,21 @@ mod tests {
         ] {
             assert!(!is_own(origin, host, false), "{origin} {host}");
         }
+    }
+
+    #[test]
+    fn over_tls_only_a_websocket_library_may_name_the_node_with_http() {
+        let is_own = |origin, agent| {
+            let mut request = HeaderMap::new();
+            request.insert(HOST, HeaderValue::from_static("n1:2379"));
+            request.insert(SEC_WEBSOCKET_KEY, HeaderValue::from_static("key"));
+            request.insert(ORIGIN, HeaderValue::from_static(origin));
+            request.insert(USER_AGENT, HeaderValue::from_static(agent));
+            is_own_page(&request, true)
+        };
+        assert!(is_own("http://n1:2379", "Python/3.11"));
+        assert!(!is_own("http://n1:2379", "Mozilla/5.0 (X11; Linux x86_64)"));
+        assert!(!is_own("http://n1", "Python/3.11"));
     }
 
     #[test]

@@ -218,7 +218,9 @@ async fn decode<Q: Body>(
             }
         }
     }
-    Failure::new(code::CANCELED, "the WebSocket is closed")
+    // The method still carries out the requests that it has.
+    drop(requests);
+    pending().await
 }
 
 fn malformed(metrics: &Metrics, code: u8, error: &serde_json::Error) -> Failure {
@@ -295,7 +297,7 @@ pub(super) async fn answer(
         Err(failure) => return failure::refusal(&failure),
     };
     if is_handshake {
-        return socket::accept(service, path, request, peer, terms);
+        return socket::accept(service, path, request, peer, terms).await;
     }
     let caller = Caller {
         service,

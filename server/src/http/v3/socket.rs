@@ -1,8 +1,10 @@
 //! Calls over WebSockets. A WebSocket is one call: the client's messages are its requests, and each
 //! line of its reply is a message.
 
+use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Instant;
 
 use http_body_util::{BodyExt, Either};
 use hyper::Request;
@@ -20,6 +22,7 @@ use crate::http::response::{Reply, with_header};
 use crate::http::websocket::{self, CloseCode, Closed, Received, WebSocket};
 use crate::metrics::{Call, Method};
 use crate::service::Service;
+use crate::tuning::HALF_CLOSE_WINDOW;
 
 /// Messages that wait for their method. The node reads ahead to answer pings, and to notice a client
 /// that leaves.
@@ -53,13 +56,20 @@ impl From<Closed> for Interruption {
 }
 
 /// Answers a handshake, and serves the call after it.
-pub(super) fn accept(
+pub(super) async fn accept(
     service: &Arc<Service>,
     path: &'static str,
     request: Request<Incoming>,
     peer: &Peer,
     terms: Terms,
 ) -> Reply {
+    // Clients limit only their wait for the handshake, and a watch would wait for a leader without a word.
+    if Method::of_path(path) == Some(Method::Watch)
+        && !service.is_ready()
+        && let Err(error) = service.confirm_rights().await
+    {
+        return failure::refusal(&error.into());
+    }
     let headers = request.headers();
     let credentials = Credentials::of_websocket(&service.http.cors, headers);
     let user = peer.user(&service.http.cors, headers).map(str::to_owned);
@@ -119,17 +129,31 @@ fn is_stream(method: Option<Method>) -> bool {
     method.is_some_and(|method| !method.is_unary())
 }
 
-/// Passes the client's messages on, until it leaves or one is refused.
+/// Returns whether a request of this method has an effect that needs no client to wait for it.
+fn outlasts_client(method: Option<Method>) -> bool {
+    method.is_some_and(|it| it == Method::LeaseKeepAlive || !it.waits())
+}
+
+/// Passes the client's messages on, until it leaves or one is refused. A client that leaves just after a
+/// request does not want the reply, and the call goes on. One that leaves later has given up.
 async fn receive(
     socket: &WebSocket,
     service: &Service,
     method: Option<Method>,
     messages: mpsc::Sender<Received>,
 ) -> Interruption {
+    let mut received_at = None::<Instant>;
     loop {
         let message = match socket.receive(COPIES).await {
             Ok(Some(message)) => message,
-            Ok(None) => return Interruption::Closed,
+            Ok(None) => {
+                let is_prompt = received_at.is_some_and(|it| it.elapsed() < HALF_CLOSE_WINDOW);
+                if is_prompt && outlasts_client(method) {
+                    drop(messages);
+                    pending::<()>().await;
+                }
+                return Interruption::Closed;
+            }
             Err(error @ ApiError::RequestTooLarge) => {
                 return Interruption::Failed(error.into(), CloseCode::MESSAGE_TOO_BIG);
             }
@@ -141,6 +165,7 @@ async fn receive(
         }
         // A method with one request ignores the others.
         let _ = messages.send(message).await;
+        received_at = Some(Instant::now());
     }
 }
 
@@ -179,7 +204,11 @@ async fn answer(
         reply => reply,
     };
     while let Some(piece) = next_piece(&mut reply).await? {
-        socket.send(without_newline(piece)).await?;
+        let sent = socket.send(without_newline(piece)).await;
+        // Further keep-alives may have come before the client's close.
+        if !(socket.has_input_ended() && outlasts_client(method)) {
+            sent?;
+        }
     }
     Ok(())
 }

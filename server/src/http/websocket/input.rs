@@ -1,7 +1,8 @@
 //! Charges the input buffer of a WebSocket to the memory for clients.
 //!
-//! The decoder makes room for a whole frame as soon as it knows the length, and keeps that room. So the
-//! charge follows the room that it offers for reading, and never shrinks.
+//! The decoder makes room for a whole frame as soon as it knows the length, and keeps that room. Its pages
+//! take memory once they are written. So the charge follows the bytes that have arrived, up to the room that
+//! the decoder offers, and never shrinks.
 
 use std::io;
 use std::pin::Pin;
@@ -18,6 +19,8 @@ use crate::tuning::HTTP_REQUEST_TIMEOUT;
 
 /// A buffer up to this size is part of every connection.
 const SMALL_BYTES: usize = 32 << 10;
+/// The most bytes of one read. The rest of the buffer stays untouched.
+const READ_BYTES: usize = SMALL_BYTES / 2;
 /// The head of a client's ping or pong.
 const CONTROL_HEAD_BYTES: usize = 6;
 
@@ -26,6 +29,8 @@ pub(super) struct Metered<R> {
     input: R,
     service: Arc<Service>,
     account: Arc<Account>,
+    /// All bytes so far.
+    arrived: usize,
     /// The bytes since the last message, and their limit.
     unfinished: usize,
     limit: usize,
@@ -46,6 +51,7 @@ impl<R> Metered<R> {
             input,
             service: Arc::clone(service),
             account: Arc::clone(account),
+            arrived: 0,
             unfinished: 0,
             // The heads of fragments count too.
             limit: 2 * message_bytes,
@@ -81,7 +87,8 @@ impl<R> Metered<R> {
             return Err(ApiError::RequestTooLarge);
         }
         let memory = &self.service.memory;
-        let bytes = (self.unfinished + room).next_multiple_of(SMALL_BYTES);
+        let written = (self.unfinished + room).min(self.arrived.saturating_add(READ_BYTES));
+        let bytes = written.next_multiple_of(SMALL_BYTES);
         let held = self.large.as_ref().map(|(charge, _)| charge.bytes());
         if bytes > held.unwrap_or(SMALL_BYTES) {
             self.large = None;
@@ -107,8 +114,12 @@ impl<R: AsyncRead + Unpin> AsyncRead for Metered<R> {
             self.refusal = Some(refusal);
             return Poll::Pending;
         }
-        ready!(Pin::new(&mut self.input).poll_read(context, buffer))?;
-        self.unfinished += room - buffer.remaining();
+        let mut part = ReadBuf::new(buffer.initialize_unfilled_to(room.min(READ_BYTES)));
+        ready!(Pin::new(&mut self.input).poll_read(context, &mut part))?;
+        let count = part.filled().len();
+        buffer.advance(count);
+        self.arrived = self.arrived.saturating_add(count);
+        self.unfinished += count;
         Poll::Ready(Ok(()))
     }
 }

@@ -12,6 +12,7 @@ mod input;
 
 use std::future::poll_fn;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 
 use futures_util::{SinkExt, StreamExt};
@@ -37,6 +38,7 @@ type Frames = WebSocketStream<Join<Metered<ReadHalf<Connection>>, WriteHalf<Conn
 /// An open WebSocket. One task receives and sends side by side.
 pub(super) struct WebSocket {
     frames: Mutex<Frames>,
+    has_input_ended: AtomicBool,
     account: Arc<Account>,
     service: Arc<Service>,
 }
@@ -64,6 +66,7 @@ impl WebSocket {
             .serve(tokio::io::join(input, output));
         Self {
             frames: Mutex::new(frames),
+            has_input_ended: AtomicBool::new(false),
             account,
             service: Arc::clone(service),
         }
@@ -72,6 +75,18 @@ impl WebSocket {
     /// Returns the next message, with memory for so many `copies` of it, or `None` once the WebSocket is
     /// closed. Fails if the message is too long, or if there is no memory for it.
     pub(super) async fn receive(&self, copies: usize) -> Result<Option<Received>, ApiError> {
+        let message = self.next_message(copies).await?;
+        self.has_input_ended
+            .store(message.is_none(), Ordering::Relaxed);
+        Ok(message)
+    }
+
+    /// Returns whether the client has closed the WebSocket.
+    pub(super) fn has_input_ended(&self) -> bool {
+        self.has_input_ended.load(Ordering::Relaxed)
+    }
+
+    async fn next_message(&self, copies: usize) -> Result<Option<Received>, ApiError> {
         loop {
             let message = match self.next_frames().await? {
                 Some(Ok(message)) if !message.is_close() => message,

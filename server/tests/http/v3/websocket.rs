@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::{enable_users, log_in, post, readable};
 use crate::common::http::{Answer, begin_with};
-use crate::common::{Cluster, Member};
+use crate::common::{Cluster, Member, wait_until};
 
 /// The first bytes of frames.
 const TEXT: u8 = 0x81;
@@ -288,11 +288,18 @@ fn unfinished_and_unread_messages_count_against_the_memory_for_clients() {
     let member = &cluster.members[0];
     let begin = || {
         let mut socket = Socket::open(member, "watch", "");
-        socket.announce(TEXT, 2_500_000);
+        socket.announce(TEXT, 2_500_001);
+        // The node may refuse it before its end.
+        let _ = socket.0.get_mut().write_all(&[b' '; 2_500_000]);
         socket
     };
+    let _only_heads = [(); 8].map(|()| {
+        let mut socket = Socket::open(member, "kv/put", "");
+        socket.announce(TEXT, 2_500_000);
+        socket
+    });
     let begun = [begin(), begin()];
-    member.wait_for_metric(MEMORY, 5e6..);
+    member.wait_for_metric(MEMORY, 5e6..5.2e6);
     let mut refused = begin();
     assert!(refused.text().contains("too many requests"));
     assert_eq!(refused.close_code(), 1013);
@@ -327,4 +334,36 @@ fn a_websocket_is_a_connection_and_ends_when_its_member_stops() {
         assert_eq!(socket.json()["error"]["grpc_code"], 14);
         assert_eq!(socket.close_code(), 1001);
     }
+}
+
+#[test]
+fn a_whole_request_is_carried_out_although_a_close_follows_it() {
+    let cluster = Cluster::start(1, &[]);
+    let member = &cluster.members[0];
+    let frame =
+        |kind, payload: &[u8]| [&[kind, 0x80 | payload.len() as u8, 0, 0, 0, 0], payload].concat();
+    for round in 0..20 {
+        let mut socket = Socket::open(member, "kv/put", "");
+        let request = readable(&format!(r#"{{"key":'k{round}'}}"#), true);
+        let frames = [
+            frame(TEXT, request.as_bytes()),
+            frame(CLOSE, &1000_u16.to_be_bytes()),
+        ];
+        socket.0.get_mut().write_all(&frames.concat()).unwrap();
+        assert_eq!(socket.close_code(), 1000);
+        let (_, found) = post(member, "kv/range", &format!(r#"{{"key":'k{round}'}}"#));
+        assert!(found.to_string().contains("kvs"), "{found}");
+    }
+}
+
+#[test]
+fn a_member_that_has_started_without_a_quorum_refuses_the_handshake_of_a_watch() {
+    let mut cluster = Cluster::start(3, &[]);
+    cluster.members.iter_mut().for_each(Member::kill);
+    cluster.spawn(0);
+    let member = &cluster.members[0];
+    wait_until("it listens", || member.get("/version").0.contains("200"));
+    let refusal = handshake(member, "watch", "");
+    assert_eq!(refusal.status, 503);
+    assert!(refusal.body().contains("no leader"));
 }
