@@ -134,11 +134,18 @@ pub struct Caller {
     /// The user. Empty if the client did not say who it is.
     pub name: String,
     /// The revision of users and roles at which the user got the password that the client knew, or
-    /// 0 if a certificate proved who it is. A session ends when the password changes.
+    /// 0 if a certificate proved who it is. A session ends when the password changes. See also
+    /// [`Caller::BY_TOKEN`].
     pub since: u64,
 }
 
 message!(Caller { since, name });
+
+impl Caller {
+    /// The bit of `since` that marks a session with a token. The other bits then have the last revision that
+    /// ended the user's tokens, which a new password of root does too. The log has it from cluster version 5 on.
+    pub const BY_TOKEN: u64 = 1 << 63;
+}
 
 /// Something that a request needs to be allowed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -25,6 +25,9 @@ pub mod opcode {
     /// Only in the log: the cluster version rises. The body is its number, and only the replica
     /// reads it.
     pub const CLUSTER_VERSION: u8 = 10;
+    /// Only in the log: a random key for tokens replaces one that is the hash of a password. The body is
+    /// the key, and only the replica reads it.
+    pub const TOKEN_KEY: u8 = 11;
     pub const LEASE_GRANT: u8 = 48;
     pub const LEASE_REVOKE: u8 = 49;
     /// Only in the log: the leader ends leases.

@@ -11,7 +11,9 @@ mod key_set;
 use std::collections::{BTreeMap, BTreeSet};
 
 use varve_engine::mvcc::MvccError;
-use varve_types::{ApiError, AuthChange, Caller, Check, KeyRange, Need, Permission};
+use varve_types::{
+    ApiError, AuthChange, Caller, Check, ClusterVersion, KeyRange, Need, Permission,
+};
 
 use self::key_set::KeySet;
 
@@ -38,7 +40,7 @@ pub struct Auth {
 pub struct User {
     /// The hash of the password, or empty if the user has none.
     pub password: String,
-    /// The revision at which the user got this password.
+    /// The revision at which the user got this password. For root, it also rises whenever all tokens end.
     pub since: u64,
     /// The names of its roles.
     pub roles: BTreeSet<String>,
@@ -96,6 +98,9 @@ impl User {
 }
 
 impl Auth {
+    /// The length of a random key that signs tokens.
+    pub const KEY_BYTES: usize = 32;
+
     /// Returns whether permissions are checked.
     pub fn is_enabled(&self) -> bool {
         self.is_enabled
@@ -109,6 +114,18 @@ impl Auth {
     /// Returns the key that signs tokens.
     pub fn secret(&self) -> &[u8] {
         &self.secret
+    }
+
+    /// Returns whether the key that signs tokens is the hash of a password, which operators keep in templates.
+    /// [`opcode::TOKEN_KEY`](varve_types::opcode::TOKEN_KEY) replaces such a key.
+    pub fn has_weak_key(&self) -> bool {
+        self.is_enabled && self.secret.len() != Self::KEY_BYTES
+    }
+
+    /// Returns the last revision that ended all tokens of a user: by a new password of the user or of root.
+    pub fn tokens_since(&self, user: &User) -> u64 {
+        let root = self.users.get(ROOT);
+        user.since.max(root.map_or(0, |root| root.since))
     }
 
     /// Returns a user.
@@ -146,8 +163,10 @@ impl Auth {
             // A certificate may name somebody who is no user.
             0 => user.ok_or(ApiError::PermissionDenied),
             since => {
-                let user = user.filter(|user| user.since == since);
-                user.ok_or(ApiError::InvalidAuthToken)
+                let is_current = |user: &&User| {
+                    since == user.since || since == Caller::BY_TOKEN | self.tokens_since(user)
+                };
+                user.filter(is_current).ok_or(ApiError::InvalidAuthToken)
             }
         }
     }
@@ -209,6 +228,39 @@ impl Auth {
         Ok(())
     }
 
+    /// Applies a change by the rules of a cluster version. From the fifth on, `auth disable` ends all tokens
+    /// also for a member that has not applied it yet.
+    pub(crate) fn change_at(
+        &mut self,
+        version: ClusterVersion,
+        change: &AuthChange,
+    ) -> Result<(), ApiError> {
+        let was_enabled = self.is_enabled;
+        self.change(change)?;
+        if version >= ClusterVersion::FIFTH && was_enabled && !self.is_enabled {
+            self.end_tokens();
+        }
+        Ok(())
+    }
+
+    /// Replaces a [weak key](Auth::has_weak_key), and no other. If it `was_used`, that is a change of its own,
+    /// which ends all sessions with tokens.
+    pub(crate) fn replace_weak_key(&mut self, key: &[u8], was_used: bool) {
+        if self.has_weak_key() {
+            self.secret = key.to_vec();
+            self.revision += u64::from(was_used);
+            self.end_tokens();
+        }
+    }
+
+    /// Ends all tokens from before this revision, as a new password of root does.
+    fn end_tokens(&mut self) {
+        if let Some(root) = self.users.get_mut(ROOT) {
+            root.since = self.revision;
+        }
+        self.hash = self.hash_of_encoding();
+    }
+
     /// Applies a change of a user. Returns whether there was something to change.
     fn change_user(&mut self, change: &AuthChange) -> Result<bool, ApiError> {
         match change {
@@ -238,8 +290,8 @@ impl Auth {
                 user.password.clone_from(password);
                 user.since = since;
                 if name == ROOT && !password.is_empty() {
-                    // Ends all tokens, in case somebody has the former key from a backup. The salt
-                    // makes each hash unique.
+                    // Somebody may have the former key from a backup. From cluster version 5 on, the same
+                    // proposal has a random key to replace this one.
                     self.secret = password.clone().into_bytes();
                 }
             }

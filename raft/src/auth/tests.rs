@@ -206,3 +206,48 @@ fn the_encoding_comes_back() {
         assert!(Auth::decode(&bytes[..cut]).is_err(), "{cut}");
     }
 }
+
+#[test]
+fn each_end_of_all_tokens_spares_the_passwords_of_others() {
+    let endings: [fn(&mut Auth); 3] = [
+        |auth| {
+            let (name, password) = (text("root"), text("hash"));
+            auth.change(&AuthChange::ChangePassword { name, password })
+                .unwrap();
+            let revision = auth.revision();
+            auth.replace_weak_key(&[2; Auth::KEY_BYTES], false);
+            assert_eq!(auth.revision(), revision, "etcd counts one change");
+        },
+        |auth| {
+            auth.change_at(ClusterVersion::FIFTH, &AuthChange::Disable)
+                .unwrap()
+        },
+        |auth| auth.replace_weak_key(&[2; Auth::KEY_BYTES], true),
+    ];
+    for end in endings {
+        let mut auth = example();
+        let user = auth.user("u").unwrap();
+        let since = [user.since, Caller::BY_TOKEN | auth.tokens_since(user)];
+        let callers = since.map(|since| Caller {
+            name: text("u"),
+            since,
+        });
+        let are_known = |auth: &Auth| callers.each_ref().map(|it| auth.identify(it).is_ok());
+        assert_eq!(are_known(&auth), [true, true]);
+        end(&mut auth);
+        assert_eq!(are_known(&auth), [true, false]);
+        assert_eq!(auth.hash(), auth.hash_of_encoding());
+        let before = auth.clone();
+        auth.replace_weak_key(&[3; Auth::KEY_BYTES], true);
+        assert_eq!(auth, before, "only a weak key is replaced");
+    }
+}
+
+#[test]
+fn before_cluster_version_5_a_disable_changes_what_earlier_releases_change() {
+    let [mut earlier, mut held] = [example(), example()];
+    earlier.change(&AuthChange::Disable).unwrap();
+    held.change_at(ClusterVersion::FOURTH, &AuthChange::Disable)
+        .unwrap();
+    assert_eq!(held, earlier);
+}

@@ -215,6 +215,7 @@ impl<'a> ApplyBatch<'a> {
                     continue;
                 }
                 Err(_) if opcode == opcode::CLUSTER_VERSION => self.raise_version(body),
+                Err(_) if opcode == opcode::TOKEN_KEY => Ok(self.replace_key(body, &caller)),
                 Err(error) => Err(error),
             };
             self.count_operation(opcode, result.is_err());
@@ -253,9 +254,25 @@ impl<'a> ApplyBatch<'a> {
 
     fn change_auth(&mut self, change: &AuthChange) -> Result<CommandResponse, ApiError> {
         let mut auth = self.changed_auth.as_ref().unwrap_or(self.auth).clone();
-        auth.change(change)?;
+        auth.change_at(self.members().cluster_version(), change)?;
         self.changed_auth = Some(auth);
         Ok(CommandResponse::Auth)
+    }
+
+    /// Replaces a weak key for tokens. In the proposal of a client, it follows a new password of root, so
+    /// no token has the weak key yet. The node's own proposal replaces one from an earlier release.
+    fn replace_key(&mut self, key: &[u8], caller: &Option<Caller>) -> CommandResponse {
+        let known = self.changed_auth.as_ref().unwrap_or(self.auth);
+        if known.has_weak_key() {
+            let mut auth = known.clone();
+            auth.replace_weak_key(key, caller.is_none());
+            if caller.is_none() {
+                let line = "a random key signs tokens from now on, and all clients log in again";
+                self.notices.info(line.to_owned());
+            }
+            self.changed_auth = Some(auth);
+        }
+        CommandResponse::Auth
     }
 
     /// Applies a command if it fits into the quota.

@@ -14,6 +14,7 @@ use super::plan::Profile;
 use super::requests;
 use super::schedule::SECOND;
 use super::world::{Outcomes, World};
+use crate::auth::{Auth, ROOT};
 use crate::config::Joining;
 use crate::membership::change::Change;
 use crate::membership::identity;
@@ -187,6 +188,7 @@ impl World {
         let name = format!("r{}", self.rng.below(4));
         let change = match self.rng.below(4) {
             0 => AuthChange::DeleteRole { name },
+            1 if name.as_str() < "r2" => return self.replace_token_key(at),
             1 => AuthChange::Disable,
             2 => AuthChange::AddUser {
                 name,
@@ -197,6 +199,27 @@ impl World {
         if let Some(node) = self.node(at) {
             requests::propose(&node.handle, &Command::Auth(change), |_| {});
         }
+    }
+
+    /// Enables authentication with a weak key for tokens, and replaces that.
+    fn replace_token_key(&mut self, at: u64) {
+        let Some(node) = self.node(at) else {
+            return;
+        };
+        let root = || ROOT.to_owned();
+        let (name, password) = (root(), "hash".to_owned());
+        let (user, role) = (root(), root());
+        let secret = b"hash".to_vec();
+        for change in [
+            AuthChange::AddUser { name, password },
+            AuthChange::GrantRole { user, role },
+            AuthChange::Enable { secret },
+        ] {
+            requests::propose(&node.handle, &Command::Auth(change), |_| {});
+        }
+        let key = [at as u8; Auth::KEY_BYTES];
+        let replacement = Proposal::of_encoded(opcode::TOKEN_KEY, &key, Responder::new(drop));
+        node.handle.propose(replacement);
     }
 
     fn new_member(&mut self, is_learner: bool) -> membership::Member {

@@ -21,6 +21,13 @@ fn timeless<T, M>(answer: service::Answer<T>, message: fn(&ResponseHeader, T) ->
 pub async fn list_members(gate: &Gate, list: MemberListRequest) -> Answer<MemberListResponse> {
     let linearizable = list.linearizable;
     let list = protocol::MemberListRequest { linearizable };
+    let confirmed;
+    let gate = if linearizable {
+        confirmed = gate.with_leader().await?;
+        &confirmed
+    } else {
+        gate
+    };
     let service = gate.admit(&Request::MemberList(list)).await?;
     timeless(service.list_members(list).await, MemberListResponse::new)
 }

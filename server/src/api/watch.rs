@@ -26,7 +26,7 @@ use varve_protocol::{self as protocol, Request, WireError};
 use varve_types::{ApiError, EventRef};
 
 use super::leader::{dismissal, leader_lost};
-use super::{Failure, Out, Requests};
+use super::{Failure, Out, Requests, code};
 use crate::memory::Charge;
 use crate::metrics::{CODES, Kind, Kinds, add, subtract};
 use crate::service::{Gate, Service, WatchCursor};
@@ -67,7 +67,11 @@ pub async fn watch(
         ready: Arc::default(),
         next_id: 0,
     };
-    let Err(failure) = stream.serve(gate, requests).await;
+    let Err(mut failure) = stream.serve(gate, requests).await;
+    if failure.code == ApiError::InvalidAuthToken.grpc_code() {
+        // Only after this code do etcd's clients open another stream, for which they log in again.
+        failure.code = code::UNAVAILABLE;
+    }
     for (id, open) in std::mem::take(&mut stream.watches) {
         stream.report_end(id, &open).await?;
     }
@@ -259,7 +263,14 @@ impl WatchCall<'_> {
             Err(error) if error.api() == Some(ApiError::NoLeader) => {
                 Err(dismissal(self.service).into())
             }
-            Err(error) if error.api() == Some(ApiError::Stopped) => Err(error),
+            Err(error)
+                if matches!(
+                    error.api(),
+                    Some(ApiError::Stopped | ApiError::InvalidAuthToken)
+                ) =>
+            {
+                Err(error)
+            }
             Err(error) => {
                 let is_resumable = error.api() != Some(ApiError::Compacted);
                 if let Some(open) = self.watches.remove(&id).filter(|_| is_resumable) {

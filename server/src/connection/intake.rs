@@ -217,7 +217,7 @@ impl Connection {
             && noted.elapsed() > TOKEN_USE_INTERVAL
         {
             *noted = Instant::now();
-            (self.service.login.tokens).note_use(&self.service.node.auth(), token);
+            self.service.note_use(token);
         }
     }
 }

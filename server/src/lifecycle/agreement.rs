@@ -1,4 +1,4 @@
-//! The members agree on the cluster version and on the quota.
+//! The members agree on the cluster version, on the quota, and on a random key for tokens.
 //!
 //! Each member proposes a rise of the version when all can follow. The leader proposes the quota that
 //! keeps the most history, so the flags of one member never remove history that the others keep.
@@ -11,10 +11,11 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 use varve_client::Backoff;
-use varve_raft::{Member, Membership};
+use varve_raft::{Auth, Member, Membership};
 use varve_types::{ClusterVersion, Command, Quota, opcode};
 
 use crate::log_limit::LogLimit;
+use crate::login::random_bytes;
 use crate::members::{Features, Wishes, peer_client};
 use crate::service::{Guarded, Service, ask, propose_own};
 use crate::tuning::{AGREEMENT_BACKOFF_MAX, AGREEMENT_BACKOFF_MIN, MAINTENANCE_WARNING_INTERVAL};
@@ -43,7 +44,7 @@ pub(super) async fn ask_members(service: &Service) -> Option<Answers> {
         .then_some(answers)
 }
 
-/// Raises the version, and sets the quota while this member leads.
+/// Raises the version, and sets the quota and the key while this member leads.
 pub(super) async fn run(service: Arc<Service>) {
     let node = &service.node;
     let warnings = LogLimit::new(MAINTENANCE_WARNING_INTERVAL);
@@ -52,6 +53,7 @@ pub(super) async fn run(service: Arc<Service>) {
             node.status().leader,
             node.members(),
             node.auth().allowed_version(),
+            node.auth().has_weak_key(),
         )
     };
     let disconnects = || service.metrics.peers.total(|peer| &peer.disconnects);
@@ -60,7 +62,7 @@ pub(super) async fn run(service: Arc<Service>) {
     let mut agreed_at = None;
     loop {
         let seen = situation();
-        let (leader, members, allowed) = &seen;
+        let (leader, members, allowed, _) = &seen;
         let leads = *leader == service.identity.member_id;
         let may_rise = members.cluster_version() < *allowed;
         let lost = disconnects();
@@ -93,6 +95,7 @@ async fn agree(
     let mut obstacle = raise_version(service, &answers, allowed).await;
     if leads {
         obstacle = obstacle.or(set_quota(service, &answers).await);
+        obstacle = replace_weak_key(service).await.err().or(obstacle);
     }
     let answered = answers
         .iter()
@@ -127,6 +130,17 @@ async fn raise_version(
             version.max(current)
         )
     })
+}
+
+/// Replaces a key for tokens that is the hash of a password, once all members can follow.
+async fn replace_weak_key(service: &Service) -> Result<(), String> {
+    let node = &service.node;
+    if !node.auth().has_weak_key() || node.members().cluster_version() < ClusterVersion::FIFTH {
+        return Ok(());
+    }
+    let key = random_bytes(Auth::KEY_BYTES)?;
+    let replaced = propose_own(node, opcode::TOKEN_KEY, &key).await;
+    replaced.map_err(|error| format!("cannot replace the key for tokens yet: {error}"))
 }
 
 /// Proposes the quota of all members, unless it is set. Returns why it is not this member's own.

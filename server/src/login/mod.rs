@@ -14,7 +14,7 @@ use varve_types::Caller;
 use self::passwords::Passwords;
 pub(crate) use self::passwords::is_hash;
 use self::tokens::Tokens;
-pub(crate) use self::tokens::{TokenRefusal, is_sealed_by};
+pub(crate) use self::tokens::{TokenRefusal, TokenScope, is_sealed_by};
 use crate::config::{Config, MAX_USER_BYTES};
 
 /// The passwords and tokens of a node.

@@ -1,5 +1,6 @@
-//! Passwords and their hashes. Computing one takes tens of milliseconds on purpose, so a few threads
-//! with low priority do it, and requests do not wait for them.
+//! Passwords and their hashes. Computing one takes tens of milliseconds on purpose, so one or two threads
+//! of their own do it, and requests do not wait for them. They have the usual priority: with a lower one, other
+//! programs of a busy host would starve logins.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -15,8 +16,6 @@ use super::random_bytes;
 
 /// Most passwords that wait. Further logins are refused.
 const MAX_WAITING: usize = 4096;
-/// The threads run only while the node's other threads leave them time.
-const NICENESS: i32 = 10;
 /// bcrypt uses no more bytes.
 const MAX_BYTES: usize = 72;
 /// Most correct passwords that are remembered.
@@ -131,8 +130,6 @@ pub(crate) fn is_hash(hash: &str) -> bool {
 }
 
 fn run(jobs: &Mutex<Receiver<Job>>) {
-    // Without it, logins only compete more with requests.
-    let _ = rustix::process::nice(NICENESS);
     loop {
         let next = jobs.lock().recv();
         match next {

@@ -1,7 +1,13 @@
 //! Tokens that prove who a client is.
 //!
-//! A simple token is base64 of `[32 bytes HMAC-SHA256 of the rest][u64 since][u64 issued][user]`. Its key
-//! is part of the users and roles, so all members accept it. It ends when it was not used for a while.
+//! Each token names a user and a revision of users and roles. A simple one is base64 of
+//! `[32 bytes HMAC-SHA256][u64 revision][u64 issued][user]`. Its key is part of the users and roles, so all
+//! members accept it. It ends when it was not used for a while.
+//!
+//! | cluster version | the revision of a simple token | its HMAC covers |
+//! |---|---|---|
+//! | from 5 on | that of the login, plus [`Caller::BY_TOKEN`] | the rest and the cluster id, as a restored cluster has the same key |
+//! | before | that of the user's password | the rest |
 //!
 //! A token that is too old by this member's clock is valid if the members' [`Uses`] say so. They count
 //! from its issue and compare no clocks.
@@ -14,7 +20,7 @@ use ring::hmac;
 use varve_client::boot_clock;
 use varve_protocol::WireError;
 use varve_raft::{Auth, wall_clock};
-use varve_types::{ApiError, Caller};
+use varve_types::{ApiError, Caller, ClusterVersion};
 
 use super::jwt::Jwt;
 use super::uses::Uses;
@@ -23,6 +29,24 @@ use crate::log_limit::LogLimit;
 use crate::tuning::ENDED_TOKEN_LOG_INTERVAL;
 
 const MAC_BYTES: usize = 32;
+
+/// The state in which a member issues or checks a token.
+#[derive(Clone, Copy)]
+pub(crate) struct TokenScope<'a> {
+    pub(crate) auth: &'a Auth,
+    pub(crate) cluster_id: u64,
+    pub(crate) version: ClusterVersion,
+    /// Whether `auth` has each change that was acknowledged before the token arrived.
+    pub(crate) is_confirmed: bool,
+}
+
+/// The content of a simple token.
+#[derive(Debug, PartialEq)]
+struct SimpleToken {
+    name: String,
+    revision: u64,
+    issued: i64,
+}
 
 /// Issues tokens and verifies them.
 pub(crate) struct Tokens {
@@ -52,48 +76,101 @@ impl Tokens {
         })
     }
 
-    /// Returns a token for a user.
-    pub(crate) fn issue(&self, auth: &Auth, caller: &Caller) -> Result<String, WireError> {
-        let Some(jwt) = &self.jwt else {
-            let (token, mac) = seal(auth.secret(), caller, (self.clock)());
-            self.uses.note_issue(&mac, boot_clock());
-            return Ok(token);
+    /// Returns a token for a user whose password was right, and its session. Fails if the password has
+    /// changed since.
+    pub(crate) fn issue(
+        &self,
+        scope: TokenScope<'_>,
+        caller: &Caller,
+    ) -> Result<(Caller, String), WireError> {
+        let auth = scope.auth;
+        let user = auth.identify(caller).map_err(|_| ApiError::AuthFailed)?;
+        let name = caller.name.clone();
+        let session = Caller {
+            name: name.clone(),
+            since: Caller::BY_TOKEN | auth.tokens_since(user),
         };
-        // The password may have changed since it was checked, so not the newest revision.
-        let token = jwt.issue(&caller.name, caller.since, (self.clock)())?;
-        self.uses.note_issue(token.as_bytes(), boot_clock());
-        Ok(token)
+        let issued = (self.clock)();
+        if let Some(jwt) = &self.jwt {
+            let token = jwt.issue(&name, auth.revision(), issued)?;
+            self.uses.note_issue(token.as_bytes(), boot_clock());
+            return Ok((session, token));
+        }
+        let revision = if scope.version >= ClusterVersion::FIFTH {
+            Caller::BY_TOKEN | auth.revision()
+        } else {
+            user.since
+        };
+        let content = SimpleToken {
+            name,
+            revision,
+            issued,
+        };
+        let (token, mac) = content.seal(auth.secret(), scope.cluster_id);
+        self.uses.note_issue(&mac, boot_clock());
+        Ok((session, token))
     }
 
-    /// Returns the user that a token names.
-    pub(crate) fn open(&self, auth: &Auth, token: &str) -> Result<Caller, TokenRefusal> {
+    /// Returns the session of a token, if it is valid in a state at least as new as the one that it names.
+    pub(crate) fn open(&self, scope: TokenScope<'_>, token: &str) -> Result<Caller, TokenRefusal> {
+        let auth = scope.auth;
         let invalid = || TokenRefusal::Invalid(ApiError::InvalidAuthToken);
-        let Some(jwt) = &self.jwt else {
-            let (mac, caller, issued) = open(auth.secret(), token).ok_or_else(invalid)?;
-            let age = (self.clock)().saturating_sub(issued);
-            return if self.uses.note(&mac, age, boot_clock()) {
-                Ok(caller)
-            } else {
-                Err(TokenRefusal::Ended(caller.name))
-            };
+        let (name, revision, is_of_login) = match &self.jwt {
+            Some(jwt) => self.open_jwt(jwt, scope, token)?,
+            None => self.open_simple(scope, token)?,
         };
-        let (name, revision, end) = jwt.open(token).ok_or_else(invalid)?;
+        // As in etcd, others may issue JSON Web Tokens for a revision that is yet to come.
+        if revision > auth.revision() && !(scope.is_confirmed && self.jwt.is_some()) {
+            return Err(invalid());
+        }
+        let user = auth.user(&name).ok_or_else(invalid)?;
+        let since = auth.tokens_since(user);
+        if revision >= if is_of_login { since } else { user.since } {
+            let since = Caller::BY_TOKEN | since;
+            return Ok(Caller { name, since });
+        }
+        Err(match self.jwt {
+            Some(_) => TokenRefusal::Invalid(ApiError::AuthRevisionOld),
+            None => invalid(),
+        })
+    }
+
+    /// Returns user and revision of a genuine token in time, and whether that is the revision of its login.
+    fn open_simple(
+        &self,
+        scope: TokenScope<'_>,
+        token: &str,
+    ) -> Result<(String, u64, bool), TokenRefusal> {
+        let opened = SimpleToken::open(scope.auth.secret(), scope.cluster_id, token);
+        let (content, mac) = opened.ok_or(TokenRefusal::Invalid(ApiError::InvalidAuthToken))?;
+        let age = (self.clock)().saturating_sub(content.issued);
+        if !self.uses.note(&mac, age, boot_clock()) {
+            return Err(TokenRefusal::Ended(content.name));
+        }
+        let revision = content.revision & !Caller::BY_TOKEN;
+        Ok((content.name, revision, revision != content.revision))
+    }
+
+    /// Does the same for a JSON Web Token. Earlier releases give it the revision of the user's password.
+    fn open_jwt(
+        &self,
+        jwt: &Jwt,
+        scope: TokenScope<'_>,
+        token: &str,
+    ) -> Result<(String, u64, bool), TokenRefusal> {
+        let opened = jwt.open(token);
+        let (name, revision, end) =
+            opened.ok_or(TokenRefusal::Invalid(ApiError::InvalidAuthToken))?;
         if end <= (self.clock)() && !self.uses.has(token.as_bytes(), boot_clock()) {
             return Err(TokenRefusal::Ended(name));
         }
-        let since = auth.user(&name).ok_or_else(invalid)?.since;
-        if since <= revision {
-            Ok(Caller { name, since })
-        } else {
-            // The password has changed since.
-            Err(TokenRefusal::Invalid(ApiError::AuthRevisionOld))
-        }
+        Ok((name, revision, scope.version >= ClusterVersion::FIFTH))
     }
 
     /// Lets a valid token live on, unless it is of a kind that has a fixed end.
-    pub(crate) fn note_use(&self, auth: &Auth, token: &str) {
+    pub(crate) fn note_use(&self, scope: TokenScope<'_>, token: &str) {
         if self.jwt.is_none() {
-            let _ = self.open(auth, token);
+            let _ = self.open_simple(scope, token);
         }
     }
 
@@ -123,66 +200,149 @@ pub(crate) enum TokenRefusal {
 }
 
 /// Returns whether this is a simple token under the newest key, also if it has ended.
-pub(crate) fn is_sealed_by(auth: &Auth, token: &str) -> bool {
-    open(auth.secret(), token).is_some()
+pub(crate) fn is_sealed_by(auth: &Auth, cluster_id: u64, token: &str) -> bool {
+    SimpleToken::open(auth.secret(), cluster_id, token).is_some()
 }
 
-/// Returns a token and its code.
-fn seal(secret: &[u8], caller: &Caller, issued: i64) -> (String, [u8; MAC_BYTES]) {
-    let mut token = vec![0; MAC_BYTES];
-    token.extend_from_slice(&caller.since.to_le_bytes());
-    token.extend_from_slice(&issued.to_le_bytes());
-    token.extend_from_slice(caller.name.as_bytes());
-    let key = hmac::Key::new(hmac::HMAC_SHA256, secret);
-    let mut mac = [0; MAC_BYTES];
-    mac.copy_from_slice(hmac::sign(&key, &token[MAC_BYTES..]).as_ref());
-    token[..MAC_BYTES].copy_from_slice(&mac);
-    (URL_SAFE_NO_PAD.encode(token), mac)
-}
+impl SimpleToken {
+    /// Returns the token and its code.
+    fn seal(&self, secret: &[u8], cluster_id: u64) -> (String, [u8; MAC_BYTES]) {
+        let mut token = vec![0; MAC_BYTES];
+        token.extend_from_slice(&self.revision.to_le_bytes());
+        token.extend_from_slice(&self.issued.to_le_bytes());
+        token.extend_from_slice(self.name.as_bytes());
+        let length = token.len();
+        self.append_cluster(cluster_id, &mut token);
+        let key = hmac::Key::new(hmac::HMAC_SHA256, secret);
+        let mut mac = [0; MAC_BYTES];
+        mac.copy_from_slice(hmac::sign(&key, &token[MAC_BYTES..]).as_ref());
+        token[..MAC_BYTES].copy_from_slice(&mac);
+        (URL_SAFE_NO_PAD.encode(&token[..length]), mac)
+    }
 
-/// Returns the code of a genuine token, its user, and the time of issue.
-fn open(secret: &[u8], token: &str) -> Option<([u8; MAC_BYTES], Caller, i64)> {
-    let token = URL_SAFE_NO_PAD.decode(token).ok()?;
-    let (mac, rest) = token.split_first_chunk::<MAC_BYTES>()?;
-    let key = hmac::Key::new(hmac::HMAC_SHA256, secret);
-    hmac::verify(&key, rest, mac).ok()?;
-    let (since, rest) = rest.split_first_chunk()?;
-    let (issued, name) = rest.split_first_chunk()?;
-    let caller = Caller {
-        name: String::from_utf8(name.to_vec()).ok()?,
-        since: u64::from_le_bytes(*since),
-    };
-    Some((*mac, caller, i64::from_le_bytes(*issued)))
+    /// Returns the content of a genuine token, and its code.
+    fn open(secret: &[u8], cluster_id: u64, token: &str) -> Option<(Self, [u8; MAC_BYTES])> {
+        let mut bytes = Vec::with_capacity(token.len() + size_of::<u64>());
+        URL_SAFE_NO_PAD.decode_vec(token, &mut bytes).ok()?;
+        let (&mac, rest) = bytes.split_first_chunk::<MAC_BYTES>()?;
+        let (revision, rest) = rest.split_first_chunk()?;
+        let (issued, name) = rest.split_first_chunk()?;
+        let content = Self {
+            name: String::from_utf8(name.to_vec()).ok()?,
+            revision: u64::from_le_bytes(*revision),
+            issued: i64::from_le_bytes(*issued),
+        };
+        content.append_cluster(cluster_id, &mut bytes);
+        let key = hmac::Key::new(hmac::HMAC_SHA256, secret);
+        hmac::verify(&key, &bytes[MAC_BYTES..], &mac).ok()?;
+        Some((content, mac))
+    }
+
+    fn append_cluster(&self, cluster_id: u64, signed: &mut Vec<u8>) {
+        if self.revision & Caller::BY_TOKEN != 0 {
+            signed.extend_from_slice(&cluster_id.to_le_bytes());
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use std::path::Path;
 
+    use varve_types::AuthChange;
+
     use super::*;
     use crate::config::JwtOptions;
 
-    #[test]
-    fn a_member_whose_clock_is_ahead_believes_the_issuer() {
+    fn kinds() -> [Config; 2] {
         let jwt = AuthToken::Jwt(JwtOptions {
             public_key: None,
             private_key: Some(Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/keys/secret")),
             method: "HS256".to_owned(),
             ttl: Duration::from_secs(300),
         });
-        for kind in [AuthToken::Simple, jwt] {
+        [AuthToken::Simple, jwt].map(|auth_token| {
             let mut config = Config::default();
-            config.auth_token = kind;
+            config.auth_token = auth_token;
             config.auth_token_ttl = Duration::from_secs(300);
-            let auth = Auth::default();
-            let name = "joe".to_owned();
-            let caller = Caller { name, since: 7 };
+            config
+        })
+    }
+
+    /// Returns the users joe and root, who were added in this order, and joe with his password.
+    fn users() -> (Auth, Caller) {
+        let mut auth = Auth::default();
+        for name in ["joe", "root"].map(str::to_owned) {
+            let password = String::new();
+            auth.change(&AuthChange::AddUser { name, password })
+                .unwrap();
+        }
+        let name = "joe".to_owned();
+        (auth, Caller { name, since: 2 })
+    }
+
+    fn scope(auth: &Auth) -> TokenScope<'_> {
+        TokenScope {
+            auth,
+            cluster_id: 1,
+            version: ClusterVersion::NEWEST,
+            is_confirmed: false,
+        }
+    }
+
+    #[test]
+    fn a_token_counts_from_the_state_of_its_login_until_root_has_a_new_password() {
+        let (before, joe) = users();
+        let mut at_login = before.clone();
+        let name = "role".to_owned();
+        at_login.change(&AuthChange::AddRole { name }).unwrap();
+        let mut after = at_login.clone();
+        let (name, password) = ("root".to_owned(), String::new());
+        after
+            .change(&AuthChange::ChangePassword { name, password })
+            .unwrap();
+        for config in kinds() {
+            let tokens = Tokens::new(&config).unwrap();
+            let (session, token) = tokens.issue(scope(&at_login), &joe).unwrap();
+            let opened = [&before, &at_login, &after].map(|it| tokens.open(scope(it), &token).ok());
+            assert_eq!(opened, [None, Some(session.clone()), None]);
+            assert!(at_login.identify(&session).is_ok() && after.identify(&session).is_err());
+            assert!(after.identify(&joe).is_ok(), "his password still counts");
+        }
+    }
+
+    #[test]
+    fn tokens_of_earlier_releases_count() {
+        let (auth, joe) = users();
+        let fourth = TokenScope {
+            version: ClusterVersion::FOURTH,
+            ..scope(&auth)
+        };
+        let [simple, jwt] = kinds().map(|config| Tokens::new(&config).unwrap());
+        let (_, token) = simple.issue(fourth, &joe).unwrap();
+        let bytes = URL_SAFE_NO_PAD.decode(&token).unwrap();
+        let (mac, rest) = bytes.split_at(MAC_BYTES);
+        hmac::verify(&hmac::Key::new(hmac::HMAC_SHA256, b""), rest, mac).unwrap();
+        assert!(rest.starts_with(&joe.since.to_le_bytes()));
+        assert!(simple.open(scope(&auth), &token).is_ok());
+        let token = jwt
+            .jwt
+            .as_ref()
+            .unwrap()
+            .issue("joe", joe.since, wall_clock());
+        assert!(jwt.open(fourth, &token.unwrap()).is_ok());
+    }
+
+    #[test]
+    fn a_member_whose_clock_is_ahead_believes_the_issuer() {
+        let (auth, joe) = users();
+        for config in kinds() {
             let issuer = Tokens::new(&config).unwrap();
-            let token = issuer.issue(&auth, &caller).unwrap();
+            let (_, token) = issuer.issue(scope(&auth), &joe).unwrap();
             let mut ahead = Tokens::new(&config).unwrap();
             ahead.clock = || wall_clock() + 600;
             let has_ended =
-                |at: &Tokens| matches!(at.open(&auth, &token), Err(TokenRefusal::Ended(_)));
+                |at: &Tokens| matches!(at.open(scope(&auth), &token), Err(TokenRefusal::Ended(_)));
             assert!(has_ended(&ahead) && !has_ended(&issuer));
             let list = issuer.uses.list(boot_clock());
             for (age, expected) in [(300, true), (0, false)] {
@@ -196,14 +356,16 @@ mod tests {
 
     #[test]
     fn only_genuine_tokens_are_opened() {
-        let caller = Caller {
+        let content = SimpleToken {
             name: "joe".to_owned(),
-            since: 7,
+            revision: Caller::BY_TOKEN | 7,
+            issued: 9,
         };
-        let (token, _) = seal(b"secret", &caller, 9);
-        let (_, found, issued) = open(b"secret", &token).unwrap();
-        assert_eq!((found, issued), (caller, 9));
+        let (token, mac) = content.seal(b"secret", 1);
+        let open = |secret: &[u8], token: &str| SimpleToken::open(secret, 1, token);
+        assert_eq!(open(b"secret", &token), Some((content, mac)));
         assert_eq!(open(b"other", &token), None);
+        assert_eq!(SimpleToken::open(b"secret", 2, &token), None);
         for place in 0..token.len() {
             let other = if &token[place..=place] == "A" {
                 "B"

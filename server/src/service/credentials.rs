@@ -1,15 +1,27 @@
 //! Finds out which client sends a request.
+//!
+//! Invariant: a credential is checked against users and roles at least as new as the state that it names.
+//!
+//! | credential | names | so a member |
+//! |---|---|---|
+//! | a token | the revision of its login | catches up if it is behind that revision |
+//! | a password | the present | catches up first, unless the check is [local](PasswordCheck::Local) |
+//! | a certificate | no state | goes by the one that it has |
+//!
+//! The result is a [`Caller`]. [`Auth::identify`] checks that again in each later state: for each entry of
+//! the log, for each view that a read gets, and in each stream after a change.
 
 use std::sync::Arc;
 
 use varve_etcd_api::json::from_base64;
 use varve_protocol::{AuthenticateRequest, Request, WireError};
+use varve_raft::Auth;
 use varve_types::{ApiError, Caller};
 
 use super::peer::Peer;
 use super::{Gate, Guarded, Service};
 use crate::audit::Origin;
-use crate::login::is_sealed_by;
+use crate::login::{TokenRefusal, TokenScope, caller_without_password, is_sealed_by};
 
 /// The words of a client about itself.
 #[derive(Debug, PartialEq, Eq)]
@@ -22,6 +34,16 @@ pub enum Credentials {
     Password(String, String),
     /// Neither.
     Malformed,
+}
+
+/// The users and roles by which a password is accepted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum PasswordCheck {
+    /// Those with each acknowledged change.
+    Confirmed,
+    /// Those of this member, so that it needs no leader: for `/v2` as in etcd, and for the status and the
+    /// member list. None of them gives a token.
+    Local,
 }
 
 impl Credentials {
@@ -53,7 +75,9 @@ impl Credentials {
         let may_be_ahead = match self {
             _ if auth.is_enabled() => false,
             // Each `auth enable` makes a new key, so a token under the known one is left over.
-            Self::Token(token) => !token.is_empty() && !is_sealed_by(&auth, token),
+            Self::Token(token) => {
+                !token.is_empty() && !is_sealed_by(&auth, service.identity.cluster_id, token)
+            }
             Self::Password(..) => true,
             Self::None | Self::Malformed => false,
         };
@@ -64,7 +88,11 @@ impl Credentials {
 
     /// Returns the user that they name, or `None` if they do not count. Fails if the client is not who
     /// it says, and records that as a failed login.
-    pub(super) async fn caller(&self, service: &Guarded) -> Result<Option<Caller>, WireError> {
+    pub(super) async fn caller(
+        &self,
+        service: &Guarded,
+        check: PasswordCheck,
+    ) -> Result<Option<Caller>, WireError> {
         if *self == Self::None {
             return Ok(None);
         }
@@ -76,7 +104,14 @@ impl Credentials {
             // While nobody is checked, tokens mean nothing, as in etcd.
             _ if !service.node.auth().is_enabled() => return Ok(None),
             Self::Token(token) => ("", service.user_of(token).await),
-            Self::Password(name, password) => (&**name, service.user_with(name, password).await),
+            Self::Password(name, password) => {
+                if check == PasswordCheck::Local
+                    && let Some(caller) = service.known_user_with(name, password)
+                {
+                    return Ok(Some(caller));
+                }
+                (&**name, service.user_with(name, password).await)
+            }
             _ => ("", Err(ApiError::InvalidAuthToken.into())),
         };
         if let (Err(error), Some(log)) = (&caller, &service.audit) {
@@ -93,14 +128,88 @@ impl Credentials {
         caller.map(Some)
     }
 
-    /// Returns the gate for the client. Without credentials, it is `user`. Fails if it is not who it
-    /// says.
+    /// Returns the gate for a client of `/v2`. Without credentials, it is `user`. Fails if it is not who
+    /// it says.
     pub async fn gate(
         self,
         service: &Arc<Service>,
         peer: &Peer,
         user: Option<&str>,
     ) -> Result<Gate, WireError> {
-        Gate::open(&Guarded::for_peer(service, peer), None, self, user).await
+        self.await_enabling(service).await;
+        let connection = Guarded::for_peer(service, peer);
+        let named = self.caller(&connection, PasswordCheck::Local).await?;
+        let caller = named.unwrap_or_else(|| caller_without_password(user));
+        Ok(Gate::new(connection.for_user(caller)))
+    }
+}
+
+impl Service {
+    /// Returns the user with this password, by users and roles with each acknowledged change.
+    pub(super) async fn user_with(&self, name: &str, password: &str) -> Result<Caller, WireError> {
+        self.confirm_rights().await?;
+        let auth = self.node.auth();
+        if !auth.is_enabled() {
+            return Err(ApiError::AuthNotEnabled.into());
+        }
+        let caller = by_password(&auth, name);
+        let hash = auth.user(name).map(|user| &*user.password);
+        let passwords = &self.login.passwords;
+        if passwords.is_known(&caller, password)
+            || passwords.verify(&caller, hash, password).await?
+        {
+            return Ok(caller);
+        }
+        Err(ApiError::AuthFailed.into())
+    }
+
+    /// Returns the user if this member has verified the password before, and knows of no newer one.
+    fn known_user_with(&self, name: &str, password: &str) -> Option<Caller> {
+        let caller = by_password(&self.node.auth(), name);
+        let is_known = self.login.passwords.is_known(&caller, password);
+        is_known.then_some(caller)
+    }
+
+    /// Returns the user that a token names.
+    pub(super) async fn user_of(&self, token: &str) -> Result<Caller, WireError> {
+        let tokens = &self.login.tokens;
+        let open =
+            |is_confirmed| tokens.open(self.token_scope(&self.node.auth(), is_confirmed), token);
+        if let Ok(caller) = open(false) {
+            return Ok(caller);
+        }
+        // This member may lag behind the one that issued the token.
+        self.confirm_rights().await?;
+        let has_ended = || matches!(open(true), Err(TokenRefusal::Ended(_)));
+        if has_ended() {
+            // Another member may have seen it later, or have issued it by a clock that is behind.
+            self.learn_uses(|| !has_ended()).await;
+        }
+        Ok(open(true).map_err(|refusal| tokens.refuse(refusal))?)
+    }
+
+    /// Lets a valid token live on.
+    pub(crate) fn note_use(&self, token: &str) {
+        let auth = self.node.auth();
+        self.login
+            .tokens
+            .note_use(self.token_scope(&auth, false), token);
+    }
+
+    pub(super) fn token_scope<'a>(&self, auth: &'a Auth, is_confirmed: bool) -> TokenScope<'a> {
+        TokenScope {
+            auth,
+            cluster_id: self.identity.cluster_id,
+            version: self.node.members().cluster_version(),
+            is_confirmed,
+        }
+    }
+}
+
+/// Returns a user who knows the password that it has in `auth`.
+fn by_password(auth: &Auth, name: &str) -> Caller {
+    Caller {
+        name: name.to_owned(),
+        since: auth.user(name).map_or(0, |user| user.since),
     }
 }

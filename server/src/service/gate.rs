@@ -17,6 +17,7 @@ use varve_protocol::{AuthenticateRequest, AuthenticateResponse, Request, WireErr
 use varve_raft::{ReadView, Stages};
 use varve_types::Command;
 
+use super::credentials::PasswordCheck;
 use super::{BatchedWrite, Credentials, GivesUp, Guarded, Needs, Service, Session, WriteOutcome};
 use crate::audit::{Origin, Pending};
 use crate::login::caller_without_password;
@@ -63,18 +64,21 @@ impl Gate {
         credentials: Credentials,
         user: Option<&str>,
     ) -> Result<Self, WireError> {
-        let never_waits = matches!(
-            method,
-            Some(Method::Authenticate | Method::Status | Method::MemberList)
-        );
-        if credentials != Credentials::None && !never_waits {
+        let is_about_members = matches!(method, Some(Method::Status | Method::MemberList));
+        let never_waits = is_about_members || method == Some(Method::Authenticate);
+        if credentials != Credentials::None && !never_waits && connection.auth().is_none() {
             Box::pin(credentials.await_enabling(connection)).await;
         }
+        let check = if is_about_members {
+            PasswordCheck::Local
+        } else {
+            PasswordCheck::Confirmed
+        };
         let named = match method {
             // A login needs no other one, and each watch of a stream is refused on its own.
             Some(Method::Authenticate | Method::Watch) => None,
             _ if credentials == Credentials::None => None,
-            _ => Box::pin(credentials.caller(connection)).await?,
+            _ => Box::pin(credentials.caller(connection, check)).await?,
         };
         let caller = named.unwrap_or_else(|| caller_without_password(user));
         Ok(Self {
@@ -86,12 +90,19 @@ impl Gate {
     /// Returns the gate for a further message of a stream, which counts as a use of its token. Fails
     /// if the credentials have ended.
     pub(crate) async fn again(&self) -> Result<Self, WireError> {
+        let check = PasswordCheck::Confirmed;
         Ok(Self::new(
-            match self.credentials.caller(&self.service).await? {
+            match self.credentials.caller(&self.service, check).await? {
                 Some(caller) => self.service.for_user(caller),
                 None => self.service.clone(),
             },
         ))
+    }
+
+    /// Does the same for a request that waits for the leader, although its method need not.
+    pub(crate) async fn with_leader(&self) -> Result<Self, WireError> {
+        self.credentials.await_enabling(&self.service).await;
+        self.again().await
     }
 
     /// Returns the node for work that is admitted already, or that needs no permission.

@@ -13,7 +13,7 @@ use std::time::Duration;
 use varve_engine::mvcc::View;
 use varve_protocol::WireError;
 use varve_raft::{Auth, Proposal, Replies, Responder};
-use varve_types::{ApiError, Caller, Check, Command, push_command};
+use varve_types::{ApiError, Caller, Check, ClusterVersion, Command, push_command};
 
 use super::{Peer, Service, ask, encoded, random_id};
 use crate::audit::Origin;
@@ -34,6 +34,8 @@ struct GuardedClient {
     caller: Option<Caller>,
     /// The command that begins each of its proposals.
     command: Vec<u8>,
+    /// The same for a session with a token, until the cluster has version 5.
+    former_command: Option<Vec<u8>>,
     /// Names its connection. In an overload, the connections take turns.
     connection: u64,
     origin: Arc<Origin>,
@@ -54,16 +56,16 @@ impl Guarded {
         connection: u64,
         mut origin: Origin,
     ) -> Self {
-        let mut command = Vec::new();
-        if let Some(caller) = caller.clone() {
+        if let Some(caller) = &caller {
             origin.user.clone_from(&caller.name);
-            let sender = Command::Caller(caller);
-            push_command(&mut command, sender.opcode(), &encoded(&sender));
         }
+        let command = caller.clone().map(command_of).unwrap_or_default();
+        let former = caller.as_ref().and_then(|it| former_caller(service, it));
         Self(Arc::new(GuardedClient {
             service: Arc::clone(service),
             caller,
             command,
+            former_command: former.map(command_of),
             connection,
             origin: Arc::new(origin),
         }))
@@ -111,7 +113,10 @@ impl Guarded {
 
     /// Returns the encoded command with which each proposal must begin. The node's own have none.
     pub(super) fn sender(&self) -> &[u8] {
-        &self.0.command
+        match &self.0.former_command {
+            Some(former) if !knows_tokens(self) => former,
+            _ => &self.0.command,
+        }
     }
 
     /// Proposes `count` commands behind their sender. Those of a client wait for their turn, and are
@@ -198,6 +203,29 @@ impl Guarded {
         }
         self.check(auth.as_deref(), &self.node.view(), needs)
     }
+}
+
+fn command_of(caller: Caller) -> Vec<u8> {
+    let sender = Command::Caller(caller);
+    let mut command = Vec::new();
+    push_command(&mut command, sender.opcode(), &encoded(&sender));
+    command
+}
+
+/// Returns whether all members understand [`Caller::BY_TOKEN`].
+fn knows_tokens(service: &Service) -> bool {
+    service.node.members().cluster_version() >= ClusterVersion::FIFTH
+}
+
+/// Returns a session with a token as earlier releases know it, if the cluster may have some. One that has
+/// ended needs no other form, because all releases refuse it.
+fn former_caller(service: &Service, caller: &Caller) -> Option<Caller> {
+    if caller.since & Caller::BY_TOKEN == 0 || knows_tokens(service) {
+        return None;
+    }
+    let since = service.node.auth().identify(caller).ok()?.since;
+    let name = caller.name.clone();
+    Some(Caller { name, since })
 }
 
 fn revision_of(auth: Option<&Auth>) -> u64 {

@@ -4,64 +4,16 @@ use varve_protocol::{
     AuthStatusResponse, AuthenticateRequest, AuthenticateResponse, Empty, ErrorCode, NameRequest,
     NamesResponse, Request, RoleResponse, WireError,
 };
-use varve_raft::Auth;
-use varve_types::{ApiError, AuthChange, Caller, Command, MAX_LONG_KEY_BYTES};
+use varve_raft::{Auth, ROOT};
+use varve_types::{
+    ApiError, AuthChange, Caller, ClusterVersion, Command, MAX_LONG_KEY_BYTES, opcode,
+};
 
 use super::{Answer, Credentials, Guarded, Service};
 use crate::config::MAX_USER_BYTES;
-use crate::login::{TokenRefusal, random_bytes};
-
-/// Length of the key that signs tokens.
-const SECRET_BYTES: usize = 32;
+use crate::login::random_bytes;
 
 impl Service {
-    /// Returns the user with this password.
-    pub(crate) async fn user_with(&self, name: &str, password: &str) -> Result<Caller, WireError> {
-        let caller = |auth: &Auth| {
-            let since = auth.user(name).map_or(0, |user| user.since);
-            let name = name.to_owned();
-            Caller { name, since }
-        };
-        let auth = self.node.auth();
-        let passwords = &self.login.passwords;
-        if auth.is_enabled() && passwords.is_known(&caller(&auth), password) {
-            return Ok(caller(&auth));
-        }
-        // The user may have got the password through another member.
-        self.confirm_rights().await?;
-        let auth = self.node.auth();
-        if !auth.is_enabled() {
-            return Err(ApiError::AuthNotEnabled.into());
-        }
-        let caller = caller(&auth);
-        let hash = auth.user(name).map(|user| &*user.password);
-        if passwords.verify(&caller, hash, password).await? {
-            return Ok(caller);
-        }
-        Err(ApiError::AuthFailed.into())
-    }
-
-    /// Returns the user that a token names.
-    pub(crate) async fn user_of(&self, token: &str) -> Result<Caller, WireError> {
-        let find = || {
-            let auth = self.node.auth();
-            let caller = self.login.tokens.open(&auth, token)?;
-            auth.identify(&caller).map_err(TokenRefusal::Invalid)?;
-            Ok::<_, TokenRefusal>(caller)
-        };
-        if let Ok(caller) = find() {
-            return Ok(caller);
-        }
-        // This member may lag behind the one that issued the token.
-        self.confirm_rights().await?;
-        let has_ended = || matches!(find(), Err(TokenRefusal::Ended(_)));
-        if has_ended() {
-            // Another member may have seen it later, or have issued it by a clock that is behind.
-            self.learn_uses(|| !has_ended()).await;
-        }
-        Ok(find().map_err(|refusal| self.login.tokens.refuse(refusal))?)
-    }
-
     /// Returns the user that a request names, and a token for it.
     pub(super) async fn authenticate(
         &self,
@@ -69,14 +21,14 @@ impl Service {
     ) -> Result<(Caller, AuthenticateResponse), WireError> {
         let token = Credentials::Token(request.token.clone());
         token.await_enabling(self).await;
-        let caller = match &*request.token {
-            "" => self.user_with(&request.name, &request.password).await?,
+        let (caller, token) = match &*request.token {
+            "" => {
+                let caller = self.user_with(&request.name, &request.password).await?;
+                let auth = self.node.auth();
+                (self.login.tokens).issue(self.token_scope(&auth, true), &caller)?
+            }
             _ if !self.node.auth().is_enabled() => return Err(ApiError::AuthNotEnabled.into()),
-            token => self.user_of(token).await?,
-        };
-        let token = match &*request.token {
-            "" => self.login.tokens.issue(&self.node.auth(), &caller)?,
-            token => token.to_owned(),
+            token => (self.user_of(token).await?, token.to_owned()),
         };
         Ok((caller, AuthenticateResponse { token }))
     }
@@ -87,7 +39,7 @@ impl Guarded {
     pub(crate) async fn change_auth(&self, mut change: AuthChange) -> Answer<Empty> {
         match &mut change {
             AuthChange::Enable { secret } => {
-                *secret = random_bytes(SECRET_BYTES).map_err(WireError::internal)?;
+                *secret = random_bytes(Auth::KEY_BYTES).map_err(WireError::internal)?;
             }
             // Without a password, only a certificate proves who the user is.
             AuthChange::AddUser { password, .. } | AuthChange::ChangePassword { password, .. }
@@ -113,7 +65,17 @@ impl Guarded {
         {
             return Err(super::too_long("key", MAX_LONG_KEY_BYTES));
         }
-        let written = self.write(&Command::Auth(change)).await?;
+        let ends_tokens =
+            matches!(&change, AuthChange::ChangePassword { name, .. } if name == ROOT);
+        let change = Command::Auth(change);
+        let written =
+            if ends_tokens && self.node.members().cluster_version() >= ClusterVersion::FIFTH {
+                let key = random_bytes(Auth::KEY_BYTES).map_err(WireError::internal)?;
+                self.write_before(&change, Some((opcode::TOKEN_KEY, &key)))
+                    .await?
+            } else {
+                self.write(&change).await?
+            };
         Ok((written.header, Empty))
     }
 

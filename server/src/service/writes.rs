@@ -458,8 +458,22 @@ impl Guarded {
         &'g self,
         command: &Command<'_>,
     ) -> impl Future<Output = Result<WriteOutcome, WireError>> + use<'g> {
+        self.write_before(command, None)
+    }
+
+    /// Does the same, and ends the proposal with the opcode and body of a command of the node.
+    pub(super) fn write_before<'g>(
+        &'g self,
+        command: &Command<'_>,
+        own: Option<(u8, &[u8])>,
+    ) -> impl Future<Output = Result<WriteOutcome, WireError>> + use<'g> {
         let mut writes = Writes::<()>::default();
-        let checked = writes.push(self, command, &encoded(command)).map(drop);
+        let checked = writes.push(self, command, &encoded(command)).map(|batch| {
+            if let Some((opcode, body)) = own {
+                push_command(&mut batch.commands, opcode, body);
+                batch.count += 1;
+            }
+        });
         async move {
             checked?;
             let caller = Arc::new(());

@@ -18,6 +18,7 @@ mod join;
 mod large;
 mod locks;
 mod membership;
+mod network;
 mod outages;
 mod peer_port;
 mod quota;

@@ -4,77 +4,14 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 use varve_client::{Client, ClientConfig, Watch};
-use varve_harness::proxy::Proxies;
 use varve_protocol::WatchRequest;
-use varve_types::{ApiError, ClusterVersion, CompactionRequest};
+use varve_types::{ApiError, CompactionRequest};
 
+use super::network::{Network, others};
 use crate::common::http::{Answer, begin};
-use crate::common::{Cluster, Member, PATIENCE, client, get, put, wait_for_version, wait_until};
+use crate::common::{Cluster, Member, PATIENCE, client, get, put, wait_until};
 
 const PENDING: &str = "etcd_server_proposals_pending";
-
-/// Three members behind proxies.
-struct Network {
-    cluster: Cluster,
-    proxies: Proxies,
-    leader: usize,
-    followers: [usize; 2],
-}
-
-impl Network {
-    async fn start(flags: &[&str]) -> Self {
-        let mut cluster = Cluster::prepare(3, flags);
-        let mut proxies = Proxies::new(Duration::ZERO);
-        let mut initial = Vec::new();
-        for member in &mut cluster.members {
-            let peer = format!("127.0.0.1:{}", member.peer_port);
-            let url = format!("http://{}", proxies.add("127.0.0.1", &peer).unwrap());
-            initial.push(format!("{}={url}", member.name));
-            member.extra = vec![format!("--initial-advertise-peer-urls={url}")];
-        }
-        let initial = format!("--initial-cluster={}", initial.join(","));
-        cluster.flags.push(initial);
-        let mut network = Self {
-            cluster,
-            proxies,
-            leader: 0,
-            followers: [0; 2],
-        };
-        (0..3).for_each(|index| network.spawn(index));
-        network.cluster.wait_healthy();
-        wait_for_version(&network.cluster.members, ClusterVersion::NEWEST.0);
-        network.leader = network.cluster.leader().await;
-        network.followers = [1, 2].map(|step| (network.leader + step) % 3);
-        network
-    }
-
-    fn spawn(&mut self, index: usize) {
-        self.cluster.spawn(index);
-        let process = self.member(index).process_id();
-        self.proxies.note_process(index, Some(process));
-    }
-
-    fn member(&self, index: usize) -> &Member {
-        &self.cluster.members[index]
-    }
-
-    async fn id(&self, index: usize) -> u64 {
-        let member = self.member(index);
-        let status = member.client().status(&member.endpoint()).await;
-        status.unwrap().header.member_id
-    }
-
-    fn set_isolated(&self, index: usize, is_cut: bool) {
-        for other in others(index) {
-            self.proxies.set_cut(index, other, is_cut);
-            self.proxies.set_cut(other, index, is_cut);
-        }
-    }
-}
-
-fn others(index: usize) -> [usize; 2] {
-    [(index + 1) % 3, (index + 2) % 3]
-}
 
 async fn open_watch(client: &Client, key: &str) -> Watch {
     let mut watch = client.watch(&WatchRequest::new(key.as_bytes(), b""));

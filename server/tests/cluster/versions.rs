@@ -4,9 +4,13 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 
+use base64::Engine;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use ring::hmac;
 use varve_protocol::peer::{Channel, PeerHello, encode_hello};
 use varve_types::{ApiError, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 
+use crate::common::http::{Answer, begin_as};
 use crate::common::{Cluster, Member, run_varvectl, wait_for_version};
 
 const FIRST_RELEASE: &str = "HTTP/1.0 404 Not Found\r\n\r\n404 page not found\n";
@@ -148,4 +152,63 @@ async fn the_first_request_of_a_new_cluster_may_use_the_newest_rules() {
 async fn the_first_request_of_a_new_cluster_may_be_long() {
     let cluster = Cluster::start(1, &["--max-request-bytes=10485760"]);
     assert_eq!(put_beyond_old_limits(&cluster.members[0]).await, [""; 0]);
+}
+
+#[test]
+fn a_random_key_replaces_the_hash_of_roots_password_and_ends_its_tokens() {
+    const HASH: &str = "$2b$04$E/ezSmtUMOtBzDmXxyTPb.d4q2MB5Cj1cRRljSSv3SwC8k1Sdudou";
+    let mut cluster = Cluster::prepare(3, &["--bcrypt-cost=4"]);
+    let third = Arc::new(Mutex::new(SECOND_RELEASE));
+    stand_in(cluster.members[2].peer_port, Arc::clone(&third));
+    cluster.spawn(0);
+    cluster.spawn(1);
+    cluster.wait_healthy();
+    let port = cluster.members[0].client_port;
+    let post = |authorization: &str, path: &str, body: &str| {
+        let request = ("POST", &*format!("/v3/{path}"));
+        Answer::after(begin_as(port, authorization, request, body)).status
+    };
+    let admin = format!("Basic {}", STANDARD.encode("admin:pw"));
+    for name in ["admin", "root"] {
+        post(
+            "",
+            "auth/user/add",
+            &format!(r#"{{"name":"{name}","password":"pw"}}"#),
+        );
+        post(
+            "",
+            "auth/user/grant",
+            &format!(r#"{{"user":"{name}","role":"root"}}"#),
+        );
+    }
+    assert_eq!(post("", "auth/enable", "{}"), 200);
+    let apply_template = || {
+        let body = format!(
+            r#"{{"name":"root","hashedPassword":"{}"}}"#,
+            STANDARD.encode(HASH)
+        );
+        assert_eq!(post(&admin, "auth/user/changepw", &body), 200);
+    };
+    // A token of admin, who came with revision 2, as earlier releases sign it.
+    let content = [
+        &2_u64.to_le_bytes()[..],
+        &varve_raft::wall_clock().to_le_bytes(),
+        b"admin",
+    ]
+    .concat();
+    let code = hmac::sign(
+        &hmac::Key::new(hmac::HMAC_SHA256, HASH.as_bytes()),
+        &content,
+    );
+    let token = URL_SAFE_NO_PAD.encode([code.as_ref(), &content].concat());
+    let put = || post(&token, "kv/put", r#"{"key":"aw=="}"#);
+    apply_template();
+    assert_eq!(put(), 200, "all releases have the same key");
+
+    *third.lock().unwrap() = ABSENT;
+    cluster.members[0].wait_for_log("a random key signs tokens from now on");
+    assert_eq!(put(), 401);
+    apply_template();
+    assert_eq!(put(), 401);
+    assert_eq!(cluster.members[0].log().matches("a random key").count(), 1);
 }

@@ -2,10 +2,14 @@
 
 #[path = "../../../tests/common/mod.rs"]
 mod common;
+#[path = "../../../tests/cluster/network.rs"]
+mod network;
 
 mod calls;
 mod client;
 mod cluster;
+mod credentials;
+mod frontends;
 mod limits;
 mod pages;
 mod resume;

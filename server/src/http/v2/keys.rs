@@ -6,13 +6,14 @@ use hyper::{Method, Request, StatusCode};
 use tokio::runtime::Handle;
 use varve_engine::mvcc::View;
 use varve_protocol::{Request as Similar, WatchRequest, WireError};
-use varve_types::{ApiError, Check, KeyRange, MAX_LONG_KEY_BYTES, Need, RangeRequest, TxnRequest};
+use varve_types::{ApiError, MAX_LONG_KEY_BYTES, RangeRequest, TxnRequest};
 
+use super::access::NodeAccess;
 use super::error::{Code, V2Error, ViewRefusal};
 use super::form::Form;
 use super::json::{Times, listing};
 use super::lease_times::times_of;
-use super::node::{ListBudget, below, find, list, missing};
+use super::node::{ListBudget, find, list, missing};
 use super::parameters::{Ask, parse};
 use super::plan::WriteKind;
 use super::request::content_type;
@@ -31,20 +32,22 @@ const MAX_FORM_BYTES: usize = 10 << 20;
 /// How many times the memory of a form is needed: as sent, decoded, and in the proposal.
 const COPIES: usize = 4;
 
-/// Answers a request about the node at `path`, which has no slash at the end.
+/// Answers a request about the node at `path`.
 pub(super) async fn answer(
     service: &Arc<Service>,
     gate: Result<Gate, WireError>,
-    path: Vec<u8>,
+    path: &[u8],
     request: Request<Incoming>,
 ) -> Reply {
+    let directory = path.strip_suffix(b"/");
+    let path = directory.unwrap_or(path);
     if path.len() >= MAX_LONG_KEY_BYTES {
         return refused(service, &too_long("key", MAX_LONG_KEY_BYTES - 1).into());
     }
     let mut share = Share::new(Arc::clone(&service.memory));
     let method = request.method().clone();
     let form = read_form(service, request, &mut share).await;
-    let ask = form.and_then(|form| parse(&method, path.clone(), &form));
+    let ask = form.and_then(|form| parse(&method, path.to_vec(), &form));
     let answer = async {
         let ask = ask?;
         let gate = gate?;
@@ -56,28 +59,19 @@ pub(super) async fn answer(
             }),
             Ask::Write { .. } => Similar::Txn(TxnRequest::default()),
         };
-        let is_write = matches!(similar, Similar::Txn(_));
-        let needs = |check: &mut Check<'_>| needs(&path, is_write, check);
-        let service = gate.admit_if(&similar, &needs).await?;
-        let answer = carry_out(service, ask, &path).await;
-        answer.map_err(|error| shown(service, error, &path))
+        let access = NodeAccess {
+            path,
+            names_directory: directory.is_some(),
+            is_write: matches!(similar, Similar::Txn(_)),
+        };
+        let service = gate
+            .admit_if(&similar, &|check| access.needs(check))
+            .await?;
+        let answer = carry_out(service, ask, access).await;
+        answer.map_err(|error| shown(service, error, path))
     };
     let answer = answer.await;
     answer.unwrap_or_else(|error| refused(service, &error))
-}
-
-/// Calls `check` for everything that a request about the node at `path` needs. The node may be a file
-/// or a directory. The reply to a write has the former node.
-pub(super) fn needs(path: &[u8], is_write: bool, check: &mut Check<'_>) -> Result<(), ApiError> {
-    let (marker, end) = below(path);
-    let file = (!path.is_empty()).then_some(KeyRange::One(path));
-    for range in file.into_iter().chain([KeyRange::Between(&marker, &end)]) {
-        check(Need::Read(range))?;
-        if is_write {
-            check(Need::Write(range))?;
-        }
-    }
-    Ok(())
 }
 
 /// Returns an error as the client may see it: nothing about a directory around `path` that it may not
@@ -85,28 +79,31 @@ pub(super) fn needs(path: &[u8], is_write: bool, check: &mut Check<'_>) -> Resul
 fn shown(service: &Guarded, error: V2Error, path: &[u8]) -> V2Error {
     let is_around = matches!(error.code, Code::KEY_NOT_FOUND | Code::NOT_DIRECTORY)
         && error.cause != String::from_utf8_lossy(path);
-    let needs = |check: &mut Check<'_>| needs(error.cause.as_bytes(), false, check);
-    if is_around && service.check_now(&needs).is_err() {
+    let around = NodeAccess {
+        names_directory: error.code == Code::KEY_NOT_FOUND,
+        ..NodeAccess::to_read(error.cause.as_bytes())
+    };
+    if is_around && !around.is_allowed(service) {
         return V2Error::at(Code::KEY_NOT_FOUND, path, error.index);
     }
     error
 }
 
 /// Carries out a request that the client may make.
-async fn carry_out(service: &Guarded, ask: Ask, path: &[u8]) -> Result<Reply, V2Error> {
+async fn carry_out(service: &Guarded, ask: Ask, access: NodeAccess<'_>) -> Result<Reply, V2Error> {
     let counters = &service.metrics.nodes;
     match ask {
-        Ask::Wait(wait) => wait::answer(service, wait).await,
+        Ask::Wait(wait) => wait::answer(service, wait, access).await,
         Ask::Get {
             is_recursive,
             is_local,
         } => {
-            let got = get(service, path.to_vec(), is_recursive, is_local).await;
+            let got = get(service, access, is_recursive, is_local).await;
             counters.count(NodeRequest::Get, got.is_ok());
             got
         }
         Ask::Write { write, hides_value } => {
-            let done = write::write(service, &write).await;
+            let done = write::write(service, &write, access).await;
             counters.count(counted(write.kind), done.is_ok());
             add(&service.metrics.failed, u64::from(done.is_err()));
             let done = done?;
@@ -146,17 +143,16 @@ fn refused(service: &Service, error: &V2Error) -> Reply {
 
 async fn get(
     service: &Guarded,
-    path: Vec<u8>,
+    access: NodeAccess<'_>,
     is_recursive: bool,
     is_local: bool,
 ) -> Result<Reply, V2Error> {
-    let needs = |check: &mut Check<'_>| needs(&path, false, check);
-    let read = service.read(is_local, &needs).await?;
+    let read = access.view(service, is_local).await?;
     let header = service.header(read.view.revision(), read.term);
     let get = Get {
         service: service.clone(),
         view: read.view,
-        path,
+        path: access.path.to_vec(),
         is_recursive,
         is_local,
     };

@@ -1,6 +1,7 @@
 //! The `/v2` API of etcd on the client port. It is another view of the same store: a node is a
 //! key, an index is a revision, and a time to live is a lease. See [`node`] for the tree.
 
+mod access;
 mod auth;
 mod error;
 mod form;
@@ -61,7 +62,9 @@ pub(super) async fn answer(
     }
     let credentials = Credentials::of(request.headers());
     let user = peer.user(&service.http.cors, request.headers());
-    let user = user.or_else(|| guest(service));
+    // As in etcd, the holder of a certificate that names no user is a guest.
+    let is_user = |name: &&str| service.node.auth().user(name).is_some();
+    let user = user.filter(is_user).or_else(|| guest(service)).or(user);
     let gate = credentials.gate(service, peer, user).await;
     let pending = gate.as_ref().ok().and_then(|gate| {
         let log = service.audit.as_ref()?;
@@ -84,7 +87,6 @@ async fn answer_client(
 ) -> Reply {
     if let Some(key) = path.strip_prefix(b"/v2/keys") {
         if key.is_empty() || key.starts_with(b"/") {
-            let key = key.strip_suffix(b"/").unwrap_or(key).to_vec();
             return match *request.method() {
                 Method::GET | Method::HEAD | Method::PUT | Method::POST | Method::DELETE => {
                     keys::answer(service, gate, key, request).await

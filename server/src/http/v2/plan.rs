@@ -4,8 +4,8 @@
 
 use varve_engine::mvcc::View;
 use varve_types::{
-    Action, Compare, CompareResult, CompareTarget, DeleteRangeRequest, IN_ORDER_DIGITS, NodePut,
-    PutRequest, RequestOp, TxnRequest,
+    Action, Compare, CompareResult, CompareTarget, DeleteRangeRequest, IN_ORDER_DIGITS, KeyRange,
+    Need, NodePut, PutRequest, RequestOp, TxnRequest,
 };
 
 use super::error::{Code, V2Error, ViewRefusal};
@@ -261,7 +261,7 @@ impl WritePlan {
         let content = [&marker[..], b"\0"].concat();
         let has_key = old.has_key;
         if !write.is_recursive {
-            let range = varve_types::KeyRange::Between(&content, &end);
+            let range = KeyRange::Between(&content, &end);
             if !has_key || view.count(range, 0)? > 0 {
                 return refuse(view, Code::DIRECTORY_NOT_EMPTY, path);
             }
@@ -281,6 +281,27 @@ impl WritePlan {
         // The file that the directory hid.
         self.remove(path.clone(), Vec::new(), Action::Silent);
         Ok(())
+    }
+
+    /// Leaves out the steps around the node at `path` that the client may not take: the markers of
+    /// directories, and the care for files of their names. A directory with content exists without a marker,
+    /// and hides a file.
+    pub(super) fn keep_within(&mut self, is_allowed: impl Fn(Need<'_>) -> bool, path: &[u8]) {
+        let is_file = self.old.as_ref().is_some_and(|old| !old.is_dir);
+        let (marker, _) = below(path);
+        let is_own =
+            |key: &[u8]| key.starts_with(&marker) || (key == path && (is_file || key == self.key));
+        self.expects.retain(|expect| {
+            let compare = expect.compare();
+            let range = KeyRange::new(compare.key, compare.range_end);
+            is_own(compare.key) || is_allowed(Need::Read(range))
+        });
+        let stays = |op: &PlannedOp| {
+            let (PlannedOp::Put { key, .. } | PlannedOp::Delete(key, ..)) = op;
+            is_own(key) || is_allowed(Need::Write(KeyRange::One(key)))
+        };
+        self.named = self.ops[..self.named].iter().filter(|op| stays(op)).count();
+        self.ops.retain(stays);
     }
 
     fn put(&mut self, key: Vec<u8>, value: Option<Vec<u8>>, node: NodePut) {

@@ -10,9 +10,9 @@ use varve_engine::mvcc::{EventLimits, MvccError, Revision, View};
 use varve_protocol::WireError;
 use varve_types::{Action, Check, Event, EventKind, KeyRange, KeyValueRef, Need};
 
+use super::access::NodeAccess;
 use super::error::{Code, V2Error};
 use super::json::{NodeChange, NodeEnd, Times};
-use super::keys::needs;
 use super::lease_times::times_of;
 use super::node::{TreeNode, below, is_hidden, is_in};
 use super::response::key_reply;
@@ -35,9 +35,12 @@ pub(super) struct Wait {
 }
 
 /// Answers with the headers at once. The body follows with the first change.
-pub(super) async fn answer(service: &Guarded, wait: Wait) -> Result<Reply, V2Error> {
-    let needs = |check: &mut Check<'_>| needs(&wait.path, false, check);
-    let view = service.read(true, &needs).await?.view;
+pub(super) async fn answer(
+    service: &Guarded,
+    wait: Wait,
+    access: NodeAccess<'_>,
+) -> Result<Reply, V2Error> {
+    let view = access.view(service, true).await?.view;
     let start = match wait.index {
         0 => view.revision() + 1,
         index => index,
@@ -57,7 +60,8 @@ pub(super) async fn answer(service: &Guarded, wait: Wait) -> Result<Reply, V2Err
     } else {
         [&marker[..], b"\0"].concat()
     };
-    let first = if wait.path.is_empty() {
+    let hides_file = access.names_directory && !NodeAccess::to_read(&wait.path).is_allowed(service);
+    let first = if wait.path.is_empty() || hides_file {
         &marker
     } else {
         &wait.path

@@ -6,13 +6,13 @@ use std::time::{Duration, SystemTime};
 use varve_engine::mvcc::CommandResponse;
 use varve_protocol::WireError;
 use varve_types::{
-    ApiError, Check, Command, KeyValue, KeyValueRef, LeaseRevokeRequest, MAX_LEASE_TTL,
-    ResponseHeader, ResponseOp, in_order_key,
+    ApiError, Command, KeyValue, KeyValueRef, LeaseRevokeRequest, MAX_LEASE_TTL, ResponseHeader,
+    ResponseOp, in_order_key,
 };
 
+use super::access::NodeAccess;
 use super::error::{Code, V2Error, ViewRefusal};
 use super::json::{NodeChange, NodeEnd, Times};
-use super::keys::needs;
 use super::lease_times::times_of;
 use super::node::TreeNode;
 use super::plan::{V2Write, WriteKind, WritePlan};
@@ -39,18 +39,21 @@ impl Done {
 
 /// Carries out a write. The first plan is made on this member's own state. If that is outdated,
 /// the compares of the plan fail, and a refusal only counts once the state is known to be current.
-pub(super) async fn write(service: &Guarded, write: &V2Write) -> Result<Done, V2Error> {
+pub(super) async fn write(
+    service: &Guarded,
+    write: &V2Write,
+    access: NodeAccess<'_>,
+) -> Result<Done, V2Error> {
     let mut is_current = false;
     for _ in 0..ATTEMPTS {
-        let needs = |check: &mut Check<'_>| needs(&write.path, true, check);
-        let view = service.read(!is_current, &needs).await?.view;
+        let view = access.view(service, !is_current).await?.view;
         let (lease, ttl) = match write.ttl.and_then(|ttl| i64::try_from(ttl).ok()) {
             // Longer than a lease can live is forever.
             None | Some(MAX_LEASE_TTL..) => (0, 0),
             Some(ttl) => (random_id(), ttl.max(1)),
         };
         let planned = WritePlan::new(&view, write, lease, ttl);
-        let plan = match planned {
+        let mut plan = match planned {
             Ok(plan) => plan,
             Err(ViewRefusal::Store(error)) => return Err(service.wire_error(&error, &view).into()),
             Err(ViewRefusal::Request(error)) if is_current => return Err(error),
@@ -60,6 +63,10 @@ pub(super) async fn write(service: &Guarded, write: &V2Write) -> Result<Done, V2
             }
         };
         drop(view);
+        plan.keep_within(
+            |need| service.check_now(&|check| check(need)).is_ok(),
+            &write.path,
+        );
         is_current = true;
         // The lease of the former node ends with it.
         let old_lease = plan.old.as_ref().map_or(0, |old| old.lease);

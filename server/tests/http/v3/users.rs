@@ -217,6 +217,26 @@ fn the_v2_api_has_the_same_users() {
     // The same user in the other API.
     assert_eq!(post_as(member, joe, "kv/range", r#"{"key":'/d/x'}"#).0, 200);
     assert_eq!(post_as(member, joe, "kv/range", r#"{"key":'/a'}"#).0, 403);
+    // The pattern allows the directory if it is named with a slash, as in etcd. But it shows no file `/d`.
+    for (user, method, path, status) in [
+        (joe, "GET", "d", 401),
+        (joe, "GET", "d/", 200),
+        (joe, "GET", "d/?recursive=true&wait=true&waitIndex=1", 200),
+        (joe, "POST", "d/?value=1", 201),
+        (joe, "DELETE", "d/?recursive=true", 200),
+        (joe, "GET", "d/", 404),
+        (joe, "PUT", "d/y/z?value=1", 201),
+        (joe, "DELETE", "d/?recursive=true", 200),
+        (joe, "PUT", "d/?dir=true", 201),
+        (joe, "DELETE", "d/?dir=true", 200),
+        (joe, "PUT", "d/?value=1", 401),
+        (root, "PUT", "d?value=hidden", 201),
+        (joe, "GET", "d/", 401),
+        (joe, "DELETE", "d/?prevValue=x", 401),
+    ] {
+        let answer = ask(user, method, &format!("/v2/keys/{path}"), "");
+        assert_eq!(answer.0, status, "{method} {path}: {}", answer.1);
+    }
 }
 
 #[test]

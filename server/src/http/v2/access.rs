@@ -1,0 +1,73 @@
+//! The permissions that a request about a node needs.
+//!
+//! The node `/a` may be a file with the key `/a`, or a directory with the keys that start with `/a/`. So a
+//! request needs both, unless it names the directory as `/a/`. As in etcd, the pattern `/a/*` allows that.
+
+use varve_protocol::WireError;
+use varve_raft::ReadView;
+use varve_types::{ApiError, Check, KeyRange, Need};
+
+use super::node::{below, find};
+use crate::service::Guarded;
+
+/// The access of a request to a node.
+#[derive(Clone, Copy)]
+pub(super) struct NodeAccess<'p> {
+    /// Without a slash at the end.
+    pub(super) path: &'p [u8],
+    /// Whether the request has named it with a slash at the end.
+    pub(super) names_directory: bool,
+    pub(super) is_write: bool,
+}
+
+impl<'p> NodeAccess<'p> {
+    /// Returns the access that reads a file or a directory.
+    pub(super) fn to_read(path: &'p [u8]) -> Self {
+        Self {
+            path,
+            names_directory: false,
+            is_write: false,
+        }
+    }
+
+    /// Calls `check` for everything that the request needs. The reply to a write has the former node.
+    pub(super) fn needs(self, check: &mut Check<'_>) -> Result<(), ApiError> {
+        let (marker, end) = below(self.path);
+        let may_be_file = !self.path.is_empty() && !self.names_directory;
+        let file = may_be_file.then_some(KeyRange::One(self.path));
+        for range in file.into_iter().chain([KeyRange::Between(&marker, &end)]) {
+            check(Need::Read(range))?;
+            if self.is_write {
+                check(Need::Write(range))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether the client has this access, by the rights that this member knows.
+    pub(super) fn is_allowed(self, client: &Guarded) -> bool {
+        client.check_now(&|check| self.needs(check)).is_ok()
+    }
+
+    /// Returns a view for the request. Fails if the client lacks the access, also to a file that it has taken
+    /// for a directory.
+    pub(super) async fn view(
+        self,
+        client: &Guarded,
+        is_local: bool,
+    ) -> Result<ReadView, WireError> {
+        let read = client.read(is_local, &|check| self.needs(check)).await?;
+        let to_file = Self {
+            names_directory: false,
+            ..self
+        };
+        if self.names_directory && !to_file.is_allowed(client) {
+            let node =
+                find(&read.view, self.path).map_err(|it| client.wire_error(&it, &read.view))?;
+            if node.is_some_and(|node| !node.is_dir) {
+                return Err(ApiError::PermissionDenied.into());
+            }
+        }
+        Ok(read)
+    }
+}
