@@ -21,7 +21,7 @@ const NODE_LAYERS: &str = "main lib program gateway lifecycle
     tls config slow_log audit logging memory metrics methods admission socket rotation log_limit task wakes tuning";
 
 /// The same for Raft.
-const RAFT_LAYERS: &str = "lib bin tests simulation node consensus snapshot data_dir wire log
+const RAFT_LAYERS: &str = "lib bin tests fuzz simulation node consensus snapshot data_dir wire log
     config transport responder status error membership auth paths tuning";
 
 /// The same for the B+tree.

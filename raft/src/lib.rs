@@ -39,6 +39,8 @@ mod config;
 mod consensus;
 mod data_dir;
 mod error;
+#[doc(hidden)]
+pub mod fuzz;
 mod log;
 mod membership;
 mod node;

@@ -149,7 +149,7 @@ impl LogSummary {
     }
 }
 
-fn head(owner: Identity) -> Vec<u8> {
+pub(crate) fn head(owner: Identity) -> Vec<u8> {
     let ids = [owner.cluster_id, owner.member_id].map(u64::to_le_bytes);
     [HEAD, ids.as_flattened()].concat()
 }

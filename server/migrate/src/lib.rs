@@ -30,4 +30,6 @@ mod progress;
 pub use error::MigrateError;
 pub use etcd::snapshot::EtcdSnapshotStatus;
 pub use export::{Export, Exported, Source, export_view};
+#[doc(hidden)]
+pub use import::import_into_memory;
 pub use import::{Import, Imported};

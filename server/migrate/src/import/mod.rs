@@ -5,8 +5,10 @@ mod nodes;
 mod store;
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use varve_engine::backend::Applied;
+use varve_engine::backend::memory::Memory;
+use varve_engine::backend::{Applied, Backend};
 use varve_engine::mvcc::SnapshotInfo;
 use varve_raft::{Loaded, Restored};
 use varve_types::KeyRange;
@@ -16,6 +18,7 @@ use crate::bbolt::Database;
 use crate::error::{MigrateError, io_failed, refuse};
 use crate::etcd::bucket;
 use crate::etcd::members::Member;
+use crate::etcd::nodes::NodeStore;
 use crate::etcd::snapshot::verify;
 use crate::etcd::wal::Tail;
 use crate::mistaken;
@@ -120,15 +123,8 @@ impl Import {
         let mut leases = 0;
         let restored = self.member.create_with_log_in(new_wal_dir, |config| {
             varve_raft::restore_with(config, |backend| {
-                let mut loader = Loader::new(backend, &database)?;
-                loader.leases()?;
-                loader.keys()?;
-                if let Some(tail) = &tail {
-                    loader.log(tail, voters, checked)?;
-                }
-                if let Some(nodes) = &nodes {
-                    loader.nodes(nodes)?;
-                }
+                let log = tail.as_ref().map(|tail| (tail, voters, checked));
+                let mut loader = load(backend, &database, log, nodes.as_ref())?;
                 notes.append(&mut loader.notes);
                 let view = loader.store.view();
                 keys = view.live_sums(KeyRange::From(b"\0"))?.keys;
@@ -215,6 +211,47 @@ fn quota_note(live: u64, in_etcd: u64) -> Option<String> {
              --quota-backend-bytes must be at least {needed} (the default is {DEFAULT_QUOTA_BYTES})"
         )
     })
+}
+
+/// Loads etcd's database, its log, and the keys of its v2 API. The log comes with the number of voters, and the
+/// revision of users and roles if they are checked.
+fn load<'d>(
+    backend: &Arc<dyn Backend>,
+    database: &'d Database,
+    log: Option<(&Tail, usize, Option<u64>)>,
+    nodes: Option<&NodeStore>,
+) -> Result<Loader<'d>, MigrateError> {
+    let mut loader = Loader::new(backend, database)?;
+    loader.leases()?;
+    loader.keys()?;
+    if let Some((tail, voters, checked)) = log {
+        loader.log(tail, voters, checked)?;
+    }
+    if let Some(nodes) = nodes {
+        loader.nodes(nodes)?;
+    }
+    Ok(loader)
+}
+
+/// Reads all that an import reads, and checks the resulting store: for fuzz targets. `files` is a folder with
+/// etcd's log and its snapshots of the v2 API.
+///
+/// # Panics
+/// If the import succeeds, but its store is inconsistent.
+pub fn import_into_memory(database: &Path, files: Option<&Path>) -> Result<(), MigrateError> {
+    let database = Database::open(database)?;
+    let voters = members(&database)?.len();
+    auth::read(&database, true, &mut Vec::new())?;
+    let checked = auth::enabled_at(&database)?;
+    let applied = applied_index(&database)?;
+    let tail = files.map(|it| Tail::open(it, applied)).transpose()?;
+    let nodes = files.map(|it| nodes::read(it, it, voters)).transpose()?;
+    let log = tail.as_ref().map(|tail| (tail, voters, checked));
+    let backend: Arc<dyn Backend> = Arc::new(Memory::new());
+    let loader = load(&backend, &database, log, nodes.as_ref())?;
+    let report = loader.store.view().check();
+    assert!(report.is_ok(), "{report:?}");
+    Ok(())
 }
 
 fn members(database: &Database) -> Result<Vec<Member>, MigrateError> {

@@ -1,0 +1,163 @@
+//! The pages and value segments of the B+tree, and the records of the log.
+
+use std::collections::BTreeMap;
+use std::ops::{Bound, ControlFlow};
+use std::path::Path;
+use std::sync::LazyLock;
+
+use varve_engine::backend::{Applied, Backend, Direction, Result, TreeId};
+use varve_engine::btree::page::PAGE_BYTES;
+use varve_engine::btree::{Btree, Options};
+use varve_engine::disk::{Disk, OpenMode, SimDisk};
+use varve_engine::wal::record::{
+    GroupScan, MAX_GROUP_BYTES, decode_group, decode_header, decode_record,
+};
+
+const TREE: TreeId = TreeId(1);
+const KEYS: u8 = 40;
+const RECORD_HEADER_BYTES: usize = 32;
+const RECORD_CHECKSUM: std::ops::Range<usize> = 28..RECORD_HEADER_BYTES;
+
+/// The file of a store with a full segment, its trailer, a tail and dead values.
+static FILE: LazyLock<Vec<u8>> = LazyLock::new(|| {
+    let disk = SimDisk::new();
+    let store = open(&disk).expect("a new store");
+    write(&store, 0..KEYS, 1).expect("room");
+    write(&store, 0..KEYS / 4, 2).expect("room");
+    drop(store);
+    let file = disk
+        .open(Path::new("/store"), OpenMode::Existing)
+        .expect("the file");
+    let mut bytes = vec![0; file.len().expect("a length") as usize];
+    file.read_exact_at(&mut bytes, 0).expect("the file");
+    bytes
+});
+
+/// The pages of that file that have content.
+static PAGES: LazyLock<Vec<usize>> = LazyLock::new(|| {
+    let pages = FILE.chunks(PAGE_BYTES).enumerate();
+    let used = pages.filter(|(_, page)| page.iter().any(|byte| *byte != 0));
+    used.map(|(number, _)| number).collect()
+});
+
+fn open(disk: &SimDisk) -> Result<Btree> {
+    Btree::open(disk, Path::new("/store"), Options { map_bytes: 1 << 22 })
+}
+
+fn value_of(key: u8) -> Vec<u8> {
+    vec![100 + key; 100 * usize::from(key) + 300]
+}
+
+fn write(store: &Btree, keys: std::ops::Range<u8>, index: u64) -> Result<()> {
+    let mut batch = store.begin()?;
+    for key in keys {
+        batch.put(TREE, &[key], &value_of(key))?;
+    }
+    batch.publish(Applied { term: 1, index })?;
+    store.checkpoint().map(drop)
+}
+
+pub(crate) fn page_seeds() -> Vec<Vec<u8>> {
+    let pages = PAGES
+        .iter()
+        .map(|it| FILE[it * PAGE_BYTES..][..PAGE_BYTES].to_vec());
+    pages
+        .filter(|it| varve_engine::btree::fuzz::decode(it))
+        .collect()
+}
+
+pub(crate) fn no_changes() -> Vec<Vec<u8>> {
+    vec![vec![0; 9], vec![1; 1]]
+}
+
+/// Changes bytes of a store. The input has a mode, and then page, offset and bits of each change. In mode 0 it
+/// is damage, and no read gives a wrong value. Otherwise pages get a valid checksum again, and a store that
+/// passes its check takes writes.
+pub(crate) fn value_segments(data: &[u8]) -> bool {
+    let Some((&mode, changes)) = data.split_first() else {
+        return false;
+    };
+    let mut bytes = FILE.clone();
+    for &[page, low, high, bits] in changes.as_chunks().0.iter().take(64) {
+        let page = &mut bytes[PAGES[usize::from(page) % PAGES.len()] * PAGE_BYTES..][..PAGE_BYTES];
+        let has_checksum = page[..4] == crc32c::crc32c(&page[4..]).to_le_bytes();
+        page[usize::from(u16::from_le_bytes([low, high])) % PAGE_BYTES] ^= bits;
+        if mode != 0 && has_checksum {
+            let checksum = crc32c::crc32c(&page[4..]);
+            page[..4].copy_from_slice(&checksum.to_le_bytes());
+        }
+    }
+    let disk = SimDisk::new();
+    let file = disk
+        .open(Path::new("/store"), OpenMode::Create)
+        .expect("a file");
+    file.write_at(&bytes, 0).expect("room");
+    let Ok(store) = open(&disk) else {
+        return false;
+    };
+    let read = read_all(&store);
+    if let (0, Ok(entries)) = (mode, &read) {
+        assert!(entries.iter().eq(&BTreeMap::from_iter(
+            (0..KEYS).map(|it| (vec![it], value_of(it)))
+        )));
+    }
+    store.scrub_step(u64::MAX);
+    let is_intact = store.check().is_ok();
+    if is_intact {
+        read.expect("an intact store can be read");
+        if write(&store, 0..KEYS, 3).is_ok() {
+            store.check().expect("writes keep a store intact");
+        }
+    }
+    is_intact
+}
+
+fn read_all(store: &Btree) -> Result<BTreeMap<Vec<u8>, Vec<u8>>> {
+    let mut entries = BTreeMap::new();
+    let snapshot = store.snapshot()?;
+    for key in 0..KEYS {
+        let _ = snapshot.get(TREE, &[key]);
+    }
+    let all = (Bound::Unbounded, Bound::Unbounded);
+    snapshot.scan(TREE, all, Direction::Forward, &mut |key, value| {
+        entries.insert(key.to_vec(), value.to_vec());
+        ControlFlow::Continue(())
+    })?;
+    Ok(entries)
+}
+
+/// Reads a record and a group of the log, at the position that the input names.
+pub(crate) fn wal_record(data: &[u8]) -> bool {
+    let named = data.get(8..).and_then(<[u8]>::first_chunk);
+    let lsn = named.map_or(4096, |field| u64::from_le_bytes(*field));
+    let mut data = data.to_vec();
+    if let Ok(header) = decode_header(&data, lsn)
+        && let Some(payload) = data[RECORD_HEADER_BYTES..].get(..header.length as usize)
+    {
+        let checksum =
+            crc32c::crc32c_append(crc32c::crc32c(&data[..RECORD_CHECKSUM.start]), payload);
+        data[RECORD_CHECKSUM].copy_from_slice(&checksum.to_le_bytes());
+    }
+    match decode_group(&data, lsn, None) {
+        GroupScan::Whole(whole) => assert!(whole.bytes <= MAX_GROUP_BYTES),
+        GroupScan::Bad(bad) => assert!(bad.offset <= data.len()),
+        GroupScan::NeedMore => assert!(data.len() < MAX_GROUP_BYTES + 64),
+    }
+    decode_record(&data, lsn).is_ok_and(|(header, payload)| {
+        assert_eq!(header.length as usize, payload.len());
+        assert!(header.lsn == lsn && header.durable_lsn <= lsn);
+        true
+    })
+}
+
+/// Returns a group of one record with 8 bytes, at position 4096.
+pub(crate) fn wal_seeds() -> Vec<Vec<u8>> {
+    let fields = [
+        [8, 0, 0, 0, 1, 1, 0, 0],
+        4096_u64.to_le_bytes(),
+        [0; 8],
+        [0; 8],
+        *b"a record",
+    ];
+    vec![fields.concat()]
+}
