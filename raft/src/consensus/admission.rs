@@ -168,7 +168,7 @@ impl Replica {
         let (_, sent) = self.proposals.pending();
         let now = raft.tick;
         let limit = raft.settings.max_pending_bytes;
-        let committed = raft.raw.raft.raft_log.committed;
+        let committed = raft.commit_index();
         let gap = committed.saturating_sub(raft.applied);
         if gap > MAX_APPLY_GAP || !self.admission.fits(client, &proposal, sent, limit) {
             let responder = proposal.responder;

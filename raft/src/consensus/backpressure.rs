@@ -19,6 +19,7 @@ use varve_engine::mutations::{Mutation, is_on};
 
 use super::raft_node::RaftNode;
 use super::replica::Replica;
+use super::rule::Rule;
 use crate::log::entry;
 use crate::tuning::{BACKLOG_DIVISOR, MAX_OWN_BATCH_ENTRIES, MAX_OWN_BATCHES};
 
@@ -72,7 +73,7 @@ fn may_take(raft: &RaftNode, proposal: &Message) -> bool {
 impl Replica {
     /// Returns whether the backlog is below its limit.
     pub(crate) fn takes_entries(&self) -> bool {
-        let unwritten = self.raft.raw.raft.raft_log.unstable.entries_size;
+        let unwritten = self.raft.whole_log().unstable.entries_size;
         let backlog = unwritten + self.writes.bytes() + self.committed.job_bytes();
         backlog < self.raft.settings.max_pending_bytes / BACKLOG_DIVISOR
             || is_on(Mutation::UnboundedBacklog)
@@ -103,7 +104,7 @@ impl Replica {
         } else if self.may_append_own(has_forwarded) && self.send_own_batch() {
             let batches = &mut self.backpressure.own_batches;
             batches.rotate_left(1);
-            batches[MAX_OWN_BATCHES - 1] = self.raft.raw.raft.raft_log.last_index();
+            batches[MAX_OWN_BATCHES - 1] = self.raft.last_index();
         }
     }
 
@@ -112,7 +113,7 @@ impl Replica {
         if is_on(Mutation::LeaderStarved) {
             return self.writes.out() < MAX_OWN_BATCHES;
         }
-        let durable = self.raft.raw.raft.raft_log.persisted;
+        let durable = self.raft.durable_index();
         has_forwarded || self.backpressure.own_batches[0] <= durable
     }
 
@@ -131,7 +132,7 @@ impl Replica {
             }
             if let Ok((header, _)) = entry::decode(&data) {
                 self.stopwatch.sent(header.number);
-                if self.raft.has_fourth_version() {
+                if self.raft.follows(Rule::TermBoundProposals) {
                     self.proposals.bind(header, self.raft.term(), data);
                 }
             }

@@ -15,6 +15,7 @@ use varve_engine::mutations::{Mutation, is_on};
 use varve_types::{DecodeError, Reader};
 
 use super::raft_node::{Announcement, RaftNode};
+use crate::membership::Member;
 use crate::wire;
 
 /// Tells the followers of commits, or finds them as a follower.
@@ -35,33 +36,21 @@ impl EarlyCommit {
         if raft.is_leader() {
             announce(raft);
             self.tell_commit(raft);
-        } else {
-            self.commit_announced(raft);
+        } else if self.received.term == raft.term() {
+            self.commits += u64::from(raft.commit_announced(self.received));
         }
     }
 
     /// Sends the commit index, unless the announcement tells all members as much.
     fn tell_commit(&mut self, raft: &mut RaftNode) {
-        let committed = raft.raw.raft.raft_log.committed;
+        let committed = raft.commit_index();
         if committed <= std::mem::replace(&mut self.told, committed) {
             return;
         }
-        let mut others = raft
-            .membership
-            .members()
-            .filter(|it| it.id != raft.own_id());
-        let is_known = committed <= raft.announced() && others.all(|it| raft.is_quorum_with(it.id));
+        let finds_out = |it: &Member| it.id == raft.own_id() || raft.is_quorum_with(it.id);
+        let is_known = committed <= raft.announced() && raft.membership.members().all(finds_out);
         if !is_known {
-            raft.raw.raft.bcast_append();
-        }
-    }
-
-    fn commit_announced(&mut self, raft: &mut RaftNode) {
-        let Announcement { term, index } = self.received;
-        if term == raft.term() {
-            let log = &mut raft.raw.raft.raft_log;
-            // It commits nothing unless this member's entry has that term.
-            self.commits += u64::from(log.maybe_commit(index.min(log.persisted), term));
+            raft.broadcast_commit();
         }
     }
 
@@ -81,7 +70,7 @@ impl EarlyCommit {
 }
 
 fn announce(raft: &mut RaftNode) {
-    let log = &raft.raw.raft.raft_log;
+    let log = raft.whole_log();
     let index = if is_on(Mutation::AnnouncedBeforeSync) {
         log.last_index()
     } else {

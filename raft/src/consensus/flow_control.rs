@@ -9,8 +9,8 @@
 //! 2. The leader takes appends for lost only if the follower answers heartbeats for a while, and no
 //!    append. A single answer proves nothing: it overtakes the acknowledgement, which waits for a sync.
 
-use raft::ProgressState;
 use raft::eraftpb::Message;
+use raft::{Progress, ProgressState};
 use varve_engine::wal::FIRST_MAX_PAYLOAD_BYTES;
 
 use super::raft_node::RaftNode;
@@ -60,9 +60,9 @@ impl RaftNode {
     pub(super) fn append_answered(&mut self, answer: Message) {
         let id = answer.from;
         if let Some(appends) = self.appends_in_flight(&answer) {
-            self.raw.raft.adjust_max_inflight_msgs(id, appends);
+            self.set_append_window(id, appends);
         }
-        self.ignore(|raw| raw.step(answer));
+        self.step(answer);
     }
 
     /// Returns how many appends may be on their way after `answer`, or `None` if raft-rs will ignore it.
@@ -70,10 +70,14 @@ impl RaftNode {
         if !self.is_leader() || answer.term != self.term() {
             return None;
         }
-        let progress = self.raw.raft.prs().get(answer.from)?;
-        let log = self.raw.store();
-        let bytes = if progress.state == ProgressState::Replicate && !answer.reject {
-            let slots = (progress.matched + 1..=answer.index).map_while(|index| log.slot(index));
+        let &Progress {
+            state,
+            matched,
+            next_idx,
+            ..
+        } = self.progress(answer.from)?;
+        let bytes = if state == ProgressState::Replicate && !answer.reject {
+            let slots = (matched + 1..=answer.index).map_while(|index| self.log().slot(index));
             slots.map(|slot| u64::from(slot.bytes)).sum()
         } else {
             0 // It may have had these entries before.
@@ -82,16 +86,17 @@ impl RaftNode {
         let flow = self.flows.entry(answer.from).or_default();
         let window = flow.acknowledge(period, bytes);
 
+        let log = self.log();
         let has = if answer.reject {
             answer.reject_hint
         } else {
             answer.index
         };
-        if log.has_at_most(has.max(progress.matched) + 1, (window as u64) << 20) {
+        if log.has_at_most(has.max(matched) + 1, (window as u64) << 20) {
             return Some(MAX_APPENDS_IN_FLIGHT);
         }
         // raft-rs joins the appends into one message, and a link drops a message that is too long.
-        let mut coming = (progress.next_idx..)
+        let mut coming = (next_idx..)
             .map_while(|index| log.slot(index))
             .take(MAX_APPENDS_IN_FLIGHT);
         let has_long_entry = coming.any(|slot| slot.bytes as usize > FIRST_MAX_PAYLOAD_BYTES);
@@ -102,29 +107,17 @@ impl RaftNode {
     /// send up to 1 MiB beyond the window: see invariant 2.
     pub(super) fn heartbeat_answered(&mut self, answer: Message) {
         let id = answer.from;
-        let Some(progress) = self.raw.raft.mut_prs().get_mut(id) else {
-            return self.ignore(|raw| raw.step(answer));
+        let Some(is_paused) = self.progress(id).map(Progress::is_paused) else {
+            return self.step(answer);
         };
         let flow = self.flows.entry(id).or_default();
         let since = *flow.blocked_since.get_or_insert(self.tick);
         let is_lost = since + self.settings.heartbeat_ticks.div_ceil(2) <= self.tick;
-        if !progress.is_paused() || is_lost {
-            flow.blocked_since = None;
-            // The window may have shrunk far below the appends that are lost.
-            while progress.ins.full() {
-                progress.ins.free_first_one();
-            }
-            return self.ignore(|raw| raw.step(answer));
+        if is_paused && !is_lost {
+            return self.step_without_sending(answer);
         }
-        // This is the only state in which raft-rs sends nothing.
-        let state = std::mem::replace(&mut progress.state, ProgressState::Snapshot);
-        let paused = progress.paused;
-        self.ignore(|raw| raw.step(answer));
-        let progress = self.raw.raft.mut_prs().get_mut(id);
-        if let Some(progress) = progress.filter(|it| it.state == ProgressState::Snapshot) {
-            progress.state = state;
-            progress.paused = paused;
-        }
+        flow.blocked_since = None;
+        self.step_and_resend(answer);
     }
 }
 

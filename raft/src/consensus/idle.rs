@@ -15,14 +15,14 @@ impl Replica {
         if is_busy || self.raft.leader() == INVALID_ID {
             return 0;
         }
-        let raft = &self.raft.raw.raft;
+        let raft = &self.raft;
         let interval = self.raft.settings.heartbeat_ticks;
         let until_due = if self.raft.is_leader() {
             let until_heartbeat = interval.saturating_sub(raft.heartbeat_elapsed() as u64);
             until_heartbeat.min(self.lessor.ticks_until_due())
         } else {
             // The next heartbeat usually wakes it first.
-            (interval + interval / 2).saturating_sub(raft.election_elapsed as u64)
+            (interval + interval / 2).saturating_sub(raft.election_elapsed() as u64)
         };
         until_due.saturating_sub(1)
     }

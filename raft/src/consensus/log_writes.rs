@@ -158,14 +158,14 @@ impl LogWrites {
         let newest = &self.newest;
         let written = &self.written;
         let durable = &self.durable;
-        debug_assert_eq!(*newest, raft.raw.raft.hard_state());
+        debug_assert_eq!(*newest, raft.hard_state());
         debug_assert_eq!((newest.term, newest.vote), (written.term, written.vote));
         debug_assert!(durable.term <= written.term && written.commit <= newest.commit);
         debug_assert!(durable.commit <= written.commit);
         debug_assert!(!self.writes.is_empty() || durable == written);
         let installs = self.writes.iter().any(|write| write.install.is_some());
         debug_assert_eq!(installs, is_recording);
-        let persisted = raft.raw.store().slot(raft.raw.raft.raft_log.persisted);
+        let persisted = raft.log().slot(raft.durable_index());
         debug_assert!(persisted.is_none_or(|slot| slot.lsn != 0));
     }
 
@@ -369,7 +369,7 @@ impl LogWrites {
 
     /// Returns whether every entry of the log is durable.
     pub(super) fn is_log_durable(&self, raft: &RaftNode) -> bool {
-        let log = &raft.raw.raft.raft_log;
+        let log = raft.whole_log();
         let has_entries =
             |write: &PendingWrite| !write.entries.is_empty() || write.install.is_some();
         log.persisted == log.last_index() && !self.writes.iter().any(has_entries)

@@ -39,7 +39,7 @@ use crate::log::record::ENTRY_HEADER_BYTES;
 /// Returns why a message cannot be from a member that works.
 pub(super) fn check(raft: &RaftNode, message: &Message) -> Result<(), &'static str> {
     use MessageType as T;
-    let log = &raft.raw.raft.raft_log;
+    let log = raft.whole_log();
     let last_index = log.last_index();
     let kind = message.get_msg_type();
     if message.to != raft.own_id() {

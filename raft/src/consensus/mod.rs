@@ -28,7 +28,7 @@
 //! [`ready`] turns what raft-rs has ready into log writes, messages and entries to apply;
 //! [`peer_message`] decides which messages reach raft-rs, and [`message_check`] refuses those that
 //! no member sends. [`read_requests`] has the messages of linearizable reads, and [`summary`]
-//! the status of all parts.
+//! the status of all parts. [`rule`] names the rules that came with a cluster version.
 
 mod admission;
 mod backpressure;
@@ -55,6 +55,7 @@ pub(crate) mod ready;
 pub(crate) mod reconfiguration;
 pub(crate) mod removal;
 pub(crate) mod replica;
+pub(crate) mod rule;
 mod snapshot_install;
 pub(crate) mod state_comparison;
 pub(crate) mod stopwatch;

@@ -130,6 +130,6 @@ impl Replica {
             MessageType::MsgAppendResponse => return self.raft.append_answered(message),
             _ => {}
         }
-        self.raft.ignore(|raw| raw.step(message));
+        self.raft.step(message);
     }
 }

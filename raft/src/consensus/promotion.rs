@@ -41,9 +41,9 @@ impl Promotions {
         let mut ids: Vec<u64> = learners.map(|member| member.id).collect();
         self.learners.retain(|id, _| ids.contains(id));
         ids.retain(|id| {
-            let progress = raft.raw.raft.prs().get(*id);
+            let progress = raft.progress(*id);
             let matched = progress.map_or(0, |progress| progress.matched);
-            let last = raft.raw.raft.raft_log.last_index();
+            let last = raft.last_index();
             let election = raft.settings.election_ticks;
             matched > 0 && self.note(*id, matched, last, raft.tick, election)
         });

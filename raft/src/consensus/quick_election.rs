@@ -12,12 +12,13 @@
 
 use std::cmp::Reverse;
 
-use raft::eraftpb::{Message, MessageType};
+use raft::eraftpb::Message;
 use raft::{INVALID_ID, StateRole};
 use varve_engine::mutations::{Mutation, is_on};
 
 use super::elections;
 use super::raft_node::RaftNode;
+use super::rule::Rule;
 use crate::tuning::QUICK_ELECTION_TENTHS;
 
 /// A member's part in the newest quick election.
@@ -39,11 +40,14 @@ impl QuickElection {
     /// Forgets the leader, if member `id` is that. If it `is_fit`, this member becomes a candidate.
     pub(super) fn peer_down(&mut self, raft: &mut RaftNode, id: u64, is_fit: bool) {
         let was_followed = id == raft.leader() && !raft.is_leader();
-        if !was_followed || !raft.has_fourth_version() || is_on(Mutation::DownLeaderAwaited) {
+        if !was_followed
+            || !raft.follows(Rule::QuickElections)
+            || is_on(Mutation::DownLeaderAwaited)
+        {
             return;
         }
         tracing::warn!("the process of leader {id:x} is down, so the election begins at once");
-        raft.raw.raft.leader_id = INVALID_ID;
+        raft.forget_leader();
         self.term = raft.term();
         self.until = raft.tick + raft.settings.election_tenths(QUICK_ELECTION_TENTHS);
         self.is_fit = is_fit;
@@ -60,33 +64,30 @@ impl QuickElection {
     pub(super) fn campaign(&mut self, raft: &mut RaftNode) {
         self.is_due = false;
         if self.is_running(raft) {
-            raft.ignore(|raw| raw.campaign());
+            raft.campaign();
         }
     }
 
     /// Settles the rivalry with the sender of a request for a pre-vote. Returns whether raft-rs may
     /// answer the request.
     pub(super) fn yields_to(&mut self, raft: &mut RaftNode, request: &Message) -> bool {
-        let is_candidate = raft.raw.raft.state == StateRole::Candidate;
+        let is_candidate = raft.role() == StateRole::Candidate;
         if is_candidate && raft.tick < self.until && request.term == raft.term() {
-            ask_for_vote_again(raft, request.from);
+            // A late message of the dead leader may have made it ignore the first request.
+            raft.ask_for_vote_again(request.from);
             return false;
         }
-        let stands = self.is_due || raft.raw.raft.state == StateRole::PreCandidate;
+        let stands = self.is_due || raft.role() == StateRole::PreCandidate;
         if !stands || !self.is_running(raft) || request.term != self.term + 1 {
             return true;
         }
-        let log = &raft.raw.raft.raft_log;
+        let log = raft.whole_log();
         let place = |id| Reverse(elections::place(raft, id));
         let own = (log.last_term(), log.last_index(), place(raft.own_id()));
         let precedes = (request.log_term, request.index, place(request.from)) > own;
         self.is_due = !precedes;
         if precedes {
-            // The usual timeout still counts from the last heartbeat.
-            let node = &mut raft.raw.raft;
-            let elapsed = node.election_elapsed;
-            node.become_follower(self.term, INVALID_ID);
-            node.election_elapsed = elapsed;
+            raft.withdraw();
         }
         precedes
     }
@@ -96,27 +97,11 @@ impl QuickElection {
     pub(super) fn vote(&mut self, raft: &mut RaftNode, request: Message) {
         let candidate = request.from;
         let term = request.term;
-        raft.ignore(|raw| raw.step(request));
-        let has_refused = raft.term() == term && raft.raw.raft.vote == INVALID_ID;
+        raft.step(request);
+        let has_refused = raft.term() == term && raft.hard_state().vote == INVALID_ID;
         if has_refused && raft.tick < self.until && raft.is_quorum_with(candidate) {
             self.term = term;
             self.is_due = self.is_fit;
         }
     }
-}
-
-/// Repeats a candidate's request to a member that is still in the earlier term. A late message of the
-/// dead leader may have made it ignore the first.
-fn ask_for_vote_again(raft: &mut RaftNode, to: u64) {
-    let log = &raft.raw.raft.raft_log;
-    let mut request = Message {
-        to,
-        from: raft.own_id(),
-        term: raft.term(),
-        index: log.last_index(),
-        log_term: log.last_term(),
-        ..Message::default()
-    };
-    request.set_msg_type(MessageType::MsgRequestVote);
-    raft.raw.raft.msgs.push(request);
 }

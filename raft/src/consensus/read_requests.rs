@@ -18,7 +18,7 @@ impl Replica {
             return;
         }
         if self.raft.is_leader() {
-            if !self.raft.raw.raft.commit_to_current_term() {
+            if !self.raft.has_committed_in_term() {
                 return; // the leader does not know yet what was committed before it
             }
             if self.raft.is_alone() || is_on(Mutation::StaleRead) {
@@ -39,7 +39,7 @@ impl Replica {
         if !self.raft.is_leader() {
             return;
         }
-        if !self.raft.raw.raft.commit_to_current_term() {
+        if !self.raft.has_committed_in_term() {
             // raft-rs would drop it, and the client would wait for the next attempt.
             if self.held_reads.len() < MAX_HELD_READS {
                 self.held_reads.push(request);
@@ -47,7 +47,8 @@ impl Replica {
             return;
         }
         if request.log_term == self.raft.term() && self.raft.is_quorum_with(request.from) {
-            return self.answer_at_once(request);
+            self.quick_reads += 1;
+            return self.raft.answer_read(request);
         }
         self.reads.add_own_context(&mut request);
         self.confirm_by_heartbeats(request);
@@ -55,36 +56,18 @@ impl Replica {
 
     /// Takes the held requests again, if this leader can serve them by now.
     pub(super) fn step_held_reads(&mut self) {
-        if !self.held_reads.is_empty() && self.raft.raw.raft.commit_to_current_term() {
+        if !self.held_reads.is_empty() && self.raft.has_committed_in_term() {
             for request in std::mem::take(&mut self.held_reads) {
                 self.read_index_requested(request);
             }
         }
     }
 
-    fn answer_at_once(&mut self, mut request: Message) {
-        let mut answer = Message {
-            to: request.from,
-            from: self.raft.own_id(),
-            term: self.raft.term(),
-            index: self.raft.read_index(),
-            entries: request.take_entries(),
-            ..Message::default()
-        };
-        answer.set_msg_type(MessageType::MsgReadIndexResp);
-        self.raft.raw.raft.msgs.push(answer);
-        self.quick_reads += 1;
-    }
-
     /// Lets raft-rs send the request to the leader, or begin a round as the leader.
     fn confirm_by_heartbeats(&mut self, request: Message) {
         let context = request.entries[0].data.clone();
-        let index = self.raft.read_index();
-        self.raft.ignore(|raw| raw.step(request));
-        let rounds = &mut self.raft.raw.raft.read_only.pending_read_index;
-        if let Some(round) = rounds.get_mut(&context[..]) {
-            round.index = index; // raft-rs has taken the commit index
-        }
+        self.raft.step(request);
+        self.raft.raise_read_round(&context);
     }
 
     /// Takes the leader's answer. raft-rs must not get it: it would commit the index, which may only be
@@ -94,7 +77,7 @@ impl Replica {
             self.reads.answered(&answer.entries[0].data, answer.index);
         }
         if is_on(Mutation::ReadIndexCommitted) {
-            self.raft.ignore(|raw| raw.step(answer.clone()));
+            self.raft.step(answer.clone());
         }
     }
 }

@@ -16,7 +16,7 @@ use crate::membership::change::{self, Tagged};
 impl Replica {
     /// Handles one [`raft::Ready`], top to bottom as raft-rs demands.
     pub(super) fn handle_ready(&mut self, out: &mut TurnOutput) -> Result<(), RaftError> {
-        let mut ready = self.raft.raw.ready();
+        let mut ready = self.raft.ready();
         for state in ready.take_read_states() {
             self.reads.answered(&state.request_ctx, state.index);
         }
@@ -24,16 +24,16 @@ impl Replica {
         // Only a leader has messages that need not wait: its term is durable, or nobody
         // could have voted for it. But a member that votes alone leads before that, and its
         // messages to learners would be of a term that it may lead once more.
-        let log = self.raft.raw.store();
+        let log = self.raft.log();
         let mut messages = ready.take_messages();
         messages.iter_mut().for_each(read_index::remove_own_context);
         let (mut immediate, mut unsettled) = self.writes.without_unsettled_commit(log, messages);
         mend_appends(&self.raft, &mut immediate);
-        let newest_round = self.raft.raw.raft.read_only.last_pending_request_ctx();
+        let newest_round = self.raft.newest_read_round();
         thin_heartbeats(&mut immediate, newest_round);
         if self.writes.is_term_durable(&self.raft) {
             let immediate = std::mem::take(&mut immediate);
-            self.writes.send(self.raft.raw.store(), immediate, out);
+            self.writes.send(self.raft.log(), immediate, out);
         }
 
         if let Some(state) = ready.hs() {
@@ -45,14 +45,14 @@ impl Replica {
         let (early, mut waiting): (Vec<_>, Vec<_>) = messages
             .into_iter()
             .partition(|message| self.writes.may_leave_early(message));
-        self.writes.send(self.raft.raw.store(), early, out);
+        self.writes.send(self.raft.log(), early, out);
         waiting.append(&mut immediate);
         // The write below, or one that is out already, settles the commit.
         waiting.append(&mut unsettled);
         let committed = ready.take_committed_entries();
         let entries = ready.take_entries();
         let snapshot = ready.snapshot().get_metadata().clone();
-        let must_sync = ready.must_sync() || self.writes.must_settle(self.raft.raw.store());
+        let must_sync = ready.must_sync() || self.writes.must_settle(self.raft.log());
 
         let mut write = PendingWrite::new(ready.number(), waiting);
         if must_sync || !entries.is_empty() || snapshot.index != 0 {
@@ -60,14 +60,14 @@ impl Replica {
             if snapshot.index != 0 {
                 self.record_snapshot(snapshot.index, snapshot.term, &mut write, &mut group)?;
             }
-            let log = self.raft.raw.mut_store();
+            let log = self.raft.log_mut();
             self.writes
                 .push_entries(log, &entries, &mut write, &mut group)?;
             self.writes.push_hard_state(&mut write, &mut group)?;
             self.writes.submit(write, group);
-            self.raft.raw.advance_append_async(ready);
+            self.raft.advance_append_async(ready);
         } else {
-            self.raft.raw.advance_append_async(ready);
+            self.raft.advance_append_async(ready);
             if let Some(write) = self.writes.after_all(write) {
                 self.durable(write);
             }
@@ -93,7 +93,7 @@ impl Replica {
         // The sender has settled these entries, and the log is about to release them.
         self.hand_out_all();
         record::push_marker(group, &marker)?;
-        self.raft.raw.mut_store().reset(index, term);
+        self.raft.log_mut().reset(index, term);
         self.committed.reset(index);
         self.proposals.log_replaced(self.raft.tick);
         self.reconfiguration.set_conf_index(index);
@@ -110,7 +110,7 @@ impl Replica {
     ) -> Result<(), RaftError> {
         self.stopwatch.written(ticket);
         self.health.written(self.raft.tick);
-        let log = self.raft.raw.mut_store();
+        let log = self.raft.log_mut();
         let write = self.writes.completed(log, ticket, committed, group)?;
         self.durable(write);
         Ok(())
@@ -118,16 +118,16 @@ impl Replica {
 
     /// Does what waited for a write to be durable.
     fn durable(&mut self, mut write: PendingWrite) {
-        let is_newly_settled = self.writes.release(self.raft.raw.store(), &mut write);
+        let is_newly_settled = self.writes.release(self.raft.log(), &mut write);
         if is_newly_settled && self.raft.is_leader() {
-            self.raft.raw.raft.bcast_append(); // now the others may learn of the change
+            self.raft.broadcast_commit(); // now the others may learn of the change
         }
         if let Some(number) = write.ready {
-            self.raft.raw.on_persist_ready(number);
+            self.raft.on_persist_ready(number);
         }
         if let Some(loaded) = write.install {
             let index = loaded.message.get_snapshot().get_metadata().index;
-            self.raft.raw.advance_apply_to(index);
+            self.raft.advance_apply_to(index);
             self.install.recorded();
             self.committed.push_job(ApplyJob::Install(Box::new(loaded)));
         }
@@ -136,7 +136,7 @@ impl Replica {
 
     /// Hands committed entries to the applier, if other members may learn of them.
     pub(super) fn hand_out_settled(&mut self) {
-        let log = self.raft.raw.store();
+        let log = self.raft.log();
         if let Some(last) = self.committed.last()
             && self.writes.is_settled(log, last)
             && !self.is_removal_unconfirmed()
@@ -155,7 +155,7 @@ impl Replica {
         let reconfiguration = &mut self.reconfiguration;
         let stopwatch = &mut self.stopwatch;
         let admission = &mut self.admission;
-        let log = self.raft.raw.mut_store();
+        let log = self.raft.log_mut();
         self.committed.hand_out(entries, log, |entry| {
             let change = change_in(entry).map(|tagged| ToChange {
                 responder: reconfiguration.committed(&tagged, own_id),
@@ -215,7 +215,7 @@ pub(crate) fn mend_appends(raft: &RaftNode, messages: &mut Vec<Message>) {
         {
             return true;
         }
-        let term = raft.raw.raft.raft_log.term(first - 1).unwrap_or(0);
+        let term = raft.whole_log().term(first - 1).unwrap_or(0);
         message.index = first - 1;
         message.log_term = term;
         term != 0 // else it counts as lost

@@ -203,7 +203,7 @@ impl Reconfiguration {
             former.responder.refuse(ApiError::TimeoutLeaderTransfer);
         }
         tracing::info!("handing leadership to member {to:x}: a client has asked for it");
-        raft.raw.transfer_leader(to);
+        raft.transfer_leader(to);
         self.moving = Some(Moving {
             to,
             deadline: raft.tick + raft.settings.request_timeout_ticks,
@@ -324,8 +324,8 @@ impl Reconfiguration {
         // After this time the leader has heard from every member that is there.
         let warm_up = 2 * raft.settings.heartbeat_ticks;
         !raft.hands_over()
-            && raft.raw.raft.commit_to_current_term()
-            && !raft.raw.raft.has_pending_conf()
+            && raft.has_committed_in_term()
+            && !raft.has_pending_conf()
             && raft.applied >= self.proposed
             && (raft.is_alone() || raft.tick - self.leader_since >= warm_up)
     }
@@ -348,7 +348,7 @@ impl Reconfiguration {
         }
         debug_assert!(!has_unapplied_change(raft), "invariant 1");
         match propose(raft, &queued.tagged) {
-            Ok(()) => self.proposed = raft.raw.raft.raft_log.last_index(),
+            Ok(()) => self.proposed = raft.last_index(),
             Err(error) => {
                 tracing::debug!("a membership change is not taken yet: {error}");
                 // Its origin repeats it if there is another leader; else its deadline drops
@@ -392,7 +392,7 @@ impl Reconfiguration {
                 let mut conf_change = ConfChange::default();
                 conf_change.set_change_type(kind);
                 conf_change.node_id = id;
-                if let Err(error) = raft.raw.apply_conf_change(&conf_change) {
+                if let Err(error) = raft.apply_conf_change(&conf_change) {
                     // The state machine refuses what raft-rs would refuse.
                     tracing::error!(
                         "ignoring membership change in entry {}: {error}",
@@ -425,7 +425,7 @@ impl Reconfiguration {
 
 /// Returns whether the log has a membership change that this member has not applied.
 fn has_unapplied_change(raft: &RaftNode) -> bool {
-    let log = raft.raw.store();
+    let log = raft.log();
     log.newest_change() > raft.applied && log.newest_change_entry().is_some()
 }
 
@@ -433,8 +433,7 @@ fn propose(raft: &mut RaftNode, tagged: &Tagged) -> raft::Result<()> {
     if tagged.change.conf_change().is_none() {
         return raft.propose(tagged.encode(FORMAT).into());
     }
-    raft.raw
-        .propose_conf_change(Vec::new(), tagged.conf_change())
+    raft.propose_conf_change(tagged.conf_change())
 }
 
 /// Checks a change against etcd's rules. Fails with the error that the client gets.

@@ -38,7 +38,7 @@ impl Replica {
     /// Returns whether the newest membership change in the log removes this member. It need not be
     /// known as committed here: in a cluster of two, only the other member may know that.
     fn log_removes_this_member(&self) -> bool {
-        let entry = self.raft.raw.store().newest_change_entry();
+        let entry = self.raft.log().newest_change_entry();
         let own_id = self.raft.own_id();
         let change = entry.as_ref().and_then(change_in);
         change.is_some_and(|tagged| match tagged.change {
@@ -50,9 +50,9 @@ impl Replica {
     /// Returns whether this member knows that its removal is committed, but not whether any other
     /// member knows it: see invariant 2.
     pub(super) fn is_removal_unconfirmed(&self) -> bool {
-        let change = self.raft.raw.store().newest_change();
+        let change = self.raft.log().newest_change();
         change > self.committed.handed().max(self.leaders_commit)
-            && change <= self.raft.raw.raft.raft_log.committed
+            && change <= self.raft.commit_index()
             && !self.reconfiguration.is_removed()
             && self.log_removes_this_member()
     }
@@ -67,7 +67,7 @@ impl Replica {
     /// Lets a member that hears from no leader, and cannot ask for votes, ask all voters whether
     /// they still know it.
     pub(super) fn ask_if_removed(&mut self) {
-        let asks_for_votes = self.raft.raw.raft.promotable() && !self.is_removal_unconfirmed();
+        let asks_for_votes = self.raft.is_voter() && !self.is_removal_unconfirmed();
         let raft = &mut self.raft;
         let is_due = raft.tick.is_multiple_of(raft.settings.election_ticks);
         if !is_due || asks_for_votes || raft.is_connected(raft.leader()) {
@@ -75,7 +75,7 @@ impl Replica {
         }
         // It may have taken a leader's word for it that does not lead. A voter forgets its leader
         // when it stands for election.
-        raft.raw.raft.leader_id = raft::INVALID_ID;
+        raft.forget_leader();
         let own_id = raft.own_id();
         let others = raft.membership.voters().filter(|voter| voter.id != own_id);
         let probe = Bytes::from_static(&[wire::PROBE]);

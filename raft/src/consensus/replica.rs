@@ -13,7 +13,7 @@ use std::sync::Arc;
 use raft::SnapshotStatus;
 use raft::eraftpb::Message;
 use varve_engine::mutations::{Mutation, is_on};
-use varve_types::{ApiError, ClusterVersion};
+use varve_types::ApiError;
 
 use super::admission::Admission;
 use super::backpressure::Backpressure;
@@ -30,6 +30,7 @@ use super::quick_election::QuickElection;
 use super::raft_node::{RaftNode, Settings};
 use super::read_index::ReadIndex;
 use super::reconfiguration::{AppliedChange, Reconfiguration};
+use super::rule::Rule;
 use super::snapshot_install::SnapshotInstall;
 use super::state_comparison::{StateComparison, StateMark};
 use super::stopwatch::Stopwatch;
@@ -137,7 +138,7 @@ impl Replica {
         };
         if replica.raft.is_alone() {
             // No other member can lead, so there is no election timeout to wait for.
-            replica.raft.ignore(|raw| raw.campaign());
+            replica.raft.campaign();
         }
         Ok(replica)
     }
@@ -196,8 +197,8 @@ impl Replica {
             TurnInput::Checkpointed(index) => self.release_log(index)?,
             TurnInput::Tick => self.tick(),
             TurnInput::Fetched { low, entries } => {
-                if let Some(context) = self.raft.raw.mut_store().fetched(low, entries) {
-                    self.raft.raw.on_entries_fetched(context);
+                if let Some(context) = self.raft.log_mut().fetched(low, entries) {
+                    self.raft.on_entries_fetched(context);
                 }
             }
             TurnInput::SnapshotLoaded(loaded) => self.install.push(*loaded),
@@ -208,7 +209,7 @@ impl Replica {
                 } else {
                     SnapshotStatus::Failure
                 };
-                self.raft.raw.report_snapshot(to, status);
+                self.raft.report_snapshot(to, status);
             }
             TurnInput::ForApplier(job) => self.committed.push_job(job),
             TurnInput::HandOver => self.raft.step_aside(),
@@ -297,7 +298,7 @@ impl Replica {
     fn peer_down(&mut self, id: u64) {
         self.raft.peer_down(id);
         self.leadership.peer_down(&self.raft, id);
-        let is_fit = self.raft.raw.raft.promotable() && self.refusal().is_none();
+        let is_fit = self.raft.is_voter() && self.refusal().is_none();
         self.quick_election.peer_down(&mut self.raft, id, is_fit);
     }
 
@@ -307,17 +308,11 @@ impl Replica {
             return;
         }
         let timeout = elections::timeout(&self.raft);
-        let stands_back = !self.raft.is_leader() && self.stands_back(timeout);
-        let raw = &mut self.raft.raw;
-        raw.raft.set_randomized_election_timeout(timeout);
-        if !stands_back {
-            raw.tick();
-            return;
-        }
-        // It gives its vote only once it has no leader.
-        raw.raft.election_elapsed += 1;
-        if raw.raft.election_elapsed >= timeout {
-            raw.raft.leader_id = raft::INVALID_ID;
+        self.raft.set_election_timeout(timeout);
+        if !self.raft.is_leader() && self.stands_back(timeout) {
+            self.raft.tick_without_campaign();
+        } else {
+            self.raft.tick_timers();
         }
     }
 
@@ -327,7 +322,7 @@ impl Replica {
         // A member that votes alone would win its election at once.
         let must_wait = self.raft.is_alone() && !self.may_win_election();
         let head_start = STUCK_STORE_ELECTION_TIMEOUTS * self.raft.settings.election_ticks as usize;
-        let is_early = self.raft.raw.raft.election_elapsed < timeout + head_start;
+        let is_early = self.raft.election_elapsed() < timeout + head_start;
         self.reconfiguration.is_removed()
             || must_wait
             || self.health.is_log_stuck()
@@ -370,7 +365,7 @@ impl Replica {
     /// Returns the times that leases have left, for the next start. An earlier release would ignore them, and
     /// leave them outdated.
     pub(crate) fn lease_times(&self) -> Vec<(i64, LeaseTime)> {
-        if self.raft.membership.cluster_version() < ClusterVersion::FIFTH {
+        if !self.raft.follows(Rule::KeptLeaseDeadlines) {
             return Vec::new();
         }
         self.lessor.known_times()
@@ -390,7 +385,7 @@ impl Replica {
     /// another member needs, and writes again what must not go with them.
     fn release_log(&mut self, durable: u64) -> Result<(), RaftError> {
         let keep_after = self.transfers.releasable(&self.raft, durable);
-        let log = self.raft.raw.store();
+        let log = self.raft.log();
         debug_assert!(keep_after <= durable.min(self.raft.applied));
         if keep_after < log.first() || self.install.is_recording() {
             return Ok(());
@@ -402,7 +397,7 @@ impl Replica {
         if first == Some(0) {
             return Ok(()); // its position is not known yet; the next checkpoint will do
         }
-        self.raft.raw.mut_store().compact(keep_after);
+        self.raft.log_mut().compact(keep_after);
         self.writes.restate(&marker, first)
     }
 
@@ -410,7 +405,7 @@ impl Replica {
     fn marker_at(&self, index: u64) -> Option<Marker> {
         Some(Marker {
             index,
-            term: self.raft.raw.store().term_at(index)?,
+            term: self.raft.log().term_at(index)?,
             store: self.install.store,
             reset: false,
             membership: (*self.raft.membership).clone(),
@@ -419,7 +414,7 @@ impl Replica {
 
     /// Returns the summary of the log up to the applied entry `last`, unless it is being replaced.
     pub(crate) fn summarize_log(&self, last: u64) -> Option<LogSummary> {
-        let log = self.raft.raw.store();
+        let log = self.raft.log();
         let marker = self
             .marker_at(log.first() - 1)
             .filter(|_| !self.install.is_recording())?;
@@ -444,13 +439,12 @@ impl Replica {
     /// earlier. This begins once the leader has applied everything committed, in its own term.
     fn decides_alone(&self) -> bool {
         let raft = &self.raft;
-        let log = &raft.raw.raft.raft_log;
+        let log = raft.whole_log();
         raft.is_leader()
             && raft.is_alone()
             && raft.membership.members().count() == 1
             && !self.reconfiguration.is_removed()
-            && (self.decides_alone
-                || raft.raw.raft.commit_to_current_term() && raft.applied == log.committed)
+            && (self.decides_alone || raft.has_committed_in_term() && raft.applied == log.committed)
     }
 
     /// Collects what is to be done.
@@ -463,7 +457,7 @@ impl Replica {
             self.send_queued();
             self.reconfiguration.decide_all(&mut self.raft);
             self.leadership.poll(&mut self.raft, &self.health);
-            if !self.raft.raw.has_ready() {
+            if !self.raft.has_ready() {
                 break;
             }
             self.handle_ready(out)?;
@@ -478,13 +472,12 @@ impl Replica {
         }
         self.assert_parts_agree();
         self.decides_alone = self.decides_alone();
-        self.writes.take(self.raft.raw.store(), out);
+        self.writes.take(self.raft.log(), out);
         let submitted = out.writes.iter().map(|write| write.ticket);
         submitted.for_each(|ticket| self.stopwatch.writes(ticket));
         self.committed.take(out);
         self.reads.take_ready(self.raft.applied, &mut out.reads);
-        out.fetches
-            .append(&mut self.raft.raw.mut_store().take_fetches());
+        out.fetches.append(&mut self.raft.log_mut().take_fetches());
         self.install.take_discarded(&mut out.discard);
         for (to, message) in &out.snapshots {
             let index = message.get_snapshot().get_metadata().index;
@@ -496,7 +489,7 @@ impl Replica {
     /// Asserts what no part can promise alone, once raft-rs has nothing ready.
     fn assert_parts_agree(&self) {
         let raft = &self.raft;
-        let log = &self.raft.raw.raft.raft_log;
+        let log = self.raft.whole_log();
         let applied = raft.applied;
         let handed = self.committed.handed();
         debug_assert!(
@@ -505,7 +498,7 @@ impl Replica {
             log.committed,
             log.last_index()
         );
-        debug_assert_eq!(log.last_index(), raft.raw.store().last());
+        debug_assert_eq!(log.last_index(), raft.log().last());
         debug_assert_eq!(self.leader, raft.leader());
         debug_assert!(self.leader == 0 || self.leader_term == raft.term());
         self.writes
@@ -539,6 +532,6 @@ impl Replica {
         self.leadership.leader_changed(&self.raft);
         self.leader = leader;
         self.leader_term = self.raft.term();
-        self.reads.ask_again(self.raft.raw.raft.raft_log.committed);
+        self.reads.ask_again(self.raft.commit_index());
     }
 }

@@ -58,13 +58,12 @@ impl SnapshotInstall {
             loaded.message.from = raft.leader();
             loaded.message.term = raft.term();
             let message: Message = loaded.message.clone();
-            raft.ignore(|raw| raw.step(message));
-            match raft.raw.raft.snap() {
-                Some(snapshot) if snapshot.get_metadata().index == index => {
-                    self.accepted = Some(loaded);
-                    self.is_recording = true;
-                }
-                _ => self.discard.push(loaded), // it came too late
+            raft.step(message);
+            if raft.accepted_snapshot() == Some(index) {
+                self.accepted = Some(loaded);
+                self.is_recording = true;
+            } else {
+                self.discard.push(loaded); // it came too late
             }
         }
     }

@@ -71,10 +71,8 @@ impl Transfers {
 
     /// Returns the last entry that the log may release after a checkpoint up to `durable`.
     pub(super) fn releasable(&mut self, raft: &RaftNode, durable: u64) -> u64 {
-        let durable = durable
-            .min(raft.applied)
-            .min(raft.raw.raft.raft_log.applied);
-        let log = raft.raw.store();
+        let durable = durable.min(raft.applied).min(raft.whole_log().applied);
+        let log = raft.log();
         let settings = &raft.settings;
         let part = match raft.membership.members().count() {
             1 => SINGLE_MEMBER_CATCHUP_DIVISOR,
@@ -86,7 +84,7 @@ impl Transfers {
         if !raft.is_leader() {
             self.by_member.clear();
         }
-        let progress = raft.raw.raft.prs();
+        let progress = raft.tracker();
         let matched = |id| progress.get(id).map(|progress| progress.matched);
         match self.needed_after(matched, raft.tick) {
             Some(needed) if needed < for_followers => {

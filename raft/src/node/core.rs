@@ -251,7 +251,7 @@ impl Core {
     /// Returns the snapshot whose transfer to this member broke, if the log still continues it,
     /// or else one of the newest state.
     fn offer_for(&mut self, to: u64, message: Message) -> Result<Arc<Offer>, RaftError> {
-        let first = self.replica.raft.raw.store().first();
+        let first = self.replica.raft.log().first();
         match self.offers.remove(&to) {
             Some((offer, _)) if offer.index() + 1 >= first => return Ok(offer),
             outdated => self.release(outdated),

@@ -17,6 +17,7 @@ use super::network::Link;
 use super::schedule::{Micros, SECOND};
 use super::world::World;
 use crate::consensus::io::TurnInput;
+use crate::consensus::rule::Rule;
 use crate::responder::{Proposal, Responder};
 
 /// The connection of this module's writes.
@@ -79,7 +80,7 @@ impl World {
         let serves = |id: &u64| {
             self.node(*id).is_some_and(|node| {
                 let raft = &node.replica().raft;
-                raft.has_fourth_version()
+                raft.follows(Rule::TermBoundProposals)
                     && Some(raft.leader()) == leader
                     && !node.handle.refuses_requests()
             })

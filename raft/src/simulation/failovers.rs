@@ -12,6 +12,7 @@ use super::event::{Event, Repair};
 use super::schedule::{Micros, SECOND};
 use super::world::World;
 use crate::consensus::io::TurnInput;
+use crate::consensus::rule::Rule;
 
 /// The time of a sync on a slow disk.
 const SLOW_SYNC_US: Micros = 150_000;
@@ -31,7 +32,7 @@ impl World {
     pub(super) fn fail_one(&mut self, id: u64) {
         let is_upgraded = self
             .nodes()
-            .all(|node| node.replica().raft.has_fourth_version());
+            .all(|node| node.replica().raft.follows(Rule::QuickElections));
         let is_ready = is_upgraded && self.is_calm(SETTLE_US);
         let Some(leader) = self.leader().filter(|_| is_ready) else {
             return;

@@ -73,7 +73,7 @@ impl Invariants {
     /// limit once: by one append, or by the windows of all members, each with one more proposal.
     fn memory(&self, node: &SimNode) -> Result<(), String> {
         let raft = &node.replica().raft;
-        let log = raft.raw.store();
+        let log = raft.log();
         let slots = (log.first()..=log.last()).rev();
         let unwritten = slots.map_while(|index| log.slot(index).filter(|slot| slot.lsn == 0));
         let bytes: usize = unwritten.map(|slot| slot.bytes as usize).sum();
@@ -89,7 +89,7 @@ impl Invariants {
     /// predecessors. This covers durable and sent entries only. No member can know an entry that
     /// was lost before that.
     pub(super) fn durable(&mut self, node: &SimNode, group: &Group) -> Result<(), String> {
-        let log = node.replica().raft.raw.store();
+        let log = node.replica().raft.log();
         for (_, kind, payload) in group.iter() {
             let payload = Bytes::copy_from_slice(payload);
             let Ok(LogRecord::Entry(entry)) = record::decode(0, kind, payload) else {
@@ -139,15 +139,15 @@ impl Invariants {
 
     /// Checks state machine safety: a committed entry never changes.
     fn commit(&mut self, node: &SimNode) -> Result<(), String> {
-        let log = node.replica().raft.raw.store();
-        let commit = node.replica().raft.raw.raft.raft_log.committed;
+        let log = node.replica().raft.log();
+        let commit = node.replica().raft.commit_index();
         let seen = self.seen_commit.entry((node.id, node.life)).or_default();
         let from = (*seen + 1).max(log.first());
         for index in from..=commit {
             let Some(term) = log.term_at(index) else {
                 continue; // the log does not hold it yet, or not any more
             };
-            let now = node.replica().raft.raw.raft.term;
+            let now = node.replica().raft.term();
             let (known, _) = *self.committed.entry(index).or_insert((term, now));
             if known != term {
                 return Err(format!(
@@ -178,7 +178,7 @@ impl Invariants {
             }
             None => self.leaders.insert(status.term, node.id),
         };
-        let log = node.replica().raft.raw.store();
+        let log = node.replica().raft.log();
         for (index, (term, known_in)) in self.committed.range(log.first()..) {
             // An old term can get its leader late. It need not have entries that were committed in
             // a later term.
@@ -206,7 +206,7 @@ impl Invariants {
         if committed != Some(term) {
             return fail(format!("but the committed one is of term {committed:?}"));
         }
-        let log = node.replica().raft.raw.store();
+        let log = node.replica().raft.log();
         // The log may have been reset after a snapshot in the same turn.
         let is_covered = index >= log.first();
         if is_covered && log.slot(index).is_none_or(|slot| slot.lsn == 0) {

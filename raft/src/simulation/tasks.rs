@@ -103,10 +103,10 @@ impl World {
     /// is down may have. The voters of an entry are known only while the membership stays as it is.
     fn check_commit_is_durable(&self, id: u64) {
         let Some(node) = self.node(id) else { return };
-        let index = node.replica().raft.raw.raft.raft_log.committed;
-        let term = node.replica().raft.raw.store().term_at(index);
+        let index = node.replica().raft.commit_index();
+        let term = node.replica().raft.log().term_at(index);
         let lacks = |node: &&SimNode| {
-            let log = node.replica().raft.raw.store();
+            let log = node.replica().raft.log();
             let is_synced = log.slot(index).is_some_and(|slot| slot.lsn != 0);
             index >= log.first() && !(is_synced && log.term_at(index) == term)
         };

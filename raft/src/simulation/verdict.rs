@@ -125,7 +125,7 @@ impl World {
     /// if the other members forget the removal in a power loss after they told that member.
     fn needs_removed_member(&self) -> bool {
         self.nodes().any(|node| {
-            let conf = node.replica().raft.raw.raft.prs().conf().to_conf_state();
+            let conf = node.replica().raft.conf_state();
             let voters = || conf.voters.iter();
             let up = voters().filter(|id| self.node(**id).is_some()).count();
             let gone = voters().filter(|id| self.gone.contains(id)).count();

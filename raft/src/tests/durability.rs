@@ -330,7 +330,7 @@ fn a_leader_whose_disk_hangs_steps_down_until_the_disk_works() {
                 || !member.replica.raft.is_leader()
                 || sent.contains(&MessageType::MsgHeartbeat)
         );
-        if asked_to_lead.is_none() && member.replica.raft.raw.raft.lead_transferee.is_some() {
+        if asked_to_lead.is_none() && member.replica.raft.hands_over() {
             asked_to_lead = Some(tick);
         }
         assert_eq!(
@@ -469,17 +469,7 @@ fn a_former_leader_forwards_proposals_under_its_own_id() {
 #[test]
 fn changes_in_a_snapshot_are_not_applied_again() {
     let (mut member, _, others) = member_of_three();
-    let voters = |member: &Member| {
-        member
-            .replica
-            .raft
-            .raw
-            .raft
-            .prs()
-            .conf()
-            .to_conf_state()
-            .voters
-    };
+    let voters = |member: &Member| member.replica.raft.conf_state().voters;
     let change = |index| AppliedChange {
         index,
         origin: 1,

@@ -137,7 +137,7 @@ impl Scene {
     /// Returns a number that means something here, or that may overflow.
     fn number(&mut self) -> u64 {
         let status = self.member.replica.status();
-        let first = self.member.replica.raft.raw.store().first();
+        let first = self.member.replica.raft.log().first();
         let near = [
             status.term,
             status.last_index,
@@ -255,7 +255,7 @@ impl Scene {
             ..Message::default()
         };
         message.set_msg_type(kind);
-        let log = self.member.replica.raft.raw.store();
+        let log = self.member.replica.raft.log();
         // Mostly as a leader that has the same log would write it, so that it gets far.
         let last = log.last();
         let is_careful = self.rng.chance(70);
@@ -264,7 +264,7 @@ impl Scene {
         } else {
             self.number()
         };
-        let log = &self.member.replica.raft.raw.raft.raft_log;
+        let log = self.member.replica.raft.whole_log();
         message.index = index;
         message.log_term = log.term(index).unwrap_or(0);
         let term = self.member.replica.status().term;
@@ -360,7 +360,7 @@ impl Scene {
         self.send(MessageType::MsgHeartbeat, leader, |beat| beat.term = term);
         self.member.settle();
         let last = self.member.replica.status().last_index;
-        let log_term = self.member.replica.raft.raw.store().term_at(last).unwrap();
+        let log_term = self.member.replica.raft.log().term_at(last).unwrap();
         let mut entry = self.entry(last + 1, term);
         entry.set_entry_type(EntryType::EntryNormal);
         entry.data = self.put();
@@ -375,7 +375,7 @@ impl Scene {
         let status = self.member.replica.status();
         assert_eq!((status.leader, status.term), (leader, term));
         assert_eq!(status.applied_index, last + 1, "{status:?}");
-        if !self.member.replica.raft.raw.raft.promotable() {
+        if !self.member.replica.raft.is_voter() {
             return;
         }
         self.elect();

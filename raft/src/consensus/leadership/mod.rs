@@ -21,6 +21,7 @@ use varve_types::DecodeError;
 
 use super::health::Health;
 use super::raft_node::RaftNode;
+use super::rule::Rule;
 use crate::membership::Member;
 use crate::tuning::{
     CUT_LINK_PACE, DAMAGE_PACE, HandOverPace, LEADERLESS_ELECTION_TENTHS, MAX_APPLY_GAP,
@@ -90,7 +91,7 @@ impl Leadership {
     pub(super) fn leader_changed(&mut self, raft: &RaftNode) {
         self.better = None;
         // Without reports, a damaged member finds a sound one only by trying each in turn.
-        let is_blind = !raft.has_fourth_version();
+        let is_blind = !raft.follows(Rule::Reports);
         self.offers
             .retain(|id, _| is_blind && raft.membership.get(*id).is_some());
     }
@@ -98,7 +99,7 @@ impl Leadership {
     /// Returns whether this member has lost touch with its cluster: it reaches neither a leader nor a
     /// quorum, or no election has succeeded for long. A member that waits for its first leader has not.
     pub(super) fn is_isolated(&self, raft: &RaftNode) -> bool {
-        let Some(led_at) = self.led_at.filter(|_| raft.has_fourth_version()) else {
+        let Some(led_at) = self.led_at.filter(|_| raft.follows(Rule::Reports)) else {
             return false;
         };
         raft.tick - led_at >= raft.settings.isolation_tenths(LEADERLESS_ELECTION_TENTHS)
@@ -164,9 +165,7 @@ impl Leadership {
         let offer_ticks = raft.settings.election_tenths(OFFER_ELECTION_TENTHS);
         if health.is_log_stuck() && health.stalled_for(now) >= offer_ticks {
             tracing::warn!("stepping down, because this member's log takes no entries");
-            // Term and vote stay as they are, so nothing has to be written for this.
-            let term = raft.term();
-            return raft.raw.raft.become_follower(term, INVALID_ID);
+            return raft.step_down();
         }
         let choice = policy::choose(own, &self.candidates(raft), raft.settings.tick_micros);
         let Some((successor, reason)) = choice else {
@@ -182,7 +181,7 @@ impl Leadership {
         }
         let why = reason.explain(own, &successor.report);
         tracing::warn!("handing leadership to member {:x}: {why}", successor.id);
-        raft.raw.transfer_leader(successor.id);
+        raft.transfer_leader(successor.id);
         self.offers.insert(successor.id, now);
         self.last_offer = Some(now);
         self.better = None;
@@ -202,7 +201,7 @@ impl Leadership {
             Some(Candidate {
                 id,
                 report,
-                matched: raft.raw.raft.prs().get(id)?.matched,
+                matched: raft.progress(id)?.matched,
                 is_current: raft.is_in_sync(id) && lag <= MAX_APPLY_GAP,
                 offered_at: self.offers.get(&id).copied().unwrap_or(0),
             })
@@ -230,7 +229,7 @@ impl Leadership {
 
 /// Sends a voter's report to all other members.
 fn send_reports(raft: &mut RaftNode, own: &Report) {
-    if !raft.has_fourth_version() || !raft.raw.raft.promotable() {
+    if !raft.follows(Rule::Reports) || !raft.is_voter() {
         return;
     }
     let others = raft

@@ -217,8 +217,8 @@ impl Lessor {
     /// Returns whether this leader knows every lease: it has applied all that was committed
     /// before its term.
     fn is_ready(&mut self, raft: &RaftNode) -> bool {
-        if self.inherited.is_none() && raft.is_leader() && raft.raw.raft.commit_to_current_term() {
-            self.inherited = Some(raft.raw.raft.raft_log.committed);
+        if self.inherited.is_none() && raft.is_leader() && raft.has_committed_in_term() {
+            self.inherited = Some(raft.commit_index());
         }
         raft.is_leader() && self.inherited.is_some_and(|index| raft.applied >= index)
     }
@@ -301,7 +301,7 @@ impl Lessor {
 
     /// Answers the questions of the round if a quorum has noted it.
     fn end_round(&mut self, raft: &mut RaftNode) {
-        let prs = raft.raw.raft.prs();
+        let prs = raft.tracker();
         let is_noted = |round: &mut KeepAliveRound| {
             prs.has_quorum(&round.noted_by.iter().copied().collect())
                 || is_on(Mutation::DeposedRenewal)
@@ -432,7 +432,7 @@ impl Lessor {
     /// Lets keep-alives go ahead of entries that are only announced, if these only write keys. The disk of
     /// the only other working voter may hang, and leases need no disk.
     fn skip_announced_writes(&mut self, raft: &RaftNode) {
-        let committed = raft.raw.raft.raft_log.committed;
+        let committed = raft.commit_index();
         let waits = |question: &Question| {
             question.purpose == Purpose::Renewal && question.index > committed
         };
@@ -468,6 +468,6 @@ fn only_writes_keys(raft: &RaftNode, index: u64) -> bool {
 
 /// Returns opcode and body of the commands in the entries after `index`, if these are all in memory.
 fn commands_after(raft: &RaftNode, index: u64) -> Option<impl Iterator<Item = (u8, &[u8])>> {
-    let entries = raft.raw.store().cached_after(index)?;
+    let entries = raft.log().cached_after(index)?;
     Some(entries.flat_map(|it| entry::commands_in(&it.data)))
 }

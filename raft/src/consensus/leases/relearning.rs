@@ -9,11 +9,10 @@
 
 use std::collections::HashMap;
 
-use varve_types::ClusterVersion;
-
 use super::message::{LeaseMessage, LeaseTime};
 use super::{Lessor, Purpose};
 use crate::consensus::raft_node::RaftNode;
+use crate::consensus::rule::Rule;
 use crate::tuning::MAX_LEASES_PER_INQUIRY;
 
 /// This follower's question about deadlines.
@@ -36,7 +35,7 @@ impl Relearning {
 impl Lessor {
     /// Sends the next question to the leader, if one is due.
     pub(super) fn ask_for_deadlines(&mut self, raft: &mut RaftNode) {
-        let may_ask = raft.membership.cluster_version() >= ClusterVersion::FIFTH
+        let may_ask = raft.follows(Rule::KeptLeaseDeadlines)
             && raft.leader() != raft::INVALID_ID
             && !raft.is_leader();
         if !may_ask || raft.tick < self.relearning.next_at {

@@ -1,16 +1,22 @@
 //! raft-rs with what every part of a replica needs to know: the settings, the time, the
 //! members and who of them is there.
+//!
+//! No other module can reach raft-rs. [`driver`] uses it as its manual describes, and [`interventions`] has
+//! each change of its inner state.
+
+mod driver;
+mod interventions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use raft::RawNode;
 use raft::eraftpb::{ConfState, Entry, HardState, Message, MessageType};
-use raft::{INVALID_ID, RawNode, StateRole};
 use varve_engine::mutations::{Mutation, is_on};
-use varve_types::ClusterVersion;
 
 use super::flow_control::Flow;
+use super::rule::Rule;
 use super::{elections, raft_logger};
 use crate::error::RaftError;
 use crate::log::RaftLog;
@@ -70,7 +76,7 @@ pub(crate) struct Announcement {
 
 /// The node of raft-rs and the settings, which all parts of a replica use.
 pub(crate) struct RaftNode {
-    pub(crate) raw: RawNode<RaftLog>,
+    raw: RawNode<RaftLog>,
     pub(crate) settings: Settings,
     /// The members as of the last applied entry.
     pub(crate) membership: Arc<Membership>,
@@ -163,10 +169,6 @@ impl RaftNode {
         self.settings.member_id
     }
 
-    pub(crate) fn term(&self) -> u64 {
-        self.raw.raft.term
-    }
-
     /// Notes that one unit of time has passed.
     pub(super) fn pass_tick(&mut self) {
         self.tick += 1;
@@ -181,34 +183,20 @@ impl RaftNode {
     pub(super) fn is_plausible(&mut self, term: u64) -> bool {
         let is_plausible = term <= self.max_term;
         if !is_plausible && self.term() < self.max_term {
-            self.raw.raft.become_follower(self.max_term, INVALID_ID);
+            self.raise_term(self.max_term);
         }
         is_plausible
     }
 
-    /// Returns the leader's id, or 0 if none is known.
-    pub(crate) fn leader(&self) -> u64 {
-        self.raw.raft.leader_id
-    }
-
-    pub(crate) fn is_leader(&self) -> bool {
-        self.raw.raft.state == StateRole::Leader
-    }
-
-    /// Returns whether leadership is being transferred.
-    pub(super) fn hands_over(&self) -> bool {
-        self.raw.raft.lead_transferee.is_some()
-    }
-
     /// Returns whether this member is the only voter.
     pub(crate) fn is_alone(&self) -> bool {
-        let prs = self.raw.raft.prs();
+        let prs = self.tracker();
         prs.is_singleton() && prs.conf().voters().contains(self.own_id())
     }
 
-    /// Returns whether all members follow the rules of cluster version 4.
-    pub(crate) fn has_fourth_version(&self) -> bool {
-        self.membership.cluster_version() >= ClusterVersion::FOURTH
+    /// Returns whether all members know a rule.
+    pub(crate) fn follows(&self, rule: Rule) -> bool {
+        self.membership.cluster_version() >= rule.since()
     }
 
     /// Returns the ids of the voters other than this member.
@@ -220,11 +208,11 @@ impl RaftNode {
     /// Returns whether this member and the voter `id` are a quorum that may act alone, and no change
     /// of the membership is under way.
     pub(super) fn is_quorum_with(&self, id: u64) -> bool {
-        let prs = self.raw.raft.prs();
+        let prs = self.tracker();
         let voters = prs.conf().voters();
         let are_enough = self.membership.voters().count() <= 3 || is_on(Mutation::PairOfFive);
-        self.has_fourth_version()
-            && self.raw.store().newest_change() <= self.applied
+        self.follows(Rule::QuorumOfTwo)
+            && self.log().newest_change() <= self.applied
             && self.membership.get(self.own_id()).is_some()
             && voters.contains(id)
             && are_enough
@@ -238,7 +226,7 @@ impl RaftNode {
 
     /// Returns the last entry that any member may have applied in this leader's term.
     pub(super) fn read_index(&self) -> u64 {
-        let committed = self.raw.raft.raft_log.committed;
+        let committed = self.commit_index();
         if is_on(Mutation::AnnouncementNotRead) {
             return committed;
         }
@@ -258,13 +246,6 @@ impl RaftNode {
         }
     }
 
-    /// Does what raft-rs may refuse for reasons that need no answer.
-    pub(super) fn ignore(&mut self, act: impl FnOnce(&mut RawNode<RaftLog>) -> raft::Result<()>) {
-        if let Err(error) = act(&mut self.raw) {
-            tracing::debug!("raft: {error}");
-        }
-    }
-
     /// Proposes an entry with `data`, as leader or through the leader.
     pub(super) fn propose(&mut self, data: Bytes) -> raft::Result<()> {
         let entry = Entry {
@@ -281,7 +262,7 @@ impl RaftNode {
         message.set_msg_type(kind);
         message.from = self.own_id();
         message.entries.push(entry);
-        if self.has_fourth_version() {
+        if self.follows(Rule::TermBoundProposals) {
             message.log_term = self.term();
         }
         message
@@ -289,7 +270,7 @@ impl RaftNode {
 
     /// Appends the entries of a proposal with this leader's time, or sends them to the leader.
     pub(super) fn step_proposal(&mut self, mut message: Message) -> raft::Result<()> {
-        if self.has_fourth_version() && self.is_leader() && self.time > 0 {
+        if self.follows(Rule::DatedEntries) && self.is_leader() && self.time > 0 {
             for entry in message.entries.iter_mut() {
                 if let Some(dated) = entry::with_time(&entry.data, self.time) {
                     entry.data = dated;
@@ -333,15 +314,7 @@ impl RaftNode {
         self.heard_of(id);
         self.note_active(id);
         if id == self.leader() {
-            self.raw.raft.election_elapsed = 0;
-        }
-    }
-
-    /// Counts a member for the quorum that a leader must hear to lead on. Only liveness depends on that:
-    /// no read trusts it.
-    pub(super) fn note_active(&mut self, id: u64) {
-        if let Some(progress) = self.raw.raft.mut_prs().get_mut(id) {
-            progress.recent_active = true;
+            self.restart_election_timer();
         }
     }
 
@@ -399,10 +372,10 @@ impl RaftNode {
 
     /// Returns whether a member has nearly all of the log.
     pub(super) fn is_in_sync(&self, id: u64) -> bool {
-        let Some(progress) = self.raw.raft.prs().get(id) else {
+        let Some(progress) = self.progress(id) else {
             return false;
         };
-        let last = self.raw.raft.raft_log.last_index();
+        let last = self.last_index();
         progress.matched > 0
             && progress.matched + MAX_PROMOTION_LAG >= last
             && self.is_connected(id)
@@ -422,11 +395,11 @@ impl RaftNode {
     pub(super) fn set_applied(&mut self, index: u64) {
         if index > self.applied {
             self.applied = index;
-            if index > self.raw.raft.raft_log.applied {
+            if index > self.whole_log().applied {
                 self.raw.advance_apply_to(index);
             }
         }
-        let conf_state = self.raw.raft.prs().conf().to_conf_state();
+        let conf_state = self.conf_state();
         self.raw.mut_store().set_applied(self.applied, conf_state);
     }
 }

@@ -1,0 +1,34 @@
+//! The rules of the consensus that came with a cluster version.
+
+use varve_types::ClusterVersion;
+
+/// A rule that a member may use only once all members know it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Rule {
+    /// With three voters, the leader and one follower commit entries and confirm reads.
+    QuorumOfTwo,
+    /// A proposal counts only in the term in which it was sent.
+    TermBoundProposals,
+    /// Each entry has the leader's timestamp.
+    DatedEntries,
+    /// A refused connection to the leader starts an election.
+    QuickElections,
+    /// Voters report their health and their links to all members.
+    Reports,
+    /// A member that starts gets the deadlines of leases from the leader, or from its own orderly stop.
+    KeptLeaseDeadlines,
+}
+
+impl Rule {
+    /// Returns the first cluster version with this rule.
+    pub(super) fn since(self) -> ClusterVersion {
+        match self {
+            Self::QuorumOfTwo
+            | Self::TermBoundProposals
+            | Self::DatedEntries
+            | Self::QuickElections
+            | Self::Reports => ClusterVersion::FOURTH,
+            Self::KeptLeaseDeadlines => ClusterVersion::FIFTH,
+        }
+    }
+}
