@@ -37,10 +37,6 @@ const BATCH_BYTES: usize = 1 << 20;
 /// A write reserves memory for values up to this length in its reply, whatever is stored.
 const USUAL_VALUE_BYTES: usize = 4 << 20;
 
-/// Stands for a reply that [`ReplyReservation::fit`] or the store has dropped. No member refuses
-/// a committed command with it.
-const DROPPED: ApiError = ApiError::TooManyRequests;
-
 /// The reply to a command.
 pub(crate) struct WriteOutcome {
     pub(crate) header: ResponseHeader,
@@ -231,7 +227,7 @@ impl Committed {
             let reply = replies.next().ok_or_else(missing)?;
             let response = reply.result.map_err(|error| match error {
                 ApiError::Compacted => WireError::compacted(service.node.view().compacted()),
-                DROPPED => {
+                ApiError::ReplyDropped => {
                     add(&service.metrics.memory_refusals, 1);
                     WireError::internal(NO_ROOM_FOR_REPLY)
                 }
@@ -285,7 +281,7 @@ impl ReplyReservation {
             if self.extra.cover((bytes + size).saturating_sub(reserved)) {
                 bytes += size;
             } else {
-                reply.result = Err(DROPPED);
+                reply.result = Err(ApiError::ReplyDropped);
             }
         }
     }

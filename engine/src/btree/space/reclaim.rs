@@ -16,27 +16,48 @@ use crate::tuning::{
 pub(super) struct Vacuum {
     /// The page where the file should end.
     cut: u64,
-    /// `None` once everything is moved that could be.
-    pub(super) pass: Option<VacuumPass>,
-    /// Checkpoints since the pass ended. Old copies are free only after some.
+    stage: VacuumStage,
+    /// Checkpoints that followed a finished pass. Old copies of moved pages are free only after some.
     checkpoints: u32,
-    /// Whether a checkpoint may have freed pages at the end of the file.
+    /// Whether a checkpoint may have freed pages at the end of the file. The next pass may run meanwhile.
     is_truncating: bool,
-    /// Set while it waits for a GC, and for the checkpoint after it. Then it chooses its cut.
-    pub(super) after_gc: Option<VacuumExtent>,
-    /// Whether only truncating the file is left.
-    is_over: bool,
+}
+
+/// The stages of a vacuum, in their order. `Moving` and `Moved` may repeat.
+#[derive(Debug, Clone)]
+enum VacuumStage {
+    /// The value-log GC runs to its end first.
+    Collecting(VacuumExtent),
+    /// The GC has ended, and the next checkpoint shows where the file can end.
+    Collected(VacuumExtent),
+    /// A pass moves the pages that are behind the cut.
+    Moving(VacuumPass),
+    /// A pass has ended, and checkpoints free the old copies of its pages.
+    Moved,
+    /// Only truncating the file is left.
+    Finishing,
 }
 
 impl Vacuum {
-    fn new(cut: u64, after_gc: Option<VacuumExtent>) -> Self {
+    fn new(cut: u64) -> Self {
         Self {
             cut,
-            pass: Some(VacuumPass::new(cut)),
+            stage: VacuumStage::Moving(VacuumPass::new(cut)),
             checkpoints: 0,
             is_truncating: false,
-            after_gc,
-            is_over: false,
+        }
+    }
+
+    fn after_gc(extent: VacuumExtent) -> Self {
+        Self {
+            stage: VacuumStage::Collecting(extent),
+            ..Self::new(u64::MAX)
+        }
+    }
+
+    pub(super) fn gc_ended(&mut self) {
+        if let VacuumStage::Collecting(extent) = self.stage {
+            self.stage = VacuumStage::Collected(extent);
         }
     }
 }
@@ -139,13 +160,10 @@ impl Space {
         if self.gc.is_none() || extent == VacuumExtent::All {
             self.start_gc(page_file, occasion);
         }
-        let has_gc = self.gc.is_some();
-        let cut = if has_gc {
-            u64::MAX
-        } else {
-            self.cut_for(extent)
-        };
-        self.vacuum = Some(Vacuum::new(cut, has_gc.then_some(extent)));
+        self.vacuum = Some(match self.gc {
+            Some(_) => Vacuum::after_gc(extent),
+            None => Vacuum::new(self.cut_for(extent)),
+        });
     }
 
     /// Whether a vacuum is running.
@@ -156,9 +174,11 @@ impl Space {
     /// Returns the pass that the next step continues, unless it waits for a checkpoint.
     pub(crate) fn vacuum_pass(&self) -> Option<VacuumPass> {
         let vacuum = self.vacuum.as_ref().filter(|_| !self.has_moved_enough())?;
-        let pass = vacuum.pass.as_ref()?;
-        let gc = self.gc.as_ref().filter(|_| vacuum.after_gc.is_some());
-        Some(gc.map_or(pass, |gc| &gc.pass).clone())
+        match &vacuum.stage {
+            VacuumStage::Collecting(_) => self.gc.as_ref().map(|gc| gc.pass.clone()),
+            VacuumStage::Moving(pass) => Some(pass.clone()),
+            _ => None,
+        }
     }
 
     /// Whether the pass waits for a checkpoint. It does not if other writes make up most of it.
@@ -177,7 +197,7 @@ impl Space {
         if is_gc {
             self.set_gc_pass(pass);
         } else if let Some(vacuum) = &mut self.vacuum {
-            vacuum.pass = pass;
+            vacuum.stage = pass.map_or(VacuumStage::Moved, VacuumStage::Moving);
         }
     }
 
@@ -199,9 +219,9 @@ impl Space {
     }
 
     fn waits_for_checkpoint(&self, vacuum: &Vacuum) -> bool {
-        match vacuum.pass {
-            Some(_) => self.has_moved_enough(),
-            None => !(vacuum.is_truncating && self.is_cut_in_steps),
+        match vacuum.stage {
+            VacuumStage::Collecting(_) | VacuumStage::Moving(_) => self.has_moved_enough(),
+            _ => !(vacuum.is_truncating && self.is_cut_in_steps),
         }
     }
 
@@ -239,18 +259,20 @@ impl Space {
         self.is_gc_stuck = false;
         let used = &mut self.use_of_free;
         used.lowest_before = std::mem::replace(&mut used.lowest, self.free.count());
-        let is_waiting = |vacuum: &&Vacuum| vacuum.pass.is_none() && !vacuum.is_over;
-        let Some(after_gc) = self
-            .vacuum
-            .as_ref()
-            .filter(is_waiting)
-            .map(|it| it.after_gc)
-        else {
-            return;
-        };
-        let lowest_cut = self.cut_for(after_gc.unwrap_or(VacuumExtent::All));
-        let Some(vacuum) = self.vacuum.as_mut().filter(|_| after_gc.is_none()) else {
-            self.vacuum = Some(Vacuum::new(lowest_cut, None));
+        match self.vacuum.as_ref().map(|vacuum| &vacuum.stage) {
+            Some(&VacuumStage::Collected(extent)) => {
+                self.vacuum = Some(Vacuum::new(self.cut_for(extent)))
+            }
+            Some(VacuumStage::Moved) => self.finish_or_move_again(),
+            _ => {}
+        }
+    }
+
+    /// Takes a checkpoint that follows a vacuum's pass. Each second one starts another pass, until no page is left
+    /// behind the cut.
+    fn finish_or_move_again(&mut self) {
+        let lowest_cut = self.cut_for(VacuumExtent::All);
+        let Some(vacuum) = &mut self.vacuum else {
             return;
         };
         vacuum.checkpoints += 1;
@@ -259,7 +281,7 @@ impl Space {
         if self.free.pages().last_used(cut, self.end) == cut
             || vacuum.checkpoints == VACUUM_CHECKPOINTS
         {
-            vacuum.is_over = true;
+            vacuum.stage = VacuumStage::Finishing;
         } else if vacuum.checkpoints.is_multiple_of(2) {
             // There may be room now, or readers may have let go of pages. If the store has grown
             // beyond the cut, the new pass leaves room for as much growth again.
@@ -268,7 +290,7 @@ impl Space {
                 // The free pages before the cut may be too scattered for runs and segments.
                 vacuum.cut = vacuum.cut.max(cut.midpoint(self.end));
             }
-            vacuum.pass = Some(VacuumPass::new(vacuum.cut));
+            vacuum.stage = VacuumStage::Moving(VacuumPass::new(vacuum.cut));
         }
     }
 
@@ -299,7 +321,8 @@ impl Space {
         let to = to.next_multiple_of(unit);
         if to >= self.end {
             vacuum.is_truncating = false;
-            self.vacuum.take_if(|vacuum| vacuum.is_over);
+            self.vacuum
+                .take_if(|vacuum| matches!(vacuum.stage, VacuumStage::Finishing));
             return None;
         }
         self.free.set(

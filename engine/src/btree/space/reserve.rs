@@ -185,10 +185,9 @@ impl Space {
             _ => self.gc = None,
         }
         if let Some(vacuum) = &mut self.vacuum
-            && vacuum.after_gc.is_some()
             && self.gc.is_none()
         {
-            vacuum.pass = None;
+            vacuum.gc_ended();
         }
     }
 }

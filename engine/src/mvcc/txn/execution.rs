@@ -11,7 +11,7 @@ use crate::mvcc::reply::ReplyBudget;
 use crate::mvcc::write::BatchWriter;
 
 /// Applies a transaction. If it returns an API error, nothing was written. The exception is
-/// `TooManyRequests`: it stands for a reply that was dropped, because a range in it was cut.
+/// `ReplyDropped`, for a reply in which a range was cut.
 pub(crate) fn apply(
     writer: &mut BatchWriter<'_>,
     txn: &TxnRequest<'_>,
@@ -44,7 +44,7 @@ pub(crate) fn apply(
             error => error,
         })?;
     if writer.as_etcd && budget.is_cut {
-        return Err(ApiError::TooManyRequests.into());
+        return Err(ApiError::ReplyDropped.into());
     }
     Ok(response)
 }
