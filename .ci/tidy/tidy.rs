@@ -18,7 +18,7 @@ const LONG_FUNCTIONS: [&str; 1] = ["/server/protocol/src/fuzz.rs corpus"];
 const NODE_LAYERS: &str = "main lib program gateway lifecycle
     client_port peer connection http
     api service login watch paging members discovery
-    tls config slow_log audit logging memory metrics methods admission socket rotation log_limit task wakes tuning";
+    tls config slow_log audit logging memory metrics methods admission socket rotation line_queue log_limit task wakes tuning";
 
 /// The same for Raft.
 const RAFT_LAYERS: &str = "lib bin tests fuzz simulation node consensus snapshot data_dir wire log

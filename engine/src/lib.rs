@@ -79,6 +79,8 @@ macro_rules! debug {
 pub mod activity;
 pub mod backend;
 pub mod btree;
+#[doc(hidden)]
+pub mod buckets;
 pub mod db;
 pub mod disk;
 mod forward;

@@ -30,6 +30,7 @@ mod discovery;
 mod gateway;
 pub mod http;
 pub mod lifecycle;
+mod line_queue;
 pub mod log_limit;
 pub mod logging;
 pub mod login;

@@ -1,6 +1,8 @@
 //! Counters for metrics.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
+
+use crate::buckets::Buckets;
 
 /// Bucket `i` counts values below `2^i`, and the last one all others.
 const BUCKETS: usize = 32;
@@ -8,38 +10,30 @@ const BUCKETS: usize = 32;
 /// Counts values in buckets of powers of two.
 #[derive(Debug, Default)]
 pub struct Histogram {
-    buckets: [AtomicU64; BUCKETS],
-    sum: AtomicU64,
-    count: AtomicU64,
+    buckets: Buckets<BUCKETS>,
 }
 
 impl Histogram {
     /// Counts `value`.
     pub fn record(&self, value: u64) {
         let bucket = (u64::BITS - value.leading_zeros()) as usize;
-        self.buckets[bucket.min(BUCKETS - 1)].fetch_add(1, Ordering::Relaxed);
-        self.sum.fetch_add(value, Ordering::Relaxed);
-        self.count.fetch_add(1, Ordering::Relaxed);
+        self.buckets.add(bucket, value, 1);
     }
 
     /// Returns for each bucket its exclusive upper bound (`None` for no bound) and its count.
     pub fn buckets(&self) -> impl Iterator<Item = (Option<u64>, u64)> + '_ {
-        self.buckets.iter().enumerate().map(|(i, count)| {
-            (
-                (i < BUCKETS - 1).then(|| 1u64 << i),
-                count.load(Ordering::Relaxed),
-            )
-        })
+        let bounds = (0..BUCKETS - 1).map(|power| Some(1 << power));
+        bounds.chain([None]).zip(self.buckets.counts())
     }
 
     /// Returns the sum of all values.
     pub fn sum(&self) -> u64 {
-        self.sum.load(Ordering::Relaxed)
+        self.buckets.sum()
     }
 
     /// Returns the number of values.
     pub fn count(&self) -> u64 {
-        self.count.load(Ordering::Relaxed)
+        self.buckets.counts().sum()
     }
 }
 

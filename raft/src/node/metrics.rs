@@ -1,8 +1,9 @@
 //! Metrics of a node. The server renders them.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
+use varve_engine::buckets::Buckets;
 use varve_engine::job::JobStatus;
 use varve_engine::wal;
 
@@ -26,8 +27,7 @@ pub const OPERATIONS: [&str; 7] = [
 /// A histogram of durations.
 #[derive(Debug, Default)]
 pub struct Histogram {
-    buckets: [AtomicU64; BUCKET_BOUNDS_US.len() + 1],
-    sum_us: AtomicU64,
+    buckets: Buckets<{ BUCKET_BOUNDS_US.len() + 1 }>,
 }
 
 impl Histogram {
@@ -38,22 +38,14 @@ impl Histogram {
 
     /// Counts `count` equal durations.
     pub(crate) fn observe_all(&self, duration: Duration, count: u64) {
-        let us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
-        let bucket = BUCKET_BOUNDS_US.partition_point(|bound| *bound < us);
-        self.buckets[bucket].fetch_add(count, Ordering::Relaxed);
-        self.sum_us
-            .fetch_add(us.saturating_mul(count), Ordering::Relaxed);
+        self.buckets
+            .add_duration(&BUCKET_BOUNDS_US, duration, count);
     }
 
     /// Returns the count of each bucket, not cumulated, and the sum of all durations in
     /// microseconds.
     pub fn snapshot(&self) -> (Vec<u64>, u64) {
-        let counts = self
-            .buckets
-            .iter()
-            .map(|bucket| bucket.load(Ordering::Relaxed))
-            .collect();
-        (counts, self.sum_us.load(Ordering::Relaxed))
+        (self.buckets.counts().collect(), self.buckets.sum())
     }
 }
 

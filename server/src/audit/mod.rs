@@ -10,7 +10,6 @@
 //!   the file later says how many.
 //! - No line has a password or a value.
 
-mod queue;
 mod summary;
 
 use std::fmt::Display;
@@ -24,11 +23,14 @@ use serde_json::Value;
 use varve_protocol::{Request, opcode};
 use varve_raft::Change;
 
-use self::queue::AuditQueue;
 pub(crate) use self::summary::text as key_text;
+use crate::line_queue::LineQueue;
 use crate::log_limit::LogLimit;
 use crate::rotation::{Older, RotatingFile, Rotation, start_writer};
 use crate::tuning::{AUDIT_FLUSH_TIMEOUT, WARNING_INTERVAL};
+
+/// Capacity of the queue of lines that wait for the file. Further lines are dropped.
+const QUEUED_BYTES: usize = 16 << 20;
 
 /// The settings of the audit log.
 #[derive(Debug, Clone, Default)]
@@ -63,7 +65,7 @@ pub struct AuditLog {
 /// State that the log shares with its thread.
 struct AuditState {
     path: PathBuf,
-    queue: AuditQueue,
+    queue: LineQueue<u8>,
     /// The number of lines that are missing in the file.
     dropped: AtomicU64,
     log_limit: LogLimit,
@@ -74,7 +76,7 @@ impl AuditLog {
     pub fn start(options: &AuditOptions) -> io::Result<Arc<Self>> {
         let shared = Arc::new(AuditState {
             path: options.path.clone(),
-            queue: AuditQueue::default(),
+            queue: LineQueue::new(QUEUED_BYTES),
             dropped: AtomicU64::new(0),
             log_limit: LogLimit::new(WARNING_INTERVAL),
         });

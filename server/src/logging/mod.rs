@@ -7,7 +7,7 @@ mod journal;
 mod json;
 mod object;
 mod options;
-mod queue;
+mod writer;
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{self, IsTerminal, Write};
@@ -21,7 +21,7 @@ use tracing_subscriber::prelude::*;
 
 pub(crate) use self::object::JsonObject;
 pub use self::options::{LogLevel, LogOptions, Output, RotationOptions};
-use self::queue::OutputQueue;
+use self::writer::OutputQueue;
 use crate::tuning::LOG_FLUSH_TIMEOUT;
 
 /// Why an output cannot be used.
@@ -78,15 +78,14 @@ impl Log {
 impl Drop for Log {
     fn drop(&mut self) {
         let until = Instant::now() + LOG_FLUSH_TIMEOUT;
-        let flushes: Vec<_> = self.0.0.iter().filter_map(OutputQueue::flush).collect();
-        for written in flushes {
-            let _ = written.recv_timeout(until.saturating_duration_since(Instant::now()));
+        for queue in self.0.0.iter() {
+            queue.flush(until.saturating_duration_since(Instant::now()));
         }
     }
 }
 
 #[derive(Clone)]
-struct Outputs(Arc<[OutputQueue]>);
+struct Outputs(Arc<[Arc<OutputQueue>]>);
 
 impl<'a> MakeWriter<'a> for Outputs {
     type Writer = LineWriter<'a>;
@@ -101,7 +100,7 @@ impl<'a> MakeWriter<'a> for Outputs {
 }
 
 /// Takes one line. Writing neither waits nor fails.
-struct LineWriter<'a>(&'a [OutputQueue], Level);
+struct LineWriter<'a>(&'a [Arc<OutputQueue>], Level);
 
 impl Write for LineWriter<'_> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {

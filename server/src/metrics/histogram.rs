@@ -1,9 +1,8 @@
 //! A histogram that many threads update without a lock.
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::atomics::get;
+use varve_engine::buckets::Buckets;
 
 /// Inclusive upper bounds of the buckets in microseconds. The last bucket has no bound.
 pub const BOUNDS_US: [u64; 20] = [
@@ -25,19 +24,9 @@ const FINE_BOUNDS_US: [u64; 32] = [
 ];
 
 /// Counts durations by bucket.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Histogram {
-    buckets: [AtomicU64; FINE_BOUNDS_US.len() + 1],
-    sum_us: AtomicU64,
-}
-
-impl Default for Histogram {
-    fn default() -> Self {
-        Self {
-            buckets: std::array::from_fn(|_| AtomicU64::new(0)),
-            sum_us: AtomicU64::new(0),
-        }
-    }
+    buckets: Buckets<{ FINE_BOUNDS_US.len() + 1 }>,
 }
 
 /// A copy of a [`Histogram`].
@@ -60,10 +49,10 @@ impl HistogramSnapshot {
         let mut sum_us = 0_u64;
         for part in parts {
             let fine_bounds = FINE_BOUNDS_US.into_iter().chain([u64::MAX]);
-            for (fine, count) in fine_bounds.zip(&part.buckets) {
-                counts[bounds_us.partition_point(|bound| *bound < fine)] += get(count);
+            for (fine, count) in fine_bounds.zip(part.buckets.counts()) {
+                counts[bounds_us.partition_point(|bound| *bound < fine)] += count;
             }
-            sum_us = sum_us.wrapping_add(get(&part.sum_us));
+            sum_us = sum_us.wrapping_add(part.buckets.sum());
         }
         Self { counts, sum_us }
     }
@@ -86,14 +75,9 @@ impl EtcdSnapshot {
 impl Histogram {
     /// Counts `count` requests of one batch that all took `duration`.
     pub fn observe(&self, duration: Duration, count: u64) {
-        if count == 0 {
-            return;
+        if count > 0 {
+            self.buckets.add_duration(&FINE_BOUNDS_US, duration, count);
         }
-        let us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
-        let bucket = FINE_BOUNDS_US.partition_point(|bound| *bound < us);
-        self.buckets[bucket].fetch_add(count, Ordering::Relaxed);
-        self.sum_us
-            .fetch_add(us.saturating_mul(count), Ordering::Relaxed);
     }
 
     /// Returns a copy.

@@ -4,86 +4,77 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::time::Duration;
 
 use tracing::Level;
 
 use super::journal::{self, Journal};
 use super::{LogOptions, Output, json};
+use crate::line_queue::LineQueue;
 use crate::rotation::{RotatingFile, start_writer};
 
 /// Lines that may wait for an output. Further ones are dropped.
 const QUEUED_LINES: usize = 4096;
 
-enum QueueEntry {
-    Line(Level, Arc<[u8]>),
-    /// Answered once all lines before it are written.
-    Flush(SyncSender<()>),
-}
-
 /// The queue of an output.
 pub(super) struct OutputQueue {
-    entries: SyncSender<QueueEntry>,
-    dropped: Arc<AtomicU64>,
+    lines: LineQueue<(Level, Arc<[u8]>)>,
+    dropped: AtomicU64,
 }
 
 impl OutputQueue {
-    /// Opens the output and starts its thread.
-    pub(super) fn start(output: &Output, options: &LogOptions) -> io::Result<Self> {
-        let (queue, entries) = Self::new(QUEUED_LINES);
-        let dropped = Arc::clone(&queue.dropped);
+    /// Opens the output and starts its thread, which lives as long as the process.
+    pub(super) fn start(output: &Output, options: &LogOptions) -> io::Result<Arc<Self>> {
+        let queue = Arc::new(Self::new(QUEUED_LINES));
+        let shared = Arc::clone(&queue);
         let name = output.clone();
         let is_json = options.is_json;
         let note = move |count| dropped_note(count, &name, is_json);
         let output = output.clone();
         let options = options.clone();
-        let write = move |target| write_all(&entries, &dropped, note, target);
+        let write = move |target| shared.write_all(note, target);
         start_writer("varve-log", move || open(&output, &options), write)?;
         Ok(queue)
     }
 
-    fn new(length: usize) -> (Self, Receiver<QueueEntry>) {
-        let (entries, receiver) = sync_channel(length);
-        let dropped = Arc::default();
-        (Self { entries, dropped }, receiver)
+    fn new(length: usize) -> Self {
+        Self {
+            lines: LineQueue::new(length),
+            dropped: AtomicU64::new(0),
+        }
     }
 
     /// Adds a line, or drops it if too many wait.
     pub(super) fn push(&self, level: Level, line: &Arc<[u8]>) {
-        let entry = QueueEntry::Line(level, Arc::clone(line));
-        if self.entries.try_send(entry).is_err() {
+        if !self.lines.push(&[(level, Arc::clone(line))]) {
             self.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    /// Returns a channel that answers once all lines are written. Returns `None` if too many wait.
-    pub(super) fn flush(&self) -> Option<Receiver<()>> {
-        let (done, written) = sync_channel(1);
-        let sent = self.entries.try_send(QueueEntry::Flush(done));
-        sent.ok().map(|()| written)
+    /// Waits until all lines are written, but at most for `timeout`.
+    pub(super) fn flush(&self, timeout: Duration) {
+        self.lines.flush(timeout);
     }
-}
 
-/// Writes the entries until their senders are gone. After an error, a note says how many lines are
-/// missing as soon as the output works again.
-fn write_all(
-    entries: &Receiver<QueueEntry>,
-    dropped: &AtomicU64,
-    note: impl Fn(u64) -> String,
-    mut write: impl FnMut(Level, &[u8]) -> io::Result<()>,
-) {
-    for entry in entries {
-        match entry {
-            QueueEntry::Line(level, line) if write(level, &line).is_err() => {
-                dropped.fetch_add(1, Ordering::Relaxed);
-                continue;
+    /// Writes the lines until the queue ends. After an error, a note says how many lines are missing as soon as
+    /// the output works again.
+    fn write_all(
+        &self,
+        note: impl Fn(u64) -> String,
+        mut write: impl FnMut(Level, &[u8]) -> io::Result<()>,
+    ) {
+        let mut lines = Vec::new();
+        while self.lines.take(&mut lines) {
+            for (level, line) in lines.drain(..) {
+                if write(level, &line).is_err() {
+                    self.dropped.fetch_add(1, Ordering::Relaxed);
+                    continue;
+                }
+                let missing = self.dropped.load(Ordering::Relaxed);
+                if missing > 0 && write(Level::WARN, note(missing).as_bytes()).is_ok() {
+                    self.dropped.fetch_sub(missing, Ordering::Relaxed);
+                }
             }
-            QueueEntry::Line(..) => {}
-            QueueEntry::Flush(done) => drop(done.send(())),
-        }
-        let missing = dropped.load(Ordering::Relaxed);
-        if missing > 0 && write(Level::WARN, note(missing).as_bytes()).is_ok() {
-            dropped.fetch_sub(missing, Ordering::Relaxed);
         }
     }
 }
@@ -91,7 +82,7 @@ fn write_all(
 fn dropped_note(count: u64, output: &Output, is_json: bool) -> String {
     let text = format!("{count} log lines were dropped, because {output} was too slow or full");
     if is_json {
-        return json::line(Level::WARN, "logging/queue.rs", &text, "");
+        return json::line(Level::WARN, "logging/writer.rs", &text, "");
     }
     format!("varve: {text}\n")
 }
@@ -122,16 +113,15 @@ mod tests {
 
     #[test]
     fn dropped_lines_are_counted() {
-        let (queue, entries) = OutputQueue::new(2);
+        let queue = OutputQueue::new(2);
         for number in 0..5 {
             queue.push(Level::INFO, &format!("{number}\n").into_bytes().into());
         }
         let mut out = Vec::new();
-        let dropped = Arc::clone(&queue.dropped);
-        drop(queue);
+        queue.lines.end();
         let note = |count| dropped_note(count, &Output::Stderr, false);
         let mut fails = true;
-        write_all(&entries, &dropped, note, |_, line| {
+        queue.write_all(note, |_, line| {
             if std::mem::take(&mut fails) {
                 Err(ErrorKind::StorageFull.into())
             } else {
