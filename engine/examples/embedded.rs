@@ -3,6 +3,9 @@
 use varve_engine::db::{Db, Options, WriteBatch};
 
 pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
+    // The store's file is mapped, so a failing disk raises SIGBUS. The handler says where.
+    varve_engine::disk::sigbus::install()?;
+
     let dir = tempfile::tempdir()?;
     let db = Db::open(dir.path(), Options::default())?;
 

@@ -42,6 +42,19 @@
 //! nested transactions, commits without a sync, or encryption. A store is open for one writing
 //! process, or for any number that [only read](Db::open_read_only). The crate runs on Linux only.
 //!
+//! # A failing disk raises SIGBUS
+//!
+//! The default engine maps its file into memory. So the kernel reports some failures with the signal SIGBUS and
+//! not with an error, and that signal ends a program. Call [`disk::sigbus::install`] once at the start:
+//!
+//! | event | without the handler | with it |
+//! |---|---|---|
+//! | the disk cannot read a page, or another program truncates the file | the process dies without a message | it names the file and the page, and exits with status 74 |
+//! | the disk is full, and its file system needs new space to overwrite a page, as btrfs does | the same | the write waits for space |
+//!
+//! For the store, such an end is a crash like any other. A page that can be read, but has a wrong checksum, is an
+//! ordinary error.
+//!
 //! # Layers
 //!
 //! Each layer builds on those below it. Two implement a trait from above: [`btree`] that of

@@ -20,8 +20,8 @@ pub type Result<T> = std::result::Result<T, DbError>;
 /// Each method names its own errors, and refers to these lists for those that many share.
 ///
 /// # Errors of reads
-/// [`Backend`](Self::Backend) or [`Mvcc`](Self::Mvcc) if a page or an entry is damaged, or the disk
-/// fails. Other keys may still be readable.
+/// [`Backend`](Self::Backend) or [`Mvcc`](Self::Mvcc) if a page or an entry is damaged. Other keys may
+/// still be readable. A page that the disk cannot read [raises SIGBUS](crate#a-failing-disk-raises-sigbus) instead.
 ///
 /// # Errors of writes
 /// | error | cause | the write |

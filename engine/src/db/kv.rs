@@ -35,6 +35,9 @@ use crate::wal::WalStats;
 ///
 /// Its own methods use the unnamed table. [`Kv::begin_write`] and [`Kv::snapshot`] lead to the
 /// named ones.
+///
+/// A failing disk [raises SIGBUS](crate#a-failing-disk-raises-sigbus), so call
+/// [`sigbus::install`](crate::disk::sigbus::install) first.
 pub struct Kv {
     /// The state that readers get while a large transaction is published but not yet durable.
     pub(super) before_commit: ArcSwapOption<Arc<dyn Snapshot>>,

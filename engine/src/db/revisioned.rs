@@ -49,6 +49,9 @@ pub struct Written {
 /// Dropping a `Db` finishes all submitted writes. [`Db::close`] also makes a checkpoint, so
 /// that the next open has nothing to replay, and shrinks the log. Views and iterators stay readable
 /// after both, and keep the directory locked until they are dropped.
+///
+/// A failing disk [raises SIGBUS](crate#a-failing-disk-raises-sigbus), so call
+/// [`sigbus::install`](crate::disk::sigbus::install) first.
 pub struct Db {
     store: OpenStore<Written>,
     reader: Reader,
