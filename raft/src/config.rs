@@ -48,7 +48,8 @@ pub struct Config {
     pub advertise_peer_urls: Vec<String>,
     /// The members of a new cluster. Ignored once the data directory is initialised.
     pub initial_cluster: InitialCluster,
-    /// The running cluster to join instead. Ignored once the data directory is initialised.
+    /// The running cluster to join instead of founding a new one. Ignored once the data directory is
+    /// initialised.
     pub join: Option<Joining>,
     /// Distinguishes clusters whose members have the same URLs.
     pub initial_cluster_token: String,
@@ -64,7 +65,8 @@ pub struct Config {
     pub leader_priority: i32,
     /// How many entries the log keeps behind the last checkpoint, for followers that lag.
     pub snapshot_catchup_entries: u64,
-    /// The most bytes of such entries. The only member of a cluster keeps a sixteenth of them.
+    /// Maximum bytes of entries that the log keeps behind the last checkpoint, for followers that lag.
+    /// The only member of a cluster keeps a sixteenth of them.
     pub snapshot_catchup_bytes: u64,
     /// The size of the chunks in which snapshots are sent. A chunk that ends with a large entry
     /// may be longer.
@@ -100,7 +102,7 @@ pub struct Config {
     pub restore_bump: i64,
     /// Whether to verify the whole store before using it.
     pub initial_corrupt_check: bool,
-    /// The most learners that the cluster may have.
+    /// Maximum number of learners that the cluster may have.
     pub max_learners: usize,
     /// The time between two comparisons of the members' states. Zero turns them off.
     pub corrupt_check_time: Duration,

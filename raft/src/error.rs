@@ -49,9 +49,9 @@ pub enum RaftError {
     Foreign {
         /// The data directory.
         path: PathBuf,
-        /// Its member.
+        /// The member id in the data directory.
         found_member: u64,
-        /// Its cluster.
+        /// The cluster id in the data directory.
         found_cluster: u64,
         /// The member in the flags.
         expected_member: u64,
@@ -76,9 +76,9 @@ pub enum RaftError {
     /// A log record with a valid checksum does not decode.
     #[error("log record at {lsn} of kind {kind}: {source}")]
     Record {
-        /// Its log sequence number.
+        /// The record's log sequence number.
         lsn: u64,
-        /// Its kind.
+        /// The record's kind.
         kind: u8,
         /// The decoding error.
         source: DecodeError,

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 /// Name of the directory with all files of a member.
 pub const MEMBER_DIR: &str = "member";
-/// This file exists while the member is being replaced.
+/// Name of the file that exists while the member is being replaced.
 pub(crate) const HEALING_FILE: &str = "healing";
 /// Prefix of the directories with damaged files.
 pub(crate) const SET_ASIDE: &str = "damaged-";

@@ -17,7 +17,8 @@ type Abandoned = Box<dyn Fn() -> Vec<usize> + Send>;
 /// It must not block.
 pub struct Responder<T> {
     respond: Option<Respond<T>>,
-    /// See [`Responder::with_abandoned`].
+    /// Returns the positions of the commands that no caller waits for any more: see
+    /// [`Responder::with_abandoned`].
     abandoned: Option<Abandoned>,
 }
 
@@ -105,13 +106,13 @@ pub struct Replies {
 /// The times at which a write passed its stages on this member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stages {
-    /// It went to the log and to the other members, or to the leader.
+    /// When the write went to the log and to the other members, or to the leader.
     pub sent: Instant,
-    /// How long the slowest write of this member's log took since then.
+    /// How long the slowest write of this member's log took since `sent`.
     pub logged: Duration,
-    /// It was durable here, and committed.
+    /// When the write was durable here, and committed.
     pub committed: Instant,
-    /// It was applied and visible.
+    /// When the write was applied and visible.
     pub applied: Instant,
 }
 
@@ -131,7 +132,7 @@ pub struct Proposal {
     pub commands: Bytes,
     /// The number of commands.
     pub count: u32,
-    /// The most bytes of keys and values that the replies can hold: the sum of
+    /// Maximum bytes of keys and values that the replies can hold: the sum of
     /// [`varve_engine::mvcc::reply_bytes`] over the commands.
     pub reply_bytes: usize,
     /// Takes the replies.
@@ -146,7 +147,8 @@ impl Proposal {
         Self::of_encoded(command.opcode(), &body, responder)
     }
 
-    /// Does the same for a command that is encoded already.
+    /// Returns the proposal of one command that is encoded already, and whose reply has no keys or
+    /// values.
     pub fn of_encoded(opcode: u8, body: &[u8], responder: Responder<Replies>) -> Self {
         let mut commands = Vec::new();
         push_command(&mut commands, opcode, body);

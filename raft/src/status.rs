@@ -36,14 +36,14 @@ pub(crate) struct ReplicaStatus {
     /// Whether this is the only member, so that every acknowledged write is applied here.
     pub(crate) decides_alone: bool,
     pub(crate) is_removed: bool,
-    /// A member that says so although nothing confirms it, or 0.
+    /// A member that says that this one was removed, although nothing confirms it, or 0.
     pub(crate) doubted_remover: u64,
     /// Whether the CORRUPT alarm names this member.
     pub(crate) is_corrupt: bool,
-    /// Whether its state differs, too.
+    /// Whether the CORRUPT alarm names this member, and its state also differed in the last comparison.
     pub(crate) must_heal: bool,
     pub(crate) state_checks: u64,
-    /// Answers to these comparisons.
+    /// Answers to the state comparisons that this member started as leader.
     pub(crate) state_answers: u64,
     pub(crate) state_mismatches: u64,
     pub(crate) last_index: u64,
@@ -63,9 +63,10 @@ pub(crate) struct ReplicaStatus {
     pub(crate) hand_overs: u64,
     /// Whether this member has lost touch with its cluster.
     pub(crate) is_isolated: bool,
-    /// See [`NodeHandle::had_outage`](crate::NodeHandle::had_outage).
+    /// Whether this member or another voter was recently cut off, stalled or stopped: see
+    /// [`NodeHandle::had_outage`](crate::NodeHandle::had_outage).
     pub(crate) had_outage: bool,
-    /// Whether so many voters refuse connections that the rest are no quorum.
+    /// Whether the voters that do not refuse connections are too few for a quorum.
     pub(crate) is_quorum_down: bool,
     /// Ticks since a log write completed, while writes are in flight.
     pub(crate) log_waits_ticks: u64,

@@ -12,7 +12,7 @@ pub struct SnapshotAnnouncement {
     pub id: u64,
     /// The Raft index that the snapshot covers.
     pub index: u64,
-    /// The Raft term of that index.
+    /// The Raft term of the last entry that the snapshot covers.
     pub term: u64,
     /// An encoded message for the receiving node. The transport does not read it.
     pub message: Bytes,

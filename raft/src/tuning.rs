@@ -13,19 +13,20 @@ pub(crate) const TICKS_PER_HEARTBEAT: u32 = 10;
 /// The shortest tick, whatever the heartbeat interval.
 pub(crate) const MIN_TICK: Duration = Duration::from_millis(1);
 
-/// The most ticks in one turn: one heartbeat interval.
+/// Maximum ticks that the core handles in one turn of its loop: one heartbeat interval.
 pub(crate) const MAX_TICKS_PER_TURN: usize = 10;
 
 const _: () = assert!(MAX_TICKS_PER_TURN == TICKS_PER_HEARTBEAT as usize);
 
-/// The most inputs in one turn, so that many inputs do not delay the ticks.
+/// Maximum inputs that the core handles in one turn of its loop, so that a flood does not delay the
+/// ticks.
 pub(crate) const MAX_INPUTS_PER_TURN: usize = 4096;
 
-/// A request times out after this and two election timeouts, as in etcd.
+/// The fixed part of the request timeout. Two election timeouts are added to it, as in etcd.
 pub(crate) const BASE_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A log write may always take this long before the disk counts as stuck. A healthy disk stays
-/// below it even under heavy load.
+/// Minimum timeout of a log write, after which the disk counts as stuck. A healthy disk stays below it
+/// even under heavy load.
 pub(crate) const MIN_DISK_STALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How often a node that stops checks whether its requests are answered and another member leads.
@@ -33,19 +34,20 @@ pub(crate) const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 // Elections and replication
 
-/// The fewest ticks in one voter's part of the range of election timeouts. Half a part must be more
-/// than the ticks of two members differ by.
+/// Minimum width in ticks of each voter's slot in the range of election timeouts. If the slots would be
+/// narrower, all voters draw from the whole range. Half a slot must exceed the skew between the ticks of
+/// two members.
 pub(crate) const MIN_ELECTION_SLOT_TICKS: u64 = 4;
 
-/// A member whose store is stuck stands for election so many election timeouts later than others.
+/// Extra delay, in election timeouts, before a member whose store is stuck stands for election.
 pub(crate) const STUCK_STORE_ELECTION_TIMEOUTS: usize = 2;
 
-/// Messages can raise a member's term by this much within a heartbeat interval. An election raises
-/// it by one, so no cluster needs more. A hostile sender would need ten thousand years to reach the
-/// last term, after which there could be no election.
+/// Maximum increase of a member's term that messages can cause within a heartbeat interval. An election
+/// raises it by one, so no cluster needs more. A hostile sender would need ten thousand years to reach
+/// the last term, after which there could be no election.
 pub(crate) const MAX_TERM_STEP: u64 = 1 << 20;
 
-/// Appends that may be on their way to a follower. Each has up to 1 MiB, or one longer entry.
+/// Maximum appends in flight to a follower. Each has up to 1 MiB, or one longer entry.
 pub(crate) const MAX_APPENDS_IN_FLIGHT: usize = 512;
 
 /// Maximum MiB of appends in flight to a follower that is far behind.
@@ -63,44 +65,50 @@ pub(crate) const MAX_QUEUED_PEER_BYTES: usize = 256 << 20;
 
 // Who leads. These times are in tenths of an election timeout.
 
-/// How long candidates give way to each other after the leader's process has ended.
+/// Duration of the quick election after the leader's process has ended, in tenths of an election timeout.
+/// Meanwhile, candidates give way to each other.
 pub(crate) const QUICK_ELECTION_TENTHS: u64 = 5;
 
-/// The interval between two reports of a voter.
+/// Interval between two health reports of a voter, in tenths of an election timeout.
 pub(crate) const REPORT_ELECTION_TENTHS: u64 = 3;
 
-/// How long a leader waits for a member to take over, before it asks the next.
+/// Timeout of an offer of leadership, in tenths of an election timeout. The leader then asks the next
+/// member.
 pub(crate) const OFFER_ELECTION_TENTHS: u64 = 5;
 
-/// How long a leader that stops or is to be removed looks for a successor.
+/// How long a leader that stops or is to be removed looks for a successor, in tenths of an election
+/// timeout.
 pub(crate) const STEP_ASIDE_ELECTION_TENTHS: u64 = 10;
 
 const _: () = assert!(2 * OFFER_ELECTION_TENTHS <= STEP_ASIDE_ELECTION_TENTHS);
 
 /// When a leader acts on a reason that can wait.
 pub(crate) struct HandOverPace {
-    /// How long the reason must hold.
+    /// How long the reason for a hand-over must persist, in tenths of an election timeout.
     pub(crate) wait: u64,
-    /// How long ago this member's last hand-over must be.
+    /// Minimum time since this member's last hand-over, in tenths of an election timeout.
     pub(crate) rest: u64,
 }
 
-/// Below cluster version 4, damaged members do not know of each other, and pass leadership around.
+/// Delay and cooldown of a hand-over by a damaged leader. It needs the cooldown because, below cluster
+/// version 4, damaged members do not know of each other, and pass leadership around.
 pub(crate) const DAMAGE_PACE: HandOverPace = HandOverPace { wait: 0, rest: 50 };
 
-/// A follower's clients wait meanwhile. But two members notice the failure of a third at different
+/// Delay and cooldown of a hand-over because of a cut link. The delay is short, because a follower's
+/// clients wait meanwhile. It is not zero, because two members notice the failure of a third at different
 /// times, by up to the age of a report.
 pub(crate) const CUT_LINK_PACE: HandOverPace = HandOverPace { wait: 10, rest: 20 };
 
 const _: () = assert!(3 * REPORT_ELECTION_TENTHS <= CUT_LINK_PACE.wait);
 
-/// For a faster disk or a higher priority. All members serve meanwhile.
+/// Delay and cooldown of a hand-over to a member with a faster disk or a higher priority. Both can be
+/// long, because all members serve meanwhile.
 pub(crate) const PREFERENCE_PACE: HandOverPace = HandOverPace {
     wait: 30,
     rest: 300,
 };
 
-/// The time of log writes is the median of so many periods, each of one election timeout.
+/// Number of periods, each of one election timeout, over which the median latency of log writes is taken.
 pub(crate) const WRITE_TIME_PERIODS: usize = 5;
 
 /// One member's log writes are slower than another's if they differ by all of these.
@@ -111,14 +119,16 @@ pub(crate) struct Slowness {
     pub(crate) ticks: u64,
 }
 
-/// A leader that is so much slower hands over. Busy CPUs and a cloud's volumes stay below it.
+/// Threshold by which a leader's log writes must be slower than another member's for a hand-over. Busy
+/// CPUs and a cloud's volumes stay below it.
 pub(crate) const MUCH_SLOWER: Slowness = Slowness {
     factor: 3,
     micros: 20_000,
     ticks: 2,
 };
 
-/// A member that is so much slower gets no leadership for its priority. It would soon give it back.
+/// Threshold by which a member's log writes must be slower than the leader's for its higher priority to
+/// be ignored. It would soon give the leadership back.
 pub(crate) const SLOWER: Slowness = Slowness {
     factor: 2,
     micros: 10_000,
@@ -127,73 +137,78 @@ pub(crate) const SLOWER: Slowness = Slowness {
 
 const _: () = assert!(SLOWER.factor < MUCH_SLOWER.factor && SLOWER.micros < MUCH_SLOWER.micros);
 
-/// Minimum election timeout for the times of isolation and for the grace period of leases. A shorter
-/// one is meant to give quick elections, and no refusals after each hiccup.
+/// Lower bound, in microseconds, of the election timeout from which the isolation timeouts and the grace
+/// period of leases are computed. A shorter one is meant to give quick elections, and no refusals after
+/// each hiccup.
 pub(crate) const MIN_ISOLATION_UNIT_MICROS: u64 = 1_000_000;
 
-/// A member that hears neither a leader nor a quorum for so long sends its clients away. A shorter
-/// silence causes no election either, and they lose nothing by waiting.
+/// Time without hearing a leader or a quorum after which a member is isolated and refuses its clients, in
+/// tenths of an election timeout. A shorter silence causes no election either, and they lose nothing by
+/// waiting.
 pub(crate) const ISOLATION_ELECTION_TENTHS: u64 = 15;
 
-/// A member does not count for that if its reports have said for so long that it does not hear this one.
+/// Time for which a peer must report that it does not hear this member before the isolation check counts
+/// it as unreachable, in tenths of an election timeout.
 pub(crate) const DEAF_ELECTION_TENTHS: u64 = 2 * REPORT_ELECTION_TENTHS;
 
-/// A member also sends its clients away after so long without a leader. An election, or the hand-over
-/// after a cut link, takes less.
+/// Time without a leader after which a member refuses its clients, in tenths of an election timeout. An
+/// election, or the hand-over after a cut link, takes less.
 pub(crate) const LEADERLESS_ELECTION_TENTHS: u64 = 40;
 
 // Admission control
 
-/// How long a proposal may wait for room in the window. Clients wait 5 s for its answer.
+/// How long a proposal may wait for room in the admission window, in microseconds. Clients wait 5 s for
+/// its answer.
 pub(crate) const ADMISSION_TIMEOUT_MICROS: u64 = 2_000_000;
 
 const _: () = assert!((ADMISSION_TIMEOUT_MICROS as u128) < BASE_REQUEST_TIMEOUT.as_micros());
 
-/// The windows of all members together are the bytes that may wait in one, divided by this: 8 MiB.
-/// That keeps logs and appliers busy, and is far less than a link holds.
+/// Divides `max_pending_bytes` to give the sum of all voters' admission windows: 8 MiB by default. That
+/// keeps logs and appliers busy, and is far less than a link holds.
 pub(crate) const WINDOW_DIVISOR: usize = 8;
 
 /// Entries that may be committed but not applied before proposals are refused, as in etcd.
 pub(crate) const MAX_APPLY_GAP: u64 = 5000;
 
-/// The most dropped proposals whose refusal is delayed.
+/// Maximum number of dropped proposals whose refusal is delayed to slow down their clients' retries.
 pub(crate) const MAX_DELAYED_REFUSALS: usize = 100_000;
 
-/// A proposal that is larger counts as this for its turn. Else it would never get one beside many
-/// busy clients.
+/// Maximum bytes that fair queueing charges for one proposal. Without the cap, a large proposal would
+/// starve beside many busy clients.
 pub(crate) const MAX_TURN_BYTES: usize = 16 << 10;
 
-/// A client is light while no more than this waits for it, beside one command. Long queues of
-/// others raise the bound.
+/// Threshold of queued bytes, not counting one command, up to which admission control favours a client as
+/// light. Long queues of other clients raise it.
 pub(crate) const LIGHT_CLIENT_BYTES: usize = 64 << 10;
 
-/// The bytes of other clients count so many times. An equal share would be too little for a light
-/// client beside hundreds of them.
+/// Factor by which fair queueing multiplies the bytes of a heavy client, one with a long queue. An equal
+/// share would be too little for a light client beside hundreds of heavy ones.
 pub(crate) const HEAVY_CLIENT_FACTOR: usize = 16;
 
-/// Bytes that count for each command beside its own: its reply, and the work for any key.
+/// Bytes that admission control charges for each command on top of its length. They stand for its reply,
+/// and for the work that any key causes.
 pub(crate) const COMMAND_OVERHEAD_BYTES: usize = 128;
 
 // Backpressure, and the size of entries
 
-/// The backlog may have the bytes of proposals that may wait, divided by this: 32 MiB. That is four
-/// times the windows of all members, so only a member that falls behind the quorum reaches it.
+/// Divides `max_pending_bytes` to give the backlog at which backpressure begins: 32 MiB by default. That
+/// is four times the windows of all members, so only a member that falls behind the quorum reaches it.
 pub(crate) const BACKLOG_DIVISOR: usize = 2;
 
 const _: () = assert!(WINDOW_DIVISOR >= 4 * BACKLOG_DIVISOR);
 
-/// Batches of the leader's own entries that may wait for its disk. Proposals that come in meanwhile
-/// share the next batch.
+/// Maximum batches of the leader's own entries that may wait for its disk. Proposals that come in
+/// meanwhile share the next batch.
 pub(crate) const MAX_OWN_BATCHES: usize = 2;
 
-/// Entries of this member in one batch.
+/// Maximum entries of this member's own proposals in one batch.
 pub(crate) const MAX_OWN_BATCH_ENTRIES: usize = 4;
 
-/// The most bytes of commands in an entry with several proposals.
+/// Maximum bytes of commands in an entry with several proposals.
 pub(crate) const ENTRY_TARGET_BYTES: usize = 1 << 20;
 
-/// The most bytes of keys and values in the replies to an entry with several proposals. The applier
-/// holds all of them in memory at once.
+/// Maximum bytes of keys and values in the replies to an entry with several proposals. The applier holds
+/// all of them in memory at once.
 pub(crate) const ENTRY_REPLY_BYTES: usize = varve_types::MAX_REPLY_BYTES;
 
 /// The number of proposals up to which all that are queued share an entry. Beyond it, an entry
@@ -203,26 +218,27 @@ pub(crate) const MIN_ENTRY_PROPOSALS: usize = 16;
 
 // The log
 
-/// A group with several entries holds at most this many bytes.
+/// Maximum bytes of a group of log records that holds several entries.
 pub(crate) const GROUP_TARGET_BYTES: usize = 4 << 20;
 
 const _: () = assert!(ENTRY_TARGET_BYTES <= GROUP_TARGET_BYTES);
 
-/// Groups kept for reuse.
+/// Capacity of the pool of buffers (`Group`) that log writes reuse.
 pub(crate) const SPARE_GROUPS: usize = 8;
 
-/// Messages that may wait for one write. Each heartbeat can add one while the disk hangs. Further
-/// ones are dropped, which Raft tolerates.
+/// Maximum outgoing messages that may wait for one log write to become durable. Each heartbeat can add
+/// one while the disk hangs. Further ones are dropped, which Raft tolerates.
 pub(crate) const MAX_MESSAGES_PER_LOG_WRITE: usize = 1024;
 
 /// The time without a log write after which the log is marked
 /// ([`Wal::sync_mark`](varve_engine::wal::Wal::sync_mark)).
 pub(crate) const LOG_IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A start reads up to a log segment divided by this, rather than skip it by a summary: 8 MiB.
+/// Divides the size of a log segment to give the minimum bytes of log that a summary file must let a
+/// start skip: 8 MiB by default. For less, no summary is written.
 pub(crate) const SUMMARY_SEGMENT_DIVISOR: u64 = 8;
 
-/// Largest number of finished fetches that raft-rs has not read yet.
+/// Maximum completed reads of log entries from disk that raft-rs has not picked up yet.
 pub(crate) const MAX_UNREAD_FETCHES: usize = 16;
 
 // Apply
@@ -231,7 +247,8 @@ pub(crate) const MAX_UNREAD_FETCHES: usize = 16;
 /// the log.
 pub(crate) const MAX_APPLY_BYTES: usize = 64 << 20;
 
-/// Entries after which a batch ends. While a member applies a long backlog, readers see it grow.
+/// Maximum entries in one batch of the applier. With the limit, readers see progress while a member
+/// applies a long backlog.
 pub(crate) const MAX_APPLY_BATCH_ENTRIES: usize = 4096;
 
 /// Bytes of keys and values in replies after which a batch ends. All replies stay in memory until
@@ -247,17 +264,18 @@ pub(crate) const SLOW_APPLY_LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 // Polling
 
-/// The core polls after so many proposals of one client in a row.
+/// Number of consecutive proposals of one client after which the core busy-polls its queue.
 pub(crate) const POLLING_PROPOSALS: u32 = 4;
 
-/// They may be this far apart.
+/// Maximum gap between two proposals of a client that count as consecutive for busy polling.
 pub(crate) const POLLING_PROPOSAL_GAP: Duration = Duration::from_micros(700);
 
-/// How long the core then polls its queue before it sleeps. This covers a durable write of the log, or
-/// the client's turn.
+/// How long the core busy-polls its queue for a lone client before it sleeps. This covers a durable write
+/// of the log, or the time until the client's next request.
 pub const SPIN_BEFORE_SLEEP: Duration = Duration::from_micros(250);
 
-/// A yield between two polls that took longer let another thread run on this CPU, so the spin ends.
+/// Maximum duration of a yield during busy polling. A longer one has let another thread run on this CPU,
+/// so the polling ends.
 pub const MAX_SPIN_YIELD: Duration = Duration::from_micros(10);
 
 const _: () = assert!(MAX_SPIN_YIELD.as_nanos() < SPIN_BEFORE_SLEEP.as_nanos());
@@ -269,57 +287,60 @@ pub(crate) const READ_INDEX_RETRY_INTERVAL: Duration = Duration::from_millis(500
 
 const _: () = assert!(READ_INDEX_RETRY_INTERVAL.as_nanos() < BASE_REQUEST_TIMEOUT.as_nanos());
 
-/// ReadIndex rounds that may always be without an answer. Further readers share the next one.
+/// Number of ReadIndex rounds that may always be in flight, whatever the budget per tick. Readers that
+/// get no round share the next one.
 pub(crate) const MIN_READ_ROUNDS: usize = 2;
 
-/// Further rounds that may begin in one tick, while answers take less than that. On busy CPUs, more would
-/// only make each round smaller.
+/// Maximum ReadIndex rounds beyond `MIN_READ_ROUNDS` that may begin in one tick, while answers take less
+/// than a tick. On busy CPUs, more would only make each round smaller.
 pub(crate) const QUICK_READ_ROUNDS_PER_TICK: usize = 4;
 
-/// The same while they take longer.
+/// Maximum ReadIndex rounds beyond `MIN_READ_ROUNDS` that may begin in one tick, while answers take
+/// longer than a tick.
 pub(crate) const READ_ROUNDS_PER_TICK: usize = 16;
 
-/// The most rounds without an answer.
+/// Maximum ReadIndex rounds in flight.
 pub(crate) const MAX_READ_ROUNDS: usize = 256;
 
-/// The most waiting readers.
+/// Maximum linearizable reads that may wait at one member.
 pub(crate) const MAX_WAITING_READERS: usize = 100_000;
 
-/// Requests for a read index that wait for a new leader's first commit.
+/// Maximum ReadIndex requests that a new leader holds until its first commit.
 pub(crate) const MAX_HELD_READS: usize = 64;
 
 // Leases
 
-/// Leases stop ageing once a leader has heard no quorum, or a follower no leader, for this many
-/// heartbeat intervals.
+/// Silence, in heartbeat intervals, after which leases stop ageing: a leader has heard no quorum, or a
+/// follower no leader.
 pub(crate) const LEASE_SILENCE_HEARTBEATS: u64 = 3;
 
-/// After an outage of about an election timeout or more, leases stand still for this many more tenths of
-/// an election timeout. Links and clients come back only after their backoff.
+/// Grace period in which leases do not age, in tenths of an election timeout. It follows an outage of
+/// about an election timeout or more. Links and clients come back only after their backoff.
 pub(crate) const LEASE_GRACE_ELECTION_TENTHS: u64 = 20;
 
-/// Requests of clients that wait for the leader's answer.
+/// Maximum lease requests that may wait for the leader's answer.
 pub(crate) const MAX_LEASE_REQUESTS: usize = 100_000;
 
-/// Leases in one message about deadlines.
+/// Maximum leases in one message that asks for their deadlines.
 pub(crate) const MAX_LEASES_PER_INQUIRY: usize = 10_000;
 
-/// Leases that a leader ends in a second. More at a time would delay other writes.
+/// Maximum leases that a leader expires per second. More at a time would delay other writes.
 pub(crate) const LEASE_EXPIRIES_PER_SECOND: u64 = 50_000;
 
 // Membership changes
 
-/// Changes that may wait at one member.
+/// Maximum membership changes that may wait at one member.
 pub(crate) const MAX_WAITING_CHANGES: usize = 64;
 
-/// Applied changes that are remembered, to recognise a repeated request.
+/// Maximum applied membership changes that are remembered, to recognise a repeated request.
 pub(crate) const MAX_REMEMBERED_CHANGES: usize = 256;
 
-/// A learner that lacks no more entries than this may be promoted, and a voter may be preferred as
-/// the leader.
+/// Maximum lag, in entries, at which a learner may be promoted, or a voter may be preferred as the
+/// leader.
 pub(crate) const MAX_PROMOTION_LAG: u64 = 100;
 
-/// Rounds of catching up in a row, each shorter than an election timeout, that a promotion needs.
+/// Number of consecutive catch-up rounds, each shorter than an election timeout, that a learner needs for
+/// its promotion.
 pub(crate) const PROMOTION_ROUNDS: u32 = 2;
 
 // Snapshots
@@ -328,30 +349,30 @@ pub(crate) const PROMOTION_ROUNDS: u32 = 2;
 /// store could reuse.
 pub(crate) const SNAPSHOT_RESUME_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// After this time without a transfer that resumes it, a partial store is removed.
+/// Timeout after which a partly received snapshot is removed, unless a transfer resumes it.
 pub(crate) const PARTIAL_STORE_TIMEOUT: Duration = Duration::from_secs(600);
 
 // The receiver keeps its part for as long as the sender can resume.
 const _: () = assert!(SNAPSHOT_RESUME_TIMEOUT.as_nanos() <= PARTIAL_STORE_TIMEOUT.as_nanos());
 
-/// Election timeouts for which the log is kept after a transfer ended, and after the member last
-/// made progress.
+/// How long the log is kept for the receiver of a snapshot, in election timeouts. The time counts from
+/// the end of the transfer, and from the receiver's last progress.
 pub(crate) const LOG_HOLD_ELECTION_TIMEOUTS: u64 = 120;
 
-/// How many times more log is kept for transfers than for slow followers.
+/// Factor by which the log kept for snapshot transfers may exceed the bytes kept for slow followers.
 pub(crate) const TRANSFER_CATCHUP_FACTOR: u64 = 16;
 
-/// Divides the bytes that the only member keeps for followers: a new one gets a snapshot. These
-/// bytes serve a store that has to open at the checkpoint before its last.
+/// Divides the bytes of log that are kept for followers if the cluster has one member, since a new member
+/// gets a snapshot. The remaining bytes serve a store that has to open at the checkpoint before its last.
 pub(crate) const SINGLE_MEMBER_CATCHUP_DIVISOR: u64 = 16;
 
 // Comparison of the members' states
 
-/// Rounds whose answers may still come.
+/// Maximum rounds of state comparison for which the leader still accepts answers.
 pub(crate) const MAX_COMPARISON_ROUNDS: usize = 16;
 
-/// Rounds in a row without a majority before the alarm is raised for no member by name. Members
-/// that are slow or away may decide it earlier.
+/// Number of consecutive state comparisons without a majority after which the alarm CORRUPT is raised
+/// without naming a member. Members that are slow or away may decide it earlier.
 pub(crate) const UNDECIDED_ROUNDS_BEFORE_ALARM: u32 = 10;
 
 /// Election timeouts after which an alarm is proposed again.
@@ -369,8 +390,8 @@ pub(crate) const COMPACTION_READER_TIMEOUT: Duration = Duration::from_secs(1);
 /// It covers the time until that member notices its isolation, and the client's reconnection.
 pub(crate) const WATCH_RESUME_PERIOD: Duration = Duration::from_secs(5);
 
-/// Readers keep compacted history until all stored history is as large as the quota, or as this if
-/// the quota is smaller. Otherwise a slow reader could fill the disk.
+/// Lower bound of the limit on stored history, in bytes, up to which readers may pin compacted history.
+/// The limit is the quota if that is larger. Otherwise a slow reader could fill the disk.
 pub(crate) const MIN_READER_HISTORY_BYTES: u64 = 64 << 20;
 
 /// A store up to this size is removed at once. A larger one is truncated in steps, because its
@@ -379,11 +400,12 @@ pub(crate) const SMALL_STORE_BYTES: u64 = 16 << 20;
 
 // Deadlines of background jobs. A job that misses one goes on, and the metrics show it as overdue.
 
-/// The time by which a checkpoint or a comparison of states may exceed its interval.
+/// The time by which a checkpoint or a comparison of states may exceed its interval before the metrics
+/// show it as overdue.
 pub(crate) const PERIODIC_JOB_DELAY: Duration = Duration::from_secs(10 * 60);
 
-/// The time for the removal of compacted history.
+/// Time after which the metrics show the removal of compacted history as overdue.
 pub(crate) const COMPACTION_DEADLINE: Duration = Duration::from_secs(30 * 60);
 
-/// The time for a vacuum, which may move the whole store.
+/// Time after which the metrics show a vacuum as overdue. A vacuum may move the whole store.
 pub(crate) const VACUUM_DEADLINE: Duration = Duration::from_secs(2 * 60 * 60);

@@ -37,7 +37,8 @@ pub(crate) const CHANGE: u8 = 2;
 pub(crate) const REFUSAL: u8 = 3;
 pub(crate) const STATE: u8 = 4;
 pub(crate) const STATE_ANSWER: u8 = 5;
-/// A message without content. A member that has removed the sender refuses it like any other.
+/// First byte of a probe, a message without content. A member that has removed the sender refuses it like
+/// any other.
 pub(crate) const PROBE: u8 = 6;
 pub(crate) const DURABLE: u8 = 7;
 pub(crate) const REPORT: u8 = 8;

@@ -38,7 +38,7 @@ pub(crate) enum Payload {
     Change,
     /// The first copy of the observed proposal.
     Proposal,
-    /// A later copy of it.
+    /// A later copy of the observed proposal.
     RepeatedProposal,
 }
 

@@ -28,7 +28,7 @@ impl Membership {
         }
     }
 
-    /// Returns so many voters and a learner, which any leader may promote.
+    /// Returns a membership of `voters` voters and a learner, which any leader may promote.
     pub const fn with_promotion(voters: usize) -> Self {
         Self {
             voters_after: voters + 1,
@@ -36,7 +36,7 @@ impl Membership {
         }
     }
 
-    /// Returns so many voters, of which any leader may remove the last.
+    /// Returns a membership of `voters` voters, of which any leader may remove the last.
     pub const fn with_removal(voters: usize) -> Self {
         Self {
             voters_after: voters - 1,

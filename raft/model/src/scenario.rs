@@ -33,7 +33,7 @@ impl Scenario {
         }
     }
 
-    /// Allows so many writes.
+    /// Sets the number of writes that the scenario allows.
     pub const fn with_writes(mut self, writes: u8) -> Self {
         self.writes = writes;
         self

@@ -30,24 +30,24 @@ pub(crate) struct Member {
     pub(crate) log: Log,
     /// The last index that survives a crash.
     pub(crate) durable: Index,
-    /// Whether it is the leader of its term.
+    /// Whether the member is the leader of its term.
     pub(crate) leads: bool,
-    /// Its commit index as a leader, or 0 until it has committed an entry of its term.
+    /// The member's commit index as a leader, or 0 until it has committed an entry of its term.
     pub(crate) commit: Index,
-    /// Whether it is a voter before the change of the membership.
+    /// Whether the member is a voter before the change of the membership.
     pub(crate) votes_before: bool,
-    /// Whether it is a voter after the change.
+    /// Whether the member is a voter after the change of the membership.
     pub(crate) votes_after: bool,
-    /// Whether the voters after the change are its configuration.
+    /// Whether the member has applied the change of the membership, and so uses the new voters.
     pub(crate) has_applied_change: bool,
-    /// `Some` if it has sent the proposal and may send it again.
+    /// `Some` if the member has sent the proposal and may send it again.
     pub(crate) waiter: Option<Waiter>,
 
-    /// The last entry of each term that it has synced in that term.
+    /// The last entry of each term that the member has synced in that term.
     pub(crate) acknowledged: PerTerm<Index>,
-    /// The highest index that the leader of each term has announced to it.
+    /// The highest index that the leader of each term has announced to the member.
     pub(crate) announced: PerTerm<Index>,
-    /// The index that its last read in each term must see.
+    /// The index that the member's last read in each term must see.
     pub(crate) must_see: PerTerm<Index>,
 }
 

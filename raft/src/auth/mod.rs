@@ -42,10 +42,11 @@ pub struct User {
     pub password: String,
     /// The revision at which the user got this password. For root, it also rises whenever all tokens end.
     pub since: u64,
-    /// The names of its roles.
+    /// The names of the user's roles.
     pub roles: BTreeSet<String>,
-    /// The keys that the roles together allow to read and to write.
+    /// The keys that the user's roles together allow to read.
     reads: KeySet,
+    /// The keys that the user's roles together allow to write.
     writes: KeySet,
 }
 

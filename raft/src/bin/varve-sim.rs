@@ -16,7 +16,7 @@ use varve_raft::simulation::{DEFAULT_STEPS, Options, Profile, Report, run};
 /// Time between two progress lines.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A run of this many seeds, each of [`LONG_RUN_STEPS`], must reach every mechanism.
+/// Number of seeds, each of [`LONG_RUN_STEPS`], from which on a run must reach every mechanism.
 const LONG_RUN_SEEDS: u64 = 1_000;
 const LONG_RUN_STEPS: u64 = 10_000;
 

@@ -45,11 +45,14 @@ impl ClientQueue {
 /// The proposals that wait, and the committed ones that still take room in the window.
 #[derive(Default)]
 pub(super) struct Admission {
-    /// None of them is empty. They are dropped in order, which keeps the simulation deterministic.
+    /// The waiting proposals, by client. No queue is empty. They are dropped in order, which keeps the
+    /// simulation deterministic.
     queues: BTreeMap<u64, ClientQueue>,
-    /// The next turn of each client that has a queue, and the client.
+    /// The schedule of fair queueing: the virtual time of the next turn of each client that has a queue,
+    /// and the client.
     turns: BTreeSet<(u64, u64)>,
-    /// The last turn that was taken. Turns count the bytes that a busy client has sent.
+    /// The virtual time of fair queueing: that of the last turn taken. It counts the bytes that a busy
+    /// client has sent.
     turn: u64,
     count: usize,
     bytes: usize,

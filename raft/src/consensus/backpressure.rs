@@ -26,7 +26,7 @@ use crate::tuning::{BACKLOG_DIVISOR, MAX_OWN_BATCH_ENTRIES, MAX_OWN_BATCHES};
 /// The proposals of other members that wait here, and the leader's newest own entries.
 #[derive(Default)]
 pub(super) struct Backpressure {
-    /// Each with the tick at which its client has given up.
+    /// Proposals that other members have forwarded, each with the tick at which it times out.
     forwarded: VecDeque<(u64, Message)>,
     forwarded_bytes: usize,
     /// The last index of each of the newest batches of own entries, oldest first.

@@ -16,24 +16,26 @@ use crate::responder::Stages;
 struct HandedBatch {
     last: u64,
     entries: usize,
-    /// The bytes of their data that are in memory.
+    /// The bytes of the entries' data that are in memory.
     bytes: usize,
 }
 
 /// The jobs of one replica's applier.
 #[derive(Default)]
 pub(super) struct CommittedEntries {
-    /// Committed, but not handed out before that is settled: see
-    /// [`LogWrites`](super::log_writes::LogWrites), invariant 3.
+    /// Committed entries that are not handed to the applier yet. The commit of a membership change must
+    /// be durable first: see [`LogWrites`](super::log_writes::LogWrites), invariant 3.
     unsettled: Vec<Entry>,
     jobs: Vec<ApplyJob>,
     applying: VecDeque<HandedBatch>,
-    /// The sums over `applying`.
+    /// The number of entries in all batches of `applying`.
     applying_entries: usize,
+    /// The bytes in memory of all batches of `applying`.
     applying_bytes: usize,
-    /// Bytes in memory past which only positions are handed out.
+    /// Maximum bytes of entries in memory at the applier. Beyond it, the applier gets only their log
+    /// positions.
     max_bytes: usize,
-    /// Index of the last entry that was handed out.
+    /// Index of the last entry that was handed to the applier.
     handed: u64,
 }
 

@@ -27,7 +27,7 @@ use crate::tuning::WRITE_TIME_PERIODS;
 /// The work that a member's disk has to do.
 #[derive(Clone, Copy)]
 pub(super) struct DiskWork {
-    /// The number of log writes that are out.
+    /// The number of log writes that are in flight.
     pub(super) writes: usize,
     pub(super) is_applying: bool,
     pub(super) is_at_limit: bool,
@@ -36,7 +36,7 @@ pub(super) struct DiskWork {
 /// The progress of a member's log and store.
 #[derive(Debug, Default)]
 pub(super) struct Health {
-    /// The last tick at which no log write was out, or at which one completed.
+    /// The last tick at which no log write was in flight, or at which one completed.
     log_since: u64,
     is_log_stuck: bool,
     /// How often the log was stuck.
@@ -147,7 +147,7 @@ impl Health {
 struct WriteTimes {
     waited_micros: u64,
     completed: u64,
-    /// The mean time in each of the last periods in which a write completed.
+    /// The mean latency of log writes in each of the last periods in which a write completed.
     means: VecDeque<u64>,
     /// The median of `means`. A single hang of the disk does not move it.
     median: Option<u64>,

@@ -23,7 +23,7 @@ use crate::wire;
 
 /// An input of a replica: a request, a message, or a result of earlier output.
 pub(crate) enum TurnInput {
-    /// A proposal of a client, or without one of the member itself.
+    /// A proposal with its client, or with `None` if the member itself proposes.
     Propose(Option<u64>, Proposal),
     Read(Responder<ReadView>),
     /// A client renews leases, or asks how long they live.
@@ -50,7 +50,7 @@ pub(crate) enum TurnInput {
     /// The entries up to `index` are applied and published.
     Applied {
         index: u64,
-        /// The new membership, if they changed it.
+        /// The new membership, if the applied entries changed it.
         membership: Option<Arc<Membership>>,
         changes: Vec<AppliedChange>,
         leases: AppliedLeases,
@@ -63,7 +63,7 @@ pub(crate) enum TurnInput {
     Compared {
         to: u64,
         mark: StateMark,
-        /// Whether it differs from the leader's state.
+        /// Whether this member's state differs from the leader's state.
         differs: bool,
     },
     /// A client asks for a membership change.
@@ -106,7 +106,7 @@ pub(crate) enum TurnInput {
 
 /// How applied entries changed the leases.
 pub(crate) enum AppliedLeases {
-    /// These were created or have ended, in this order.
+    /// The leases that were created or have ended, in order.
     Changed(Vec<LeaseChange>),
     /// The store was replaced by one with these leases.
     Replaced(Box<LeaseTable>),
@@ -123,11 +123,11 @@ pub(crate) struct ToApply {
     pub(crate) index: u64,
     pub(crate) term: u64,
     pub(crate) data: EntryData,
-    /// The responders of its proposals. Empty if another member proposed them.
+    /// The responders of the entry's proposals. Empty if another member proposed them.
     pub(crate) responders: Responders,
     /// Set if the entry changes the membership.
     pub(crate) change: Option<Box<ToChange>>,
-    /// Set if this member proposed it.
+    /// The timestamps of the entry's stages, if this member proposed it.
     pub(crate) stages: Option<Stages>,
 }
 

@@ -29,7 +29,7 @@ pub(super) struct PendingWrite {
     bytes: usize,
     /// Index, term and offset in the group of each entry.
     entries: Vec<(u64, u64, u64)>,
-    /// Whether they came with others that replaced entries of the log.
+    /// Whether the write's entries belong to an append that overwrote entries of the log.
     replaces: bool,
     /// The newest [`raft::Ready`] that is durable with this write.
     pub(super) ready: Option<u64>,
@@ -58,18 +58,20 @@ impl PendingWrite {
 #[derive(Default)]
 pub(crate) struct LogWrites {
     writes: VecDeque<PendingWrite>,
-    /// Their memory.
+    /// The memory of all pending writes, in bytes.
     bytes: usize,
     next_ticket: u64,
     spare: Vec<Group>,
     /// Written but not yet taken by [`LogWrites::take`].
     submitted: Vec<LogWrite>,
-    /// Messages that completed writes set free.
+    /// Messages that may now be sent, because the writes that they waited for are durable.
     released: Vec<Message>,
     release_lsn: Option<Lsn>,
-    /// The newest hard state of raft-rs, the last one written, and the durable one.
+    /// The newest hard state of raft-rs.
     newest: HardState,
+    /// The last hard state that was written, durable or not.
     written: HardState,
+    /// The newest durable hard state.
     durable: HardState,
 }
 

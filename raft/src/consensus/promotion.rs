@@ -19,7 +19,7 @@ struct CatchUp {
     goal: u64,
     /// The tick at which the round began.
     since: u64,
-    /// Short rounds in a row.
+    /// The number of consecutive catch-up rounds that were shorter than an election timeout.
     rounds: u32,
 }
 

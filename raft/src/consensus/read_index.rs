@@ -31,7 +31,7 @@ pub(super) const CONTEXT_BYTES: usize = 3 * size_of::<u64>();
 type Readers = VecDeque<(u64, Responder<ReadView>)>;
 
 struct ReadRound {
-    /// The number of its first request. The answer to this one or a later one serves the round.
+    /// The number of the round's first request. The answer to this one or a later one serves the round.
     number: u64,
     /// The tick of the last request to the leader, or `None` if a request is due.
     asked: Option<u64>,

@@ -29,7 +29,7 @@ struct WaitingChange {
     change: Change,
     /// Tick after which the member gives up.
     deadline: u64,
-    /// Whether a leader was lost meanwhile.
+    /// Whether a leader was lost while the change waited.
     leader_lost: bool,
     responder: Responder<Arc<Membership>>,
 }
@@ -61,7 +61,8 @@ pub(crate) struct AppliedChange {
     pub(crate) index: u64,
     pub(crate) origin: u64,
     pub(crate) number: u64,
-    /// What Raft has to know, in order; nothing if the change was refused.
+    /// The configuration changes for raft-rs, in order, each with its member. None if the change was
+    /// refused.
     pub(crate) conf: [Option<(ConfChangeType, u64)>; 2],
 }
 

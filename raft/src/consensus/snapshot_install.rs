@@ -11,13 +11,13 @@ use crate::snapshot::incoming::LoadedStore;
 pub(super) struct SnapshotInstall {
     /// Number of the store file in use or about to be.
     pub(super) store: u64,
-    /// Complete, but raft-rs has not been told.
+    /// Completely received stores that raft-rs has not been told of yet.
     arrived: Vec<LoadedStore>,
     /// A store that raft-rs has accepted.
     accepted: Option<LoadedStore>,
     /// Whether the log is about to name another store.
     is_recording: bool,
-    /// Stores that came in vain.
+    /// Received stores that will not be installed, and are to be removed.
     discard: Vec<LoadedStore>,
 }
 

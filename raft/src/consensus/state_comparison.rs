@@ -110,7 +110,7 @@ enum RoundVerdict {
 /// The comparisons of one leader.
 #[derive(Default)]
 pub(super) struct StateComparison {
-    /// 0 for no comparisons.
+    /// Ticks between two comparisons, or 0 for no comparisons.
     interval_ticks: u64,
     /// The newest state of this member.
     newest: StateMark,

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::responder::Stages;
 
-/// The most entries, and log writes, whose times are kept.
+/// Maximum number of entries, and of log writes, whose timestamps are kept.
 const MAX_KEPT: usize = 1024;
 
 /// Takes the times of one replica.
@@ -16,7 +16,7 @@ pub(crate) struct Stopwatch {
     pub(crate) now: Option<Instant>,
     /// The number of the first proposal in each entry on its way, and when the entry was sent.
     sent: VecDeque<(u64, Instant)>,
-    /// Log writes that are out, and when they were submitted.
+    /// Log writes that are in flight, and when they were submitted.
     writing: VecDeque<(u64, Instant)>,
     /// When log writes ended, and how long they took. Each took longer than all later ones.
     written: VecDeque<(Instant, Duration)>,

@@ -39,13 +39,13 @@ use crate::membership::identity;
 use crate::paths::{HEALING_FILE, LEASE_FILE, REMOVED, SET_ASIDE};
 
 const FIRST_LINE: &str = "varve healing 1";
-/// The largest number of such directories.
+/// Maximum number of directories in which damaged files are set aside.
 const MAX_SET_ASIDE: usize = 3;
 
 /// A replacement in progress. The content of the healing file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Healing {
-    /// Its cluster.
+    /// The id of the damaged member's cluster.
     pub cluster_id: u64,
     /// The old member id.
     pub damaged_id: u64,
@@ -53,7 +53,7 @@ pub struct Healing {
     pub fresh_id: u64,
     /// The damage, in one line.
     pub reason: String,
-    /// Peer URLs of the other members, which can replace it.
+    /// Peer URLs of the other members, which can replace the damaged one.
     pub peer_urls: Vec<String>,
     /// The directory for the damaged files.
     directory: String,
@@ -62,9 +62,9 @@ pub struct Healing {
 /// A member with damaged files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Damaged {
-    /// Its cluster.
+    /// The id of the damaged member's cluster.
     pub cluster_id: u64,
-    /// The member.
+    /// The id of the damaged member.
     pub member_id: u64,
 }
 

@@ -32,7 +32,7 @@ pub const RESTORING: &str = "member.restore";
 pub const FIXTURES: &str = "fixtures";
 /// The name of [`MEMBER_DIR`] until the member file has made room for it.
 const STAGED: &str = "member.upgrade";
-/// This file exists until all files have moved.
+/// The name of the marker file that exists until an upgrade of the layout has moved all files.
 const UPGRADING: &str = "upgrading";
 
 /// The content of a data directory.
@@ -43,7 +43,8 @@ pub enum Layout {
     Empty,
     /// The directory [`MEMBER_DIR`] of Varve.
     Nested,
-    /// A member's files themselves: it is of an earlier release, or it is a [`MEMBER_DIR`].
+    /// The directory holds a member's files directly: it is of an earlier release, or it is a
+    /// [`MEMBER_DIR`].
     Flat,
     /// A flat layout whose upgrade has begun.
     Upgrading,

@@ -35,9 +35,9 @@ use crate::membership::identity;
 
 /// Name of the member file.
 pub const MEMBER_FILE: &str = "member";
-/// The format that this version writes.
+/// The format of the member file that this version writes.
 pub(crate) const FORMAT: u32 = 1;
-/// The highest format that it reads.
+/// The highest format of the member file that this version reads.
 const NEWEST_FORMAT: u32 = 2;
 const JOINED: &str = "joined ";
 const FOUNDED: &str = "founded ";
@@ -54,13 +54,13 @@ pub(crate) struct Owner {
     /// The format that the file had when it was read.
     pub(crate) format: u32,
     pub(crate) identity: Identity,
-    /// The membership of the cluster when it joined. The log starts with it, even if the first
+    /// The membership of the cluster when this member joined. The log starts with it, even if the first
     /// start crashed before it created the log.
     pub(crate) joined: Option<Membership>,
-    /// The first members of a cluster that it founded. The log starts with them, even if the first
-    /// start crashed before it created the log and the flags no longer name them.
+    /// The first members of a cluster that this member founded. The log starts with them, even if the
+    /// first start crashed before it created the log and the flags no longer name them.
     pub(crate) founded: Option<Membership>,
-    /// The damaged member that it replaced.
+    /// The damaged member that this member replaced.
     pub(crate) healed: Option<u64>,
     /// Whether the log was created. If so, it must exist.
     pub(crate) has_begun: bool,

@@ -24,7 +24,7 @@ use crate::config::{Config, StoreOpener};
 use crate::error::RaftError;
 use crate::tuning::SMALL_STORE_BYTES;
 
-/// The store that the first start creates.
+/// The number of the store file that the first start creates.
 pub(crate) const FIRST_STORE: u64 = 1;
 
 /// A store that is removed after its last reader, and in steps if it is a B+tree.

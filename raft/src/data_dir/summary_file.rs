@@ -15,7 +15,7 @@ use crate::tuning::SUMMARY_SEGMENT_DIVISOR;
 /// The name of the file in the log's directory.
 pub(crate) const SUMMARY_FILE: &str = "summary";
 
-/// A longer file is ignored. It would describe three million entries.
+/// Maximum size of the summary file. A longer file is ignored. It would describe three million entries.
 const MAX_BYTES: u64 = 64 << 20;
 
 /// The file of a member's summary.
@@ -23,7 +23,7 @@ pub(crate) struct SummaryFile {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     owner: Identity,
-    /// A summary that saves fewer bytes of the log is not written.
+    /// Minimum bytes of log that a summary must let a start skip. For less, it is not written.
     least_bytes: u64,
 }
 

@@ -7,7 +7,7 @@ use varve_engine::disk::{Disk, OpenMode};
 
 use crate::error::RaftError;
 
-/// Longer files are cut off here when they are read.
+/// Maximum bytes that are read of a file. The rest is cut off.
 const MAX_BYTES: u64 = 1 << 20;
 
 /// Returns the temporary name under which the next version is written.

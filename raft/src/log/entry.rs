@@ -22,9 +22,9 @@ use crate::membership::change;
 pub use varve_types::push_command;
 
 const FORMAT: u8 = 1;
-/// A change of the membership begins with 2.
+/// The first byte of an entry that has a timestamp. The value 2 is taken by membership changes.
 const FORMAT_WITH_TIME: u8 = 3;
-/// Bytes that the time adds to an entry.
+/// Bytes that the timestamp adds to an entry.
 pub(crate) const TIME_BYTES: usize = 8;
 /// Bytes before the first proposal.
 pub(crate) const HEADER_BYTES: usize = 21;
@@ -34,13 +34,13 @@ pub(crate) const PROPOSAL_HEADER_BYTES: usize = 8;
 /// The header of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct EntryHeader {
-    /// The member that proposed it.
+    /// The member that proposed the entry.
     pub(crate) proposer: u64,
-    /// The number of its first proposal in the entry.
+    /// The proposer's sequence number of the first proposal in the entry.
     pub(crate) number: u64,
     /// Number of proposals.
     pub(crate) count: u32,
-    /// When the leader appended it.
+    /// The timestamp at which the leader appended the entry, in seconds since 1970.
     pub(crate) time: Option<i64>,
 }
 

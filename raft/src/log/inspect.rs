@@ -11,9 +11,9 @@ use crate::log::record::{self, LogRecord};
 pub struct RecordSummary {
     /// `entry`, `config change`, `hard state` or `marker`.
     pub kind: &'static str,
-    /// Its log index, if it has one.
+    /// The record's log index, if it has one.
     pub index: Option<u64>,
-    /// Its term.
+    /// The record's term.
     pub term: u64,
     /// The other fields as text.
     pub detail: String,

@@ -49,11 +49,11 @@ const ENTRY_OVERHEAD: usize = 64;
 /// Term, position, size and type of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct EntrySlot {
-    /// Its term.
+    /// The entry's term.
     pub(crate) term: u64,
-    /// Position of its record. 0 until the record is durable.
+    /// Position of the entry's record. 0 until the record is durable.
     pub(crate) lsn: Lsn,
-    /// Bytes of its data.
+    /// Bytes of the entry's data.
     pub(crate) bytes: u32,
     kind: EntryType,
 }
@@ -72,9 +72,9 @@ impl EntrySlot {
 /// A request to read entries from disk.
 #[derive(Debug)]
 pub(crate) struct Fetch {
-    /// Index of the first.
+    /// Index of the first entry to read.
     pub(crate) low: u64,
-    /// Positions of their records.
+    /// Log positions of the entries' records.
     pub(crate) positions: Vec<Lsn>,
 }
 
@@ -90,7 +90,8 @@ pub(crate) struct RaftLog {
     cache_limit: usize,
     /// Entries up to this index have been passed to the applier.
     handed: u64,
-    /// See [`RaftLog::newest_change`].
+    /// The index of the newest entry that changes the membership, or 0. It can be out of date: see
+    /// [`RaftLog::newest_change`].
     newest_change: u64,
     /// The state that raft-rs starts with.
     initial: RaftState,
@@ -104,9 +105,9 @@ pub(crate) struct RaftLog {
 
 #[derive(Debug, Default)]
 struct Fetches {
-    /// Not yet sent to the log reader.
+    /// Fetches that were not sent to the log reader yet.
     new: Vec<Fetch>,
-    /// Without an answer, by first index.
+    /// Fetches that the log reader has not answered yet, by first index.
     waiting: HashMap<u64, GetEntriesContext>,
     /// Entries that raft-rs has not read yet, by first index.
     done: HashMap<u64, Vec<Entry>>,

@@ -38,11 +38,11 @@ const FLAG_RESET: u8 = 1;
 pub(crate) struct Marker {
     /// Index of the last entry before the log begins.
     pub(crate) index: u64,
-    /// Its term.
+    /// Term of the last entry before the log begins.
     pub(crate) term: u64,
     /// Number of the store file.
     pub(crate) store: u64,
-    /// Whether it removes the entries after `index`, too.
+    /// Whether the marker removes the entries after `index`, too.
     pub(crate) reset: bool,
     /// The membership at `index` or later.
     pub(crate) membership: Membership,

@@ -29,7 +29,7 @@ pub(crate) struct Replay {
     error: Option<RaftError>,
     /// The summary, until the first record shows whether the log begins at its last entry.
     summary: Option<LogSummary>,
-    /// Markers before this index are older than that of the summary.
+    /// The index of the summary's marker. Markers with a lower index are older.
     summarized_from: u64,
 }
 

@@ -31,7 +31,7 @@ const HEAD: &[u8; 12] = b"VARVESUM\x01\0\0\0";
 /// The state of a log up to one of its entries.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct LogSummary {
-    /// A durable one. The log has newer ones only behind the last entry.
+    /// A durable hard state. The log has newer ones only behind the last entry.
     pub(super) hard_state: HardState,
     pub(super) newest_change: u64,
     pub(super) marker: Marker,

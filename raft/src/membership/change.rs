@@ -54,7 +54,7 @@ pub enum Change {
     Update {
         /// The member.
         id: u64,
-        /// Its new peer URLs.
+        /// The member's new peer URLs.
         peer_urls: Vec<String>,
     },
     /// Gives a learner its vote.

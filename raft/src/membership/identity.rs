@@ -11,7 +11,7 @@
 
 use sha1::{Digest, Sha1};
 
-/// The half of a cluster's id that depends only on its first members.
+/// Bit mask of the half of a cluster's id that depends only on its first members.
 const FOUNDERS: u64 = u64::MAX << 32;
 
 /// Returns the id of one of the first members: the first eight bytes of the SHA-1 over the sorted

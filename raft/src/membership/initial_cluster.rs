@@ -21,7 +21,7 @@ pub enum InitialClusterError {
     /// A URL with a path.
     #[error("URL must not contain a path: {0}")]
     Path(String),
-    /// A URL of another scheme.
+    /// A URL with an unsupported scheme.
     #[error("URL scheme must be http, https, unix, or unixs: {0}")]
     Scheme(String),
     /// The list is empty.

@@ -8,19 +8,20 @@ use varve_types::ApiError;
 
 use crate::membership::MAX_REMOVED;
 
-/// Most members of a cluster.
+/// Maximum number of members of a cluster.
 pub(crate) const MAX_MEMBERS: usize = 64;
-/// The most alarms with which an unknown member gets a further one.
+/// Number of active alarms from which on a further alarm for an unknown member is ignored.
 pub(crate) const MAX_ALARMS: usize = 100;
-/// Most bytes of a member's name.
+/// Maximum bytes of a member's name.
 pub const MAX_NAME_BYTES: usize = 256;
-/// Most bytes of a member's peer URLs together, each with `URL_OVERHEAD`. The same limit holds
-/// for its client URLs.
+/// Maximum bytes of a member's peer URLs together, each with `URL_OVERHEAD`. The same limit holds for its
+/// client URLs.
 pub const MAX_URL_BYTES: usize = 2048;
 /// Bytes that each URL counts in addition to its text.
 const URL_OVERHEAD: usize = 4;
 
-/// Bytes of a member or of the marker besides names, URLs and ids.
+/// Upper bound of the encoded bytes of a member, or of the log's marker record, besides names, URLs and
+/// ids.
 const REST_BYTES: usize = 64;
 
 const _: () = {

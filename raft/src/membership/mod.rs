@@ -36,17 +36,17 @@ use crate::membership::limits::{MAX_ALARMS, MAX_MEMBERS};
 /// One member.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Member {
-    /// Its id.
+    /// The member's id.
     pub id: u64,
-    /// Its name. An added member has an empty name until it has published its attributes.
+    /// The member's name. An added member has an empty name until it has published its attributes.
     pub name: String,
     /// URLs for the other members.
     pub peer_urls: Vec<String>,
-    /// URLs for clients. Empty until it has published its attributes.
+    /// URLs for clients. Empty until the member has published its attributes.
     pub client_urls: Vec<String>,
-    /// Whether it has no vote.
+    /// Whether the member has no vote.
     pub is_learner: bool,
-    /// Whether it gets its vote automatically when it has caught up. Only for learners.
+    /// Whether the member gets its vote automatically when it has caught up. Only for learners.
     pub is_promotable: bool,
 }
 
@@ -57,8 +57,8 @@ impl Member {
     }
 }
 
-/// The membership remembers this many removed members, the newest ones. A new member gets its id
-/// from the time, so it does not get a forgotten id again.
+/// Maximum number of removed members whose ids are remembered. The newest ones stay. A new member gets
+/// its id from the time, so it does not get a forgotten id again.
 const MAX_REMOVED: usize = 1 << 16;
 
 /// All members, removed members, alarms, the quota and the version of a cluster.
@@ -69,9 +69,10 @@ pub struct Membership {
     removed: Vec<u64>,
     alarms: BTreeSet<Alarm>,
     quota: Option<Quota>,
-    /// The quota has raised the alarm NOSPACE, and ends it.
+    /// Whether the quota has raised the alarm NOSPACE. If so, the quota also clears it.
     is_full: bool,
-    /// See [`Quota::GIVES_WAY`]. `quota` is without this bit.
+    /// Whether history is compacted early to stay within the quota: the bit [`Quota::GIVES_WAY`]. `quota`
+    /// is without this bit.
     gives_way: bool,
     version: ClusterVersion,
 }

@@ -26,7 +26,7 @@ use crate::tuning::{
 pub(crate) struct AppliedMember {
     pub(crate) state_machine: StateMachine,
     shared: Arc<Shared>,
-    /// The most entries in the next batch.
+    /// Maximum entries in the next batch.
     batch_entries: usize,
     /// Whether maintenance has met damage. It then rests until another store replaces this one.
     is_maintenance_off: bool,
@@ -39,7 +39,7 @@ pub(crate) struct AppliedMember {
     kept_since: Option<Instant>,
     /// Callers waiting for the vacuum in progress.
     vacuum: Vec<Responder<()>>,
-    /// When it began.
+    /// When the vacuum in progress began.
     vacuum_since: Option<Instant>,
     /// Callers waiting for the next vacuum. A vacuum frees only the space that was unused when
     /// it started, so it does not answer later requests.

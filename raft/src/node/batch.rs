@@ -72,7 +72,7 @@ pub(super) struct ApplyBatch<'a> {
     pub(super) term: u64,
     /// The number of commands applied.
     pub(super) commands: u64,
-    /// The same by operation, as in [`OPERATIONS`].
+    /// The numbers of successful and of refused commands by operation, as in [`OPERATIONS`].
     pub(super) operations: Operations,
     pub(super) notices: Notices,
     pub(super) changes: Vec<AppliedChange>,

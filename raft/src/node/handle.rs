@@ -328,7 +328,7 @@ impl NodeHandle {
         self.shared.had_outage()
     }
 
-    /// Returns whether the hosts of so many voters refuse connections that the rest are no quorum. A
+    /// Returns whether the voters whose hosts do not refuse connections are too few for a quorum. A
     /// firewall or a proxy may do the refusing, while the other members go on.
     pub fn is_quorum_down(&self) -> bool {
         self.shared.is_quorum_down()

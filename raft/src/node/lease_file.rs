@@ -23,7 +23,7 @@ use crate::paths::LEASE_FILE;
 
 const VERSION: u32 = 1;
 
-/// A longer file is ignored. It would have ten million leases.
+/// Maximum size of the lease file. A longer file is ignored. It would have ten million leases.
 const MAX_BYTES: u64 = 256 << 20;
 
 pub(crate) struct LeaseFile {

@@ -32,7 +32,7 @@ pub(crate) enum MaintenanceJob {
 pub(crate) struct NodeOwner {
     shared: Arc<Shared>,
     checkpoint_interval: Duration,
-    /// Zero if the members do not compare their states.
+    /// The time between two comparisons of the members' states, or zero for none.
     comparison_interval: Duration,
 }
 

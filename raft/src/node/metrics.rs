@@ -55,10 +55,10 @@ impl Histogram {
 pub struct Metrics {
     /// Proposals of this member that wait for their answer.
     pub proposals_pending: AtomicU64,
-    /// Stays 0.
+    /// Deprecated, and always 0.
     #[deprecated(note = "entries are applied only after their commit")]
     pub prepared_entries: AtomicU64,
-    /// Stays 0.
+    /// Deprecated, and always 0.
     #[deprecated(note = "entries are applied only after their commit")]
     pub prepared_entries_dropped: AtomicU64,
     /// Linearizable reads that wait for their answer.
@@ -75,7 +75,7 @@ pub struct Metrics {
     pub commands_applied: AtomicU64,
     /// Leases that were granted.
     pub leases_granted: AtomicU64,
-    /// Their times to live in seconds.
+    /// The times to live of the granted leases, in seconds.
     pub lease_ttls: wal::Histogram,
     /// Leases that clients have ended.
     pub leases_revoked: AtomicU64,
@@ -87,7 +87,7 @@ pub struct Metrics {
     pub batches_applied: AtomicU64,
     /// Leader changes that this member saw.
     pub leader_changes: AtomicU64,
-    /// When the last of them happened, in milliseconds of Unix time.
+    /// Timestamp of the last leader change, in milliseconds of Unix time.
     pub leader_since_ms: AtomicU64,
     /// Whether this member knows a leader.
     pub has_leader: AtomicBool,
@@ -95,9 +95,9 @@ pub struct Metrics {
     pub is_leader: AtomicBool,
     /// State comparisons that this member started as leader.
     pub state_checks: AtomicU64,
-    /// Answers to them.
+    /// Answers to the state comparisons that this member started as leader.
     pub state_answers: AtomicU64,
-    /// Answers to them after which the known states did not all agree.
+    /// Answers to state comparisons after which the known states did not all agree.
     pub state_mismatches: AtomicU64,
     /// ReadIndex requests to the leader.
     pub read_rounds: AtomicU64,
@@ -123,11 +123,11 @@ pub struct Metrics {
     pub promotions: AtomicU64,
     /// Milliseconds since a log write completed, while writes are in flight.
     pub log_waits_ms: AtomicU64,
-    /// Whether the disk counts as stuck because of that.
+    /// Whether the disk counts as stuck because no log write has completed in time.
     pub is_disk_stuck: AtomicBool,
     /// Whether writes that need space are refused: the alarm NOSPACE is on.
     pub is_quota_used_up: AtomicBool,
-    /// How often history gave way to new writes.
+    /// How often history was compacted early to make room in the quota for new writes.
     pub early_compactions: AtomicU64,
     /// How often the disk got stuck.
     pub disk_stalls: AtomicU64,

@@ -75,9 +75,9 @@ pub struct Node {
 }
 
 struct Threads {
-    /// `None` after a panic.
+    /// The log writer's thread. It returns the log, or `None` after a panic.
     log: JoinHandle<Option<Wal>>,
-    /// Disconnected once the core is gone.
+    /// A channel that disconnects once the core is gone.
     core: Receiver<()>,
     tasks: Vec<JoinHandle<()>>,
     /// Ends the scrub when dropped.

@@ -42,9 +42,9 @@ pub(super) struct OpenBatch<'a> {
 pub(super) struct PublishedBatch {
     /// The store's new state, events and leases.
     pub(super) store: Published,
-    /// Its last entry.
+    /// The batch's last entry.
     pub(super) last: Applied,
-    /// The number of jobs at the front of the queue that it covers.
+    /// The number of jobs at the front of the queue that the batch covers.
     pub(super) entries: usize,
     /// The new membership, if an entry changed it.
     pub(super) membership: Option<Arc<Membership>>,

@@ -8,12 +8,13 @@ use std::time::Instant;
 
 use crate::tuning::WATCH_RESUME_PERIOD;
 
-/// Compactions that follow each other more closely share an element of the queue, which bounds it.
+/// Divides `WATCH_RESUME_PERIOD` to give the interval within which compactions share one element of the
+/// queue of recent compactions. This bounds the queue.
 const GRAIN_DIVISOR: u32 = 20;
 
 /// The compactions of the last [`WATCH_RESUME_PERIOD`].
 pub(super) struct RecentHistory {
-    /// The compacted revision at the last look.
+    /// The compacted revision at the last check.
     compacted: i64,
     /// The time of each recent compaction, and the compacted revision before it. Oldest first.
     compactions: VecDeque<(Instant, i64)>,

@@ -59,9 +59,9 @@ pub(crate) struct Shared {
     /// Whether the newest proposal was that of a [lone client](super::polling). The applier clears it.
     pub(crate) has_lone_client: AtomicBool,
     pub(crate) observers: Observers,
-    /// Replaced by the applier when it installs a snapshot.
+    /// The store in use. The applier replaces it when it installs a snapshot.
     pub(crate) current: ArcSwap<Current>,
-    /// Replaced by the applier after membership changes.
+    /// The applied membership. The applier replaces it after each change.
     pub(crate) membership: Arc<ArcSwap<Membership>>,
     /// Users and roles. Replaced by the applier before the changed state becomes visible.
     pub(crate) auth: Arc<ArcSwap<Auth>>,
@@ -69,7 +69,7 @@ pub(crate) struct Shared {
     pub(crate) wal_stats: Arc<WalStats>,
     pub(crate) files: StoreFiles,
     pub(crate) summary_file: SummaryFile,
-    /// Left by the core at its end.
+    /// The summary of the log that the core leaves when it stops.
     pub(crate) last_summary: Mutex<Option<LogSummary>>,
     pub(crate) loading: Arc<Loading>,
     /// Bytes of proposals in the core's queue.

@@ -37,7 +37,7 @@ use crate::tuning::{MIN_READER_HISTORY_BYTES, SLOW_APPLY_LOG_INTERVAL};
 pub(crate) struct StateMachine {
     store: Store,
     membership: Arc<Membership>,
-    /// The membership that handles read.
+    /// The membership as published to each `NodeHandle`.
     newest_members: Arc<ArcSwap<Membership>>,
     auth: Arc<Auth>,
     /// The users and roles by which connections check their requests.
@@ -60,7 +60,8 @@ pub(crate) struct StateMachine {
     to_compare: Option<(u64, StateMark)>,
     /// This member, or 0 if its own changes are not reported.
     pub(crate) member_id: u64,
-    /// See [`Config::slow_apply`](crate::Config::slow_apply).
+    /// Threshold above which a batch is logged as slow:
+    /// [`Config::slow_apply`](crate::Config::slow_apply).
     pub(crate) slow_apply: Duration,
     /// When a slow batch was last logged.
     warned_at: Option<Instant>,
@@ -71,11 +72,11 @@ pub(crate) type ChangeAnswer = (Responder<Arc<Membership>>, ChangeOutcome);
 
 /// The result of applying a batch.
 pub(crate) struct AppliedBatch {
-    /// The index of its last entry.
+    /// The index of the batch's last entry.
     pub(crate) index: u64,
     /// The new membership, if the batch changed it.
     pub(crate) membership: Option<Arc<Membership>>,
-    /// Whether it changed users, roles or the hold of the cluster version.
+    /// Whether the batch changed users, roles or the hold of the cluster version.
     pub(crate) has_new_auth: bool,
     /// The membership changes, in order.
     pub(crate) changes: Vec<AppliedChange>,

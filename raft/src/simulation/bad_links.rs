@@ -29,7 +29,7 @@ const LONG_WRITE_BYTES: usize = 150_000;
 /// The time that a narrow link needs for the long write.
 pub(super) const LONG_WRITE_US: Micros = LONG_WRITE_BYTES as u64 * SECOND / NARROW_BYTES_PER_SECOND;
 
-/// More than a member's admission window.
+/// The size of a write that exceeds a member's admission window.
 const WINDOW_WRITE_BYTES: usize = 50_000;
 
 /// The time in which a connection delivers nothing before its reset.
@@ -42,13 +42,13 @@ pub(super) enum LinkStep {
     /// The write after a reset must have its answer by now.
     ExpectWrite,
     ReplaceLeader,
-    /// No more than this number of terms may have had a leader.
+    /// Checks the number of terms that have had a leader against this maximum.
     ExpectTerms(u64),
 }
 
 #[derive(Default)]
 pub(super) struct BadLinks {
-    /// The next fault begins no earlier.
+    /// The earliest time at which the next fault may begin.
     pub(super) calm_at: Micros,
     /// The successes of writes after a reset.
     written: Inbox<()>,
@@ -169,7 +169,7 @@ impl World {
         }
     }
 
-    /// Sends a write of about so many bytes that changes nothing. `written` hears of its success.
+    /// Sends a write of about `bytes` bytes that changes nothing. `written` hears of its success.
     fn write_bytes(&mut self, id: u64, bytes: usize, written: Inbox<()>) {
         let key = vec![b'-'; bytes];
         let command = Command::DeleteRange(DeleteRangeRequest::key(&key));

@@ -12,7 +12,7 @@ use super::schedule::Micros;
 use super::script::Step;
 use super::world::World;
 
-/// The clients share this many connections to a member, so that their writes are pipelined.
+/// Number of connections to each member. The clients share them, so that their writes are pipelined.
 const CONNECTIONS: usize = 3;
 
 /// The deadline of an impatient client. It is shorter than an election.

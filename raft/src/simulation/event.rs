@@ -32,7 +32,7 @@ pub(super) enum Event {
     Stream(u64),
     /// A client begins its next operation.
     Client(usize),
-    /// A request reaches a member: the operation, the member and its life.
+    /// A request reaches a member: the operation, the member and its incarnation.
     Request(usize, u64, u64),
     /// An answer reaches its client.
     Response(usize, Box<Outcome>),

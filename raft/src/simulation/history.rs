@@ -51,7 +51,7 @@ impl Version {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
     pub key: Vec<u8>,
-    /// `None` for a deletion.
+    /// The version that was put, or `None` for a deletion.
     pub put: Option<Version>,
     pub revision: i64,
     /// Mod revision of the replaced value.
@@ -119,7 +119,7 @@ pub enum Action {
     Get {
         key: Vec<u8>,
         serializable: bool,
-        /// 0 reads the newest revision.
+        /// The revision to read at, or 0 for the newest.
         revision: i64,
     },
     Range {
@@ -128,7 +128,7 @@ pub enum Action {
     Compact {
         revision: i64,
     },
-    /// Always linearizable.
+    /// A transaction of several steps. It is always linearizable.
     Script {
         steps: Vec<Step>,
         value: Vec<u8>,
@@ -166,7 +166,7 @@ impl Action {
 /// The result of an operation. The first number is the store's revision.
 #[derive(Debug, Clone, Hash)]
 pub enum Outcome {
-    /// With the replaced value.
+    /// A put succeeded: its revision, and the replaced value.
     Put(i64, Option<Version>),
     Deleted(i64, Vec<Version>),
     /// The condition held. With the value that each put replaced.
@@ -176,15 +176,15 @@ pub enum Outcome {
     Read(i64, Option<Version>),
     Ranged(i64, Vec<(Vec<u8>, Version)>),
     Compacted,
-    /// With the reply to each step of a script.
+    /// A script ran: its revision, and the reply to each step.
     Played(i64, Vec<Found>),
-    /// The store refused it and changed nothing.
+    /// The store refused the operation and changed nothing.
     Refused(ApiError),
     /// A member could not read its store.
     Failed(String),
-    /// It was not applied and never will be.
+    /// The operation was not applied and never will be.
     NotDone(ApiError),
-    /// Nobody knows whether it was applied or will be.
+    /// Nobody knows whether the operation was applied or will be.
     Unknown,
 }
 
@@ -192,7 +192,7 @@ pub enum Outcome {
 #[derive(Debug)]
 pub struct Operation {
     pub action: Action,
-    /// Step at which the client sent it.
+    /// Step at which the client sent the operation.
     pub invoked: u64,
     /// Step at which the client got the answer.
     pub returned: Option<u64>,

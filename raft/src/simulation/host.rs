@@ -42,40 +42,40 @@ pub(super) struct Host {
     pub(super) config: Config,
     pub(super) disk: SimDisk,
     engine: SimEngine,
-    /// The engines that it has opened, below their compression.
+    /// The engines that the host has opened, below their compression.
     opened: Inbox<Weak<dyn Backend>>,
-    /// Its wall clock.
+    /// The host's wall clock.
     clock: Arc<AtomicI64>,
     seed: u64,
     /// Number of starts.
     pub(super) lives: u64,
     pub(super) node: Option<SimNode>,
     pub(super) condition: Condition,
-    /// Length of a tick by its clock, which may be wrong.
+    /// Length of a tick by the host's clock, which may be wrong.
     pub(super) tick_us: Micros,
-    /// Until then its process does not run.
+    /// The time until which the member's process is paused.
     pub(super) paused_until: Micros,
-    /// Ticks that it missed during a pause.
+    /// Ticks that the member missed during a pause.
     pub(super) missed_ticks: u64,
-    /// Factor by which its disk is slower than usual.
+    /// Factor by which the host's disk is slower than usual.
     pub(super) disk_factor: u64,
-    /// Until then no log write completes.
+    /// The time until which no log write completes.
     pub(super) disk_stuck_until: Micros,
-    /// Until then its applier does not run.
+    /// The time until which the member's applier does not run.
     pub(super) store_stuck_until: Micros,
     /// The planned end of [`Host::fill_store`], if that is the run's only kind of fault.
     pub(super) store_full_until: Micros,
-    /// Until then it suffers from a failure of the profile `Failovers`.
+    /// The time until which the member suffers from a failure of the profile `Failovers`.
     pub(super) excused_until: Micros,
-    /// Whether its disk returns errors or is full.
+    /// Whether the host's disk returns errors or is full.
     pub(super) has_disk_fault: bool,
-    /// Whether that was so at any time since the member started.
+    /// Whether the disk returned errors or was full at any time since the member started.
     pub(super) had_disk_fault: bool,
     /// Whether the machine loses its page cache when the process ends. This is needed after a
     /// failed sync of a mapped file: the simulated disk finds the written bytes of a map by
     /// comparison, so it would miss the same bytes written again.
     must_reboot: bool,
-    /// Whether bits of its files were flipped.
+    /// Whether bits of the member's files were flipped.
     pub(super) has_bit_rot: bool,
 }
 
@@ -303,7 +303,7 @@ const LZ4: u8 = 128;
 
 /// The error number for a failed read or write on Linux.
 pub(super) const EIO: i32 = 5;
-/// The same for a full disk.
+/// The error number for a full disk on Linux.
 const ENOSPC: i32 = 28;
 
 /// Returns a disk fault that lasts once it has begun.

@@ -29,11 +29,11 @@ pub(super) struct Invariants {
     /// Committed entries by index: the entry's term, and the term in which a member first knew
     /// that it is committed.
     committed: BTreeMap<u64, (u64, u64)>,
-    /// The commit index that was checked last, by member and life.
+    /// The commit index that was checked last, by member and incarnation.
     seen_commit: BTreeMap<(u64, u64), u64>,
     /// The index of each applied entry of proposals, by proposer and number.
     proposed: BTreeMap<(u64, u64), u64>,
-    /// By applied index.
+    /// The state that all members must have, by applied index.
     states: BTreeMap<u64, State>,
     /// The size of the longest message between members.
     longest_message: usize,

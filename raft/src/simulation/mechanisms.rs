@@ -21,7 +21,7 @@ const ANY: Profiles = &[
 #[rustfmt::skip]
 const PEERS: Profiles =
     &[Everything, Membership, Disks, Network, BitRot, Fair, SlowDisks, StuckDisks, FullStores, Pauses, Failovers, BadLinks];
-/// Leaders change, and followers lag.
+/// The profiles in which leaders change and followers lag.
 const OUTAGES: Profiles = &[Everything, Membership, Disks, Network, BitRot, StuckDisks];
 
 /// Reads a number from a member's metrics or state.

@@ -25,15 +25,15 @@ pub(super) type Link = (u64, u64);
 struct SimConnection {
     /// Arrival time of the newest message.
     last_arrival: Micros,
-    /// How many times it has broken.
+    /// How many times the connection has broken.
     broken: u64,
     /// Factor by which messages are slower than usual.
     factor: u64,
-    /// Until then it stalls, or delivers messages that a stall has delayed.
+    /// The time until which the connection stalls, or delivers messages that a stall has delayed.
     stalled_until: Micros,
-    /// Its rate in bytes a second, while it is narrow.
+    /// The connection's bandwidth in bytes per second, while it is throttled.
     rate: Option<u64>,
-    /// Until then it carries the bytes of earlier messages.
+    /// The time until which the connection carries the bytes of earlier messages.
     busy_until: Micros,
 }
 
@@ -51,10 +51,11 @@ pub(super) struct Network {
 #[derive(Debug, Clone)]
 pub(super) struct Packet {
     pub(super) link: Link,
-    /// The lives of sender and receiver when it was sent.
+    /// The sender's incarnation when the packet was sent.
     pub(super) from_life: u64,
+    /// The receiver's incarnation when the packet was sent.
     pub(super) to_life: u64,
-    /// How many times the connection had broken when it was sent.
+    /// How many times the connection had broken when the packet was sent.
     broken: u64,
     was_postponed: bool,
     pub(super) bytes: Bytes,
@@ -72,7 +73,7 @@ impl Network {
         }
     }
 
-    /// Returns the time in which a connection carries a message of so many bytes.
+    /// Returns the time in which a connection carries a message of length `bytes`.
     pub(super) fn transmit(&mut self, link: Link, now: Micros, bytes: usize) -> Range<Micros> {
         let connection = self.connections.entry(link).or_default();
         let start = now.max(connection.busy_until);

@@ -102,15 +102,16 @@ pub(super) struct DiskWaits {
 
 pub(super) struct SimNode {
     pub(super) id: u64,
-    /// Number of this start. Events of an earlier life are void.
+    /// The incarnation: the number of this start. Events of an earlier incarnation are ignored.
     pub(super) life: u64,
     parts: Parts,
     pub(super) handle: NodeHandle,
     pub(super) planned: Planned,
     /// Whether an input has woken the core since its last turn.
     is_woken: Arc<AtomicBool>,
-    /// The ticks that the core may still sleep through, and those that it has.
+    /// The ticks that the core may still sleep through.
     deferrable_ticks: u64,
+    /// The ticks that the core has slept through.
     deferred_ticks: u64,
     /// Whether a log write is in progress.
     pub(super) is_syncing: bool,
@@ -120,7 +121,7 @@ pub(super) struct SimNode {
     pub(super) watch_position: i64,
     pub(super) waits: DiskWaits,
     pub(super) reader: Option<OpenRead>,
-    /// The revision of the reader, or `i64::MAX`.
+    /// The revision that the open read pins, or `i64::MAX` if there is none.
     pub(super) held: Arc<AtomicI64>,
     pub(super) is_defragmenting: bool,
     pub(super) defragmented: Inbox<Result<(), ApiError>>,

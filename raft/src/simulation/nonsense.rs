@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::world::World;
 use crate::wire;
 
-/// Messages that are kept to be mutated.
+/// Maximum number of captured messages that are kept to be mutated.
 pub(super) const MAX_OVERHEARD: usize = 64;
 
 /// Messages in one burst.

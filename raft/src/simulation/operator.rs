@@ -24,12 +24,13 @@ use crate::responder::{Proposal, Responder};
 /// The operator adds no members beyond this number.
 const MAX_MEMBERS: usize = 6;
 
-/// In one seed of so many, users and roles change.
+/// Period, in seeds, of the runs in which users and roles change.
 const AUTH_SEEDS: u64 = 7;
-/// Of so many seeds, one keeps the first cluster version, and two have holds. In the others it rises at
-/// once.
+/// Period, in seeds, of the choice of cluster version. In each period, one seed keeps the first cluster
+/// version, and two have holds. In the others it rises at once.
 const VERSION_SEEDS: u64 = 9;
-/// One seed in so many has quotas, and another one quotas for which history mostly gives way.
+/// Period, in seeds, of the runs with quotas. In each period, one seed has plain quotas, and another one
+/// mostly quotas that compact history early.
 const QUOTA_SEEDS: u64 = 5;
 /// Each member has one of these quotas. Clients reach them between two compactions.
 const QUOTA_BYTES: [u64; 3] = [5_000, 10_000, 20_000];

@@ -6,7 +6,7 @@
 use super::schedule::{Micros, SECOND};
 use super::world::World;
 
-/// A pause that is longer lets the others elect a leader and write.
+/// Minimum length of a leader's pause that lets the other members elect a new leader and write.
 const ELECTION_US: Micros = 1_800_000;
 
 impl World {

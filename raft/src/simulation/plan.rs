@@ -125,7 +125,7 @@ pub(super) struct RunPlan {
     pub(super) segment_bytes: u64,
     /// Probability that a member stores its data in the B+tree engine instead of in memory.
     pub(super) btree_percent: u64,
-    /// Bytes of writes that may wait at a member. Its window is a part of them.
+    /// Bytes of writes that may wait at a member. Its admission window is a part of them.
     pub(super) max_pending_bytes: usize,
 }
 

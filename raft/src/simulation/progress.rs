@@ -20,7 +20,7 @@ use crate::responder::{Proposal, Responder};
 /// The connection of the steady client.
 const CONNECTION: u64 = u64::MAX;
 
-/// The key is long, so that the log of a member that stalls fills within a run.
+/// The key of the steady client. It is long, so that the log of a member that stalls fills within a run.
 const KEY: [u8; 1000] = [b'-'; 1000];
 
 /// Mean time between two writes of a flood.
@@ -31,7 +31,8 @@ const FLOOD_US: Micros = 1_000;
 pub(super) struct Progress {
     /// When each member last completed a write of its client, or had an excuse.
     served: BTreeMap<u64, Micros>,
-    /// Members that have just answered one, with the time at which it was sent, and its error.
+    /// Members that have just answered a write of their steady client, with the time at which it was
+    /// sent, and its error.
     answers: Inbox<(u64, Micros, Option<ApiError>)>,
 }
 

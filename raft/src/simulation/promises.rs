@@ -6,16 +6,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::history::Event as Change;
 use super::schedule::{Micros, SECOND};
 
-/// A leader serves if clients get answers to writes at least this often.
+/// Maximum gap between two answered writes for which a leader still counts as serving.
 const SERVES_EVERY_US: Micros = SECOND;
 
 /// The longest that a lease may outlive its time if nothing fails.
 pub(super) const LATE_US: Micros = SECOND;
 
-/// A keep-alive is in time if it is sent so long before the lease would end.
+/// Minimum time from sending a keep-alive to the lease's expiry for the keep-alive to count as in time.
 const IN_TIME_US: Micros = 300_000;
 
-/// The keys of the lock. The rest of a key is the lease.
+/// The prefix of the keys of the lock. The rest of a key is the lease.
 pub(super) const QUEUE: &[u8] = b"lock/";
 
 /// The key that only the lock's owner writes. Its value is the owner's token.
@@ -30,13 +30,13 @@ pub(super) fn owns_key(key: &[u8]) -> bool {
 #[derive(Debug, Default)]
 pub(super) struct Promise {
     ttl_us: Micros,
-    /// The lease must live until then, because its holder was told so, or asked for it in time.
+    /// The time until which the lease must live, because its holder was told so, or asked for it in time.
     until: Micros,
     /// Keep-alives without an answer.
     pub(super) open: u32,
-    /// If no keep-alive is open, none took effect after that.
+    /// The latest time at which a keep-alive may have taken effect, provided that none is unanswered.
     renewed: Micros,
-    /// Whether its holder asked to revoke it.
+    /// Whether the lease's holder asked to revoke it.
     pub(super) is_revoked: bool,
     has_key: bool,
     ended: Option<Micros>,
@@ -49,9 +49,11 @@ pub(super) struct Promises {
     /// Create revisions of the lock's keys.
     queue: BTreeSet<i64>,
     last_token: i64,
-    /// Since when one leader serves, in which term by count, and when it last answered a write.
+    /// The time since which one leader has served without a gap.
     serves_since: Micros,
+    /// The serving leader's term, as a count of terms.
     term: u64,
+    /// The time at which the serving leader last answered a write.
     served: Micros,
     pub(super) counts: BTreeMap<&'static str, u64>,
 }

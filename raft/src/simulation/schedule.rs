@@ -11,7 +11,7 @@ pub(super) const SECOND: Micros = 1_000_000;
 pub(super) struct Schedule<E> {
     now: Micros,
     planned: u64,
-    /// By time, and then in the order of planning.
+    /// The pending events, ordered by time, and then by the order in which they were scheduled.
     items: BTreeMap<(Micros, u64), E>,
 }
 

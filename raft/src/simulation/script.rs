@@ -22,9 +22,9 @@ pub enum Step {
     Read {
         key: Vec<u8>,
         end: Vec<u8>,
-        /// 0 reads the newest revision, with the changes of earlier steps.
+        /// The revision to read at. 0 reads the newest revision, with the changes of earlier steps.
         revision: i64,
-        /// 0 returns all keys.
+        /// Maximum number of keys to return, or 0 for all.
         limit: i64,
     },
 }
@@ -34,7 +34,7 @@ pub enum Step {
 pub struct Found {
     /// Number of keys that the step has put, deleted or counted.
     pub count: i64,
-    /// The keys that it has read, or their previous values.
+    /// The keys that the step has read, or their previous values.
     pub keys: Vec<(Vec<u8>, Version)>,
     pub more: bool,
 }

@@ -43,18 +43,18 @@ enum ClientPhase {
     #[default]
     Grant,
     Enqueue,
-    /// It waits until its key has the lowest create revision.
+    /// The client waits until its key has the lowest create revision.
     Wait,
-    /// It owns the lock with this token.
+    /// The client owns the lock with this token.
     Own(i64),
     Revoke,
 }
 
 #[derive(Debug, Default)]
 struct SimSession {
-    /// 0 if it has none.
+    /// The id of the session's lease, or 0 if it has none.
     lease: i64,
-    /// The member that gets its keep-alives, until one fails.
+    /// The member that gets the session's keep-alives, until one fails.
     member: u64,
     phase: ClientPhase,
     /// Whether a request of this phase has no answer yet.

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use super::history::{Action, Condition, Operation, Outcome, Version, number_of};
 use super::script::Step;
 
-/// The search gives up after this many states.
+/// Maximum states that the linearizability search visits before it gives up.
 const MAX_STATES: usize = 200_000;
 
 /// The number of the operation that put the key's present value. `None` if there is no value.

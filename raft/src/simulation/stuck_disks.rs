@@ -6,7 +6,7 @@ use super::plan::Profile;
 use super::schedule::{Micros, SECOND};
 use super::world::World;
 
-/// A member has caught up so long after its fault has ended.
+/// The time that a member gets to catch up after its fault has ended.
 const CATCH_UP_US: Micros = 3 * SECOND;
 
 impl World {

@@ -17,7 +17,7 @@ use super::{Report, single_key};
 /// Time within which every client must complete a write.
 const ANSWER_WITHIN_US: Micros = 60 * SECOND;
 
-/// Time after that within which all members must agree.
+/// Time within which all members must agree, once every client has completed a write after the faults.
 const AGREE_WITHIN_US: Micros = 120 * SECOND;
 
 /// Steps between two checks whether members agree.

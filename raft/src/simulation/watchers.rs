@@ -18,13 +18,13 @@ use super::world::World;
 /// One watcher.
 #[derive(Default)]
 pub(super) struct SimWatcher {
-    /// `None` watches all keys.
+    /// The watched key, or `None` for all keys.
     key: Option<Vec<u8>>,
-    /// The member that it is connected to, and that member's life.
+    /// The member that the watcher is connected to, and that member's incarnation.
     at: Option<(u64, u64)>,
-    /// It has all events below this revision.
+    /// The next revision that the watcher expects. It has all earlier events.
     pub(super) next: i64,
-    /// Whether it gets new batches from the applier.
+    /// Whether the watcher has caught up, and gets new batches from the applier.
     is_idle: bool,
     pub(super) seen: u64,
     pub(super) resumed: u64,

@@ -35,7 +35,7 @@ pub(super) type Outcomes = Arc<Mutex<BTreeMap<String, u64>>>;
 
 #[derive(Default)]
 pub(super) struct SimClient {
-    /// The operation that it waits for, and the member that got the request.
+    /// The operation that the client waits for, and the member that got the request.
     pub(super) waits_for: Option<(usize, u64)>,
     /// Writes that were answered after the faults ended.
     pub(super) done_since_heal: u64,
@@ -61,7 +61,7 @@ pub(super) struct World {
     /// The client of each operation.
     pub(super) client_of: Vec<usize>,
     pub(super) operations: Vec<Operation>,
-    /// The writes of each connection in their order, by member, life and connection.
+    /// The writes of each connection in their order, by member, incarnation and connection.
     pub(super) pipelines: BTreeMap<(u64, u64, u64), Vec<usize>>,
     pub(super) answers: Answers,
     pub(super) outcomes: Outcomes,
@@ -84,7 +84,7 @@ pub(super) struct World {
     pub(super) steps: u64,
     pub(super) digest: DefaultHasher,
     verbose: bool,
-    /// See [`super::Options::skips_state_check`].
+    /// Whether the check for equal states is skipped: see [`super::Options::skips_state_check`].
     pub(super) skips_state_check: bool,
 }
 

@@ -240,9 +240,9 @@ pub(crate) struct IncomingSnapshot {
     message: Message,
     files: StoreFiles,
     loading: Arc<Loading>,
-    /// `None` after the end.
+    /// The store that is being loaded. `None` after the transfer has ended.
     partial: Option<PartialStore>,
-    /// Dropped last, so that the next transfer finds the partial store.
+    /// Blocks other transfers. Dropped last, so that the next transfer finds the partial store.
     permit: Option<Permit>,
     /// Number of chunks from an earlier transfer.
     resumed_at: u64,

@@ -22,7 +22,7 @@ use crate::error::RaftError;
 use crate::transport::{SnapshotAnnouncement, SnapshotOutcome, SnapshotStream};
 use crate::wire;
 
-/// First byte of an announcement.
+/// First byte of the message that announces a snapshot.
 pub(crate) const VERSION: u8 = 1;
 
 /// A snapshot that is ready to be sent: its announcement and a view of the store.

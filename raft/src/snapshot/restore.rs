@@ -30,7 +30,7 @@ use crate::error::RaftError;
 use crate::log::record::Marker;
 use crate::membership::{Membership, identity};
 
-/// Written and deleted to create the last two revisions of a bump.
+/// The key that a restore writes and deletes to create the last two revisions of a revision bump.
 const BUMP_KEY: &[u8] = b"\0varve/restored";
 
 /// The result of a restore.
@@ -91,7 +91,8 @@ pub fn load_increment<R: Read>(
     load_increment_until(config, backend, file, None)
 }
 
-/// Does the same, but only [`until`](IncrementSink::until) a revision if there is one.
+/// Loads an incremental snapshot into the store of `restore_with`, after its base, but only
+/// [`until`](IncrementSink::until) a revision if there is one.
 pub fn load_increment_until<R: Read>(
     config: &Config,
     backend: &Arc<dyn Backend>,
@@ -144,7 +145,8 @@ pub fn restore_with<E: From<RaftError>>(
     Ok(finish(config, membership, backend, loaded)?)
 }
 
-/// Not the first number: a start creates a missing first store, but refuses to create others.
+/// The number of a restored store's file. It is not the first number: a start creates a missing first
+/// store, but refuses to create others.
 const STORE: u64 = FIRST_STORE + 1;
 
 fn create_store(config: &Config) -> Result<Arc<dyn Backend>, RaftError> {

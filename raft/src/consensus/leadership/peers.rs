@@ -8,9 +8,9 @@ use crate::tuning::{DEAF_ELECTION_TENTHS, ISOLATION_ELECTION_TENTHS};
 
 struct Peer {
     report: Report,
-    /// The tick since which all its reports say that it does not hear this member.
+    /// The tick since which all the peer's reports say that it does not hear this member.
     deaf_since: Option<u64>,
-    /// Whether any of its reports has said that it hears this member.
+    /// Whether any of the peer's reports has said that it hears this member.
     has_heard: bool,
 }
 

@@ -34,12 +34,12 @@ pub(super) enum Reason {
 pub(super) struct Candidate {
     pub(super) id: u64,
     pub(super) report: Report,
-    /// The last entry that it has acknowledged.
+    /// The index of the last entry that the candidate has acknowledged.
     pub(super) matched: u64,
-    /// Whether it has nearly all of the log, and has applied most of it. Writes wait while a successor
-    /// catches up.
+    /// Whether the candidate has nearly all of the log, and has applied most of it. Writes wait while a
+    /// successor catches up.
     pub(super) is_current: bool,
-    /// The tick at which it was last offered leadership, or 0.
+    /// The tick at which the candidate was last offered leadership, or 0.
     pub(super) offered_at: u64,
 }
 

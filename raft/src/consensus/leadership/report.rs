@@ -16,12 +16,12 @@ const UNKNOWN_TIME: u64 = u64::MAX;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Condition {
     Works,
-    /// It has found damage in its files, or the alarm CORRUPT names it. Members that heal would get
-    /// its store.
+    /// The member has found damage in its files, or the alarm CORRUPT names it. Members that heal would
+    /// get its store.
     Damaged,
-    /// It stops, or is being removed.
+    /// The member is shutting down, or is being removed.
     Leaves,
-    /// Its log or its store takes no entries.
+    /// The member's log or store takes no entries.
     Stalled,
 }
 
@@ -29,13 +29,14 @@ pub(super) enum Condition {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Report {
     pub(super) condition: Condition,
-    /// The number of other voters that it hears, and that hear it.
+    /// The number of other voters that the reporting member hears, and that hear it.
     pub(super) links: u8,
-    /// The recent time of its log writes in microseconds, once it has made some.
+    /// The recent latency of the member's log writes in microseconds, once it has made some.
     pub(super) write_micros: Option<u64>,
-    /// The operator's wish. A higher number should lead.
+    /// The leader priority that the operator has configured. The member with the higher number should
+    /// lead.
     pub(super) priority: i32,
-    /// The index of its last applied entry.
+    /// The index of the member's last applied entry.
     pub(super) applied: u64,
 }
 

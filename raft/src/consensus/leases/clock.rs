@@ -12,7 +12,7 @@ use crate::tuning::{LEASE_GRACE_ELECTION_TENTHS, LEASE_SILENCE_HEARTBEATS};
 #[derive(Default)]
 pub(super) struct LeaseClock {
     now: u64,
-    /// The last tick at which this member was in touch.
+    /// The last tick at which this member was in touch with its leader or, as the leader, with a quorum.
     in_touch_at: Option<u64>,
     /// The tick at which the last grace period after an outage ends.
     grace_until: Option<u64>,

@@ -20,7 +20,7 @@ use varve_types::{DecodeError, Reader};
 use super::Purpose;
 use crate::wire;
 
-/// The first byte of the first and of the last message.
+/// The range of the first byte, the message kind, of all lease messages.
 pub(in crate::consensus) const KINDS: std::ops::RangeInclusive<u8> = 16..=21;
 
 /// How long a lease lives.
@@ -28,7 +28,7 @@ pub(in crate::consensus) const KINDS: std::ops::RangeInclusive<u8> = 16..=21;
 pub struct LeaseTime {
     /// The granted time to live in seconds. 0 if there is no such lease.
     pub ttl: i64,
-    /// Milliseconds until it ends, unless it is renewed.
+    /// Milliseconds until the lease ends, unless it is renewed.
     pub millis_left: u64,
 }
 

@@ -60,11 +60,11 @@ pub(crate) struct LeaseRequest {
 /// The reason for a question about leases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Purpose {
-    /// A client asks for the least time that they live.
+    /// A client asks for a lower bound of the leases' remaining time.
     TimeToLive = 0,
-    /// A client gives them their full time again.
+    /// A client gives the leases their full time again.
     Renewal = 1,
-    /// A member asks for the most time that they live: see [`relearning`].
+    /// A member asks for an upper bound of the leases' remaining time: see [`relearning`].
     Deadline = 2,
 }
 
@@ -104,7 +104,8 @@ struct KeepAliveRound {
     renewed: Vec<i64>,
     noted_by: HashSet<u64>,
     sent_at: u64,
-    /// The answers to hold back until then: member, number and times.
+    /// The answers that are held back until a quorum has noted the keep-alives: member, request number
+    /// and lease times.
     answers: Vec<(u64, u64, Vec<LeaseTime>)>,
 }
 
@@ -117,12 +118,13 @@ pub(super) struct Lessor {
     /// Requests that wait for the leader's answer, by number, with the tick at which each is
     /// refused.
     waiting: BTreeMap<u64, (u64, LeaseRequest)>,
-    /// The first number that was not sent to the leader yet.
+    /// The number of the first request that was not sent to the leader yet.
     unsent: u64,
     next_number: u64,
-    /// Leases from entries up to here were created at an unknown time before this start.
+    /// Leases from entries up to this index were created at an unknown time before this start.
     old_until: u64,
-    /// Only on the leader: everything committed before its term, once known.
+    /// The leader's commit index at its first commit in its term, which covers all earlier terms. `None`
+    /// before that, and on a follower.
     inherited: Option<u64>,
     questions: Vec<Question>,
     round: Option<KeepAliveRound>,

@@ -8,16 +8,16 @@ use varve_engine::mvcc::{LeaseChange, MvccError, View};
 /// A lease. Times are ticks of this member's [clock for leases](super::clock).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Lease {
-    /// The granted time to live in seconds. 0 if it has ended and the last of its keys are
-    /// being deleted.
+    /// The granted time to live in seconds. 0 if the lease has ended and the last of its keys are being
+    /// deleted.
     pub(super) ttl: i64,
-    /// It ends at this tick unless it is renewed.
+    /// The tick at which the lease expires unless it is renewed.
     pub(super) deadline: u64,
     /// The term of the leader from which this member has the deadline, or 0.
     pub(super) term: u64,
     /// Whether the deadline covers each keep-alive that a quorum with this member has noted.
     is_known: bool,
-    /// The tick of its entry in `timers`. A keep-alive leaves it behind.
+    /// The tick of the lease's entry in `LeaseTable::timers`. A keep-alive does not postpone it.
     timer: u64,
 }
 
@@ -33,18 +33,19 @@ pub(super) struct TickUnits {
 /// Leases that a leader has to look at.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Due {
-    /// Their time is over.
+    /// The leases whose deadline has passed.
     pub(super) over: Vec<i64>,
-    /// The leader of another term timed them, so other members may know a later deadline.
+    /// The due leases whose deadline the leader of another term has set. Other members may know a later
+    /// one.
     pub(super) unsure: Vec<i64>,
 }
 
 /// How many deadlines a member has got back.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct LeaseSources {
-    /// From the leader.
+    /// The number of lease deadlines learned from the leader.
     pub(crate) learned: u64,
-    /// From before an orderly stop.
+    /// The number of lease deadlines restored from before an orderly stop.
     pub(crate) saved: u64,
 }
 
@@ -52,7 +53,7 @@ pub(crate) struct LeaseSources {
 #[derive(Debug, Default)]
 pub(crate) struct LeaseTable {
     leases: HashMap<i64, Lease>,
-    /// When to look at each lease.
+    /// The timer queue: the tick at which to check each lease for expiry, and its id.
     timers: BTreeSet<(u64, i64)>,
     /// The leases whose deadlines are unknown, or from before a stop.
     outdated: BTreeSet<i64>,
@@ -194,7 +195,8 @@ impl LeaseTable {
         })
     }
 
-    /// Returns the same, but only if the leader of `term` has set the deadline.
+    /// Returns an upper bound of a lease's remaining time. The time is unknown if the leader of `term`
+    /// has not set the deadline, or if this member may have missed a keep-alive.
     pub(super) fn deadline_set_in(&self, term: u64, id: i64, now: u64) -> LeaseTime {
         match self.get(id) {
             Some(lease) if lease.term == term => self.known_time(id, now),

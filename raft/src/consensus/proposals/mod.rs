@@ -31,10 +31,10 @@ use crate::tuning::{
     COMMAND_OVERHEAD_BYTES, ENTRY_REPLY_BYTES, ENTRY_TARGET_BYTES, MIN_ENTRY_PROPOSALS,
 };
 
-/// The most bytes of commands in one proposal. With its headers it must fit a log record.
+/// Maximum bytes of commands in one proposal. With its headers it must fit a log record.
 pub const MAX_PROPOSAL_BYTES: usize = MAX_PAYLOAD_BYTES - 4096;
 
-/// Returns the lowest cluster version at which all members can log a proposal of so many bytes.
+/// Returns the lowest cluster version at which all members can log a proposal of length `bytes`.
 pub fn least_version_for(bytes: usize) -> ClusterVersion {
     if bytes > FIRST_MAX_PAYLOAD_BYTES - 4096 {
         return ClusterVersion::THIRD;
@@ -55,12 +55,12 @@ pub(crate) type Responders = Vec<Option<Responder<Replies>>>;
 struct WaitingProposal {
     deadline: u64,
     bytes: usize,
-    /// Whether a broken connection may have lost it.
+    /// Whether a broken connection may have lost the proposal.
     is_in_doubt: bool,
-    /// Its error, if its entry may never reach this member: its leader has failed, or a snapshot may
-    /// contain it.
+    /// The proposal's error, if its entry may never reach this member: its leader has failed, or a
+    /// snapshot may contain it.
     lost: Option<ApiError>,
-    /// The positions of its commands that were replaced, because their callers had left.
+    /// The positions of the proposal's commands that were replaced, because their callers had left.
     left_out: Vec<usize>,
     /// `None` once the proposal has its answer or is committed.
     responder: Option<Responder<Replies>>,
@@ -87,7 +87,8 @@ pub(crate) struct Proposals {
     queued: VecDeque<QueuedProposal>,
     /// Entries that raft-rs has refused to take so far, or that are certainly lost.
     packed: VecDeque<Bytes>,
-    /// In the order of their numbers. All have the same term.
+    /// Sent entries that are bound to a term, so that only its leader may append them, in the order of
+    /// their numbers. All have the same term.
     bound: VecDeque<BoundEntry>,
     /// The proposals with the numbers from `first_number` on. The last ones are `queued`.
     waiting: VecDeque<WaitingProposal>,

@@ -40,11 +40,12 @@ pub(crate) struct Settings {
     /// Ticks without a completed log write after which the disk counts as stuck.
     pub(crate) disk_limit_ticks: u64,
     pub(crate) max_pending_bytes: usize,
-    /// Bytes of entries at the applier past which only their positions are handed out.
+    /// Maximum bytes of entries in memory at the applier. Beyond it, the applier gets only their log
+    /// positions.
     pub(crate) max_apply_bytes: usize,
     pub(crate) catchup_entries: u64,
     pub(crate) catchup_bytes: u64,
-    /// Random, or otherwise different at each start.
+    /// Identifies this start of the member. It is random, or otherwise different at each start.
     pub(crate) incarnation: u64,
     /// Whether membership changes that endanger the quorum are refused.
     pub(crate) strict_reconfig: bool,
@@ -55,12 +56,13 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    /// Returns so many tenths of an election timeout in ticks, rounded up.
+    /// Converts `tenths` of an election timeout to ticks, rounded up.
     pub(super) fn election_tenths(&self, tenths: u64) -> u64 {
         (self.election_ticks * tenths).div_ceil(10)
     }
 
-    /// The same for the times after which a member counts as isolated.
+    /// Converts `tenths` of an election timeout to ticks, rounded up, for the isolation timeouts. The
+    /// election timeout counts as at least `MIN_ISOLATION_UNIT_MICROS`.
     pub(super) fn isolation_tenths(&self, tenths: u64) -> u64 {
         let least = MIN_ISOLATION_UNIT_MICROS / self.tick_micros;
         (self.election_ticks.max(least) * tenths).div_ceil(10)
@@ -95,13 +97,13 @@ pub(crate) struct RaftNode {
     arriving: BTreeMap<u64, u64>,
     /// Members that the transport has failed to reach since they were last heard of.
     unreachable: BTreeSet<u64>,
-    /// Those of them whose host has refused a connection.
+    /// The unreachable members whose host has refused a connection.
     down: BTreeSet<u64>,
-    /// The newest announcement that this member has sent as a leader.
+    /// The newest announcement of its durable index that this member has sent as a leader.
     pub(super) announcement: Announcement,
     /// The tick until which this member wants another one to lead.
     aside_until: u64,
-    /// The pace of this leader's appends to each member.
+    /// The flow control of this leader's appends to each member.
     pub(super) flows: BTreeMap<u64, Flow>,
 }
 
@@ -335,25 +337,27 @@ impl RaftNode {
         }
     }
 
-    /// Returns whether so many processes have ended that the rest are no quorum, here or elsewhere.
+    /// Returns whether the voters whose processes have not ended are too few for a quorum, here or
+    /// elsewhere.
     pub(super) fn is_quorum_down(&self) -> bool {
         let voters = || self.membership.voters();
         !self.down.is_empty()
             && 2 * voters().filter(|it| !self.down.contains(&it.id)).count() <= voters().count()
     }
 
-    /// Returns whether another member was heard of within so many ticks.
+    /// Returns whether another member was heard of within the last `ticks` ticks.
     pub(super) fn is_heard(&self, id: u64, ticks: u64) -> bool {
         self.heard.get(&id).is_some_and(|at| at + ticks > self.tick)
     }
 
-    /// Returns whether one message of a member has been arriving for so many ticks, and still is.
+    /// Returns whether one message of a member has been arriving for `ticks` ticks, and still is.
     pub(super) fn awaits_long_message(&self, ticks: u64) -> bool {
         let mut arriving = self.arriving.iter();
         arriving.any(|(id, since)| since + ticks <= self.tick && self.is_heard(*id, ticks))
     }
 
-    /// Returns whether a leader has heard a quorum within so many ticks, or a follower its leader.
+    /// Returns whether a leader has heard a quorum within the last `ticks` ticks, or a follower its
+    /// leader.
     pub(super) fn hears_quorum(&self, ticks: u64) -> bool {
         if !self.is_leader() {
             return self.is_heard(self.leader(), ticks);
