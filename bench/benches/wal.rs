@@ -17,7 +17,7 @@ use varve_engine::wal::{Group, Identity, Wal, WalConfig};
 
 const KIND: u8 = 1;
 const KEY: &[u8; 19] = b"k/00000000000000000";
-/// The log is released after this many bytes, so that segments are recycled.
+/// Bytes written between two releases of the log, which let it recycle segments.
 const KEEP_BYTES: u64 = 256 << 20;
 
 fn bench_commit(criterion: &mut Criterion) {

@@ -114,15 +114,16 @@ impl SpawnArgs {
 pub(crate) struct Cluster {
     pub(crate) program: Program,
     args: SpawnArgs,
-    /// For each node: those for clients and for members, and a spare one. With TLS, that one has `/health`.
+    /// The ports of each node: for clients, for members, and a spare one. With TLS, the spare one serves
+    /// `/health`.
     ports: Vec<[u16; 3]>,
     nodes: Vec<Child>,
     certificates: Option<Certificates>,
-    /// One for each node, or none.
+    /// The cgroup that limits each node's memory. Empty without a limit.
     cgroups: Vec<Cgroup>,
-    /// One for each node, or none.
+    /// The control of each node's slow disk. Empty if the disks are not controlled.
     disks: Vec<DiskControl>,
-    /// Only with a round-trip time, or to cut links.
+    /// The proxies between the members. They exist only to add a round-trip time, or to cut links.
     proxies: Option<Proxies>,
     folder: TempDir,
 }

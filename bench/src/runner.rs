@@ -20,21 +20,22 @@ use crate::table::Table;
 use crate::target::system::Program;
 use crate::workload::shape::LoadShape;
 
-/// A rate with a wider 95 % margin gets a warning, in percent.
+/// Threshold of a rate's 95 % margin of error, in percent, above which it gets a warning.
 const NOISY_PERCENT: f64 = 10.0;
 
 pub(crate) struct Runner {
     /// The options for the next cluster.
     pub(crate) spawn: SpawnArgs,
-    /// The content of the file. A command may add fields.
+    /// The content of the JSON file of results. A command may add fields.
     pub(crate) document: Value,
     /// Whether all answers were right, and all goals reached.
     pub(crate) is_right: bool,
     pub(crate) plots: Option<PathBuf>,
     file: ResultFile,
-    /// `None` for a running cluster, whose nodes would count as other programs.
+    /// Measures the CPU time of other programs. `None` for a running cluster, whose nodes would count as
+    /// other programs.
     neighbours: Option<Neighbours>,
-    /// Whether it has started a cluster of one node.
+    /// Whether the runner has started a cluster of one node.
     has_run_alone: Cell<bool>,
     pub(crate) warnings: Vec<String>,
 }

@@ -45,7 +45,8 @@ pub(crate) fn compared(ops: &[OpMix], shape: &LoadShape, latency: bool) -> Vec<L
 pub(crate) struct Series {
     pub(crate) runs: Vec<Run>,
     pub(crate) logs: Vec<LogActivity>,
-    /// Whether the names of its plots need the system and the clients.
+    /// Whether the series is compared with others, so that the names of its plots need the system and the
+    /// clients.
     is_compared: bool,
 }
 

@@ -23,7 +23,8 @@ use crate::workload::counts::Counts;
 use crate::workload::ledger::Ledger;
 use crate::workload::shape::{LoadShape, Spread};
 
-/// etcd 3.4 drops the buffer of a burst of writes at the second commit after it.
+/// Number of rounds that let a store settle between two phases. etcd 3.4 drops the buffer of a burst of
+/// writes at the second commit after it.
 const SETTLE_ROUNDS: usize = 3;
 
 /// One cluster under load.

@@ -10,7 +10,7 @@ use varve_harness::{Error, Result};
 /// Bytes of the files in a folder.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Size {
-    /// The sum of the lengths.
+    /// The sum of the files' lengths, in bytes.
     pub(crate) length: u64,
     /// The allocated blocks, as `du` counts them.
     pub(crate) allocated: u64,

@@ -9,9 +9,10 @@ const STUDENT_999: [f64; 30] = [
     4.140, 4.073, 4.015, 3.965, 3.922, 3.883, 3.850, 3.819, 3.792, 3.768, 3.745, 3.725, 3.707,
     3.690, 3.674, 3.659, 3.646,
 ];
-/// Smaller differences have no consequence, and a new link order can cause them.
+/// Minimum relative difference that counts as a change. Smaller differences have no consequence, and a
+/// new link order can cause them.
 const SMALLEST: f64 = 0.01;
-/// A round is an outlier if it is this many times farther from the median than the median round.
+/// Outlier threshold for a round's distance from the median, as a multiple of the median distance.
 const OUTLIER: f64 = 8.0;
 
 /// How the second value of each pair relates to the first.
@@ -19,8 +20,9 @@ const OUTLIER: f64 = 8.0;
 pub(crate) struct Ratio {
     /// The geometric mean of the ratios.
     pub(crate) mean: f64,
-    /// The 99.9 % confidence interval of the mean.
+    /// The lower bound of the 99.9 % confidence interval of the mean.
     pub(crate) low: f64,
+    /// The upper bound of the 99.9 % confidence interval of the mean.
     pub(crate) high: f64,
     /// The pair that differs most from the others, if it differs by far.
     pub(crate) outlier: Option<usize>,
@@ -75,8 +77,8 @@ pub(crate) struct Estimate {
     pub(crate) median: f64,
     pub(crate) low: f64,
     pub(crate) high: f64,
-    /// The probability that such an interval contains the true median. It is at least 95 % from six
-    /// observations on. With fewer, the interval is their whole range.
+    /// The probability that the estimate's confidence interval contains the true median. It is at least
+    /// 95 % from six observations on. With fewer, the interval is their whole range.
     pub(crate) confidence: f64,
 }
 

@@ -41,9 +41,9 @@ pub(crate) struct Run {
     pub(crate) errors: u64,
     /// The CPU time of all nodes for one operation, if this program started them.
     pub(crate) cpu_us_per_op: Option<f64>,
-    /// See [`margin_percent`].
+    /// The 95 % margin of error of the rate, in percent: see [`margin_percent`].
     pub(crate) margin_percent: f64,
-    /// Shares of the answers, and the time in which they arrived.
+    /// Latency percentiles: pairs of a quantile and its latency in microseconds.
     pub(crate) percentiles_us: Vec<(f64, f64)>,
     /// Whether the system answered at the requested rate.
     pub(crate) keeps_up: bool,
@@ -56,11 +56,11 @@ pub(crate) struct Run {
 /// The answers of one member in a run. The field names are those of the JSON.
 #[derive(Debug, Clone, Serialize)]
 struct MemberReport {
-    /// Its position among the endpoints, from 1 on.
+    /// The member's position among the endpoints, from 1 on.
     member: usize,
     role: &'static str,
     ops_per_sec: f64,
-    /// It has no latencies if it has no answer.
+    /// The median latency in microseconds, or `None` if the member gave no answer.
     p50_us: Option<f64>,
     p99_us: Option<f64>,
     max_us: Option<f64>,
@@ -109,7 +109,7 @@ struct OpReport {
 /// One interval. It has no latencies if it has no answer.
 #[derive(Debug, Clone, Serialize)]
 struct IntervalReport {
-    /// Its end.
+    /// The end of the interval, in seconds.
     second: f64,
     ops_per_sec: f64,
     p50_us: Option<f64>,
@@ -173,7 +173,7 @@ impl OpReport {
     }
 }
 
-/// The shares in [`Run::percentiles_us`].
+/// The quantiles in [`Run::percentiles_us`].
 const SHARES: [f64; 10] = [0.1, 0.25, 0.5, 0.75, 0.9, 0.95, 0.99, 0.999, 0.9999, 1.0];
 
 impl Run {

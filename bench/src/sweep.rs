@@ -1,9 +1,11 @@
 //! Rising rates, until a system falls behind.
 
-/// A system has fallen behind if fewer operations were answered, or a tenth of them this late.
+/// Minimum share of the requested rate that a system must answer to keep up. A load's latency at this
+/// quantile must also be within `LATE_MICROS`.
 pub(crate) const KEEPS_UP: f64 = 0.9;
+/// Latency threshold, in microseconds, above which a system has fallen behind.
 pub(crate) const LATE_MICROS: f64 = 1e6;
-/// A rate fails after this many tries, because any machine has a hiccup now and then.
+/// Number of tries before a rate counts as failed. Any machine has a hiccup now and then.
 const TRIES: usize = 3;
 
 /// Returns the next rate after these rates, each with whether the system kept up. Without a factor

@@ -4,7 +4,7 @@ use crate::plot::{Axis, Plot};
 
 /// A table that is filled from left to right, row after row.
 pub struct Table {
-    /// The header is the first.
+    /// The cells of each row. The first row is the header.
     pub(crate) rows: Vec<Vec<String>>,
     /// The number of columns that name a row. The others hold figures.
     left: usize,

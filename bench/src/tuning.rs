@@ -13,7 +13,7 @@ pub(crate) const HEALTH_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long crash recovery may take. A slow one is a result, not a failure.
 pub(crate) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// How long a peer may take for the first answer on a connection.
+/// How long a peer system, such as Redis or NATS, may take for the first answer on a connection.
 pub(crate) const PEER_GREETING_TIMEOUT: Duration = Duration::from_secs(3);
 
 const _: () = assert!(PEER_GREETING_TIMEOUT.as_nanos() < HEALTH_TIMEOUT.as_nanos());
@@ -24,7 +24,7 @@ pub(crate) const HEALTH_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long a node may take to shut down before it is killed.
 pub(crate) const NODE_STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How often a node that stops is checked for its end.
+/// How often a node that stops is polled for its exit.
 pub(crate) const NODE_STOP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How long an interrupted step of `report` may take to stop its nodes.
@@ -32,7 +32,7 @@ pub(crate) const STEP_STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 const _: () = assert!(NODE_STOP_TIMEOUT.as_nanos() < STEP_STOP_TIMEOUT.as_nanos());
 
-/// How often a part of a measurement that has its own process is checked for its end.
+/// How often a child process that runs a part of a measurement is polled for its exit.
 pub(crate) const CHILD_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 // The load generator
@@ -60,7 +60,7 @@ pub(crate) const STOPPED_PHASE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a member may take for one answer while all keys are read back.
 pub(crate) const VERIFY_PAGE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Shorter phases have no bar, because it would only flicker.
+/// Minimum length of a phase that gets a progress bar. In a shorter one, it would only flicker.
 pub(crate) const MIN_PROGRESS_BAR_TIME: Duration = Duration::from_secs(1);
 
 /// The time between two updates of the progress bar.
@@ -69,7 +69,7 @@ pub(crate) const PROGRESS_BAR_INTERVAL: Duration = Duration::from_millis(200);
 /// The time between two lines of progress, without a terminal.
 pub(crate) const PROGRESS_LINE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Shorter stalls happen on any busy machine and are not printed.
+/// Minimum length of a stall that is printed. Shorter ones happen on any busy machine.
 pub(crate) const MIN_PRINTED_STALL: Duration = Duration::from_millis(500);
 
 // The phases of a session
@@ -81,24 +81,26 @@ pub(crate) const SETTLE_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a member may take to tell its status. A member of a running cluster may be down.
 pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// No job beside a load takes this long.
+/// Upper bound of the duration of a job that runs beside a load. No job reaches it.
 pub(crate) const MAX_JOB_TIME: Duration = Duration::from_secs(24 * 3600);
 
 /// How long a load may take for the operations that were due during a job.
 pub(crate) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How often the answers to these operations are counted.
+/// How often the answers are counted while a load catches up on the operations that were due during a
+/// job.
 pub(crate) const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 // `compare-builds`, `growth`, `engines` and `big`
 
-/// The load changes from one build to the other after this time.
+/// The time slice of `compare-builds`, after which the load changes from one build to the other.
 pub(crate) const BUILD_SLICE: Duration = Duration::from_millis(250);
 
-/// The time between two looks at the heap.
+/// The time between two samples of the heap size.
 pub(crate) const HEAP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The longest measurement of gets at one size. They have no checkpoints that it must span.
+/// Maximum duration of the measurement of gets at one store size. They have no checkpoints that it must
+/// span.
 pub(crate) const MAX_GET_TIME: Duration = Duration::from_secs(3);
 
 /// How often an engine is asked whether its background maintenance has ended.
@@ -107,8 +109,9 @@ pub(crate) const ENGINE_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The time of each mix of `engines --op`, unless a flag sets it.
 pub(crate) const MIX_TIME: Duration = Duration::from_secs(10);
 
-/// The time between two samples of a step. Each lists the store's files.
+/// Minimum time between two samples of a step. Each sample lists the store's files.
 pub(crate) const LEAST_SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
+/// Maximum time between two samples of a step.
 pub(crate) const MOST_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often a replay asks whether the engine wants a checkpoint of its own, as a node does.
@@ -125,22 +128,23 @@ pub(crate) const LOAD_AFTER_JOB: Duration = Duration::from_secs(2);
 /// The p99 beside a job covers at least this time, so that it has enough operations.
 pub(crate) const MIN_JOB_SPAN: Duration = Duration::from_secs(1);
 
-/// A store gets this long to begin to return space on its own.
+/// How long to wait for a store to begin to return space on its own.
 pub(crate) const SHRINK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How often its size is read meanwhile.
+/// How often a store's size is read while waiting for it to shrink.
 pub(crate) const SHRINK_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A cluster takes a new member only after the others have been connected for five seconds.
+/// The delay before a member is added. A cluster takes a new member only after the others have been
+/// connected for five seconds.
 pub(crate) const JOIN_DELAY: Duration = Duration::from_secs(6);
 
 /// How often a new member is asked for its revision.
 pub(crate) const JOIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How long the file may take to get shorter.
+/// How long a vacuum may take to shrink the store's file.
 pub(crate) const VACUUM_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How often its length is read meanwhile.
+/// How often the length of the store's file is read during a vacuum.
 pub(crate) const VACUUM_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 // `failover`
@@ -148,10 +152,10 @@ pub(crate) const VACUUM_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The time between two puts of a client, whether or not the earlier ones are answered.
 pub(crate) const FAILOVER_PUT_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The deadline of each call.
+/// The deadline of each call of `failover`.
 pub(crate) const FAILOVER_CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A call or an event that takes longer is late.
+/// Latency threshold above which a call or an event counts as late.
 pub(crate) const LATE_AFTER: Duration = Duration::from_secs(1);
 
 const _: () = assert!(LATE_AFTER.as_nanos() < FAILOVER_CALL_TIMEOUT.as_nanos());
@@ -169,16 +173,16 @@ pub(crate) const MIN_LOAD_AFTER_KILL: Duration = Duration::from_millis(1500);
 /// The load goes on for this long after a new leader was found.
 pub(crate) const LOAD_AFTER_ELECTION: Duration = Duration::from_millis(500);
 
-/// How long the other members may take to lead.
+/// How long the other members may take to replace the leader after a fault.
 pub(crate) const NEW_LEADER_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// How often they are asked meanwhile.
+/// How often the members are polled while waiting for a new leader.
 pub(crate) const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The time of each sync of a slow disk: 20 writes a second.
 pub(crate) const SLOW_SYNC_TIME: Duration = Duration::from_millis(50);
 
-/// The latency beside a slow disk is that of the puts in this last part of the load.
+/// Length of the last part of the load, whose puts give the latency that is reported for a slow disk.
 pub(crate) const SLOW_DISK_SPAN: Duration = Duration::from_secs(1);
 
 /// How long the link between the leader and a follower is cut.
@@ -196,7 +200,7 @@ pub(crate) const DISTANT_RTT: Duration = Duration::from_millis(20);
 /// The time between two gets of the steady load at a distant member: 500 a second.
 pub(crate) const DISTANT_GET_INTERVAL: Duration = Duration::from_millis(2);
 
-/// The time of this load at each member.
+/// Duration of the steady load of gets at each distant member.
 pub(crate) const DISTANT_GET_TIME: Duration = Duration::from_secs(1);
 
 // `outages`
@@ -227,11 +231,11 @@ pub(crate) const HOLD_BEFORE_RESTART: Duration = Duration::from_millis(600);
 pub(crate) const RESTART_DELAYS: [Duration; 2] =
     [Duration::from_secs(2), Duration::from_millis(3500)];
 
-/// The longest time for which the links of a follower that catches up stay narrow. It is twice the time
-/// that its backlog needs.
+/// The longest time for which the links of a follower that catches up stay throttled. It is twice the
+/// time that its backlog needs.
 pub(crate) const NARROW_CATCH_UP_LIMIT: Duration = Duration::from_secs(40);
 
-/// The time between two large puts while a link is narrow. They need a little more than its rate.
+/// The time between two large puts while a link is throttled. They need a little more than its rate.
 pub(crate) const BALLAST_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The time without a fault after the cluster and its watches have recovered.
@@ -257,7 +261,7 @@ pub(crate) const OUTAGE_COMPACTION_INTERVAL: Duration = Duration::from_secs(5);
 /// the error of the longest pause.
 pub(crate) const BUSY_PUT_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A longer time without an acknowledged put of the busy key counts as a pause.
+/// Threshold above which a time without an acknowledged put of the busy key counts as a pause.
 pub(crate) const MIN_COUNTED_PAUSE: Duration = Duration::from_secs(1);
 
 /// The deadline of each call of a writer that reads its own writes.
@@ -291,7 +295,8 @@ pub(crate) const HOLDER_HEAD_START: Duration = Duration::from_millis(500);
 
 // `leases`
 
-/// How long the last answers may take.
+/// Timeout of `leases` for the last answers of a load, for the retries of a keep-alive, and for the event
+/// of an expiry.
 pub(crate) const LEASE_ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The backoff after a keep-alive that failed during a change of leader.
@@ -300,7 +305,7 @@ pub(crate) const KEEP_ALIVE_BACKOFF: Duration = Duration::from_millis(10);
 /// The measurement of puts begins this long before the first lease ends.
 pub(crate) const PUTS_BEFORE_EXPIRY: Duration = Duration::from_millis(500);
 
-/// The longest measurement of these puts.
+/// Maximum duration of the measurement of puts while leases expire.
 pub(crate) const MAX_PUTS_DURING_EXPIRY: Duration = Duration::from_secs(3);
 
 /// The warm-up of each load of heartbeats.
@@ -309,26 +314,26 @@ pub(crate) const HEARTBEAT_WARMUP: Duration = Duration::from_secs(2);
 /// The time between the creation of new objects and their first heartbeats.
 pub(crate) const HEARTBEAT_SETTLE_TIME: Duration = Duration::from_secs(1);
 
-/// Time until all clients are in the queue.
+/// Warm-up of the lock benchmark: the time until all clients are in the lock's queue.
 pub(crate) const LOCK_QUEUE_WARMUP: Duration = Duration::from_secs(5);
 
 // `watch` and `failover`
 
-/// The time between two looks at the missing events.
+/// How often the watchers are checked for events that are still missing.
 pub(crate) const MISSING_EVENTS_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How long doubled events may come after the last one.
+/// How long to wait for duplicate events after the last expected one.
 pub(crate) const DUPLICATE_EVENTS_TIMEOUT: Duration = Duration::from_millis(200);
 
 // `kubernetes --cluster-nodes`
 
-/// A call fails once no member has taken it for so long.
+/// Timeout after which a gRPC call that no member has accepted fails.
 pub(crate) const GRPC_CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The backoff before a call tries the next member.
 pub(crate) const GRPC_RETRY_BACKOFF: Duration = Duration::from_millis(5);
 
-/// A run ends early once a write or an event is so late.
+/// Maximum lag of a write or an event in the control-plane load. Beyond it, the run ends early.
 pub(crate) const MAX_CONTROL_PLANE_LAG: Duration = Duration::from_secs(5);
 
 /// The time between filling the store and the load. Meanwhile the watches connect, and the stores
@@ -343,21 +348,23 @@ pub(crate) const FINAL_HEALTH_TIMEOUT: Duration = Duration::from_secs(10);
 
 // `soak`
 
-/// The members' time between two restarts. Each of three restarts more often than the scrub's interval.
+/// The time between two restarts in a soak, on the members' accelerated clock. Each of three members
+/// restarts more often than the scrub's interval.
 pub(crate) const SOAK_RESTART_INTERVAL: Duration = Duration::from_secs(6 * 60 * 60);
 
-/// The members' time in which the scrub must complete a pass, or find a flipped bit. The bit may lie just
-/// behind the pass that runs.
+/// The time, on the members' accelerated clock, in which the scrub must complete a pass, or find a
+/// flipped bit. The bit may lie just behind the pass that runs.
 pub(crate) const SOAK_SCRUB_DEADLINE: Duration = Duration::from_secs(2 * 24 * 60 * 60);
 
-/// The true time that a job may exceed its deadline. The disk and the processor are not faster for a member.
+/// The real time by which a job in a soak may exceed its deadline. Only a member's clock is accelerated,
+/// not its disk or processor.
 pub(crate) const SOAK_TRUE_SLACK: Duration = Duration::from_secs(10);
 
-/// The true age that the backup may have at the end of a soak.
+/// Maximum age of the backup at the end of a soak, in real time.
 pub(crate) const SOAK_BACKUP_AGE_MAX: Duration = Duration::from_secs(30);
 
-/// The true time between two counts of a member's threads, and between two looks at a starting member.
+/// The real time between two counts of a member's threads, and between two polls of a starting member.
 pub(crate) const SOAK_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The most threads of a member in a soak, on a machine with up to 16 cores.
+/// Maximum threads of a member in a soak, on a machine with up to 16 cores.
 pub(crate) const SOAK_THREADS_MAX: usize = 100;

@@ -11,7 +11,7 @@ use crate::table::grouped;
 /// The work of the members' logs during a phase of puts.
 pub(crate) struct LogActivity {
     pub(crate) clients: usize,
-    /// The least bytes of a value.
+    /// The minimum size of a value, in bytes.
     pub(crate) least_value_size: usize,
     /// Acknowledged puts, including the warm-up.
     pub(crate) puts: u64,

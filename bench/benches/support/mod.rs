@@ -62,7 +62,7 @@ pub(crate) fn applied(index: u64) -> Applied {
     Applied { term: 1, index }
 }
 
-/// Measures `work`, which handles so many elements, as `GROUP/NAME`.
+/// Measures `work`, which handles `elements` elements, as `GROUP/NAME`.
 pub(crate) fn measure(all: &mut Criterion, id: [&str; 2], elements: usize, mut work: impl FnMut()) {
     let mut group = all.benchmark_group(id[0]);
     group.throughput(Throughput::Elements(elements as u64));

@@ -23,7 +23,7 @@ pub enum Error {
     /// A server or a storage engine failed or gave a wrong answer.
     #[error("{subject}: {what}")]
     Failed {
-        /// Its endpoint or name.
+        /// The endpoint of the server, or the name of the engine.
         subject: String,
         /// The failure.
         what: String,

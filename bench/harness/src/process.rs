@@ -16,8 +16,8 @@ use crate::tuning::EXIT_POLL_INTERVAL;
 
 /// Lines of a failed node's log that go into an error message.
 const LOG_TAIL_LINES: usize = 15;
-/// The range of ports for nodes: above the default ports of etcd and Varve, below the ports
-/// that the kernel gives to outgoing connections.
+/// The start of the range of ports for nodes. The range lies above the default ports of etcd and Varve,
+/// below the ports that the kernel gives to outgoing connections.
 const FIRST_PORT: u16 = 26_790;
 const LAST_PORT: u16 = 32_000;
 
@@ -32,7 +32,7 @@ pub struct NodeFlags<'a> {
     pub client: &'a str,
     /// The address at which the node listens for other members.
     pub peer: &'a str,
-    /// The address at which other members reach it: differs from `peer` behind a proxy.
+    /// The address at which other members reach the node: differs from `peer` behind a proxy.
     pub advertised_peer: &'a str,
     /// `--initial-cluster`: `name=url` of each member, separated by commas.
     pub initial_cluster: &'a str,

@@ -5,7 +5,7 @@ use std::time::Duration;
 /// How long a node may take to answer `/health` or `/metrics`.
 pub(crate) const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How often a process is checked for its end. This bounds the error of a measured shutdown.
+/// How often a process is polled for its exit. This bounds the error of a measured shutdown.
 pub(crate) const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// How long a proxy tries to reach its member. A member whose network interface is down neither
@@ -17,12 +17,12 @@ pub(crate) const PROXY_RETRY_BACKOFF: Duration = Duration::from_millis(5);
 
 const _: () = assert!(PROXY_RETRY_BACKOFF.as_nanos() < PROXY_CONNECT_TIMEOUT.as_nanos());
 
-/// The bytes that one connection sends over a narrow link before the next one has its turn. At
-/// 16 Mbit/s, a turn takes 8 ms.
+/// The bytes that one connection sends over a throttled link before the next one has its turn. At 16
+/// Mbit/s, a turn takes 8 ms.
 pub(crate) const NARROW_TURN_BYTES: usize = 16 << 10;
 
-/// After an idle time, a narrow link sends the bytes of this period at once. So it keeps its rate on a
-/// busy machine, whose threads wake up late.
+/// Burst allowance of a throttled link: after an idle time, it sends the bytes of this period at once. So
+/// it keeps its rate on a busy machine, whose threads wake up late.
 pub(crate) const NARROW_BURST_PERIOD: Duration = Duration::from_millis(50);
 
 /// The limit of `--rtt` and `--sync-time`. No cluster elects a leader with a longer round trip or

@@ -21,10 +21,10 @@ use super::Keeps;
 
 /// A disk writes a sector entirely or not at all.
 const SECTOR_BYTES: u64 = 512;
-/// The limit of former bytes for one file. Above it the oldest changes count as durable, as if the
-/// kernel had written them back by itself.
+/// Maximum bytes of undo data (the content before unsynced changes) for one file. Above it the oldest
+/// changes count as durable, as if the kernel had written them back by itself.
 const MAX_FORMER_BYTES: u64 = 64 << 20;
-/// Former bytes are read in pieces of at most this length.
+/// Maximum bytes of one read that saves a file's old content as undo data.
 const PIECE_BYTES: u64 = 1 << 20;
 
 /// One file.

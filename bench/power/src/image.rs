@@ -26,9 +26,9 @@ pub(super) struct Power {
 enum PowerState {
     #[default]
     On,
-    /// Syncs hang.
+    /// The power is cut, and syncs hang.
     Cut,
-    /// Syncs fail. The process that waits for them is being killed.
+    /// The power is still off, and syncs now fail. The process that waits for them is being killed.
     Released,
 }
 
@@ -86,7 +86,7 @@ pub(super) struct Image {
     folder: PathBuf,
     names: Mutex<Names>,
     files: Mutex<BTreeMap<u64, Arc<FileContent>>>,
-    /// Lock order: names, files, the content of a file, power.
+    /// The simulated power supply. Lock order: names, files, the content of a file, power.
     power: Power,
 }
 

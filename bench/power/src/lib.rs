@@ -71,7 +71,7 @@ impl Keeps {
 /// The data that a power loss took.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Lost {
-    /// Bytes that changed back.
+    /// Bytes that the power loss reverted.
     pub bytes: u64,
     /// Creations, renames and removals that were undone.
     pub names: u64,

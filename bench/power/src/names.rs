@@ -57,7 +57,7 @@ pub(super) struct Names {
     current: Tree,
     durable: Tree,
     pending: Vec<NameChange>,
-    /// Permissions of directories. Those of files are in the files below.
+    /// Permissions of directories. Those of files are in the backing files.
     modes: BTreeMap<u64, u32>,
     /// The number of the kernel's references to each inode.
     references: BTreeMap<u64, u64>,

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-/// The kernel may cache names for long, because only it changes them.
+/// How long the kernel may cache directory entries. It can be long, because only the kernel changes them.
 pub(crate) const NAME_TTL: Duration = Duration::from_secs(3600);
 
-/// The kernel must ask for lengths and blocks each time.
+/// How long the kernel may cache file attributes: not at all. It must ask for lengths and blocks each
+/// time.
 pub(crate) const ATTRIBUTE_TTL: Duration = Duration::ZERO;

@@ -81,7 +81,7 @@ pub(crate) enum Work {
     Measure(OpMix),
     /// Measure puts and gets, and keep each in [`Counts::trace`].
     Trace,
-    /// Send so many requests of a script, or else measure it. Needs a shape with one thread.
+    /// Send the given number of requests of a script, or else measure it. Needs a shape with one thread.
     Script(SharedScript, Option<u64>),
 }
 
@@ -89,7 +89,7 @@ pub(crate) enum Work {
 #[derive(Clone)]
 pub(crate) struct LoadPhase {
     pub(crate) target: TargetKind,
-    /// The connections go to these in turn.
+    /// The endpoints, over which the connections are spread round-robin.
     pub(crate) endpoints: Vec<String>,
     pub(crate) shape: LoadShape,
     pub(crate) work: Work,

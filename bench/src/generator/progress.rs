@@ -11,9 +11,9 @@ use crate::tuning::{MIN_PROGRESS_BAR_TIME, PROGRESS_BAR_INTERVAL, PROGRESS_LINE_
 /// The end of a phase.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Total {
-    /// After this many operations.
+    /// The phase ends after the given number of operations.
     Operations(u64),
-    /// After this time.
+    /// The phase ends after the given time.
     Time(Duration),
 }
 

@@ -62,7 +62,7 @@ impl Axis {
 /// An axis with its range.
 pub(super) struct Scale {
     is_log: bool,
-    /// At least two.
+    /// The position and label of each tick. There are at least two.
     pub(super) ticks: Vec<(f64, String)>,
 }
 

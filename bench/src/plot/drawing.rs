@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use flate2::Compression;
 use flate2::write::ZlibEncoder;
 
-/// A column of a paper with two columns.
+/// The width of a plot in points: one column of a paper with two columns.
 pub(super) const WIDTH: f64 = 252.0;
 
 /// The widths of the characters from space to `~`, in thousandths of the font's size. They are the
@@ -65,7 +65,7 @@ impl Ink {
 
 #[derive(Debug)]
 pub(super) struct Text {
-    /// The start of its baseline.
+    /// The start of the text's baseline.
     pub(super) spot: Spot,
     pub(super) size: f64,
     pub(super) is_upright: bool,

@@ -7,15 +7,17 @@ use super::drawing::{Drawing, Ink, Spot, WIDTH, text_width};
 use super::{COLORS, Plot, Point};
 
 const MARGIN: f64 = 4.0;
-/// The sizes of the fonts.
+/// The font size of the title, in points.
 const TITLE: f64 = 9.5;
+/// The font size of labels, in points.
 const LABEL: f64 = 8.0;
+/// The font size of the caption, in points.
 const CAPTION: f64 = 7.0;
 const FRAME_HEIGHT: f64 = 120.0;
 const BAR_HEIGHT: f64 = 11.0;
-/// A curve with more points has a marker only at some of them.
+/// Maximum points of a curve that all get a marker. A longer curve has one only at some of them.
 const MOST_MARKERS: usize = 24;
-/// The alignments of a text: the share of it that is before its spot.
+/// Left alignment. An alignment is the share of a text's width that lies before its anchor.
 const START: f64 = 0.0;
 const MIDDLE: f64 = 0.5;
 const END: f64 = 1.0;

@@ -77,9 +77,9 @@ impl From<f64> for Estimate {
 
 #[derive(Debug, Clone, Copy)]
 struct Point {
-    /// The index of its series.
+    /// The index of the point's series.
     series: usize,
-    /// For a bar, the index of its group.
+    /// The x value or, for a bar, the index of its group.
     x: f64,
     y: Estimate,
     is_on_curve: bool,
@@ -90,7 +90,7 @@ struct Point {
 pub struct Plot {
     title: String,
     caption: String,
-    /// Bars have none.
+    /// The x axis, or `None` for a bar chart.
     x: Option<Axis>,
     y: Axis,
     series: Vec<String>,

@@ -26,13 +26,13 @@ use crate::tuning::{CONNECT_TIMEOUT, FAILOVER_CALL_TIMEOUT, RECONNECT_BACKOFF};
 type ReadyConnections = Vec<Option<SendRequest<Bytes>>>;
 
 pub(crate) struct Balancer {
-    /// Whether it repeats a call that a GOAWAY has refused.
+    /// Whether the balancer retries a call that a GOAWAY has refused.
     pub(crate) repeats_refused: bool,
     endpoints: Vec<String>,
     ready: watch::Sender<ReadyConnections>,
     /// The endpoint whose turn is next.
     next: Cell<usize>,
-    /// Dropping them closes the connections.
+    /// The tasks that drive the connections. Dropping them closes the connections.
     tasks: JoinSet<()>,
 }
 

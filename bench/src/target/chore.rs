@@ -34,7 +34,7 @@ pub(crate) enum Chore<'a> {
     Grant(i64),
     Revoke(i64),
     Defragment,
-    /// Read at most so many keys from the first to before the second, linearizable.
+    /// Read a range, linearizable: its first key, its exclusive end, and the maximum number of keys.
     Range(&'a [u8], &'a [u8], i64),
     Status,
     /// Add a learner with this peer URL.
@@ -44,7 +44,7 @@ pub(crate) enum Chore<'a> {
 /// A linearizable read whose answer has only the revision.
 pub(crate) const REVISION: Chore<'_> = Chore::Range(b"revision", b"", 1);
 
-/// Longer than any measurement.
+/// The time to live of a granted lease, in seconds. It is longer than any measurement.
 pub(super) const LEASE_SECONDS: i64 = 24 * 3600;
 
 /// A message to a watcher.

@@ -36,7 +36,7 @@ pub(crate) const LEASE_KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 pub(crate) const HEALTH_CHECK: &str = "/grpc.health.v1.Health/Check";
 const MEMBER_ADD: &str = "/etcdserverpb.Cluster/MemberAdd";
 const WINDOW: u32 = 16 << 20;
-/// The limit of calls until the server's settings arrive. No server announces this odd number.
+/// The limit of concurrent calls until the server's settings arrive. No server announces this odd number.
 const STREAMS_BEFORE_SETTINGS: usize = 1_000_003;
 
 /// The message in the answer to a call.

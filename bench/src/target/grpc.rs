@@ -19,9 +19,9 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const HEAD_BYTES: usize = 9;
 /// The longest frame that every server takes.
 const FRAME_BYTES: usize = 16 << 10;
-/// The bytes that either side may send until the other says more.
+/// HTTP/2's initial flow-control window, in bytes.
 const FIRST_WINDOW: i64 = 65_535;
-/// The bytes that the server may send ahead.
+/// The flow-control window that the server is granted, in bytes.
 const WINDOW: u32 = 1 << 30;
 
 // Types of frames.
@@ -60,7 +60,7 @@ pub(crate) struct Grpc {
     initial_window: i64,
     /// The bytes that the connection may send.
     connection_window: i64,
-    /// The limit of calls. There is one at a time until the server has sent its settings.
+    /// The limit of concurrent calls. There is one at a time until the server has sent its settings.
     max_calls: Option<usize>,
     /// The bytes of answers since the server last got credit.
     received: u32,

@@ -59,9 +59,9 @@ fn configure(command: &mut Command, site: &PeerSite<'_>) -> std::io::Result<()> 
 
 #[derive(Debug, Default)]
 struct Nats {
-    /// The subject for answers. That of a slot has its number behind it.
+    /// The prefix of the reply subjects. A slot's subject has the slot's number appended.
     inbox: String,
-    /// Members that keep a copy, if this connection creates the bucket.
+    /// The number of replicas, if this connection creates the bucket.
     copies: Option<usize>,
     is_clustered: bool,
 }

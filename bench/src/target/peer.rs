@@ -10,13 +10,14 @@ use super::pipe::Codec;
 #[derive(Debug)]
 pub(crate) struct PeerSystem {
     pub(super) name: &'static str,
-    /// The names of its program, the usual one first.
+    /// The names of the system's program, the usual one first.
     pub(super) programs: &'static [&'static str],
     pub(super) version_argument: &'static str,
-    /// Describes the settings that make it sync each write.
+    /// Describes the settings that make the system sync each write.
     pub(super) settings: &'static str,
     pub(super) has_quorum: bool,
-    /// If it has one, the system gets all keys and then load for this time before any measurement.
+    /// The warm-up time. If it is set, the system gets all keys and then load for this time before any
+    /// measurement.
     pub(crate) warmup: Option<Duration>,
     /// Writes the configuration of a node, and adds its arguments.
     pub(crate) configure: fn(&mut Command, &PeerSite<'_>) -> std::io::Result<()>,

@@ -38,7 +38,7 @@ pub(crate) trait Codec {
 /// A message that was read.
 pub(crate) struct PipeMessage {
     pub(crate) length: usize,
-    /// Whether it answers a request, and is no notice of the server.
+    /// Whether the message answers a request, and is no notice of the server.
     pub(crate) is_answer: bool,
 }
 
@@ -47,7 +47,7 @@ pub(crate) struct Pipe {
     socket: Stream,
     codec: Box<dyn Codec>,
     input: BytesMut,
-    /// The first `sent` bytes have been sent.
+    /// The send buffer. The first `sent` bytes have been sent.
     output: Vec<u8>,
     sent: usize,
 }

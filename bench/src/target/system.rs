@@ -152,7 +152,7 @@ impl std::str::FromStr for System {
 pub(crate) struct Program {
     pub(crate) target: TargetKind,
     pub(crate) binary: PathBuf,
-    /// Its name in tables, plots and JSON.
+    /// The program's name in tables, plots and JSON.
     pub(crate) name: &'static str,
 }
 

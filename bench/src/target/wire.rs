@@ -65,9 +65,9 @@ pub(super) async fn drive(
 /// The slots of a connection that can send.
 #[derive(Default)]
 struct Ready {
-    /// Those without an operation.
+    /// The client slots without an operation.
     free: Vec<usize>,
-    /// Those that have read a key and must now write it.
+    /// The client slots that have read a key and must now write it.
     halfway: Vec<usize>,
     /// Whether no more operations start.
     is_over: bool,
@@ -108,7 +108,7 @@ impl Ready {
 
 /// Takes the answers that arrive together.
 pub(crate) struct Answers<'a> {
-    /// The arrival time of all of them.
+    /// The arrival timestamp that these answers share, taken at its first use.
     arrived: Option<Instant>,
     slots: &'a mut [ClientSlot],
     worker: &'a RefCell<Worker>,

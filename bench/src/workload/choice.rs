@@ -14,8 +14,8 @@ use crate::random::{Random, fraction, hash};
 
 /// The skew of the zipfian distribution, as in YCSB.
 const SKEW: f64 = 0.99;
-/// YCSB scatters this many ranks over the keys. So the shares of the most popular keys do not depend
-/// on the number of keys.
+/// Number of zipfian ranks that are hashed onto the keys, as in YCSB. So the shares of the most popular
+/// keys do not depend on the number of keys.
 const SCATTERED_RANKS: u64 = 10_000_000_000;
 
 /// An operation to measure.
@@ -144,7 +144,7 @@ pub(crate) trait KnownKeys {
 /// Chooses the operations of one generator thread.
 #[derive(Debug, Clone)]
 pub(crate) struct Workload {
-    /// One for each percent.
+    /// The 100 operations to draw from: one for each percent of the mix.
     actions: Vec<OpChoice>,
     distribution: Distribution,
     ranks: Ranks,
@@ -236,7 +236,7 @@ struct Ranks {
 }
 
 impl Ranks {
-    /// Returns the distribution of this many ranks.
+    /// Returns the distribution of `count` ranks.
     fn new(count: u64) -> Self {
         let zeta = zeta(count);
         let others = 1.0 - (2.0 / count as f64).powf(1.0 - SKEW);

@@ -7,7 +7,7 @@ use hdrhistogram::Histogram;
 
 use super::timeline::Timeline;
 
-/// Only this many different messages and examples are kept.
+/// Maximum number of distinct error messages, and of examples of violations, that are kept.
 const EXAMPLES: usize = 16;
 
 /// The error of operations that were outstanding at the end.
@@ -29,7 +29,7 @@ pub(crate) struct MemberCounts {
     pub(crate) latency: Histogram<u64>,
     /// Refused and lost operations.
     pub(crate) errors: u64,
-    /// Whether it led before and after the phase. `None` if that is unknown.
+    /// Whether the member led before and after the phase. `None` if that is unknown.
     pub(crate) leads: Option<[bool; 2]>,
 }
 
@@ -40,9 +40,9 @@ pub(crate) struct Counts {
     pub(crate) latency: Histogram<u64>,
     /// Successful answers in the measured time.
     pub(crate) measured: u64,
-    /// Their latencies over time.
+    /// The latencies of the measured answers over time.
     pub(crate) timeline: Timeline,
-    /// One for each endpoint, up to the last that had a connection.
+    /// The counts of each endpoint, up to the last that had a connection.
     pub(crate) members: Vec<MemberCounts>,
     /// All successful answers, including warm-up and end.
     pub(crate) completed: u64,

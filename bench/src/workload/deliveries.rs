@@ -37,7 +37,7 @@ impl Tally {
 
 #[derive(Clone, Default)]
 struct WatcherTally {
-    /// The revision of its newest event.
+    /// The revision of the watcher's newest event.
     revision: i64,
     /// Events that came in order.
     events: usize,
@@ -45,11 +45,11 @@ struct WatcherTally {
 
 struct Put {
     due: Instant,
-    /// 0 until the answer or the first event.
+    /// The put's revision, or 0 until its answer or its first event arrives.
     revision: i64,
-    /// Watchers without the event.
+    /// The number of watchers that have not received the put's event.
     waiting: usize,
-    /// Empty once every watcher has the event.
+    /// The value that was put. Empty once every watcher has the event.
     value: Vec<u8>,
 }
 

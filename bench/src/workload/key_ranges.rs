@@ -9,9 +9,11 @@ use crate::random::{Random, fraction, hash};
 const RANGES: u32 = 30;
 /// The range of rank `x`, from 1, has the weight `a e^(b x) + c e^(d x)`. These are `(a, b)` and `(c, d)`.
 const RANGE_TERMS: [(f64, f64); 2] = [(14.18, -2.917), (0.0164, -0.08082)];
-/// The keys up to rank `x` of a range get the share `a x^b` of its operations.
+/// The parameters `(a, b)` of the keys' power law. The keys up to rank `x` of a range get the share `a
+/// x^b` of its operations.
 const KEY_POWER: (f64, f64) = (0.002_312, 0.3467);
-/// Popular ranges are not neighbours. This has no common divisor with [`RANGES`].
+/// The stride between key ranges of consecutive rank, so that popular ranges are not adjacent. It has no
+/// common divisor with [`RANGES`].
 const RANGE_STRIDE: u64 = 13;
 
 /// Chooses among the keys below a number.

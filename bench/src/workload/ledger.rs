@@ -12,7 +12,7 @@ use super::choice::KnownKeys;
 pub(crate) struct KeyRecord {
     /// The newest revision that was acknowledged or read.
     pub(crate) known_revision: i64,
-    /// The sequence number of the write with that revision.
+    /// The sequence number of the write at `known_revision`.
     pub(crate) known_sequence: u64,
     /// Puts sent.
     pub(crate) issued: u32,

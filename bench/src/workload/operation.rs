@@ -26,7 +26,7 @@ pub(crate) enum OpKind {
 pub(crate) struct LoadOp<'a> {
     pub(crate) kind: OpKind,
     pub(crate) key: &'a [u8],
-    /// Empty for a read.
+    /// The value to write. Empty for a read.
     pub(crate) value: &'a [u8],
 }
 

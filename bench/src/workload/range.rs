@@ -10,9 +10,9 @@ use super::value;
 /// The part of an answer that has not arrived yet.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Rest {
-    /// The least number that the next key may have.
+    /// The lowest number that the next key may have.
     next: u32,
-    /// Entries until the limit.
+    /// The number of entries that may still arrive before the range's limit is reached.
     entries: u32,
 }
 

@@ -22,7 +22,7 @@ use crate::random::Random;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ClientSlot {
     pub(crate) kind: OpKind,
-    /// The position of its connection's member among the endpoints.
+    /// The position of the slot's member among the endpoints.
     pub(crate) member: usize,
     class: Class,
     key: u32,
@@ -75,7 +75,7 @@ pub(crate) enum OpPlan {
     Each(OpKind, Vec<u32>),
     /// Choose operations until the end of the phase.
     Random(Workload),
-    /// Let a script make at most so many requests.
+    /// Let a script make at most the given number of requests.
     Scripted(u64),
     /// Put the keys of watchers in turn. Sequence numbers must count from 0.
     Watched(Box<Deliveries>),
@@ -86,7 +86,7 @@ pub(crate) struct Worker {
     plan: OpPlan,
     random: Random,
     value_size: ValueSize,
-    /// Above all used sequence numbers.
+    /// The next sequence number of a write. It is above all used ones.
     pub(crate) sequence: u64,
     sequence_step: u64,
     recorder: Option<Recorder>,

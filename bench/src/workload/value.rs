@@ -12,7 +12,7 @@ use serde::{Serialize, Serializer};
 
 use crate::random::{fraction, hash};
 
-/// Bytes of sequence and tag.
+/// Minimum bytes of a value: its sequence number and its tag.
 pub(crate) const MIN_VALUE_SIZE: usize = 16;
 
 /// The start of every key.

@@ -10,7 +10,7 @@ use varve_harness::profile::ProfileArgs;
 
 use crate::fault::{Fault, parse_fault};
 
-/// A larger cluster shows nothing new.
+/// Maximum number of nodes. A larger cluster shows nothing new.
 const MAX_NODES: usize = 9;
 
 /// Arguments of `torture`.

@@ -13,9 +13,10 @@ use crate::clients::perform;
 use crate::record::RunRecord;
 use crate::tuning::BULK_ROUND_INTERVAL;
 
-/// A node announces the deletion of more keys than this, and writes most of them out afterwards.
+/// Number of keys above which a range counts as large. A node first only announces the deletion of a
+/// large range, and writes most of it out afterwards.
 pub(crate) const LARGE: i64 = 4000;
-/// The keys of a round.
+/// Number of keys in each round of the client that deletes large ranges.
 const KEYS: usize = 5000;
 
 /// Puts many keys, deletes their range when a fault is near, and reads it at the revision before.

@@ -24,7 +24,7 @@ use crate::tuning::{
     MEAN_REQUEST_INTERVAL,
 };
 
-/// The start of their keys.
+/// The prefix of the clients' keys.
 const PREFIX: &str = "t/";
 /// Keys in use at a time. There are few, so that operations collide.
 const KEYS: u64 = 48;
@@ -76,7 +76,7 @@ struct ClientTask {
     seen: HashMap<Vec<u8>, Version>,
     started: Instant,
     only_reads: bool,
-    /// Only one client compacts.
+    /// The time of the next compaction. `None` for all but the one client that compacts.
     compacts_at: Option<Instant>,
 }
 

@@ -37,7 +37,7 @@ pub(crate) struct MemberProcess {
     initial_cluster: String,
     initial_cluster_state: &'static str,
     pub(crate) log: PathBuf,
-    /// The counters of each process that it had.
+    /// The counters of each process that the member had.
     pub(crate) counters: Vec<Counters>,
     child: Option<NodeProcess>,
 }
@@ -46,9 +46,9 @@ pub(crate) struct MemberProcess {
 /// everything. The fields are dropped in their order, so a mount goes before the disk below it.
 pub(crate) struct Cluster {
     pub(crate) members: Vec<MemberProcess>,
-    /// Empty if this machine does not allow power losses.
+    /// The members' file systems that can lose power. Empty if this machine does not allow power losses.
     power: Vec<Arc<PowerDisk>>,
-    /// Empty if this machine does not allow them.
+    /// The members' small disks, which a fault can fill. Empty if this machine does not allow them.
     pub(crate) disks: Vec<SmallDisk>,
     pub(crate) network: Network,
     pub(crate) profile: Profile,
@@ -56,7 +56,7 @@ pub(crate) struct Cluster {
     pub(crate) unavailable: Vec<(&'static str, String)>,
     binary: PathBuf,
     extra_args: Vec<String>,
-    /// The members take these in turn.
+    /// The storage engines, which are assigned to the members round-robin.
     engines: Vec<String>,
     folder: TempDir,
 }

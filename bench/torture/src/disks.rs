@@ -9,7 +9,7 @@ use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use crate::shell;
 use crate::tuning::UNMOUNT_BACKOFF;
 
-/// Room for a few log segments and a store.
+/// The size of a small disk in MiB: room for a few log segments and a store.
 const SIZE_MIB: u64 = 768;
 /// Free space that a full disk has left.
 const LEFT_BYTES: u64 = 64 << 10;

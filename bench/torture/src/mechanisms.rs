@@ -18,9 +18,9 @@ use crate::tuning::LONG_RUN;
 enum CountSource {
     /// A counter of the members.
     Metric(&'static str),
-    /// Lines with this text in their logs.
+    /// Lines with this text in the members' logs.
     Log(&'static str),
-    /// Their replies to steps of scripts.
+    /// The members' replies to steps of scripts.
     Reply(fn(&Step, &Found) -> bool),
 }
 

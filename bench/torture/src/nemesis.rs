@@ -23,7 +23,7 @@ pub(crate) struct Nemesis {
     record: Arc<RunRecord>,
     is_verbose: bool,
     started: Instant,
-    /// The only kinds that the user wants; empty for all.
+    /// The kinds of faults to which the user has limited the run. Empty for all.
     only: Vec<Fault>,
 }
 

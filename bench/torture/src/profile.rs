@@ -10,7 +10,7 @@ use varve_harness::slow_disk::SlowDisk;
 
 use crate::args::TortureArgs;
 
-/// The choices for a run that is slower than a cloud.
+/// The round-trip times, in milliseconds, that a run chooses from if it is slower than the cloud profile.
 const RTT_MILLIS: [u64; 3] = [2, 5, 10];
 const SYNC_MILLIS: [u64; 3] = [2, 5, 10];
 const MEGABYTES_PER_SECOND: [u64; 3] = [30, 60, 125];

@@ -44,10 +44,11 @@ pub(crate) struct Progress {
     pub(crate) stopped: Duration,
     /// The latest fault. Pauses count for it until the next one begins.
     current: String,
-    /// By name: the number of times, and the longest pause.
+    /// For each fault by name: how often it happened, and the longest pause of writes.
     pub(crate) faults: BTreeMap<String, (u64, Duration)>,
-    /// The number of power losses, and the data they took.
+    /// The number of power losses.
     pub(crate) power_losses: u64,
+    /// The data that the power losses took.
     pub(crate) lost: Lost,
 }
 

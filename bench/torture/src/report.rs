@@ -14,7 +14,7 @@ use crate::mechanisms::{self, Counters};
 use crate::record::RunRecord;
 use crate::verdict::RunVerdict;
 
-/// The text shows only the start of a violation, because a history may be long.
+/// Maximum characters of a violation that the text report shows, because a history may be long.
 const SHOWN_CHARS: usize = 4000;
 
 #[derive(Debug, Default, Clone, Copy, Serialize)]
@@ -43,14 +43,14 @@ pub(crate) struct RunReport {
     network: &'static str,
     not_available: Vec<(&'static str, String)>,
     faults: Vec<FaultCount>,
-    /// Includes those during a recovery.
+    /// The number of power losses, including those during a recovery.
     power_losses: u64,
     unsynced_bytes_lost: u64,
     unsynced_names_lost: u64,
     operations: BTreeMap<&'static str, Outcomes>,
     /// How often each mechanism of the nodes ran.
     mechanisms: Counters,
-    /// Those that a run of this length must have reached.
+    /// The mechanisms that never ran, although a run of this length must reach them.
     never_ran: Vec<&'static str>,
     longest_pause_ms: u64,
     longest_pause_during: String,

@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 
 /// The controller of cgroup v1.
 const CONTROLLER: &str = "/sys/fs/cgroup/blkio";
-/// A group commit of a few KiB then takes longer than a restart of the node.
+/// The write bandwidth of a throttled node. A group commit of a few KiB then takes longer than a restart
+/// of the node.
 const BYTES_PER_SECOND: u64 = 10_000;
 
 /// A control group. Removed when dropped.

@@ -10,7 +10,8 @@ pub(crate) const DIAL_TIMEOUT: Duration = Duration::from_millis(500);
 /// The silence after which a client probes its connection.
 pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long it waits for the answer, before it leaves a member that is stopped or cut off.
+/// How long a client waits for the answer to a keep-alive probe, before it leaves a member that is
+/// stopped or cut off.
 pub(crate) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The clients get these request timeouts in turn, so that some give up during a fault and others
@@ -34,8 +35,8 @@ pub(crate) const COMPACTION_INTERVAL: Duration = Duration::from_secs(45);
 /// The request timeout of the client that deletes large ranges.
 pub(crate) const BULK_REQUEST_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// Time between two rounds of that client. The record keeps every event, so more rounds would need
-/// much memory.
+/// Time between two rounds of the client that deletes large ranges. The record keeps every event, so more
+/// rounds would need much memory.
 pub(crate) const BULK_ROUND_INTERVAL: Duration = Duration::from_secs(8);
 
 /// The request timeout of a watcher.
@@ -63,22 +64,22 @@ pub(crate) const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 const _: () = assert!(CHANGE_REQUEST_TIMEOUT.as_nanos() < CHANGE_TIMEOUT.as_nanos());
 
-/// The backoff after a refusal.
+/// The backoff after a refused membership change.
 pub(crate) const CHANGE_RETRY_BACKOFF: Duration = Duration::from_millis(200);
 
 /// How long a process may take to exit after a signal.
 pub(crate) const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How often it is checked for its end.
+/// How often a signalled process is polled for its exit.
 pub(crate) const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The backoff after an unmount that failed.
 pub(crate) const UNMOUNT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// The time between two beats, by which this program notes that it runs.
+/// The interval of this program's own heartbeat, by which it detects that it was suspended.
 pub(crate) const BEAT_INTERVAL: Duration = Duration::from_millis(50);
 
-/// If no beat came for this long, this program itself was stopped.
+/// Gap in this program's own heartbeat from which it concludes that it was suspended.
 pub(crate) const MISSED_BEATS_TIMEOUT: Duration = Duration::from_secs(1);
 
 const _: () = assert!(BEAT_INTERVAL.as_nanos() < MISSED_BEATS_TIMEOUT.as_nanos());
@@ -88,16 +89,17 @@ const _: () = assert!(BEAT_INTERVAL.as_nanos() < MISSED_BEATS_TIMEOUT.as_nanos()
 /// How long all members may take to serve once every fault is repaired.
 pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How often they are asked meanwhile.
+/// How often the members are polled while waiting for all of them to serve.
 pub(crate) const READY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Gives every client time for some requests without a fault.
+/// Duration of the load after the last fault. It gives every client time for some requests without a
+/// fault.
 pub(crate) const FINAL_LOAD_TIME: Duration = Duration::from_secs(1);
 
 /// How long members may take to reach the same revision.
 pub(crate) const AGREE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How often their hashes are compared meanwhile.
+/// How often the members' hashes are compared while waiting for them to agree.
 pub(crate) const AGREE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The timeout of one request for a hash.
@@ -108,8 +110,8 @@ const _: () = assert!(HASH_REQUEST_TIMEOUT.as_nanos() < AGREE_TIMEOUT.as_nanos()
 /// How long the last events may take once every fault is repaired.
 pub(crate) const LAST_EVENTS_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How often the positions of the watchers are read meanwhile.
+/// How often the positions of the watchers are read while waiting for the last events.
 pub(crate) const LAST_EVENTS_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A run of this length must reach every mechanism.
+/// Minimum length of a run that must exercise every mechanism.
 pub(crate) const LONG_RUN: Duration = Duration::from_secs(300);

@@ -12,19 +12,19 @@ use std::time::{Duration, Instant};
 
 use crate::wait;
 
-/// The bytes under way: the largest send buffer of Linux by default.
+/// Maximum bytes in flight in a delay line: the largest send buffer of Linux by default.
 const WINDOW_BYTES: usize = 4 << 20;
 const PIECE_BYTES: usize = 256 << 10;
-/// The memory of a piece beside its bytes.
+/// The bytes of memory that each queued piece of data takes in addition to its length.
 const OVERHEAD_BYTES: usize = 64;
 
 /// The decision of a link about the bytes that are due.
 pub(super) enum Passage {
-    /// So many of them pass now.
+    /// The link delivers the given number of the due bytes now.
     Deliver(usize),
-    /// They are lost, and neither end learns of it.
+    /// The due bytes are lost, and neither end learns of it.
     Discard,
-    /// They are lost with their connection.
+    /// The due bytes are lost with their connection.
     Close,
 }
 

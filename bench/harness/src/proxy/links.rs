@@ -26,14 +26,15 @@ pub(super) struct ProxiedConnection {
     pub(super) near: TcpStream,
     /// The socket to the called member.
     pub(super) far: TcpStream,
-    /// Changes only under the lock of [`Links`], so that no waiting thread misses it.
+    /// The effect of faults on the connection. It changes only under the lock of [`Links`], so that no
+    /// waiting thread misses it.
     fate: Mutex<Fate>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Fate {
     Alive,
-    /// Its sockets stay open, and its data is discarded.
+    /// The connection's sockets stay open, and its data is discarded.
     Dead,
     Closed,
 }
@@ -57,7 +58,7 @@ pub(super) struct Links {
 #[derive(Default)]
 struct LinkState {
     cuts: BTreeSet<Link>,
-    /// Has both directions of each link that rejects.
+    /// The links that reject connections, each in both directions.
     rejecting: BTreeSet<Link>,
     narrow: BTreeMap<Link, NarrowLink>,
     connections: Vec<Weak<ProxiedConnection>>,

@@ -30,7 +30,7 @@ const BACKLOG: i32 = 128;
 /// The proxies of one cluster. Dropping them closes their ports. A connection ends with its members.
 pub struct Proxies {
     network: Arc<Network>,
-    /// One for each member.
+    /// The listening socket of each member's proxy.
     listeners: Vec<Arc<TcpListener>>,
     addresses: Vec<SocketAddr>,
 }

@@ -6,7 +6,8 @@ use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketType, netlink, recv
 
 /// The type of the request and of the reply of `sock_diag(7)`.
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
-/// The place of the inode in that reply: behind `nlmsghdr`, at the end of `inet_diag_msg`.
+/// The byte offset of the inode in a reply of `sock_diag(7)`: behind `nlmsghdr`, at the end of
+/// `inet_diag_msg`.
 const INODE_OFFSET: usize = 84;
 
 /// Returns whether a process has the socket from `local` to `remote`, in any network namespace.

@@ -11,17 +11,17 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 use libc::{BPF_ABS, BPF_JEQ, BPF_JMP, BPF_JSET, BPF_LD, BPF_RET, BPF_W};
 use libc::{c_long, seccomp_data, seccomp_notif, sock_filter};
 
-/// The number on all architectures. The crate `libc` has it only for some.
+/// The number of the system call `cachestat` on all architectures. The crate `libc` has it only for some.
 const SYS_CACHESTAT: c_long = 451;
 
 /// The fate of a system call.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Rule {
-    /// It waits for [`Listener::resume`].
+    /// The system call waits for [`Listener::resume`].
     Hold(c_long),
-    /// It fails with this error.
+    /// The system call fails with this error.
     Refuse(c_long, i32),
-    /// It fails with `EINVAL` if the argument at this position has one of these flags.
+    /// The system call fails with `EINVAL` if the argument at this position has one of these flags.
     RefuseFlags(c_long, usize, i32),
 }
 

@@ -30,19 +30,20 @@ use crate::wait;
 /// When the bytes of a member's `pwrite` reach the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Writes {
-    /// At the next sync. These calls are not held, which saves a program with many of them some
-    /// microseconds each. In return it cannot open a file with `O_DSYNC`.
+    /// Writes reach the disk at the next sync. These calls are not held, which saves a program with many
+    /// of them some microseconds each. In return it cannot open a file with `O_DSYNC`.
     Cached,
-    /// At once if the file is open with `O_DSYNC` or `O_DIRECT`, or else at the next sync.
+    /// Writes reach the disk at once if the file is open with `O_DSYNC` or `O_DIRECT`, or else at the
+    /// next sync.
     ByFlags,
-    /// At once, as on the file system that loses power.
+    /// Writes reach the disk at once, as on the file system that loses power.
     Uncached,
 }
 
 /// The settings of a member's disk.
 #[derive(Debug, Clone, Copy)]
 pub struct SlowDisk {
-    /// Its sync time and its rate.
+    /// The disk's sync time and write rate.
     pub profile: Profile,
     /// How the member writes.
     pub writes: Writes,
@@ -95,8 +96,8 @@ impl SlowDisk {
         self.start_controlled(DiskControl::default(), start)
     }
 
-    /// Does the same as [`Self::start`], with a disk that follows `control`. It holds the calls of the
-    /// process even if the profile adds no time.
+    /// Runs `start`, and gives the process that it starts a disk of its own that follows `control`.
+    /// Unlike [`Self::start`], it holds the calls of the process even if the profile adds no time.
     pub fn start_controlled<T: Send>(
         self,
         control: DiskControl,

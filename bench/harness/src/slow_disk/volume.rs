@@ -22,7 +22,7 @@ pub(super) struct DiskWork {
 
 pub(super) struct Volume {
     profile: Profile,
-    /// The end of the last turn that was given out.
+    /// The time until which the volume's bandwidth is reserved.
     free_at: Instant,
     /// The calls, by the time of their next step and their id.
     calls: BTreeMap<(Instant, u64), DiskWork>,

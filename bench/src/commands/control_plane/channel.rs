@@ -21,7 +21,7 @@ pub(super) struct Channel {
 struct Link {
     /// The number of the present attempt, which selects the endpoint.
     attempt: usize,
-    /// `None` until it is connected.
+    /// The HTTP/2 request sender, or `None` until the link is connected.
     send: Option<SendRequest<Bytes>>,
 }
 

@@ -25,7 +25,7 @@ use super::objects::{ChangeSum, ObjectKind, ObjectWrite, Objects};
 use crate::target::etcd::{COMPACT, RANGE, TXN, WATCH, next_chunk, next_events};
 use crate::tuning::{CONTROL_PLANE_START_DELAY, LAST_EVENTS_POLL_INTERVAL, MAX_CONTROL_PLANE_LAG};
 
-/// An API server watches so many types of objects, each on its own connection.
+/// Number of object types that an API server watches, each on its own connection.
 const RESOURCES: usize = 60;
 const PAGE_KEYS: i64 = 10_000;
 /// Writes at a time while the store is filled.
@@ -42,7 +42,8 @@ pub(super) struct ClusterSize {
 }
 
 impl ClusterSize {
-    /// Returns the load of so many nodes. `papers/control-plane.md` has the sources.
+    /// Returns the load of a Kubernetes cluster with `nodes` nodes. `papers/control-plane.md` has the
+    /// sources.
     pub(super) fn new(nodes: u32, is_full_size: bool) -> Self {
         let count = nodes as usize;
         let nodes = f64::from(nodes);
@@ -75,14 +76,14 @@ pub(super) struct ApiServers {
     model: ClusterSize,
     endpoints: Vec<String>,
     objects: [RefCell<Objects>; 3],
-    /// By server, then by type. The first types are those of [`ObjectKind`], and the others never
-    /// change.
+    /// The watched resources, by server, then by type. The first types are those of [`ObjectKind`], and
+    /// the others never change.
     resources: Vec<Vec<Resource>>,
     /// The newest revision that a write has made.
     revision: Cell<i64>,
     /// When the writes begin.
     pub(super) start: Instant,
-    /// Latencies in microseconds.
+    /// Latencies of lease updates, in microseconds.
     pub(super) leases: RefCell<Histogram<u64>>,
     pub(super) events: RefCell<Histogram<u64>>,
     pub(super) longest_list: Cell<Duration>,

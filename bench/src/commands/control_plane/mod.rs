@@ -26,15 +26,16 @@ use crate::target::{Admin, Chore};
 use crate::tuning::FINAL_HEALTH_TIMEOUT;
 use crate::usage::require;
 
-/// Limits of the 99th percentiles, in milliseconds.
+/// Limit of the p99 latency of lease updates, in milliseconds.
 const LEASE_LIMIT: f64 = 50.0;
+/// Limit of the p99 latency of watch events, in milliseconds.
 const EVENT_LIMIT: f64 = 100.0;
 /// Files have stopped growing if they keep less than this share of the values in the last quarter of a run,
 /// plus [`GROWTH_SLACK_BYTES`].
 const MAX_GROWTH_SHARE: f64 = 0.25;
-/// One segment of a log.
+/// Bytes by which files may grow in addition to `MAX_GROWTH_SHARE`: one segment of a log.
 const GROWTH_SLACK_BYTES: f64 = 70e6;
-/// A search ends when a size that fails is at most so many times one that passes.
+/// Ratio of a failing cluster size to a passing one at or below which the search ends.
 const PRECISION: f64 = 1.25;
 const SIZES: std::ops::RangeInclusive<i64> = 100..=10_000_000;
 
@@ -70,15 +71,16 @@ struct Trial {
     list_seconds: f64,
     /// The processors that all members kept busy.
     cores: f64,
-    /// The peaks of one member.
+    /// The peak memory of one member.
     heap_bytes: u64,
+    /// The peak of the allocated file bytes per member, averaged over the members.
     file_bytes: u64,
-    /// Why it does not pass.
+    /// The reason why the trial failed, if it did.
     failure: Option<String>,
 }
 
-/// Measures each system on so many `members` for the `time`. Returns whether `varve-etcd` passed at each
-/// size, or in a search at any.
+/// Measures each system on a cluster of size `members` for the `time`. Returns whether `varve-etcd`
+/// passed at each size, or in a search at any.
 pub(crate) async fn run(
     args: &ControlPlaneArgs,
     members: usize,

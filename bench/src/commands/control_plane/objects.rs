@@ -7,9 +7,9 @@ use varve_etcd_api::{Compare, CompareField, Enum, Event, RequestOp, TxnRequest};
 
 use crate::random::{Random, hash};
 
-/// A pod is created, updated three times and deleted.
+/// Writes in the life of a pod: it is created, updated three times and deleted.
 const POD_WRITES: u32 = 5;
-/// Of 128 bytes of a value, so many are random. LZ4 then saves as much as of real objects.
+/// Number of random bytes in each 128 bytes of a value. LZ4 then saves as much as of real objects.
 const RANDOM_BYTES: usize = 64;
 /// Values are cut from a text of this length.
 const TEXT_BYTES: usize = 1 << 20;
@@ -37,11 +37,12 @@ impl ObjectKind {
 /// The place of one object. A deleted pod leaves it to one with another name.
 #[derive(Clone, Copy, Default)]
 struct ObjectSlot {
-    /// 0 if the object does not exist.
+    /// The object's mod revision, or 0 if it does not exist.
     revision: i64,
     writes: u32,
     is_busy: bool,
-    /// When its last deletion was due. Other writes have that in their value.
+    /// The time at which the slot's last deletion was due. Other writes carry their due time in their
+    /// value.
     deleted: Duration,
 }
 
@@ -49,7 +50,7 @@ struct ObjectSlot {
 pub(super) struct ObjectWrite {
     slot: usize,
     pub(super) txn: TxnRequest,
-    /// `None` in a deletion.
+    /// The value to put, or `None` for a deletion.
     pub(super) value: Option<Bytes>,
 }
 

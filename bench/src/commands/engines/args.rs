@@ -19,7 +19,7 @@ use crate::workload::choice::OpMix;
 use crate::workload::shape::Distribution;
 use crate::workload::value::ValueSize;
 
-/// The values of a batch have about so many bytes at most.
+/// Approximate maximum bytes of the values in a batch.
 pub(super) const MAX_BATCH_BYTES: usize = 4 << 20;
 
 /// The folder of flame graphs without `--plots`.
@@ -48,7 +48,8 @@ impl StepArgs {
         std::fs::create_dir_all(folder).map_err(Error::io("create", folder))
     }
 
-    /// Returns the end of a step on a store with so many bytes. Without `--settle` it has `time`.
+    /// Returns the end of a step on a store with `live_bytes` of keys and values. Without `--settle` it
+    /// has `time`.
     pub(super) fn end(&self, live_bytes: u64, time: Option<Duration>) -> StepEnd {
         match self.settle {
             Some(most) => StepEnd::Steady { live_bytes, most },

@@ -11,7 +11,7 @@ use super::timeline::Period;
 use crate::plot::{Axis, Estimate, Plot};
 use crate::table::grouped;
 
-/// A curve over time has at most so many points.
+/// Maximum points of a curve over time.
 const POINTS: usize = 30;
 
 /// A figure: the end of its file's name, its label, and its value for the newest period and for all so far.

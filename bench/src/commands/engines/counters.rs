@@ -9,7 +9,7 @@ use serde::Serialize;
 use varve_harness::machine::{device_bytes_written, device_flushes};
 use varve_harness::{Error, Result};
 
-/// The known write: this many pieces, each with a sync.
+/// Number of pieces, each with a sync, in the write of known size that checks the disk's counters.
 const PIECES: u64 = 8;
 const PIECE_BYTES: u64 = 1 << 20;
 

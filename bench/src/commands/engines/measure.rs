@@ -21,7 +21,7 @@ use crate::size::Size;
 
 /// Entries of a scan.
 pub(super) const SCAN: usize = 100;
-/// One get in this many is timed, because a look at the clock costs a tenth of a fast get.
+/// Gets for each one that is timed. Reading the clock costs a tenth of a fast get.
 pub(super) const GETS_PER_SAMPLE: usize = 16;
 /// Scans of the whole store start here, because LMDB allows no empty key.
 const FIRST: &[u8] = b"\0";
@@ -34,9 +34,9 @@ pub(super) struct TrialPlan<'a> {
     values: Values,
     /// The numbers of the keys, in the order of the keys.
     sorted: Vec<u32>,
-    /// The same numbers, in the order of the current step.
+    /// The numbers of the keys, in the order of the current step.
     order: Vec<u32>,
-    /// For each number, the round of updates that wrote its value. `None` means deleted.
+    /// For each key number, the round of updates that wrote its value. `None` means deleted.
     rounds: Vec<Option<u16>>,
     outcome: Outcome,
 }

@@ -82,10 +82,10 @@ pub(super) fn measure(args: &EnginesArgs, case: &Case, folder: &Path) -> Result<
 /// The keys of one thread, which it numbers from 0.
 struct Share<'v> {
     values: &'v Values,
-    /// The number of its first key among all keys.
+    /// The number of the thread's first key among all keys.
     first: u32,
     initial_keys: u32,
-    /// For each key, the write that its value is of. 0 is the load.
+    /// For each key, the number of the write that set its value. 0 is the initial load.
     versions: Vec<u32>,
     writes: u32,
 }
@@ -93,7 +93,7 @@ struct Share<'v> {
 /// The writes of a round.
 #[derive(Default)]
 struct Round {
-    /// Each with its key, its version and the end of its value.
+    /// The round's writes, each with its key, its version and the end offset of its value in `values`.
     writes: Vec<(u32, u32, usize)>,
     values: Vec<u8>,
 }

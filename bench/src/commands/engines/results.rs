@@ -18,7 +18,7 @@ const DRIFT: f64 = 1.1;
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct Case {
     pub(super) row: String,
-    /// 0 for those of a trace.
+    /// The number of keys, or 0 to use the keys of a trace.
     pub(super) keys: u32,
     /// Batches in flight. Without pipelining, each has a thread, and as many threads read.
     pub(super) in_flight: usize,
@@ -57,7 +57,7 @@ impl std::fmt::Display for Case {
 /// The speed of one step.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub(super) struct Rate {
-    /// Keys, entries, operations or calls.
+    /// The number of keys, entries, operations or calls that the step handled.
     pub(super) count: u64,
     pub(super) seconds: f64,
     pub(super) per_second: f64,
@@ -65,10 +65,10 @@ pub(super) struct Rate {
     pub(super) latency_us: [f64; 4],
     /// The rate if the work that the engine has left for later counts too.
     pub(super) settled_per_second: Option<f64>,
-    /// Write amplification: bytes that the disk wrote per byte of keys and values, including that
-    /// work.
+    /// Write amplification: bytes that the disk wrote per byte of keys and values, including the work
+    /// that the engine has deferred.
     pub(super) write_amplification: Option<f64>,
-    /// Flushes of the disk per batch, without that work.
+    /// Flushes of the disk per batch, without the work that the engine has deferred.
     pub(super) syncs_per_batch: Option<f64>,
 }
 
@@ -80,7 +80,7 @@ pub(super) struct Outcome {
     /// The threads that wrote.
     pub(super) threads: usize,
     pub(super) size_loaded: Option<Size>,
-    /// After a pause of `--rest-seconds`.
+    /// The store's size after a pause of `--rest-seconds`.
     pub(super) size_rested: Option<Size>,
     pub(super) size_updated: Option<Size>,
     pub(super) size_compacted: Option<Size>,
@@ -88,13 +88,13 @@ pub(super) struct Outcome {
     /// The name of the compaction method.
     pub(super) compaction: Option<String>,
     pub(super) compaction_seconds: f64,
-    /// The cores that other programs used meanwhile.
+    /// The cores that other programs used during the trial.
     pub(super) foreign_cores: f64,
     /// The digest of the answers of a replay.
     pub(super) digest: Option<u64>,
-    /// The longest delay of a call in a replay in time.
+    /// The longest delay of a call in a replay at the recorded pace, in milliseconds.
     pub(super) late_ms: Option<f64>,
-    /// The course of each mix or replay.
+    /// The time series of each mix or replay.
     #[serde(default)]
     pub(super) timelines: BTreeMap<String, Timeline>,
     #[serde(flatten)]

@@ -25,7 +25,7 @@ use crate::statistics::Estimate;
 
 /// The trials that a command asks for.
 pub(super) struct SeriesPlan<'a> {
-    /// Those that are compared are neighbours.
+    /// The cases to measure. Cases that are compared with each other are adjacent.
     pub(super) cases: Vec<Case>,
     pub(super) baseline: String,
     pub(super) repeats: u16,

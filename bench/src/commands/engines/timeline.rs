@@ -16,25 +16,28 @@ use super::counters::DiskCounters;
 use crate::size::Size;
 use crate::tuning::{LEAST_SAMPLE_INTERVAL, MOST_SAMPLE_INTERVAL};
 
-/// A step that uses all its time has at least so many samples.
+/// Target number of samples of a step that uses all its time. The limits of the sample interval can
+/// change it.
 const SAMPLES: u32 = 60;
-/// Fewer samples show no steady state.
+/// Minimum number of samples that can show a steady state.
 const LEAST_SAMPLES: usize = 30;
 /// The middle and the last third of a steady step differ by at most this factor.
 const LEVEL: f64 = 1.1;
-/// Before that, the disk must have written the store's keys and values so many times.
+/// Minimum bytes that the disk must have written before a step counts as steady, as a multiple of the
+/// store's keys and values.
 const TURNOVERS: u64 = 3;
-/// All this must hold at so many samples in a row.
+/// Number of consecutive samples at which all conditions of a steady state must hold.
 const CONFIRMATIONS: usize = 5;
 
 /// The end of a step.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum StepEnd {
-    /// The end of its work.
+    /// The step ends when its work is done.
     Done,
-    /// After this time.
+    /// The step ends after this time.
     After(Duration),
-    /// The steady state of a store with so many bytes of keys and values, or else this time.
+    /// The step ends when a store with `live_bytes` of keys and values reaches a steady state, or at the
+    /// latest after `most`.
     Steady { live_bytes: u64, most: Duration },
 }
 
@@ -104,7 +107,7 @@ impl Period<'_> {
 pub(super) enum Settling {
     NotAsked,
     Settled,
-    /// The text is the reason.
+    /// The step reached no steady state, for the given reason.
     Unsettled(String),
 }
 

@@ -19,7 +19,7 @@ use crate::tuning::{
     SLOW_SYNC_TIME,
 };
 
-/// The puts, and the gets, of a single client at each distant member.
+/// Number of puts, and of gets, of a single client at each distant member.
 const SINGLE_CALLS: usize = 21;
 
 /// Runs a job on one store. Fails if the store does not start, or cannot be read back.

@@ -15,9 +15,9 @@ use crate::target::system::{Program, TargetKind};
 use crate::tuning::{FAILOVER_CALL_TIMEOUT, FAILOVER_PUT_INTERVAL};
 use crate::usage::name_of;
 
-/// The problems of a job that are printed. The JSON has all.
+/// Maximum problems of a job that are printed. The JSON has all.
 const PRINTED_PROBLEMS: usize = 5;
-/// So many failed puts in a row, one for each member, leave a gap in a curve.
+/// Number of consecutive failed puts, one for each member, that leave a gap in a curve.
 const OUTAGE_FAILURES: usize = 3;
 /// The distance of the ticks on a plot's axis of time. The plot begins one tick before the fault.
 const TICK_SECONDS: f64 = 0.5;
@@ -53,7 +53,7 @@ pub(super) struct FailoverOutcome {
     pub(super) acknowledged: usize,
     /// The wrong answers, in words.
     pub(super) problems: Vec<String>,
-    /// One for each run of a job that takes the leader away.
+    /// A record of the leader's loss for each run of a job that takes the leader away.
     pub(super) losses: Vec<LeaderLoss>,
 }
 
@@ -67,7 +67,7 @@ pub(super) struct LeaderLoss {
 
 #[derive(Serialize)]
 struct PlottedPut {
-    /// The time from the fault to its start.
+    /// The seconds from the fault to the start of the put.
     second: f64,
     latency_ms: f64,
     is_at_old_leader: bool,

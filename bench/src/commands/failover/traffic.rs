@@ -27,7 +27,7 @@ const VALUE_BYTES: usize = 256;
 /// A call that has ended.
 #[derive(Debug, Clone)]
 pub(super) struct TimedCall {
-    /// The index of its endpoint, or `None` if no connection took it.
+    /// The index of the call's endpoint, or `None` if no connection took it.
     pub(super) member: Option<usize>,
     pub(super) began: Instant,
     pub(super) ended: Instant,

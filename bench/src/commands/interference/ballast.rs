@@ -16,8 +16,9 @@ use crate::workload::value;
 
 const PREFIX: &[u8] = b"\x7fballast/";
 const CONNECTIONS: usize = 8;
-/// A transaction stays within etcd's default limits.
+/// Maximum keys in a transaction, to stay within etcd's default limits.
 const TXN_KEYS: usize = 128;
+/// Maximum bytes in a transaction, to stay within etcd's default limits.
 const TXN_BYTES: usize = 512 << 10;
 
 /// The numbered keys of one store.

@@ -31,7 +31,8 @@ use crate::usage::name_of;
 use crate::workload::choice::OpMix;
 use crate::workload::shape::LoadShape;
 
-/// The steady load has so many clients that a long pause seldom leaves it without a free one.
+/// The flags of the steady load. It has enough clients that a long pause seldom leaves it without a free
+/// one.
 const STEADY: &str = "--keys 1000 --clients 6000 --conns 6";
 const LEASE: i64 = 1;
 

@@ -74,7 +74,7 @@ fn keys() -> clap::builder::RangedI64ValueParser<u32> {
 
 /// A system under test.
 struct Subject {
-    /// Its name in tables and plots.
+    /// The name of the measured store in tables and plots.
     name: String,
     program: Program,
     keys: u32,

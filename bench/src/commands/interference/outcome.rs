@@ -46,7 +46,7 @@ pub(super) enum BigJob {
 pub(super) struct Done {
     span: Range<Instant>,
     is_finished: bool,
-    /// Whether its own answers were right.
+    /// Whether the job's own answers were right.
     pub(super) is_right: bool,
     pub(super) figures: Vec<(&'static str, f64)>,
 }

@@ -21,12 +21,12 @@ use crate::target::script::Script;
 use crate::tuning::{HEARTBEAT_SETTLE_TIME, HEARTBEAT_WARMUP};
 use crate::workload::counts::latency_histogram;
 
-/// How often a node rewrites its object.
+/// Seconds between two heartbeats, in which a Kubernetes node rewrites its object.
 const PERIOD_SECONDS: f64 = 10.0;
 const OBJECT_BYTES: usize = 300;
-/// A cluster sustains a load if its p99 stays below this.
+/// Limit of the p99 latency, in milliseconds, below which a cluster sustains a load.
 const LIMIT_MS: f64 = 100.0;
-/// The load is sustained if this part of it is answered in time.
+/// Minimum share of the requested rate that must be answered for a load to count as sustained.
 const LEAST_SHARE: f64 = 0.98;
 /// Attempts between the largest load that was sustained and the smallest that was not.
 const REFINEMENTS: usize = 3;
@@ -39,7 +39,7 @@ struct Heartbeats {
     next: usize,
     /// The objects that are in use.
     nodes: usize,
-    /// Values have their due time as nanoseconds since then.
+    /// The origin of the timestamps in values, which hold their due time in nanoseconds.
     epoch: Instant,
     value: Vec<u8>,
     /// Updates that came after a later one of the same object.
@@ -144,8 +144,8 @@ pub(super) async fn measure(trial: &mut LeaseTrial<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Runs the heartbeats of this many nodes. If the cluster sustains them, returns their rate, and the
-/// p99 of updates and of events.
+/// Runs the heartbeats of the given number of nodes. If the cluster sustains them, returns their rate,
+/// and the p99 of updates and of events.
 async fn attempt(
     trial: &LeaseTrial<'_>,
     script: &Arc<Mutex<Heartbeats>>,

@@ -10,9 +10,9 @@ use varve_types::{LeaseGrantRequest, PutRequest};
 
 use crate::target::script::Script;
 
-/// The time to live of leases that must not end.
+/// The time to live, in seconds, of leases that must not end.
 pub(super) const LONG_TTL: i64 = 24 * 3600;
-/// The key of an expiring lease is this and the lease.
+/// The prefix of the key of an expiring lease. The lease's id follows it.
 pub(super) const EXPIRING: &[u8] = b"expiring/";
 /// Number of keys of [`Puts`].
 const PUT_KEYS: u64 = 10_000;

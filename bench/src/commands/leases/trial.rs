@@ -104,7 +104,7 @@ impl<'a> LeaseTrial<'a> {
         Ok((counts, answers as f64 / time.as_secs_f64()))
     }
 
-    /// Sends so many requests at full speed, and returns their rate. Fails if one of them does.
+    /// Sends `count` requests at full speed, and returns their rate. Fails if one of them does.
     pub(super) async fn send(&self, label: &str, count: i64, script: SharedScript) -> Result<f64> {
         let shape = self.shape(0.0, Duration::ZERO);
         let work = Work::Script(script, Some(count as u64));

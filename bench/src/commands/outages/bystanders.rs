@@ -60,10 +60,10 @@ impl Role {
 /// One command of `etcdctl`, through all of its processes.
 pub(super) struct Bystander {
     role: Role,
-    /// Its only member, or `None` if it has all endpoints.
+    /// The client's only member, or `None` if it has all endpoints.
     member: Option<usize>,
     pub(super) name: String,
-    /// The newest event that the present process has printed.
+    /// The newest event that the client's current process has printed.
     newest: Cell<Option<KeyChange>>,
 }
 

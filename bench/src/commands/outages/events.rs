@@ -39,7 +39,7 @@ pub(super) fn parse(line: &str) -> Option<Vec<KeyChange>> {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum EventOrder {
     Next,
-    /// So many events are missing before it.
+    /// The event follows a gap of the given number of missing events.
     AfterGap(u64),
     Repeated,
 }

@@ -18,13 +18,13 @@ use crate::tuning::{
     BOUND_RENEWAL_TIMEOUT, OUTAGE_POLL_INTERVAL, RENEWAL_INTERVAL, SHORT_LEASE_TTL,
 };
 
-/// The number of holders of each kind. Their renewals are spread evenly over the interval.
+/// The number of lease holders of each kind. Their renewals are spread evenly over the interval.
 const HOLDERS_OF_A_KIND: u32 = 12;
 
 pub(super) struct Holder {
     number: u32,
-    /// Whether it stays at its member and waits long for each answer. Otherwise it has a short deadline,
-    /// and goes to the next member after a failure.
+    /// Whether the lease holder stays at its member and waits long for each answer. Otherwise it has a
+    /// short deadline, and goes to the next member after a failure.
     is_bound: bool,
 }
 

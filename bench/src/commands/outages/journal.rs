@@ -23,7 +23,7 @@ pub(super) enum HarmKind {
     /// Go's client gives a lease up by itself after a TTL without an answer.
     KeepAliveExited,
     LeaseLost,
-    /// The holder had only one member, so a long isolation of that member suffices.
+    /// A lease was lost whose holder had only one member, so a long isolation of that member suffices.
     BoundLeaseLost,
     EventMissed,
     EventRepeated,
@@ -52,13 +52,13 @@ const COUNTED_ROWS: [(HarmKind, &str); 11] = [
 
 #[derive(Serialize)]
 struct FaultRecord {
-    /// Counts from 1.
+    /// The fault's position in the run, counted from 1.
     number: usize,
     /// The time from the start of the run.
     second: f64,
     /// The fault as `--faults` reads it.
     fault: String,
-    /// The members that had the roles.
+    /// The members that had the roles in the fault, such as leader and follower.
     members: String,
 }
 

@@ -21,11 +21,11 @@ use crate::tuning::{
     OUTAGE_POLL_INTERVAL, PROBE_TIMEOUT, QUIET_PUT_INTERVAL, WATCH_RECOVERY_TIMEOUT,
 };
 
-/// The rate of each direction of a narrow link: 16 Mbit/s.
+/// The rate of each direction of a throttled link: 16 Mbit/s.
 const NARROW_BYTES_PER_SECOND: u64 = 2_000_000;
-/// The size of a value that fills a narrow link.
+/// The size of a value that fills a throttled link.
 const BALLAST_BYTES: usize = 250_000;
-/// The number of such values that a follower misses: 40 MB, or 20 s on a narrow link.
+/// The number of values of `BALLAST_BYTES` that a follower misses: 40 MB, or 20 s on a throttled link.
 const BACKLOG_VALUES: u64 = 160;
 
 /// The two members of a link.

@@ -107,7 +107,7 @@ pub(super) struct PlannedFault {
     pub(super) kind: FaultKind,
     pub(super) target: FaultTarget,
     pub(super) length: Duration,
-    /// The distance from the leader to the follower that is meant: 1 or 2.
+    /// The offset from the leader's index to that of the follower that the fault affects: 1 or 2.
     pub(super) follower_step: usize,
 }
 

@@ -20,7 +20,7 @@ use crate::tuning::{
     VERIFY_PAGE_TIMEOUT,
 };
 
-/// The keys of a writer with short deadlines. It uses one again after about as many faults.
+/// Number of keys of a writer with short deadlines. It uses one again after about as many faults.
 const KEYS_OF_A_WRITER: u64 = 16;
 
 /// Puts the busy key at all members in turn, and measures the pauses between the answers.
@@ -90,7 +90,7 @@ impl SteadyWriter {
 #[derive(Default)]
 struct OwnWrites {
     last_value: u64,
-    /// The number of times that it has gone on to the next key.
+    /// The number of times that the writer has gone on to the next key.
     moves: u64,
     /// The last acknowledged value of each key.
     acknowledged: BTreeMap<u64, u64>,

@@ -9,9 +9,9 @@ const ORIGINS: [&str; 2] = ["Measured with ", "Recorded with "];
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct PageStep {
     pub(super) command: String,
-    /// About how long it takes, if the comment begins with that.
+    /// The command's approximate duration in minutes, if its comment begins with one.
     pub(super) minutes: Option<f64>,
-    /// The rest of the comment, such as `as root`.
+    /// The command's requirements, such as `as root`: its comment without the duration.
     pub(super) needs: String,
 }
 

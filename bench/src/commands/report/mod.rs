@@ -60,7 +60,7 @@ pub(crate) struct ReportArgs {
 /// A command of this program, and how long it takes.
 #[derive(Clone)]
 struct SuiteStep {
-    /// The section of the page that shows its results.
+    /// The section of the page that shows the step's results.
     section: &'static str,
     arguments: Vec<String>,
     seconds: f64,

@@ -9,7 +9,8 @@ use varve_harness::{Error, Result};
 
 use super::load::canary;
 
-/// The bytes of the canary by which it is found. A page boundary or a header may interrupt more.
+/// The byte range of the canary value that is searched for in a member's files. A page boundary or a
+/// header may interrupt a longer one.
 const MARK: std::ops::Range<usize> = 1000..1032;
 
 /// Flips a bit in each copy of the canary in the store of a stopped member.

@@ -25,10 +25,10 @@ use crate::tuning::{HEALTH_TIMEOUT, SOAK_POLL_INTERVAL};
 pub(super) const ROOT: &str = "root";
 pub(super) const PASSWORD: &str = "soak";
 
-/// Each writer updates its own objects in turn.
+/// Number of writers. Each updates its own objects in turn.
 const WRITERS: u32 = 200;
 const OBJECTS_OF_A_WRITER: usize = 10;
-/// One object in so many is a pod. The others are the leases of nodes.
+/// Number of objects for each one that is a pod. The others are the leases of nodes.
 const POD_EVERY: usize = 100;
 const POD_BYTES: usize = 4000;
 const NODE_LEASE_BYTES: usize = 200;

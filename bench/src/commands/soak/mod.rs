@@ -28,8 +28,8 @@ use crate::target::system::{Program, System, TargetKind};
 use crate::tuning::SOAK_TRUE_SLACK;
 use crate::usage::{require, some, within};
 
-/// The flags of each member. Raft's timeouts are the longest that a node takes, because a true millisecond is
-/// about a second for it. For the same reason a login must be cheap.
+/// The flags of each member. Raft's timeouts are the longest that a node takes, because a real
+/// millisecond is about a second for it. For the same reason a login must be cheap.
 const FLAGS: [&str; 4] = [
     "--election-timeout=50000",
     "--heartbeat-interval=10000",

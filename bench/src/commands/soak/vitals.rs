@@ -7,7 +7,7 @@ use crate::plot::{Axis, Plot};
 use crate::statistics::median;
 use crate::table::{Table, grouped};
 
-/// The last third of a series may exceed the first by this factor, and by the slack of its vital.
+/// The last third of a series may exceed the first by this factor, and by the slack of its metric.
 const TOLERANCE: f64 = 1.25;
 
 /// A quantity that must not keep growing.
@@ -46,7 +46,7 @@ impl Vital {
 struct Point {
     day: f64,
     value: f64,
-    /// Whether it counts for the verdict.
+    /// Whether the sample counts for the verdict.
     is_judged: bool,
 }
 

@@ -23,9 +23,9 @@ use crate::workload::shape::Protocol;
 use crate::workload::slots::{ClientSlot, OpPlan, Worker};
 use crate::workload::value::key_bytes;
 
-/// Puts without an answer that the writer may have.
+/// Maximum puts that the writer has in flight.
 const MOST_UNANSWERED: usize = 1_000;
-/// The clock is read once for this many events, because it costs as much as taking one.
+/// Events per reading of the clock, which costs as much as receiving an event.
 const EVENTS_PER_TIME: usize = 16;
 
 type Outcome<T> = std::result::Result<T, String>;
@@ -44,11 +44,11 @@ pub(crate) struct WatchRun {
     pub(super) puts: u64,
     pub(super) events: u64,
     pub(crate) events_per_sec: f64,
-    /// From the due time of a put to the event at each watcher.
+    /// Median latency in microseconds from the due time of a put to the event at each watcher.
     pub(super) p50_us: f64,
     pub(crate) p99_us: f64,
     pub(super) max_us: f64,
-    /// From the due time of a put to the last watcher's event.
+    /// Median latency in microseconds from the due time of a put to the last watcher's event.
     pub(super) last_p50_us: f64,
     pub(super) last_p99_us: f64,
     /// CPU time of all nodes for each event.

@@ -18,13 +18,13 @@ const LOOPBACK: &str = "127.0.0.1";
 /// The addresses of one member, as `host:port`.
 #[derive(Debug, Clone)]
 pub(crate) struct Addresses {
-    /// For clients.
+    /// The address at which the member listens for clients.
     pub(crate) client: String,
-    /// The address at which it listens for other members.
+    /// The address at which the member listens for other members.
     pub(crate) peer: String,
-    /// The address at which other members reach it.
+    /// The address at which other members reach this member.
     pub(crate) advertised_peer: String,
-    /// Words before the command line of its process.
+    /// Words before the command line of the member's process.
     pub(crate) prefix: Vec<String>,
 }
 

@@ -3,15 +3,15 @@
 use super::Addresses;
 use crate::shell;
 
-/// Priorities of routing rules: dropping comes before delivery.
+/// Priority of the routing rules that drop packets. They come before the rule for local delivery.
 const DROP_PRIORITY: u32 = 50;
 const LOCAL_PRIORITY: u32 = 100;
 
 /// The namespaces, their links, and the bridge. Removed when dropped.
 pub(crate) struct Namespaces {
-    /// The start of every name.
+    /// The prefix of the names of all namespaces and network interfaces.
     prefix: String,
-    /// The first three numbers of every address.
+    /// The first three octets of every IP address.
     subnet: String,
     count: usize,
 }

@@ -15,15 +15,15 @@ use crate::random::Random;
 use crate::tuning::DISK_READ_TIME;
 
 const PAGE_BYTES: usize = 4096;
-/// Simultaneous reads in the second measurement.
+/// Queue depth of the measurement of concurrent disk reads.
 pub(super) const MANY: usize = 32;
 
 /// Reads per second.
 #[derive(Debug, Clone, Copy, Default, Serialize)]
 pub(super) struct DiskReads {
-    /// One at a time.
+    /// Reads per second at queue depth 1.
     pub(super) one: f64,
-    /// [`MANY`] at a time.
+    /// Reads per second at queue depth [`MANY`].
     pub(super) many: f64,
 }
 

@@ -16,7 +16,7 @@ use crate::noise;
 use crate::random::Random;
 use crate::table::grouped;
 
-/// The load prints its rate this many times.
+/// Number of steps of the load. It prints its rate after each.
 const STEPS: u32 = 20;
 
 /// The result of the load.
@@ -45,7 +45,7 @@ pub(super) struct Worked {
     pub(super) heap: u64,
 }
 
-/// Gets between two looks at the clock and at the page faults.
+/// Gets between two readings of the clock and of the page faults.
 const ROUND_GETS: u64 = 32;
 
 /// Returns how many page faults of this process have read the disk.

@@ -34,7 +34,7 @@ use crate::results::OutputArgs;
 use crate::table::grouped;
 use crate::usage::require;
 
-/// The name of the one step.
+/// The name of the only step of a replay.
 const STEP: &str = "replay";
 
 /// Arguments of `replay`.
@@ -81,10 +81,11 @@ pub(crate) struct ReplayArgs {
 struct Extent {
     calls: u64,
     batches: u64,
-    /// The entries that it stores or puts, and the bytes of their keys and values.
+    /// The number of entries that the trace stores or puts.
     entries: u64,
+    /// The bytes of the keys and values that the trace stores or puts.
     bytes: u64,
-    /// The longest value that it needs.
+    /// The length of the longest value that the trace needs.
     longest: usize,
     time: Duration,
 }

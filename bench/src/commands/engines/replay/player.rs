@@ -22,7 +22,7 @@ use crate::commands::engines::workers::Latencies;
 use crate::commands::engines::wrong_answer;
 use crate::random::hash;
 
-/// A value begins at one of so many places of the pool.
+/// Number of offsets in the pool of bytes at which a value can begin.
 const VALUE_STARTS: usize = 4 << 20;
 /// The bytes of a batch that fills the store.
 const LOAD_BATCH_BYTES: u64 = 4 << 20;
@@ -34,7 +34,7 @@ const ALL: Bounds<'static> = (Bound::Unbounded, Bound::Unbounded);
 pub(super) enum Pace {
     InTime,
     FullSpeed,
-    /// At full speed, with a checkpoint after puts of so many bytes.
+    /// Replays at full speed, with a checkpoint each time the given number of bytes has been put.
     CheckpointEvery(u64),
 }
 

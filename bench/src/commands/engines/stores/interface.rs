@@ -8,7 +8,7 @@ use crate::tuning::ENGINE_POLL_INTERVAL;
 
 /// The durability of an engine that does not sync.
 pub(crate) const NOT_DURABLE: &str = "none";
-/// The most threads that use a store at a time.
+/// Maximum threads that use a store at a time.
 pub(crate) const MAX_THREADS: u32 = 1024;
 
 /// Settings of the engines.
@@ -31,7 +31,7 @@ pub struct StoreArgs {
 pub struct Change<'a> {
     /// The key.
     pub key: &'a [u8],
-    /// `None` deletes the key.
+    /// The value to put, or `None` to delete the key.
     pub value: Option<&'a [u8]>,
 }
 

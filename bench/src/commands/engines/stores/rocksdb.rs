@@ -22,7 +22,7 @@ use super::interface::{
 pub(super) const NAME: &str = "rocksdb";
 /// RocksDB with key-value separation.
 pub(super) const BLOBDB: &str = "blobdb";
-/// It separates the same values as the B+tree.
+/// RocksDB's options for key-value separation. They separate the same values as the B+tree.
 pub(super) const BLOB_SETTINGS: &str =
     ";enable_blob_files=true;min_blob_size=65;enable_blob_garbage_collection=true";
 

@@ -262,7 +262,7 @@ impl Store for RevisionedStore {
 
 struct AtRevision {
     view: Arc<View>,
-    /// 0 is the newest revision.
+    /// The revision to read at, or 0 for the newest.
     revision: i64,
 }
 
