@@ -110,9 +110,9 @@ pub(crate) const ENGINE_POLL_INTERVAL: Duration = Duration::from_millis(2);
 pub(crate) const MIX_TIME: Duration = Duration::from_secs(10);
 
 /// Minimum time between two samples of a step. Each sample lists the store's files.
-pub(crate) const LEAST_SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
+pub(crate) const MIN_SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum time between two samples of a step.
-pub(crate) const MOST_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const MAX_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often a replay asks whether the engine wants a checkpoint of its own, as a node does.
 pub(crate) const REPLAY_CHECKPOINT_CHECK_INTERVAL: Duration = Duration::from_secs(1);

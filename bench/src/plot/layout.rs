@@ -16,7 +16,7 @@ const CAPTION: f64 = 7.0;
 const FRAME_HEIGHT: f64 = 120.0;
 const BAR_HEIGHT: f64 = 11.0;
 /// Maximum points of a curve that all get a marker. A longer curve has one only at some of them.
-const MOST_MARKERS: usize = 24;
+const MAX_MARKERS: usize = 24;
 /// Left alignment. An alignment is the share of a text's width that lies before its anchor.
 const START: f64 = 0.0;
 const MIDDLE: f64 = 0.5;
@@ -167,7 +167,7 @@ fn curves(page: &mut Drawing, plot: &Plot, x_axis: &super::Axis, ys: &Scale) {
             let spots = part.iter().map(|it| spot(it.x, it.y.value));
             page.path(spots.collect(), Ink::line(color(style), 1.0));
         }
-        let stride = if curve.len() > MOST_MARKERS {
+        let stride = if curve.len() > MAX_MARKERS {
             curve.len() / 8
         } else {
             1

@@ -14,13 +14,13 @@ use varve_harness::Result;
 
 use super::counters::DiskCounters;
 use crate::size::Size;
-use crate::tuning::{LEAST_SAMPLE_INTERVAL, MOST_SAMPLE_INTERVAL};
+use crate::tuning::{MAX_SAMPLE_INTERVAL, MIN_SAMPLE_INTERVAL};
 
 /// Target number of samples of a step that uses all its time. The limits of the sample interval can
 /// change it.
 const SAMPLES: u32 = 60;
 /// Minimum number of samples that can show a steady state.
-const LEAST_SAMPLES: usize = 30;
+const MIN_SAMPLES: usize = 30;
 /// The middle and the last third of a steady step differ by at most this factor.
 const LEVEL: f64 = 1.1;
 /// Minimum bytes that the disk must have written before a step counts as steady, as a multiple of the
@@ -193,7 +193,7 @@ impl Sampler<'_> {
         };
         let interval = || {
             let interval = most.unwrap_or_else(|| self.started.elapsed()) / SAMPLES;
-            interval.clamp(LEAST_SAMPLE_INTERVAL, MOST_SAMPLE_INTERVAL)
+            interval.clamp(MIN_SAMPLE_INTERVAL, MAX_SAMPLE_INTERVAL)
         };
         while !self.progress.is_over() && wait(interval()) {
             samples.push(self.sample());
@@ -216,7 +216,7 @@ fn judge(samples: &[Sample], live_bytes: u64) -> Settling {
 
 /// Returns the first reason why these samples show no steady state.
 fn doubt(samples: &[Sample], live_bytes: u64) -> Option<String> {
-    let Some(last) = samples.last().filter(|_| samples.len() >= LEAST_SAMPLES) else {
+    let Some(last) = samples.last().filter(|_| samples.len() >= MIN_SAMPLES) else {
         return Some("it was too short".into());
     };
     let third = samples.len() / 3;

@@ -27,7 +27,7 @@ const OBJECT_BYTES: usize = 300;
 /// Limit of the p99 latency, in milliseconds, below which a cluster sustains a load.
 const LIMIT_MS: f64 = 100.0;
 /// Minimum share of the requested rate that must be answered for a load to count as sustained.
-const LEAST_SHARE: f64 = 0.98;
+const MIN_SHARE: f64 = 0.98;
 /// Attempts between the largest load that was sustained and the smallest that was not.
 const REFINEMENTS: usize = 3;
 const PREFIX: &[u8] = b"/registry/leases/kube-node-lease/";
@@ -173,7 +173,7 @@ async fn attempt(
     }
     let p99 = counts.millis(0.99);
     let events = delays.lock().value_at_quantile(0.99) as f64 / 1e6;
-    let is_sustained = rate >= LEAST_SHARE * shape.rate && p99.max(events) < LIMIT_MS;
+    let is_sustained = rate >= MIN_SHARE * shape.rate && p99.max(events) < LIMIT_MS;
     println!(
         "{label}: {} of {} updates/s, p99 {p99:.1} ms, events {events:.1} ms: {}sustained",
         grouped(rate),

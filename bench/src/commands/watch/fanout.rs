@@ -24,7 +24,7 @@ use crate::workload::slots::{ClientSlot, OpPlan, Worker};
 use crate::workload::value::key_bytes;
 
 /// Maximum puts that the writer has in flight.
-const MOST_UNANSWERED: usize = 1_000;
+const MAX_UNANSWERED: usize = 1_000;
 /// Events per reading of the clock, which costs as much as receiving an event.
 const EVENTS_PER_TIME: usize = 16;
 
@@ -180,7 +180,7 @@ async fn deliver(
     by: &RefCell<Worker>,
 ) -> Outcome<()> {
     let mut link = LoadLink::connect(to.program.target, Protocol::Own, &to.endpoints()[0]).await?;
-    let mut slots = vec![ClientSlot::idle(); MOST_UNANSWERED];
+    let mut slots = vec![ClientSlot::idle(); MAX_UNANSWERED];
     let start = Instant::now();
     let window = TimeWindow {
         measure_from: start,
