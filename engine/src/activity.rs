@@ -30,7 +30,7 @@ pub enum Activity {
     ColdPages,
     /// The scrub reads the files.
     Scrub,
-    /// A thread that waits for nothing was late: the process was paused, or had no CPU.
+    /// A runnable thread was scheduled late: the process was paused, or had no CPU.
     NoCpu,
 }
 

@@ -17,7 +17,8 @@ macro_rules! forward {
     };
 }
 
-/// Does that for all methods of a `Backend` but `snapshot`, `scrub_snapshot`, `begin` and `checkpoint`.
+/// Forwards all methods of a `Backend` to a field, except `snapshot`, `scrub_snapshot`, `begin` and
+/// `checkpoint`.
 macro_rules! forward_upkeep {
     ($field:tt) => {
         $crate::forward::forward! { $field:

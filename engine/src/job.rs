@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Stands for no time.
+/// The value of a timestamp that is not set.
 const NEVER: u64 = 0;
 
 /// When a job has last completed, and when its next completion is due. Times are milliseconds of Unix time.
@@ -14,7 +14,7 @@ pub struct JobStatus {
 }
 
 impl JobStatus {
-    /// A longer limit counts as this one, which is a century.
+    /// Maximum time limit of a job: a century. Longer limits are clamped to it.
     pub(crate) const LONGEST_LIMIT: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 
     /// Notes that the job has work, which should take at most `limit`. An earlier deadline stays.

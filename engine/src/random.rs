@@ -1,6 +1,6 @@
 //! SplitMix64 (Steele, Lea, Flood 2014): fast random numbers that need not be secret.
 
-/// The distance of two states in a row.
+/// The increment of SplitMix64's state for each random number.
 pub const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// Advances `state` and returns its random number.

@@ -8,57 +8,60 @@ use std::time::Duration;
 
 // ---- The write-ahead log ----
 
-/// Zeroes written ahead of the log at a time. A group may wait for them: 2 ms on a volume of 125 MB/s.
+/// Bytes of zeroes written ahead of the log's end at a time. A group commit may wait for them: 2 ms
+/// on a volume of 125 MB/s.
 pub(crate) const LOG_ZEROING_STEP_BYTES: u64 = 256 << 10;
-/// Groups of this mean size get no zeroes. For shorter ones, the file system's journal takes nearly as
-/// many bytes as the zeroes, and more time.
+/// Mean size of group commits from which the log stops writing zeroes ahead. For smaller ones, the
+/// file system's journal takes nearly as many bytes as the zeroes, and more time.
 pub(crate) const LOG_LONG_GROUP_BYTES: u64 = 32 << 10;
-/// The newest group counts for this part of that mean.
+/// Smoothing of the moving average of group commit sizes: the newest has a weight of 1 divided by this.
 pub(crate) const LOG_GROUP_MEAN_PART: u64 = 64;
-/// The log keeps as many spares as it has needed segments in this time. That is more than the time between
-/// two checkpoints, each of which releases several.
+/// The window for sizing the pool of spare log segments: the log keeps as many as it has needed in
+/// this time. It is longer than the time between two checkpoints, each of which releases several.
 pub(crate) const LOG_BUSY_TIME: Duration = Duration::from_secs(40);
-/// The time between two checks whether there are more.
+/// Interval between checks for surplus spare log segments.
 pub(crate) const LOG_SPARE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// These are truncated by so much at a time. A disk that discards the blocks takes no writes meanwhile.
+/// Bytes truncated from a surplus spare log segment at a time. A disk that discards the blocks takes
+/// no writes meanwhile.
 pub(crate) const LOG_REMOVAL_STEP_BYTES: u64 = 4 << 20;
-/// The pause after such a step.
+/// The pause between two steps of truncating a surplus spare log segment.
 pub(crate) const LOG_REMOVAL_PAUSE: Duration = Duration::from_millis(50);
 /// The bytes of the next log segment that an open searches for records, while the last has no seal.
 pub(crate) const LOG_UNSEALED_SEARCH_BYTES: u64 = 1 << 20;
-/// The most spares that closing the log removes, because each may take tens of milliseconds. The
-/// next open finds the others.
+/// Maximum number of spare segments that closing the log removes, because each may take tens of
+/// milliseconds. The next open finds the others.
 pub(crate) const LOG_CLOSING_REMOVALS: usize = 4;
-/// A growing log keeps no spares on a disk with less free space: the store may need it.
+/// Free disk space below which a log with growing segments keeps no spare segments, and any other log
+/// only the configured number. The store may need the space.
 pub(crate) const LOG_TIGHT_DISK_BYTES: u64 = 256 << 20;
-/// The most bytes of merged groups. A larger group is written alone.
+/// Maximum bytes merged into one group commit. A larger group of records is written alone.
 pub(crate) const GROUP_COMMIT_BYTES: usize = 4 << 20;
-/// The time without a batch after which an embedded store marks its log
-/// ([`Wal::sync_mark`](crate::wal::Wal::sync_mark)).
+/// The time without a batch after which an embedded store logs a mark, which proves that the records
+/// before it were durable ([`Wal::sync_mark`](crate::wal::Wal::sync_mark)).
 pub(crate) const LOG_MARK_DELAY: Duration = Duration::from_millis(500);
 
 // ---- The applier ----
 
-/// Under load, one step of background maintenance follows at most this many batches.
+/// Maximum number of batches between two steps of background maintenance under load.
 pub(crate) const BATCHES_PER_MAINTENANCE_STEP: u32 = 8;
-/// The time between two attempts on a full disk.
+/// Retry interval of a write that has found the disk full.
 pub(crate) const FULL_DISK_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// The time without a job after which the applier counts as idle. Also the time between two checks for
 /// background maintenance.
 pub(crate) const APPLIER_IDLE_TIME: Duration = Duration::from_secs(1);
-/// How long an applier polls for a job that it expects. This covers a client's turn and a fast sync.
+/// How long an applier polls for a job that it expects. This covers a client's round trip and a fast sync.
 pub(crate) const APPLIER_POLLING_TIME: Duration = Duration::from_micros(400);
 
 // ---- Checkpoints (`papers/value-log.md`) ----
 
-/// The least time between two checkpoints that the storage engine asks for.
+/// Minimum time between two checkpoints that the storage engine asks for.
 pub(crate) const ENGINE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
-/// The least time between two checkpoints that are due to the number of entries.
+/// Minimum time between two checkpoints that are due to the number of entries.
 pub(crate) const ENTRIES_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
-/// The least time from a checkpoint to the next one that only frees pages.
+/// Minimum time from a checkpoint to the next one that only frees pages.
 pub(crate) const FREEING_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(2);
-/// That time is also at least this many times the duration of the last checkpoint, so that such
-/// checkpoints use at most a sixteenth of the disk's time.
+/// Minimum time before a checkpoint that only frees pages, as a multiple of the last checkpoint's
+/// duration. Such checkpoints then use at most a sixteenth of the disk's time.
 pub(crate) const FREEING_CHECKPOINT_PART: u32 = 16;
 /// Freed pages that may wait for a checkpoint in a store that is written to, in addition to twice the
 /// pages in use: 64 MiB.
@@ -66,124 +69,133 @@ pub(crate) const MOST_WAITING_PAGES: u64 = 16_384;
 /// New pages without a log entry that make a checkpoint due: 128 MiB. No log grows with them, so
 /// gigabytes could pile up, and writes of the log would wait when the kernel flushes them.
 pub(crate) const MOST_UNLOGGED_PAGES: u64 = 32_768;
-/// A store that is not all in memory wants a checkpoint once new pages fill this part of the memory.
+/// Dirty pages trigger a checkpoint once they exceed the memory size divided by this, in a store that
+/// is not all in memory.
 pub(crate) const DIRTY_MEMORY_PART: u64 = 20;
-/// It wants none for fewer bytes of new pages.
+/// Minimum dirty bytes before memory pressure triggers a checkpoint.
 pub(crate) const LEAST_DIRTY_BYTES: u64 = 32 << 20;
-/// The most stretches of 1 MiB in a step of a checkpoint's write-back. The log's syncs wait for a step.
+/// Maximum size of a step of a checkpoint's write-back, in stretches of 1 MiB. The log's syncs wait
+/// for a step.
 pub(crate) const WRITE_BACK_STEP_STRETCHES: u64 = 16;
-/// The longest time between two such steps. A stop waits for its end.
+/// Maximum pause between two steps of a checkpoint's write-back. A shutdown waits for the pause to end.
 pub(crate) const WRITE_BACK_LONGEST_PAUSE: Duration = Duration::from_millis(50);
 /// The time that a store which is about to be closed still gives to checkpoints.
 pub(crate) const CLOSING_CHECKPOINT_TIMEOUT: Duration = Duration::from_millis(200);
-/// A checkpoint with no more stretches left is finished even after that time.
+/// Maximum remaining write-back, in stretches of 1 MiB, that a checkpoint still finishes after the
+/// timeout for closing the store has expired.
 pub(crate) const CLOSING_CHECKPOINT_STRETCHES: usize = 32;
 
 // ---- Garbage collection of the value log (`papers/value-log.md`) ----
 
-/// Dead bytes that do not justify a garbage collection.
+/// Base threshold of dead bytes for a value-log garbage collection. A share of the live bytes is added.
 pub(crate) const GC_LEAST_DEAD_BYTES: u64 = 256 << 10;
-/// A pass visits so many bytes of values for each byte that is appended. A higher pace keeps the file
-/// smaller, and lets writes wait longer during a pass.
+/// Bytes of values that a garbage collection pass visits for each byte that is appended. A higher
+/// pace keeps the file smaller, and lets writes wait longer during a pass.
 pub(crate) const GC_PACE: u64 = 12;
-/// The least bytes that a step visits before a batch.
+/// Minimum bytes that a step of garbage collection visits before a batch.
 pub(crate) const GC_LEAST_STEP_BYTES: u64 = 256 << 10;
-/// The most bytes that a step visits. The batch waits for it.
+/// Maximum bytes that a step of garbage collection visits. The next batch waits for the step.
 pub(crate) const GC_MOST_STEP_BYTES: u64 = 4 << 20;
-/// Closing an embedded store makes a vacuum if dead values exceed the bytes in use by this much.
+/// Margin by which dead values must exceed the bytes in use for an embedded store to vacuum when it closes.
 pub(crate) const CLOSING_DEAD_BYTES: u64 = 1 << 20;
-/// With more expected writes for each value segment, reads verify whole segments instead of pages. A cloud
-/// volume limits the number of reads, and hardly their size.
+/// Number of expected writes per value segment above which reads verify whole segments instead of
+/// pages. A cloud volume limits the number of reads, and hardly their size.
 pub(crate) const DENSE_WRITES_PER_SEGMENT: u64 = 4;
-/// After more full segments in a row without a trailer, whole segments are read ahead. An earlier release
-/// has probably written the store.
+/// Number of consecutive full value segments without a checksum trailer above which whole segments
+/// are read ahead. An earlier release has probably written the store.
 pub(crate) const MOST_MISSING_TRAILERS: u32 = 4;
 
 // ---- Growth, vacuum and truncation of the file (`papers/free-space.md`) ----
 
-/// The file grows by this part of its size.
+/// The store's file grows in steps of its size divided by this.
 pub(crate) const GROWTH_PART: u64 = 64;
-/// It grows by at least 1 MiB, or doubles if it is smaller.
+/// Minimum growth step of the store's file: 1 MiB. A smaller file doubles instead.
 pub(crate) const LEAST_GROWTH_PAGES: u64 = 256;
-/// It grows by at most 64 MiB.
+/// Maximum growth step of the store's file, unless one allocation needs more: 64 MiB.
 pub(crate) const MOST_GROWTH_PAGES: u64 = 16_384;
-/// Spare pages that do not justify a vacuum: 4 MiB.
+/// Base threshold of spare pages for a vacuum: 4 MiB. An eighth of the pages in use is added.
 pub(crate) const VACUUM_LEAST_SPARE_PAGES: u64 = 1024;
 /// Free pages that a vacuum leaves for the next batches.
 pub(crate) const VACUUM_SLACK_PAGES: u64 = 256;
-/// A vacuum ends after this many checkpoints. It makes a new pass after every second one.
-/// Readers hold whatever it could not free by then.
+/// Maximum number of checkpoints that a vacuum waits for after its first pass. It makes a new pass
+/// after every second one. Readers hold whatever it could not free by then.
 pub(crate) const VACUUM_CHECKPOINTS: u32 = 8;
-/// Pages that a vacuum moves before it waits for a checkpoint: 64 MiB. This keeps checkpoints
-/// short, and a stop waits for them.
+/// Pages that a vacuum moves before it waits for a checkpoint: 64 MiB. This keeps checkpoints short,
+/// and a shutdown waits for them.
 pub(crate) const VACUUM_MOST_MOVED_PAGES: u64 = 16_384;
 /// Bytes of pages and values that a step of a vacuum visits. It moves a quarter of that at most.
 pub(crate) const VACUUM_STEP_BYTES: u64 = 4 << 20;
-/// The time between two questions to the engine whether a vacuum pays.
+/// Interval between checks whether a vacuum is worthwhile, before any backoff.
 pub(crate) const VACUUM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The time between two checks doubles after each vacuum that frees nothing, at most so many times.
+/// Maximum exponent of the backoff between vacuum checks. The interval doubles after each vacuum that
+/// frees nothing.
 pub(crate) const VACUUM_BACKOFF_DOUBLINGS: u32 = 6;
-/// The time between two checks of the applier while a vacuum waits for the next checkpoint.
+/// The applier's polling interval while a vacuum waits for the next checkpoint.
 pub(crate) const VACUUM_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The time between two turns of the task for checkpoints while a caller waits for a vacuum, which
-/// needs many.
+/// The checkpoint task's polling interval while a caller waits for a vacuum, which needs many checkpoints.
 pub(crate) const AWAITED_VACUUM_INTERVAL: Duration = Duration::from_millis(50);
-/// The time between two checks of a caller that waits for a vacuum.
+/// The polling interval of a caller that waits for a vacuum.
 pub(crate) const VACUUM_CALLER_POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// The bytes that a step of a truncation cuts after a write. The file system holds up syncs meanwhile.
+/// Bytes that one step truncates from a file while the store is being written. The file system blocks
+/// syncs during a step.
 pub(crate) const TRUNCATION_LEAST_STEP_BYTES: u64 = 1 << 20;
-/// The bytes of a step while nothing is written. These steps have no pauses.
+/// Maximum bytes that one step truncates from a file. Steps double up to this size while nothing is
+/// written, and then have no pauses.
 pub(crate) const TRUNCATION_MOST_STEP_BYTES: u64 = 16 << 20;
-/// The pause after a smaller step, relative to its duration.
+/// The pause after a truncation step below the maximum size, as a multiple of the step's duration.
 pub(crate) const TRUNCATION_PAUSE_PART: u32 = 2;
 
 // ---- Full disks ----
 
-/// The least room that an embedded store leaves on the disk for its log, which must still take a
+/// Minimum free space that an embedded store leaves on the disk for its log, which must still take a
 /// deletion.
 pub(crate) const LEAST_LOG_ROOM_BYTES: u64 = 512 << 10;
-/// It also leaves this part of its own size.
+/// An embedded store leaves its own size divided by this free on the disk for its log, on top of the
+/// minimum.
 pub(crate) const LOG_ROOM_PART: u64 = 32;
-/// The most that it leaves: four of the largest batches.
+/// Maximum free space that an embedded store leaves on the disk for its log: four of the largest batches.
 pub(crate) const MOST_LOG_ROOM_BYTES: u64 = 16 << 20;
-/// The most that stays free in the file for one more batch: 16 MiB.
+/// Maximum number of pages kept free in the file for the batch that finds the disk full: 16 MiB.
 pub(crate) const RESERVED_BATCH_PAGES: u64 = 4096;
-/// If overwriting a file may need new space, it is overwritten only while this much is free.
+/// Minimum free disk space for overwriting a file on a copy-on-write file system, which may need new
+/// space for that.
 pub(crate) const OVERWRITE_ROOM_BYTES: u64 = 32 << 20;
-/// Such files grow only while this much stays free. So free pages in a file can still be used
-/// after it has stopped growing, to delete entries and to truncate it.
+/// Minimum disk space that must stay free when a file grows on a copy-on-write file system. So free
+/// pages in a file can still be used after it has stopped growing, to delete entries and to truncate
+/// it.
 pub(crate) const GROWTH_ROOM_BYTES: u64 = 2 * OVERWRITE_ROOM_BYTES;
 
 // ---- Loads and backups of embedded stores ----
 
-/// The most bytes of entries that are published together.
+/// Bytes of entries at which a bulk load or a backup publishes a batch.
 pub(crate) const LOAD_BATCH_BYTES: usize = 4 << 20;
-/// The bytes of entries between two checkpoints. This bounds the memory for changed pages.
+/// The bytes of entries between two checkpoints of a bulk load or a backup. This bounds the memory
+/// for changed pages.
 pub(crate) const LOAD_CHECKPOINT_BYTES: usize = 64 << 20;
 
 // ---- Large deletions ----
 
-/// The tallies of a survey are dropped this long after its last step, because the deletion has not
-/// come.
+/// How long the hashes and sizes precomputed for a large deletion are kept if the deletion does not
+/// arrive. It counts from the survey's last step.
 pub(crate) const SURVEY_TIMEOUT: Duration = Duration::from_secs(60);
 
 // ---- The time of revisions ----
 
-/// The clocks of two leaders may differ by so much. A greater step back means that one is wrong.
+/// Maximum tolerated clock skew between two leaders. A greater step back means that one clock is wrong.
 pub(crate) const CLOCK_SKEW_SECONDS: i64 = 2;
-/// A clock that has gone back is believed after this time at the latest.
+/// Maximum time before a leader's clock that has jumped back is trusted for timestamps again.
 pub(crate) const CLOCK_TRUST_SECONDS: i64 = 600;
 
 // ---- The log of slow requests ----
 
-/// A step of background work that is shorter explains no slow request.
+/// Minimum duration of a step of background work to be reported as a possible cause of a slow request.
 pub(crate) const LEAST_NOTED_ACTIVITY: Duration = Duration::from_millis(5);
 
 // ---- The scrub ----
 
 /// The bytes that the scrub reads in one step, approximately.
 pub(crate) const SCRUB_STEP_BYTES: u64 = 256 << 10;
-/// The least time between two steps of the scrub. It leaves the disk to others even if a pass is late.
+/// Minimum time between two steps of the scrub. It leaves the disk to others even if a pass is late.
 pub(crate) const SCRUB_LEAST_STEP_INTERVAL: Duration = Duration::from_millis(5);
 /// Time from opening to the first step of the scrub. A starting node needs the disk for other reads.
 pub(crate) const SCRUB_START_DELAY: Duration = Duration::from_secs(60);
@@ -194,9 +206,9 @@ pub(crate) const SCRUB_PASS_SHARE: f64 = 0.8;
 
 // ---- Traces ----
 
-/// A trace notes the time again once so much has passed. A replay cannot sleep more exactly.
+/// Resolution of the timestamps in a trace. A replay cannot sleep more exactly.
 pub(crate) const TRACE_TIME_STEP: Duration = Duration::from_micros(100);
-/// The memory of a trace beyond its limit. No call is as long.
+/// Extra capacity of a trace's buffer, for the last call, which may pass the limit. No call is as long.
 pub(crate) const TRACE_SLACK_BYTES: usize = 1 << 20;
 
 const _: () = {

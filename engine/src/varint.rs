@@ -1,6 +1,6 @@
 //! Variable-length integers (LEB128): 7 bits in each byte, least significant first.
 
-/// Longest encoding.
+/// Maximum length of a `u64` in LEB128.
 const MAX_BYTES: usize = 10;
 
 /// Appends `value`.

@@ -9,7 +9,7 @@
 //! | below 128, or no byte at all | the value itself |
 //! | 128 | the length of the value (LEB128), then an LZ4 block of it |
 //! | 129 | the value itself follows; its first byte is 128 or more |
-//! | 130 | a length (u16), so many bytes of the value, then the stored form of the rest |
+//! | 130 | a length `n` (u16), `n` bytes of the value, then the stored form of the rest |
 //!
 //! A store that was written without this layer is read unchanged: the revisioned store begins no
 //! value with 128 or more, except its numbers in trees 4 and 6, which have 8 bytes. Tree 0 is never
@@ -33,20 +33,20 @@ use crate::varint;
 /// How values are compressed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Compression {
-    /// Not at all.
+    /// Values are stored uncompressed.
     #[default]
     None,
     /// LZ4, for values of [`MIN_PLAIN_BYTES`] or more.
     Lz4,
 }
 
-/// Shorter values are stored uncompressed: a short block compresses badly.
+/// Minimum length of a value to compress. A shorter block compresses badly.
 pub const MIN_PLAIN_BYTES: usize = 1024;
-/// Longer values are stored uncompressed.
+/// Maximum length of a value to compress.
 pub const MAX_PLAIN_BYTES: usize = 8 << 20;
 /// The bytes of [`MAX_PLAIN_BYTES`] in LEB128. A longer length is damage.
 const MAX_LENGTH_BYTES: usize = MAX_PLAIN_BYTES.ilog2() as usize / 7 + 1;
-/// Compression must save at least this part of a value: an eighth.
+/// A value is stored compressed only if that saves at least its length divided by this.
 const MIN_SAVED_PART: usize = 8;
 
 const LZ4: u8 = 128;
@@ -55,7 +55,7 @@ const HEADED: u8 = 130;
 
 /// The tree that is never compressed. Its values may begin with any byte.
 const PLAIN_TREE: TreeId = TreeId(0);
-/// The tree that holds the mark.
+/// The tree with the marker key, which says that the store may have compressed values.
 const MARK_TREE: TreeId = TreeId(MAX_TREES as u8 - 1);
 const MARK: &[u8] = b"compressed values";
 

@@ -71,7 +71,7 @@ pub enum BackendError {
     /// A key is too long for the engine.
     #[error("key of {length} bytes is over the limit of {limit}")]
     KeyTooLong {
-        /// Its length.
+        /// Length of the key in bytes.
         length: usize,
         /// The engine's limit.
         limit: usize,
@@ -79,7 +79,7 @@ pub enum BackendError {
     /// A value is too long for the engine.
     #[error("value of {length} bytes is over the limit of {limit}")]
     ValueTooLong {
-        /// Its length.
+        /// Length of the value in bytes.
         length: usize,
         /// The engine's limit.
         limit: usize,
@@ -87,7 +87,7 @@ pub enum BackendError {
     /// A tree does not exist.
     #[error("there is no tree {tree}: ids go up to {}", super::MAX_TREES - 1)]
     UnknownTree {
-        /// Its number.
+        /// The number of the requested tree.
         tree: u8,
     },
     /// This build has no engine of that name.

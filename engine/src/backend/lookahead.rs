@@ -6,8 +6,8 @@ use varve_types::{Command, opcode};
 
 use super::{Batch, TreeId};
 
-/// Commands whose keys are loaded into the processor's cache at a time. A core can wait
-/// for about this many cache lines at once.
+/// Number of commands whose keys are prefetched into the CPU cache at a time. It is about the number
+/// of cache misses that a core can have outstanding.
 pub(crate) const NEAR: usize = 16;
 /// Commands whose keys are read from the disk at a time. A disk is fastest with many
 /// reads at a time.

@@ -29,12 +29,12 @@ pub const MAX_KEY_BYTES: usize = Wrapped::<Sqlite>::MAX_KEY_BYTES;
 const DATA: &str = "store.sqlite";
 const LOG: &str = "store.sqlite-wal";
 
-/// A scan copies up to this many entries at a time. It does not hold the connection while it visits
-/// them.
+/// Maximum number of entries that a scan copies at a time. It does not hold the connection while it
+/// visits them.
 const LARGEST_CHUNK: usize = 64;
 
-/// A checkpoint moves the log this many times beside the writer, so that little is left when it
-/// makes the writer wait.
+/// Number of passive SQLite checkpoints that run concurrently with the writer, so that little of the
+/// log is left for the one that blocks the writer.
 const PASSES: usize = 3;
 /// How long a checkpoint waits for readers of older states.
 const MOMENT: Duration = Duration::from_millis(1);

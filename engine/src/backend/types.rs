@@ -140,7 +140,7 @@ pub(crate) fn break_if(is_done: bool) -> ControlFlow<()> {
 pub struct Sums {
     /// Number of entries.
     pub entries: u64,
-    /// Bytes of their keys and values.
+    /// Total bytes of the entries' keys and values.
     pub bytes: u64,
 }
 
@@ -178,7 +178,7 @@ pub type PeekVisitor<'v> = dyn FnMut(&[u8], Peek<'_>) -> ControlFlow<()> + 'v;
 pub struct Keep<'k> {
     /// The tree.
     pub tree: TreeId,
-    /// The key in that tree. It must not be the key that is put.
+    /// The key that receives the old value. It must not be the key that is put.
     pub key: &'k [u8],
     /// Bytes to store in front of the old value.
     pub head: &'k [u8],
@@ -205,8 +205,8 @@ pub struct Stats {
     pub used_bytes: u64,
     /// Number of snapshots that readers hold.
     pub readers: u64,
-    /// How many published states the oldest of these snapshots is behind the newest state.
-    /// 0 if the engine does not know.
+    /// How many published states the oldest snapshot of a reader is behind the newest state. 0 if the
+    /// engine does not know.
     pub oldest_reader_states: u64,
     /// Bytes that become free when readers drop old snapshots.
     pub pinned_bytes: u64,

@@ -17,17 +17,17 @@ pub enum CheckpointReason {
     LongLog,
     /// The log has reached its limit.
     FullLog,
-    /// The interval is over.
+    /// The checkpoint interval has elapsed.
     Time,
     /// A vacuum can only go on after a checkpoint.
     Vacuum,
-    /// Upkeep has written many pages, which no log counts.
+    /// Background maintenance has dirtied many pages, which the size of the log does not reflect.
     UnloggedPages,
     /// Many replaced pages or emptied segments become free with a checkpoint.
     HeldPages,
-    /// Unwritten pages crowd a store that is larger than the memory.
+    /// Dirty pages cause memory pressure in a store that is larger than the memory.
     DirtyPages,
-    /// An engine wants one, and gives no reason.
+    /// The storage engine requests a checkpoint without giving a reason.
     Engine,
 }
 

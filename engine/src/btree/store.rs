@@ -38,7 +38,7 @@ pub(crate) struct TreeStore {
     error: OnceLock<String>,
     /// Whether a batch has read a value in a segment. Revisioned stores do so for each update.
     reads_values: AtomicBool,
-    /// Since when the store is about to be closed.
+    /// The time at which the store was told that it is about to be closed.
     hurried: OnceLock<Instant>,
     /// The caller's lock on the file.
     pub(crate) file_lock: Option<Arc<dyn Debug + Send + Sync>>,

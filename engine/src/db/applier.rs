@@ -20,7 +20,7 @@ use crate::backend::Backend;
 use crate::pipeline::Machine;
 use crate::wal::{Completion, Group};
 
-/// The most batches that are published together.
+/// Maximum number of batches that are published together.
 pub(super) const MAX_BATCHES: usize = 4096;
 /// The bytes of batches after which no more are added to the same publication.
 pub(super) const MAX_BYTES: usize = 4 << 20;
@@ -34,7 +34,7 @@ pub(super) struct Batches<S: BatchStore> {
     pub(super) gate: Arc<Gate<S::Output>>,
     /// The answers to the last batches. Kept to reuse the memory.
     pub(super) outputs: Vec<S::Output>,
-    /// The batches that are left of a group that has failed.
+    /// Number of batches still to be applied one at a time, after applying them as a group has failed.
     pub(super) singles: usize,
 }
 

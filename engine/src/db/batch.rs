@@ -21,12 +21,12 @@ use crate::wal::{FIRST_MAX_PAYLOAD_BYTES, Group, Lsn};
 /// The kind of a batch's record.
 const KIND_BATCH: u8 = 1;
 
-/// The version of the record.
+/// The format version of a batch's log record.
 const FORMAT: u8 = 1;
 /// The version of a record with named tables.
 const FORMAT_TABLES: u8 = 2;
 
-/// The most bytes of commands in a batch.
+/// Maximum bytes of commands in a batch.
 const MAX_BYTES: usize = FIRST_MAX_PAYLOAD_BYTES - 1;
 /// The bytes of a put beside key and value: length, opcode, flags, lease, and two lengths.
 const PUT_BYTES: usize = 5 + 9 + 4 + 4;

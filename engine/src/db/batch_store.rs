@@ -38,7 +38,7 @@ pub(super) fn applied(lsn: Lsn) -> Applied {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Room {
     Usual,
-    /// Also [the engine's reserve](crate::backend::Batch::use_reserve).
+    /// The batch may also use [the engine's reserve](crate::backend::Batch::use_reserve).
     Reserve,
 }
 
@@ -47,7 +47,7 @@ pub(super) trait BatchStore: Send + 'static {
     /// The answer to the writer of a batch.
     type Output: Send + 'static;
 
-    /// The changes that the log has.
+    /// Whether the log has all changes of the store, or only some.
     const LOGGED: btree::LogCoverage;
 
     /// Returns the storage engine.

@@ -33,7 +33,7 @@ pub(super) enum Access<'d> {
 /// The place of a store and its log.
 #[derive(Clone)]
 pub(super) struct Directory {
-    /// Frozen if the store is read-only.
+    /// The disk of the store. In a read-only store it is frozen: no write reaches the files.
     pub(super) disk: Arc<dyn Disk>,
     pub(super) path: PathBuf,
     pub(super) wal: PathBuf,
@@ -119,7 +119,7 @@ fn default_disk() -> Arc<dyn Disk> {
 #[derive(Debug, Default)]
 struct Lock {
     files: Vec<File>,
-    /// The id of the process that locked them.
+    /// The id of the process that locked the files.
     process: u32,
 }
 

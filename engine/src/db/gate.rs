@@ -21,17 +21,18 @@ use crate::sync::lock;
 use crate::tuning::VACUUM_CALLER_POLL_INTERVAL;
 use crate::wal::{FIRST_LSN, Group, LogQueue, Lsn, WalStats};
 
-/// The number of groups that are kept for reuse.
+/// Capacity of the pool of log buffers (`Group`) that are kept for reuse.
 const SPARE_GROUPS: usize = 8;
-/// The largest group that is kept.
+/// Maximum size of a log buffer (`Group`) that is kept for reuse.
 const SPARE_GROUP_BYTES: usize = 1 << 20;
 
-/// Such a caller gives up after so many steps of maintenance in a row have found the disk full.
+/// Number of consecutive maintenance steps that find the disk full before a caller that waits for a
+/// vacuum gives up.
 const MOST_STEPS_WITHOUT_ROOM: u32 = 3;
 
-/// The log and the batches in flight may each take this part of the disk's free space, and at least
-/// so many bytes.
+/// The log and the batches in flight may each take the disk's free space divided by this.
 const FREE_PART: u64 = 16;
+/// Minimum share of the disk for the log, and for the batches in flight, however little space is free.
 const LEAST_ROOM_BYTES: u64 = 256 << 10;
 
 /// The limits at which writers wait.
@@ -39,14 +40,15 @@ const LEAST_ROOM_BYTES: u64 = 256 << 10;
 struct Bounds {
     in_flight_bytes: usize,
     checkpoint_log_bytes: u64,
-    /// `None` for an engine that needs the whole log at the next open.
+    /// The length of the log above which writers wait for a checkpoint. `None` for an engine that
+    /// needs the whole log at the next open.
     max_log_bytes: Option<u64>,
 }
 
 /// The state that writers and the store's threads share. The lock is never held during I/O.
 pub(super) struct Gate<T> {
     flow: Mutex<Flow<T>>,
-    /// Notified when there may be room, and when the store stops.
+    /// Notified when writers under backpressure may be able to continue, and when the store stops.
     room: Condvar,
     backend: Arc<dyn Backend>,
     log: Arc<WalStats>,
@@ -55,16 +57,17 @@ pub(super) struct Gate<T> {
 }
 
 struct Flow<T> {
-    /// `None` if the store is read-only or being closed.
+    /// The queues to the store's threads. `None` if the store is read-only or being closed.
     queues: Option<Queues<T>>,
     in_flight_bytes: usize,
-    /// The share of the free space: see [`FREE_PART`].
+    /// Bytes of the disk's free space that the log and the batches in flight may each take: see
+    /// [`FREE_PART`].
     room_bytes: u64,
     spare_groups: Vec<Group>,
     /// The lsn of the last batch in the last checkpoint.
     durable: Lsn,
     steps_without_room: u32,
-    /// The damage that maintenance has met. It rests from then on, and writes go on.
+    /// The damage that maintenance has met. Maintenance is suspended from then on, and writes go on.
     maintenance_damage: Option<String>,
     /// The first error that stopped the store.
     stopped: Option<String>,

@@ -30,7 +30,7 @@ use crate::backend::successor;
 #[derive(Debug, Clone)]
 pub struct Keys {
     start: Vec<u8>,
-    /// Included only for [`KeyRange::One`].
+    /// The upper bound. It is inclusive only for [`KeyRange::One`].
     end: Bound<Vec<u8>>,
 }
 

@@ -38,9 +38,9 @@ pub(super) struct OpenStore<T: Send + 'static> {
     gate: Arc<Gate<T>>,
     log: Option<JoinHandle<Wal>>,
     threads: Vec<JoinHandle<()>>,
-    /// The scrub ends when the sender is dropped.
+    /// The scrub's statistics, and a sender that stops the scrub when it is dropped.
     scrub: Option<(Arc<ScrubStats>, Sender<()>)>,
-    /// The last field, because its lock must be released last.
+    /// The store's directory. The last field, because its lock must be released last.
     directory: Directory,
 }
 

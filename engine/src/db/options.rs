@@ -21,7 +21,8 @@ pub struct Options {
     /// The options of the log.
     pub wal: WalConfig,
     /// The number of logged bytes after which a checkpoint is made. On a small disk it comes sooner:
-    /// after a sixteenth of the free space. The next two limits shrink likewise.
+    /// after a sixteenth of the free space. `max_log_bytes` and `max_in_flight_bytes` shrink
+    /// likewise.
     pub checkpoint_log_bytes: u64,
     /// The length of the log above which writers wait for a checkpoint. Batches in flight may
     /// exceed it. On the disk, the log takes up to two segments more.

@@ -130,7 +130,7 @@ struct Replay<S: BatchStore> {
     store: S,
     /// The lsn of the last batch that the store had at the open, or 0.
     applied: Lsn,
-    /// Whether the log contains that batch.
+    /// Whether the log contains the last batch that the store had applied at the open.
     is_found: bool,
     /// The payloads of `batches`, concatenated.
     bytes: Vec<u8>,

@@ -15,10 +15,10 @@ use super::error::{DbError, Result};
 use super::unapplied::UnappliedKeys;
 use crate::wal::Lsn;
 
-/// A batch on a full disk gets so many attempts after maintenance has last freed something.
+/// Minimum number of attempts to apply a batch on a full disk, counted since maintenance last freed space.
 const LEAST_ATTEMPTS: u64 = 8;
-/// It gets one more for so many bytes of the store. Each attempt lets the garbage collection pass several times
-/// that, and a pass may free nothing before its end.
+/// Bytes of the store's file for which a batch on a full disk gets one extra attempt. Each attempt
+/// lets the garbage collection visit several times that, and a pass may free nothing before its end.
 const BYTES_PER_ATTEMPT: u64 = 1 << 20;
 
 pub(super) struct SecondPass<'s, S> {
@@ -27,7 +27,7 @@ pub(super) struct SecondPass<'s, S> {
     /// The lsn of the last batch that the first pass has applied.
     applied: Lsn,
     pub(super) replayed: u64,
-    /// Set once damage has ended the pass in a read-only store.
+    /// The keys that the rest of the log writes. Set once damage has ended the pass in a read-only store.
     pub(super) unapplied: Option<UnappliedKeys>,
     pub(super) result: Result<()>,
 }

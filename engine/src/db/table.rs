@@ -24,8 +24,9 @@ pub(super) const NAMED: TreeId = TreeId(7);
 /// The longest name. It keeps all keys of tables below the mark of compression in [`NAMED`].
 pub(super) const MAX_NAME_BYTES: u8 = 64;
 
-/// An iterator reads this many keys or bytes at a time.
+/// Maximum number of keys that an iterator reads at a time.
 pub(super) const CHUNK_KEYS: usize = 256;
+/// Bytes after which an iterator ends one read.
 pub(super) const CHUNK_BYTES: usize = 64 << 10;
 
 /// A key and its value.
@@ -167,8 +168,9 @@ pub struct Entries<S> {
     state: S,
     /// The keys between `front` and `back`, unless all are read.
     rest: Option<Span>,
-    /// Entries that were read ahead at each end, the outermost first.
+    /// Entries that were read ahead at the front, the lowest key first.
     front: VecDeque<OwnedEntry>,
+    /// Entries that were read ahead at the back, the highest key first.
     back: VecDeque<OwnedEntry>,
 }
 

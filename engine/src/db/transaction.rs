@@ -34,7 +34,7 @@ pub struct Transaction<'k> {
     batch: RefCell<Box<dyn Batch + 'k>>,
     /// The changes for the log, or the reason why they do not fit.
     record: RefCell<Result<WriteBatch>>,
-    /// The last field, because it must be released last.
+    /// The transaction's exclusive right to write. The last field, because it must be released last.
     _turn: Turn<'k>,
 }
 

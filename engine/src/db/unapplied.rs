@@ -30,7 +30,8 @@ struct Interval {
 /// The keys that the rest of the log writes, and the damage that keeps it from being applied.
 #[derive(Debug)]
 pub(super) struct UnappliedKeys {
-    /// Sorted and disjoint after [`UnappliedKeys::finish`].
+    /// The key ranges that the unapplied batches write. Sorted and disjoint after
+    /// [`UnappliedKeys::finish`].
     intervals: Vec<Interval>,
     path: PathBuf,
     page: u64,

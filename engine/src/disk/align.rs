@@ -38,7 +38,7 @@ pub fn is_aligned(buf: &[u8], offset: u64) -> bool {
 #[derive(Default)]
 pub struct AlignedBuf {
     blocks: Vec<Block>,
-    /// At most the bytes of `blocks`.
+    /// Bytes in use, at most the size of `blocks`.
     length: usize,
 }
 

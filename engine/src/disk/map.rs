@@ -18,8 +18,8 @@ use super::{align, sigbus};
 pub(super) struct Region {
     /// Whether the memory is shared with a file.
     is_file: bool,
-    /// Declared before `map` and so dropped first: the SIGBUS handler never names unmapped
-    /// addresses.
+    /// The registration with the SIGBUS handler. Declared before `map` and so dropped first: the
+    /// SIGBUS handler never names unmapped addresses.
     guard: Option<sigbus::Guard>,
     map: MmapRaw,
 }
@@ -216,7 +216,7 @@ impl Map {
         self.are_resident(offset, 1)
     }
 
-    /// Does the same for a range, of which only the first 32 pages count.
+    /// Returns whether all pages of a range are in memory. Checks only the first 32 pages.
     pub(crate) fn are_resident(&self, offset: usize, length: usize) -> bool {
         self.check(offset, length);
         if !self.region.is_file {

@@ -13,7 +13,7 @@ use std::io::{Cursor, Write};
 use std::os::fd::{AsRawFd, RawFd};
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicPtr, AtomicUsize, Ordering};
 
-/// The exit status after such an error.
+/// The exit status of the process after a SIGBUS on a mapped file.
 pub const EXIT_STATUS: i32 = 74; // EX_IOERR of sysexits.h
 
 const SLOTS: usize = 256;
@@ -25,8 +25,8 @@ struct MappedRange {
     length: AtomicUsize,
     /// The descriptor of the guard's file.
     file: AtomicI32,
-    /// A leaked `Box<String>`. It is never freed, because the handler may read it at any time.
-    /// There are few names.
+    /// The file's name, as a leaked `Box<String>`. It is never freed, because the handler may read it
+    /// at any time. There are few names.
     name: AtomicPtr<String>,
 }
 
@@ -138,7 +138,7 @@ extern "C" fn on_sigbus(
     unsafe { libc::_exit(EXIT_STATUS) }
 }
 
-/// The time between two attempts to store to a page.
+/// Retry interval, in milliseconds, of a store to a mapped page while the disk is full.
 const SPACE_RETRY_MS: libc::c_int = 100;
 
 /// Whether the byte at `offset` can be read, but not written for lack of space. Waits a moment
@@ -147,7 +147,7 @@ const SPACE_RETRY_MS: libc::c_int = 100;
 /// Writes the byte that is there, because only a write tells the reason. Nothing else stores to
 /// it meanwhile: each page has one writer, which is the thread that waits here.
 fn waited_for_space(file: RawFd, offset: usize, name: &str) -> bool {
-    /// Whether the line was printed since there was space.
+    /// Whether the full disk has been reported since a write last succeeded.
     static IS_FULL: AtomicBool = AtomicBool::new(false);
     let mut byte = 0u8;
     let at = offset as libc::off_t;

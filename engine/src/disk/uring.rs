@@ -114,7 +114,7 @@ impl Disk for UringDisk {
 struct UringFile {
     file: SystemFile,
     ring: Mutex<RingState>,
-    /// Shorter writes do not use the ring.
+    /// Minimum length of a write that uses the ring. Shorter ones use plain system calls.
     plain_bytes: usize,
 }
 
@@ -199,8 +199,9 @@ const BUFFERED: types::Fixed = types::Fixed(0);
 /// Index of the direct descriptor, if there is one.
 const DIRECT: types::Fixed = types::Fixed(1);
 
-/// `user_data` of the write and of the sync.
+/// The io_uring `user_data` of a write.
 const WRITE: u64 = 1;
+/// The io_uring `user_data` of a sync.
 const SYNC: u64 = 2;
 
 /// The failed action if the kernel did not take the submission.

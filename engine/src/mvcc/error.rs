@@ -31,9 +31,9 @@ pub enum MvccError {
         key.escape_ascii()
     )]
     Damaged {
-        /// The tree that holds it.
+        /// The tree that holds the damaged entry.
         tree: TreeId,
-        /// Its key in that tree.
+        /// The key of the damaged entry.
         key: Vec<u8>,
         /// The damage.
         what: &'static str,
@@ -44,9 +44,9 @@ pub enum MvccError {
          changed: use the version that wrote it, or a newer one"
     )]
     Format {
-        /// The data.
+        /// The kind of data that has the unknown format.
         what: &'static str,
-        /// Its format.
+        /// The format version that was found.
         found: u8,
     },
     /// An earlier process stopped while it loaded a snapshot.
@@ -71,7 +71,7 @@ pub enum MvccError {
     Import {
         /// The revision of the change.
         revision: i64,
-        /// Its key.
+        /// The key of the change.
         key: Vec<u8>,
         /// The problem.
         what: &'static str,

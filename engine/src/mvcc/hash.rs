@@ -14,14 +14,14 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::record::VersionRecord;
 
-/// Main, sub, create, version and lease, then the hash of the value.
+/// Length of the fixed fields in the input of a record's hash: main, sub, create, version and lease,
+/// then the hash of the value.
 const FIELDS_BYTES: usize = 8 + 4 + 8 + 8 + 8 + 16;
 /// Longest key that is hashed without an allocation.
 const SHORT_KEY_BYTES: usize = 256 - FIELDS_BYTES;
 
-/// Records with at least this many bytes of key and value store their hash. The limit
-/// must be below the size from which any engine stores a value apart from its key: see
-/// [`Peek`].
+/// Minimum bytes of key and value for a record to store its hash. The limit must be below the size
+/// from which any engine stores a value apart from its key: see [`Peek`].
 ///
 /// [`Peek`]: crate::backend::Peek
 const LONG_BYTES: usize = 1024;

@@ -55,7 +55,7 @@ pub(super) fn version_at<'r>(
     }
 }
 
-/// Does the same for a key that is not live.
+/// Returns the version that was the newest at `target`, for a key that is not live. It may be a tombstone.
 fn version_of_deleted<'r>(
     read: &'r dyn Read,
     key: &[u8],
@@ -171,7 +171,7 @@ pub(super) fn walk_latest_from(
     Ok(paused_at)
 }
 
-/// Most tombstones that are read at a time.
+/// Maximum number of tombstones that are read at a time.
 const DEAD_CHUNK: usize = 256;
 
 /// Calls `visit` for the keys of `range` after `after` that were live at the end of main

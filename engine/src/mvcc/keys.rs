@@ -5,7 +5,7 @@
 pub struct Revision {
     /// The number of the transaction.
     pub main: i64,
-    /// The number of the change in it, from 0.
+    /// The number of the change within its transaction, from 0.
     pub sub: u32,
 }
 
@@ -62,7 +62,7 @@ pub(super) const RESERVED: &[u8] = b"mvcc/";
 pub(super) const STATE: &[u8] = b"mvcc/state";
 /// Name of the progress of compaction in META. It differs between members.
 pub(super) const PRUNED: &[u8] = b"mvcc/pruned";
-/// Present while a snapshot is being loaded.
+/// Name of the marker in META that is present while a snapshot is being loaded.
 pub(super) const LOADING: &[u8] = b"mvcc/loading";
 /// Prefix of members' attributes, followed by the id in big-endian.
 pub(super) const MEMBER: &[u8] = b"member/";

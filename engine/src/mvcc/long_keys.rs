@@ -30,7 +30,7 @@ use crate::backend::{
 use crate::forward::forward;
 
 const TRIE: TreeId = TreeId(7);
-/// The first byte of the trie's keys. 0, 1 and 3 belong to pieces.
+/// The first byte of the keys of the trie that stores long keys. 0, 1 and 3 belong to pieces of deletions.
 const TAG: u8 = 2;
 const NODE_BYTES: usize = 9;
 const CHUNK_BYTES: usize = MAX_STORED_KEY_BYTES - NODE_BYTES - 1;
@@ -38,7 +38,7 @@ const CHUNK_BYTES: usize = MAX_STORED_KEY_BYTES - NODE_BYTES - 1;
 /// A snapshot or batch with long keys.
 struct LongKeys<S> {
     stored: S,
-    /// The highest number of a node, if there is a long key.
+    /// The highest number of a trie node, if there is a long key.
     last_node: Option<u64>,
 }
 

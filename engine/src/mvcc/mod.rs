@@ -110,5 +110,5 @@ pub const LOG: TreeId = TreeId(3);
 pub const LEASES: TreeId = TreeId(4);
 /// The keys of each lease.
 pub const LEASED: TreeId = TreeId(5);
-/// When revisions were written. It differs between members.
+/// The tree with the timestamps of revisions. It differs between members.
 pub const TIMES: TreeId = TreeId(6);

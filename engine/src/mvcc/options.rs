@@ -7,8 +7,9 @@ use super::keys::Revision;
 /// Limits that a node checks before it proposes a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Most compares, and most operations, that one run of a transaction may take, nested
-    /// transactions included (`--max-txn-ops`). Those side by side add up only their ranges.
+    /// Maximum number of compares, and of operations, in one run of a transaction, nested
+    /// transactions included (`--max-txn-ops`). Across sibling transactions, only those on key ranges
+    /// add up.
     pub max_txn_ops: usize,
 }
 
@@ -24,11 +25,13 @@ impl Default for Limits {
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CommandLimits {
-    /// See [`MAX_TXN_KEYS`].
+    /// Maximum number of keys that a transaction's compares may visit, and its ranges too. See
+    /// [`MAX_TXN_KEYS`].
     pub keys: usize,
-    /// See [`MAX_TXN_VALUE_BYTES`].
+    /// Maximum bytes of values that a transaction's compares may read, and its ranges too. See
+    /// [`MAX_TXN_VALUE_BYTES`].
     pub value_bytes: usize,
-    /// See [`MAX_REPLY_BYTES`].
+    /// Maximum bytes of keys and values in the reply to one write. See [`MAX_REPLY_BYTES`].
     pub reply_bytes: usize,
 }
 
@@ -47,11 +50,9 @@ impl Default for CommandLimits {
 pub struct BatchOptions {
     /// Collect the events of the batch for live watchers.
     pub collect_events: bool,
-    /// Above this many bytes the collected events are dropped, and watchers read them
-    /// from the store.
+    /// Maximum bytes of collected events. Above it they are dropped, and watchers read them from the store.
     pub max_event_bytes: usize,
-    /// A range inside a transaction stops when the reply has this many bytes of keys and
-    /// values, and sets `more`.
+    /// Bytes of keys and values in the reply at which a range inside a transaction stops and sets `more`.
     pub max_reply_bytes: usize,
     /// The time by this member's clock, in seconds since 1970. Without it, the time of the
     /// new revisions is not stored.
@@ -69,7 +70,7 @@ impl Default for BatchOptions {
     }
 }
 
-/// Most entries that one step of compaction removes.
+/// Maximum number of entries that one step of compaction removes.
 const MAX_STEP_ENTRIES: usize = 1 << 16;
 /// About the length of an entry of LOG with a short key and value.
 const SHORT_ENTRY_BYTES: usize = 64;
@@ -77,9 +78,9 @@ const SHORT_ENTRY_BYTES: usize = 64;
 /// How much history one step of compaction may read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CompactBudget {
-    /// Most entries.
+    /// Maximum number of entries that a step of compaction removes.
     pub entries: usize,
-    /// The step ends after this many bytes.
+    /// Bytes after which a step of compaction ends.
     pub bytes: usize,
 }
 
@@ -134,11 +135,11 @@ impl Default for CompactBudget {
 /// Limits of a replay of events. It may stop within a revision, and always makes progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EventLimits {
-    /// Most events.
+    /// Maximum number of events.
     pub events: usize,
-    /// Most bytes of keys and values.
+    /// Maximum bytes of keys and values.
     pub bytes: usize,
-    /// Most changes to read, matching or not.
+    /// Maximum number of changes to read, matching or not.
     pub scanned: usize,
 }
 
@@ -157,7 +158,7 @@ impl Default for EventLimits {
 pub struct EventsEnd {
     /// The revision to continue from. Every matching event before it was visited.
     pub next: Revision,
-    /// Whether this is past the newest revision of the view.
+    /// Whether the revision to continue from is past the newest revision of the view.
     pub done: bool,
     /// Number of events visited.
     pub events: usize,
@@ -167,9 +168,9 @@ pub struct EventsEnd {
 /// at least one entry, so the range comes to its end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RangeLimits {
-    /// Most keys or changes to read, in the answer or not.
+    /// Maximum number of keys or changes to read, in the answer or not.
     pub scanned: usize,
-    /// The step ends after this many bytes.
+    /// Bytes after which a step of a range read ends.
     pub bytes: usize,
 }
 

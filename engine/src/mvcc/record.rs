@@ -28,9 +28,11 @@ const HAS_LEASE: u8 = 2;
 const HAS_ANCHORS: u8 = 4;
 const HAS_HASH: u8 = 8;
 
-/// A level has an anchor 8 times as seldom as the level below: 2^3.
+/// Log2 of the fan-out of anchors, the skip pointers to older versions. Each level has an anchor 8
+/// times as seldom as the level below.
 const ANCHOR_BITS: u32 = 3;
-/// Levels of anchors. The highest one skips 8^10 versions.
+/// Maximum number of levels of anchors, the skip pointers to older versions. The highest one skips
+/// 8^10 versions.
 const MAX_ANCHORS: usize = 10;
 
 /// A version of a key.
@@ -38,9 +40,9 @@ const MAX_ANCHORS: usize = 10;
 pub(super) struct VersionRecord<'a> {
     /// False for a tombstone.
     pub(super) live: bool,
-    /// The change that wrote it.
+    /// The change that wrote this version.
     pub(super) modified: Revision,
-    /// Number of versions up to it, itself included.
+    /// Number of versions of the key up to and including this one.
     pub(super) depth: u64,
     /// Main revision of the put that created the key. 0 in a tombstone.
     pub(super) create: i64,
@@ -50,7 +52,7 @@ pub(super) struct VersionRecord<'a> {
     pub(super) lease: i64,
     /// The hash of the record, if it is stored.
     pub(super) hash: Option<u128>,
-    /// Encoded anchors.
+    /// The encoded skip pointers to older versions of the key.
     anchors: &'a [u8],
     /// The value. Empty in a tombstone.
     pub(super) value: &'a [u8],
@@ -165,7 +167,7 @@ impl<'a> VersionRecord<'a> {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct NewVersion<'a> {
     pub(super) modified: Revision,
-    /// `None` writes a tombstone.
+    /// The fields of a live version. `None` writes a tombstone.
     pub(super) live: Option<LiveFields<'a>>,
 }
 
@@ -280,7 +282,7 @@ pub(super) struct LogEntry<'a> {
     /// The bytes of all history up to the change: see [`super::usage`].
     pub(super) history: u64,
     pub(super) key: &'a [u8],
-    /// The encoded record that it replaced. Empty if there was none.
+    /// The encoded record that the change replaced. Empty if there was none.
     pub(super) undo: &'a [u8],
 }
 

@@ -77,7 +77,7 @@ pub(super) struct PreviousValues<'a> {
 }
 
 impl<'a> PreviousValues<'a> {
-    /// Returns those of `command` in this state.
+    /// Returns the ranges whose previous values `command` asks for in this state.
     pub(super) fn of(read: &dyn Read, state: &MvccState, command: &Command<'a>) -> Result<Self> {
         let mut previous = Self::default();
         match command {
@@ -150,7 +150,8 @@ pub fn reply_bytes(command: &Command<'_>, value_bytes: usize) -> usize {
 /// Returns the size of a key and its newest value in a reply.
 type KeyBytes<'k> = dyn Fn(&[u8]) -> usize + 'k;
 
-/// Does the same, but single keys count as they are stored in `read`.
+/// Returns the largest size of a reply to `command`. Single keys count as they are stored in `read`,
+/// and other values as `value_bytes`.
 pub(super) fn likely_bytes(read: &dyn Read, command: &Command<'_>, value_bytes: usize) -> usize {
     reply_bytes_by(command, value_bytes, &|key| {
         let ranges = vec![KeyRange::One(key)];

@@ -33,9 +33,9 @@ pub struct SpaceQuery<'a> {
 pub struct SpaceLine {
     /// The key, or the directory with the separator that ends it.
     pub name: Vec<u8>,
-    /// Whether it is a directory.
+    /// Whether the line describes a directory.
     pub is_directory: bool,
-    /// Number and size of its keys.
+    /// Number and size of the keys that the line covers.
     pub sums: LiveSums,
 }
 

@@ -31,11 +31,12 @@ pub(super) struct MvccState {
     /// History below this revision is removed. While [`super::compaction`] is at work it
     /// lies behind the compacted revision. It differs between members.
     pub(super) pruned: Revision,
-    /// It differs between members and is not part of the record.
+    /// The state for timestamping revisions. It differs between members and is not part of the stored
+    /// record.
     pub(super) dating: Dating,
     /// Whether there may be pieces of a [`super::deletion`]. It differs between members.
     pub(super) has_pieces: bool,
-    /// They are not part of the record.
+    /// The limits on the reads and the reply of one command. They are not part of the stored record.
     pub(super) limits: CommandLimits,
 }
 

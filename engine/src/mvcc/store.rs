@@ -30,29 +30,29 @@ use crate::backend::{Applied, Backend, Lookahead, Upkeep};
 /// The answer to a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CommandResponse {
-    /// To a put.
+    /// The response to a put.
     Put(PutResponse),
-    /// To a deletion.
+    /// The response to a deletion.
     DeleteRange(DeleteRangeResponse),
-    /// To a transaction.
+    /// The response to a transaction.
     Txn(TxnResponse),
-    /// To a compaction.
+    /// The response to a compaction.
     Compaction,
-    /// To a member that published its attributes.
+    /// The response to a member that published its attributes.
     MemberAttributes,
-    /// To the creation of a lease.
+    /// The response to the creation of a lease.
     LeaseGrant(LeaseGrantResponse),
-    /// To the end of leases.
+    /// The response to the end of leases.
     LeaseEnd {
         /// Whether keys are left, because there are too many for one command. The command has
         /// to be repeated.
         more: bool,
     },
-    /// To a request about alarms. The layer above keeps the alarms.
+    /// The response to a request about alarms. The layer above keeps the alarms.
     Alarm(AlarmResponse),
-    /// To a new quota. The layer above keeps the quota.
+    /// The response to a new quota. The layer above keeps the quota.
     Quota,
-    /// To a change of users or roles. The layer above keeps them.
+    /// The response to a change of users or roles. The layer above keeps them.
     Auth,
 }
 
@@ -313,7 +313,8 @@ impl Store {
 pub struct WriteTxn<'s> {
     pub(super) writer: BatchWriter<'s>,
     published: &'s mut MvccState,
-    /// Gets the survey back if the batch is published.
+    /// The store's slot for the survey of large deletions. It gets the survey back only if the batch
+    /// is published.
     survey: &'s mut Survey,
     backend: &'s dyn Backend,
     newest: &'s ArcSwap<View>,
@@ -321,8 +322,9 @@ pub struct WriteTxn<'s> {
     needed: i64,
     removed: &'s mut u64,
     is_unpublished: &'s mut bool,
-    /// The time of the revisions after `dated`, and whether it is the leader's.
+    /// The timestamp for the revisions after `dated`, in seconds since 1970.
     time: Option<i64>,
+    /// Whether the timestamp comes from the leader's clock.
     is_leaders_time: bool,
     dated: i64,
     max_reply_bytes: usize,

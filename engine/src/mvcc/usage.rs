@@ -30,9 +30,9 @@ const LEASE_ID_BYTES: usize = 8;
 /// The counters of a store. They are equal on all members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Usage {
-    /// Live keys and leases.
+    /// Bytes of live keys and leases.
     pub(super) live: u64,
-    /// All history since the first revision.
+    /// Bytes of all history since the first revision.
     pub(super) history: u64,
     /// The part of `history` that is compacted.
     pub(super) compacted: u64,

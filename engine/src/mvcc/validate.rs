@@ -164,9 +164,11 @@ fn check_op_counts(txn: &TxnRequest<'_>, most: usize) -> Result<()> {
 /// The most compares and the most operations that a transaction runs.
 #[derive(Default, Clone, Copy)]
 struct Work {
-    /// Those of the transaction and of one chain of nested ones, as etcd counts.
+    /// Numbers of compares and of operations in the transaction and one chain of nested ones, as etcd
+    /// counts.
     on_one_path: [usize; 2],
-    /// Those with a range of keys, at any place. Nesting must not multiply scans of the store.
+    /// Numbers of compares and of operations on key ranges, at any depth. Nesting must not multiply
+    /// scans of the store.
     over_ranges: [usize; 2],
 }
 

@@ -22,7 +22,7 @@ use super::state::MvccState;
 use super::{LATEST, META, long_keys, txn};
 use crate::backend::{Applied, Direction, Read, Snapshot};
 
-/// Counting a long key takes about as long as reading so many others.
+/// Approximate cost of counting one long key, in reads of ordinary keys.
 const LONG_KEY_COST: usize = 10;
 
 /// Number and size of live keys.
@@ -356,8 +356,9 @@ impl View {
         txn::read(self.read(), &self.state, request, false)
     }
 
-    /// Does the same for a member of a cluster. As in etcd, a range at a negative revision counts as
-    /// compacted, except at -1 before the first compaction. A reply that would be cut is refused.
+    /// Answers a transaction without writes for a member of a cluster. As in etcd, a range at a
+    /// negative revision counts as compacted, except at -1 before the first compaction. A reply that
+    /// would be cut is refused.
     ///
     /// # Errors
     /// Those of [`View::read_txn`].

@@ -109,7 +109,7 @@ fn new_fields<'a>(
 pub(super) struct Special {
     /// The action that `/v2` reports.
     pub(super) action: Action,
-    /// Its create revision and version.
+    /// The create revision and version to give the key, instead of the computed ones.
     pub(super) life: Option<(i64, i64)>,
 }
 
@@ -127,11 +127,12 @@ pub(super) struct BatchWriter<'b> {
     pub(super) added: CompactBudget,
     /// Leases that the batch has created or ended.
     pub(super) leases: Vec<LeaseChange>,
-    /// Most bytes that may be in use after a write that adds some.
+    /// The quota: maximum bytes in use after a write that adds data.
     pub(super) max_bytes: u64,
-    /// Decides which rules hold.
+    /// The cluster version, which selects the rules for commands.
     pub(super) version: ClusterVersion,
-    /// See [`View::read_txn_as_etcd`](super::View::read_txn_as_etcd). An embedded store keeps the older
+    /// Whether ranges in transactions follow etcd's rules. See
+    /// [`View::read_txn_as_etcd`](super::View::read_txn_as_etcd). An embedded store keeps the older
     /// rule, because its log has no version.
     pub(super) as_etcd: bool,
     /// Bytes of the keys and values that the batch has put.

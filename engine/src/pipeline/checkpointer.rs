@@ -10,18 +10,18 @@ use crate::backend::{Backend, CheckpointPace, CheckpointReason};
 use crate::tuning::{ENGINE_CHECKPOINT_INTERVAL, ENTRIES_CHECKPOINT_INTERVAL};
 use crate::wal::Lsn;
 
-/// A restart point is due after this part of [`CheckpointPolicy::log_bytes`].
+/// A restart point is due after the log has grown by [`CheckpointPolicy::log_bytes`] divided by this.
 const RESTART_POINT_PART: u64 = 8;
 
 /// The limits since the last checkpoint. When one is reached, the next checkpoint is due,
 /// unless nothing was applied.
 #[derive(Debug, Clone, Copy)]
 pub struct CheckpointPolicy {
-    /// Bytes logged.
+    /// Threshold for the bytes logged since the last checkpoint.
     pub log_bytes: u64,
-    /// Entries applied.
+    /// Threshold for the entries applied since the last checkpoint.
     pub entries: u64,
-    /// Time passed.
+    /// Threshold for the time since the last checkpoint.
     pub interval: Duration,
 }
 

@@ -4,19 +4,19 @@ use std::time::{Duration, Instant};
 
 use crossbeam::channel::{Receiver, Select};
 
-/// The limit for a task that has no work until a message arrives.
+/// The sleep timeout for a task that has no work until a message arrives.
 pub const NO_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
 /// When a task wants its next turn.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Next {
-    /// At once, because there is more work.
+    /// Run again at once, because there is more work.
     Now,
-    /// After a pause as long as this turn took, because the remaining work is not urgent.
+    /// Run again after a pause as long as this turn took, because the remaining work is not urgent.
     Yield,
-    /// When a message arrives, or after this time at the latest.
+    /// Run again when a message arrives, or after this time at the latest.
     Within(Duration),
-    /// Never, because no message can arrive any more.
+    /// End the task, because no message can arrive any more.
     End,
 }
 

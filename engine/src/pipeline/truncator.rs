@@ -15,7 +15,8 @@ use crate::tuning::{
 /// Decides how much a step truncates, and when the next one follows.
 #[derive(Debug, Default)]
 pub struct Truncator {
-    /// The position at the last step and its bytes, while there is something to truncate.
+    /// The log position at the last step and that step's size in bytes, while there is something to
+    /// truncate.
     last: Option<(Position, u64)>,
 }
 

@@ -44,7 +44,7 @@ pub trait StoreOwner {
     /// Those of [`Backend::checkpoint`], and the log's.
     fn checkpoint(&self) -> Result<u64, Self::Error>;
 
-    /// Returns up to so many bytes of files that are not needed. Returns whether there were any.
+    /// Frees up to the given number of bytes of files that are not needed. Returns whether there were any.
     fn remove_step(&self, _bytes: u64) -> bool {
         false
     }

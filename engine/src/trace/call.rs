@@ -8,7 +8,7 @@ use crate::varint;
 /// The `from` of a read in the open batch. Snapshots have higher numbers.
 pub const BATCH: u64 = 0;
 
-/// No value of a valid trace is longer.
+/// Maximum length of a value in a valid trace.
 pub const MAX_VALUE_BYTES: usize = 256 << 20;
 
 /// A call of the engine. A `length` is that of a value.
@@ -21,7 +21,7 @@ pub enum Call<'t> {
         key: &'t [u8],
         length: usize,
     },
-    /// The following calls came so many microseconds after the start.
+    /// The timestamp of the following calls, in microseconds since the start.
     Time(u64),
     /// Takes a snapshot, and gives it a number.
     Snapshot(u64),

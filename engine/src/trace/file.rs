@@ -9,12 +9,12 @@ use thiserror::Error;
 
 use super::call::{BATCH, Call};
 
-/// The calls of a trace have at most so many bytes, before their compression.
+/// Maximum bytes of the calls in a trace, before compression.
 pub const MAX_TRACE_BYTES: usize = 4000 << 20;
 
 const MAGIC: &[u8; 8] = b"VARVETRC";
 const VERSION: u32 = 1;
-/// The most bytes of calls in a block.
+/// Maximum bytes of calls in a block.
 const BLOCK_BYTES: usize = 256 << 10;
 
 /// The reason why a file is no whole trace.

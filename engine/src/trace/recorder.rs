@@ -19,11 +19,11 @@ use crate::tuning::TRACE_SLACK_BYTES;
 /// The settings of a trace.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TraceOptions {
-    /// Its file, which must be missing or empty.
+    /// The trace's file, which must be missing or empty.
     pub path: PathBuf,
-    /// It ends when it takes so much memory. The entries at its start may take half of that.
+    /// Memory limit in bytes at which the trace ends. The entries at its start may take half of that.
     pub max_bytes: usize,
-    /// Whether its keys keep only their lengths, their order and their common prefixes.
+    /// Whether the recorded keys keep only their lengths, their order and their common prefixes.
     pub hides_keys: bool,
 }
 

@@ -12,7 +12,7 @@ use crate::tuning::TRACE_TIME_STEP;
 pub(super) struct Tape {
     is_on: AtomicBool,
     started: Instant,
-    /// The bytes that the calls may have.
+    /// Maximum bytes of recorded calls.
     limit: usize,
     state: Mutex<TapeState>,
     ended: Condvar,

@@ -29,7 +29,7 @@ pub enum WalError {
     TooLarge {
         /// `record` or `group`.
         what: &'static str,
-        /// Its length.
+        /// Length of the record or group in bytes.
         length: usize,
         /// The limit.
         limit: usize,
@@ -61,7 +61,7 @@ pub enum WalError {
     /// Recovery cannot open this log.
     #[error("log: {}: {message}", path.display())]
     Unrecoverable {
-        /// Which case.
+        /// The recovery case that describes the problem.
         case: Case,
         /// The file of the segment, or the directory.
         path: PathBuf,

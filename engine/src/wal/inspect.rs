@@ -20,7 +20,7 @@ pub use super::segment::SegmentHeader;
 pub struct SegmentView {
     /// The file.
     pub path: PathBuf,
-    /// The number in its name.
+    /// The segment number in the file's name.
     pub number: u64,
     /// The size of the file.
     pub file_bytes: u64,
@@ -48,9 +48,9 @@ pub enum Item<'i> {
     Stop {
         /// The position of the first bad record.
         lsn: Lsn,
-        /// Its offset in the segment's file.
+        /// The offset of the first bad record in the segment's file.
         offset: u64,
-        /// The flaw of that record.
+        /// The flaw of the first bad record.
         flaw: Flaw,
     },
 }
@@ -168,7 +168,8 @@ pub fn check(
     Ok(recovery::recover(disk, dir, identity, 0, visit)?.recovered)
 }
 
-/// Does the same, and returns a reader of the log.
+/// Recovers the log in `dir` as opening it would, and returns a reader of it. Use a disk that ignores
+/// writes.
 ///
 /// # Errors
 ///

@@ -24,8 +24,8 @@ use crate::activity::Activity;
 use crate::disk::{AlignedBuf, BLOCK_BYTES, Disk, DiskError};
 use crate::mutations::{Mutation, is_on};
 
-/// If the next segment cannot be prepared, and less than this part of the current one is left,
-/// the log reports that it is low on space.
+/// The log reports low space if the next segment cannot be prepared, and the current one has less
+/// left than the segment size divided by this.
 const RESERVED_PART: u64 = 4;
 
 /// The position of a committed group.
@@ -57,7 +57,7 @@ pub struct Wal {
     poison: Option<String>,
     /// Whether the last write found no space, although the segment had room for it.
     is_full: bool,
-    /// For marks and seals.
+    /// A reusable buffer for the log's own records: marks and seals.
     own: Group,
     zeroing: Zeroing,
 }

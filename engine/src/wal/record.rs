@@ -72,13 +72,13 @@ pub struct Header {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Flaw {
-    /// They are all zero.
+    /// The bytes are all zero.
     Empty,
-    /// They end before the record does.
+    /// The bytes end before the record does.
     Short,
     /// The header has impossible values.
     Header,
-    /// They are a record of another position.
+    /// The bytes are a record with another lsn than expected.
     Position,
     /// The checksum is wrong.
     Checksum,
@@ -205,11 +205,11 @@ pub enum GroupScan {
 /// An intact group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WholeGroup {
-    /// Its size without padding.
+    /// The group's size in bytes, without padding.
     pub bytes: usize,
-    /// The kind of its last record.
+    /// The kind of the group's last record.
     pub last_kind: u8,
-    /// The checksum of its last record, which the next group repeats.
+    /// The checksum of the group's last record, which the next group repeats.
     pub last_crc: u32,
 }
 
@@ -218,9 +218,9 @@ pub struct WholeGroup {
 pub struct BadGroup {
     /// The offset of the first bad record.
     pub offset: usize,
-    /// The flaw of that record.
+    /// The flaw of the first bad record.
     pub flaw: Flaw,
-    /// The number of intact records before it.
+    /// The number of intact records before the first bad one.
     pub whole: usize,
 }
 

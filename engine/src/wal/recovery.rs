@@ -42,7 +42,7 @@ use crate::tuning::LOG_UNSEALED_SEARCH_BYTES;
 /// The result of opening a log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Recovered {
-    /// How the log ended: one of the first five cases.
+    /// How the log ended: `New`, `CleanEnd`, `StaleRecords`, `TornTail` or `TornGroup`.
     pub case: Case,
     /// Whether a prepared next segment was found ([`Case::HalfPreparedSegment`]). This is
     /// usual.
@@ -62,7 +62,7 @@ pub struct Recovered {
 /// A recovered log, ready for writing.
 pub(super) struct RecoveredLog {
     pub(super) recovered: Recovered,
-    /// In order. Empty if there is no log yet.
+    /// The log's segments, in order. Empty if there is no log yet.
     pub(super) segments: Vec<Arc<Segment>>,
     pub(super) spares: Vec<PathBuf>,
     pub(super) prev_crc: u32,

@@ -13,7 +13,8 @@ type Result<T> = std::result::Result<T, DiskError>;
 /// Bytes read at a time. Opening a log reads whole segments, which are usually not in the page
 /// cache, and large reads are faster.
 const WINDOW_BYTES: usize = 4 << 20;
-/// The same for a short search, and for the scrub, which runs beside other work.
+/// Bytes of a log segment read at a time for a short search, and for the scrub, which runs beside
+/// other work.
 const SHORT_WINDOW_BYTES: usize = 256 << 10;
 
 /// A part of a segment in memory.

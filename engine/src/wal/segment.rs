@@ -45,7 +45,7 @@ pub struct SegmentHeader {
     pub version: u32,
     /// The number of the segment, as in its name.
     pub number: u64,
-    /// The position of its first record.
+    /// The position of the segment's first record.
     pub base_lsn: Lsn,
     /// The owner of the log.
     pub identity: Identity,

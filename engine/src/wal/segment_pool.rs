@@ -36,7 +36,7 @@ use crate::tuning::{
 
 /// The size of the first segment of a growing log.
 pub(super) const LEAST_SEGMENT_BYTES: u64 = 64 << 10;
-/// A segment of a growing log takes at most this part of the disk's free space.
+/// A segment of a growing log takes at most the disk's free space divided by this.
 const FREE_PART: u64 = 64;
 
 /// Creates, reuses and removes segment files.
@@ -217,7 +217,7 @@ pub(super) struct SegmentPool {
     retry_at: Lsn,
     stats: Arc<WalStats>,
     config: WalConfig,
-    /// `None` if the thread has it.
+    /// The manager of the segment files. `None` if the background thread owns it.
     files: Option<SegmentFiles>,
     thread: Option<(Sender<PoolJob>, JoinHandle<SegmentFiles>)>,
 }

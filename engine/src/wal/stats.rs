@@ -4,7 +4,7 @@ use std::sync::atomic::AtomicU64;
 
 use crate::buckets::Buckets;
 
-/// Bucket `i` counts values below `2^i`, and the last one all others.
+/// Number of buckets in a histogram. Bucket `i` counts values below `2^i`, and the last one all others.
 const BUCKETS: usize = 32;
 
 /// Counts values in buckets of powers of two.

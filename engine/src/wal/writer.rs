@@ -91,7 +91,7 @@ pub struct LogWriter<T = u64> {
     complete: Complete<T>,
     /// Groups that were taken off the queue, but not written yet.
     waiting: VecDeque<(T, Group)>,
-    /// Several groups as one.
+    /// The buffer in which several groups are merged for one commit.
     merged: Group,
     /// The groups in `merged`, with their offsets.
     parts: Vec<(T, Group, u64)>,

@@ -15,11 +15,11 @@ byte_enums! {
 
     /// The action of an alarm request.
     AlarmAction {
-        /// List them.
+        /// List alarms.
         Get = 0,
-        /// Raise one.
+        /// Raise an alarm.
         Activate = 1,
-        /// End them.
+        /// End alarms.
         Deactivate = 2,
     }
 }
@@ -39,7 +39,7 @@ messages! {
     Alarm: Copy, PartialOrd, Ord, Hash {
         /// The member, or 0 if it is unknown which member has the problem.
         member_id: u64,
-        /// The kind of its problem.
+        /// The kind of the member's problem.
         kind: AlarmKind,
     }
 

@@ -14,7 +14,7 @@ byte_enums! {
         Read = 0,
         /// Writing keys.
         Write = 1,
-        /// Both.
+        /// Reading and writing keys.
         ReadWrite = 2,
     }
 }
@@ -53,14 +53,14 @@ pub enum AuthChange {
     Disable,
     /// Adds a user.
     AddUser {
-        /// Its name.
+        /// The user's name.
         name: String,
-        /// Its password. Without one, only a certificate proves who the user is.
+        /// The user's password. Without one, only a certificate proves who the user is.
         password: String,
     },
     /// Removes a user.
     DeleteUser {
-        /// Its name.
+        /// The user's name.
         name: String,
     },
     /// Changes a user's password. Ends all its sessions.
@@ -86,12 +86,12 @@ pub enum AuthChange {
     },
     /// Adds a role without permissions.
     AddRole {
-        /// Its name.
+        /// The role's name.
         name: String,
     },
     /// Removes a role, also from all users.
     DeleteRole {
-        /// Its name.
+        /// The role's name.
         name: String,
     },
     /// Adds a permission to a role, or changes the access to exactly this range.

@@ -48,7 +48,7 @@ impl ClusterVersion {
         role.strip_prefix(HOLD)?.parse().ok().map(Self)
     }
 
-    /// Appends it to the version of a program, as in `0.1.0+cluster.3`.
+    /// Appends the cluster version to the version of a program, as in `0.1.0+cluster.3`.
     pub fn tag(self, program: &str) -> String {
         format!("{program}{TAG}{self}")
     }

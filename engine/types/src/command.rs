@@ -41,7 +41,7 @@ messages! {
     MemberAttributes: Default {
         /// The member.
         member_id: u64,
-        /// Its name.
+        /// The member's name.
         name: String,
         /// The URLs for clients.
         client_urls: Vec<String>,
@@ -49,7 +49,7 @@ messages! {
 
     /// The limit for the bytes in use. Members decide by it in the log, so all have the same one.
     Quota: Copy {
-        /// The leader that set it. The alarm NOSPACE names this member.
+        /// The leader that set the quota. The alarm NOSPACE names this member.
         member_id: u64,
         /// The limit, or 0 for none. [`Quota::GIVES_WAY`] may be added to a limit.
         bytes: u64,

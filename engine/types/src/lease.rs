@@ -8,17 +8,17 @@ pub const MAX_LEASE_TTL: i64 = 9_000_000_000;
 messages! {
     /// Creates a lease.
     LeaseGrantRequest: Copy, Default {
-        /// Its id. A client may send 0, and the node then chooses one.
+        /// The lease's id. A client may send 0, and the node then chooses one.
         id: i64,
-        /// Seconds that it lives without being renewed.
+        /// The lease's time to live without a renewal, in seconds.
         ttl: i64,
     }
 
     /// The lease that was created.
     LeaseGrantResponse: Copy, Default {
-        /// Its id.
+        /// The lease's id.
         id: i64,
-        /// Seconds that it lives without being renewed. May be more than requested.
+        /// The lease's time to live without a renewal, in seconds. May be more than requested.
         ttl: i64,
     }
 
@@ -30,8 +30,8 @@ messages! {
 
     /// Only in the log: the leader ends leases that were not renewed in time.
     LeaseExpireRequest: Default {
-        /// The term of the leader that decided it. In an entry of another term the command has
-        /// no effect.
+        /// The term of the leader that found the leases expired. In an entry of another term the
+        /// command has no effect.
         term: u64,
         /// The leases.
         ids: Vec<i64>,

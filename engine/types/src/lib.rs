@@ -61,17 +61,16 @@ pub const MAX_STORED_KEY_BYTES: usize = MAX_KEY_BYTES + 8;
 /// Default of `--max-request-bytes`: the longest request that a node accepts, in bytes
 /// (1.5 MiB).
 pub const DEFAULT_MAX_REQUEST_BYTES: usize = 1_572_864;
-/// Most bytes of keys and values in the reply to one write (64 MiB). Members refuse a
-/// write with larger previous values. They must all decide alike, so this is not a
-/// setting, and changing it requires a new version of the log.
+/// Maximum bytes of keys and values in the reply to one write (64 MiB). Members refuse a write with
+/// larger previous values. They must all decide alike, so this is not a setting, and changing it
+/// requires a new version of the log.
 pub const MAX_REPLY_BYTES: usize = 64 << 20;
-/// Most keys that the compares of one transaction may visit, and its ranges too. If compares
-/// need more, the transaction is refused. Members must all decide alike, so this is not a
-/// setting, and changing it requires a new version of the log. If ranges need more, they end
-/// early and set `more`. The count of such a range is only a lower bound if it reads an old
-/// revision.
+/// Maximum number of keys that the compares of one transaction may visit, and its ranges too. If
+/// compares need more, the transaction is refused. Members must all decide alike, so this is not a
+/// setting, and changing it requires a new version of the log. If ranges need more, they end early
+/// and set `more`. The count of such a range is only a lower bound if it reads an old revision.
 pub const MAX_TXN_KEYS: usize = 1_000_000;
-/// Most bytes of values that they may read (256 MiB).
+/// Maximum bytes of values that the compares of one transaction may read, and its ranges too (256 MiB).
 pub const MAX_TXN_VALUE_BYTES: usize = 256 << 20;
 /// Default of `--max-txn-ops`.
 pub const DEFAULT_MAX_TXN_OPS: usize = 128;

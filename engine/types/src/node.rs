@@ -12,19 +12,19 @@ byte_enums! {
     /// Why a key changed, as the events of `/v2` report it.
     #[derive(Default)]
     Action {
-        /// It was set or deleted.
+        /// The key was set or deleted.
         #[default]
         Plain = 0,
-        /// It was created, and must not have existed.
+        /// The key was created, and must not have existed.
         Create = 1,
-        /// It was updated, and must have existed.
+        /// The key was updated, and must have existed.
         Update = 2,
-        /// It was written or deleted after a comparison.
+        /// The key was written or deleted after a comparison.
         Compare = 3,
-        /// Its lease has ended.
+        /// The key's lease has ended.
         Expire = 4,
-        /// Not reported: it changed together with the node that the request named, or only its time
-        /// to live changed.
+        /// Not reported: the key changed together with the node that the request named, or only its
+        /// time to live changed.
         Silent = 5,
     }
 }

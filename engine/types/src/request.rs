@@ -63,7 +63,7 @@ messages! {
         sort_order: SortOrder,
         /// The field to sort by.
         sort_target: SortTarget,
-        /// Most keys to return. 0 is no limit.
+        /// Maximum number of keys to return. 0 is no limit.
         limit: i64,
         /// The revision to read. 0 or less is the newest.
         revision: i64,
@@ -115,7 +115,7 @@ impl<'a> RangeRequest<'a> {
 pub struct PutRequest<'a> {
     /// The key.
     pub key: &'a [u8],
-    /// Its new value.
+    /// The key's new value.
     pub value: &'a [u8],
     /// The lease to attach. 0 attaches none, and detaches the current one.
     pub lease: i64,
@@ -125,7 +125,7 @@ pub struct PutRequest<'a> {
     pub ignore_value: bool,
     /// Keep the current lease.
     pub ignore_lease: bool,
-    /// What the `/v2` API adds.
+    /// The additional options of a put through the `/v2` API.
     pub node: NodePut,
 }
 
@@ -228,13 +228,13 @@ impl<'a> DeleteRangeRequest<'a> {
 pub enum CompareTarget<'a> {
     /// The key's version.
     Version(i64),
-    /// Its create revision.
+    /// The key's create revision.
     Create(i64),
-    /// Its mod revision.
+    /// The key's mod revision.
     Mod(i64),
-    /// Its value.
+    /// The key's value.
     Value(&'a [u8]),
-    /// Its lease.
+    /// The key's lease.
     Lease(i64),
 }
 
@@ -296,7 +296,7 @@ pub struct TxnRequest<'a> {
     pub compare: Vec<Compare<'a>>,
     /// Operations to run if all conditions hold.
     pub success: Vec<RequestOp<'a>>,
-    /// Operations to run otherwise.
+    /// Operations to run if any condition fails.
     pub failure: Vec<RequestOp<'a>>,
 }
 

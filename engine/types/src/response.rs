@@ -8,11 +8,11 @@ use crate::fields::{byte_enums, message, messages, nested};
 pub struct KeyValue {
     /// The key.
     pub key: Vec<u8>,
-    /// Revision of the put that created it.
+    /// Revision of the put that created the key.
     pub create_revision: i64,
-    /// Revision of its last change.
+    /// Revision of the key's last change.
     pub mod_revision: i64,
-    /// Number of puts since it was created. 0 for a deleted key.
+    /// Number of puts since the key was created. 0 for a deleted key.
     pub version: i64,
     /// The value.
     pub value: Vec<u8>,
@@ -85,13 +85,13 @@ messages! {
 /// The answer to one operation of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ResponseOp {
-    /// To a range.
+    /// The response to a range.
     Range(RangeResponse),
-    /// To a put.
+    /// The response to a put.
     Put(PutResponse),
-    /// To a deletion.
+    /// The response to a deletion.
     DeleteRange(DeleteRangeResponse),
-    /// To a nested transaction.
+    /// The response to a nested transaction.
     Txn(TxnResponse),
 }
 
@@ -153,9 +153,9 @@ nested!(TxnResponse, 1 + 4);
 byte_enums! {
     /// The kind of an event.
     EventKind {
-        /// It was written.
+        /// The key was written.
         Put = 0,
-        /// It was deleted.
+        /// The key was deleted.
         Delete = 1,
     }
 }

@@ -7,11 +7,11 @@ use crate::{Action, Event, EventKind, KeyValue};
 messages! {
     /// A [`KeyValue`] whose bytes are borrowed.
     KeyValueRef<'a>: Copy, Default {
-        /// Revision of the put that created it.
+        /// Revision of the put that created the key.
         create_revision: i64,
-        /// Revision of its last change.
+        /// Revision of the key's last change.
         mod_revision: i64,
-        /// Number of puts since it was created. 0 for a deleted key.
+        /// Number of puts since the key was created. 0 for a deleted key.
         version: i64,
         /// The attached lease, or 0.
         lease: i64,

@@ -139,7 +139,7 @@ struct OpenDatabase<D> {
 
 /// A published state.
 struct State<D: Database> {
-    /// Declared before `store`, so that it is dropped before the database closes.
+    /// The database's read view. Declared before `store`, so that it is dropped before the database closes.
     view: D::View,
     applied: Applied,
     store: Arc<OpenDatabase<D>>,

@@ -18,7 +18,7 @@ pub type Changes = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
 /// An engine that takes all changes of a batch at once.
 pub(in crate::backend) trait Commit {
-    /// The longest tagged key.
+    /// Maximum length in bytes of a key, including the tag that names its tree.
     const MAX_TAGGED_KEY: usize;
 
     /// Makes the changes visible to new snapshots.

@@ -37,9 +37,9 @@ const CRC_BYTES: usize = 4;
 /// The content of `CHECKPOINT`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(in crate::backend) struct Checkpoint {
-    /// Its log position.
+    /// The log position that the checkpoint covers.
     pub(in crate::backend) applied: Applied,
-    /// Length of the engine's data file at that time. 0 if it has several files.
+    /// Length of the engine's data file at the checkpoint. 0 if the engine has several files.
     pub(in crate::backend) data_bytes: u64,
     /// Data that the engine needs to return to the checkpoint.
     pub(in crate::backend) payload: Vec<u8>,

@@ -15,7 +15,7 @@ use crate::backend::{Applied, BackendError, Bounds, MAX_TREES, Result, TreeId, i
 /// The key of the stored [`Applied`], encoded by [`encode_applied`].
 pub(in crate::backend) const APPLIED: &[u8] = &[0];
 
-/// Bytes that the tag adds to a key.
+/// Length of the tag: the key prefix that names the tree.
 pub(in crate::backend) const TAG_BYTES: usize = 1;
 
 /// Tagged keys up to this length are on the stack.

@@ -16,10 +16,11 @@ use super::{Model, Random, compare_all, history, no_sync};
 use crate::backend::adapter::store_dir::NEW_CHECKPOINT;
 use crate::backend::{self, Backend, BackendError};
 
-/// The variables with the child's job: the engine's name, the store's path, and either the log
-/// index that must have survived or [`FAIL_SYNCS`].
+/// The environment variable that tells the child process the engine's name.
 const ENGINE: &str = "VARVE_CONFORMANCE_ENGINE";
+/// The environment variable that tells the child process the store's path.
 const STORE: &str = "VARVE_CONFORMANCE_STORE";
+/// The environment variable with the child's job: the log index that must have survived, or [`FAIL_SYNCS`].
 const JOB: &str = "VARVE_CONFORMANCE_JOB";
 const FAIL_SYNCS: &str = "fail syncs";
 

@@ -38,10 +38,10 @@ pub enum KeyShape {
     Path,
     /// Up to the engine's limit, with long shared prefixes.
     Long {
-        /// The limit.
+        /// Maximum key length in bytes.
         max: usize,
     },
-    /// A mix of these.
+    /// A mix of short, path-like and long keys.
     Mixed {
         /// The limit of long keys.
         max: usize,

@@ -14,7 +14,7 @@ pub(super) type Entries = Vec<(Vec<u8>, Vec<u8>)>;
 pub struct Model {
     /// The trees.
     pub trees: [BTreeMap<Vec<u8>, Vec<u8>>; MAX_TREES],
-    /// The last log entry whose effect it includes.
+    /// The last log entry applied to the model.
     pub applied: Applied,
 }
 

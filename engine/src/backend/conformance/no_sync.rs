@@ -18,8 +18,8 @@ const CALLS: [libc::c_long; 7] = [
     libc::SYS_io_uring_enter,
 ];
 
-/// Makes these calls, and the opening of files with `O_DSYNC`, fail with `EIO` on all threads. It
-/// lasts until the process ends.
+/// Makes the system calls that sync data, and the opening of files with `O_DSYNC`, fail with `EIO` on
+/// all threads. It lasts until the process ends.
 pub(super) fn fail_all() -> io::Result<()> {
     // A jump skips `jf` steps unless its condition holds.
     let step = |code: u32, k: u32, jf: u8| libc::sock_filter {

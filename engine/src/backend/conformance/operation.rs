@@ -40,11 +40,11 @@ pub enum Operation {
         key: Vec<u8>,
         /// The value.
         value: Vec<u8>,
-        /// The tree of the other key.
+        /// The tree that receives the old value.
         keep_tree: u8,
-        /// The other key.
+        /// The key that receives the old value.
         keep_key: Vec<u8>,
-        /// Bytes in front of the old value there.
+        /// Bytes to store in front of the old value.
         head: Vec<u8>,
     },
     /// Removes a key.
@@ -78,7 +78,7 @@ pub enum Operation {
         range: Range,
         /// The order.
         direction: Direction,
-        /// Stops after this many entries.
+        /// Maximum number of entries to read.
         limit: usize,
     },
     /// Sums over a range.
@@ -98,7 +98,7 @@ pub enum Operation {
     Keep,
     /// Compares a held snapshot with the model of its time and drops it.
     Release {
-        /// Its index among the held ones.
+        /// Index of the snapshot among the held ones.
         which: usize,
     },
     /// Drops the open batch, closes the store and opens it again.
@@ -125,6 +125,6 @@ pub type Opener<'o> = dyn FnMut() -> Result<Arc<dyn Backend>> + 'o;
 pub struct Traits {
     /// Whether a reopened store has the state of the last checkpoint, or a newer one.
     pub durable: bool,
-    /// The longest key that it takes. `usize::MAX` if there is no limit.
+    /// The longest key that the engine accepts. `usize::MAX` if there is no limit.
     pub max_key_bytes: usize,
 }

@@ -9,11 +9,12 @@ use super::{Model, Random, compare_all, history};
 use crate::backend::{Backend, Snapshot};
 
 const READERS: u64 = 4;
-/// The batches before the readers start, and again beside them.
+/// Number of batches written before the readers start, and again while they run.
 const BATCHES: u64 = 40;
-/// The least work and time of a reader. On a busy or single core, two reads overlap only if a
-/// thread is preempted within one, so each reader must live through many time slices.
+/// Minimum number of rounds that each reader runs.
 const LEAST_ROUNDS: usize = 10;
+/// Minimum time that each reader runs. On a busy or single core, two reads overlap only if a thread
+/// is preempted within one, so each reader must live through many time slices.
 const LEAST_TIME: Duration = Duration::from_millis(500);
 const GETS_PER_ROUND: usize = 500;
 

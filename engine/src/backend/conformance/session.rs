@@ -22,8 +22,9 @@ pub struct Session<'s> {
     opener: &'s mut Opener<'s>,
     traits: Traits,
     backend: Arc<dyn Backend>,
-    /// The published state, and the state of the last checkpoint.
+    /// The model of the published state.
     published: Model,
+    /// The model of the last checkpoint's state.
     durable: Model,
     kept: Vec<(Arc<dyn Snapshot>, Model)>,
     /// Called after each publish and checkpoint.

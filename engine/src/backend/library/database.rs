@@ -17,7 +17,7 @@ use super::Library;
 use super::header::{Bytes, Change, ErrorText, Handle, MAX_KEY_BYTES, Methods, TakeView, Visit};
 use crate::backend::{Bounds, Changes, Database, Direction, Fallible, View, Visitor, successor};
 
-/// Above all keys, because each begins with the number of its tree.
+/// An upper bound for all keys, because each begins with the number of its tree.
 const AFTER_ALL_KEYS: &[u8] = &[0xff];
 
 pub(in crate::backend) struct LibraryDatabase {
@@ -200,7 +200,8 @@ impl Drop for LibraryView {
 /// The context of [`visit_entry`].
 struct Visiting<'a, 'v> {
     visitor: &'a mut Visitor<'v>,
-    /// A panic must not unwind through the library, so it waits here.
+    /// A panic caught in the visitor. It is kept until the library returns, because it must not
+    /// unwind through it.
     panic: Option<Box<dyn Any + Send>>,
 }
 

@@ -105,8 +105,8 @@ impl Lmdb {
 struct LmdbBatch<'l> {
     lmdb: &'l Lmdb,
     txn: RwTxn<'l>,
-    /// Declared after `txn`: the next batch must not start before the transaction has
-    /// ended.
+    /// The writer lock. Declared after `txn`: the next batch must not start before the transaction
+    /// has ended.
     _writer: MutexGuard<'l, ()>,
 }
 

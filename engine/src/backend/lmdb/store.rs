@@ -36,7 +36,7 @@ pub(super) const META_PAGES: u64 = 2;
 const MAP_BYTES: usize = 1 << 40;
 const MIN_MAP_BYTES: usize = 1 << 30;
 
-/// Most published states that can be held at a time.
+/// Maximum number of published states that can be held at a time.
 const MAX_READERS: u32 = 4096;
 
 type Env = heed::Env<WithoutTls>;
@@ -55,11 +55,12 @@ pub(super) struct LmdbStore {
 
 /// A published state.
 pub(super) struct LmdbSnapshot {
-    /// Declared before `store`, so it ends before the environment closes.
+    /// The read transaction. Declared before `store`, so it ends before the environment closes.
     pub(super) txn: RoTxn<'static, WithoutTls>,
     pub(super) applied: Applied,
-    /// Both meta pages and the length of the file when this state was published.
+    /// Both meta pages when this state was published.
     pub(super) metas: Vec<u8>,
+    /// Length of the data file when this state was published.
     pub(super) data_bytes: u64,
     pub(super) last_page: u64,
     pub(super) store: Arc<LmdbStore>,

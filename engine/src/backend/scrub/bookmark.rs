@@ -17,7 +17,7 @@ pub const BOOKMARK_FILE: &str = "scrub";
 
 const VERSION: u32 = 1;
 
-/// The most bytes that are read. A position has two keys.
+/// Maximum bytes read from the bookmark file. The scrub position in it contains two keys.
 const MAX_BYTES: usize = 16 << 10;
 
 /// The progress of a scrub.

@@ -5,7 +5,7 @@ use std::sync::Mutex;
 
 use crate::sync::lock;
 
-/// Most damaged places that are remembered. Further ones are only counted.
+/// Maximum number of damaged places that are remembered. Further ones are only counted.
 const MAX_PLACES: usize = 1024;
 
 /// Damage found since a store was opened, by a reader, a batch, a check or a scrub.
@@ -13,7 +13,7 @@ const MAX_PLACES: usize = 1024;
 pub struct Damage {
     /// Number of damaged places.
     pub places: u64,
-    /// Description of the first one.
+    /// Description of the first damaged place.
     pub first: Option<String>,
 }
 

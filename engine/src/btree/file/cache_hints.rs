@@ -9,11 +9,12 @@ use super::view::StateView;
 use crate::btree::page::{PAGE_BYTES, Place, TreePage};
 
 const LINE_BYTES: usize = 64;
-/// Lines with the header and 140 slots. A binary search would wait for them one after another.
+/// Number of cache lines to prefetch for a page's header and 140 slots. A binary search would wait
+/// for them one after another.
 pub(crate) const SLOT_LINES: usize = 18;
-/// Lines of a whole page.
+/// Number of cache lines in a page.
 pub(crate) const PAGE_LINES: usize = PAGE_BYTES / LINE_BYTES;
-/// The most lines to prefetch of a value. The processor finds the following ones by itself.
+/// Maximum number of cache lines to prefetch of a value. The processor finds the following ones by itself.
 const VALUE_LINES: usize = 8;
 
 impl StateView<'_> {

@@ -13,7 +13,8 @@ use crate::sync::lock;
 
 /// Bytes that are read from the disk with one request, and then locked.
 const STEP_BYTES: usize = 1 << 20;
-/// One call leaves more than this to the next, so that no start or checkpoint waits for a large store.
+/// Maximum bytes locked into memory per call. Later calls lock the rest, so that no start or
+/// checkpoint waits for a large store.
 const TURN_BYTES: usize = 256 << 20;
 
 /// The second map, if there is one, and the number of its bytes that are locked.

@@ -6,7 +6,7 @@ use std::cell::Cell;
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// The store counts as in memory again after so many looks without a miss.
+/// Number of consecutive residency checks without a miss after which the store counts as in memory again.
 const WARY_LOOKS: u32 = 8192;
 
 /// Remembers that pages were missing.

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::btree::page::Extent;
 
-/// Words in a part: enough for 1 GiB of pages.
+/// Number of 64-bit words in each lazily allocated part of the bitmap: enough for 1 GiB of pages.
 const PART_WORDS: usize = 4096;
 
 /// One bit per page. A part is allocated for its first bit. The pages of one call must share a word,

@@ -42,22 +42,22 @@ use crate::mutations::{Mutation, is_on};
 use crate::sync::lock;
 use crate::tuning::{LEAST_LOG_ROOM_BYTES, LOG_ROOM_PART, MOST_LOG_ROOM_BYTES};
 
-/// The least address space to reserve for a store.
+/// Minimum address space to reserve for a store.
 const LEAST_MAP_BYTES: usize = 4 << 20;
-/// No file grows beyond the address space of a process.
+/// Maximum size of a store's mapping, and so of its file: the address space of a process.
 const MOST_MAP_BYTES: usize = 1 << 47;
-/// The file ends at a multiple of this: 64 KiB, the largest page of a kernel.
+/// Granularity of the file's length, in pages: 64 KiB, the largest page of a kernel.
 pub(crate) const LENGTH_UNIT_PAGES: u64 = 16;
 
 /// The mapped file.
 #[derive(Debug)]
 pub(crate) struct PageFile {
     file: Arc<dyn File>,
-    /// The newest map.
+    /// The newest memory mapping of the file.
     pub(super) map: ArcSwap<Map>,
-    /// The address of its first page.
+    /// The address of the first page in the newest mapping.
     base: AtomicPtr<u8>,
-    /// The most pages that the file may have.
+    /// Maximum size of the file, in pages.
     capacity: u64,
     /// Pages in the file.
     end: AtomicU64,
@@ -69,7 +69,8 @@ pub(crate) struct PageFile {
     /// The pages outside of segments that need no verification any more.
     verified: PageBits,
     pub(super) checks: ValueChecks,
-    /// The state that was opened. Its pages are not younger.
+    /// The number of the state at which the store was opened. None of its pages was written by a
+    /// later state.
     opened: u64,
     /// The disk, if the file must leave room on it for a log that grows with its use.
     pub(crate) shared_disk: Option<Arc<dyn Disk>>,
@@ -103,9 +104,9 @@ impl FileCut<'_> {
 /// the pages of its free map.
 #[derive(Debug, Default)]
 pub(crate) struct BatchToken {
-    /// Birth of the pages made with it.
+    /// The state number that is stamped on pages created with this token.
     birth: u64,
-    /// The page after the last one that was made with it.
+    /// The page after the last one created with this token.
     next_page: u64,
     pub(crate) updates: Updates,
     pub(crate) appender: Appender,
@@ -565,7 +566,7 @@ pub(crate) fn damaged(file: &dyn File, page: u64, what: impl Into<String>) -> Ba
     }
 }
 
-/// Bytes of a run written at a time.
+/// Bytes of an overflow run written at a time.
 const RUN_PART_BYTES: usize = 1 << 18;
 
 /// The purpose of an allocation. It decides how much of the reserve must stay (`reserve.rs`).

@@ -19,8 +19,8 @@ use crate::btree::value_log::Updates;
 use crate::mutations::{Mutation, is_on};
 use crate::sync::{Arc, ArcSwap, AtomicU64, Mutex, MutexGuard, fence};
 
-/// A state is sealed after so many batches with updates. This bounds the memory and the work of a
-/// reader that stays.
+/// Number of later batches with in-place updates after which a state is sealed. This bounds the
+/// memory and the work of a long-lived reader.
 const MOST_LATER_BATCHES: usize = 16;
 
 /// A pinned state. Its pages are not reused.
@@ -67,7 +67,7 @@ impl PublishedState {
 
 #[derive(Debug)]
 struct Pinnable {
-    /// Oldest first.
+    /// The published states that readers may have pinned, oldest first.
     states: Vec<Pin>,
     /// The newest state that is sealed.
     sealed: u64,

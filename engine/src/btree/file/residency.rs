@@ -3,10 +3,11 @@
 use super::view::StateView;
 use crate::btree::page::{Extent, MAX_DEPTH, Place};
 
-/// The most pages of values that are read from the disk at a time: 32 MiB. With little memory, more
-/// would be evicted before they are used.
+/// Maximum number of pages of values that are read from the disk at a time: 32 MiB. With little
+/// memory, more would be evicted before they are used.
 const MOST_FETCHED_PAGES: u64 = 8192;
-/// Neighbours are read together up to 128 KiB. Linux may cut a longer request short.
+/// Maximum number of adjacent pages that are merged into one read: 128 KiB. Linux may cut a longer
+/// request short.
 const JOINED_PAGES: u64 = 32;
 
 impl StateView<'_> {
@@ -41,12 +42,14 @@ impl StateView<'_> {
         is_absent
     }
 
-    /// Does the same for values.
+    /// Asks the kernel to read the values at `places` that are not in memory. Returns whether there
+    /// were any.
     pub(crate) fn fetch_all(&self, places: impl Iterator<Item = Place>) -> bool {
         self.fetch_joined(places.map(|place| self.pages_to_read(place, false)))
     }
 
-    /// Does the same for values that are about to move.
+    /// Asks the kernel to read the pages needed to move the values at `places`. Returns whether any
+    /// were not in memory.
     pub(crate) fn fetch_to_move(&self, places: impl Iterator<Item = Place>) -> bool {
         self.fetch_joined(places.map(|place| self.pages_to_read(place, true)))
     }

@@ -26,7 +26,7 @@ use crate::btree::write::{BatchPages, TreeWriter, bulk, check_length, prefetch};
 use crate::mutations::{Mutation, is_on};
 use crate::tuning::VACUUM_STEP_BYTES;
 
-/// The most bytes of key and value that [`Batch::put_near`] keeps in a leaf.
+/// Maximum bytes of key and value that [`Batch::put_near`] keeps in a leaf.
 const MAX_NEAR_BYTES: usize = 512;
 
 #[derive(Debug)]

@@ -51,9 +51,10 @@ impl Default for Options {
 /// The changes that the owner of a store can repeat from its log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LogCoverage {
-    /// All, once the store has applied an entry. Before that, it may be filled from a backup.
+    /// The log has all changes, once the store has applied an entry. Before that, the store may be
+    /// filled from a backup.
     Complete,
-    /// Not all: checkpoints alone make some of them durable.
+    /// Some changes bypass the log, and only checkpoints make them durable.
     Partial,
 }
 

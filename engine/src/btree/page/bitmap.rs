@@ -33,7 +33,7 @@ pub(crate) struct Bitmap {
     /// A bit is set if the page is free.
     words: Vec<u64>,
     chunks: Vec<Chunk>,
-    /// No lower chunk has a free page.
+    /// The chunk at which a search starts: no lower chunk has a free page.
     lowest_chunk: usize,
     /// The end of the last run that was allocated.
     run_cursor: u64,
@@ -43,7 +43,7 @@ pub(crate) struct Bitmap {
 #[derive(Debug, Clone, Copy, Default)]
 struct Chunk {
     free: u32,
-    /// No lower word of the chunk has a free page.
+    /// The word at which a search starts: no lower word of the chunk has a free page.
     lowest_word: u32,
 }
 

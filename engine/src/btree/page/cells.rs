@@ -8,7 +8,7 @@ use super::header::{BODY_BYTES, SLOT_BYTES, TreePage};
 use super::slotted::{KeyParts, NewCell, common_prefix, joined, truncate};
 use super::validate::validate;
 
-/// The most cells that two leaves and a new one can have.
+/// Maximum number of cells to redistribute: those of two leaves, and a new cell.
 const MAX_CELLS: usize = 2 * (BODY_BYTES / (SLOT_BYTES + 2)) + 2;
 
 /// A sequence of cells.

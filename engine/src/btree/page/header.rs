@@ -39,7 +39,7 @@ pub const BODY_BYTES: usize = PAGE_BYTES - HEADER_BYTES;
 pub const MAX_KEY_BYTES: usize = 1928;
 /// The longest value. Its length must fit 32 bits.
 pub const MAX_VALUE_BYTES: usize = 1 << 30;
-/// The most bytes of key and payload together. So no cell takes more than half of a page, which
+/// Maximum bytes of key and payload in one cell. So no cell takes more than half of a page, which
 /// splitting in two needs.
 pub const MAX_INLINE_ENTRY_BYTES: usize = BODY_BYTES / 2 - SLOT_BYTES - CELL_LENGTH_BYTES;
 /// Bytes of the length field at the start of a cell.

@@ -22,11 +22,11 @@ use crate::backend::Sums;
 
 /// The longest value that is put into a leaf.
 pub(crate) const MAX_SHORT_BYTES: usize = 64;
-/// From this length on, the leaf has a copy of the first [`COPIED_BYTES`] of a value.
+/// Minimum length of a value whose first [`COPIED_BYTES`] are also copied into its leaf.
 const LONG_BYTES: usize = 1024;
 pub(crate) const COPIED_BYTES: usize = 64;
 pub(crate) const POSITION_BYTES: usize = 8;
-/// Bytes of a reference to a run, with an empty beginning.
+/// Length of a reference to an overflow run, without the value's inline prefix.
 pub(crate) const OVERFLOW_REF_BYTES: usize = 22;
 
 const _: () = assert!(MAX_KEY_BYTES + OVERFLOW_REF_BYTES + COPIED_BYTES <= MAX_INLINE_ENTRY_BYTES);
@@ -242,8 +242,8 @@ impl<'p> Value<'p> {
     }
 }
 
-/// These read a leaf as it is now. If an update in place can have come since a state, its readers use
-/// [`StateView::value`](super::page_file::StateView::value).
+/// Accessors that read a leaf as it is now. If an update in place can have come since a state, its
+/// readers use [`StateView::value`](super::page_file::StateView::value).
 impl TreePage {
     #[inline]
     pub(crate) fn value(&self, index: usize) -> Value<'_> {

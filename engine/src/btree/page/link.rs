@@ -4,8 +4,8 @@ use super::header::TreePage;
 use super::state::Root;
 use crate::backend::Sums;
 
-/// The most levels of a tree. Each level at least doubles the number of leaves, so no real tree
-/// is that deep.
+/// Maximum number of levels of a tree. Each level at least doubles the number of leaves, so no real
+/// tree is that deep.
 pub(crate) const MAX_DEPTH: usize = 40;
 
 /// The claims that a branch or a state makes about a page. The check, the scrub and the
@@ -13,9 +13,9 @@ pub(crate) const MAX_DEPTH: usize = 40;
 #[derive(Clone, Copy)]
 pub(crate) struct PageLink {
     pub(crate) page: u64,
-    /// The page must not be younger than this.
+    /// The newest state that may have written the linked page.
     pub(crate) birth: u64,
-    /// A root may have any level.
+    /// The expected level of the page. `None` for a root, which may have any level.
     pub(crate) level: Option<u8>,
     pub(crate) sums: Sums,
     pub(crate) depth: usize,

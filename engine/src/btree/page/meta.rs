@@ -47,7 +47,7 @@ pub(crate) struct Meta {
     pub(crate) directory: u64,
     /// First page of the table of segments.
     pub(crate) segments: u64,
-    /// Whether an earlier release wrote it. The first checkpoint upgrades the file.
+    /// Whether an earlier release wrote the meta page. The first checkpoint upgrades the file.
     pub(crate) is_version_2: bool,
 }
 

@@ -6,7 +6,7 @@ use super::header::PAGE_BYTES;
 /// Pages of a segment. It begins at a multiple of this.
 pub(crate) const SEGMENT_PAGES: u64 = 16;
 pub(crate) const SEGMENT_BYTES: u64 = SEGMENT_PAGES * PAGE_BYTES as u64;
-/// The most bytes in a segment.
+/// Maximum bytes of values in a value segment.
 pub(crate) const SEGMENT_CAPACITY: usize = u16::MAX as usize;
 /// The longest value in a segment. A longer one gets a run of pages.
 pub(crate) const MAX_SEGMENT_VALUE_BYTES: usize = 16 << 10;
@@ -18,7 +18,7 @@ const _: () = assert!(SEGMENT_CAPACITY as u64 + 1 == SEGMENT_BYTES);
 pub(crate) struct ValuePlace(pub(crate) u64);
 
 impl ValuePlace {
-    /// Tells a position from the page number of a run.
+    /// The bit that distinguishes a position in the value log from the page number of an overflow run.
     pub(crate) const MARK: u64 = 1 << 63;
 
     pub(crate) fn new(offset: u64, length: usize) -> Self {

@@ -54,7 +54,8 @@ struct LeafWalk<'v> {
     until_look: usize,
 }
 
-/// Leaves between two such checks. Short scans never check.
+/// Number of leaves that a scan visits between two checks whether the next ones are in memory. Short
+/// scans never check.
 const LOOK_LEAVES: usize = 16;
 /// Leaves to read ahead if they are not in memory.
 const READ_AHEAD_LEAVES: usize = 64;

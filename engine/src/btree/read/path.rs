@@ -78,8 +78,9 @@ pub(crate) struct TreeCursor {
     pub(crate) path: Path,
     /// Whether `path` is still right.
     pub(crate) valid: bool,
-    /// The last key searched for, and whether it exists.
+    /// The last key searched for.
     key: Vec<u8>,
+    /// Whether the last key searched for exists.
     pub(crate) found: bool,
 }
 

@@ -20,9 +20,11 @@ use crate::btree::page::{
 };
 use crate::btree::value_log::Segment;
 
-/// Entries in a page of a chain. Those of the directory are enough for 64 GB.
+/// Number of entries in each page of a linked list of pages. One page of the free map's directory
+/// covers 64 GB.
 const CHAIN_ENTRIES: usize = BODY_BYTES / 8 - 1;
-/// In unit tests, small files have several pages in the directory.
+/// Number of entries in a page of the free map's directory. Unit tests use 2, so that small files
+/// have several such pages.
 const DIRECTORY_ENTRIES: usize = if cfg!(test) { 2 } else { CHAIN_ENTRIES };
 
 #[derive(Debug, Clone, Default)]
@@ -31,8 +33,9 @@ pub(crate) struct FreeMap {
     pub(crate) directory: Vec<u64>,
     /// For each chunk, its bitmap page and the content of that page.
     pub(crate) chunks: Vec<(u64, Arc<ChunkWords>)>,
-    /// The pages of the table of segments, in order, and the table.
+    /// The pages that store the table of value segments, in order.
     pub(crate) table: Vec<u64>,
+    /// The table of value segments.
     pub(crate) segments: Arc<[Segment]>,
 }
 

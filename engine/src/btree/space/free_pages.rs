@@ -7,8 +7,9 @@ use crate::btree::page::{Bitmap, Extent, SEGMENT_PAGES, extent_of};
 #[derive(Debug, Clone, Default)]
 pub(crate) struct FreePages {
     pages: Bitmap,
-    /// The groups of which some pages are free, and those of which all are.
+    /// One bit per segment-sized group of pages, set if some but not all of them are free.
     partial: Bitmap,
+    /// One bit per segment-sized group of pages, set if all of them are free.
     whole: Bitmap,
 }
 

@@ -46,7 +46,7 @@ pub(crate) struct Space {
     free: FreePages,
     segments: Segments,
     gc: Option<GarbageCollection>,
-    /// The segments that the open batch has taken from its reserve.
+    /// Number of segments that the open batch has taken from the garbage collection's reserve.
     taken_by_gc: u64,
     /// Whether no GC has found room since the last checkpoint.
     is_gc_stuck: bool,
@@ -65,7 +65,8 @@ pub(crate) struct Space {
     is_cut_in_steps: bool,
     /// Whether the disk was found full since the last checkpoint.
     is_disk_full: bool,
-    /// Whether it was full at the last attempt to grow, and entries have got no new segment since.
+    /// Whether the disk was full at the last attempt to grow the file, and entries have got no new
+    /// segment since.
     lacks_room: bool,
     /// Whether the owner was last told that only the reserve is left.
     is_on_reserve: bool,
@@ -81,17 +82,18 @@ pub(crate) struct NewPages {
     pub(crate) without_checksum: Vec<u64>,
     /// One bit for each stretch of [`STRETCH_PAGES`] pages that has new ones.
     pub(crate) stretches: Vec<u64>,
-    /// Their number. Single pages and segments that were freed again do not count, because they are reused first.
+    /// Number of new pages. Single pages and segments that were freed again do not count, because
+    /// they are reused first.
     pub(crate) count: u64,
-    /// The first state that made some.
+    /// The number of the first state that created any of the new pages.
     first_birth: Option<u64>,
     /// How many pages a vacuum has moved.
     moved: u64,
-    /// How many came from batches without a log entry, such as the steps of a compaction.
+    /// Number of new pages from batches without a log entry, such as the steps of a compaction.
     unlogged: u64,
 }
 
-/// The fewest pages that are written back at a time: 1 MiB.
+/// Pages in a stretch, the smallest unit of write-back: 1 MiB.
 pub(crate) const STRETCH_PAGES: u64 = 256;
 
 impl NewPages {
@@ -118,9 +120,9 @@ impl NewPages {
 /// written to needs some free pages between two checkpoints.
 #[derive(Debug, Clone, Copy, Default)]
 struct UseOfFree {
-    /// The fewest pages that were free since the last checkpoint.
+    /// Low-water mark of free pages since the last checkpoint.
     lowest: u64,
-    /// The same for the interval before it.
+    /// Low-water mark of free pages in the previous checkpoint interval.
     lowest_before: u64,
 }
 
@@ -349,7 +351,7 @@ impl Space {
             .inspect(|extent| self.taken.push(*extent))
     }
 
-    /// Does the same for a segment.
+    /// Allocates a value segment before page `limit` for the open batch, if one is free.
     pub(crate) fn allocate_segment_below(&mut self, limit: u64) -> Option<Extent> {
         self.free
             .take_group(limit)
@@ -373,7 +375,7 @@ impl Space {
         self.new_pages.count
     }
 
-    /// Returns those of them that entries of the log have added.
+    /// Returns the number of dirty pages that entries of the log have added.
     pub(crate) fn logged_pages(&self) -> u64 {
         self.new_pages.count.saturating_sub(self.new_pages.unlogged)
     }

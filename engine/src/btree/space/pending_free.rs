@@ -21,9 +21,11 @@ use crate::sync::AtomicU64;
 /// The states whose pages may still be needed.
 #[derive(Debug, Clone)]
 pub(crate) struct Horizon {
-    /// The pinned states in ascending order. Read first.
+    /// The pinned states in ascending order. Must be read before the durable state, to avoid a race
+    /// with a checkpoint.
     pub(crate) pins: Vec<u64>,
-    /// The state of the last durable checkpoint. Read second.
+    /// The state of the last durable checkpoint. Must be read after the pins, to avoid a race with a
+    /// checkpoint.
     pub(crate) durable: u64,
 }
 
@@ -48,12 +50,12 @@ impl Horizon {
 /// Freed pages, grouped by what they wait for.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct PendingFree {
-    /// Freed since the last call of [`PendingFree::release`], with the first state that does
+    /// Pages freed since the last call of [`PendingFree::release`], with the first state that does
     /// not have them.
     fresh: Vec<(u64, Vec<Freed>)>,
-    /// Waiting for readers, by the lowest pinned state that has them.
+    /// Freed pages that wait for readers, by the lowest pinned state that has them.
     pinned: BTreeMap<u64, Vec<(u64, Freed)>>,
-    /// Waiting for the next checkpoint, by the first state that does not have them.
+    /// Freed pages that wait for the next checkpoint, by the first state that does not have them.
     checkpointed: BTreeMap<u64, Vec<Freed>>,
     held_by_readers: u64,
     held_by_checkpoint: u64,

@@ -96,7 +96,7 @@ impl Space {
         self.is_on_reserve
     }
 
-    /// Grows the file until so many pages are free.
+    /// Grows the file until `pages` pages are free.
     pub(super) fn have_pages(
         &mut self,
         page_file: &PageFile,
@@ -109,7 +109,7 @@ impl Space {
         }
     }
 
-    /// Grows the file until so many groups are free.
+    /// Grows the file until `groups` segment-sized groups of pages are free.
     pub(super) fn have_groups(
         &mut self,
         page_file: &PageFile,
@@ -146,7 +146,7 @@ impl Space {
         }
     }
 
-    /// Notes that a batch has appended `bytes` of values, and made so many updates in place.
+    /// Notes that a batch has appended `bytes` of values, and made `updates` updates in place.
     pub(crate) fn count_values(&mut self, claim: Claim, bytes: u64, updates: u64) {
         self.value_stats.updates_in_place += updates;
         if claim == Claim::Maintenance {

@@ -20,7 +20,7 @@ use crate::tuning::{GC_LEAST_DEAD_BYTES, GC_LEAST_STEP_BYTES, GC_MOST_STEP_BYTES
 pub(crate) enum Occasion {
     /// Batches append values.
     Writes,
-    /// Few batches do, but many values have died.
+    /// Few batches append values, but many values have become dead.
     Deletions,
     /// Nothing is written.
     Pause,
@@ -48,9 +48,9 @@ impl Occasion {
 #[derive(Debug, Clone)]
 pub(crate) struct GarbageCollection {
     pub(crate) pass: VacuumPass,
-    /// The groups of pages that are still reserved for it.
+    /// Number of segment-sized groups of pages that are still reserved for this garbage collection.
     pub(crate) groups: u64,
-    /// Bytes that it should have visited by now.
+    /// Bytes of values that the garbage collection has yet to visit to keep pace with writes.
     debt: u64,
 }
 

@@ -8,14 +8,14 @@ use crate::btree::page::Bitmap;
 /// The progress of a pass.
 #[derive(Debug, Clone)]
 pub(crate) struct VacuumPass {
-    /// Pages from this one on are moved before it.
+    /// The target end of the file: pages at or after this page number are moved before it.
     pub(crate) cut: u64,
     /// For each segment, whether a GC moves its values.
     pub(crate) victims: Arc<[bool]>,
     /// The segments that were verified before the first of their values moved.
     pub(crate) verified: Bitmap,
     pub(crate) tree: usize,
-    /// The key in this tree where the next step starts.
+    /// The key in the current tree where the next step starts.
     pub(crate) key: Vec<u8>,
 }
 

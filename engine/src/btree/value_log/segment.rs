@@ -16,9 +16,9 @@ use crate::btree::page::{
     SEGMENT_PAGES, ValuePlace, extent_of,
 };
 
-/// A segment has at least so many bytes when a value no longer fits.
+/// Minimum length of a full value segment. In a shorter one, any value still fits.
 const LEAST_FULL_BYTES: u16 = (SEGMENT_CAPACITY - MAX_SEGMENT_VALUE_BYTES) as u16;
-/// The most bytes of values that leave room for any trailer.
+/// Maximum bytes of values in a segment that leave room for the largest trailer.
 const MOST_BYTES_WITH_TRAILER: usize = SEGMENT_BYTES as usize - Trailer::MOST_BYTES;
 
 /// An entry of the table. All fields are 0 if these pages are no segment.
@@ -83,7 +83,8 @@ pub(crate) struct Segments {
     /// The state that made each segment, or 0 if that was before the open.
     births: Vec<u64>,
     tail: Option<usize>,
-    /// The running checksums of the tail. The first batch after the open computes them.
+    /// The running checksums of the segment that values are appended to. The first batch after the
+    /// open computes them.
     pub(crate) tail_trailer: Option<Trailer>,
     pub(crate) count: u64,
     pub(crate) live_bytes: u64,
@@ -168,10 +169,11 @@ impl Segments {
 pub(crate) struct Appender {
     /// The segment to append to, without the bytes in `buffer`.
     tail: Option<(usize, Segment)>,
-    /// Its running checksums.
+    /// The running checksums of the segment that values are appended to.
     trailer: Trailer,
-    /// Values that the file does not have yet, and their offset in it.
+    /// Appended values that are not written to the file yet.
     buffer: Vec<u8>,
+    /// The file offset of the buffered values.
     offset: u64,
     /// The segments after each write.
     written: Vec<(usize, Segment, Trailer)>,

@@ -12,7 +12,7 @@ const WORD_BYTES: usize = size_of::<u32>();
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Trailer {
     words: [u32; SEGMENT_PAGES as usize],
-    /// Bytes of content that the words cover.
+    /// Bytes of the segment that the trailer's checksums cover.
     length: usize,
 }
 

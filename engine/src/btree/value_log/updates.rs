@@ -7,7 +7,8 @@ use rustc_hash::FxHashMap;
 
 use crate::btree::page::{PathStep, TreePage, ValuePlace};
 
-/// A leaf with more updates in one batch is copied, which keeps the lookups short.
+/// Maximum number of in-place updates of one leaf in a batch. A leaf with more is copied, which keeps
+/// the lookups short.
 const MOST_PER_LEAF: usize = 16;
 
 /// The replacement of one position.
@@ -26,7 +27,7 @@ pub(crate) struct Updates {
     /// The tree of each leaf, and the index of its last update.
     leaves: FxHashMap<u64, (u8, u32)>,
     list: Vec<Update>,
-    /// The number of those in `list` whose leaf is gone.
+    /// Number of updates in `list` whose leaf the batch has since replaced or freed.
     forgotten: usize,
 }
 

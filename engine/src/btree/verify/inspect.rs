@@ -15,7 +15,7 @@ use crate::btree::space::{is_bit_set, read_chain};
 use crate::btree::value_log::Segment;
 use crate::disk::{Disk, File, OpenMode};
 
-/// The most faults that [`TreeView::faults`] lists.
+/// Maximum number of faults that [`TreeView::faults`] lists.
 pub const MAX_FAULTS: usize = 100;
 
 /// The file of a store.
@@ -28,7 +28,7 @@ pub struct Inspector {
 /// The result of reading a meta page.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MetaPage {
-    /// A valid one.
+    /// A valid meta page.
     Valid(Box<MetaFields>),
     /// Only zeroes: never written.
     Blank,
@@ -89,20 +89,20 @@ pub enum Payload {
     Inline(Vec<u8>),
     /// A value of which all or the end lies in a run of pages or in a segment.
     Run {
-        /// The page in which these bytes begin.
+        /// The page in which the out-of-line bytes of the value begin.
         page: u64,
-        /// Their number.
+        /// Number of out-of-line bytes.
         length: u32,
-        /// Bytes of the value before them.
+        /// The bytes of the value that precede its out-of-line part.
         before: Vec<u8>,
     },
     /// A child of a branch.
     Child {
-        /// Its page number.
+        /// The child's page number.
         page: u64,
-        /// The sums over its entries.
+        /// Number and size of the entries below the child.
         sums: Sums,
-        /// Whether overflow runs may lie below it.
+        /// Whether overflow runs may lie below the child.
         has_overflow: bool,
     },
 }
@@ -134,7 +134,7 @@ pub struct TreeView {
     pub branches: u64,
     /// Number of values outside the leaves.
     pub runs: u64,
-    /// Pages that these values fill.
+    /// Pages filled by the values outside the leaves.
     pub run_pages: u64,
     /// Bytes in use in all leaves, without headers.
     pub leaf_bytes: u64,
@@ -450,8 +450,9 @@ struct TreeWalk<'i> {
     inspector: &'i Inspector,
     /// One bit per visited page. A page that is referred to twice is visited once.
     seen: Bitmap,
-    /// The segments that are not verified yet, and the bytes that the tree has in all.
+    /// The value segments that are not verified yet.
     segments: Vec<Option<Segment>>,
+    /// Total bytes that the tree has in value segments.
     segment_bytes: u64,
     view: TreeView,
 }

@@ -41,9 +41,9 @@ pub(crate) struct BatchPages<'b> {
     /// Whether this batch or a recent one needed pages that were not in memory. Only then is it
     /// worth asking the kernel which pages are.
     is_cold: bool,
-    /// Pages born up to this state were sealed when the batch began.
+    /// The newest sealed state when the batch began. Pages written up to it must not be updated in place.
     sealed: u64,
-    /// Pages born up to this state have their checksums.
+    /// The state of the last durable checkpoint. Pages written up to it have their checksums.
     durable: u64,
     /// No reader holds a state before this one.
     oldest_pinned: u64,
@@ -474,7 +474,8 @@ impl<'b> BatchPages<'b> {
         self.token.appender.flush(write_at)
     }
 
-    /// Does the same before the batch leaves the tail, which gets its trailer if it is full.
+    /// Writes the appended values to the file before the batch leaves their segment. Adds the trailer
+    /// if the segment is full.
     fn close_segment(&mut self) -> Result<()> {
         let page_file = self.store.page_file();
         let write_at = |offset, bytes: &[u8]| page_file.write_values(offset, bytes);

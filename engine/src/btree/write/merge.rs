@@ -8,10 +8,10 @@ use super::batch_pages::BatchPages;
 use crate::backend::Result;
 use crate::btree::page::{BODY_BYTES, Cells, Child, NewCell, TreePage, joined, plus};
 
-/// Pages with fewer bytes in use are merged.
+/// Merge threshold: a page with fewer bytes in use is merged with a sibling.
 const UNDERFULL_BYTES: usize = BODY_BYTES / 4;
-/// The most bytes in use of a merged page. The rest is left free, so that the next insert does
-/// not split it again.
+/// Maximum bytes in use of a merged page. The rest is left free, so that the next insert does not
+/// split it again.
 const MERGED_BYTES: usize = BODY_BYTES - BODY_BYTES / 8;
 
 pub(crate) fn is_underfull(page: &TreePage) -> bool {

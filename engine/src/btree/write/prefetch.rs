@@ -54,7 +54,7 @@ fn top_of<'v>(view: StateView<'v>, root: &Root) -> Option<&'v TreePage> {
     (root.page != 0).then(|| view.page(root.page).ok())?
 }
 
-/// One of this many keys is checked, to see whether pages may be absent.
+/// Sampling stride, in keys, of the check whether their pages are in memory.
 const SAMPLE: usize = 32;
 
 /// Asks the kernel to read the pages of `keys` that are not in memory, and those of the values that the

@@ -7,8 +7,8 @@ use super::split::try_insert;
 use crate::backend::Result;
 use crate::btree::page::{BODY_BYTES, Cells, Child, NewCell, PathStep, TreePage};
 
-/// Free bytes that a neighbour needs. With a lower limit, leaves get fuller but share more
-/// often.
+/// Minimum free bytes for a sibling to take cells from a full leaf. With a lower threshold, leaves
+/// get fuller but are rebalanced more often.
 const WORTHWHILE_BYTES: usize = BODY_BYTES / 12;
 
 /// Distributes the cells of the full leaf below `parent`, and a new cell at slot `at`, over

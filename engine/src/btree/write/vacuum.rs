@@ -19,11 +19,11 @@ const PAGE: u64 = PAGE_BYTES as u64;
 
 /// The next place to visit.
 enum Visited {
-    /// At this key.
+    /// The pass continues at this key.
     Until(Vec<u8>),
-    /// In the next tree.
+    /// The tree is done, and the pass continues in the next one.
     End,
-    /// Nowhere: there is no free page before the cut.
+    /// The pass cannot continue: there is no free page before the target end of the file.
     NoRoom,
 }
 

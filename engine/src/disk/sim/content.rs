@@ -9,7 +9,7 @@ use super::super::map::{Map, Region};
 use super::bytes::{Bytes, PAGE_BYTES};
 use super::model::SECTOR_BYTES;
 
-/// The least addresses for a mapped file, if the system allows. All its maps share them.
+/// Minimum address space reserved for a mapped file, if the system allows. All its maps share them.
 const REGION_BYTES: usize = 16 << 30;
 
 /// The content of a file.

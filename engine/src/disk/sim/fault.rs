@@ -22,7 +22,7 @@ pub enum FaultOn {
     Truncate,
     /// Opening and creating files.
     Open,
-    /// Renaming. The old name counts.
+    /// Renaming. The fault's path filter is matched against the old name.
     Rename,
     /// Removing files.
     Remove,

@@ -6,7 +6,7 @@ use super::model::{DiskOp, FileOp, Inode};
 use super::rng::Rng;
 use super::state::SimState;
 
-/// The most disk operations of the next process before a late write lands by itself.
+/// Maximum number of disk operations of the next process before a late write lands by itself.
 const MAX_DELAY: u64 = 200;
 
 /// A write that the disk has not done yet.
@@ -15,7 +15,7 @@ pub(super) struct LateWrite {
     inode: Inode,
     offset: u64,
     data: Arc<[u8]>,
-    /// Operations until it lands.
+    /// Number of disk operations until the write takes effect.
     delay: u64,
 }
 

@@ -121,8 +121,8 @@ impl SimDisk {
         state
     }
 
-    /// Returns the number of recorded operations, including writes through maps. What is
-    /// acknowledged by now must survive a crash after this many operations or more.
+    /// Returns the number of recorded operations, including writes through maps. Writes acknowledged
+    /// by now must survive a crash at this count or a later one.
     pub fn op_count(&self) -> usize {
         let mut state = self.lock();
         state.take_map_writes();

@@ -2,13 +2,13 @@
 
 use crate::backend::PackedEntries;
 
-/// A piece ends after this many bytes of keys and values.
+/// Bytes of keys and values at which a piece (a deferred key range of a large deletion) ends.
 pub(super) const PIECE_BYTES: usize = 1 << 20;
 
 /// How a member divides the work of a deletion. It does not affect the state that members share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DeletionLimits {
-    /// Most keys of a piece.
+    /// Maximum number of keys in a piece (a deferred key range of a large deletion).
     pub piece_keys: u32,
     /// Number of pieces that the command itself writes out.
     pub pieces_at_once: u32,

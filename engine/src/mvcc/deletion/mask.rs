@@ -50,11 +50,11 @@ impl Stored for Box<dyn Batch + '_> {
 
 /// The value of a key.
 enum Value {
-    /// It is the stored one, if there is one.
+    /// The mask does not affect the key: its stored value applies, if there is one.
     Stored,
     Hidden,
     Computed(Vec<u8>),
-    /// It is the stored one in LATEST, of the key that begins at this offset.
+    /// The value is stored in LATEST, under the suffix of the key that begins at this offset.
     Latest(usize),
 }
 
@@ -127,7 +127,7 @@ fn computed(
     })
 }
 
-/// Returns the same entries.
+/// Returns the entries of DEAD or LOG that `piece` has within `bounds`, in order.
 fn collected(
     stored: &dyn Read,
     piece: &Piece,

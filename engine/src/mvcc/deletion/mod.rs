@@ -55,15 +55,15 @@ pub(super) use survey::KEYS_READ;
 pub(super) use survey::{Recount, Survey};
 pub(super) use sweep::Remains;
 
-/// On a full disk, so many pieces become one. It then takes less than the engine's reserve has for its
-/// keys, however long they are.
+/// Maximum number of pieces of a large deletion that are merged into one on a full disk. The merged
+/// piece takes less than the engine's reserve has for its keys, however long they are.
 const JOINED_PIECES: u32 = 32;
 
-/// The room that entries which can wait leave for commands and for compaction.
+/// Headroom in bytes that the deferrable writes of a deletion leave for commands and for compaction.
 const SPARE_BYTES: usize = 512 << 10;
-/// A command writes out this many bytes without asking for room.
+/// Maximum bytes that a deletion writes out without first reserving space.
 const FEW_BYTES: usize = 16 << 10;
-/// From this length on, a deleted record moves to LOG instead of being copied, if the engine can.
+/// Minimum length of a deleted record that moves to LOG instead of being copied, if the engine can.
 const LEAST_MOVED_BYTES: usize = 1024;
 
 impl BatchWriter<'_> {

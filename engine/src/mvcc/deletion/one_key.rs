@@ -13,14 +13,15 @@ use crate::mvcc::usage::Usage;
 /// The deletion of one key.
 pub(super) struct Deletion<'a> {
     pub(super) key: &'a [u8],
-    /// The live record, encoded and decoded.
+    /// The live record that is deleted, encoded.
     pub(super) old: &'a [u8],
+    /// The live record that is deleted, decoded.
     pub(super) replaced: VersionRecord<'a>,
     pub(super) revision: Revision,
     pub(super) action: Action,
-    /// The state hash afterwards.
+    /// The state hash after the deletion.
     pub(super) hash: u128,
-    /// The bytes in use afterwards.
+    /// The bytes in use after the deletion.
     pub(super) usage: Usage,
 }
 

@@ -17,16 +17,17 @@ use crate::mvcc::keys::Revision;
 use crate::mvcc::usage::Usage;
 use crate::varint;
 
-/// The tree of the pieces. It differs between members, and no snapshot has it. It also holds
-/// the long keys, and the mark of [`crate::backend::compressed`].
+/// The tree of the pieces: the deferred key ranges of large deletions. It differs between members,
+/// and no snapshot has it. It also holds the long keys, and the mark of
+/// [`crate::backend::compressed`].
 pub(super) const PIECES: TreeId = TreeId(7);
 
 /// The order in which pieces are searched. It is the first byte of their keys in [`PIECES`].
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Order {
-    /// That of LATEST and DEAD.
+    /// By key, as in the trees LATEST and DEAD.
     Key = 0,
-    /// That of LOG.
+    /// By revision, as in the tree LOG.
     Revision = 1,
 }
 
@@ -41,16 +42,16 @@ impl Order {
 pub(in crate::mvcc) struct Piece {
     /// The start of the interval, inclusive.
     pub(super) first: Vec<u8>,
-    /// Its end, exclusive.
+    /// The end of the key interval, exclusive.
     pub(super) until: Vec<u8>,
     /// Number of keys.
     pub(super) keys: u32,
-    /// The change of the first key.
+    /// The revision at which the piece's first key is deleted.
     pub(in crate::mvcc) revision: Revision,
     pub(super) action: Action,
-    /// The state hash before that change.
+    /// The state hash before the piece's first key is deleted.
     pub(super) hash: u128,
-    /// The bytes of all history before that change.
+    /// The bytes of all history before the piece's first key is deleted.
     pub(super) history: u64,
 }
 
@@ -126,7 +127,7 @@ impl Piece {
         Ok(())
     }
 
-    /// Makes it begin after `deletion`, which is that of its first key. The caller sets `first`.
+    /// Makes the piece begin after `deletion`, which is that of its first key. The caller sets `first`.
     pub(super) fn pass(&mut self, deletion: &Deletion<'_>) {
         self.keys -= 1;
         self.revision.sub += 1;

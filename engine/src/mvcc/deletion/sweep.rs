@@ -20,7 +20,7 @@ pub(in crate::mvcc) enum Remains {
     All,
     /// Only the changes, because their revision is the compacted one.
     Changes,
-    /// None, because their revision is below the compacted one.
+    /// No entries remain, because the deletion's revision is below the compacted one.
     Nothing,
 }
 
@@ -116,8 +116,9 @@ struct Rows<'p> {
     piece: &'p Piece,
     /// The first key of the part, and its exclusive end.
     part: (&'p [u8], &'p [u8]),
-    /// The keys before and after the part become pieces of their own.
+    /// The keys before the part that is written out. They become a piece of their own.
     before: Piece,
+    /// The keys after the part that is written out. They become a piece of their own.
     after: Piece,
     tombstones: Vec<(Vec<u8>, Vec<u8>)>,
     changes: Vec<(LogKey, Vec<u8>)>,

@@ -171,7 +171,7 @@ pub enum LiveEvents {
     None,
     /// All events of the batch.
     Batch(Arc<EventBatch>),
-    /// There were too many. Read these revisions from the view.
+    /// The batch had too many events to keep. Read these revisions from the view.
     ReadFromStore {
         /// First main revision of the batch.
         first: i64,
@@ -209,7 +209,7 @@ impl EventCollector {
         }
     }
 
-    /// Whether it keeps the next event. If not, it only notes the revision.
+    /// Whether the collector keeps the next event. If not, it only notes the revision.
     pub(in crate::mvcc) fn is_open(&self) -> bool {
         self.max_bytes > 0 && self.over.is_none()
     }

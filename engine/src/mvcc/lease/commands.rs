@@ -14,7 +14,7 @@ use crate::mvcc::usage::{lease_bytes, leased_bytes};
 use crate::mvcc::write::BatchWriter;
 use crate::mvcc::{LEASED, LEASES};
 
-/// Most keys that one command deletes. All members must agree, so this is not a setting.
+/// Maximum number of keys that one lease command deletes. All members must agree, so this is not a setting.
 const MAX_KEYS_PER_COMMAND: usize = 10_000;
 
 impl BatchWriter<'_> {

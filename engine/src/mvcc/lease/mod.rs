@@ -33,7 +33,7 @@ const ENDED: i64 = 0;
 pub struct LeaseChange {
     /// The lease.
     pub id: i64,
-    /// Its time to live in seconds. 0 if it has ended and some of its keys are left, and
+    /// The lease's time to live in seconds. 0 if it has ended and some of its keys are left, and
     /// `None` if it is gone.
     pub ttl: Option<i64>,
 }

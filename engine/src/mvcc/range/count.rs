@@ -21,7 +21,7 @@ use crate::mvcc::keys::Revision;
 use crate::mvcc::record::{ChangeKind, LogEntry, VersionRecord};
 use crate::mvcc::{DEAD, LATEST, LOG};
 
-/// The number of tombstones differs between members, so a transaction assumes this many.
+/// The number of tombstones that a transaction assumes, because the real number differs between members.
 const ASSUMED_TOMBSTONES: u64 = 4096;
 
 /// The progress of a count.
@@ -32,8 +32,8 @@ pub(super) enum Count {
     Start,
     /// The keys up to `after` are counted.
     Keys { count: i64, after: Option<Vec<u8>> },
-    /// `count` is that of a newer state, less the changes up to `after`. The changes
-    /// after `last` came later than that state.
+    /// Counts backwards from a newer state by undoing changes. `count` is that of a newer state, less
+    /// the changes up to `after`. The changes after `last` came later than that state.
     Changes {
         count: i64,
         after: Vec<u8>,

@@ -24,9 +24,9 @@ use crate::backend::{Direction, Read, break_if};
 /// The versions that a request reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReadAt {
-    /// The newest ones, changes of an open transaction included.
+    /// The newest versions, changes of an open transaction included.
     Latest,
-    /// Those that were the newest at the end of this main revision.
+    /// The versions that were the newest at the end of this main revision.
     Revision(i64),
 }
 
@@ -140,7 +140,7 @@ enum RangePhase {
     Keys(Direction),
     /// Keys are collected to be sorted.
     Collecting(Sorter),
-    /// Sorted keys are visited. They take this much memory together.
+    /// Sorted keys are visited. The number is their total memory in bytes.
     Sorted(std::vec::IntoIter<KeyValue>, usize),
     /// All keys in the range are counted.
     Counting(Count),
@@ -358,7 +358,7 @@ pub(super) fn size(
 pub(super) struct Answer {
     pub(super) response: RangeResponse,
     pub(super) bytes: usize,
-    /// Whether it has all keys that the request asks for, and their count.
+    /// Whether the answer has all keys that the request asks for, and their count.
     pub(super) is_whole: bool,
 }
 

@@ -11,7 +11,7 @@ use varve_types::{ApiError, KeyValue, KeyValueRef, RangeRequest, SortOrder, Sort
 
 use super::max_keys;
 
-/// Most bytes that a sort may hold.
+/// Maximum bytes that a sort may hold.
 pub(super) const MAX_SORT_BYTES: usize = 256 << 20;
 
 /// Memory that a key takes in addition to its bytes: the struct, and what the allocator adds

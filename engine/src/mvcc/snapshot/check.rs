@@ -25,7 +25,7 @@ pub type EntryVisitor<'v, 'c> = dyn FnMut(TreeId, &'c [u8], &'c [u8]) -> Result<
 pub struct SnapshotCheck {
     pub(super) position: SnapshotPosition,
     pub(super) info: Option<SnapshotInfo>,
-    /// `None` in a full snapshot.
+    /// The state that an incremental snapshot continues. `None` in a full snapshot.
     pub(super) base: Option<Base>,
     pub(super) counts: [u64; ORDER.len()],
     pub(super) hash: u128,

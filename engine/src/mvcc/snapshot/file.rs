@@ -54,9 +54,9 @@ pub enum SnapshotFileError {
     Cut {
         /// Offset of the incomplete part.
         offset: u64,
-        /// Length of that part.
+        /// Expected length of the incomplete part, in bytes.
         needed: u64,
-        /// Bytes that the file has of it.
+        /// Bytes of the incomplete part that the file has.
         left: u64,
     },
     /// The length of a chunk is out of range.
@@ -174,16 +174,16 @@ impl<W: Write> SnapshotFileWriter<W> {
 pub enum SnapshotFact<'a> {
     /// The time of some revisions. These facts come in the order of their revisions.
     Time {
-        /// The first of them. The next such fact ends them.
+        /// The first revision with this timestamp. It applies until the next `Time` fact.
         revision: i64,
         /// Seconds since 1970, if they are known.
         time: Option<i64>,
     },
     /// A record of the store or of a layer above it.
     Record {
-        /// Its name.
+        /// The record's name.
         name: &'a [u8],
-        /// Its bytes.
+        /// The record's value.
         value: &'a [u8],
     },
 }
@@ -323,7 +323,8 @@ impl<R: Read> SnapshotFileReader<R> {
         self.verify_and_tell(|_| {})
     }
 
-    /// Does the same, and passes the times of revisions and the records of other layers to `tell`.
+    /// Verifies the rest of the file, and passes the times of revisions and the records of other
+    /// layers to `tell`.
     ///
     /// # Errors
     /// Those of [`SnapshotFileReader::verify`].

@@ -48,11 +48,11 @@ pub(super) const KIND_END: u8 = 2;
 /// Describes a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct SnapshotInfo {
-    /// The last log entry whose effect it includes.
+    /// The last log entry whose effect the snapshot includes.
     pub applied: Applied,
-    /// Its revision.
+    /// The store's revision in the snapshot.
     pub revision: i64,
-    /// Its compacted revision.
+    /// The compacted revision in the snapshot.
     pub compacted: i64,
     /// The hash of all live keys.
     pub hash: u128,
@@ -129,7 +129,7 @@ pub struct SnapshotSource {
     view: Arc<View>,
     position: SnapshotPosition,
     done: bool,
-    /// `None` in a full snapshot.
+    /// The progress of an incremental snapshot. `None` in a full snapshot.
     increment: Option<Increment>,
 }
 

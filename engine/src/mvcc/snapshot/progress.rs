@@ -9,7 +9,7 @@ use varve_types::{DecodeError, Reader, put_bytes};
 use super::{SnapshotCheck, SnapshotInfo, SnapshotPosition, refused};
 use crate::mvcc::error::Result;
 
-/// First byte of the encoding.
+/// The format version of a snapshot load's stored progress, and its first byte.
 const FORMAT: u8 = 3;
 
 impl SnapshotPosition {

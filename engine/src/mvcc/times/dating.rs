@@ -16,9 +16,9 @@ use crate::tuning::{CLOCK_SKEW_SECONDS, CLOCK_TRUST_SECONDS};
 /// The state of a store's marks, in memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(in crate::mvcc) struct Dating {
-    /// The value of the newest mark.
+    /// The newest stored timestamp, in seconds since 1970. Not positive if it marks an unknown time.
     newest: i64,
-    /// The leader's time when it was first found far before that mark.
+    /// The leader's time when its clock was first found far behind the newest stored timestamp.
     behind_since: Option<i64>,
 }
 

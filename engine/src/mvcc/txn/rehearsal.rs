@@ -20,7 +20,7 @@ use crate::mvcc::range::{OnBreak, RangeCursor, ReadAt};
 use crate::mvcc::reply::PreviousValues;
 use crate::mvcc::state::MvccState;
 
-/// No value is longer than this many times its stored bytes.
+/// Upper bound of the compression ratio: a value's length divided by its stored bytes.
 const MOST_COMPRESSION: u64 = 256;
 
 /// Refuses a transaction whose ranges would read more than its budget, or return `room` bytes or more.

@@ -39,7 +39,7 @@ pub(super) use stream::StreamUpgrade;
 /// The format that is upgraded. It is the first byte of a state record and of a stream.
 const FORMAT: u8 = 1;
 
-/// Bytes of kind and state hash. Today the bytes of history follow them in a change.
+/// Offset of the history size in an encoded change, after kind and state hash. Format 1 lacks that field.
 const HISTORY_AT: usize = 17;
 
 /// The state of a store of format 1, and the sums that it did not have.

@@ -24,7 +24,7 @@ use crate::mvcc::error::Result;
 use crate::mvcc::keys::{LOADING, LOG_KEY_BYTES, STATE};
 use crate::mvcc::{LATEST, LOG, META};
 
-/// First byte of the progress. No format has this number.
+/// First byte of the state record while it holds the progress of an upgrade. No format has this number.
 const IN_PROGRESS: u8 = 0;
 
 /// Bytes of entries that a step rewrites.

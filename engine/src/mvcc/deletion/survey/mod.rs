@@ -34,10 +34,11 @@ use crate::mvcc::state::MvccState;
 use crate::mvcc::usage::{Usage, leased_bytes};
 use crate::tuning::SURVEY_TIMEOUT;
 
-/// A step ends after this many tallies, or after this many bytes of keys and values.
+/// Maximum number of tallies (hash and size of a key range) that one step of a deletion's survey computes.
 const STEP_TALLIES: usize = 64;
+/// Bytes of keys and values after which a step of a deletion's survey ends.
 const STEP_BYTES: u64 = 4 << 20;
-/// Most ranges that wait for their survey. Further announcements are ignored.
+/// Capacity of the queue of ranges to read ahead of their deletion. Further announced ranges are ignored.
 const MAX_ANNOUNCED: usize = 128;
 
 #[cfg(test)]
@@ -153,7 +154,7 @@ impl Tally {
 pub(in crate::mvcc) struct Survey {
     /// Start and end of the parts that are still to be read.
     announced: VecDeque<(Vec<u8>, Option<Vec<u8>>)>,
-    /// By their `until`.
+    /// Hash and size of each key range that has been read, keyed by the range's exclusive end.
     tallies: BTreeMap<Vec<u8>, Tally>,
     last_step: Option<Instant>,
 }
