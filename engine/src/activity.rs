@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use std::time::Instant;
 
 use crate::sync::lock;
-use crate::tuning::LEAST_NOTED_ACTIVITY;
+use crate::tuning::MIN_NOTED_ACTIVITY;
 
 /// Work that can delay requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -71,7 +71,7 @@ impl Activity {
         let Record { running, ended } = &*lock(&RECORD);
         let running = running
             .iter()
-            .filter(|(_, began)| began.elapsed() >= LEAST_NOTED_ACTIVITY);
+            .filter(|(_, began)| began.elapsed() >= MIN_NOTED_ACTIVITY);
         let ended = ended.iter().filter(|(_, at)| *at >= start);
         let mut all: Vec<_> = running
             .chain(ended)
@@ -102,7 +102,7 @@ impl Activity {
 impl Drop for ActivityStep {
     fn drop(&mut self) {
         let Self(activity, began) = *self;
-        if began.elapsed() >= LEAST_NOTED_ACTIVITY {
+        if began.elapsed() >= MIN_NOTED_ACTIVITY {
             activity.note();
         }
         let running = &mut lock(&RECORD).running;
@@ -123,10 +123,10 @@ mod tests {
         let before = Instant::now();
         assert!(!is_named(before));
         let step = Activity::NoCpu.begin();
-        std::thread::sleep(LEAST_NOTED_ACTIVITY);
+        std::thread::sleep(MIN_NOTED_ACTIVITY);
         assert!(is_named(Instant::now()));
         drop(step);
         assert!(is_named(before));
-        assert!(!is_named(Instant::now() + LEAST_NOTED_ACTIVITY));
+        assert!(!is_named(Instant::now() + MIN_NOTED_ACTIVITY));
     }
 }

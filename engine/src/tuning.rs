@@ -2,7 +2,7 @@
 //!
 //! They decide how fast a store is and how much space it takes, but never its content, so members
 //! may differ in them. Constants of a format, and limits that decide a reply, stand with their code.
-//! A `_PART` is a divisor: 8 means an eighth. `bench/TUTORIAL.md` shows how to measure a change.
+//! A `_DIVISOR` of 8 means an eighth. `bench/TUTORIAL.md` shows how to measure a change.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ pub(crate) const LOG_ZEROING_STEP_BYTES: u64 = 256 << 10;
 /// file system's journal takes nearly as many bytes as the zeroes, and more time.
 pub(crate) const LOG_LONG_GROUP_BYTES: u64 = 32 << 10;
 /// Smoothing of the moving average of group commit sizes: the newest has a weight of 1 divided by this.
-pub(crate) const LOG_GROUP_MEAN_PART: u64 = 64;
+pub(crate) const LOG_GROUP_MEAN_DIVISOR: u64 = 64;
 /// The window for sizing the pool of spare log segments: the log keeps as many as it has needed in
 /// this time. It is longer than the time between two checkpoints, each of which releases several.
 pub(crate) const LOG_BUSY_TIME: Duration = Duration::from_secs(40);
@@ -62,18 +62,18 @@ pub(crate) const ENTRIES_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10)
 pub(crate) const FREEING_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(2);
 /// Minimum time before a checkpoint that only frees pages, as a multiple of the last checkpoint's
 /// duration. Such checkpoints then use at most a sixteenth of the disk's time.
-pub(crate) const FREEING_CHECKPOINT_PART: u32 = 16;
+pub(crate) const FREEING_CHECKPOINT_FACTOR: u32 = 16;
 /// Freed pages that may wait for a checkpoint in a store that is written to, in addition to twice the
 /// pages in use: 64 MiB.
-pub(crate) const MOST_WAITING_PAGES: u64 = 16_384;
+pub(crate) const MAX_WAITING_PAGES: u64 = 16_384;
 /// New pages without a log entry that make a checkpoint due: 128 MiB. No log grows with them, so
 /// gigabytes could pile up, and writes of the log would wait when the kernel flushes them.
-pub(crate) const MOST_UNLOGGED_PAGES: u64 = 32_768;
+pub(crate) const MAX_UNLOGGED_PAGES: u64 = 32_768;
 /// Dirty pages trigger a checkpoint once they exceed the memory size divided by this, in a store that
 /// is not all in memory.
-pub(crate) const DIRTY_MEMORY_PART: u64 = 20;
+pub(crate) const DIRTY_MEMORY_DIVISOR: u64 = 20;
 /// Minimum dirty bytes before memory pressure triggers a checkpoint.
-pub(crate) const LEAST_DIRTY_BYTES: u64 = 32 << 20;
+pub(crate) const MIN_DIRTY_BYTES: u64 = 32 << 20;
 /// Maximum size of a step of a checkpoint's write-back, in stretches of 1 MiB. The log's syncs wait
 /// for a step.
 pub(crate) const WRITE_BACK_STEP_STRETCHES: u64 = 16;
@@ -88,14 +88,14 @@ pub(crate) const CLOSING_CHECKPOINT_STRETCHES: usize = 32;
 // ---- Garbage collection of the value log (`papers/value-log.md`) ----
 
 /// Base threshold of dead bytes for a value-log garbage collection. A share of the live bytes is added.
-pub(crate) const GC_LEAST_DEAD_BYTES: u64 = 256 << 10;
+pub(crate) const GC_MIN_DEAD_BYTES: u64 = 256 << 10;
 /// Bytes of values that a garbage collection pass visits for each byte that is appended. A higher
 /// pace keeps the file smaller, and lets writes wait longer during a pass.
 pub(crate) const GC_PACE: u64 = 12;
 /// Minimum bytes that a step of garbage collection visits before a batch.
-pub(crate) const GC_LEAST_STEP_BYTES: u64 = 256 << 10;
+pub(crate) const GC_MIN_STEP_BYTES: u64 = 256 << 10;
 /// Maximum bytes that a step of garbage collection visits. The next batch waits for the step.
-pub(crate) const GC_MOST_STEP_BYTES: u64 = 4 << 20;
+pub(crate) const GC_MAX_STEP_BYTES: u64 = 4 << 20;
 /// Margin by which dead values must exceed the bytes in use for an embedded store to vacuum when it closes.
 pub(crate) const CLOSING_DEAD_BYTES: u64 = 1 << 20;
 /// Number of expected writes per value segment above which reads verify whole segments instead of
@@ -103,18 +103,18 @@ pub(crate) const CLOSING_DEAD_BYTES: u64 = 1 << 20;
 pub(crate) const DENSE_WRITES_PER_SEGMENT: u64 = 4;
 /// Number of consecutive full value segments without a checksum trailer above which whole segments
 /// are read ahead. An earlier release has probably written the store.
-pub(crate) const MOST_MISSING_TRAILERS: u32 = 4;
+pub(crate) const MAX_MISSING_TRAILERS: u32 = 4;
 
 // ---- Growth, vacuum and truncation of the file (`papers/free-space.md`) ----
 
 /// The store's file grows in steps of its size divided by this.
-pub(crate) const GROWTH_PART: u64 = 64;
+pub(crate) const GROWTH_DIVISOR: u64 = 64;
 /// Minimum growth step of the store's file: 1 MiB. A smaller file doubles instead.
-pub(crate) const LEAST_GROWTH_PAGES: u64 = 256;
+pub(crate) const MIN_GROWTH_PAGES: u64 = 256;
 /// Maximum growth step of the store's file, unless one allocation needs more: 64 MiB.
-pub(crate) const MOST_GROWTH_PAGES: u64 = 16_384;
+pub(crate) const MAX_GROWTH_PAGES: u64 = 16_384;
 /// Base threshold of spare pages for a vacuum: 4 MiB. An eighth of the pages in use is added.
-pub(crate) const VACUUM_LEAST_SPARE_PAGES: u64 = 1024;
+pub(crate) const VACUUM_MIN_SPARE_PAGES: u64 = 1024;
 /// Free pages that a vacuum leaves for the next batches.
 pub(crate) const VACUUM_SLACK_PAGES: u64 = 256;
 /// Maximum number of checkpoints that a vacuum waits for after its first pass. It makes a new pass
@@ -122,7 +122,7 @@ pub(crate) const VACUUM_SLACK_PAGES: u64 = 256;
 pub(crate) const VACUUM_CHECKPOINTS: u32 = 8;
 /// Pages that a vacuum moves before it waits for a checkpoint: 64 MiB. This keeps checkpoints short,
 /// and a shutdown waits for them.
-pub(crate) const VACUUM_MOST_MOVED_PAGES: u64 = 16_384;
+pub(crate) const VACUUM_MAX_MOVED_PAGES: u64 = 16_384;
 /// Bytes of pages and values that a step of a vacuum visits. It moves a quarter of that at most.
 pub(crate) const VACUUM_STEP_BYTES: u64 = 4 << 20;
 /// Interval between checks whether a vacuum is worthwhile, before any backoff.
@@ -138,23 +138,23 @@ pub(crate) const AWAITED_VACUUM_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) const VACUUM_CALLER_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Bytes that one step truncates from a file while the store is being written. The file system blocks
 /// syncs during a step.
-pub(crate) const TRUNCATION_LEAST_STEP_BYTES: u64 = 1 << 20;
+pub(crate) const TRUNCATION_MIN_STEP_BYTES: u64 = 1 << 20;
 /// Maximum bytes that one step truncates from a file. Steps double up to this size while nothing is
 /// written, and then have no pauses.
-pub(crate) const TRUNCATION_MOST_STEP_BYTES: u64 = 16 << 20;
+pub(crate) const TRUNCATION_MAX_STEP_BYTES: u64 = 16 << 20;
 /// The pause after a truncation step below the maximum size, as a multiple of the step's duration.
-pub(crate) const TRUNCATION_PAUSE_PART: u32 = 2;
+pub(crate) const TRUNCATION_PAUSE_FACTOR: u32 = 2;
 
 // ---- Full disks ----
 
 /// Minimum free space that an embedded store leaves on the disk for its log, which must still take a
 /// deletion.
-pub(crate) const LEAST_LOG_ROOM_BYTES: u64 = 512 << 10;
+pub(crate) const MIN_LOG_ROOM_BYTES: u64 = 512 << 10;
 /// An embedded store leaves its own size divided by this free on the disk for its log, on top of the
 /// minimum.
-pub(crate) const LOG_ROOM_PART: u64 = 32;
+pub(crate) const LOG_ROOM_DIVISOR: u64 = 32;
 /// Maximum free space that an embedded store leaves on the disk for its log: four of the largest batches.
-pub(crate) const MOST_LOG_ROOM_BYTES: u64 = 16 << 20;
+pub(crate) const MAX_LOG_ROOM_BYTES: u64 = 16 << 20;
 /// Maximum number of pages kept free in the file for the batch that finds the disk full: 16 MiB.
 pub(crate) const RESERVED_BATCH_PAGES: u64 = 4096;
 /// Minimum free disk space for overwriting a file on a copy-on-write file system, which may need new
@@ -189,14 +189,14 @@ pub(crate) const CLOCK_TRUST_SECONDS: i64 = 600;
 // ---- The log of slow requests ----
 
 /// Minimum duration of a step of background work to be reported as a possible cause of a slow request.
-pub(crate) const LEAST_NOTED_ACTIVITY: Duration = Duration::from_millis(5);
+pub(crate) const MIN_NOTED_ACTIVITY: Duration = Duration::from_millis(5);
 
 // ---- The scrub ----
 
 /// The bytes that the scrub reads in one step, approximately.
 pub(crate) const SCRUB_STEP_BYTES: u64 = 256 << 10;
 /// Minimum time between two steps of the scrub. It leaves the disk to others even if a pass is late.
-pub(crate) const SCRUB_LEAST_STEP_INTERVAL: Duration = Duration::from_millis(5);
+pub(crate) const SCRUB_MIN_STEP_INTERVAL: Duration = Duration::from_millis(5);
 /// Time from opening to the first step of the scrub. A starting node needs the disk for other reads.
 pub(crate) const SCRUB_START_DELAY: Duration = Duration::from_secs(60);
 /// The first step of the scrub waits at most for its interval divided by this: a minute of a day.
@@ -213,13 +213,13 @@ pub(crate) const TRACE_SLACK_BYTES: usize = 1 << 20;
 
 const _: () = {
     assert!(LOG_LONG_GROUP_BYTES < LOG_ZEROING_STEP_BYTES);
-    assert!(GC_LEAST_STEP_BYTES <= GC_MOST_STEP_BYTES);
-    assert!(LEAST_GROWTH_PAGES <= MOST_GROWTH_PAGES);
-    assert!(TRUNCATION_LEAST_STEP_BYTES <= TRUNCATION_MOST_STEP_BYTES);
-    assert!(LEAST_LOG_ROOM_BYTES <= MOST_LOG_ROOM_BYTES);
+    assert!(GC_MIN_STEP_BYTES <= GC_MAX_STEP_BYTES);
+    assert!(MIN_GROWTH_PAGES <= MAX_GROWTH_PAGES);
+    assert!(TRUNCATION_MIN_STEP_BYTES <= TRUNCATION_MAX_STEP_BYTES);
+    assert!(MIN_LOG_ROOM_BYTES <= MAX_LOG_ROOM_BYTES);
     assert!(LOAD_BATCH_BYTES <= LOAD_CHECKPOINT_BYTES);
     // Otherwise the pages that a vacuum leaves would justify the next one.
-    assert!(VACUUM_SLACK_PAGES < VACUUM_LEAST_SPARE_PAGES);
+    assert!(VACUUM_SLACK_PAGES < VACUUM_MIN_SPARE_PAGES);
     // A closing checkpoint must get to its next step before it gives up.
     assert!(WRITE_BACK_LONGEST_PAUSE.as_millis() < CLOSING_CHECKPOINT_TIMEOUT.as_millis());
     // A file that has stopped growing can still be overwritten.

@@ -47,7 +47,7 @@ pub const MAX_PLAIN_BYTES: usize = 8 << 20;
 /// The bytes of [`MAX_PLAIN_BYTES`] in LEB128. A longer length is damage.
 const MAX_LENGTH_BYTES: usize = MAX_PLAIN_BYTES.ilog2() as usize / 7 + 1;
 /// A value is stored compressed only if that saves at least its length divided by this.
-const MIN_SAVED_PART: usize = 8;
+const MIN_SAVED_DIVISOR: usize = 8;
 
 const LZ4: u8 = 128;
 const ESCAPED: u8 = 129;
@@ -109,7 +109,7 @@ fn encode(value: &[u8], compression: Compression) -> Cow<'_, [u8]> {
         let start = out.len();
         out.resize(start + lz4_flex::block::get_maximum_output_size(length), 0);
         if let Ok(written) = lz4_flex::block::compress_into(value, &mut out[start..])
-            && start + written <= length - length / MIN_SAVED_PART
+            && start + written <= length - length / MIN_SAVED_DIVISOR
         {
             out.truncate(start + written);
             return Cow::Owned(out);

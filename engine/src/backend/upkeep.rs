@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::{Backend, VacuumExtent};
 use crate::tuning::{
-    FREEING_CHECKPOINT_INTERVAL, FREEING_CHECKPOINT_PART, VACUUM_BACKOFF_DOUBLINGS,
+    FREEING_CHECKPOINT_INTERVAL, FREEING_CHECKPOINT_FACTOR, VACUUM_BACKOFF_DOUBLINGS,
     VACUUM_CHECK_INTERVAL,
 };
 
@@ -62,7 +62,7 @@ impl CheckpointPace {
     /// Whether enough time has passed since the last checkpoint, compared to its
     /// duration.
     pub fn has_time(&self, now: Instant) -> bool {
-        self.since(now) >= FREEING_CHECKPOINT_INTERVAL.max(self.took * FREEING_CHECKPOINT_PART)
+        self.since(now) >= FREEING_CHECKPOINT_INTERVAL.max(self.took * FREEING_CHECKPOINT_FACTOR)
     }
 }
 

@@ -59,7 +59,7 @@ use crate::backend::{
     ScrubStep, Snapshot, Stats, VacuumExtent, ValueStats, first_key,
 };
 use crate::disk::{Disk, memory_bytes};
-use crate::tuning::{DENSE_WRITES_PER_SEGMENT, DIRTY_MEMORY_PART, LEAST_DIRTY_BYTES};
+use crate::tuning::{DENSE_WRITES_PER_SEGMENT, DIRTY_MEMORY_DIVISOR, MIN_DIRTY_BYTES};
 
 pub(crate) use self::operations::LogCoverage;
 pub use self::operations::Options;
@@ -173,7 +173,8 @@ impl Backend for Btree {
         let space = self.store.space();
         let unwritten = space.unwritten_pages() * page::PAGE_BYTES as u64;
         // The kernel is slow to reclaim pages that are mapped and dirty.
-        let is_crowded = unwritten > (self.memory_bytes / DIRTY_MEMORY_PART).max(LEAST_DIRTY_BYTES);
+        let is_crowded =
+            unwritten > (self.memory_bytes / DIRTY_MEMORY_DIVISOR).max(MIN_DIRTY_BYTES);
         if self.store.is_cold() && is_crowded {
             Some(CheckpointReason::DirtyPages)
         } else {

@@ -28,12 +28,12 @@ const SPARE_GROUP_BYTES: usize = 1 << 20;
 
 /// Number of consecutive maintenance steps that find the disk full before a caller that waits for a
 /// vacuum gives up.
-const MOST_STEPS_WITHOUT_ROOM: u32 = 3;
+const MAX_STEPS_WITHOUT_ROOM: u32 = 3;
 
 /// The log and the batches in flight may each take the disk's free space divided by this.
-const FREE_PART: u64 = 16;
+const FREE_DIVISOR: u64 = 16;
 /// Minimum share of the disk for the log, and for the batches in flight, however little space is free.
-const LEAST_ROOM_BYTES: u64 = 256 << 10;
+const MIN_ROOM_BYTES: u64 = 256 << 10;
 
 /// The limits at which writers wait.
 #[derive(Debug, Clone, Copy)]
@@ -61,7 +61,7 @@ struct Flow<T> {
     queues: Option<Queues<T>>,
     in_flight_bytes: usize,
     /// Bytes of the disk's free space that the log and the batches in flight may each take: see
-    /// [`FREE_PART`].
+    /// [`FREE_DIVISOR`].
     room_bytes: u64,
     spare_groups: Vec<Group>,
     /// The lsn of the last batch in the last checkpoint.
@@ -104,7 +104,7 @@ impl<T> Gate<T> {
             flow: Mutex::new(Flow {
                 queues,
                 in_flight_bytes: 0,
-                room_bytes: LEAST_ROOM_BYTES,
+                room_bytes: MIN_ROOM_BYTES,
                 spare_groups: Vec::new(),
                 durable,
                 steps_without_room: 0,
@@ -194,7 +194,7 @@ impl<T> Gate<T> {
 
     /// Fits the limits to a disk with `free_bytes`.
     pub(super) fn fit(&self, free_bytes: u64) {
-        lock(&self.flow).room_bytes = LEAST_ROOM_BYTES.max(free_bytes / FREE_PART);
+        lock(&self.flow).room_bytes = MIN_ROOM_BYTES.max(free_bytes / FREE_DIVISOR);
         self.room.notify_all();
     }
 
@@ -269,7 +269,7 @@ impl<T> Gate<T> {
                     crate::backend::BackendError::corrupt(self.backend.name(), what).into(),
                 );
             }
-            if lock(&self.flow).steps_without_room >= MOST_STEPS_WITHOUT_ROOM {
+            if lock(&self.flow).steps_without_room >= MAX_STEPS_WITHOUT_ROOM {
                 let full = ErrorKind::StorageFull.into();
                 return Err(DiskError::io("vacuum", path, 0, full).into());
             }

@@ -16,7 +16,7 @@ use super::unapplied::UnappliedKeys;
 use crate::wal::Lsn;
 
 /// Minimum number of attempts to apply a batch on a full disk, counted since maintenance last freed space.
-const LEAST_ATTEMPTS: u64 = 8;
+const MIN_ATTEMPTS: u64 = 8;
 /// Bytes of the store's file for which a batch on a full disk gets one extra attempt. Each attempt
 /// lets the garbage collection visit several times that, and a pass may free nothing before its end.
 const BYTES_PER_ATTEMPT: u64 = 1 << 20;
@@ -87,7 +87,7 @@ fn apply_with_maintenance<S: BatchStore>(store: &mut S, batch: Logged<'_>) -> Re
             attempts = 0;
         }
         attempts += 1;
-        let is_last = attempts > LEAST_ATTEMPTS + stats.file_bytes / BYTES_PER_ATTEMPT;
+        let is_last = attempts > MIN_ATTEMPTS + stats.file_bytes / BYTES_PER_ATTEMPT;
         let room = if is_last { Room::Reserve } else { Room::Usual };
         match store.apply(&[batch], room, &mut Vec::new()) {
             Err(error) if error.is_no_space() && !is_last => {}

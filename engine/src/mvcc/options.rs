@@ -91,7 +91,7 @@ impl CompactBudget {
     };
 
     /// The budget of a step on a full disk.
-    pub(super) const LEAST: Self = Self {
+    pub(super) const MIN: Self = Self {
         entries: 16,
         bytes: 1 << 20,
     };

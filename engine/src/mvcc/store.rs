@@ -243,7 +243,7 @@ impl Store {
         match step(added.doubled()) {
             // A step copies the pages that it changes, so a small one may still fit.
             Err(MvccError::Backend(error)) if is_compacting && error.is_no_space() => {
-                step(CompactBudget::LEAST)
+                step(CompactBudget::MIN)
             }
             result => result,
         }

@@ -11,7 +11,7 @@ use crate::tuning::{ENGINE_CHECKPOINT_INTERVAL, ENTRIES_CHECKPOINT_INTERVAL};
 use crate::wal::Lsn;
 
 /// A restart point is due after the log has grown by [`CheckpointPolicy::log_bytes`] divided by this.
-const RESTART_POINT_PART: u64 = 8;
+const RESTART_POINT_DIVISOR: u64 = 8;
 
 /// The limits since the last checkpoint. When one is reached, the next checkpoint is due,
 /// unless nothing was applied.
@@ -116,7 +116,7 @@ impl Checkpointer {
     #[deprecated(note = "no node or embedded store makes restart points")]
     pub fn take_restart_point(&mut self, position: Position) -> bool {
         let log_bytes = position.log_end.saturating_sub(self.marked);
-        let is_due = log_bytes >= self.policy.log_bytes / RESTART_POINT_PART;
+        let is_due = log_bytes >= self.policy.log_bytes / RESTART_POINT_DIVISOR;
         if is_due {
             self.marked = position.log_end;
         }

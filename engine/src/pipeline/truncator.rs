@@ -8,9 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::Position;
 use crate::activity::Activity;
-use crate::tuning::{
-    TRUNCATION_LEAST_STEP_BYTES, TRUNCATION_MOST_STEP_BYTES, TRUNCATION_PAUSE_PART,
-};
+use crate::tuning::{TRUNCATION_MAX_STEP_BYTES, TRUNCATION_MIN_STEP_BYTES, TRUNCATION_PAUSE_FACTOR};
 
 /// Decides how much a step truncates, and when the next one follows.
 #[derive(Debug, Default)]
@@ -36,9 +34,9 @@ impl Truncator {
             Some((at, bytes))
                 if (at.applied, at.log_end) == (position.applied, position.log_end) =>
             {
-                TRUNCATION_MOST_STEP_BYTES.min(2 * bytes)
+                TRUNCATION_MAX_STEP_BYTES.min(2 * bytes)
             }
-            _ => TRUNCATION_LEAST_STEP_BYTES,
+            _ => TRUNCATION_MIN_STEP_BYTES,
         };
         let _busy = Activity::Truncation.begin();
         let started = Instant::now();
@@ -47,8 +45,8 @@ impl Truncator {
         }
         self.last = Some((position, bytes));
         Ok(Some(match bytes {
-            TRUNCATION_MOST_STEP_BYTES => Duration::ZERO,
-            _ => TRUNCATION_PAUSE_PART * started.elapsed(),
+            TRUNCATION_MAX_STEP_BYTES => Duration::ZERO,
+            _ => TRUNCATION_PAUSE_FACTOR * started.elapsed(),
         }))
     }
 }

@@ -16,7 +16,7 @@ use super::segment::{
     HEADER_BYTES, LONG_RECORDS_VERSION, NEWEST_VERSION, Segment, SegmentHeader, VERSION, number_of,
     read_header,
 };
-use super::segment_pool::{LEAST_SEGMENT_BYTES, SegmentFiles, SegmentPool};
+use super::segment_pool::{MIN_SEGMENT_BYTES, SegmentFiles, SegmentPool};
 use super::stats::WalStats;
 use super::types::{FIRST_LSN, Identity, Lsn};
 use super::zeroing::Zeroing;
@@ -26,7 +26,7 @@ use crate::mutations::{Mutation, is_on};
 
 /// The log reports low space if the next segment cannot be prepared, and the current one has less
 /// left than the segment size divided by this.
-const RESERVED_PART: u64 = 4;
+const RESERVED_DIVISOR: u64 = 4;
 
 /// The position of a committed group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -376,7 +376,7 @@ impl Wal {
     fn note_space(&self) {
         let left = self.active.limit_lsn().saturating_sub(self.end);
         let segment = self.active.limit_lsn() - self.active.base_lsn;
-        let low = self.is_full || self.lacks_space() && left < segment / RESERVED_PART;
+        let low = self.is_full || self.lacks_space() && left < segment / RESERVED_DIVISOR;
         self.stats
             .low_space
             .store(u64::from(low), Ordering::Relaxed);
@@ -423,7 +423,7 @@ impl Wal {
         let segments = self.shared.segments();
         let is_large = segments
             .iter()
-            .any(|it| it.file_bytes > 2 * LEAST_SEGMENT_BYTES);
+            .any(|it| it.file_bytes > 2 * MIN_SEGMENT_BYTES);
         if is_large {
             self.rotate(0)?;
         }

@@ -35,9 +35,9 @@ use crate::tuning::{
 };
 
 /// The size of the first segment of a growing log.
-pub(super) const LEAST_SEGMENT_BYTES: u64 = 64 << 10;
+pub(super) const MIN_SEGMENT_BYTES: u64 = 64 << 10;
 /// A segment of a growing log takes at most the disk's free space divided by this.
-const FREE_PART: u64 = 64;
+const FREE_DIVISOR: u64 = 64;
 
 /// Creates, reuses and removes segment files.
 pub(super) struct SegmentFiles {
@@ -88,8 +88,8 @@ impl SegmentFiles {
         };
         let mut wanted = self.config.segment_bytes;
         if let Some(last) = self.last_bytes {
-            let room = self.disk.free_bytes(&self.dir) / FREE_PART;
-            wanted = wanted.min(room.min(2 * last).max(LEAST_SEGMENT_BYTES));
+            let room = self.disk.free_bytes(&self.dir) / FREE_DIVISOR;
+            wanted = wanted.min(room.min(2 * last).max(MIN_SEGMENT_BYTES));
             if file.len()? > file_size(wanted) {
                 file.truncate(file_size(wanted))?;
             }
@@ -353,7 +353,7 @@ impl SegmentPool {
         self.end_thread();
         self.next = NextSegment::None;
         self.config.spare_segments = 0;
-        self.config.segment_bytes = self.config.segment_bytes.min(LEAST_SEGMENT_BYTES);
+        self.config.segment_bytes = self.config.segment_bytes.min(MIN_SEGMENT_BYTES);
         if let Some(files) = &mut self.files {
             files.config = self.config.clone();
             while files.remove_extra_spare() {}

@@ -8,12 +8,12 @@ use std::ops::Range;
 
 use super::segment::Segment;
 use super::types::Lsn;
-use crate::tuning::{LOG_GROUP_MEAN_PART, LOG_LONG_GROUP_BYTES, LOG_ZEROING_STEP_BYTES};
+use crate::tuning::{LOG_GROUP_MEAN_DIVISOR, LOG_LONG_GROUP_BYTES, LOG_ZEROING_STEP_BYTES};
 
 /// The size of recent groups, and the end of the zeroes.
 #[derive(Debug, Default)]
 pub(super) struct Zeroing {
-    /// [`LOG_GROUP_MEAN_PART`] times the moving mean of the groups' bytes.
+    /// [`LOG_GROUP_MEAN_DIVISOR`] times the moving mean of the groups' bytes.
     recent_bytes: u64,
     /// The number of the segment that last got zeroes, and the offset of their end.
     zeroed: (u64, u64),
@@ -21,7 +21,7 @@ pub(super) struct Zeroing {
 
 impl Zeroing {
     pub(super) fn note_group(&mut self, bytes: u64) {
-        self.recent_bytes = self.recent_bytes - self.recent_bytes / LOG_GROUP_MEAN_PART + bytes;
+        self.recent_bytes = self.recent_bytes - self.recent_bytes / LOG_GROUP_MEAN_DIVISOR + bytes;
     }
 
     /// Returns the offsets in `segment` that are to be zeroed now, and counts them as zeroed. They lie
@@ -33,7 +33,7 @@ impl Zeroing {
             _ => 0,
         };
         let start = end.max(zeroed).max(segment.written_bytes);
-        let has_long_groups = self.recent_bytes >= LOG_GROUP_MEAN_PART * LOG_LONG_GROUP_BYTES;
+        let has_long_groups = self.recent_bytes >= LOG_GROUP_MEAN_DIVISOR * LOG_LONG_GROUP_BYTES;
         if has_long_groups || start >= segment.file_bytes.min(end + LOG_LONG_GROUP_BYTES) {
             return None;
         }

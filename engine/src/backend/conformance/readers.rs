@@ -12,10 +12,10 @@ const READERS: u64 = 4;
 /// Number of batches written before the readers start, and again while they run.
 const BATCHES: u64 = 40;
 /// Minimum number of rounds that each reader runs.
-const LEAST_ROUNDS: usize = 10;
+const MIN_ROUNDS: usize = 10;
 /// Minimum time that each reader runs. On a busy or single core, two reads overlap only if a thread
 /// is preempted within one, so each reader must live through many time slices.
-const LEAST_TIME: Duration = Duration::from_millis(500);
+const MIN_TIME: Duration = Duration::from_millis(500);
 const GETS_PER_ROUND: usize = 500;
 
 /// Reads one shared snapshot and ever newer ones from several threads, while batches and
@@ -65,10 +65,7 @@ fn read(
     history::advance(&mut old, BATCHES);
     let mut new = old.clone();
     let mut rounds = 0;
-    while rounds < LEAST_ROUNDS
-        || start.elapsed() < LEAST_TIME
-        || is_writing.load(Ordering::Relaxed)
-    {
+    while rounds < MIN_ROUNDS || start.elapsed() < MIN_TIME || is_writing.load(Ordering::Relaxed) {
         let newest = backend.snapshot().map_err(failed("snapshot"))?;
         let index = newest.applied().index;
         if !(new.applied.index..=2 * BATCHES).contains(&index) {

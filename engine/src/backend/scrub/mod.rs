@@ -31,7 +31,7 @@ use crate::disk::Disk;
 use crate::job::JobStatus;
 use crate::sync::lock;
 use crate::tuning::{
-    SCRUB_LEAST_STEP_INTERVAL, SCRUB_PASS_SHARE, SCRUB_START_DELAY, SCRUB_START_DIVISOR,
+    SCRUB_MIN_STEP_INTERVAL, SCRUB_PASS_SHARE, SCRUB_START_DELAY, SCRUB_START_DIVISOR,
     SCRUB_STEP_BYTES,
 };
 use crate::wal::{LogScrub, WalReader};
@@ -205,7 +205,7 @@ impl Scrubber {
             self.pause_after(step.read_bytes, total.saturating_sub(done))
         };
         self.save_bookmark(backend);
-        pause.max(SCRUB_LEAST_STEP_INTERVAL)
+        pause.max(SCRUB_MIN_STEP_INTERVAL)
     }
 
     /// Reads about `budget` bytes in the current stage, and goes on to the next stage at its end.

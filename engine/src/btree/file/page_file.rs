@@ -40,12 +40,12 @@ use crate::btree::value_log::{Appender, Segment, Updates};
 use crate::disk::{Disk, DiskError, File, Map};
 use crate::mutations::{Mutation, is_on};
 use crate::sync::lock;
-use crate::tuning::{LEAST_LOG_ROOM_BYTES, LOG_ROOM_PART, MOST_LOG_ROOM_BYTES};
+use crate::tuning::{LOG_ROOM_DIVISOR, MAX_LOG_ROOM_BYTES, MIN_LOG_ROOM_BYTES};
 
 /// Minimum address space to reserve for a store.
-const LEAST_MAP_BYTES: usize = 4 << 20;
+const MIN_MAP_BYTES: usize = 4 << 20;
 /// Maximum size of a store's mapping, and so of its file: the address space of a process.
-const MOST_MAP_BYTES: usize = 1 << 47;
+const MAX_MAP_BYTES: usize = 1 << 47;
 /// Granularity of the file's length, in pages: 64 KiB, the largest page of a kernel.
 pub(crate) const LENGTH_UNIT_PAGES: u64 = 16;
 
@@ -139,7 +139,7 @@ pub(crate) fn disk_error(error: DiskError) -> BackendError {
 impl PageFile {
     /// Takes over `file`, which may grow to `most_bytes`.
     pub(crate) fn new(file: Arc<dyn File>, most_bytes: usize, opened: u64) -> Result<Self> {
-        let capacity = (most_bytes.min(MOST_MAP_BYTES) / PAGE_BYTES) as u64;
+        let capacity = (most_bytes.min(MAX_MAP_BYTES) / PAGE_BYTES) as u64;
         let end = (file.len().map_err(disk_error)? / PAGE_BYTES as u64).min(capacity);
         let map = reserve(&*file, end, capacity)?;
         Ok(Self {
@@ -231,10 +231,10 @@ impl PageFile {
         let Some(disk) = &self.shared_disk else {
             return Ok(());
         };
-        let share = self.end() * PAGE_BYTES as u64 / LOG_ROOM_PART;
+        let share = self.end() * PAGE_BYTES as u64 / LOG_ROOM_DIVISOR;
         let kept = match claim {
-            Claim::Reserve => LEAST_LOG_ROOM_BYTES / 2,
-            _ => MOST_LOG_ROOM_BYTES.min(LEAST_LOG_ROOM_BYTES + share),
+            Claim::Reserve => MIN_LOG_ROOM_BYTES / 2,
+            _ => MAX_LOG_ROOM_BYTES.min(MIN_LOG_ROOM_BYTES + share),
         };
         let directory = self.path().parent().unwrap_or(self.path());
         if disk.free_bytes(directory) < growth + kept {
@@ -542,7 +542,7 @@ fn reserve(file: &dyn File, pages: u64, capacity: u64) -> Result<Map> {
     let bytes = pages as usize * PAGE_BYTES;
     let most = capacity as usize * PAGE_BYTES;
     for size in [4 * bytes, 2 * bytes, bytes + bytes / 8] {
-        match file.map(size.max(LEAST_MAP_BYTES).min(most)) {
+        match file.map(size.max(MIN_MAP_BYTES).min(most)) {
             Err(error) if error.kind() == ErrorKind::OutOfMemory => {}
             map => return map.inspect(Map::expect_random_access).map_err(disk_error),
         }

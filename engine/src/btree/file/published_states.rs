@@ -21,7 +21,7 @@ use crate::sync::{Arc, ArcSwap, AtomicU64, Mutex, MutexGuard, fence};
 
 /// Number of later batches with in-place updates after which a state is sealed. This bounds the
 /// memory and the work of a long-lived reader.
-const MOST_LATER_BATCHES: usize = 16;
+const MAX_LATER_BATCHES: usize = 16;
 
 /// A pinned state. Its pages are not reused.
 pub(crate) type Pin = Arc<PublishedState>;
@@ -32,7 +32,7 @@ pub(crate) struct PublishedState {
     pub(crate) state: StoreState,
     /// The number of batches in `later`.
     count: AtomicU64,
-    later: [OnceLock<Arc<Updates>>; MOST_LATER_BATCHES],
+    later: [OnceLock<Arc<Updates>>; MAX_LATER_BATCHES],
 }
 
 impl Deref for PublishedState {
@@ -131,7 +131,7 @@ impl PublishedStates {
                 let count = older.count.load(Acquire) as usize;
                 older.later[count].get_or_init(|| Arc::clone(&updates));
                 older.count.store(count as u64 + 1, Release);
-                if count + 1 == MOST_LATER_BATCHES {
+                if count + 1 == MAX_LATER_BATCHES {
                     pinnable.sealed = pinnable.sealed.max(older.number);
                 }
             }

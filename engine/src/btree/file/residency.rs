@@ -5,7 +5,7 @@ use crate::btree::page::{Extent, MAX_DEPTH, Place};
 
 /// Maximum number of pages of values that are read from the disk at a time: 32 MiB. With little
 /// memory, more would be evicted before they are used.
-const MOST_FETCHED_PAGES: u64 = 8192;
+const MAX_FETCHED_PAGES: u64 = 8192;
 /// Maximum number of adjacent pages that are merged into one read: 128 KiB. Linux may cut a longer
 /// request short.
 const JOINED_PAGES: u64 = 32;
@@ -57,7 +57,7 @@ impl StateView<'_> {
     fn fetch_joined(&self, reads: impl Iterator<Item = (Extent, Option<Extent>)>) -> bool {
         let mut fetched = 0;
         for extent in joined(with_trailers(reads)) {
-            if fetched < MOST_FETCHED_PAGES && self.fetch(extent) {
+            if fetched < MAX_FETCHED_PAGES && self.fetch(extent) {
                 fetched += extent.pages;
             }
         }

@@ -14,7 +14,7 @@ use super::page_file::PageFile;
 use crate::backend::Result;
 use crate::btree::page::{Extent, PAGE_BYTES, SEGMENT_BYTES, SEGMENT_PAGES, ValuePlace, extent_of};
 use crate::btree::value_log::{Segment, Trailer};
-use crate::tuning::MOST_MISSING_TRAILERS;
+use crate::tuning::MAX_MISSING_TRAILERS;
 
 /// The progress of the verification of values.
 #[derive(Debug)]
@@ -64,7 +64,7 @@ impl PageFile {
         }
         let needs_whole = is_moved
             || self.checks.is_dense.load(Relaxed)
-            || self.checks.missing_trailers.load(Relaxed) > MOST_MISSING_TRAILERS;
+            || self.checks.missing_trailers.load(Relaxed) > MAX_MISSING_TRAILERS;
         match segment.trailer_place(index) {
             Some(trailer) if !needs_whole => (position.pages(), Some(trailer.pages())),
             _ => {

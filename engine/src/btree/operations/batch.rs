@@ -46,8 +46,8 @@ pub(crate) struct WriteBatch<'b> {
 impl<'b> WriteBatch<'b> {
     /// Starts a batch, after the steps of the GC that are due.
     pub(crate) fn begin(store: &'b TreeStore) -> Result<Self> {
-        const MOST_STEPS: usize = 16;
-        for _ in 0..MOST_STEPS {
+        const MAX_STEPS: usize = 16;
+        for _ in 0..MAX_STEPS {
             let mut batch = Self::new(store)?;
             let Some((pass, bytes)) = store.space().due_gc(store.page_file()) else {
                 return Ok(batch);

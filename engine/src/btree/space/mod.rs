@@ -24,7 +24,7 @@ use super::page::{
 use super::value_log::{Appender, GarbageCollection, Segment, Segments, Trailer};
 use crate::backend::{Result, ValueStats};
 use crate::mutations::{Mutation, is_on};
-use crate::tuning::{GROWTH_PART, LEAST_GROWTH_PAGES, MOST_GROWTH_PAGES};
+use crate::tuning::{GROWTH_DIVISOR, MAX_GROWTH_PAGES, MIN_GROWTH_PAGES};
 
 pub(super) use self::free_map::{FreeMap, is_bit_set, read_chain};
 pub(super) use self::pending_free::Horizon;
@@ -253,8 +253,8 @@ impl Space {
 
     fn grow(&mut self, page_file: &PageFile, pages: u64, claim: Claim) -> Result<()> {
         let end = page_file.end();
-        let step = (end / GROWTH_PART)
-            .clamp(LEAST_GROWTH_PAGES.min(end), MOST_GROWTH_PAGES)
+        let step = (end / GROWTH_DIVISOR)
+            .clamp(MIN_GROWTH_PAGES.min(end), MAX_GROWTH_PAGES)
             .max(pages);
         let grown = match page_file.grow(step, Claim::Entries) {
             // On a nearly full disk there may still be room for what is needed now.

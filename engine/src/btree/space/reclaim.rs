@@ -7,8 +7,8 @@ use crate::btree::page::{Extent, SEGMENT_PAGES, extent_of};
 use crate::btree::value_log::{Occasion, VacuumPass};
 use crate::mutations::{Mutation, is_on};
 use crate::tuning::{
-    MOST_UNLOGGED_PAGES, MOST_WAITING_PAGES, VACUUM_CHECKPOINTS, VACUUM_LEAST_SPARE_PAGES,
-    VACUUM_MOST_MOVED_PAGES, VACUUM_SLACK_PAGES,
+    MAX_UNLOGGED_PAGES, MAX_WAITING_PAGES, VACUUM_CHECKPOINTS, VACUUM_MAX_MOVED_PAGES,
+    VACUUM_MIN_SPARE_PAGES, VACUUM_SLACK_PAGES,
 };
 
 /// A running vacuum.
@@ -100,7 +100,7 @@ impl Space {
     }
 
     fn is_worth_a_vacuum(&self, spare: u64) -> bool {
-        spare > VACUUM_LEAST_SPARE_PAGES + (self.end - self.free.count()) / 8
+        spare > VACUUM_MIN_SPARE_PAGES + (self.end - self.free.count()) / 8
     }
 
     fn spare_pages(&self, idle: bool) -> u64 {
@@ -183,7 +183,7 @@ impl Space {
 
     /// Whether the pass waits for a checkpoint. It does not if other writes make up most of it.
     fn has_moved_enough(&self) -> bool {
-        self.new_pages.moved >= VACUUM_MOST_MOVED_PAGES.max(self.new_pages.count / 2)
+        self.new_pages.moved >= VACUUM_MAX_MOVED_PAGES.max(self.new_pages.count / 2)
     }
 
     /// Returns the first page that a vacuum wants to be free.
@@ -233,7 +233,7 @@ impl Space {
     }
 
     fn has_many_unlogged_pages(&self) -> bool {
-        self.new_pages.unlogged >= MOST_UNLOGGED_PAGES.max(self.new_pages.count / 2)
+        self.new_pages.unlogged >= MAX_UNLOGGED_PAGES.max(self.new_pages.count / 2)
     }
 
     /// Whether the last checkpoint keeps too many freed pages from being reused. Up to twice the pages in
@@ -244,12 +244,12 @@ impl Space {
         let most_waiting = if self.is_disk_full {
             0
         } else if has_time {
-            VACUUM_LEAST_SPARE_PAGES + used / 8
+            VACUUM_MIN_SPARE_PAGES + used / 8
         } else {
-            MOST_WAITING_PAGES + 2 * used
+            MAX_WAITING_PAGES + 2 * used
         };
         let waiting_values = self.pending.segment_pages_held_by_checkpoint();
-        let most_waiting_values = MOST_WAITING_PAGES / 2 + used / 12;
+        let most_waiting_values = MAX_WAITING_PAGES / 2 + used / 12;
         waiting > most_waiting || waiting_values > most_waiting_values
     }
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use super::pass::VacuumPass;
 use super::segment::Segments;
 use crate::btree::page::SEGMENT_BYTES;
-use crate::tuning::{GC_LEAST_DEAD_BYTES, GC_LEAST_STEP_BYTES, GC_MOST_STEP_BYTES, GC_PACE};
+use crate::tuning::{GC_MAX_STEP_BYTES, GC_MIN_DEAD_BYTES, GC_MIN_STEP_BYTES, GC_PACE};
 
 /// The occasions for a GC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,9 +35,9 @@ impl Occasion {
         let dead = segments.dead_bytes;
         let (most, left) = match self {
             // Victims are free only after the pass, so each pass takes few.
-            Self::Writes => (GC_LEAST_DEAD_BYTES + live / 8 * 3, live / 4),
-            Self::Deletions => (32 * GC_LEAST_DEAD_BYTES + live, live / 2),
-            Self::Pause => (GC_LEAST_DEAD_BYTES + live / 4, live / 8),
+            Self::Writes => (GC_MIN_DEAD_BYTES + live / 8 * 3, live / 4),
+            Self::Deletions => (32 * GC_MIN_DEAD_BYTES + live, live / 2),
+            Self::Pause => (GC_MIN_DEAD_BYTES + live / 4, live / 8),
             Self::Need => (SEGMENT_BYTES + live / 32, live / 64),
         };
         (dead > most).then(|| dead - left)
@@ -92,11 +92,11 @@ impl GarbageCollection {
     pub(crate) fn take_debt(&mut self, is_urgent: bool) -> Option<u64> {
         // A step keeps the leaves that it replaces until the next checkpoint, so a full disk needs small ones.
         let most = if is_urgent {
-            GC_LEAST_STEP_BYTES
+            GC_MIN_STEP_BYTES
         } else {
-            GC_MOST_STEP_BYTES
+            GC_MAX_STEP_BYTES
         };
-        let bytes = self.debt.clamp(GC_LEAST_STEP_BYTES, most);
+        let bytes = self.debt.clamp(GC_MIN_STEP_BYTES, most);
         (is_urgent || self.debt >= bytes).then(|| {
             self.debt = self.debt.saturating_sub(bytes);
             bytes

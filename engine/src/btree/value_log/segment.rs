@@ -17,9 +17,9 @@ use crate::btree::page::{
 };
 
 /// Minimum length of a full value segment. In a shorter one, any value still fits.
-const LEAST_FULL_BYTES: u16 = (SEGMENT_CAPACITY - MAX_SEGMENT_VALUE_BYTES) as u16;
+const MIN_FULL_BYTES: u16 = (SEGMENT_CAPACITY - MAX_SEGMENT_VALUE_BYTES) as u16;
 /// Maximum bytes of values in a segment that leave room for the largest trailer.
-const MOST_BYTES_WITH_TRAILER: usize = SEGMENT_BYTES as usize - Trailer::MOST_BYTES;
+const MAX_BYTES_WITH_TRAILER: usize = SEGMENT_BYTES as usize - Trailer::MAX_BYTES;
 
 /// An entry of the table. All fields are 0 if these pages are no segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -50,7 +50,7 @@ impl Segment {
 
     /// Returns the bytes that a garbage collection gains from it.
     pub(crate) fn dead(self) -> u64 {
-        let taken = self.length.max(LEAST_FULL_BYTES) * u16::from(self.exists());
+        let taken = self.length.max(MIN_FULL_BYTES) * u16::from(self.exists());
         taken.saturating_sub(self.live).into()
     }
 
@@ -58,7 +58,7 @@ impl Segment {
     pub(crate) fn trailer_place(self, index: usize) -> Option<ValuePlace> {
         let length = usize::from(self.length);
         let offset = index as u64 * SEGMENT_BYTES + length as u64;
-        (self.length >= LEAST_FULL_BYTES && length <= MOST_BYTES_WITH_TRAILER)
+        (self.length >= MIN_FULL_BYTES && length <= MAX_BYTES_WITH_TRAILER)
             .then(|| ValuePlace::new(offset, Trailer::bytes_for(length)))
     }
 
@@ -98,7 +98,7 @@ impl Segments {
             segments.set(index, *segment);
         }
         // Otherwise each open would begin a segment.
-        let has_room = |index: &usize| (1..LEAST_FULL_BYTES).contains(&table[*index].length);
+        let has_room = |index: &usize| (1..MIN_FULL_BYTES).contains(&table[*index].length);
         let with_room = (0..table.len()).filter(has_room);
         segments.tail = with_room.min_by_key(|index| table[*index].length);
         segments
@@ -205,7 +205,7 @@ impl Appender {
         self.tail.is_some_and(|(index, tail)| {
             let used = usize::from(tail.length) + self.buffer.len();
             // A segment that is not full takes any value, even if that leaves no room for a trailer.
-            (used + length <= MOST_BYTES_WITH_TRAILER || used < LEAST_FULL_BYTES.into())
+            (used + length <= MAX_BYTES_WITH_TRAILER || used < MIN_FULL_BYTES.into())
                 && extent_of(index).end() <= limit
         })
     }

@@ -17,7 +17,7 @@ pub(crate) struct Trailer {
 }
 
 impl Trailer {
-    pub(crate) const MOST_BYTES: usize = SEGMENT_PAGES as usize * WORD_BYTES;
+    pub(crate) const MAX_BYTES: usize = SEGMENT_PAGES as usize * WORD_BYTES;
 
     /// Returns the size of the trailer for `length` bytes of content.
     pub(crate) fn bytes_for(length: usize) -> usize {

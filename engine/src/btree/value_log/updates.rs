@@ -9,7 +9,7 @@ use crate::btree::page::{PathStep, TreePage, ValuePlace};
 
 /// Maximum number of in-place updates of one leaf in a batch. A leaf with more is copied, which keeps
 /// the lookups short.
-const MOST_PER_LEAF: usize = 16;
+const MAX_PER_LEAF: usize = 16;
 
 /// The replacement of one position.
 #[derive(Debug, Clone, Copy)]
@@ -82,7 +82,7 @@ impl Updates {
         drop(known);
         if let Some(at) = same {
             self.list[at].new = new;
-        } else if count < MOST_PER_LEAF {
+        } else if count < MAX_PER_LEAF {
             let last = (tree as u8, self.list.len() as u32);
             let earlier = self.leaves.insert(leaf.page, last).map(|(_, at)| at);
             self.list.push(Update {
@@ -92,7 +92,7 @@ impl Updates {
                 earlier,
             });
         }
-        same.is_some() || count < MOST_PER_LEAF
+        same.is_some() || count < MAX_PER_LEAF
     }
 
     /// Drops the updates of a leaf that the batch has replaced or freed.

@@ -29,7 +29,7 @@ use crate::mutations::{Mutation, is_on};
 const POOL_PAGES: usize = 32;
 /// Bytes of values that a batch may put into leaves on a full disk: enough for a small deletion, and for
 /// the record that each batch of a revisioned store has.
-const MOST_INLINED_BYTES: usize = 8 << 10;
+const MAX_INLINED_BYTES: usize = 8 << 10;
 
 #[derive(Debug)]
 pub(crate) struct BatchPages<'b> {
@@ -437,7 +437,7 @@ impl<'b> BatchPages<'b> {
         if self.token.appender.has_room(value.len(), u64::MAX) {
             return Ok(true);
         }
-        if self.inlined_bytes >= MOST_INLINED_BYTES {
+        if self.inlined_bytes >= MAX_INLINED_BYTES {
             return self.begin_segment().map(|()| true);
         }
         // A leaf takes less of the reserve than a segment.

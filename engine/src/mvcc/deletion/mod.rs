@@ -64,7 +64,7 @@ const SPARE_BYTES: usize = 512 << 10;
 /// Maximum bytes that a deletion writes out without first reserving space.
 const FEW_BYTES: usize = 16 << 10;
 /// Minimum length of a deleted record that moves to LOG instead of being copied, if the engine can.
-const LEAST_MOVED_BYTES: usize = 1024;
+const MIN_MOVED_BYTES: usize = 1024;
 
 impl BatchWriter<'_> {
     /// Deletes the live keys of `range`.
@@ -218,7 +218,7 @@ impl BatchWriter<'_> {
         self.batch.put(DEAD, key, record)?;
         let log_key = revision.log_key();
         let old_bytes = deletion.old.len();
-        if old_bytes >= LEAST_MOVED_BYTES && self.batch.keeps_without_copy(old_bytes) {
+        if old_bytes >= MIN_MOVED_BYTES && self.batch.keeps_without_copy(old_bytes) {
             let keep = Keep {
                 tree: LOG,
                 key: &log_key,

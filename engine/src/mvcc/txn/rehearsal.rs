@@ -21,7 +21,7 @@ use crate::mvcc::reply::PreviousValues;
 use crate::mvcc::state::MvccState;
 
 /// Upper bound of the compression ratio: a value's length divided by its stored bytes.
-const MOST_COMPRESSION: u64 = 256;
+const MAX_COMPRESSION: u64 = 256;
 
 /// Refuses a transaction whose ranges would read more than its budget, or return `room` bytes or more.
 pub(super) fn check_ranges(
@@ -76,7 +76,7 @@ fn is_clearly_small(
             RequestOp::Range(request) if !is_free(request) => {
                 let sums = range_sums(read, LATEST, request.range())?;
                 let most =
-                    sums.bytes * MOST_COMPRESSION + sums.entries * KeyValue::LEAST_SIZE as u64;
+                    sums.bytes * MAX_COMPRESSION + sums.entries * KeyValue::LEAST_SIZE as u64;
                 has_ranges = true;
                 is_plain &= request.revision <= 0;
                 keys = keys.saturating_add(sums.entries + 1);
