@@ -8,7 +8,9 @@ use std::time::{Duration, Instant};
 
 use super::Position;
 use crate::activity::Activity;
-use crate::tuning::{TRUNCATION_MAX_STEP_BYTES, TRUNCATION_MIN_STEP_BYTES, TRUNCATION_PAUSE_FACTOR};
+use crate::tuning::{
+    TRUNCATION_MAX_STEP_BYTES, TRUNCATION_MIN_STEP_BYTES, TRUNCATION_PAUSE_FACTOR,
+};
 
 /// Decides how much a step truncates, and when the next one follows.
 #[derive(Debug, Default)]

@@ -121,6 +121,10 @@ pub struct Scrubber {
     resume_at: Option<Vec<u8>>,
 }
 
+// Programs may rely on this, because the released type had it from its fields.
+impl std::panic::UnwindSafe for Scrubber {}
+impl std::panic::RefUnwindSafe for Scrubber {}
+
 impl Scrubber {
     /// Plans one pass per `interval`. Returns `None` if the interval is zero.
     pub fn new(interval: Duration) -> Option<Self> {
