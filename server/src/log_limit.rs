@@ -59,9 +59,9 @@ impl WaitLog {
 pub struct OncePerText(Mutex<BTreeSet<String>>);
 
 impl OncePerText {
-    /// Further texts are not logged, so that clients cannot fill the memory or the log.
+    /// Maximum number of distinct texts that are logged, so that clients cannot fill the memory or the log.
     const MOST_TEXTS: usize = 100;
-    /// Longer texts are not logged. A host name has at most 253 bytes.
+    /// Maximum length in bytes of a text that is logged. A host name has at most 253 bytes.
     const MOST_BYTES: usize = 300;
 
     /// Returns whether this text is new and may be logged.

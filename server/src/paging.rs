@@ -16,16 +16,17 @@ use varve_types::{KeyRange, KeyValueRef, RangeRequest};
 
 use crate::tuning::HISTORY_READER_TIMEOUT;
 
-/// Limit of bookmarks. Compaction interrupts further readers.
+/// Maximum number of bookmarks, which protect the revisions of paged reads. Compaction interrupts further
+/// readers.
 const MAX_BOOKMARKS: usize = 1024;
-/// Ranges with longer keys get none, to bound the memory.
+/// Maximum combined length in bytes of a range's key and end for it to get a bookmark. It bounds the memory.
 const MAX_KEY_BYTES: usize = 2 * (varve_types::MAX_LONG_KEY_BYTES + 1);
 
 /// The progress of one reply.
 #[derive(Default)]
 pub(crate) struct ReplyProgress {
     pub(crate) cursor: RangeCursor,
-    /// The revision that it reads. 0 before the first step.
+    /// The revision that the reply reads. 0 before the first step.
     revision: i64,
     /// The highest key that was sent.
     reached: Vec<u8>,
@@ -40,7 +41,7 @@ struct Bookmark {
     start: Vec<u8>,
     /// The highest key that was sent. The next page begins right after it.
     reached: Vec<u8>,
-    /// The size of the pages. A client with another one may just pass by.
+    /// The page size of the bookmark's readers. A client with another one may be an unrelated reader.
     limit: i64,
     readers: usize,
     read_at: Instant,
@@ -56,7 +57,7 @@ impl Bookmark {
 
 #[derive(Debug, Default)]
 struct Readers {
-    /// By the revision and the end of their range.
+    /// The bookmarks, by the revision and the end of their range.
     bookmarks: HashMap<(i64, Vec<u8>), Vec<Bookmark>>,
     bookmark_count: usize,
     replies: Vec<(i64, Weak<Mutex<Instant>>)>,

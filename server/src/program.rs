@@ -250,7 +250,7 @@ impl Signals {
 
 /// Why a node stopped serving.
 enum StopReason {
-    /// This signal asked for it, or the member was removed from the cluster.
+    /// This signal asked the node to stop, or the member was removed from the cluster.
     Asked(Option<SignalKind>),
     /// The node cannot go on with its files.
     Useless(Finding),

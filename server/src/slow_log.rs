@@ -16,13 +16,13 @@ use crate::log_limit::LogLimit;
 use crate::metrics::Method;
 use crate::tuning::SLOW_REQUEST_LOG_INTERVAL;
 
-/// Longer keys are cut.
+/// Maximum bytes of a key in the log of slow requests. Longer keys are truncated.
 const MAX_KEY_BYTES: usize = 256;
 
 /// Decides which requests are logged.
 #[derive(Debug)]
 pub struct SlowLog {
-    /// Zero turns the log off.
+    /// The duration above which a request counts as slow. Zero turns the log off.
     limit: Duration,
     lines: LogLimit,
 }
@@ -104,14 +104,14 @@ pub(crate) struct SlowRequest {
     suppressed: u64,
     /// When its reply was ready to be sent.
     answered: Instant,
-    /// The node's background work meanwhile.
+    /// The node's background work during the request.
     during: Vec<Activity>,
     pub(crate) subject: Subject,
     /// How many other requests arrived with it and took as long.
     pub(crate) others: usize,
     pub(crate) request_bytes: usize,
     pub(crate) reply_bytes: usize,
-    /// Queueing, logging, replicating, applying, reading.
+    /// The time spent queueing, logging, replicating, applying and reading.
     stages: [Option<Duration>; 5],
     pub(crate) error: Option<String>,
     pub(crate) address: String,

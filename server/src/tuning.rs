@@ -6,10 +6,10 @@ use std::time::Duration;
 
 // The life cycle of the process.
 
-/// How long a start waits for a process that is still stopping.
+/// Timeout for locking the data directory, which a process that is still stopping may hold.
 pub(crate) const DATA_DIR_LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Interval between attempts to lock the data directory meanwhile.
+/// Interval between attempts to lock the data directory while another process holds it.
 pub(crate) const DATA_DIR_LOCK_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Interval between attempts to open a data directory on a full disk.
@@ -21,14 +21,14 @@ pub(crate) const PUBLISH_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval at which a damaged member checks whether the others can go on without it.
 pub(crate) const LEAVE_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Interval between checks whether a forced member is alone.
+/// Interval between checks whether a node with `--force-new-cluster` has become the only member.
 pub(crate) const FORCED_MEMBER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How long the other members get to answer before `--force-new-cluster` removes them. They may
 /// have been started at the same time.
 pub(crate) const FORCE_NEW_CLUSTER_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Interval between two questions to them.
+/// Interval between probes of the other members before `--force-new-cluster` removes them.
 pub(crate) const FORCE_NEW_CLUSTER_PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long systemd waits for a node that is not ready. The boot of a machine waits for its units, and
@@ -56,75 +56,78 @@ pub(crate) const FAILED_STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 // Forming and joining a cluster, and healing.
 
-/// Backoff after a temporary failure of discovery.
+/// Initial backoff after a temporary failure of discovery.
 pub(crate) const DISCOVERY_BACKOFF_MIN: Duration = Duration::from_secs(1);
 pub(crate) const DISCOVERY_BACKOFF_MAX: Duration = Duration::from_secs(16);
 
-/// A node that waits for others reads the registry again after this time at the latest.
+/// Maximum interval between two reads of the discovery registry while a node waits for the others.
 pub(crate) const DISCOVERY_POLL_INTERVAL: Duration = Duration::from_secs(30);
 
-/// How long a host may be unknown, as in etcd. The name of a new container can appear late.
+/// How long a peer's host name may fail to resolve, as in etcd. The name of a new container can appear late.
 pub(crate) const PEER_DNS_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Interval between two lookups of such a host.
+/// Interval between DNS lookups of a peer's host name that does not resolve yet.
 pub(crate) const PEER_DNS_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long the members' answers may contradict the flags. A member may lag behind the
-/// one that confirmed the last membership change.
+/// How long the members' answers may contradict the flags of a joining node. A member may lag behind the one
+/// that confirmed the last membership change.
 pub(crate) const JOIN_MISMATCH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Interval between two rounds of questions of a new member.
+/// Interval at which a new member polls the other members.
 pub(crate) const JOIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long a member with `existing` waits for the first answer. All members may start at once.
+/// How long a member with `--initial-cluster-state existing` waits for the first answer from another one. All
+/// members may start at once.
 pub(crate) const JOIN_FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Interval between log lines about what a new member waits for.
 pub(crate) const JOIN_LOG_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The backoff between the rounds of a node with `--join` grows by one step each round, up to the
-/// maximum.
+/// Increment of the linear backoff between the polling rounds of a node with `--join`.
 pub(crate) const FORMATION_BACKOFF_STEP: Duration = Duration::from_millis(50);
 pub(crate) const FORMATION_BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 /// How long DNS may take for a node that asks to join. Other nodes wait meanwhile.
 pub(crate) const JOIN_DNS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Bounds of the interval at which the leader looks for members that DNS no longer lists.
+/// Minimum interval at which the leader looks for members that DNS no longer lists.
 pub(crate) const SCALE_DOWN_POLL_INTERVAL_MIN: Duration = Duration::from_millis(100);
+/// Maximum interval at which the leader looks for members that DNS no longer lists.
 pub(crate) const SCALE_DOWN_POLL_INTERVAL_MAX: Duration = Duration::from_secs(10);
 
-/// At most one log line about a failure of that per interval.
+/// Minimum interval between log lines about failures to find the members that DNS no longer lists.
 pub(crate) const SCALE_DOWN_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Interval between two questions whether this member was removed, while it has no leader.
+/// Interval at which a member without a leader asks the others whether it was removed.
 pub(crate) const REMOVAL_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A node gives up its own writes if it created its data directory less than this long ago.
+/// Age of the data directory below which a node discards its own writes to rejoin its former cluster.
 pub(crate) const YOUNG_DATA_DIR_AGE: Duration = Duration::from_secs(60);
 
-/// How long the former cluster of such a node gets to elect a leader.
+/// How long a node that is about to rejoin its former cluster waits for that cluster to elect a leader.
 pub(crate) const FORMER_CLUSTER_LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a caller from the former cluster waits until this node has applied its log.
 pub(crate) const FORMER_CLUSTER_APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Interval between two checks of that.
+/// Interval between checks whether this node has applied its log, while a caller from its former cluster
+/// waits.
 pub(crate) const FORMER_CLUSTER_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Interval between the attempts of a damaged member to be replaced.
 pub(crate) const HEAL_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Delay before a damaged member tries to leave. A random part of the same length is added.
+/// Delay before a damaged member tries to leave. Random jitter of up to the same length is added.
 pub(crate) const LEAVE_DELAY: Duration = Duration::from_millis(500);
 
-/// How long a promise to stay is valid. By then the other member has stopped or given up.
+/// How long a voter's promise to stay is valid, which lets a damaged member leave to heal. By then the
+/// damaged member has stopped or given up.
 pub(crate) const STAY_PROMISE_TTL: Duration = Duration::from_secs(20);
 
-/// How long a member relies on the promises it received.
+/// Timeout for a damaged member to collect the other voters' promises to stay. It relies on none for longer.
 pub(crate) const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Timeout for a list of members.
+/// Timeout for fetching the member list from another member.
 pub(crate) const MEMBER_LIST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Timeout of the linearizable read that confirms the list of members.
@@ -133,48 +136,51 @@ pub(crate) const MEMBER_LIST_CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for a membership change. Longer than the asked member waits itself.
 pub(crate) const MEMBER_CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Timeout for a member's load or its tokens in use, which are worth nothing later.
+/// Timeout for fetching another member's load or its tokens in use. A late answer is useless.
 pub(crate) const MEMBER_LOAD_TIMEOUT: Duration = Duration::from_secs(1);
 
 // Background maintenance.
 
-/// Backoff between the rounds in which the members agree on the cluster's version and settings. It
-/// starts again with each change of the leader, of the members or of the hold.
+/// Initial backoff between the rounds in which the members agree on the cluster's version and settings. It is
+/// reset by each change of the leader, of the members or of the hold on the cluster version.
 pub(crate) const AGREEMENT_BACKOFF_MIN: Duration = Duration::from_millis(50);
+/// Maximum backoff between the rounds in which the members agree on the cluster's version and settings.
 pub(crate) const AGREEMENT_BACKOFF_MAX: Duration = Duration::from_secs(5);
 
-/// At most one warning of the agreement, and one of automatic compaction, per interval.
+/// Minimum interval between warnings about the agreement on cluster settings, and between those about
+/// automatic compaction.
 pub(crate) const MAINTENANCE_WARNING_INTERVAL: Duration = Duration::from_secs(600);
 
-/// The longest time between two compactions.
+/// Maximum interval between two automatic compactions.
 pub(crate) const AUTO_COMPACTION_INTERVAL_MAX: Duration = Duration::from_secs(300);
 
-/// How often the number of revisions is compared with the limit.
+/// Interval at which automatic compaction compares the number of revisions with its limit.
 pub(crate) const REVISION_COUNT_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Revisions that were applied again after a restart have no time of their own. They may be
-/// younger than the revisions before them by the time between two checkpoints, and some more.
+/// Margin that automatic compaction adds to an age before it looks up the revision by timestamp. Revisions
+/// that were replayed after a restart have no timestamp of their own. They may be younger than the revisions
+/// before them by the time between two checkpoints, and some more.
 pub(crate) const REVISION_TIME_TOLERANCE: Duration = Duration::from_secs(60);
 
 /// Interval between checks how much of the quota is used.
 pub(crate) const QUOTA_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Early compaction is announced again after this time without one.
+/// Time without an early compaction after which the next one is announced again.
 pub(crate) const EARLY_COMPACTION_QUIET_PERIOD: Duration = Duration::from_secs(24 * 3600);
 
 /// Time over which the growth of the used quota is measured.
 pub(crate) const QUOTA_GROWTH_WINDOW: Duration = Duration::from_secs(300);
 
-/// Interval between two samples of it.
+/// Interval between two samples of the used quota.
 pub(crate) const QUOTA_SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long a reader may make no progress before the history that it needs is removed.
 pub(crate) const HISTORY_READER_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The least interval between two looks at all readers of history.
+/// Minimum interval between two scans of all watches and paged reads for the oldest revision in use.
 pub(crate) const HISTORY_READER_POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
 
-/// Interval between checks whether a snapshot is in the way.
+/// Interval between checks whether a snapshot that a client reads too slowly must be aborted.
 pub(crate) const SLOW_SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The time by which automatic compaction may exceed its interval before it counts as overdue.
@@ -189,7 +195,7 @@ pub(crate) const AUTO_COMPACTION_START_DELAY: Duration = Duration::from_secs(10)
 /// Interval between accepts that fail, for example because file descriptors have run out.
 pub(crate) const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Interval between two looks for the rest of the preface of HTTP/2.
+/// Interval between two polls of a socket for the rest of the HTTP/2 preface.
 pub(crate) const PREFACE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long a client may take for the handshake of TLS.
@@ -209,11 +215,11 @@ pub(crate) const POLL_TIME_SLICE: Duration = Duration::from_millis(1);
 /// connection is closed after the same time.
 pub(crate) const HTTP_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The same for the head on the client port. Many programs reuse a connection every 10, 30 or 60
-/// seconds, and it must not end just then.
+/// Timeout for the head of an HTTP request on the client port, and so for an idle connection there. Many
+/// programs reuse a connection every 10, 30 or 60 seconds, and it must not end just then.
 pub(crate) const HTTP_CLIENT_IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 
-/// A longer `Grpc-Timeout` counts as this one, which the clock can still add.
+/// Cap on a request's `Grpc-Timeout`, so that adding it to the clock cannot overflow.
 pub(crate) const MAX_HTTP_DEADLINE: Duration = Duration::from_hours(100 * 365 * 24);
 
 /// How long a client gets to read the end of a WebSocket and to close the connection.
@@ -222,7 +228,8 @@ pub(crate) const WEBSOCKET_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the streams of a stopping member go on, for the replies that are on their way.
 pub(crate) const STREAM_DRAIN_PERIOD: Duration = Duration::from_millis(200);
 
-/// If the input ends this soon after a request, the client may still want the reply.
+/// Time after a request within which the end of the input counts as a half-close: the client may still want
+/// the reply.
 pub(crate) const HALF_CLOSE_WINDOW: Duration = Duration::from_millis(100);
 
 /// How long an HTTP request may wait if its client has closed its side right after it.
@@ -242,8 +249,8 @@ pub(crate) const PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a part of a reply waits for memory.
 pub(crate) const REPLY_MEMORY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Delay after a release that was too small for a waiter. Watches of the binary protocol also retry at
-/// this interval.
+/// Backoff of a task that waits for memory, after a release that freed too little for it. Watches of the
+/// binary protocol also retry at this interval.
 pub(crate) const MEMORY_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long a client of HTTP or gRPC may read nothing while memory is scarce.
@@ -257,7 +264,7 @@ pub(crate) const CONNECTION_STALL_PERIOD: Duration = Duration::from_secs(10);
 /// Timeout of the read of a health check.
 pub(crate) const HEALTH_READ_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a status waits for a member that catches up.
+/// How long a status request waits for a member that catches up.
 pub(crate) const STATUS_CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How long the members' answers about their load are kept.
@@ -269,14 +276,14 @@ pub(crate) const CLUSTER_VERSION_POLL_INTERVAL: Duration = Duration::from_millis
 /// Interval between two checks whether the keys of a revoked lease are gone.
 pub(crate) const REVOCATION_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A revocation times out if none of its keys was deleted for so long.
+/// Timeout of a lease revocation that makes no progress in deleting its keys.
 pub(crate) const REVOCATION_STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Interval before a step of a lock or an election is repeated after a temporary failure.
 pub(crate) const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Waits for a lock or an election end when a member has no leader at two checks, which are this
-/// far apart.
+/// Interval at which a wait for a lock or an election checks for a Raft leader. The wait ends when the member
+/// has none at two checks.
 pub(crate) const LOCK_LEADER_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Interval at which a stalled member ends all its watches.
@@ -285,25 +292,28 @@ pub(crate) const DISMISSAL_INTERVAL: Duration = Duration::from_secs(1);
 /// Shortest interval between two progress notifications of a watch, as in etcd.
 pub(crate) const WATCH_PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
-/// At most so often, the requests of a connection count as a use of its token.
+/// Minimum interval at which the requests of a connection are recorded as a use of its token.
 pub(crate) const TOKEN_USE_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Least interval between two rounds of questions about tokens that clients cause in vain.
+/// Minimum interval after a full round of queries to the other members about tokens in use. It limits the
+/// rounds that clients cause with expired tokens.
 pub(crate) const TOKEN_QUERY_INTERVAL_MIN: Duration = Duration::from_millis(250);
 
-/// Least interval between two regular rounds of them.
+/// Minimum interval between the periodic queries to the other members about tokens in use.
 pub(crate) const TOKEN_SHARE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
-/// The most threads for work that blocks, beside the socket threads. Further work waits for one of them.
+/// Maximum number of threads for work that blocks, beside the socket threads. Further work waits for one of
+/// them.
 pub(crate) const MAX_BLOCKING_THREADS: usize = 64;
 
-/// A scan of at most so many keys, which are in memory, runs on its socket thread.
+/// Maximum number of keys of a scan that runs on its socket thread. The keys must be in memory.
 pub(crate) const SHORT_SCAN_KEYS: usize = 256;
 
-/// A scan that runs on its socket thread has at most so many bytes of keys and values.
+/// Maximum bytes of keys and values of a scan that runs on its socket thread.
 pub(crate) const SHORT_SCAN_BYTES: usize = 256 << 10;
 
-/// A watch is busy for this time after an event. It then gets no report of progress at its end.
+/// Time after an event for which a watch counts as busy. A busy watch gets no progress notification when it
+/// ends.
 pub(crate) const BUSY_WATCH_PERIOD: Duration = Duration::from_secs(10);
 
 // Connections between members.
@@ -311,7 +321,7 @@ pub(crate) const BUSY_WATCH_PERIOD: Duration = Duration::from_secs(10);
 /// Timeout of a connection attempt, a handshake, or the write of a short frame.
 pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Backoff between two connection attempts.
+/// Initial backoff between two attempts to connect to another member.
 pub(crate) const RECONNECT_BACKOFF_MIN: Duration = Duration::from_millis(20);
 pub(crate) const RECONNECT_BACKOFF_MAX: Duration = Duration::from_secs(1);
 
@@ -319,44 +329,46 @@ pub(crate) const RECONNECT_BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// its data directory may learn that only from a call.
 pub(crate) const PROCESS_DOWN_BACKOFF_MAX: Duration = Duration::from_millis(100);
 
-/// For so long after a connection has broken, each refused attempt tells the replica that the member is
-/// down. Late messages of the dead process can undo the first. A firewall's refusals go on for ever.
+/// Period after a connection has broken in which each refused attempt tells the replica that the member is
+/// down. Late messages of the dead process can undo the first report. The period is limited because a
+/// firewall's refusals go on for ever.
 pub(crate) const PROCESS_DOWN_NEWS_PERIOD: Duration = Duration::from_millis(500);
 
 /// Interval between two pings on a connection for messages.
 pub(crate) const PEER_PING_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A connection for messages is replaced if its receiver answers nothing for this long after a ping.
+/// Timeout for any answer after a ping to another member. When it expires, the connection for Raft messages
+/// is replaced.
 pub(crate) const PEER_ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The timeout of a ping is at least so many election timeouts.
+/// Minimum timeout of a ping, as a number of election timeouts.
 pub(crate) const PEER_ANSWER_ELECTION_TIMEOUTS: u32 = 3;
 
 /// The timeout of a ping to a member of 0.2.0 or earlier, which answers only after all earlier bytes.
 pub(crate) const OLD_PEER_ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A receiver that gets bytes but no ping for this long sends an answer anyway.
+/// Time after which a member that receives bytes but no ping answers the sender anyway.
 pub(crate) const PEER_RECEIPT_INTERVAL: Duration = Duration::from_millis(1500);
 
-/// Least interval between two reports to the replica that a long frame is arriving.
+/// Minimum interval between two reports to the replica that a long frame is arriving.
 pub(crate) const PEER_ARRIVAL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A host counts as dead if sent bytes are not acknowledged for this long.
+/// Timeout for TCP acknowledgements of sent bytes, after which a peer's host counts as dead.
 pub(crate) const PEER_ACK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// After this long without traffic the kernel probes the other host.
+/// Idle time of a peer connection before the kernel sends the first TCP keepalive probe.
 pub(crate) const PEER_KEEPALIVE_IDLE: Duration = Duration::from_secs(5);
 
-/// Interval between its further probes.
+/// Interval between TCP keepalive probes on a peer connection.
 pub(crate) const PEER_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a connection is offered to another member before a new one replaces it.
 pub(crate) const OFFER_LIFETIME: Duration = Duration::from_secs(20);
 
-/// Delay after an offer has failed. The member's link logs the reason.
+/// Backoff after a failed attempt to offer a connection to another member. The member's link logs the reason.
 pub(crate) const OFFER_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// After an idle time, a snapshot may send the bytes of this period at once.
+/// Burst size of the snapshot rate limit: after an idle time, the bytes of this period may be sent at once.
 pub(crate) const SNAPSHOT_BURST_PERIOD: Duration = Duration::from_millis(100);
 
 /// How long the sender of a snapshot may be silent.
@@ -366,20 +378,20 @@ pub(crate) const SNAPSHOT_SENDER_TIMEOUT: Duration = Duration::from_secs(60);
 /// broken unnoticed.
 pub(crate) const SNAPSHOT_BUSY_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Interval between two checks of that.
+/// Interval between checks whether another snapshot is still being loaded.
 pub(crate) const SNAPSHOT_BUSY_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Delay before a failed snapshot is reported, and so before the next attempt.
 pub(crate) const SNAPSHOT_FAILURE_DELAY: Duration = Duration::from_millis(500);
 
-/// After a refusal, the next snapshot waits so many times as long as the refused one has taken. It starts at
+/// Backoff after a refused snapshot, as a multiple of the time that its transfer took. The next one starts at
 /// the first byte again, and may well fill the receiver's disk again.
 pub(crate) const SNAPSHOT_REFUSAL_BACKOFF: u32 = 10;
 
 /// The longest delay after a refused snapshot. The sender holds a view of its store meanwhile.
 pub(crate) const SNAPSHOT_REFUSAL_DELAY_MAX: Duration = Duration::from_secs(120);
 
-/// How long the receiver may take to load one part.
+/// How long the receiver may take to load one part of a snapshot.
 pub(crate) const SNAPSHOT_PART_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long the receiver may take to install the snapshot.
@@ -391,7 +403,7 @@ pub(crate) const SNAPSHOT_INSTALL_TIMEOUT: Duration = Duration::from_secs(300);
 /// failed health checks and dropped lines.
 pub(crate) const WARNING_INTERVAL: Duration = Duration::from_secs(5);
 
-/// At most one log line about ended tokens per interval.
+/// Minimum interval between log lines about expired tokens.
 pub(crate) const ENDED_TOKEN_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// At most one line about a slow request per interval.
@@ -400,7 +412,7 @@ pub(crate) const SLOW_REQUEST_LOG_INTERVAL: Duration = Duration::from_millis(100
 /// How long the start waits for the file of a log.
 pub(crate) const LOG_OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long the end of the process waits for the outputs.
+/// Timeout for flushing the outputs of the diagnostic log when the process ends.
 pub(crate) const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long the end of the node waits for the audit log.
@@ -435,6 +447,6 @@ const _: () = assert!(is_shorter(AGREEMENT_BACKOFF_MIN, AGREEMENT_BACKOFF_MAX));
 const _: () = assert!(is_shorter(RECONNECT_BACKOFF_MIN, PROCESS_DOWN_BACKOFF_MAX));
 const _: () = assert!(is_shorter(PROCESS_DOWN_BACKOFF_MAX, RECONNECT_BACKOFF_MAX));
 
-/// A shorter duration from a number without a unit gets a warning, wherever it is set. It is probably meant as
-/// seconds, and not as nanoseconds.
+/// Threshold below which a duration given without a unit gets a warning, wherever it is set. It is probably
+/// meant as seconds, and not as nanoseconds.
 pub(crate) const SHORTEST_MEANT_DURATION: Duration = Duration::from_millis(10);

@@ -20,7 +20,7 @@ use tokio::runtime::Handle;
 type Wake = Box<dyn FnOnce() + Send>;
 
 thread_local! {
-    /// Set while this thread is in [`Courier::together`].
+    /// The deferred wake-ups. `Some` while this thread is in [`Courier::together`].
     static HELD: RefCell<Option<Vec<Wake>>> = const { RefCell::new(None) };
 }
 
@@ -35,7 +35,7 @@ pub(crate) fn soon(wake: impl FnOnce() + Send + 'static) {
 /// Delivers wakes from the applier to the socket threads.
 pub(crate) struct Courier {
     runtime: Handle,
-    /// Single wakes. The pipe has a byte while there are any.
+    /// Wake-ups that were delivered singly, and wait to be run. The pipe has a byte while there are any.
     queue: Arc<Mutex<Vec<Wake>>>,
     pipe: PipeWriter,
 }

@@ -77,7 +77,8 @@ struct ClientCore {
     created: Instant,
     /// Milliseconds after the creation at which the list of members is read again.
     sync_due: AtomicU64,
-    /// See [`Client::expecting_a_node`]. The first connection clears it.
+    /// Whether calls give up after the dial timeout, see [`Client::expecting_a_node`]. The first connection
+    /// clears it.
     expects_a_node: AtomicBool,
 }
 

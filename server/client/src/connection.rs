@@ -28,13 +28,14 @@ use crate::tls::Stream;
 use crate::tuning::CLOSING_ERROR_TIMEOUT;
 use crate::{Answer, ClientConfig, ClientError, ConnectionError, Endpoint};
 
-/// Calls wait while the buffer holds more than this.
+/// Threshold in bytes of a connection's output buffer above which new calls wait.
 const MAX_QUEUED_BYTES: usize = 8 * 1024 * 1024;
-/// The start of an error in TLS.
+/// The first bytes of a TLS alert record.
 const TLS_ALERT: [u8; 2] = [0x15, 0x03];
-/// Space for one read.
+/// Buffer space in bytes for one read from the socket.
 const READ_BYTES: usize = 64 * 1024;
-/// A sender is dropped without a result only when the runtime stops.
+/// The error text for a call whose sender was dropped without a result, which happens only when the runtime
+/// stops.
 const SHUTDOWN: &str = "the client is shutting down";
 
 /// Why a call has no reply.

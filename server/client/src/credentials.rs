@@ -18,7 +18,8 @@ use crate::refusal::is_expired;
 pub struct Credentials {
     name: String,
     password: String,
-    /// Empty before the first login. Locked during a login, and others wait for its token.
+    /// The token of the last login, or empty before the first. Locked during a login, so that other
+    /// connections wait for its token.
     token: Arc<Mutex<String>>,
 }
 

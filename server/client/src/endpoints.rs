@@ -63,9 +63,9 @@ pub(crate) async fn dial(
 /// The endpoints of a client. One of them is in use. There is always at least one.
 #[derive(Debug)]
 pub(crate) struct Endpoints {
-    /// Those that the application gave.
+    /// The endpoints that the application gave.
     given: Vec<Arc<EndpointSlot>>,
-    /// Those that the client tries, in this order.
+    /// The endpoints that the client tries, in this order.
     list: RwLock<Arc<[Arc<EndpointSlot>]>>,
     current: AtomicUsize,
 }

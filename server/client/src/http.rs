@@ -260,12 +260,12 @@ async fn tunnel(proxy: &str, address: &str) -> io::Result<TcpStream> {
 /// The parts of a URL.
 struct Server {
     is_tls: bool,
-    /// For the host header.
+    /// The value of the `Host` header.
     authority: String,
     host: String,
     /// `host:port`, or `unix://PATH`.
     address: String,
-    /// With the query.
+    /// The URL's path, including the query.
     path: String,
 }
 

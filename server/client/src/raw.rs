@@ -19,7 +19,7 @@ use crate::ConnectionError;
 use crate::connection::take_replies;
 use crate::tls::{Stream, explain};
 
-/// Space for one read.
+/// Buffer space in bytes for one read from the socket.
 const READ_BYTES: usize = 256 * 1024;
 
 /// A connection to one node.

@@ -14,7 +14,7 @@ use crate::connection::{NodeConnection, ReplyStream};
 use crate::endpoints::dial;
 use crate::{ClientConfig, ClientError, Endpoint};
 
-/// Bytes that the node may send ahead.
+/// Flow-control window of a snapshot: the bytes that the node may send ahead.
 const WINDOW: u32 = 4 << 20;
 
 /// A snapshot in transfer, on its own connection. Dropping it ends the transfer.

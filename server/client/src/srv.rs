@@ -16,7 +16,7 @@ use crate::ClientError;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SrvError {
-    /// It is no domain name.
+    /// The name is not a valid domain name.
     #[error("{name:?} is not a domain name: {why}")]
     Name {
         /// The name.
@@ -46,7 +46,7 @@ pub enum SrvError {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub struct SrvTarget {
-    /// Clients prefer the lowest.
+    /// The record's priority. Clients prefer the lowest.
     pub priority: u16,
     /// The host, without a dot at its end.
     pub host: String,

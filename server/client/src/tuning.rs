@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-/// Backoff after all endpoints have failed.
+/// Initial backoff after all endpoints have failed.
 pub(crate) const RETRY_BACKOFF_MIN: Duration = Duration::from_millis(25);
 pub(crate) const RETRY_BACKOFF_MAX: Duration = Duration::from_millis(500);
 
-/// Interval before a request is repeated that may wait for any time.
+/// Interval between retries of a lock or election request, which has no deadline.
 pub(crate) const WAIT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long to wait for the server's error after a write failed.
@@ -19,7 +19,7 @@ pub(crate) const KEEP_ALIVE_RETRY_INTERVAL: Duration = Duration::from_millis(100
 /// is suspended.
 pub(crate) const CLOCK_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The files of TLS are checked for changes no more often than this.
+/// Minimum interval between two checks of the TLS files for changes.
 pub(crate) const TLS_FILE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 // Relations.

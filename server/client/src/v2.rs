@@ -10,7 +10,7 @@ use crate::http::{HttpClient, HttpError, HttpReply, Method, url_at};
 use crate::socket::{is_tls, is_unix};
 
 const FORM: &str = "application/x-www-form-urlencoded";
-/// Bytes that stay as they are in a query, a form, or a path.
+/// The bytes that are percent-encoded in a query, a form or a path segment: all but the unreserved ones.
 const PLAIN: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'.')

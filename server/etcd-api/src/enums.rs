@@ -120,24 +120,24 @@ impl<T: Words + Send + Sync> Element for Enum<T> {
 pub enum CompareField {
     /// The key's version.
     Version,
-    /// Its create revision.
+    /// The key's create revision.
     Create,
-    /// Its mod revision.
+    /// The key's mod revision.
     Mod,
-    /// Its value.
+    /// The key's value.
     Value,
-    /// Its lease.
+    /// The key's lease.
     Lease,
 }
 
 /// Events that a watch leaves out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Filter {
-    /// Puts.
+    /// Leaves out puts.
     NoPut,
-    /// Deletions.
+    /// Leaves out deletions.
     NoDelete,
-    /// Nothing. All unknown numbers mean this.
+    /// Leaves out nothing. All unknown numbers mean this.
     Unknown,
 }
 
@@ -155,11 +155,11 @@ pub enum AlarmType {
 /// The action of a request about a downgrade.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DowngradeAction {
-    /// Asks whether it is possible.
+    /// Asks whether a downgrade is possible.
     Validate,
-    /// Starts it.
+    /// Starts a downgrade.
     Enable,
-    /// Ends it.
+    /// Cancels a downgrade.
     Cancel,
 }
 

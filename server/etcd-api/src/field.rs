@@ -57,9 +57,9 @@ pub struct Shape {
 /// The functions that begin with `of_` read JSON. `left` is the number of elements that lists may
 /// still have.
 pub trait Field: Default + Send + Sync {
-    /// Its type, or that of a list's elements.
+    /// The field's type, or that of its elements if it is a list.
     const KIND: Kind;
-    /// Whether it is a list.
+    /// Whether the field is a list.
     const IS_LIST: bool = false;
 
     /// Returns whether both encodings leave it out.
@@ -110,7 +110,7 @@ pub trait Field: Default + Send + Sync {
 
 /// A value that lists can have.
 pub trait Element: Field {
-    /// Whether protobuf may pack a list of them.
+    /// Whether protobuf may pack a list of this type.
     const IS_PACKED: bool = false;
 }
 

@@ -22,12 +22,12 @@ use varve_types::KeyValueRef;
 
 use crate::{Body, Field};
 
-/// Most elements in all lists of a message together. An empty element takes three bytes in the
+/// Maximum number of elements in all lists of a message together. An empty element takes three bytes in the
 /// request, but up to a hundred times as much in memory.
 pub(crate) const MAX_ELEMENTS: usize = 50_000;
-/// A longer text is not repeated in an error.
+/// Maximum length in bytes of an input text that an error message quotes.
 const QUOTED_BYTES: usize = 100;
-/// For a longer value, the output grows by no more than needed.
+/// Value size in bytes above which the output buffer grows by no more than needed.
 const LONG_VALUE: usize = 128 << 10;
 
 /// How JSON is written.

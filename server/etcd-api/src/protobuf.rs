@@ -71,7 +71,7 @@ fn numbers(kv: KeyValueRef<'_>) -> impl Iterator<Item = (u32, i64)> {
     all.into_iter().filter(|(_, number)| *number != 0)
 }
 
-/// Does the same for its strings.
+/// Returns the byte strings of a key-value pair with their tags. Protobuf leaves out empty ones.
 fn strings(kv: KeyValueRef<'_>) -> impl Iterator<Item = (u32, &[u8])> {
     let all = [(1, kv.key), (5, kv.value)];
     all.into_iter().filter(|(_, bytes)| !bytes.is_empty())
@@ -93,7 +93,7 @@ fn append_key(tag: u32, kv: KeyValueRef<'_>, length: usize, out: &mut Vec<u8>) {
     numbers(kv).for_each(|(tag, number)| number.encode_field(tag, out));
 }
 
-/// Returns the size of a field with so many bytes and a tag below 16.
+/// Returns the size of a field with `length` bytes and a tag below 16.
 fn delimited_len(length: usize) -> usize {
     1 + encoded_len_varint(length as u64) + length
 }

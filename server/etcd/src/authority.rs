@@ -15,14 +15,17 @@ use tokio::io::{AsyncRead, ReadBuf};
 
 /// The bytes that a client sends before its first frame.
 const PREFACE_BYTES: usize = 24;
-/// A frame begins with its length in three bytes, its type, its flags and its stream.
+/// Size of an HTTP/2 frame header: the length in three bytes, the type, the flags and the stream id.
 const HEAD_BYTES: usize = 9;
 const MAX_FRAME_BYTES: usize = 16 << 10;
 const HEADERS: u8 = 1;
-/// Flags of such a frame, with the bytes that each puts before the fields.
+/// The `PADDED` flag of an HTTP/2 `HEADERS` frame.
 const PADDED: u8 = 0x08;
+/// Bytes that the `PADDED` flag puts before the header fields.
 const PADDED_BYTES: usize = 1;
+/// The `PRIORITY` flag of an HTTP/2 `HEADERS` frame.
 const PRIORITY: u8 = 0x20;
+/// Bytes that the `PRIORITY` flag puts before the header fields.
 const PRIORITY_BYTES: usize = 5;
 /// The place of `:authority` in HPACK's static table.
 const AUTHORITY: usize = 1;
@@ -32,7 +35,7 @@ pub(crate) struct AnyAuthority<S> {
     stream: S,
     /// Bytes that have arrived.
     input: BytesMut,
-    /// So many of the next bytes may pass.
+    /// Number of upcoming bytes that may go to the reader without further inspection.
     passing: usize,
 }
 

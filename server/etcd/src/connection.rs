@@ -30,14 +30,15 @@ use crate::tuning::{CONNECTION_LINGER_TIMEOUT, SETTINGS_HOLD_PERIOD};
 use crate::write_table::WriteTable;
 use crate::{call, own_wakes, pages};
 
+/// Maximum number of streams per connection that were reset before the node accepted them.
 /// Clients cancel many calls at once when a deadline passes.
 const MAX_CANCELED: usize = 10_000;
-/// The bytes that a client may send ahead on one call.
+/// HTTP/2 flow-control window of one call: the bytes that a client may send ahead.
 const CALL_WINDOW_BYTES: u32 = 256 << 10;
-/// The same for all calls together.
+/// HTTP/2 flow-control window of a connection: the bytes that a client may send ahead on all calls together.
 const CONNECTION_WINDOW_BYTES: u32 = 1 << 20;
-/// `h2` charges up to 256 bytes for each short frame that waits, and ends the connection beyond this. It
-/// is enough for a window full of keep-alives.
+/// Budget in bytes for short frames that wait. `h2` charges up to 256 bytes for each, and ends the connection
+/// beyond the budget. It is enough for a window full of keep-alives.
 const SHORT_FRAME_BYTES: usize = 16 << 20;
 /// Limit of the metadata of a call.
 const METADATA_BYTES: u32 = 16 << 10;

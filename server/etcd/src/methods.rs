@@ -18,7 +18,7 @@ use crate::context::CallContext;
 use crate::replies::{PREFIX_BYTES, append_fields, framed};
 use crate::requests::CallReceiver;
 
-/// Values of [`HealthResponse::status`].
+/// The value of [`HealthResponse::status`] for a service that works.
 const SERVING: u32 = 1;
 const SERVICE_UNKNOWN: u32 = 3;
 

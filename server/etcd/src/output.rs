@@ -9,10 +9,10 @@ use parking_lot::Mutex;
 use tokio::io::AsyncWrite;
 use varve::memory::Stall;
 
-/// So many bytes are written without waiting for [`SocketWriter::poll_send`].
+/// Threshold in bytes at which buffered output is written without waiting for [`SocketWriter::poll_send`].
 const GATHERED_BYTES: usize = 64 << 10;
 
-/// Room for the replies to a usual batch.
+/// Initial capacity of the output buffer in bytes: enough for the replies to a usual batch.
 const FIRST_BYTES: usize = 8 << 10;
 
 /// The writing half of a socket. It ignores flushes: its owner calls [`SocketWriter::poll_send`].

@@ -12,7 +12,7 @@ use std::task::{Context, Poll, Wake, Waker};
 
 use futures_util::task::AtomicWaker;
 
-/// After so many polls in a row, other tasks get their turn.
+/// Maximum number of polls in a row before the task yields to others.
 const MOST_POLLS: usize = 3;
 
 const SLEEPS: u8 = 0;

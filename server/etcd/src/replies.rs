@@ -21,9 +21,10 @@ use crate::context::CallContext;
 
 /// The content type of requests and replies.
 pub(crate) const GRPC: &str = "application/grpc";
-/// The bytes in front of a message.
+/// Size in bytes of the prefix of a gRPC message.
 pub(crate) const PREFIX_BYTES: usize = 5;
-/// A piece up to this size is sent as a whole.
+/// Maximum size in bytes of a piece of a reply that is sent whole, and not split to fit the flow-control
+/// window.
 const SHORT_BYTES: usize = 32 << 10;
 const STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
@@ -54,11 +55,11 @@ pub(crate) fn gone<T>(_: T) -> Failure {
 /// The sending half of a call.
 pub(crate) struct Replies {
     respond: SendResponse<Bytes>,
-    /// Set once the head is sent, which leaves with the first message.
+    /// The stream of the response body. Set once the head is sent, which leaves with the first message.
     body: Option<SendStream<Bytes>>,
     stall: Stall,
-    /// A short first message does not wait for the client's credit. That needs memory to spare, because
-    /// nothing ends a client that leaves it unread.
+    /// Whether a short first message is sent without waiting for flow-control credit. That needs memory to
+    /// spare, because nothing ends a client that leaves it unread.
     is_eager: bool,
     /// Set while the client has only a part of a message.
     pub(crate) is_inside_message: bool,

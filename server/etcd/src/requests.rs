@@ -21,12 +21,12 @@ use crate::context::CallContext;
 use crate::replies::{PREFIX_BYTES, gone};
 use crate::tuning::MESSAGE_STALL_TIMEOUT;
 
-/// A message may exceed `--max-request-bytes` by this much, so that the method refuses it in etcd's
-/// words.
+/// Bytes by which a message may exceed `--max-request-bytes`, so that the method refuses it with etcd's
+/// error.
 const SLACK_BYTES: usize = 512 << 10;
-/// A call takes about so much memory, and so many times the length of its request. Its batch has one
-/// more copy.
+/// Estimated memory in bytes of a call, without its request.
 pub(crate) const CALL_BYTES: usize = 8 << 10;
+/// Memory for a call's request, as a multiple of its length. Its batch has one more copy.
 const COPIES: usize = 2;
 /// The bytes of a message that [`CallReceiver::peek_hash`] looks at. They fit into any first frame.
 const HASHED_BYTES: usize = 1 << 10;

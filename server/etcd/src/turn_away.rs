@@ -30,9 +30,9 @@ const NO_ERROR: u32 = 0;
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Redirect {
     Never,
-    /// It needs a leader.
+    /// Before the call starts, because it needs a leader.
     BeforeStart,
-    /// It is a range, and may be serializable.
+    /// Only once the call is refused for lack of a leader: it is a range, and may be serializable.
     IfRefused,
 }
 
@@ -52,7 +52,7 @@ enum Plan {
     Open,
     /// The client is sent away at this time, unless another call shows that it must stay.
     Leaves(Instant),
-    /// The client stays until then.
+    /// The client stays until this time.
     Stays(Instant),
 }
 

@@ -24,7 +24,7 @@ pub enum MigrateError {
         /// The operating system's error.
         source: io::Error,
     },
-    /// A file of etcd is damaged, or is none.
+    /// A file of etcd is damaged, or is not one of etcd's at all.
     #[error("{}: {what}", path.display())]
     Damaged {
         /// The file.

@@ -43,7 +43,7 @@ pub enum NewMemberError {
     /// The data directory is not empty.
     #[error("data-dir {:?} not empty or could not be read", .0.display().to_string())]
     DataDirInUse(PathBuf),
-    /// The directory for the log has one.
+    /// The directory for the log already contains a log.
     #[error(
         "{} has the log of a former member already: remove the files there if they are left over, \
          or choose another directory",

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use tempfile::NamedTempFile;
 
-/// Linux follows as many links.
+/// Maximum number of symbolic links to follow, as in Linux.
 const MAX_LINKS: usize = 40;
 
 /// The place that a path leads to.
@@ -19,7 +19,7 @@ const MAX_LINKS: usize = 40;
 pub enum Target {
     /// A regular file, which may not exist yet. All links are resolved.
     File(PathBuf),
-    /// Anything else, which takes the content but cannot be replaced.
+    /// A target that is not a regular file: it takes the content but cannot be replaced.
     Stream(PathBuf),
 }
 

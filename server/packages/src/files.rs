@@ -7,16 +7,16 @@ use std::path::{Path, PathBuf};
 use crate::error::Result;
 use crate::release::Release;
 
-/// The unit of the node.
+/// The systemd unit of the node.
 const UNIT: &str = include_str!("../system/etcd.service");
-/// The unit of `snapshot follow`, which is not enabled.
+/// The systemd unit of `snapshot follow`, which is not enabled.
 const BACKUP_UNIT: &str = include_str!("../system/varve-backup.service");
 /// The settings that the node's unit reads.
 const SETTINGS: &str = include_str!("../system/etcd.conf");
 
 /// A file, link or folder of a package.
 pub(crate) struct PackageEntry {
-    /// Without a slash at the beginning.
+    /// The path in the package, without a leading slash.
     pub(crate) path: String,
     pub(crate) content: EntryContent,
 }

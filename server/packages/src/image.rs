@@ -18,7 +18,7 @@ use crate::files::{self, PackageEntry};
 use crate::program::{Program, output};
 use crate::release::{Release, VERSION};
 
-/// The user of the examples for compose and Kubernetes.
+/// The image's `/etc/passwd`, with the user of the examples for compose and Kubernetes.
 const USERS: &str = "root:x:0:0:root:/root:/bin/sh\n\
                      etcd:x:10001:10001:etcd:/var/lib/etcd:/bin/sh\n\
                      nobody:x:65534:65534:nobody:/:/bin/sh\n";

@@ -14,9 +14,9 @@ use crate::error::Result;
 /// The names of a processor architecture.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Architecture {
-    /// In Debian and in container images.
+    /// The architecture's name in Debian and in container images.
     pub(crate) debian: &'static str,
-    /// In Fedora.
+    /// The architecture's name in Fedora.
     pub(crate) fedora: &'static str,
 }
 
@@ -26,7 +26,7 @@ pub(crate) struct Program {
     pub(crate) machine: Architecture,
     /// Shared libraries, each with a version of its symbols: `("libc.so.6", "GLIBC_2.34")`.
     pub(crate) needs: Vec<(String, String)>,
-    /// The files of these libraries on this machine, and the dynamic loader.
+    /// The files of the needed shared libraries on this machine, and the dynamic loader.
     pub(crate) libraries: Vec<PathBuf>,
 }
 

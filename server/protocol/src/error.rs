@@ -129,7 +129,7 @@ impl ErrorCode {
         }
     }
 
-    /// Returns the code that gRPC has for such an error.
+    /// Returns the code that gRPC has for this error.
     pub fn grpc_code(self) -> u8 {
         match self {
             Self::Api(error) => error.grpc_code(),

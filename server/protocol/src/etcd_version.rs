@@ -30,7 +30,7 @@ impl EtcdVersion {
         format!("3.{}", self.minor)
     }
 
-    /// Returns the version of a cluster of such members, such as `3.6.0`.
+    /// Returns the version of a cluster of members with this version, such as `3.6.0`.
     pub fn cluster(self) -> String {
         format!("3.{}.0", self.minor)
     }

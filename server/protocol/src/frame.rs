@@ -20,7 +20,8 @@ pub const HEADER_SIZE: usize = 24;
 pub const REQUEST_OVERHEAD: usize = 512 * 1024;
 /// A server splits a reply into several frames of about this size.
 pub const REPLY_CHUNK: usize = 1024 * 1024;
-/// Default limit of a client. A chunk may exceed [`REPLY_CHUNK`] by one entry.
+/// Default limit in bytes for a reply frame that a client accepts. A chunk may exceed [`REPLY_CHUNK`] by one
+/// entry.
 pub const DEFAULT_REPLY_LIMIT: usize = 256 * 1024 * 1024;
 /// Default limit for frames between members.
 pub const DEFAULT_PEER_LIMIT: usize = 64 * 1024 * 1024;
@@ -181,8 +182,7 @@ pub enum Step<'a> {
     TooLarge(FrameHeader, usize),
     /// The first `usize` bytes belong to a skipped frame.
     Skipped(usize),
-    /// No complete frame. At least this many bytes are needed, counted from the start of
-    /// the input.
+    /// No complete frame. Holds the minimum number of bytes needed, counted from the start of the input.
     NeedMore(usize),
 }
 

@@ -94,7 +94,7 @@ pub const WAIT_CANCEL: u8 = 103;
 // Reserved: 54-63 leases, 69 and 74-79 maintenance, 87-95 users and roles, 104-111 locks
 // and elections.
 
-/// First number of the peer port.
+/// The lowest opcode of the peer port.
 pub const PEER_FIRST: u8 = 128;
 /// First frame in both directions between members.
 pub const PEER_HELLO: u8 = 128;

@@ -42,7 +42,7 @@ messages! {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum Refusal {
-    /// The two belong to different clusters.
+    /// The two members belong to different clusters.
     #[error("cluster ID mismatch (got {theirs:x} want {ours:x})")]
     ClusterMismatch {
         /// The cluster of the refusing member.
@@ -70,7 +70,7 @@ pub enum Refusal {
         /// The unknown member.
         member: u64,
     },
-    /// The two have no common protocol version.
+    /// The two members have no common protocol version.
     #[error("peer protocol version is not supported ({0})")]
     Version(String),
     /// Any other reason.
@@ -126,11 +126,11 @@ impl Refusal {
 messages! {
     /// Start of a snapshot.
     SnapshotBegin<'a>: Copy, Default {
-        /// Distinguishes it from other snapshots between these two members.
+        /// Distinguishes this snapshot from others between the same two members.
         id: u64,
         /// Raft index of the snapshot.
         index: u64,
-        /// Raft term of that index.
+        /// Raft term of the entry at the snapshot's index.
         term: u64,
         /// Estimated size of all chunks, or 0 if unknown.
         estimated_bytes: u64,
@@ -144,7 +144,7 @@ messages! {
         id: u64,
         /// Number of the piece. The first is 0.
         sequence: u64,
-        /// Its bytes. Not interpreted here.
+        /// The chunk's bytes. Not interpreted here.
         data: &'a [u8],
     }
 

@@ -124,9 +124,11 @@ pub struct RangeWriter<'o> {
     keys: u32,
 }
 
-/// Offsets within a frame of the range response's flags, count and number of keys.
+/// Offset within a frame of the range response's flags.
 const RANGE_FLAGS_AT: usize = HEADER_SIZE + ResponseHeader::SIZE;
+/// Offset within a frame of the range response's count.
 const RANGE_COUNT_AT: usize = RANGE_FLAGS_AT + 1;
+/// Offset within a frame of the range response's number of keys.
 const RANGE_KEYS_AT: usize = RANGE_COUNT_AT + 8;
 
 impl<'o> RangeWriter<'o> {

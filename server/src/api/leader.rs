@@ -6,7 +6,7 @@ use super::Failure;
 use crate::service::Service;
 use crate::tuning::STREAM_DRAIN_PERIOD;
 
-/// A stream ends after so many election timeouts without a leader, as in etcd.
+/// Number of election timeouts without a leader after which a stream ends, as in etcd.
 const MAX_LEADERLESS_ELECTIONS: u32 = 3;
 
 /// Fails if this member knows no leader.

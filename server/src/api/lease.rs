@@ -12,9 +12,9 @@ use super::answer::{command_reply, reply};
 use super::{Answer, Failure, Out, Requests};
 use crate::service::Gate;
 
-/// Leases are sorted by the time that they have left if there are no more than this.
+/// Maximum number of leases for which the list is sorted by remaining time to live.
 const MAX_SORTED: usize = 1000;
-/// The most leases of a stream that are renewed together.
+/// Maximum number of leases of a stream that are renewed together.
 pub const MAX_RENEWED: usize = 256;
 
 pub async fn grant_lease(gate: &Gate, grant: LeaseGrantRequest) -> Answer<LeaseGrantResponse> {

@@ -12,9 +12,9 @@ use super::{Failure, code};
 use crate::memory::{Account, Charge};
 use crate::service::Service;
 
-/// Pieces that wait for the client. The method that sends them waits after that.
+/// Capacity of the queue of reply pieces that wait for the client. The sending method waits while it is full.
 const WAITING_PIECES: usize = 2;
-/// A message up to this size waits for memory for any time.
+/// Maximum size in bytes of a message that waits for memory without a timeout.
 const SHORT_BYTES: usize = 1 << 10;
 
 /// The messages of a client on a stream.
@@ -54,7 +54,8 @@ impl<M> Out<M> {
         Self::charging(service.account(), encode)
     }
 
-    /// Does the same for one of the streams of a connection.
+    /// Returns the sender and the receiver for one of the streams of a connection, whose account pays for the
+    /// messages.
     pub fn charging(
         account: Arc<Account>,
         encode: fn(&M) -> Vec<u8>,

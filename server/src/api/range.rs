@@ -24,7 +24,7 @@ pub struct RangeReply {
     view: Option<Arc<View>>,
     /// The cursor, and the revision of the reply.
     position: ReplyProgress,
-    /// Covers the keys that are collected to be sorted.
+    /// The memory reserved for the keys that are collected to be sorted.
     share: Share,
 }
 

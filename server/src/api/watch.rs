@@ -33,18 +33,20 @@ use crate::service::{Gate, Service, WatchCursor};
 use crate::tuning::BUSY_WATCH_PERIOD;
 use crate::watch::{QuietReport, Subscriber};
 
-/// A message gets no further revisions once it has this size, because many clients refuse more than
-/// 4 MiB.
+/// Size in bytes at which a watch message takes no further revisions, because many clients refuse more than 4
+/// MiB.
 const MESSAGE_BYTES: usize = 1 << 20;
-/// The same while memory is scarce, also for events from before their watch.
+/// Size in bytes at which a watch message takes no further revisions while memory is scarce. It also applies
+/// to events from before the watch was created.
 const SCARCE_MESSAGE_BYTES: usize = 32 << 10;
-/// So many events from before their watch, with so many bytes, still come in one message. etcd's clients
-/// expect them together.
+/// Number of events from before their watch was created that still come in one message. etcd's clients expect
+/// them together.
 const HISTORY_EVENTS: usize = 100;
+/// Size in bytes up to which events from before their watch was created still come in one message.
 const HISTORY_BYTES: usize = 16 << 20;
 /// The size of a fragment, unless its only event is larger. It is etcd's default limit of a request.
 const FRAGMENT_BYTES: usize = 1536 << 10;
-/// etcd's reasons for refused watches.
+/// etcd's reason for refusing a watch whose id is in use.
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
 /// The id in messages that belong to no watch.
@@ -460,12 +462,14 @@ impl OpenWatch {
 
 /// The events of a message or fragment, their size, and their memory.
 struct Draft {
-    /// In protobuf, which costs a copy and no allocation for each event.
+    /// The events, encoded in protobuf, which costs a copy and no allocation for each event.
     events: Vec<u8>,
     count: usize,
-    /// The revision of the last event, and the length and count of the events before that revision.
+    /// The revision of the last event.
     last: Option<i64>,
+    /// Length in bytes of the events before the last revision.
     length_before_last: usize,
+    /// Number of the events before the last revision.
     count_before_last: usize,
     bytes: usize,
     charge: Charge,
@@ -497,12 +501,13 @@ impl Draft {
 /// Why a message gets no further events.
 #[derive(PartialEq)]
 enum MessageEnd {
-    /// There are none.
+    /// There are no further events.
     Complete,
-    /// They belong to the next message, or to the next fragment.
+    /// Further events belong to the next message.
     Enough,
+    /// Further events belong to the next fragment.
     Fragment,
-    /// The node has no room for so many bytes.
+    /// The node has no memory for the message. Holds the number of bytes needed.
     NoMemory(usize),
 }
 

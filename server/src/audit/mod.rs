@@ -109,7 +109,7 @@ impl AuditLog {
         Some(self.pending(origin, request))
     }
 
-    /// Does the same for a request of etcd's older API over HTTP.
+    /// Notes a request of etcd's older API over HTTP, or returns `None` if such requests are not recorded.
     pub fn begin_v2(
         self: &Arc<Self>,
         origin: &Arc<Origin>,
@@ -120,8 +120,8 @@ impl AuditLog {
         Some(self.pending(origin, request))
     }
 
-    /// Does the same for a change of the members that no client asks for. Without an address, `origin`
-    /// stands for this member itself.
+    /// Notes a change of the members that no client asks for. Without an address, `origin` stands for this
+    /// member itself.
     pub fn begin_change(self: &Arc<Self>, origin: &Arc<Origin>, change: &Change) -> Pending {
         self.pending(origin, summary::describe_change(change))
     }

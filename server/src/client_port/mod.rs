@@ -30,13 +30,14 @@ use crate::tuning::{PREFACE_POLL_INTERVAL, WARNING_INTERVAL};
 
 /// Number of unanswered probes before the connection of a silent client is closed.
 const KEEPALIVE_PROBES: u32 = 6;
-/// Shortest and longest times that Linux accepts for probes.
+/// Minimum time that Linux accepts for TCP keepalive probes.
 const TCP_PROBE_TIME_MIN: Duration = Duration::from_secs(1);
+/// Maximum time that Linux accepts for TCP keepalive probes.
 const TCP_PROBE_TIME_MAX: Duration = Duration::from_secs(32_767);
 
 /// The first bytes of HTTP/2. No method of HTTP/1 begins with them.
 const PREFACE: &[u8] = b"PRI";
-/// How often the port looks for the rest of them.
+/// Maximum number of polls of a socket for the rest of the HTTP/2 preface.
 const PREFACE_POLLS: u32 = 200;
 
 /// A connection that begins with the preface of HTTP/2.
@@ -46,17 +47,17 @@ pub struct Http2Client {
     pub service: Arc<Service>,
     /// The connection. Nothing is read from it yet.
     pub stream: Stream,
-    /// Its place among the connections of the port.
+    /// The connection's slot in the port's limit of connections.
     pub slot: Slot,
     /// The client.
     pub peer: Peer,
     /// Whether its listener also serves the paths of HTTP.
     pub serves_http: bool,
-    /// Whether it has no TLS.
+    /// Whether the connection has no TLS.
     pub is_plain: bool,
 }
 
-/// Serves such a connection until it ends.
+/// Serves an HTTP/2 connection until it ends.
 pub type Http2Front = fn(Http2Client) -> Pin<Box<dyn Future<Output = ()> + Send>>;
 
 static HTTP2: OnceLock<Http2Front> = OnceLock::new();

@@ -7,13 +7,13 @@ use varve_client::tls::Stream;
 
 pub(super) const ADVICE: &str = "for such clients, start varve-etcd instead of varve";
 
-/// Types of frames of HTTP/2 (RFC 9113).
+/// The HTTP/2 frame type `HEADERS` (RFC 9113).
 const HEADERS: u8 = 1;
 const RESET: u8 = 3;
 const SETTINGS: u8 = 4;
-/// The reason of a reset.
+/// The HTTP/2 error code with which a stream is reset to ask for HTTP/1.1.
 const HTTP_1_1_REQUIRED: [u8; 4] = [0, 0, 0, 13];
-/// Flags.
+/// The flag that acknowledges an HTTP/2 `SETTINGS` frame.
 const ACK: u8 = 1;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;

@@ -23,7 +23,7 @@ pub enum AuthToken {
 pub struct JwtOptions {
     /// The file with the key that verifies tokens. Without one, it follows from the private key.
     pub public_key: Option<PathBuf>,
-    /// The file with the key that signs them. Without one, others must issue the tokens.
+    /// The file with the key that signs tokens. Without one, others must issue the tokens.
     pub private_key: Option<PathBuf>,
     /// The algorithm, such as `RS256`.
     pub method: String,

@@ -48,11 +48,11 @@ pub enum Disk {
 /// `--console`: the web console.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Console {
-    /// It shows the cluster.
+    /// The console shows the cluster.
     #[default]
     ReadOnly,
-    /// It can also change the cluster.
+    /// The console can also change the cluster.
     ReadWrite,
-    /// There is none.
+    /// The console is not served.
     Off,
 }

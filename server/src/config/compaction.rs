@@ -8,12 +8,12 @@ use super::values::{duration, number};
 /// How much history the cluster keeps without being told.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
 pub enum AutoCompaction {
-    /// Everything.
+    /// Keeps all history.
     #[default]
     Off,
-    /// At least the history of this period.
+    /// Keeps at least the history of this period.
     Periodic(Duration),
-    /// At least this many revisions.
+    /// Keeps at least the given number of revisions.
     Revisions(i64),
 }
 

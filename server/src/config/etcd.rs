@@ -119,10 +119,10 @@ pub(super) fn warnings(given: &[&str]) -> Vec<String> {
     lines.collect()
 }
 
-/// The feature that is a setting here.
+/// The feature gate of etcd that maps to a setting of Varve.
 const CORRUPT_CHECK: &str = "InitialCorruptCheck";
 const ALL_ALPHA: &str = "AllAlpha";
-/// etcd's other features. Each is either always on or has no counterpart.
+/// etcd's feature gates that map to no setting. Each is either always on or has no counterpart.
 const FEATURES: [&str; 9] = [
     "AllBeta",
     "CompactHashCheck",

@@ -21,11 +21,11 @@ const SECTIONS: [(&str, &str); 4] = [
     ("discovery-config", "discovery-"),
 ];
 
-/// A key with one of these words is about security.
+/// Words that mark a key of the config file as relevant to security.
 const SECURITY_WORDS: [&str; 10] = [
     "auth", "ca", "cert", "cipher", "crl", "secure", "security", "ssl", "tls", "trusted",
 ];
-/// A key with up to so many typing errors resembles a setting.
+/// Maximum number of typing errors with which an unknown key still resembles a setting.
 const TYPOS: usize = 3;
 
 /// Reads the settings in `path`, and adds a warning for each unknown key.

@@ -15,9 +15,9 @@ pub struct Formation {
     pub host: Option<Url>,
     /// The peer URLs of all nodes, if `--join` lists them.
     pub urls: Vec<Url>,
-    /// `HOST` and `HOST:PORT`, as given.
+    /// The `HOST` or `HOST:PORT` of `--join dns:///`, as given.
     given: String,
-    /// The number of nodes without which no cluster is formed. With 0, this node forms none.
+    /// Minimum number of nodes to form a cluster. With 0, this node forms none.
     pub expect: usize,
     /// The time after which a member that is no longer in DNS is removed. Zero means never.
     pub forget_after: Duration,

@@ -38,7 +38,8 @@ pub struct HttpAccess {
     /// `--host-whitelist`: the host names that requests without TLS may be for. `*` or an empty list
     /// stands for all, and `local` for `local_names`.
     pub hosts: Vec<String>,
-    /// The names that no page of another machine can have.
+    /// The host names that `local` stands for in `--host-whitelist`. No web page of another machine can have
+    /// them.
     pub local_names: LocalNames,
 }
 
@@ -66,7 +67,7 @@ impl HttpAccess {
 pub struct LocalNames {
     /// Names of this machine and of the node.
     hosts: Vec<String>,
-    /// All names below them are local, too.
+    /// Domains whose subdomains all count as local.
     domains: Vec<String>,
 }
 
@@ -116,7 +117,8 @@ pub(crate) fn normal(host: &str) -> String {
     host.strip_suffix('.').unwrap_or(host).to_ascii_lowercase()
 }
 
-/// No top-level domain is a number, so browsers take such a name for an address.
+/// Returns whether `host` is an IP address. No top-level domain is a number, so browsers take a name that
+/// ends in one for an address.
 fn is_address(host: &str) -> bool {
     let last = host.rsplit('.').next().unwrap_or_default();
     let is_number = !last.is_empty() && last.bytes().all(|byte| byte.is_ascii_digit());

@@ -81,7 +81,7 @@ pub struct Config {
     pub tls: TlsSettings,
     /// `--auto-compaction-mode` and `--auto-compaction-retention`.
     pub auto_compaction: AutoCompaction,
-    /// History gives way before the quota is used up.
+    /// Whether history is compacted early, before the quota is used up.
     pub early_compaction: bool,
     pub(crate) called: Called,
     pub(super) compacts_by_period: bool,
@@ -96,7 +96,7 @@ pub struct Config {
     /// Memory for large requests and replies. 0 means a part of the machine's.
     pub client_memory_mib: u64,
     pub engine: Engine,
-    /// The path is empty if no trace is wanted.
+    /// The options of `--engine-trace`. The path is empty if no trace is wanted.
     pub engine_trace: TraceOptions,
     pub disk: Disk,
     /// Whether `--disk` is `auto`.

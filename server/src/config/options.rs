@@ -37,7 +37,7 @@ pub(super) enum Group {
     Process,
 }
 
-/// As in etcd.
+/// The default of `--quota-backend-bytes`, as in etcd.
 const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 
 /// Parses a setting's text into the configuration. The error text follows `invalid value
@@ -48,9 +48,9 @@ type Setter = fn(&mut Config, &str) -> Result<(), String>;
 pub(super) struct Setting {
     pub(super) name: &'static str,
     pub(super) group: Group,
-    /// `{engine}` is the default storage engine of this program.
+    /// The default value. `{engine}` stands for the default storage engine of this program.
     default: &'static str,
-    /// `{engines}` is replaced by the names of the storage engines.
+    /// The help text. `{engines}` is replaced by the names of the storage engines.
     pub(super) help: &'static str,
     pub(super) set: Setter,
 }

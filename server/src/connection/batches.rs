@@ -18,17 +18,19 @@ pub(super) struct Batches {
     pub(super) linearizable: Reads,
     /// Reads from the newest local state.
     pub(super) local: Reads,
-    /// The request id of each keep-alive, and its lease.
+    /// The request id of each keep-alive.
     pub(super) keep_alive_requests: Vec<u64>,
+    /// The lease of each keep-alive, in the order of `keep_alive_requests`.
     pub(super) keep_alive_leases: Vec<i64>,
     /// The requests that are neither reads nor writes.
     pub(super) others: Kinds,
-    /// A request has begun the line of unconfirmed ones.
+    /// Whether the queue of unconfirmed requests needs a new confirmation that this member's permissions are
+    /// current.
     pub(super) must_confirm: bool,
 }
 
 impl Batches {
-    /// Creates the batches for so many bytes of input.
+    /// Creates the batches for `input_bytes` of input.
     pub(super) fn new(input_bytes: usize) -> Self {
         let mut batches = Self::default();
         batches.writes.size_hint = input_bytes;
@@ -48,7 +50,7 @@ impl Batches {
 pub(super) struct Unconfirmed {
     pub(super) header: FrameHeader,
     pub(super) body: Vec<u8>,
-    /// Its line in the audit log, in case it gets no further.
+    /// The request's line in the audit log, in case it gets no further.
     pub(super) pending: Option<Pending>,
     pub(super) load: LimitShare,
 }
@@ -68,7 +70,7 @@ pub(super) fn is_batched(opcode: u8) -> bool {
 pub(super) struct BatchRequests {
     /// Each request, with its line in the audit log.
     pub(super) requests: Vec<(RequestTag, Option<Box<Pending>>)>,
-    /// The keys of the first one.
+    /// The keys of the first request, for the log of slow requests.
     pub(super) subject: Subject,
     pub(super) load: LimitShare,
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use crate::tuning::POLL_TIME_SLICE;
 
-/// Units between two reads of the clock.
+/// Units of work between two reads of the clock.
 const LOOK_EVERY: u32 = 16;
 
 /// The remaining budget of one poll.

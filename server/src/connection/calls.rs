@@ -14,12 +14,12 @@ const UNKNOWN: u8 = 2;
 /// The requests that are not counted yet.
 #[derive(Default)]
 pub(super) struct Calls {
-    /// Requests in a row with the same opcode, and how many.
+    /// The opcode of the current run of equal requests, and the length of the run.
     requests: (u8, u64),
     /// The streams of an etcd client that watches, and of one that renews leases. Each counts as
     /// open from the first such request on.
     streams: [Option<Call>; 2],
-    /// The replies in the output up to here are counted.
+    /// The offset in the output up to which replies are counted.
     pub(super) seen: usize,
 }
 

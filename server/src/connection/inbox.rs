@@ -23,7 +23,8 @@ pub(super) enum Delivery {
     Writes(BatchRequests, Committed),
     /// The view for linearizable reads.
     Reads(Reads, Result<ReadView, ApiError>),
-    /// So many requests have waited until this member knew every acknowledged change of permissions.
+    /// The result of waiting until this member knows every acknowledged change of permissions, with the
+    /// number of requests that waited.
     Confirmed(usize, Result<(), WireError>),
     Task(TaskReply),
 }

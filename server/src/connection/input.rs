@@ -20,7 +20,7 @@ use super::tag::RequestTag;
 use crate::metrics::add;
 use crate::tuning::CONNECTION_LINGER_TIMEOUT;
 
-/// The most input that is discarded after an error.
+/// Maximum bytes of input that are discarded after an error.
 const LINGER_BYTES: usize = 4 << 20;
 
 impl Connection {

@@ -29,7 +29,7 @@ pub(super) const TASK_BYTES: usize = 2 << 10;
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct LimitShare {
     pub(super) requests: usize,
-    /// The bytes of their bodies.
+    /// The total size in bytes of the requests' bodies.
     pub(super) bytes: usize,
     /// The possible size of the replies to writes.
     pub(super) reply_bytes: usize,

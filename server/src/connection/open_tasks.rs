@@ -16,15 +16,19 @@ const MAX_WAITING: usize = 16_384;
 
 /// The tasks of a connection.
 pub(super) struct Tasks {
-    /// By their ids, the requests that end with the connection. Dropping one ends it.
+    /// The requests that end with the connection, by id. Dropping one ends it.
     pub(super) waiting: HashMap<u64, WaitControls>,
-    /// The ids of the only login, because the client is who the last one says, and of the only snapshot,
-    /// because its view keeps old pages in use.
+    /// The request id of the login in progress. There is only one, because the last login decides the
+    /// client's user.
     pub(super) login: Option<u64>,
+    /// The request id of the snapshot in progress. There is only one, because its view keeps old pages in
+    /// use.
     pub(super) snapshot: Option<u64>,
-    /// The right to bring a long reply. The connection holds it until the client has read the last one.
+    /// The semaphore that a task acquires to deliver a long reply. The connection holds the permit until the
+    /// client has read that reply.
     pub(super) turn: Arc<Semaphore>,
-    /// With the bytes that the client has still to read, up to the end of that reply.
+    /// The permit of the last long reply, with the bytes that the client has still to read up to the end of
+    /// that reply.
     pub(super) unread: Option<(OwnedSemaphorePermit, usize)>,
 }
 

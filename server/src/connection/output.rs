@@ -16,9 +16,9 @@ use crate::service::WriteOutcome;
 /// Encoded replies that are not sent yet.
 pub(super) struct ReplyBuffer {
     pub(super) bytes: Vec<u8>,
-    /// The socket has taken so many of the bytes.
+    /// Number of buffered bytes that were written to the socket.
     sent: usize,
-    /// The stream holds no output. Only TLS ever does.
+    /// Whether the stream has no buffered output. Only TLS ever buffers any.
     pub(super) is_flushed: bool,
 }
 

@@ -21,17 +21,19 @@ pub(super) struct Reads {
     pub(super) requests: Vec<(u64, u8, usize)>,
     pub(super) bodies: Vec<u8>,
     pub(super) kinds: Kinds,
-    /// Whether their values were just read from the disk.
+    /// Whether the requested values were just read from the disk.
     pub(super) is_fetched: bool,
-    /// When they began, and when they had their view.
+    /// When the reads began, and when they got their view.
     pub(super) times: Option<(Instant, Instant)>,
-    /// The number of answered requests, and the size of their replies.
+    /// The number of answered requests.
     pub(super) done: usize,
+    /// The size in bytes of the replies to the answered requests.
     pub(super) reply_bytes: usize,
     /// The position of the request that took longest, and how long.
     pub(super) slowest: (usize, Duration),
-    /// Released at the end of a poll, even if requests remain. They are answered from a newer view, and
-    /// a client that does not read keeps no old pages in use.
+    /// The view, response header and permissions for the replies. Released at the end of a poll, even if
+    /// requests remain. They are answered from a newer view, and a client that does not read keeps no old
+    /// pages in use.
     pub(super) source: Option<(Arc<View>, ResponseHeader, Option<Arc<Auth>>)>,
 }
 

@@ -15,7 +15,7 @@ pub(super) struct InputBuffer {
     /// The buffer. Its first `filled` bytes have arrived.
     pub(super) bytes: Vec<u8>,
     pub(super) filled: usize,
-    /// It may contain complete frames that were held back because too much was in flight.
+    /// Whether the buffer may contain complete frames that were held back because too much was in flight.
     pub(super) held: bool,
 }
 

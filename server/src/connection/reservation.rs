@@ -5,13 +5,13 @@ use std::sync::Arc;
 use crate::memory::{ClientMemory, Share, StallDetector};
 use crate::tuning::CONNECTION_STALL_PERIOD;
 
-/// A client that sends and reads less than this in a period counts as idle.
+/// Minimum bytes that a client must send and read in a stall period, or it counts as idle.
 const LEAST_BYTES: usize = 64 << 10;
 
 /// The memory that a connection has taken.
 pub(super) struct Reservation {
     pub(super) share: Share,
-    /// The share covers everything that the connection holds.
+    /// Whether the reserved memory covers everything that the connection holds.
     pub(super) is_covered: bool,
     pub(super) stall: StallDetector,
 }

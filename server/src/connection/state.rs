@@ -33,14 +33,14 @@ pub struct Connection {
     pub(super) stream: Stream,
     pub(super) slot: Slot,
     pub(super) inbox: Arc<Inbox>,
-    /// Swapped with the contents of the inbox.
+    /// A spare buffer that is swapped with the contents of the inbox, to reuse its memory.
     pub(super) mail: Mail,
     pub(super) input: InputBuffer,
     pub(super) in_flight: LimitShare,
     /// Batches of writes that cannot be proposed yet. No further input is taken meanwhile.
     pub(super) queued: VecDeque<RunningBatch>,
     pub(super) departures: Departures,
-    /// Requests that wait until this member knows who may do what.
+    /// Requests that wait until this member knows every acknowledged change of permissions.
     pub(super) unconfirmed: Vec<Unconfirmed>,
     pub(super) reads: PendingReads,
     pub(super) watches: Option<WatchSet>,

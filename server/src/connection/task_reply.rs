@@ -11,7 +11,7 @@ use crate::service::{Answer, Guarded};
 pub(super) struct TaskReply {
     pub(super) request: RequestTag,
     pub(super) frames: Vec<u8>,
-    /// Whether it ends a request among the waiting ones of `Tasks`.
+    /// Whether this reply ends a request in `Tasks::waiting`.
     pub(super) has_waited: bool,
     pub(super) turn: Option<OwnedSemaphorePermit>,
     /// The user of a login, and its token.

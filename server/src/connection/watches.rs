@@ -30,7 +30,7 @@ const MAX_WATCHES: usize = 65_536;
 /// have an equal share, but at least `LEAST_ROOM` and one event.
 const MAX_UNSENT_BYTES: usize = 64 << 20;
 const LEAST_ROOM: usize = 4 << 10;
-/// An event takes at most so much beside its keys and values, together with the header of its frame.
+/// Maximum overhead in bytes of an event beyond its keys and values, including the header of its frame.
 const EVENT_FRAMING: usize = 256;
 /// Limit of pending progress requests.
 const MAX_PROGRESS: usize = 1024;
@@ -60,7 +60,7 @@ pub(super) struct WatchSet {
     progress: Vec<u64>,
     /// Ticks when notices of progress are due, once a watch wants them.
     notices: Option<Interval>,
-    /// Ends the wait for memory.
+    /// The timer for the next attempt to get memory for events.
     retry: Option<Pin<Box<Sleep>>>,
 }
 

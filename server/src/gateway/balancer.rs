@@ -25,7 +25,8 @@ pub(super) struct Route {
 #[derive(Debug, Clone, Default)]
 struct RouteState {
     is_down: bool,
-    /// Grows while other routes are chosen. The route with the most is next.
+    /// The route's credit in the weighted round-robin. It grows while other routes are chosen, and the route
+    /// with the most is next.
     credit: i64,
 }
 

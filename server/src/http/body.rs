@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use crate::api::Failure;
 use crate::metrics::Call;
 
-/// Pieces that wait for the client. The task that produces them waits after that.
+/// Capacity of the queue of body pieces that wait for the client. The producing task waits while it is full.
 const WAITING_PIECES: usize = 2;
 
 /// The body of a request, over any version of HTTP.

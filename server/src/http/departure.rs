@@ -25,11 +25,11 @@ pub(super) struct Observed(Arc<Mutex<ClientInput>>);
 struct ClientInput {
     stream: Stream,
     stall: Option<Stall>,
-    /// A byte that was read in search of the end.
+    /// A byte that was read ahead while checking for the end of the input.
     ahead: Option<u8>,
-    /// Whether the present request ends with its client.
+    /// Whether the current request is canceled if its client disconnects.
     is_observed: bool,
-    /// Since when the input has been silent during that request.
+    /// Since when the input has been silent during the current request.
     quiet_since: Option<Instant>,
 }
 

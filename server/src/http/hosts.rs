@@ -12,7 +12,8 @@ use super::v2;
 use crate::config::{Url, normal_host};
 use crate::service::Service;
 
-/// It does not repeat the name, which a stranger may have chosen for a shell.
+/// The advice in the message about a refused host name. It does not repeat the name, which an attacker may
+/// have crafted for a shell.
 const REMEDY: &str = "If clients use this name, add it, as in --host-whitelist local,NAME";
 
 /// Returns the reply to a request for a host that is not allowed.

@@ -68,8 +68,8 @@ impl Probe {
         name: "livez",
         checks: &[Check::SerializableRead],
     };
-    /// The disk is checked first. If it hangs, the probe need not wait until a read times
-    /// out.
+    /// The readiness probe. The disk is checked first. If it hangs, the probe need not wait until a read
+    /// times out.
     const READY: Self = Self {
         name: "readyz",
         checks: &[

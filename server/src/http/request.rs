@@ -12,17 +12,17 @@ use crate::metrics::add;
 use crate::service::Service;
 use crate::tuning::HTTP_REQUEST_TIMEOUT;
 
-/// The rest of a request that is too long is read up to this size and dropped. Many clients send
-/// everything before they read the refusal.
+/// Maximum bytes of an oversized request that are read and discarded. Many clients send everything before
+/// they read the refusal.
 const DISCARDED_BYTES: usize = 16 << 20;
 
 /// Why a request could not be read.
 #[derive(Debug)]
 pub(super) enum ReadError {
     TooLong,
-    /// The budget is used up.
+    /// The memory budget is used up.
     NoMemory,
-    /// The client sent it too slowly, or broke off.
+    /// The client sent the body too slowly, or broke off.
     Broken(String),
 }
 

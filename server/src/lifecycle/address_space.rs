@@ -3,7 +3,7 @@
 
 use rustix::process::{Resource, getrlimit};
 
-/// The allocator gets one arena for so much address space. Each reserves 64 MiB.
+/// Bytes of address space for which the allocator gets one arena. Each arena reserves 64 MiB.
 const BYTES_PER_ARENA: u64 = 1 << 30;
 
 /// Keeps glibc from reserving a limited address space for an arena per thread. Must be called before

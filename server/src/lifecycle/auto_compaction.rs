@@ -22,7 +22,8 @@ use crate::tuning::{
     MAINTENANCE_WARNING_INTERVAL, REVISION_COUNT_POLL_INTERVAL, REVISION_TIME_TOLERANCE,
 };
 
-/// History that is compacted before [`AUTO_COMPACTION_INTERVAL_MAX`] has passed.
+/// Number of revisions beyond the retention above which compaction runs before
+/// [`AUTO_COMPACTION_INTERVAL_MAX`] has passed.
 const MANY_REVISIONS: i64 = 100_000;
 
 /// Compacts the store whenever this member leads and there is enough history.

@@ -19,7 +19,7 @@ const FILE_MODE: u32 = 0o600;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DataDirError {
-    /// Creating, reading or writing it failed.
+    /// Creating, reading or writing the data directory failed.
     #[error("cannot use data directory {}: {action}: {source}", path.display())]
     Io {
         /// The directory.
@@ -82,8 +82,8 @@ impl DataDir {
         Self::open_with_log_in(path, None)
     }
 
-    /// Does the same for a node with this `--wal-dir`. Scripts start a node before the former one has
-    /// ended, because etcd waits for it. So this waits too.
+    /// Creates, upgrades and locks the data directory of a node with this `--wal-dir`, waiting for the lock.
+    /// Scripts start a node before the former one has ended, because etcd waits for it too.
     pub(crate) async fn wait_for(
         path: &Path,
         wal_dir: Option<&Path>,

@@ -5,13 +5,13 @@ use varve_raft::{Damaged, Joining, Member};
 /// How a node without a data directory starts.
 #[derive(Debug)]
 pub enum FirstStart {
-    /// It forms a new cluster with the other members.
+    /// The node forms a new cluster with the other members.
     Form,
-    /// It forms a new cluster as its only member, with this token.
+    /// The node forms a new cluster as its only member, with this token.
     Found(String),
-    /// It joins a cluster that has added it.
+    /// The node joins a cluster that has added it.
     Join(Joining),
-    /// It has been a member before and lost its data directory, so it must heal.
+    /// The node has been a member before and lost its data directory, so it must heal.
     Heal(LostMember),
 }
 
@@ -35,10 +35,10 @@ pub(super) fn has_run(member: &Member) -> bool {
 /// The traces of earlier starts in the data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum EarlierStarts {
-    /// Nothing.
+    /// The data directory shows no earlier start.
     None,
-    /// It has files of a former member, which were set aside.
+    /// The data directory has files of a former member, which were set aside.
     Former,
-    /// It has files of a member, but they do not tell of which one.
+    /// The data directory has files of a member, but they do not tell of which one.
     Unknown,
 }

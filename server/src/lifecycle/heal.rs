@@ -213,8 +213,9 @@ async fn wait_until_replaced(
 struct PeerSurvey {
     /// Running members of the same cluster.
     running: Vec<MemberReport>,
-    /// URLs of members that are damaged too, and of members that do not answer.
+    /// URLs of members that are damaged too.
     damaged: Vec<String>,
+    /// URLs of members that do not answer.
     silent: Vec<String>,
     /// URL and cluster id of members of another cluster.
     foreign: Vec<(String, u64)>,

@@ -163,11 +163,11 @@ async fn start_new(config: &Config, ports: &Ports) -> Result<FirstStart, String>
 
 /// The evidence that a running member gives about this one.
 enum Seen {
-    /// How this member starts.
+    /// The running member's answer decides how this member starts.
     Enough(FirstStart),
     /// The running member is new, too.
     New,
-    /// Why it shows nothing.
+    /// The running member's answer is inconclusive. Holds the reason.
     Unsure(String),
 }
 
@@ -389,11 +389,11 @@ fn mismatch(listed: &InitialCluster, report: &MemberReport) -> String {
 /// The answers of the other members in `--initial-cluster`.
 #[derive(Default)]
 struct Others {
-    /// Those of running members, in the order of the list.
+    /// The reports of running members, in the order of `--initial-cluster`.
     running: Vec<MemberReport>,
     /// Ids of the clusters that members without a data directory will form.
     forming: Vec<u64>,
-    /// Why there is no report of the others.
+    /// The reason for each member that gave no report.
     errors: Vec<String>,
 }
 

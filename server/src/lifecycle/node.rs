@@ -15,9 +15,9 @@ use crate::tuning::{STOP_FLUSH_PERIOD, STOP_REFUSAL_PERIOD};
 /// Why a node that has served stops, and starts again with other files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Finding {
-    /// Its files are damaged. Holds the description.
+    /// The node's files are damaged. Holds the description.
     Damaged(String),
-    /// Its member was removed while the node was down. With `--join` it becomes a new member.
+    /// The node's member was removed while the node was down. With `--join` it becomes a new member.
     Removed,
 }
 

@@ -2,11 +2,12 @@
 
 use rustix::process::{Resource, getrlimit, setrlimit};
 
-/// The most open files of the log while a member receives the store, with segments of
+/// Maximum number of open files of the log while a member receives the store, with segments of
 /// [`USUAL_SEGMENT_MIB`]. Smaller segments need more.
 const LOG_FILES: u64 = 200;
 const USUAL_SEGMENT_MIB: u64 = 64;
-/// The other files that are kept from client connections. The other ports need up to 100.
+/// File descriptors that are reserved for uses other than the log and client connections. The other ports
+/// need up to 100.
 const OTHER_FILES: u64 = 184;
 
 /// Raises the limit of open files as far as the system allows.
@@ -24,7 +25,8 @@ pub fn raise_limit(max_connections: u32) -> u32 {
     raise_limit_for(max_connections, USUAL_SEGMENT_MIB)
 }
 
-/// Does the same for a log with segments of another size.
+/// Raises the limit of open files for a log with segments of `segment_mib`. Returns `max_connections`, or the
+/// number of client connections that fit below the limit if that is less.
 pub(crate) fn raise_limit_for(max_connections: u32, segment_mib: u64) -> u32 {
     raise();
     let Some(files) = getrlimit(Resource::Nofile).current else {

@@ -22,7 +22,7 @@ use crate::tls::{Acceptor, Dialer};
 /// The listeners. They stay open while the process lives, also across healing.
 pub(crate) struct Ports {
     pub(crate) clients: Vec<Listener>,
-    /// Those of `--listen-client-http-urls`. If there are any, `clients` has no HTTP.
+    /// The listeners of `--listen-client-http-urls`. If there are any, `clients` has no HTTP.
     pub(crate) http: Vec<Listener>,
     pub(crate) members: Vec<Listener>,
     pub(crate) metrics: Vec<Listener>,

@@ -23,7 +23,7 @@ use crate::tuning::FULL_DISK_RETRY_INTERVAL;
 /// Why a node starts again.
 enum Restart {
     Found(Finding),
-    /// It ran as a cluster of its own, but belongs to this one.
+    /// The node ran as a cluster of its own, but belongs to this one.
     Rejoin(FormerCluster),
 }
 

@@ -53,7 +53,8 @@ impl Storage {
         self.recording_opener(engine, compression, None)
     }
 
-    /// Does the same, and records the calls of the first store if there is a `trace`.
+    /// Returns a function that opens stores of `engine`, and records the calls of the first store if there is
+    /// a `trace`.
     pub(super) fn recording_opener(
         &self,
         engine: Engine,

@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use tracing::Level;
 
 pub(super) const SOCKET: &str = "/run/systemd/journal/socket";
-/// Longer lines are cut, because a message must fit into one datagram.
+/// Maximum length in bytes of a line for the journal. Longer lines are cut, because a message must fit into
+/// one datagram.
 const MAX_BYTES: usize = 48 << 10;
 
 pub(super) struct Journal {

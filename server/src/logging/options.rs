@@ -86,11 +86,11 @@ impl Output {
 #[serde(default)]
 #[allow(missing_docs)]
 pub struct RotationOptions {
-    /// In MiB. 0 means 100.
+    /// Size in MiB at which the log file is rotated. 0 means 100.
     pub maxsize: u32,
-    /// In days. 0 means forever.
+    /// Number of days for which rotated files are kept. 0 means forever.
     pub maxage: u32,
-    /// 0 means all.
+    /// Number of rotated files to keep. 0 means all.
     pub maxbackups: u32,
     pub localtime: bool,
     pub compress: bool,

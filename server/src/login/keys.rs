@@ -25,7 +25,8 @@ use x509_parser::public_key::PublicKey;
 
 use crate::config::JwtOptions;
 
-/// All shorter secrets can be tried within days. It takes a token, and no request to a node.
+/// Minimum length of an HMAC secret in bytes. A shorter one can be brute-forced within days, from one token
+/// and without a request to a node.
 const LEAST_SECRET: usize = 8;
 /// The sizes of RSA keys that verify tokens.
 const RSA_BITS: RangeInclusive<usize> = 2048..=8192;
@@ -53,7 +54,8 @@ fn verify_p521(key: &[u8], text: &[u8], signature: &[u8]) -> bool {
 pub(super) enum TokenKeys {
     /// A secret that verifies, and whether it signs too.
     Secret(hmac::Key, bool),
-    /// Without the private key, others must issue the tokens.
+    /// The private key, the function that verifies, and the public key. Without the private key, others must
+    /// issue the tokens.
     Pair(Option<Private>, Verify, Vec<u8>),
 }
 
@@ -147,7 +149,7 @@ struct Method {
     scheme: SignatureScheme,
     verifies: Verify,
     kind: AlgorithmIdentifier,
-    /// The kind of its keys for messages.
+    /// The kind of key that the method needs, for error messages.
     needs: &'static str,
 }
 

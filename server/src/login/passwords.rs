@@ -14,13 +14,13 @@ use varve_types::{ApiError, Caller};
 
 use super::random_bytes;
 
-/// Most passwords that wait. Further logins are refused.
+/// Capacity of the queue of passwords that wait for bcrypt. Further logins are refused.
 const MAX_WAITING: usize = 4096;
-/// bcrypt uses no more bytes.
+/// Number of bytes of a password that bcrypt uses at most.
 const MAX_BYTES: usize = 72;
-/// Most correct passwords that are remembered.
+/// Capacity of the cache of verified passwords.
 const MAX_KNOWN: usize = 10_000;
-/// The highest cost of a hash that a client computed. It takes some seconds.
+/// Maximum bcrypt cost of a hash that a client computed. Verifying at this cost takes some seconds.
 const MAX_FOREIGN_COST: u32 = 16;
 /// Salt and hash that are compared if there is no such user, so that this takes the same time.
 const NOBODY: &str = "N9qo8uLOickgx2ZMRZoMyeIjZAgcfl7p92ldGxad68LJZdL17lhWy";

@@ -50,9 +50,9 @@ struct SimpleToken {
 
 /// Issues tokens and verifies them.
 pub(crate) struct Tokens {
-    /// Without it, tokens are simple.
+    /// The configuration of JSON Web Tokens. With `None`, the node uses simple tokens.
     jwt: Option<Jwt>,
-    /// The only use of a JSON Web Token that counts is its issue.
+    /// The last use of each token. For a JSON Web Token, only its issue counts as a use.
     pub(crate) uses: Uses,
     /// The time of day in seconds.
     clock: fn() -> i64,
@@ -151,7 +151,8 @@ impl Tokens {
         Ok((content.name, revision, revision != content.revision))
     }
 
-    /// Does the same for a JSON Web Token. Earlier releases give it the revision of the user's password.
+    /// Returns user and revision of a genuine, unexpired JSON Web Token, and whether that is the revision of
+    /// its login. Earlier releases give it the revision of the user's password.
     fn open_jwt(
         &self,
         jwt: &Jwt,
@@ -195,7 +196,7 @@ impl Tokens {
 /// Why a token is refused.
 pub(crate) enum TokenRefusal {
     Invalid(ApiError),
-    /// It is a genuine one of this user, but has ended as far as this member knows.
+    /// The token is genuine and of this user, but has expired as far as this member knows.
     Ended(String),
 }
 

@@ -21,12 +21,13 @@ use parking_lot::Mutex;
 use ring::digest;
 use varve_client::boot_clock;
 
-/// Most tokens whose last use a member remembers.
+/// Maximum number of tokens whose last use a member remembers.
 const MAX_SEEN: usize = 100_000;
-/// Most of them that it issues or learns from others, so that there is room for those in use.
+/// Number of remembered tokens up to which a member adds those that it issues or learns from others. The
+/// remaining capacity is for tokens in use.
 const MAX_LEARNED: usize = MAX_SEEN / 2;
-/// The file in the member's directory. After its first line and the time come the lines of
-/// [`Uses::list`].
+/// The file in the member's directory that stores the last uses of tokens. After its first line and the time
+/// come the lines of [`Uses::list`].
 const FILE: &str = "tokens";
 const FIRST_LINE: &str = "varve tokens 1\n";
 /// The beginning of the hash of a token's code.
@@ -38,7 +39,7 @@ pub(crate) struct Uses {
     file: Mutex<PathBuf>,
     /// When each token ends, unless it is used before.
     ends: Mutex<HashMap<Id, Duration>>,
-    /// When the last round of questions to the other members began that all have answered or missed.
+    /// Start time of the last round of token queries in which every other member answered or failed.
     pub(crate) asked: tokio::sync::Mutex<Option<Instant>>,
 }
 

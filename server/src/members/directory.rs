@@ -11,13 +11,14 @@ use varve_client::SrvLookup;
 use crate::config::{Config, Url};
 use crate::tls::Dialer;
 
-/// More addresses than a cluster can have members are a mistake.
+/// Maximum number of DNS addresses of the host in `--join`. More than a cluster can have members are a
+/// mistake.
 const MAX_PLACES: usize = 64;
 
 /// An address at which a node may be.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct JoinTarget {
-    /// Its URL. With a host in DNS, all nodes have the same one.
+    /// The target node's URL. With a host in DNS, all nodes have the same one.
     pub(crate) url: String,
     /// The address in DNS.
     pub(crate) address: Option<SocketAddr>,

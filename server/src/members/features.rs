@@ -7,14 +7,15 @@ use varve_types::ClusterVersion;
 
 use crate::config::{AutoCompaction, Config};
 
-/// The first line. Releases of cluster version 2 send only this, and look for it.
+/// The first line of a member's answer about its features. Releases of cluster version 2 send only this, and
+/// look for it.
 const SECOND_VERSION: &str = "early-compaction";
 
 /// The flags by which a leader removes history for all members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Wishes {
-    /// 0 is no limit.
+    /// The quota in bytes that the member's flags ask for. 0 is no limit.
     pub(crate) quota_bytes: u64,
     pub(crate) early_compaction: bool,
     pub(crate) auto_compaction: AutoCompaction,
@@ -24,7 +25,8 @@ pub(crate) struct Wishes {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Features {
     follows: u8,
-    /// Earlier releases do not tell them.
+    /// The cluster-wide settings that the member's flags ask for. `None` from earlier releases, which do not
+    /// send them.
     pub(crate) wishes: Option<Wishes>,
 }
 

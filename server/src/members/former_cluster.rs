@@ -16,15 +16,15 @@ use super::peer_client::{self, MemberReport, PeerAnswer};
 use crate::tls::Dialer;
 use crate::tuning::{FORMER_CLUSTER_APPLY_TIMEOUT, FORMER_CLUSTER_POLL_INTERVAL};
 
-/// The most peer URLs of a caller that are asked.
+/// Maximum number of a connecting member's peer URLs that are queried about its cluster.
 const MAX_ASKED: usize = 4;
 
 /// The cluster that knows this node as a member, although the node knows nothing of it.
 #[derive(Debug, Clone)]
 pub(crate) struct FormerCluster {
-    /// The ids under which it knows this node.
+    /// The ids under which the former cluster knows this node.
     pub(crate) member: Damaged,
-    /// The peer URLs of its other members.
+    /// The peer URLs of the former cluster's other members.
     pub(crate) others: Vec<String>,
 }
 

@@ -28,9 +28,9 @@ pub struct Leave {
 
 #[derive(Debug, Default)]
 struct LeaveState {
-    /// Set while the member asks the others, and after it has left.
+    /// Set while the member asks the others to stay, and after it has left.
     is_leaving: bool,
-    /// The member that was promised, and the time of the promise.
+    /// The member to which this one has promised to stay, and the time of the promise.
     promised: Option<(u64, Instant)>,
 }
 

@@ -17,11 +17,11 @@ pub use notice::StandbyNotice;
 /// A node without data, as it describes itself to the others.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Candidate {
-    /// Random. If the node joins a cluster, this is its id as a member.
+    /// The candidate's random id. If the node joins a cluster, this is its id as a member.
     pub(crate) id: u64,
     pub(crate) name: String,
-    /// The id of the node that it has promised to join.
+    /// The id of the node that the candidate has promised to join.
     pub(crate) promised_to: Option<u64>,
-    /// Whether it has been a member before, so that there is a cluster already.
+    /// Whether the candidate has been a member before, so that there is a cluster already.
     pub(crate) was_member: bool,
 }

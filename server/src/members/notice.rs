@@ -11,14 +11,14 @@ use super::Candidate;
 /// Why a node is on standby.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StandbyCause {
-    /// It is damaged and waits to be replaced.
+    /// The member is damaged and waits to be replaced.
     Healing {
         /// The damaged member's id.
         damaged_id: u64,
         /// The damage that was found.
         damage: String,
     },
-    /// It waits to be certain that it has never run before.
+    /// The member waits to be certain that it has never run before.
     New,
 }
 
@@ -31,7 +31,7 @@ pub struct StandbyNotice {
     pub cluster_id: u64,
     /// The id that the member will have.
     pub member_id: u64,
-    /// Why it is on standby.
+    /// Why the member is on standby.
     pub cause: StandbyCause,
     /// The node's description for the others, with `--join`.
     candidate: Mutex<Option<Candidate>>,

@@ -47,7 +47,7 @@ pub(crate) const FOLLOWS_HEADER: &str = "x-varve-follows";
 /// How reliable a member's list of members is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Certainty {
-    /// It holds only the bootstrap entry and has not taken part in anything yet.
+    /// The member holds only the bootstrap entry and has not taken part in anything yet.
     BootstrapOnly,
     /// A linearizable read has shown that the list includes every earlier committed
     /// change.
@@ -57,7 +57,7 @@ pub(crate) enum Certainty {
 }
 
 impl Certainty {
-    /// The header that carries it.
+    /// The HTTP header that carries the certainty of a member list.
     pub(crate) const HEADER: &str = "x-varve-members";
 
     /// Returns the value of the header.
@@ -99,7 +99,7 @@ pub(crate) struct JoinRequest {
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct ReplaceRequest {
-    /// Ids are hexadecimal text, because many JSON readers lose digits of numbers above
+    /// The cluster's id. Ids are hexadecimal text, because many JSON readers lose digits of numbers above
     /// 2^53.
     pub(crate) cluster_id: String,
     pub(crate) damaged_id: String,
@@ -118,9 +118,9 @@ pub(crate) enum ChangeRequest {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub(crate) enum ReplaceError {
-    /// It may succeed later.
+    /// The replacement may succeed later.
     NotYet(String),
-    /// It will not succeed.
+    /// The replacement will not succeed.
     Refused(String),
     /// The damaged member has been removed by an operator.
     Removed(String),
@@ -342,7 +342,7 @@ struct Message {
     message: String,
     fresh_id: Option<String>,
     new_id: Option<String>,
-    /// The rest only comes from a node with `--join`.
+    /// The node's name. Only a node with `--join` sends it, and `promised_to` and `was_member`.
     name: Option<String>,
     promised_to: Option<String>,
     #[serde(default)]

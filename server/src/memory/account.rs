@@ -18,7 +18,7 @@ pub struct Account {
 }
 
 struct Balance {
-    /// Covers `charged`.
+    /// The memory reserved from the node's budget. It covers `charged`.
     share: Share,
     /// The sum of all charges.
     charged: usize,
@@ -80,8 +80,8 @@ impl Account {
         Ok(self.charge(bytes.capacity())?.hold(bytes))
     }
 
-    /// Does the same for a part of a reply that has begun. Waits for a while, because the reply would
-    /// have to be broken off otherwise.
+    /// Takes memory for a part of a reply that has begun, until the client has read it. Waits for a while,
+    /// because the reply would have to be broken off otherwise.
     pub(crate) async fn keep_soon(self: &Arc<Self>, bytes: Vec<u8>) -> Result<Bytes, ApiError> {
         let charge = tokio::time::timeout(REPLY_MEMORY_TIMEOUT, self.wait(bytes.capacity())).await;
         Ok(charge.map_err(|_| ApiError::TooManyRequests)?.hold(bytes))
@@ -124,7 +124,8 @@ impl Charge {
         Ok(())
     }
 
-    /// Does the same, but counts no refusal. Returns whether the charge has this size now.
+    /// Takes or returns memory so that the charge is `bytes`, without counting a refusal. Returns whether the
+    /// charge has this size now.
     fn resize(&mut self, bytes: usize) -> bool {
         let mut balance = self.account.balance.lock();
         let wanted = balance.charged - self.bytes + bytes;

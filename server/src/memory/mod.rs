@@ -33,16 +33,15 @@ pub use varve_engine::disk::memory_bytes;
 const FREE_BYTES: usize = 32 << 10;
 /// Connections take memory from the budget in multiples of this.
 const STEP_BYTES: usize = 64 << 10;
-/// The part of the machine's memory that clients may use by default.
+/// Divisor of the machine's memory that gives the default memory budget for clients.
 const DEFAULT_PART: usize = 4;
 /// The memory of a machine that does not tell its size.
 const ASSUMED_BYTES: usize = 1 << 30;
-/// The part of the machine's memory that the replica may use for each of its queues and caches.
+/// Divisor of the machine's memory that gives the limit for each of the replica's queues and caches.
 const REPLICA_PART: usize = 16;
-/// A long read takes a permit, and there is one for this much memory.
+/// Bytes of memory for which there is one permit for a long read.
 const LONG_READ_BYTES: usize = 256 << 20;
-/// A read of changes for a client of `/v2` takes a permit, and there is one for this much memory of
-/// replies.
+/// Bytes of reply memory for which there is one permit to read changes for a client of `/v2`.
 const CHANGES_BYTES: usize = 8 << 20;
 /// The error if there is no memory for the reply to a write.
 pub(crate) const NO_ROOM_FOR_REPLY: &str =
@@ -57,7 +56,7 @@ pub struct ClientMemory {
     limit: usize,
     used: AtomicUsize,
     releases: Releases,
-    /// The keys and values of one reply that is built as a whole may take this much.
+    /// Maximum bytes of keys and values in one reply that is built as a whole.
     pub(crate) reply_bytes: usize,
     /// A permit for each KiB of the replies of writes that return a few values.
     pub(crate) small_replies: PermitPool,
@@ -103,7 +102,7 @@ impl ClientMemory {
         (known(memory_bytes) / DEFAULT_PART).max(10 * request_bytes)
     }
 
-    /// Admits a stream that holds so much of the budget for any time, until the result is dropped. Fails if
+    /// Admits a stream that holds `bytes` of the budget indefinitely, until the result is dropped. Fails if
     /// such streams would hold over three quarters of it.
     pub fn admit_stream(&self, bytes: usize) -> Result<impl Send + use<>, ApiError> {
         self.streams.try_acquire(bytes >> 10)

@@ -50,7 +50,7 @@ impl PermitPool {
         }
     }
 
-    /// Does the same, but fails if it takes too long.
+    /// Waits for `count` permits, or for all if there are fewer. Fails after `PERMIT_TIMEOUT`.
     pub(crate) async fn acquire(&self, count: usize) -> Result<Permit, ApiError> {
         let permit = timeout(PERMIT_TIMEOUT, self.wait(count)).await;
         permit.map_err(|_| ApiError::TooManyRequests)

@@ -14,11 +14,13 @@ use crate::tuning::OUTPUT_STALL_TIMEOUT;
 /// Divides the time in which a client holds memory into periods, and counts its progress in each.
 pub(crate) struct StallDetector {
     period: Duration,
-    /// Ends the period. Kept for the next one, because a busy connection starts and stops all the time.
+    /// The timer that ends the current period. Kept for the next one, because a busy connection starts and
+    /// stops all the time.
     end: Option<Pin<Box<Sleep>>>,
     is_running: bool,
-    /// The bytes that the client has moved in this period, and in the last one.
+    /// The bytes that the client has transferred in the current period.
     moved: usize,
+    /// The bytes that the client transferred in the previous period.
     moved_before: usize,
 }
 

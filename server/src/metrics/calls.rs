@@ -42,7 +42,7 @@ macro_rules! declare {
         #[repr(u8)]
         pub enum Method {
             $($($method,)+)+
-            /// Only gRPC has it, so it is not in the table.
+            /// The streaming range. Only gRPC has it, so it is not in the table of methods.
             RangeStream,
         }
 
@@ -182,7 +182,8 @@ pub struct MethodCounters {
     pub messages: [AtomicU64; 2],
     /// How long the requests took that the cluster answered, except those of the service `KV`.
     pub times: Histogram,
-    /// The same for those that timed out, were canceled, or found the cluster unavailable.
+    /// Durations of the requests that timed out, were canceled, or found the cluster unavailable, except
+    /// those of the service `KV`.
     pub(super) failed_times: Histogram,
 }
 

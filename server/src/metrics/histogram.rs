@@ -10,13 +10,14 @@ pub const BOUNDS_US: [u64; 20] = [
     100_000, 250_000, 1_000_000, 2_500_000, 10_000_000,
 ];
 
-/// The same for `etcd_server_request_duration_seconds`.
+/// Inclusive upper bounds in microseconds of the buckets of `etcd_server_request_duration_seconds`.
 const ETCD_BOUNDS_US: [u64; 14] = [
     1_000, 2_000, 4_000, 8_000, 16_000, 32_000, 64_000, 128_000, 256_000, 512_000, 1_024_000,
     2_048_000, 4_096_000, 8_192_000,
 ];
 
-/// The bounds of both lists. A duration is counted once, and each list gets exact counts.
+/// The union of `BOUNDS_US` and `ETCD_BOUNDS_US`. A duration is counted once, and each list gets exact
+/// counts.
 const FINE_BOUNDS_US: [u64; 32] = [
     50, 100, 150, 200, 300, 500, 750, 1_000, 1_500, 2_000, 3_000, 4_000, 5_000, 8_000, 10_000,
     16_000, 20_000, 32_000, 50_000, 64_000, 100_000, 128_000, 250_000, 256_000, 512_000, 1_000_000,

@@ -31,8 +31,9 @@ pub use peers::{Peer, Peers, Transfers};
 #[allow(missing_docs)] // `http::metrics_page` describes the other fields.
 pub struct Metrics {
     requests: [AtomicU64; Kind::ALL.len()],
-    /// The times of reads and of writes by kind, first the failed and then the successful ones.
+    /// The durations of reads by kind, first the failed and then the successful ones.
     read_times: [[Histogram; Kind::ALL.len()]; 2],
+    /// The durations of writes by kind, first the failed and then the successful ones.
     write_times: [[Histogram; Kind::ALL.len()]; 2],
     pub calls: Calls,
     pub(crate) auto_compaction: varve_engine::job::JobStatus,
@@ -40,7 +41,7 @@ pub struct Metrics {
     pub failed: AtomicU64,
     /// Batches of writes proposed by connections.
     pub proposals: AtomicU64,
-    /// Writes in these batches.
+    /// Writes in the batches that connections have proposed.
     pub proposed_commands: AtomicU64,
     /// Batches of linearizable reads from connections.
     pub read_batches: AtomicU64,
@@ -72,9 +73,9 @@ pub struct Metrics {
     pub broken_streams: [AtomicU64; 2],
     /// Time to read a range, or a piece of one.
     pub range_times: Histogram,
-    /// Snapshots that clients have read, in milliseconds.
+    /// Durations of the snapshots that clients have read, in milliseconds.
     pub snapshot_ms: wal::Histogram,
-    /// Hashes of the newest state, and of the state at a revision.
+    /// Durations of hashing the newest state, and of hashing the state at a revision.
     pub hash_times: [Histogram; 2],
     /// The number of renewed leases seen by this member.
     pub leases_renewed: AtomicU64,
@@ -92,7 +93,7 @@ pub struct Metrics {
     pub snapshot_received_bytes: AtomicU64,
     /// Bytes of snapshots sent to other members.
     pub snapshot_sent_bytes: AtomicU64,
-    /// `u64::MAX` if the use of the quota does not grow.
+    /// Estimated seconds until the quota is used up, or `u64::MAX` if its use does not grow.
     pub quota_seconds_left: AtomicU64,
     /// The total number of successful health checks.
     pub health_success: AtomicU64,

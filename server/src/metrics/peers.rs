@@ -13,34 +13,34 @@ use super::{Histogram, add, get, subtract};
 /// Counters about one other member.
 #[derive(Debug, Default)]
 pub struct Peer {
-    /// Bytes sent to it.
+    /// Bytes sent to the peer.
     pub sent_bytes: AtomicU64,
-    /// Bytes received from it.
+    /// Bytes received from the peer.
     pub received_bytes: AtomicU64,
-    /// Messages to it that were dropped.
+    /// Messages to the peer that were dropped.
     pub send_failures: AtomicU64,
-    /// Connections from it that failed.
+    /// Connections from the peer that failed.
     pub receive_failures: AtomicU64,
     /// Open connections for messages, in both directions.
     pub connections: AtomicU64,
-    /// Connections to it that were lost.
+    /// Connections to the peer that were lost.
     pub disconnects: AtomicU64,
-    /// Times until it has answered a ping.
+    /// Round-trip times of pings to the peer.
     pub round_trips: Histogram,
-    /// Snapshots to it.
+    /// Snapshots sent to the peer.
     pub snapshots_out: Transfers,
-    /// Snapshots from it.
+    /// Snapshots received from the peer.
     pub snapshots_in: Transfers,
 }
 
 /// Snapshots in one direction.
 #[derive(Debug, Default)]
 pub struct Transfers {
-    /// Those in transfer.
+    /// Snapshots in transfer.
     pub open: AtomicU64,
-    /// Those that were installed.
+    /// Snapshots that were installed.
     pub succeeded: AtomicU64,
-    /// Those that broke or were refused.
+    /// Snapshot transfers that broke or were refused.
     pub failed: AtomicU64,
     /// Durations of successful transfers in milliseconds.
     pub times_ms: wal::Histogram,

@@ -28,7 +28,7 @@ const READ_BYTES: usize = 64 << 10;
 /// Longest hello. A peer that has not identified itself cannot make this node buffer
 /// more.
 const HELLO_LIMIT: usize = 4 << 10;
-/// Its peer URLs always fit.
+/// A member's peer URLs always fit into a hello.
 const _: () = assert!(MAX_URL_BYTES + 1024 <= HELLO_LIMIT);
 
 /// Why a connection between two members failed.
@@ -127,7 +127,8 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
     }
 
-    /// Does the same, but also returns after each read that completes no frame.
+    /// Waits for the next frame or the end of the stream, but also returns after each read that completes no
+    /// frame.
     pub(super) async fn next_arrival(&mut self) -> Result<Arrival, PeerError> {
         if let Some(frame) = self.decoder.next_owned(&mut self.buffer)? {
             return Ok(Arrival::Frame(frame));

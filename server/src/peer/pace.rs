@@ -9,7 +9,7 @@ use crate::tuning::SNAPSHOT_BURST_PERIOD;
 /// Schedules the sending of bytes.
 #[derive(Debug)]
 pub(super) struct SendPace {
-    /// 0 means no limit.
+    /// The rate limit in bytes per second. 0 means no limit.
     bytes_per_second: u64,
     /// When everything scheduled so far will have been sent.
     next: Mutex<Option<Instant>>,

@@ -103,9 +103,11 @@ struct Sender<'s> {
     counters: Arc<Peer>,
     reader: FrameReader<Stream>,
     id: u64,
-    /// The first part to send, the next one, and the number of loaded parts.
+    /// The number of the first part to send.
     first: u64,
+    /// The number of the next part to send.
     sent: u64,
+    /// The number of parts that the receiver has loaded.
     taken: u64,
     bytes: u64,
     started: Instant,

@@ -20,13 +20,13 @@ const COMPRESSED: &str = ".gz";
 /// Which older files stay, and how.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Dated {
-    /// The most files. 0 means all.
+    /// Maximum number of rotated files to keep. 0 means all.
     pub(crate) max_files: usize,
-    /// For how many days they stay. 0 means forever.
+    /// Number of days for which rotated files are kept. 0 means forever.
     pub(crate) max_days: u32,
     /// Names have the local time instead of UTC.
     pub(crate) local_time: bool,
-    /// Compresses them.
+    /// Whether rotated files are compressed.
     pub(crate) compress: bool,
 }
 

@@ -35,21 +35,21 @@ pub(crate) fn start_writer<T>(
 /// When a file is full, and what becomes of the older ones.
 #[derive(Debug, Clone)]
 pub(crate) struct Rotation {
-    /// The size of a file.
+    /// The size in bytes at which a file is rotated.
     pub(crate) file_bytes: u64,
     /// The permissions of the first file. Each later one has those of the file before it, which its
     /// owner may have changed.
     pub(crate) mode: u32,
-    /// The names and the number of the older ones.
+    /// The names and the number of the rotated files.
     pub(crate) older: Older,
 }
 
 /// The older files.
 #[derive(Debug, Clone)]
 pub(crate) enum Older {
-    /// So many of them: `FILE.1`, `FILE.2` and so on.
+    /// Keeps the given number of rotated files: `FILE.1`, `FILE.2` and so on.
     Numbered(u32),
-    /// Their names say when they were full.
+    /// Rotated files have the timestamp of their rotation in their names.
     Dated(Dated),
 }
 

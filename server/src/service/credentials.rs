@@ -26,23 +26,23 @@ use crate::login::{TokenRefusal, TokenScope, caller_without_password, is_sealed_
 /// The words of a client about itself.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Credentials {
-    /// It says nothing.
+    /// The client sent no credentials.
     None,
     /// A token from a login.
     Token(String),
     /// Name and password.
     Password(String, String),
-    /// Neither.
+    /// The credentials are neither a token nor a name with a password.
     Malformed,
 }
 
 /// The users and roles by which a password is accepted.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum PasswordCheck {
-    /// Those with each acknowledged change.
+    /// Checks against users and roles that include each acknowledged change.
     Confirmed,
-    /// Those of this member, so that it needs no leader: for `/v2` as in etcd, and for the status and the
-    /// member list. None of them gives a token.
+    /// Checks against this member's own users and roles, so that it needs no leader: for `/v2` as in etcd,
+    /// and for the status and the member list. None of them gives a token.
     Local,
 }
 

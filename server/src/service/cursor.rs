@@ -24,11 +24,11 @@ pub(crate) struct WatchCursor {
     pub(crate) range: OwnedRange,
     /// The keys that the client must be allowed to read, if not all in the range are shown to it.
     pub(crate) needed: Vec<OwnedRange>,
-    /// See [`Guarded::recheck`].
+    /// The revision of users and roles at the last permission check, or 0. See [`Guarded::recheck`].
     checked: u64,
-    /// The member's dismissals before this watch. The next one ends it.
+    /// How often the member had ended all its watches when this one began. The next dismissal ends it.
     dismissals: u64,
-    /// Every event before this one has been read.
+    /// The position of the next event. Every earlier event has been read.
     next: Revision,
     /// The revision of the last event that was read.
     last: i64,
@@ -88,8 +88,8 @@ impl WatchCursor {
         self.next.main - 1
     }
 
-    /// Returns the same with the revisions that the hub has found empty since. Returns `None` unless the
-    /// watch has settled.
+    /// Returns the revision up to which all events have been read, including the revisions that the hub has
+    /// found empty since. Returns `None` unless the watch has settled.
     pub(crate) fn settled_revision(&self) -> Option<i64> {
         Some(self.client.hub.done_below(self.hub_key)? - 1)
     }

@@ -21,9 +21,9 @@ use crate::tuning::DISMISSAL_INTERVAL;
 #[derive(Default)]
 pub(crate) struct Dismissals {
     count: AtomicU64,
-    /// The first one since the member last worked.
+    /// When the member first ended all its watches since it last worked.
     first: Mutex<Option<Instant>>,
-    /// The newest one.
+    /// When the member last ended all its watches.
     last: Mutex<Option<Instant>>,
     /// Changes when the member begins to send its clients away.
     began: watch::Sender<()>,

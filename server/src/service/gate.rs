@@ -29,12 +29,13 @@ use crate::slow_log::Subject;
 pub struct Gate {
     pub(super) service: Guarded,
     credentials: Credentials,
-    /// Without it, the request is a batch of its own.
+    /// The session that batches the connection's requests. With `None`, the request is a batch of its own.
     pub(super) session: Option<Arc<Session>>,
     /// The request, if the audit log gets its outcome.
     pending: Mutex<Option<Pending>>,
-    /// Its keys, and the times of its proposal.
+    /// The request's keys, for the log of slow requests.
     subject: OnceLock<Subject>,
+    /// The times of the stages of the request's proposal.
     stages: OnceLock<Stages>,
     /// A frontend sets this before it drops a request that its client has canceled.
     pub gives_up: GivesUp,
@@ -99,7 +100,8 @@ impl Gate {
         ))
     }
 
-    /// Does the same for a request that waits for the leader, although its method need not.
+    /// Returns a new gate for a request that waits for the leader, although its method need not. Fails if the
+    /// credentials have ended.
     pub(crate) async fn with_leader(&self) -> Result<Self, WireError> {
         self.credentials.await_enabling(&self.service).await;
         self.again().await
@@ -143,12 +145,14 @@ impl Gate {
         self.admit_like(request).await
     }
 
-    /// Does the same for a request that needs as much as this one, and that is recorded elsewhere.
+    /// Returns the node if it would admit `request`. It is for a request that needs the same permissions, and
+    /// that is recorded elsewhere.
     pub(crate) async fn admit_like(&self, request: &Request<'_>) -> Result<&Guarded, WireError> {
         self.admit_if(request, &|check| request.needs(check)).await
     }
 
-    /// Does the same for a request with these needs. The node otherwise treats it as `similar`.
+    /// Returns the node, unless it refuses the request or the client lacks the permissions in `needs`. The
+    /// node otherwise treats the request as `similar`.
     pub(crate) async fn admit_if(
         &self,
         similar: &Request<'_>,

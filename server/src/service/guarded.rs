@@ -30,13 +30,13 @@ pub(crate) struct Guarded(Arc<GuardedClient>);
 
 struct GuardedClient {
     service: Arc<Service>,
-    /// `None` for the node itself.
+    /// The identity of the client. `None` for the node itself.
     caller: Option<Caller>,
-    /// The command that begins each of its proposals.
+    /// The encoded command that names the sender at the start of each of the client's proposals.
     command: Vec<u8>,
-    /// The same for a session with a token, until the cluster has version 5.
+    /// The older form of `command`, which a session with a token uses until the cluster has version 5.
     former_command: Option<Vec<u8>>,
-    /// Names its connection. In an overload, the connections take turns.
+    /// The id of the client's connection. In an overload, the connections take turns.
     connection: u64,
     origin: Arc<Origin>,
 }

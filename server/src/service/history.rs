@@ -12,9 +12,9 @@ use varve_types::ApiError;
 
 use super::{Answer, Guarded};
 
-/// Limits of versions in one reply, and of the bytes of their values. A reply has at least one
-/// version.
+/// Maximum number of versions in one history reply.
 const MAX_VERSIONS: usize = 1000;
+/// Maximum bytes of values in one history reply. A reply has at least one version.
 const MAX_BYTES: usize = 1 << 20;
 
 fn history(view: &View, request: &HistoryRequest<'_>) -> Result<HistoryResponse, MvccError> {

@@ -10,7 +10,7 @@ use varve_types::{Action, Event};
 use super::{Guarded, WatchCursor};
 use crate::watch::Subscriber;
 
-/// One read returns no more events once they have this size.
+/// Size in bytes of events at which one read of a watch stops.
 const MAX_BYTES: usize = 1 << 20;
 
 impl Subscriber for Notify {

@@ -3,8 +3,8 @@
 /// A client as its connection shows it.
 #[derive(Clone)]
 pub struct Peer {
-    /// Its address, for logs.
+    /// The client's address, for logs.
     pub address: String,
-    /// The user in its certificate.
+    /// The user in the client's certificate.
     pub certificate_user: Option<String>,
 }

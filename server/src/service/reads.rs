@@ -14,7 +14,7 @@ use super::{Answer, Guarded, Needs, Service, WriteOutcome, ask, cold};
 use crate::metrics::add;
 use crate::paging::ReplyProgress;
 
-/// A piece of a range gets no further keys once it has this size.
+/// Size in bytes at which a piece of a range reply takes no further keys.
 pub(crate) const PIECE_BYTES: usize = 256 << 10;
 
 impl Service {
@@ -103,8 +103,8 @@ impl Guarded {
         })
     }
 
-    /// Does the same for one that names ranges, from the newest view. Its permit among the long reads
-    /// is its reservation.
+    /// Answers a transaction without writes that names ranges, from the newest view. Its permit among the
+    /// long reads is its reservation.
     pub(crate) async fn read_long_txn(
         &self,
         txn: &TxnRequest<'_>,

@@ -19,7 +19,7 @@ use crate::metrics::Method;
 /// Memory that a batch takes beside its commands.
 const BATCH_BYTES: usize = 2 << 10;
 
-/// A batch begins as large as the last one, up to this size.
+/// Maximum initial capacity of a batch in bytes. Below it, a batch begins as large as the last one.
 const MAX_HINT_BYTES: usize = 64 << 10;
 
 /// The outcomes of a batch. Each write takes its own.
@@ -53,7 +53,7 @@ impl BatchedWrite {
         self.batch.results.wait().await;
     }
 
-    /// Does the same with a future that may outlive this write.
+    /// Returns a future that waits until the batch has ended, and that may outlive this write.
     pub fn end_of_batch(&self) -> impl Future<Output = ()> + use<> {
         let batch = Arc::clone(&self.batch);
         async move {

@@ -23,7 +23,8 @@ use crate::tuning::SLOW_SNAPSHOT_POLL_INTERVAL;
 /// Size of a chunk. Its last entry may exceed it.
 const CHUNK_BYTES: usize = 256 << 10;
 const LEAST_BYTES_PER_SECOND: u64 = 1 << 20;
-/// A view is in the way once the store's file has doubled, and has grown by this much.
+/// Minimum growth in bytes of the store's file before a slow snapshot is aborted for pinning old pages. The
+/// file must also have doubled.
 const LEAST_GROWTH: u64 = 256 << 20;
 /// The length of the SHA-256 at the end of etcd's file. It has a part of its own.
 const CHECKSUM_BYTES: u64 = 32;

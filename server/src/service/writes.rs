@@ -75,11 +75,12 @@ pub(crate) struct ClientBatch<W> {
 /// The steps that a write needs beside its proposal.
 #[derive(Default, PartialEq)]
 struct ExtraSteps {
-    /// Before it, the cluster has to rise to this version.
+    /// The cluster version that must be reached before the write is proposed.
     version: Option<ClusterVersion>,
-    /// Before it, the members prepare for its large deletions. Empty if it has none.
+    /// The announcement with which the members prepare for the write's large deletions, before it is
+    /// proposed. Empty if it has none.
     announcement: Vec<u8>,
-    /// After it, the compacted history is removed.
+    /// Whether the write is a physical compaction, which then waits until the compacted history is removed.
     is_physical: bool,
 }
 
@@ -261,7 +262,7 @@ impl ExtraSteps {
 /// Memory for the replies to a batch.
 pub(crate) struct ReplyReservation {
     _reserved: Permit,
-    /// For the bytes beyond that.
+    /// Memory for the reply bytes beyond the batch's initial reservation.
     extra: Share,
 }
 
@@ -298,7 +299,7 @@ fn kind_of(command: &Command<'_>) -> Kind {
 }
 
 impl Service {
-    /// Rejects a command of so many bytes if no member would carry it out.
+    /// Rejects a command of length `bytes` if no member would carry it out.
     pub(crate) fn check_command(
         &self,
         command: &Command<'_>,
@@ -382,8 +383,8 @@ impl Service {
         }
     }
 
-    /// Returns the memory to reserve for the reply to a command of so many bytes, if it takes at `most`
-    /// this much. Values may grow meanwhile, so the stored ones count only for a few keys.
+    /// Returns the memory to reserve for the reply to a command of length `bytes`, if the reply's maximum
+    /// size is `most`. Values may grow meanwhile, so the stored ones count only for a few keys.
     fn likely_reply_bytes(&self, command: &Command<'_>, bytes: usize, most: usize) -> usize {
         let longest = self.limits.request_bytes;
         let is_few = (1..MAX_REPLY_BYTES.min(4 * longest)).contains(&most);
@@ -407,7 +408,7 @@ impl Service {
 }
 
 impl Guarded {
-    /// Rejects a write of so many bytes if the members would not apply it alike at the present cluster
+    /// Rejects a write of length `bytes` if the members would not apply it alike at the present cluster
     /// version. Returns the version that it must wait for.
     fn check_version(
         &self,
@@ -457,7 +458,8 @@ impl Guarded {
         self.write_before(command, None)
     }
 
-    /// Does the same, and ends the proposal with the opcode and body of a command of the node.
+    /// Proposes one command and returns its reply, as `write` does, but ends the proposal with the opcode and
+    /// body of a command of the node.
     pub(super) fn write_before<'g>(
         &'g self,
         command: &Command<'_>,

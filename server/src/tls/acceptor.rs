@@ -39,8 +39,8 @@ pub(crate) struct Acceptor {
     names_users: bool,
     /// The flag with the CA of the clients, for messages.
     ca_flag: &'static str,
-    /// For missing certificates, unsuitable ones and other failures. So a frequent failure does
-    /// not hide the others.
+    /// Rate limits of the log lines for missing certificates, unsuitable ones and other failures. So a
+    /// frequent failure does not hide the others.
     log_limits: [LogLimit; 3],
 }
 

@@ -36,7 +36,7 @@ fn is_for_host(certificate: &[u8], host: &str) -> bool {
 #[derive(Debug, Clone)]
 pub(crate) struct MemberCertificate {
     der: Arc<[u8]>,
-    /// It counts for every host.
+    /// Whether the certificate is accepted for every host.
     is_for_all: bool,
 }
 

@@ -25,7 +25,7 @@ use super::expiry;
 pub(super) struct SelfSigned {
     hosts: Vec<String>,
     years: u16,
-    /// The folder that keeps it for later starts, because clients may trust a copy of it.
+    /// The folder that keeps the certificate for later starts, because clients may trust a copy of it.
     directory: Option<PathBuf>,
     provider: Arc<CryptoProvider>,
     current: Mutex<Arc<CertifiedKey>>,

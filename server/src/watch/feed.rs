@@ -21,7 +21,7 @@ pub(crate) struct Feed {
     paging: Arc<Paging>,
     audit: Option<Arc<AuditLog>>,
     courier: Courier,
-    /// The compacted revision and the oldest revision in use at the last look.
+    /// The compacted revision and the oldest revision in use at the last scan of the readers.
     last_look: (i64, i64),
     next_look: Option<Instant>,
 }

@@ -63,7 +63,7 @@ struct HubWatcher {
     subscriber: Arc<dyn Subscriber>,
     /// The id of the watch for its subscriber.
     watch: u64,
-    /// When [`Hub::oldest_unread`] first found it at `next`.
+    /// When [`Hub::oldest_unread`] first found the watcher at `next`.
     waits_since: Option<Instant>,
 }
 

@@ -12,7 +12,7 @@ use varve_types::{EventRef, KeyRange};
 
 /// Limit for the events in memory.
 const MAX_BYTES: usize = 16 << 20;
-/// Batches with fewer events are scanned instead of sorted by key.
+/// Minimum number of events for which a batch is sorted by key. Smaller batches are scanned.
 const SORTED_FROM: usize = 32;
 
 /// A batch of events with an index by key.

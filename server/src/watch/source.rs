@@ -14,7 +14,7 @@ const MAX_SCANNED: usize = 4_000;
 
 /// The source of a watcher's next events.
 pub(crate) enum EventSource {
-    /// These batches. After them, the watcher has seen everything below the revision.
+    /// Recent batches from memory. After them, the watcher has seen everything below the revision.
     Recent(Vec<Arc<Recent>>, i64),
     /// The store.
     Store,

@@ -77,8 +77,9 @@ pub(crate) fn hex_escaped(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("\\x{byte:02x}")).collect()
 }
 
-/// The characters with a short escape, and the letters that stand for them after a backslash.
+/// The characters that have a short escape, in the order of `ESCAPES`.
 const ESCAPED: &str = "\"\\\x07\x08\x0c\n\r\t\x0b";
+/// The letters that stand for the characters of `ESCAPED` after a backslash.
 const ESCAPES: &str = "\"\\abfnrtv";
 
 /// Formats bytes like Go's `%q`.

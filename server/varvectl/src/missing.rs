@@ -4,7 +4,7 @@ use std::ffi::OsString;
 
 use clap::error::{ContextKind, ContextValue};
 
-/// The words of each, and what to do instead.
+/// The commands and flags of etcd's tools that are refused, each with advice on what to do instead.
 const MISSING: [(&str, &str); 5] = [
     (
         "check v2store",
@@ -28,7 +28,7 @@ const MISSING: [(&str, &str); 5] = [
     ),
 ];
 
-/// Returns the refusal if `error` is about such a command or flag.
+/// Returns the refusal if `error` is about a command or flag of etcd's tools that is left out on purpose.
 pub(crate) fn refusal(error: &clap::Error, arguments: &[OsString]) -> Option<String> {
     let unknown = error.get(ContextKind::InvalidSubcommand);
     let ContextValue::String(unknown) = unknown.or(error.get(ContextKind::InvalidArg))? else {

@@ -17,7 +17,7 @@ use varve_raft::{Loaded, RaftError, Restored, load_increment_until, load_snapsho
 
 use crate::failure::{CtlError, Outcome, failed};
 
-/// A snapshot holds all keys, so only its owner may read it.
+/// Permissions of a snapshot file. It holds all keys, so only its owner may read it.
 pub(crate) const FILE_MODE: u32 = 0o600;
 
 /// The default of `--bump-revision`: more than a cluster writes between a backup and its restore.
@@ -28,9 +28,9 @@ pub(crate) const DEFAULT_BUMP: i64 = 1_000_000_000;
 pub(crate) struct RestoreOptions {
     /// The snapshot file.
     pub(crate) file: PathBuf,
-    /// The incremental snapshots that continue it, oldest first.
+    /// The incremental snapshots that continue the full one, oldest first.
     pub(crate) increments: Vec<PathBuf>,
-    /// The revision at which the last of them is left.
+    /// The revision at which loading the last incremental snapshot stops.
     pub(crate) until: Option<i64>,
     /// The directory for the log, if it is not below the data directory.
     pub(crate) wal_dir: Option<PathBuf>,

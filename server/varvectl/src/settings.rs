@@ -27,7 +27,7 @@ pub(crate) struct Settings {
     user: String,
     /// `--password`.
     password: Option<String>,
-    /// `--auth-jwt-token`, which overrides both.
+    /// `--auth-jwt-token`, which overrides `--user` and `--password`.
     pub(crate) token: Option<String>,
     /// The user with its password, once it was needed.
     credentials: OnceCell<Option<Credentials>>,

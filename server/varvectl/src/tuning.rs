@@ -8,48 +8,50 @@ use std::time::Duration;
 /// error tells more than a timeout of the client.
 pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// The default under the name `etcdctl`. Probes and retry loops count on it.
+/// The default of `--command-timeout` when the program runs under the name `etcdctl`. Probes and retry loops
+/// count on it.
 pub(crate) const ETCDCTL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long an endpoint may take to explain a missing answer. It waits a second for the other
-/// members.
+/// Timeout of the probe that asks an endpoint why a command got no answer. The endpoint waits a second for
+/// the other members.
 pub(crate) const QUORUM_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 // Continuous backups.
 
-/// A round begins so long before a multiple of the interval. A file then has the end of each second.
+/// Time by which a backup round starts before a multiple of the interval, so that a file has the end of each
+/// second.
 pub(crate) const BACKUP_ROUND_LEAD: Duration = Duration::from_millis(30);
 
-/// A member that is silent for so long is left.
+/// Timeout after which the backup process switches from a silent member to another one.
 pub(crate) const BACKUP_SILENCE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The most time between two looks for old chains.
+/// Maximum interval between two checks for backup chains that are past their retention.
 pub(crate) const BACKUP_CLEANUP_INTERVAL_MAX: Duration = Duration::from_mins(10);
 
-/// Interval between two reports, while nothing else happens.
+/// Interval between two status reports of the backup process, while nothing else happens.
 pub(crate) const BACKUP_REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Interval between two writes of the file for metrics.
 pub(crate) const BACKUP_METRICS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A chain gets a file after so many seconds even without changes, as a sign of life.
+/// Seconds after which a backup chain gets a new file even without changes, as a heartbeat.
 pub(crate) const BACKUP_QUIET_SECONDS: i64 = 60;
 
-/// If two files are further apart, the follower or its member may have been away.
+/// Gap in seconds between two backup files above which the backup process or its member may have been down.
 pub(crate) const BACKUP_AWAY_SECONDS: i64 = 2;
 
-/// The clocks of the leader and of the follower agree if they differ by no more.
+/// Tolerated clock skew between the leader and the backup process, in seconds.
 pub(crate) const BACKUP_CLOCK_SKEW_SECONDS: i64 = 10;
 
-/// The wall clock has jumped if it leaves the monotonic clock by more.
+/// Divergence of the wall clock from the monotonic clock above which it counts as a clock jump.
 pub(crate) const BACKUP_CLOCK_JUMP: Duration = Duration::from_secs(2);
 
-/// A jump is believed once it has lasted so long.
+/// How long a jump of the wall clock must last before the backup process accepts the new time.
 pub(crate) const BACKUP_CLOCK_TRUST_TIME: Duration = Duration::from_secs(60);
 
 // Other commands.
 
-/// Certificates are valid since this long before now, because clocks differ.
+/// Time by which new certificates are backdated, to tolerate clock skew.
 pub(crate) const CERTIFICATE_CLOCK_SKEW: Duration = Duration::from_secs(60 * 60);
 
 /// How long `check` may take to delete its keys, with the background maintenance after that.
@@ -58,13 +60,13 @@ pub(crate) const CHECK_CLEANUP_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long `compaction --physical` waits without `--command-timeout`. Removing gigabytes takes minutes.
 pub(crate) const PHYSICAL_COMPACTION_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
-/// Interval between two questions for the size of the store.
+/// Interval at which `defrag` polls the size of the store.
 pub(crate) const DEFRAG_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Without `--command-timeout`, `defrag` gives up if the sizes do not change for so long.
+/// How long `defrag` waits for the store's sizes to change before it gives up, without `--command-timeout`.
 pub(crate) const DEFRAG_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The leadership of `elect` ends this long after the last sign of life.
+/// Time to live of the lease of `elect`: the leadership ends this long after the last keep-alive.
 pub(crate) const ELECTION_TTL: Duration = Duration::from_secs(60);
 
 /// After the lock is lost, the command has this long to end before it is killed.
@@ -73,12 +75,11 @@ pub(crate) const LOST_LOCK_KILL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between the counts that `make-mirror` prints, as in etcdctl.
 pub(crate) const MIRROR_REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Backoff after a failure of a mirror.
+/// Initial backoff after a failure of a mirror.
 pub(crate) const MIRROR_BACKOFF_MIN: Duration = Duration::from_millis(250);
 pub(crate) const MIRROR_BACKOFF_MAX: Duration = Duration::from_secs(15);
 
-/// The least interval between two screens of `top`. The members are asked no more often than every
-/// half second.
+/// Minimum interval between two screens of `top`. The members are asked no more often than every half second.
 pub(crate) const TOP_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// How long `top` waits for the newest changes.

@@ -139,7 +139,7 @@ pub struct Leaders {
     stream: Option<ReplyStream>,
     /// The first frames of a long reply.
     earlier: Bodies,
-    /// Create revision and mod revision of the last report.
+    /// Create revision and mod revision of the leader key that was reported last.
     reported: Option<(i64, i64)>,
 }
 

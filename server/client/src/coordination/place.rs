@@ -20,7 +20,7 @@ use crate::{Answer, Client, ClientError};
 pub(super) struct QueueHead {
     pub(super) session: Session,
     pub(super) leader: LeaderKey,
-    /// Other tasks of the session wait until this one has left. `None` if it has.
+    /// The guard that keeps the session's other tasks out of this queue. `None` once this task has left it.
     own: Option<OwnedMutexGuard<()>>,
 }
 

@@ -138,7 +138,8 @@ fn seconds_of(ttl: i64) -> Duration {
 /// How long a lease lives, as far as the client knows.
 #[derive(Debug)]
 struct Life {
-    /// The channel closes when nobody renews the lease any more.
+    /// The time on `clock` at which the lease expires. The channel closes when nobody renews the lease any
+    /// more.
     end: watch::Receiver<Duration>,
     clock: fn() -> Duration,
 }

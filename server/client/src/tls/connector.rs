@@ -70,7 +70,7 @@ impl ClientTls {
 pub struct Connector {
     config: Arc<ReloadCell<ClientConfig>>,
     server_name: Option<ServerName<'static>>,
-    /// Only for messages.
+    /// The path of the CA file, only for error messages.
     ca: Option<PathBuf>,
 }
 
@@ -152,7 +152,7 @@ fn parse_name(host: &str) -> Result<ServerName<'static>, TlsError> {
 #[derive(Debug)]
 struct ServerVerifier {
     algorithms: WebPkiSupportedAlgorithms,
-    /// Without it, any certificate is accepted.
+    /// The trusted authorities. With `None`, any certificate is accepted.
     trust: Option<Trust>,
 }
 

@@ -18,7 +18,8 @@ use tokio_rustls::rustls::{Error, SignatureAlgorithm, SignatureScheme};
 
 const SCHEME: SignatureScheme = SignatureScheme::ECDSA_NISTP521_SHA512;
 
-/// In certificates and in TLS 1.2, each curve goes with each hash.
+/// The P-521 signature verifiers, one per hash. In certificates and in TLS 1.2, each curve goes with each
+/// hash.
 static VERIFIERS: [Verifier; 3] = [
     Verifier {
         hash: &SHA256,

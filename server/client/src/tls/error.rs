@@ -43,16 +43,16 @@ pub enum TlsError {
         /// The key's file.
         key: PathBuf,
     },
-    /// There is nobody to trust.
+    /// There are no trusted root certificates.
     #[error("no CA file is given, and the system has no trusted certificates")]
     NoRoots,
-    /// It cannot be in a certificate.
+    /// The server name is not one that a certificate can contain.
     #[error("{0:?} is neither a DNS name nor an IP address")]
     ServerName(String),
-    /// There is no such version.
+    /// The TLS version is unknown.
     #[error("unexpected TLS version {0:?}: expected TLS1.2 or TLS1.3")]
     Version(String),
-    /// No version is left.
+    /// The minimum TLS version is above the maximum.
     #[error("the minimum TLS version {min} is above the maximum {max}")]
     VersionOrder {
         /// The minimum.
@@ -60,12 +60,12 @@ pub enum TlsError {
         /// The maximum.
         max: String,
     },
-    /// There is no such cipher suite, or none of them is supported.
+    /// A cipher suite is unknown, or none of the listed ones is supported.
     #[error(
         "unexpected TLS cipher suite {0:?}: expected names such as TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"
     )]
     CipherSuite(String),
-    /// TLS 1.3 has no choice of cipher suites.
+    /// Cipher suites are listed, but only TLS 1.3 is allowed, to which the list does not apply.
     #[error("cipher suites cannot be configured when only TLS1.3 is enabled")]
     SuitesWithoutUse,
     /// Another error of the TLS implementation.

@@ -183,14 +183,14 @@ pub struct ReloadCell<T> {
     paths: Vec<PathBuf>,
     load: Load<T>,
     value: RwLock<Arc<T>>,
-    /// Locked while the files are looked at.
+    /// The state of the files at the last check. Locked during a check.
     seen: Mutex<Seen>,
 }
 
 struct Seen {
-    /// The files before they were read last.
+    /// The files' metadata, taken before they were last read.
     stamps: Vec<Option<Stamp>>,
-    /// Why they could not be used then.
+    /// Why the files could not be used when they were last read.
     failure: Option<String>,
     checked: Instant,
 }

@@ -20,7 +20,7 @@ const CERTIFICATE_EXTENSIONS: u8 = 0xa3;
 const VERSION_1_FIELDS: usize = 6;
 const CERTIFICATE_VERSION_3: &[u8] = &[0xa0, 3, INTEGER, 1, 2];
 const LIST_VERSION_2: &[u8] = &[INTEGER, 1, 1];
-/// The extensions of a list that has only the number 0.
+/// The DER extensions of a revocation list whose only extension is the CRL number 0.
 const LIST_NUMBER: &[u8] = b"\xa0\x0e\x30\x0c\x30\x0a\x06\x03\x55\x1d\x14\x04\x03\x02\x01\x00";
 /// The identifier of the extension that says whether a certificate is an authority's.
 const BASIC_CONSTRAINTS: &[u8] = b"\x06\x03\x55\x1d\x13";
@@ -28,11 +28,11 @@ const BASIC_CONSTRAINTS: &[u8] = b"\x06\x03\x55\x1d\x13";
 /// A certificate or list in another form than the signed one.
 #[derive(Debug)]
 pub(super) struct Restated {
-    /// All of it, with the original signature.
+    /// The whole re-encoded certificate or revocation list in DER, with the original signature.
     pub(super) der: Vec<u8>,
-    /// Its part that `webpki` takes for signed.
+    /// The part of `der` that `webpki` treats as the signed data.
     shown: Vec<u8>,
-    /// The part that is signed.
+    /// The original bytes that the signature covers.
     signed: Vec<u8>,
 }
 

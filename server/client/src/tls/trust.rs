@@ -78,7 +78,8 @@ impl Trust {
         verified.map_err(|error| fault(error, ExtendedKeyPurpose::ClientAuth).into())
     }
 
-    /// Does the same for a server. It does not check the name.
+    /// Checks the dates, purposes and signatures of a server's chain, and that none of it is revoked. It does
+    /// not check the name.
     pub(super) fn verify_server(
         &self,
         own: &CertificateDer<'_>,

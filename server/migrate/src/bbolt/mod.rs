@@ -53,7 +53,7 @@ struct Meta {
     transaction: u64,
 }
 
-/// As many bytes from the start of a file show whether it is a database.
+/// Number of bytes at the start of a file that show whether it is a bbolt database.
 pub(crate) const START_BYTES: usize = HEADER_BYTES + 4;
 
 /// Returns whether a file that starts with these bytes is a database, intact or not.

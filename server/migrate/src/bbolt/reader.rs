@@ -12,9 +12,9 @@ use crate::error::{MigrateError, Result, damaged, io_failed, refuse};
 
 /// The longest page that is read. It holds a value, and etcd's requests are far smaller.
 const MAX_PAGE_BYTES: u64 = 256 << 20;
-/// More levels than a tree in a file of any size has.
+/// Limit of a tree's depth. No valid file of any size reaches it.
 const MAX_LEVELS: usize = 40;
-/// The sizes that a page can have are this and its doubles.
+/// Minimum page size in bytes. The other valid sizes are this times a power of two.
 const LEAST_PAGE_BYTES: u64 = 512;
 const PAGE_SIZES: u32 = 12;
 
@@ -208,7 +208,7 @@ pub(crate) struct BucketCursor<'d> {
     database: &'d Database,
     /// The pages from the root to a leaf, each with the current element.
     path: Vec<(BoltPage, usize)>,
-    /// How many pages it may still read. A tree has no page twice.
+    /// How many pages the cursor may still read. A tree has no page twice.
     pages_left: u64,
 }
 

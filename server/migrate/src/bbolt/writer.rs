@@ -10,9 +10,9 @@ use super::{
 use crate::paced::Paced;
 
 const PAGE_BYTES: usize = 4096;
-/// The free list, which is empty, is behind the two meta records.
+/// Page number of the free list, which is empty and follows the two meta pages.
 const FREE_LIST_PAGE: u64 = 2;
-/// Children that a branch has, unless it is the root. bbolt panics when a page shrinks whose parent
+/// Minimum number of children of a branch other than the root. bbolt panics when a page shrinks whose parent
 /// has fewer.
 const LEAST_CHILDREN: usize = 2;
 
@@ -184,7 +184,7 @@ impl Level {
 pub(crate) struct BucketWriter<'w> {
     writer: &'w mut BoltWriter,
     name: Vec<u8>,
-    /// The leaves first.
+    /// The unfinished page of each level of the tree, the leaf first.
     levels: Vec<Level>,
 }
 

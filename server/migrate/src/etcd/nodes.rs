@@ -14,7 +14,7 @@ use serde::{Deserialize, Deserializer};
 use super::members::Member;
 use super::requests::{MemberChange, NodeRequest};
 
-/// Earlier times mean that a node never expires. In nanoseconds, like all times here.
+/// Minimum expiration timestamp, in Unix nanoseconds. An earlier one means that the v2 node never expires.
 const LEAST_EXPIRATION: i64 = 946_684_800_000_000_000;
 
 /// A file, or a directory.
@@ -25,11 +25,11 @@ pub(crate) struct V2Node {
     pub(crate) created: u64,
     #[serde(rename = "ModifiedIndex")]
     modified: u64,
-    /// 0 if it never expires.
+    /// Expiration timestamp in Unix nanoseconds, or 0 if the node never expires.
     #[serde(rename = "ExpireTime", deserialize_with = "unix_time")]
     pub(crate) expiration: i64,
     pub(crate) value: String,
-    /// `None` in a file.
+    /// The entries of a directory by name. `None` for a file.
     pub(crate) children: Option<BTreeMap<String, V2Node>>,
 }
 
@@ -56,10 +56,10 @@ pub(crate) struct NodeStore {
     root: V2Node,
     #[serde(rename = "CurrentIndex")]
     pub(crate) index: u64,
-    /// The newest time in a request that removes expired nodes.
+    /// The newest timestamp in a request that removes expired nodes.
     #[serde(skip)]
     pub(crate) time: i64,
-    /// Times and paths. A path may be gone by then, or expire at another time.
+    /// Expiration timestamps with their paths. A path may be gone by then, or expire at another time.
     #[serde(skip)]
     expirations: BTreeSet<(i64, String)>,
 }

@@ -93,8 +93,8 @@ pub(super) struct NodeRequest {
     /// Unix time in nanoseconds, or 0.
     #[prost(int64, tag = "9")]
     pub(super) expiration: i64,
-    /// Tells the two forms apart: a method is no valid request, because its letters would give this
-    /// field a wrong type.
+    /// Decoded to tell a bare v2 request from a wrapped one: a method name does not decode as a request,
+    /// because its letters would give this field a wrong type.
     #[prost(bool, tag = "10")]
     wait: bool,
     #[prost(bool, tag = "12")]

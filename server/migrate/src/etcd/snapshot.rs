@@ -12,7 +12,8 @@ use crate::bbolt::Database;
 use crate::error::{MigrateError, damaged, io_failed};
 use crate::progress;
 
-/// A database is a whole number of sectors, so the length of a file tells whether it has a checksum.
+/// Sector size in bytes. A database is a whole number of sectors, so the length of a file tells whether it
+/// has a checksum.
 const SECTOR_BYTES: u64 = 512;
 
 /// The numbers that `etcdutl snapshot status` of etcd 3.5 prints.

@@ -23,12 +23,12 @@ use super::nodes::NodeStore;
 use super::requests::Request;
 use crate::error::{MigrateError, Result, damaged, io_failed, refuse};
 
-/// Kinds of records.
+/// The type of a record in etcd's log that holds a Raft entry.
 const ENTRY: i64 = 2;
 const STATE: i64 = 3;
 const CHECKSUM: i64 = 4;
 
-/// A write that was cut off leaves a whole sector of zeros.
+/// Sector size in bytes. A torn write leaves a whole sector of zeros.
 const SECTOR_BYTES: u64 = 512;
 /// The longest record that is read. etcd's requests are far smaller.
 const MAX_RECORD_BYTES: u64 = 256 << 20;
@@ -76,7 +76,7 @@ pub(crate) struct Tail {
     applied: u64,
     places: Vec<EntryPlace>,
     commit: u64,
-    /// The newest time that the entries up to `applied` have, or 0.
+    /// The newest timestamp in the entries up to `applied`, or 0.
     pub(crate) time: i64,
 }
 

@@ -29,7 +29,7 @@ use crate::output::{Target, open_stream};
 use crate::paced::Paced;
 use crate::progress;
 
-/// The snapshot holds all keys, so only its owner may read it.
+/// Permissions of the snapshot file. It holds all keys, so only its owner may read it.
 const FILE_MODE: u32 = 0o600;
 
 /// An export to etcd.
@@ -46,7 +46,7 @@ pub struct Export {
 pub struct Exported {
     /// The revision of the snapshot.
     pub revision: i64,
-    /// Versions of keys in it.
+    /// Number of key versions in the snapshot.
     pub changes: u64,
     /// The length of the file.
     pub bytes: u64,

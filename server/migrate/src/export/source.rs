@@ -42,7 +42,8 @@ pub enum Source {
 /// An opened store. Nobody else changes it.
 pub(super) struct Opened {
     pub(super) store: Store,
-    /// See [`Exported::left_out`](super::Exported::left_out).
+    /// Number of log entries that are left out because they may be uncommitted, see
+    /// [`Exported::left_out`](super::Exported::left_out).
     pub(super) left_out: u64,
     _lock: Option<File>,
 }

@@ -25,7 +25,7 @@ pub(super) const APPLIED: Applied = Applied { term: 1, index: 1 };
 const BATCH_BYTES: usize = 4 << 20;
 /// Bytes between two checkpoints. This bounds the changed pages in memory.
 const CHECKPOINT_BYTES: usize = 64 << 20;
-/// Stands for a last revision whose changes etcd has removed.
+/// Placeholder key whose deletion stands for a last revision whose changes etcd has removed.
 const LAST_KEY: &[u8] = b"\0varve/imported";
 
 /// A store that is being filled.

@@ -8,9 +8,9 @@ messages! {
     AuthenticateRequest: Default {
         /// The user. Empty with a token.
         name: String,
-        /// Its password.
+        /// The user's password.
         password: String,
-        /// A token instead of both.
+        /// A token instead of name and password.
         token: String,
     }
 
@@ -22,7 +22,7 @@ messages! {
 
     /// Whether users are checked.
     AuthStatusResponse: Copy, Default [
-        /// They are.
+        /// Whether authentication is enabled.
         enabled,
     ] {
         /// The number of changes of users and roles, plus one.

@@ -18,7 +18,7 @@ messages! {
 
     /// The lock is held.
     LockResponse: Default {
-        /// The key that stands for it. It is held until this key is deleted.
+        /// The key that stands for the lock. The lock is held until this key is deleted.
         key: Vec<u8>,
         /// The fencing token: the key's create revision. Every later holder has a higher one.
         revision: i64,
@@ -56,7 +56,7 @@ messages! {
 
     /// The caller leads.
     CampaignResponse: Default {
-        /// The proof.
+        /// The proof of the leadership.
         leader: LeaderKey,
     }
 
@@ -82,13 +82,13 @@ messages! {
 
     /// The leader at the revision of the reply.
     LeaderResponse: Default {
-        /// Its key and value.
+        /// The leader's key and value.
         kv: KeyValue,
     }
 
     /// Gives up a lock or campaign that still waits, or ends a stream of leaders.
     WaitCancelRequest: Copy, Default {
-        /// The id of that request.
+        /// The id of the request to cancel.
         request: u64,
     }
 }

@@ -20,9 +20,9 @@ messages! {
         /// The key was deleted. The fields from `create_revision` on are then 0 or empty.
         is_deletion,
     ] {
-        /// The revision that wrote it.
+        /// The revision that wrote this version.
         revision: i64,
-        /// When that was, in seconds since 1970 by the clock of the node that answers. 0 if it is
+        /// Timestamp of the revision, in seconds since 1970 by the clock of the node that answers. 0 if it is
         /// not known.
         time: i64,
         /// The revision that created the key.
@@ -37,7 +37,7 @@ messages! {
 
     /// The reply to [`HistoryRequest`].
     HistoryResponse: Default {
-        /// If there are more: `before` of the next request. Otherwise 0.
+        /// If there are more versions: `before` of the next request. Otherwise 0.
         next: i64,
         /// `before_change` of the next request.
         next_change: u32,

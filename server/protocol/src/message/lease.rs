@@ -13,14 +13,14 @@ messages! {
     LeaseKeepAliveResponse: Copy, Default {
         /// The lease.
         id: i64,
-        /// Seconds that it lives from now on. 0 if there is no such lease, because it has expired
-        /// or was revoked.
+        /// Seconds that the lease lives from now on. 0 if there is no such lease, because it has expired or
+        /// was revoked.
         ttl: i64,
     }
 
     /// Asks how long a lease lives.
     LeaseTimeToLiveRequest: Copy, Default [
-        /// List its keys as well.
+        /// List the lease's keys as well.
         keys,
     ] {
         /// The lease.
@@ -31,17 +31,17 @@ messages! {
     LeaseTimeToLiveResponse: Default {
         /// The lease.
         id: i64,
-        /// Seconds until it expires, or -1 if there is no such lease.
+        /// Seconds until the lease expires, or -1 if there is no such lease.
         ttl: i64,
-        /// The time to live that it was created with.
+        /// The time to live that the lease was created with.
         granted_ttl: i64,
-        /// Its keys in order, if they were asked for.
+        /// The lease's keys in order, if they were asked for.
         keys: Vec<Vec<u8>>,
     }
 
     /// All leases.
     LeaseListResponse: Default {
-        /// Their ids.
+        /// The ids of all leases.
         ids: Vec<i64>,
     }
 }

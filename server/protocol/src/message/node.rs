@@ -14,7 +14,7 @@ messages! {
         /// Version of the node, with the highest cluster version that it follows:
         /// [`ClusterVersion::tag`](varve_types::ClusterVersion::tag).
         server_version: String,
-        /// The same, with the cluster version.
+        /// Version of the node, tagged with the current cluster version.
         cluster_version: String,
         /// The member's name.
         member_name: String,
@@ -90,7 +90,7 @@ messages! {
 
     /// The members of the cluster.
     MemberListResponse: Default {
-        /// In ascending order of their ids.
+        /// The members in ascending order of their ids.
         members: Vec<Member>,
     }
 }

@@ -15,17 +15,17 @@ messages! {
 
     /// Identifies an older snapshot, by fields of its first chunk.
     SnapshotBase: Copy, Default {
-        /// Its applied index.
+        /// The older snapshot's applied index.
         index: u64,
-        /// Its revision.
+        /// The older snapshot's revision.
         revision: i64,
-        /// Its state hash.
+        /// The older snapshot's state hash.
         hash: u128,
     }
 
     /// Asks a node for an incremental snapshot.
     SnapshotSinceRequest: Copy, Default {
-        /// As in [`SnapshotRequest`].
+        /// Initial flow-control credit in bytes, as in [`SnapshotRequest`].
         credit: u32,
         /// The snapshot to continue.
         base: SnapshotBase,

@@ -56,7 +56,7 @@ messages! {
     ] {
         /// Number of keys.
         keys: u64,
-        /// Size of these keys and their records.
+        /// Size in bytes of the line's keys and their records.
         bytes: u64,
         /// The key, or the directory including its separator.
         name: Vec<u8>,
@@ -67,7 +67,7 @@ messages! {
         /// There are more lines after the last one.
         more,
     ] {
-        /// In the order of their names.
+        /// The lines in the order of their names.
         lines: Vec<SpaceLine>,
     }
 }

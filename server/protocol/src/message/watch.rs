@@ -27,7 +27,7 @@ messages! {
         credit: u32,
         /// First key.
         key: &'a [u8],
-        /// See [`KeyRange`].
+        /// End of the watched range, see [`KeyRange`].
         range_end: &'a [u8],
     }
 

@@ -29,14 +29,15 @@ const SCRIPT: &str = concat!(
     include_str!("main.js"),
 );
 
-/// The page without its mode.
+/// The console's HTML page, with `data-mode` still empty.
 static PAGE: LazyLock<String> = LazyLock::new(|| {
     let page = include_str!("console.html");
     let page = page.replace("<style></style>", &format!("<style>{STYLE}</style>"));
     page.replace("<script></script>", &format!("<script>{SCRIPT}</script>"))
 });
 
-/// Allows the page's own script and style by their hashes, and requests to this node.
+/// The console's content security policy. It allows the page's own script and style by their hashes, and
+/// requests to this node.
 static POLICY: LazyLock<String> = LazyLock::new(|| {
     let hash = |text: &str| STANDARD.encode(digest(&SHA256, text.as_bytes()));
     format!(

@@ -13,9 +13,9 @@ use crate::service::Guarded;
 /// The access of a request to a node.
 #[derive(Clone, Copy)]
 pub(super) struct NodeAccess<'p> {
-    /// Without a slash at the end.
+    /// The node's path, without a trailing slash.
     pub(super) path: &'p [u8],
-    /// Whether the request has named it with a slash at the end.
+    /// Whether the path in the request had a trailing slash.
     pub(super) names_directory: bool,
     pub(super) is_write: bool,
 }

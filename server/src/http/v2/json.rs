@@ -15,7 +15,7 @@ pub(super) type Times = HashMap<i64, NodeEnd>;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct NodeEnd {
     pub(super) at: SystemTime,
-    /// Seconds until then, rounded up.
+    /// Seconds until the node expires, rounded up.
     pub(super) ttl: u64,
 }
 

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use super::json::{NodeEnd, Times};
 use crate::service::Service;
 
-/// Leases that one question to the leader names.
+/// Maximum number of leases in one query to the leader.
 const LEASES_AT_ONCE: usize = 10_000;
 
 /// Returns when leases end. 0 stands for no lease. Those that have ended are missing, and all are

@@ -18,14 +18,14 @@ const NODE_BYTES: usize = size_of::<TreeNode>() + 160;
 /// A node of the tree.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct TreeNode {
-    /// Without a slash at the end, so empty for the root.
+    /// The node's path without a trailing slash, so empty for the root.
     pub(super) path: Vec<u8>,
     pub(super) is_dir: bool,
     /// A file's value, if it is shown.
     pub(super) value: Option<Vec<u8>>,
     pub(super) created: i64,
     pub(super) modified: i64,
-    /// The lease that ends its life, or 0.
+    /// The lease with which the node expires, or 0.
     pub(super) lease: i64,
     /// False for a directory that only exists because there are keys below it.
     pub(super) has_key: bool,
@@ -119,14 +119,14 @@ pub(super) fn missing(view: &View, path: &[u8]) -> Result<V2Error, MvccError> {
 /// Limits for reading a listing.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ListBudget {
-    /// Keys to read, shown or not.
+    /// Number of keys that may still be read, listed or not.
     keys: usize,
-    /// Memory for those that are shown.
+    /// Bytes of memory that remain for the listed nodes.
     bytes: usize,
 }
 
 impl ListBudget {
-    /// So little that other connections do not notice.
+    /// A budget small enough that the listing does not delay other connections.
     pub(super) const SMALL: Self = Self {
         keys: 5_000,
         bytes: 1 << 20,

@@ -70,7 +70,7 @@ enum PlannedOp {
 pub(super) struct WritePlan {
     expects: Vec<Expect>,
     ops: Vec<PlannedOp>,
-    /// The operation whose previous key is the node before the write.
+    /// The index of the operation whose previous key is the node before the write.
     pub(super) named: usize,
     /// The node before the write, as the view had it.
     pub(super) old: Option<TreeNode>,

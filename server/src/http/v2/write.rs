@@ -18,7 +18,7 @@ use super::node::TreeNode;
 use super::plan::{V2Write, WriteKind, WritePlan};
 use crate::service::{Guarded, random_id};
 
-/// How often a write is planned. Each new attempt means that another write changed whether the
+/// Maximum number of attempts to plan a write. Each new attempt means that another write changed whether the
 /// node or its directory exists.
 const ATTEMPTS: usize = 20;
 

@@ -42,7 +42,7 @@ type Outcome = Result<body::Body, Failure>;
 const PREFIXES: [&str; 3] = ["/v3/", "/v3beta/", "/v3alpha/"];
 /// Path of the description of the API.
 const DESCRIPTION: &str = "openapi.json";
-/// A request takes about so many times its length in memory while it is carried out.
+/// Estimated memory of a request while it is carried out, as a multiple of its length.
 const COPIES: usize = 3;
 
 /// Older paths that still work. Each is `kv/` and the present one.
@@ -73,7 +73,7 @@ impl Input {
 struct Caller<'c> {
     service: &'c Arc<Service>,
     peer: &'c Peer,
-    /// The user in the certificate, if it counts.
+    /// The user in the client's certificate. `None` also for a request from a web page that is not trusted.
     user: Option<&'c str>,
     credentials: Credentials,
     terms: Terms,

@@ -24,10 +24,10 @@ use crate::metrics::{Call, Method};
 use crate::service::Service;
 use crate::tuning::HALF_CLOSE_WINDOW;
 
-/// Messages that wait for their method. The node reads ahead to answer pings, and to notice a client
-/// that leaves.
+/// Capacity of the queue of WebSocket messages that wait for their method. The node reads ahead to answer
+/// pings, and to notice a client that leaves.
 const WAITING_MESSAGES: usize = 64;
-/// A longer message waits until the method has taken all others.
+/// Size in bytes above which a message is queued only once the method has taken all others.
 const SHORT_BYTES: usize = 1 << 10;
 
 /// Why a WebSocket ends before its reply is complete.

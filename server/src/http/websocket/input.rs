@@ -17,11 +17,11 @@ use crate::metrics::add;
 use crate::service::Service;
 use crate::tuning::HTTP_REQUEST_TIMEOUT;
 
-/// A buffer up to this size is part of every connection.
+/// Size in bytes up to which a WebSocket's input buffer is not charged to the memory budget.
 const SMALL_BYTES: usize = 32 << 10;
-/// The most bytes of one read. The rest of the buffer stays untouched.
+/// Maximum bytes of one read. The rest of the buffer stays untouched.
 const READ_BYTES: usize = SMALL_BYTES / 2;
-/// The head of a client's ping or pong.
+/// Size in bytes of the frame header of a client's ping or pong.
 const CONTROL_HEAD_BYTES: usize = 6;
 
 /// The input of a WebSocket.
@@ -29,12 +29,13 @@ pub(super) struct Metered<R> {
     input: R,
     service: Arc<Service>,
     account: Arc<Account>,
-    /// All bytes so far.
+    /// Total number of bytes received.
     arrived: usize,
-    /// The bytes since the last message, and their limit.
+    /// Number of bytes received since the last complete message.
     unfinished: usize,
+    /// Limit for the bytes of an incomplete message.
     limit: usize,
-    /// The memory of a large buffer, and its place among the streams that hold some for any time.
+    /// The memory charged for a large buffer, and its permit among the streams that hold memory indefinitely.
     large: Option<(Charge, Box<dyn Send>)>,
     stall: StallDetector,
     refusal: Option<ApiError>,
@@ -80,8 +81,8 @@ impl<R> Metered<R> {
         self.input
     }
 
-    /// Takes memory for a buffer with so much `room` left. Fails if there is none, or if the buffer has
-    /// been large for a while and others need the memory.
+    /// Takes memory for a buffer with `room` bytes left. Fails if there is none, or if the buffer has been
+    /// large for a while and others need the memory.
     fn cover(&mut self, context: &mut Context<'_>, room: usize) -> Result<(), ApiError> {
         if self.unfinished > self.limit {
             return Err(ApiError::RequestTooLarge);

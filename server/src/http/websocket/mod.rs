@@ -72,8 +72,8 @@ impl WebSocket {
         }
     }
 
-    /// Returns the next message, with memory for so many `copies` of it, or `None` once the WebSocket is
-    /// closed. Fails if the message is too long, or if there is no memory for it.
+    /// Returns the next message, with memory for the given number of `copies` of it, or `None` once the
+    /// WebSocket is closed. Fails if the message is too long, or if there is no memory for it.
     pub(super) async fn receive(&self, copies: usize) -> Result<Option<Received>, ApiError> {
         let message = self.next_message(copies).await?;
         self.has_input_ended

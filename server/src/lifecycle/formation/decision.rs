@@ -10,9 +10,9 @@ use crate::members::peer_client::{Certainty, MemberReport, PeerAnswer};
 #[derive(Debug, Clone)]
 pub(super) struct Own {
     pub(super) candidate: Candidate,
-    /// The name of the node that it has promised to join.
+    /// The name of the node that this one has promised to join.
     pub(super) promised_name: String,
-    /// Its peer URLs, sorted.
+    /// This node's peer URLs, sorted.
     pub(super) peer_urls: Vec<String>,
     /// `--expect`.
     pub(super) expect: usize,
@@ -35,17 +35,17 @@ impl Own {
 /// The next step of a node without data.
 #[derive(Debug)]
 pub(super) enum Decision {
-    /// It forms a cluster.
+    /// This node forms a cluster.
     Form,
-    /// It promises to join the cluster that this node forms.
+    /// This node promises to join the cluster that the named node forms.
     Promise { id: u64, name: String },
-    /// It takes back its promise, because that node can no longer form a cluster.
+    /// This node takes back its promise, because the node that got it can no longer form a cluster.
     Release,
-    /// It asks a member to add it.
+    /// This node asks a member to add it.
     Join,
-    /// It replaces the member with this id, whose data is lost.
+    /// This node replaces the member with this id, whose data is lost.
     Heal(Box<MemberReport>, u64),
-    /// It asks again later. Holds the reason.
+    /// This node asks again later. Holds the reason.
     Wait(String),
 }
 

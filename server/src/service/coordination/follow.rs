@@ -11,7 +11,7 @@ use crate::service::{Guarded, LocalWatch, Service, too_long};
 use crate::task::boxed;
 use crate::tuning::LOCK_RETRY_INTERVAL;
 
-/// Most keys under the name of a lock. A member keeps them in memory while its clients wait.
+/// Maximum number of keys under the name of a lock. A member keeps them in memory while its clients wait.
 const MAX_KEYS: i64 = 1_000_000;
 
 /// Returns the queue `name`, which the first client opens. Fails if the member has too many

@@ -9,7 +9,7 @@ use varve_types::{KeyRange, KeyValue, KeyValueRef, MAX_LONG_KEY_BYTES};
 
 use crate::service::cold;
 
-/// Length of the longest id without its sign.
+/// Maximum number of hexadecimal digits of a lease id in a lock's key, without its sign.
 const MAX_DIGITS: usize = 16;
 /// Length of the longest name of a lock or election.
 pub(super) const MAX_NAME_BYTES: usize = MAX_LONG_KEY_BYTES - MAX_DIGITS - 2;

@@ -20,7 +20,7 @@ pub(crate) struct Observation {
     /// Keeps `first` up to date.
     _queue: Arc<LockQueue>,
     first: watch::Receiver<Option<Turn>>,
-    /// Create revision and mod revision of the last report.
+    /// Create revision and mod revision of the leader key that was reported last.
     reported: Option<(i64, i64)>,
     is_new: bool,
 }

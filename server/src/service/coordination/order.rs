@@ -27,7 +27,7 @@ impl From<KeyValueRef<'_>> for Turn {
 /// The position of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Standing {
-    /// Its put is not included yet.
+    /// The put of the key has not reached the queue's order yet.
     Unseen,
     Behind,
     First,
@@ -37,7 +37,7 @@ pub(super) enum Standing {
 /// The keys of a queue at one revision, and the clients of this member that wait for their turn.
 #[derive(Debug, Default)]
 pub(super) struct Order {
-    /// All changes up to here are included.
+    /// The revision up to which all changes are included.
     revision: i64,
     /// The revision at which the keys were read. Later changes come as events.
     read_at: i64,
@@ -136,7 +136,7 @@ impl Order {
         Arc::clone(&waiting.wake)
     }
 
-    /// Removes such a client.
+    /// Removes a client that waited for the turn of `key`.
     pub(super) fn leave(&mut self, key: &[u8]) {
         if let Some(waiting) = self.waiting.get_mut(key) {
             waiting.clients -= 1;

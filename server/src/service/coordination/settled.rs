@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use crate::members::peer_client;
 use crate::service::Service;
 
-/// Most writes that a member remembers.
+/// Capacity of `SettledWrites`, in revisions. Beyond it, the oldest one is evicted.
 const MAX_WRITES: usize = 1 << 16;
 
 /// The revisions of the newest such writes of this member.

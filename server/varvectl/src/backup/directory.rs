@@ -15,7 +15,7 @@ use crate::time::format_time;
 /// Chains whose states follow from each other. There is at least one.
 pub(super) struct History {
     pub(super) id: HistoryId,
-    /// In the order of their revisions, which no clock and no other host can confuse.
+    /// The chains in the order of their revisions, which no clock and no other host can confuse.
     pub(super) chains: Vec<Chain>,
 }
 

@@ -52,7 +52,7 @@ impl FromStr for HistoryId {
 /// Names a chain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ChainId {
-    /// See [`short_cluster_id`].
+    /// The first half of the cluster's id, see [`short_cluster_id`].
     pub(super) cluster: u32,
     pub(super) history: HistoryId,
     pub(super) chain: u32,
@@ -77,12 +77,12 @@ impl ChainId {
 /// A file of a chain, as its name describes it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ChainFile {
-    /// Release 0.1.0 wrote none.
+    /// The id of the file's chain. `None` for files of release 0.1.0, which wrote none.
     pub(super) id: Option<ChainId>,
-    /// 0 is the full snapshot.
+    /// The file's position in its chain. 0 is the full snapshot.
     pub(super) number: u32,
     pub(super) revision: i64,
-    /// Seconds since 1970.
+    /// The file's timestamp in seconds since 1970.
     pub(super) time: i64,
 }
 

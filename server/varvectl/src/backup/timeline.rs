@@ -18,9 +18,9 @@ pub(super) struct Mark {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Found {
     Revision(i64),
-    /// The full snapshot has later writes.
+    /// The full snapshot already has writes from after the requested second.
     TooEarly,
-    /// It is one of the revisions from `least` to `most`.
+    /// The requested second ends at one of the revisions from `least` to `most`.
     Unknown {
         least: i64,
         most: i64,
@@ -37,14 +37,15 @@ enum Side {
 /// The search for the end of a second, in the files of one chain.
 pub(super) struct Timeline {
     second: i64,
-    /// The file that was added last, and the time of its last revision.
+    /// The file that was added last.
     previous: Option<ChainFile>,
+    /// The timestamp of the last revision of the file that was added last.
     last_time: Option<i64>,
-    /// The last revision that was certainly written by the end of the second.
+    /// The last revision that was certainly written by the end of the requested second.
     least: Option<i64>,
-    /// The last revision that may have been.
+    /// The last revision that may have been written by the end of the requested second.
     most: Option<i64>,
-    /// Whether a revision was certainly written later.
+    /// Whether a revision was certainly written after the requested second.
     is_over: bool,
 }
 

@@ -42,7 +42,7 @@ pub(super) fn error_in(body: &[u8]) -> Option<String> {
 #[derive(Debug)]
 pub(super) struct ClusterLoad {
     pub(super) members: Vec<MemberLoad>,
-    /// The upper bounds of the latencies that are counted together.
+    /// The upper bounds of the latency histogram's buckets, in microseconds.
     bounds_us: Vec<u64>,
 }
 
@@ -163,7 +163,7 @@ impl ClusterLoad {
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Traffic {
     pub(super) per_second: f64,
-    /// How many took how long, as in [`ClusterLoad::bounds_us`].
+    /// The number of requests in each latency bucket of [`ClusterLoad::bounds_us`].
     counts: Vec<u64>,
 }
 

@@ -51,7 +51,8 @@ pub(crate) struct SnapshotStatus {
     #[serde(rename = "totalKey")]
     pub(crate) total_keys: u64,
     pub(crate) total_size: u64,
-    /// The storage version, under etcd's names. It is empty for a file of etcd 3.5.
+    /// The storage version, shown only if the program runs under one of etcd's names. It is empty for a file
+    /// of etcd 3.5.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) version: Option<String>,
     /// The revision that an incremental snapshot continues. `total_keys` then counts changes.

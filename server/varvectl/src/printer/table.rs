@@ -6,7 +6,7 @@ use super::{At, Health, SnapshotStatus, Span, kind_of};
 use crate::go_format::{hex_escaped, size};
 use crate::time::format_time;
 
-/// Longer cells are wrapped between words.
+/// Width of a table cell above which it is wrapped between words.
 const CELL_WIDTH: usize = 30;
 
 /// A table with centred headings and right-aligned cells.

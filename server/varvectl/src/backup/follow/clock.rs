@@ -6,8 +6,9 @@ use crate::output::note;
 use crate::tuning::{BACKUP_CLOCK_JUMP, BACKUP_CLOCK_TRUST_TIME};
 
 pub(super) struct SteadyClock {
-    /// The last reading of the wall clock that was believed, and when it was taken.
+    /// The last trusted reading of the wall clock.
     believed: Duration,
+    /// When the last trusted reading was taken, by the monotonic clock.
     read_at: Instant,
     jumped_at: Option<Instant>,
 }

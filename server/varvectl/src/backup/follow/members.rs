@@ -12,9 +12,9 @@ use crate::tuning::BACKUP_SILENCE_TIMEOUT;
 pub(super) struct Members {
     /// Each endpoint, with a client of its own. The first one is asked.
     clients: Vec<(String, Client)>,
-    /// Whether it has answered since it became the first.
+    /// Whether the first endpoint has answered since it became the first.
     is_connected: bool,
-    /// Its last snapshot. The next one uses that connection.
+    /// The last snapshot from the first endpoint. The next snapshot reuses its connection.
     finished: Option<Snapshot>,
 }
 

@@ -67,7 +67,7 @@ pub(crate) struct FollowArgs {
 
 /// Why a follower leaves its directory.
 enum Halt {
-    /// Only the operator can help.
+    /// An error that only the operator can fix.
     Failed(CtlError),
     Replaced,
 }
@@ -84,14 +84,15 @@ struct Follower<'a> {
     clock: SteadyClock,
     members: Members,
     reporter: Reporter,
-    /// The end of the chain that a restore takes, and whether it gets further files.
+    /// The end of the chain that a restore takes.
     current: Option<ChainEnd>,
+    /// Whether the current chain gets further files.
     is_continued: bool,
     /// The end of the chain whose full snapshot is on its way.
     coming: Option<ChainEnd>,
     /// The time of the newest full snapshot.
     full_time: i64,
-    /// When a file could last not be written.
+    /// When writing a file last failed.
     write_failed_at: Option<Instant>,
     /// The cluster of the last round.
     cluster: u32,

@@ -14,11 +14,11 @@ pub(super) struct Reporter {
     metrics_file: Option<PathBuf>,
     /// The newest file that a restore can take.
     durable: Option<ChainFile>,
-    /// When it was saved, or when the follower started.
+    /// When the newest restorable file was saved, or when the backup process started.
     pub(super) saved_at: Instant,
     /// The number of histories in the directory.
     pub(super) histories: usize,
-    /// The second at which the retention has last removed all that was due, or 0.
+    /// The timestamp in seconds at which the retention last removed all that was due, or 0.
     pub(super) cleaned_at: i64,
     /// When the last report was made, and whether it told of a setback.
     reported: Option<(Instant, bool)>,

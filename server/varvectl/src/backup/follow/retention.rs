@@ -17,11 +17,11 @@ use crate::failure::Outcome;
 /// How long chains are kept. All times are seconds.
 #[derive(Clone, Copy)]
 pub(super) struct Retention {
-    /// 0 keeps all.
+    /// The age in seconds above which a chain may be removed. 0 keeps all.
     pub(super) age: i64,
-    /// The most that a pause between two files counts.
+    /// Maximum seconds that a gap between two files adds to the age of a chain.
     pub(super) longest_pause: i64,
-    /// The time that counts since the last file, by the monotonic clock.
+    /// Seconds since the last file that add to the age of each chain, by the monotonic clock.
     pub(super) idle: i64,
 }
 

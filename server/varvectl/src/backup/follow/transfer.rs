@@ -53,7 +53,7 @@ impl ChainEnd {
 pub(super) struct Transfer {
     snapshot: Snapshot,
     first: Vec<u8>,
-    /// The state that it leads to.
+    /// The state that the snapshot leads to.
     pub(super) base: SnapshotBase,
 }
 

@@ -20,7 +20,7 @@ pub(super) struct PutPace {
     pub(super) puts: u64,
     /// Time between the starts of two puts. Late puts start at once.
     pub(super) interval: Duration,
-    /// No put starts later.
+    /// The deadline after which no put starts.
     pub(super) end: Option<Instant>,
 }
 
@@ -37,7 +37,7 @@ pub(super) struct Summary {
     count: u64,
     sum: f64,
     sum_of_squares: f64,
-    /// In seconds.
+    /// The latency of the slowest put, in seconds.
     pub(super) slowest: f64,
     /// The number of puts that failed with each error.
     pub(super) errors: BTreeMap<String, u64>,

@@ -5,8 +5,8 @@ use varve_types::{Compare, CompareTarget, RequestOp};
 
 use super::Stop;
 
-/// Bytes of keys and values in a transaction, unless one pair alone has more. Nodes accept
-/// 1.5 MiB by default.
+/// Maximum bytes of keys and values in a transaction, unless one pair alone has more. Nodes accept 1.5 MiB by
+/// default.
 const MAX_BYTES: usize = 1 << 20;
 
 /// A key at the destination with its new value, or without one if it is deleted.
@@ -33,7 +33,8 @@ impl KeyUpdate {
 #[derive(Debug)]
 pub(super) struct Marker {
     key: Vec<u8>,
-    /// `None` if there is no marker yet, and 0 before the first copy is complete.
+    /// The source revision that the destination has reached. `None` if there is no marker yet, and 0 before
+    /// the first copy is complete.
     pub(super) reached: Option<i64>,
     /// The marker's revision at the destination. It changes when another mirror writes.
     mod_revision: i64,
@@ -101,7 +102,7 @@ impl Marker {
 pub(super) struct MirrorBatch {
     changes: Vec<KeyUpdate>,
     bytes: usize,
-    /// The marker needs one more operation.
+    /// Maximum number of changes in a transaction. The marker needs one more operation.
     max_changes: usize,
 }
 

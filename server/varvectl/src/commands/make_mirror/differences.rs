@@ -8,7 +8,7 @@ use super::batch::KeyUpdate;
 use super::{MARKERS, Mirror, Stop};
 use crate::commands::selection::prefix_range;
 
-/// Bytes that a page should have.
+/// Target size in bytes of one page of a paged range read.
 const PAGE_BYTES: usize = 4 << 20;
 const FIRST_LIMIT: i64 = 16;
 const LARGEST_LIMIT: i64 = 10_000;

@@ -31,7 +31,7 @@ use crate::settings::Settings;
 use crate::tls::TlsOptions;
 use crate::tuning::{MIRROR_BACKOFF_MAX, MIRROR_BACKOFF_MIN, MIRROR_REPORT_INTERVAL};
 
-/// Markers have keys with this prefix. They are never mirrored.
+/// Key prefix of the markers that record a mirror's progress. They are never mirrored.
 const MARKERS: &str = "/_varve/mirror/";
 
 switches! {
@@ -158,11 +158,11 @@ pub(super) async fn run(args: &MirrorArgs, settings: &Settings) -> Outcome {
 /// Why a mirror stopped.
 #[derive(Debug)]
 enum Stop {
-    /// The changes that it needs next are no longer in the source's history.
+    /// The changes that the mirror needs next are no longer in the source's history.
     Compacted,
     /// Another mirror has moved the marker.
     Overtaken,
-    /// It would delete keys that no mirror has written.
+    /// The mirror would delete keys that no mirror has written.
     Refused(String),
     Client(ClientError),
     Output(CtlError),

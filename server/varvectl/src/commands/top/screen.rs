@@ -8,7 +8,7 @@ use rustix::termios::tcgetwinsize;
 use crate::failure::Outcome;
 use crate::output::to_stdout;
 
-/// The most characters of a cell. The tables with keys then fit into 80 columns.
+/// Maximum width of a cell in characters. The tables with keys then fit into 80 columns.
 const CELL_WIDTH: usize = 56;
 
 /// The lines of one update.
