@@ -60,14 +60,14 @@ pub struct OncePerText(Mutex<BTreeSet<String>>);
 
 impl OncePerText {
     /// Maximum number of distinct texts that are logged, so that clients cannot fill the memory or the log.
-    const MOST_TEXTS: usize = 100;
+    const MAX_TEXTS: usize = 100;
     /// Maximum length in bytes of a text that is logged. A host name has at most 253 bytes.
-    const MOST_BYTES: usize = 300;
+    const MAX_BYTES: usize = 300;
 
     /// Returns whether this text is new and may be logged.
     pub fn pass(&self, text: &str) -> bool {
         let mut seen = self.0.lock();
-        let has_room = text.len() <= Self::MOST_BYTES && seen.len() < Self::MOST_TEXTS;
+        let has_room = text.len() <= Self::MAX_BYTES && seen.len() < Self::MAX_TEXTS;
         has_room && seen.insert(text.to_owned())
     }
 }
@@ -92,6 +92,6 @@ mod tests {
         assert!(limit.pass("a") && limit.pass("b") && !limit.pass("a"));
         assert!(!limit.pass(&"a".repeat(1000)));
         let logged = (0..1000).filter(|number| limit.pass(&number.to_string()));
-        assert_eq!(logged.count(), OncePerText::MOST_TEXTS - 2);
+        assert_eq!(logged.count(), OncePerText::MAX_TEXTS - 2);
     }
 }

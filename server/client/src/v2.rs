@@ -11,12 +11,12 @@ use crate::socket::{is_tls, is_unix};
 
 const FORM: &str = "application/x-www-form-urlencoded";
 /// The bytes that are percent-encoded in a query, a form or a path segment: all but the unreserved ones.
-const PLAIN: &AsciiSet = &NON_ALPHANUMERIC
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'.')
     .remove(b'_')
     .remove(b'~');
-const PATH: &AsciiSet = &PLAIN.remove(b'/');
+const PATH: &AsciiSet = &ESCAPED.remove(b'/');
 
 /// A key or a directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -302,7 +302,7 @@ impl V2Client {
         path: &[&str],
         body: Option<&Value>,
     ) -> Result<Value, V2Error> {
-        let path = path.iter().map(|part| utf8_percent_encode(part, PLAIN));
+        let path = path.iter().map(|part| utf8_percent_encode(part, ESCAPED));
         let path: String = path.map(|part| format!("/{part}")).collect();
         let (kind, body) = match body {
             Some(body) => ("application/json", body.to_string()),
@@ -389,7 +389,7 @@ fn keys_path(key: &str, query: &[(&str, &str)]) -> String {
 /// Encodes parameters for a query or a form.
 fn encoded(parameters: &[(&str, &str)]) -> String {
     let pairs = parameters.iter().map(|(name, value)| {
-        let value = utf8_percent_encode(value, PLAIN);
+        let value = utf8_percent_encode(value, ESCAPED);
         format!("{name}={value}")
     });
     pairs.collect::<Vec<_>>().join("&")

@@ -13,7 +13,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use futures_util::task::AtomicWaker;
 
 /// Maximum number of polls in a row before the task yields to others.
-const MOST_POLLS: usize = 3;
+const MAX_POLLS: usize = 3;
 
 const SLEEPS: u8 = 0;
 const RUNS: u8 = 1;
@@ -40,7 +40,7 @@ pub(crate) async fn absorbed<T>(work: impl Future<Output = T>) -> T {
     let waker = Waker::from(Arc::clone(&task));
     poll_fn(|context| {
         task.runtime.register(context.waker());
-        for _ in 0..MOST_POLLS {
+        for _ in 0..MAX_POLLS {
             task.state.swap(RUNS, AcqRel);
             let polled = work.as_mut().poll(&mut Context::from_waker(&waker));
             if polled.is_ready() || task.state.swap(SLEEPS, AcqRel) == RUNS {
@@ -59,7 +59,7 @@ mod tests {
 
     #[test]
     fn the_runtime_gets_later_wakes_and_those_of_a_busy_task() {
-        for own_wakes in 0..=MOST_POLLS {
+        for own_wakes in 0..=MAX_POLLS {
             let runtime = Arc::new(TaskState::default());
             let kept = AtomicWaker::new();
             let mut left = 0..own_wakes;
@@ -71,7 +71,7 @@ mod tests {
             let waker = Arc::clone(&runtime).into();
             assert!(work.poll(&mut Context::from_waker(&waker)).is_pending());
             let is_woken = || runtime.state.swap(SLEEPS, AcqRel) == WOKEN;
-            assert_eq!(is_woken(), own_wakes == MOST_POLLS);
+            assert_eq!(is_woken(), own_wakes == MAX_POLLS);
             kept.wake();
             assert!(is_woken());
         }

@@ -6,7 +6,7 @@ use crate::memory::{ClientMemory, Share, StallDetector};
 use crate::tuning::CONNECTION_STALL_PERIOD;
 
 /// Minimum bytes that a client must send and read in a stall period, or it counts as idle.
-const LEAST_BYTES: usize = 64 << 10;
+const MIN_BYTES: usize = 64 << 10;
 
 /// The memory that a connection has taken.
 pub(super) struct Reservation {
@@ -27,6 +27,6 @@ impl Reservation {
 
     /// Returns whether the client did next to nothing in the period that has just ended.
     pub(super) fn was_idle(&self) -> bool {
-        self.stall.last_progress() < LEAST_BYTES
+        self.stall.last_progress() < MIN_BYTES
     }
 }

@@ -27,9 +27,9 @@ use crate::watch::{OwnedRange, QuietReport};
 /// Limit of watches per connection. One with long keys counts more.
 const MAX_WATCHES: usize = 65_536;
 /// Limit for the events that wait for slow clients on all connections. Each connection may
-/// have an equal share, but at least `LEAST_ROOM` and one event.
+/// have an equal share, but at least `MIN_ROOM` and one event.
 const MAX_UNSENT_BYTES: usize = 64 << 20;
-const LEAST_ROOM: usize = 4 << 10;
+const MIN_ROOM: usize = 4 << 10;
 /// Maximum overhead in bytes of an event beyond its keys and values, including the header of its frame.
 const EVENT_FRAMING: usize = 256;
 /// Limit of pending progress requests.
@@ -191,7 +191,7 @@ impl WatchSet {
     /// Returns how many unsent bytes the output may have before events wait.
     pub(super) fn room(&self) -> usize {
         let streams = get(&self.service.metrics.watch_streams).max(1);
-        (MAX_UNSENT_BYTES / streams as usize).clamp(LEAST_ROOM, OUT_HIGH_WATER)
+        (MAX_UNSENT_BYTES / streams as usize).clamp(MIN_ROOM, OUT_HIGH_WATER)
     }
 
     /// Sends events until `out` holds `room` bytes, `budget` is spent, or `may_grow` refuses a length of

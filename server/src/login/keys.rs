@@ -27,7 +27,7 @@ use crate::config::JwtOptions;
 
 /// Minimum length of an HMAC secret in bytes. A shorter one can be brute-forced within days, from one token
 /// and without a request to a node.
-const LEAST_SECRET: usize = 8;
+const MIN_SECRET: usize = 8;
 /// The sizes of RSA keys that verify tokens.
 const RSA_BITS: RangeInclusive<usize> = 2048..=8192;
 
@@ -125,7 +125,7 @@ fn check_secret(secret: &[u8], hash_bytes: usize) -> Result<Option<String>, Stri
         return Err(format!("{why}; use sign-method=RS256 or {advice}"));
     }
     let guessable = "anybody could guess this secret and act as any user";
-    if length < LEAST_SECRET {
+    if length < MIN_SECRET {
         return Err(format!("{guessable}: it has {length} bytes; {advice}"));
     }
     if secret.iter().all(|byte| *byte == secret[0]) {

@@ -34,11 +34,11 @@ const FREE_BYTES: usize = 32 << 10;
 /// Connections take memory from the budget in multiples of this.
 const STEP_BYTES: usize = 64 << 10;
 /// Divisor of the machine's memory that gives the default memory budget for clients.
-const DEFAULT_PART: usize = 4;
+const DEFAULT_DIVISOR: usize = 4;
 /// The memory of a machine that does not tell its size.
 const ASSUMED_BYTES: usize = 1 << 30;
 /// Divisor of the machine's memory that gives the limit for each of the replica's queues and caches.
-const REPLICA_PART: usize = 16;
+const REPLICA_DIVISOR: usize = 16;
 /// Bytes of memory for which there is one permit for a long read.
 const LONG_READ_BYTES: usize = 256 << 20;
 /// Bytes of reply memory for which there is one permit to read changes for a client of `/v2`.
@@ -99,7 +99,7 @@ impl ClientMemory {
     /// Returns the default budget on a machine with `memory_bytes`. A request of `request_bytes` fits, in
     /// any encoding.
     pub(crate) fn default_bytes(memory_bytes: usize, request_bytes: usize) -> usize {
-        (known(memory_bytes) / DEFAULT_PART).max(10 * request_bytes)
+        (known(memory_bytes) / DEFAULT_DIVISOR).max(10 * request_bytes)
     }
 
     /// Admits a stream that holds `bytes` of the budget indefinitely, until the result is dropped. Fails if
@@ -134,7 +134,7 @@ fn known(memory_bytes: usize) -> usize {
 /// Returns the most bytes for a queue or a cache of the replica, on a machine with `memory_bytes`. Some
 /// requests of `request_bytes` fit.
 pub(crate) fn replica_bytes(memory_bytes: usize, request_bytes: usize) -> usize {
-    (known(memory_bytes) / REPLICA_PART).max(4 * request_bytes.max(2 << 20))
+    (known(memory_bytes) / REPLICA_DIVISOR).max(4 * request_bytes.max(2 << 20))
 }
 
 /// The part of the budget that one connection has taken. Dropping it returns the part.

@@ -2,7 +2,7 @@
 //!
 //! A snapshot holds a view, whose pages cannot be reused, or a file. A client may take any time to read
 //! it, as long as nobody else pays for that. Otherwise a *slow* client does not get the rest: one that
-//! reads nothing for `--slow-snapshot-timeout`, or less than [`LEAST_BYTES_PER_SECOND`] on average.
+//! reads nothing for `--slow-snapshot-timeout`, or less than [`MIN_BYTES_PER_SECOND`] on average.
 
 use std::io::Read;
 use std::pin::pin;
@@ -22,10 +22,10 @@ use crate::tuning::SLOW_SNAPSHOT_POLL_INTERVAL;
 
 /// Size of a chunk. Its last entry may exceed it.
 const CHUNK_BYTES: usize = 256 << 10;
-const LEAST_BYTES_PER_SECOND: u64 = 1 << 20;
+const MIN_BYTES_PER_SECOND: u64 = 1 << 20;
 /// Minimum growth in bytes of the store's file before a slow snapshot is aborted for pinning old pages. The
 /// file must also have doubled.
-const LEAST_GROWTH: u64 = 256 << 20;
+const MIN_GROWTH: u64 = 256 << 20;
 /// The length of the SHA-256 at the end of etcd's file. It has a part of its own.
 const CHECKSUM_BYTES: u64 = 32;
 
@@ -69,7 +69,7 @@ impl Guarded {
             let left = before.used_bytes.saturating_sub(sent + bytes.len() as u64);
             Ok((bytes, (!source.is_done()).then_some(left.max(1))))
         };
-        let most = before.file_bytes + before.file_bytes.max(LEAST_GROWTH);
+        let most = before.file_bytes + before.file_bytes.max(MIN_GROWTH);
         let has_grown = || self.node.backend().stats().file_bytes > most;
         let harm = "the store's file grows meanwhile";
         self.transfer(header, has_grown, harm, next, send).await
@@ -156,14 +156,14 @@ impl Guarded {
 
 /// Returns when a client counts as slow that has received `bytes` in total, the last of them at `last`.
 fn due(started: Instant, last: Instant, bytes: u64, max_pause: Duration) -> Instant {
-    let slowest = max_pause + Duration::from_secs(bytes / LEAST_BYTES_PER_SECOND);
+    let slowest = max_pause + Duration::from_secs(bytes / MIN_BYTES_PER_SECOND);
     (last + max_pause).min(started + slowest)
 }
 
 fn too_slow(harm: &str, max_pause: Duration) -> WireError {
     let text = format!(
         "{}: the snapshot was taken in too slowly (nothing for {max_pause:?}, or less than \
-         {LEAST_BYTES_PER_SECOND} bytes a second), and {harm}; ask again",
+         {MIN_BYTES_PER_SECOND} bytes a second), and {harm}; ask again",
         ApiError::Timeout
     );
     tracing::warn!("{text}");

@@ -18,7 +18,7 @@ const MIB: f64 = (1 << 20) as f64;
 
 /// Limit for the additional memory of a transfer, regardless of the store's size: 16
 /// chunks of 1 MiB in transfer and the allocator's overhead.
-const MOST_MEMORY: usize = 64 << 20;
+const MAX_MEMORY: usize = 64 << 20;
 
 /// Writes `mebibytes` MiB of distinct values.
 async fn fill(member: &Member, mebibytes: usize) {
@@ -150,11 +150,8 @@ async fn a_killed_receiver_resumes_and_memory_is_bounded() {
         fresh >> 20,
         most_behind.saturating_sub(fresh) >> 20,
     );
-    assert!(most < before + MOST_MEMORY, "{before} to {most}");
-    assert!(
-        most_behind < fresh + MOST_MEMORY,
-        "{fresh} to {most_behind}"
-    );
+    assert!(most < before + MAX_MEMORY, "{before} to {most}");
+    assert!(most_behind < fresh + MAX_MEMORY, "{fresh} to {most_behind}");
 
     cluster.members[behind].kill();
     cluster.spawn(behind);

@@ -7,21 +7,21 @@ use crate::findings;
 use crate::requests;
 
 /// The longest flood of requests on one connection.
-const MOST_REQUESTS: usize = 3000;
+const MAX_REQUESTS: usize = 3000;
 /// A connection sends no more requests after this many bytes.
-const MOST_BYTES: usize = 8 << 20;
+const MAX_BYTES: usize = 8 << 20;
 
 /// Sends some requests on a new connection.
 pub(crate) async fn attack(attacker: &mut Attacker) {
     let mut bytes = Vec::new();
     let same = attacker.chance(20).then(|| requests::random(attacker));
-    for _ in 0..=attacker.few(MOST_REQUESTS) {
+    for _ in 0..=attacker.few(MAX_REQUESTS) {
         let request = match &same {
             Some(request) => request.clone(),
             None => requests::random(attacker),
         };
         push(attacker, &request, &mut bytes);
-        if bytes.len() > MOST_BYTES {
+        if bytes.len() > MAX_BYTES {
             break;
         }
     }

@@ -11,7 +11,7 @@ use crate::attacker::{Attacker, with_tls};
 use crate::findings;
 
 /// The longest record, with more bytes than TLS allows.
-const MOST_BYTES: usize = 70_000;
+const MAX_BYTES: usize = 70_000;
 
 /// Sends the first message of a handshake, with errors, or something else that looks like it.
 pub(crate) async fn attack(attacker: &mut Attacker) {
@@ -21,7 +21,7 @@ pub(crate) async fn attack(attacker: &mut Attacker) {
             // Records of a plausible kind, version and length.
             bytes.clear();
             for _ in 0..=attacker.few(20) {
-                let length = attacker.few(MOST_BYTES) as u16;
+                let length = attacker.few(MAX_BYTES) as u16;
                 bytes.extend([attacker.one_of(&[20, 21, 22, 22, 22, 23, 24]), 3]);
                 bytes.push(attacker.one_of(&[0, 1, 3, 4, 255]));
                 bytes.extend(length.to_be_bytes());

@@ -15,7 +15,7 @@ use varve_types::{PutRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest};
 const MIB: usize = 1 << 20;
 const SCANS: usize = 50;
 /// Limit for the additional memory. Each client has a few pieces of 256 KiB in transfer.
-const MOST_BYTES: usize = 64 * MIB;
+const MAX_BYTES: usize = 64 * MIB;
 
 fn mib() -> usize {
     std::env::var("VARVE_TEST_MIB").map_or(64, |text| text.parse().expect("a number"))
@@ -85,7 +85,7 @@ async fn full_scans_at_one_time_add_little_memory() {
         started.elapsed().as_secs_f64(),
         most as f64 / MIB as f64
     );
-    assert!(most <= MOST_BYTES, "{} MiB more", most / MIB);
+    assert!(most <= MAX_BYTES, "{} MiB more", most / MIB);
 }
 
 #[tokio::test(flavor = "multi_thread")]

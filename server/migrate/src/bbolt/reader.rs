@@ -15,7 +15,7 @@ const MAX_PAGE_BYTES: u64 = 256 << 20;
 /// Limit of a tree's depth. No valid file of any size reaches it.
 const MAX_LEVELS: usize = 40;
 /// Minimum page size in bytes. The other valid sizes are this times a power of two.
-const LEAST_PAGE_BYTES: u64 = 512;
+const MIN_PAGE_BYTES: u64 = 512;
 const PAGE_SIZES: u32 = 12;
 
 /// An open file. Holds bbolt's lock, so that no etcd writes to it.
@@ -42,7 +42,7 @@ impl Database {
         }
         let length = file.metadata().map_err(io_failed("read", path))?.len();
         // The second meta record is behind a page of unknown size.
-        let places = (0..PAGE_SIZES).map(|double| LEAST_PAGE_BYTES << double);
+        let places = (0..PAGE_SIZES).map(|double| MIN_PAGE_BYTES << double);
         let metas = std::iter::once(0).chain(places).filter_map(|at| {
             let mut bytes = [0; META_BYTES];
             file.read_exact_at(&mut bytes, at + HEADER_BYTES as u64)
@@ -53,7 +53,7 @@ impl Database {
         let meta = metas
             .max_by_key(|meta| meta.transaction)
             .ok_or_else(|| damaged("this is no database of etcd, or its beginning is damaged"))?;
-        if !(LEAST_PAGE_BYTES..LEAST_PAGE_BYTES << PAGE_SIZES).contains(&meta.page_bytes.into()) {
+        if !(MIN_PAGE_BYTES..MIN_PAGE_BYTES << PAGE_SIZES).contains(&meta.page_bytes.into()) {
             return Err(damaged("invalid page size"));
         }
         if meta.pages > length / u64::from(meta.page_bytes) {

@@ -14,7 +14,7 @@ const PAGE_BYTES: usize = 4096;
 const FREE_LIST_PAGE: u64 = 2;
 /// Minimum number of children of a branch other than the root. bbolt panics when a page shrinks whose parent
 /// has fewer.
-const LEAST_CHILDREN: usize = 2;
+const MIN_CHILDREN: usize = 2;
 
 /// Writes buckets one after another.
 #[derive(Debug)]
@@ -123,11 +123,7 @@ struct Level {
 
 impl Level {
     fn fits(&self, bytes: usize) -> bool {
-        let least = if self.is_branch {
-            LEAST_CHILDREN + 1
-        } else {
-            1
-        };
+        let least = if self.is_branch { MIN_CHILDREN + 1 } else { 1 };
         let elements = (self.elements.len() + 1) * ELEMENT_BYTES;
         self.elements.len() < least
             || HEADER_BYTES + elements + self.data.len() + bytes <= PAGE_BYTES

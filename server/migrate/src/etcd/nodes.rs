@@ -15,7 +15,7 @@ use super::members::Member;
 use super::requests::{MemberChange, NodeRequest};
 
 /// Minimum expiration timestamp, in Unix nanoseconds. An earlier one means that the v2 node never expires.
-const LEAST_EXPIRATION: i64 = 946_684_800_000_000_000;
+const MIN_EXPIRATION: i64 = 946_684_800_000_000_000;
 
 /// A file, or a directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
@@ -42,7 +42,7 @@ fn unix_time<'de, D: Deserializer<'de>>(input: D) -> Result<i64, D::Error> {
 }
 
 fn lasting(expiration: i64) -> i64 {
-    if expiration < LEAST_EXPIRATION {
+    if expiration < MIN_EXPIRATION {
         0
     } else {
         expiration

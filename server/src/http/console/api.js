@@ -6,7 +6,7 @@ let token = '';
 let user = '';
 
 // The most events that a watch takes in a second. It leaves out the others.
-const MOST_EVENTS = 500;
+const MAX_EVENTS = 500;
 // The errors for clients that have not logged in, or not for too long.
 const LOGGED_OUT = ['etcdserver: user name is empty', 'etcdserver: invalid auth token'];
 
@@ -115,8 +115,8 @@ function watch(key, end, seen, failed = () => {}) {
       if (canceled) throw new Error(reason?.includes('denied') ? 'permission denied' : reason ?? 'compacted');
       if (performance.now() - start > 1000) [start, count] = [performance.now(), 0];
       count += events.length;
-      seen(events.slice(-MOST_EVENTS), count > MOST_EVENTS);
-      if (count > MOST_EVENTS) return;
+      seen(events.slice(-MAX_EVENTS), count > MAX_EVENTS);
+      if (count > MAX_EVENTS) return;
     }
   };
   (async () => {

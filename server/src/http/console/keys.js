@@ -3,11 +3,11 @@
 // The prefix that is shown, its entries, and the contents of its largest directories.
 const place = { prefix: '', shown: '', entries: [], inner: new Map(), isPartial: false, error: null };
 // The most entries that are read of one directory, and that are listed at first.
-const MOST_ENTRIES = 1000;
+const MAX_ENTRIES = 1000;
 const LISTED = 100;
 let listed = LISTED;
 // The most characters of a value that are shown.
-const MOST_SHOWN = 200_000;
+const MAX_SHOWN = 200_000;
 const DENIED = 'You may not read all these keys. Enter a prefix above that you may read.';
 
 const toPrefix = (prefix) => `#prefix=${encodeURIComponent(prefix)}`;
@@ -31,15 +31,15 @@ async function entriesOf(prefix, most) {
 async function loadKeys() {
   const { prefix } = place;
   try {
-    let [shown, found] = [prefix, await entriesOf(prefix, MOST_ENTRIES)];
+    let [shown, found] = [prefix, await entriesOf(prefix, MAX_ENTRIES)];
     // A directory with nothing but another one is not worth a step.
     while (found.entries.length === 1 && found.entries[0].directory) {
       shown = found.entries[0].name;
-      found = await entriesOf(shown, MOST_ENTRIES);
+      found = await entriesOf(shown, MAX_ENTRIES);
     }
     // Most keys begin with a slash, which tells nothing either.
     const root = found.entries.findIndex(({ name }) => name === '/');
-    if (root >= 0) found.entries.splice(root, 1, ...(await entriesOf('/', MOST_ENTRIES)).entries);
+    if (root >= 0) found.entries.splice(root, 1, ...(await entriesOf('/', MAX_ENTRIES)).entries);
     const total = sum(found.entries.map(({ bytes }) => bytes));
     const large = found.entries.filter(({ directory, bytes }) => directory && bytes > total / 20);
     const inner = await Promise.all(large.slice(0, 12).map(async ({ name }) => [name, (await entriesOf(name, 60)).entries]));
@@ -159,7 +159,7 @@ function showKey(versions) {
   const at = Math.max(versions.findIndex((version) => version.mod_revision === revision), 0);
   const [text, before] = [at, at + 1].map((index) => indented(readable(atob(versions[index]?.value ?? ''), '\n\t')));
   /** @param {string} value */
-  const linesOf = (value) => value.slice(0, MOST_SHOWN).split('\n');
+  const linesOf = (value) => value.slice(0, MAX_SHOWN).split('\n');
   // A comma at the end of a line is no difference: another line may only follow it now.
   const plain = (line) => line.replace(/,$/, '');
   const earlier = new Set(linesOf(before).map(plain));
@@ -189,8 +189,8 @@ function showKey(versions) {
           shown.lease && `lease ${idOf(shown.lease)}`,
           shown.time && new Date(shown.time * 1000).toLocaleString('sv'),
         ].filter(Boolean).join(' · ')),
-        text.length > MOST_SHOWN && h('div.cut', null,
-          h('p', null, `Only the first ${whole(MOST_SHOWN)} characters are shown. This prints the whole value:`),
+        text.length > MAX_SHOWN && h('div.cut', null,
+          h('p', null, `Only the first ${whole(MAX_SHOWN)} characters are shown. This prints the whole value:`),
           copyable(command('get', '--print-value-only', ...when, ...operands(key)))),
         shown.type === 'DELETE'
           ? h('p.soft', null, 'This revision deleted the key.')
