@@ -14,24 +14,24 @@ const MAX_STORY_LINES: usize = 120;
 const LONG_FUNCTIONS: [&str; 1] = ["/server/protocol/src/fuzz.rs corpus"];
 
 /// The modules of the node, from the program down. Each may import only those after it. The
-/// lines have the program, the frontends, the services that they share, and small parts.
+/// lines have the program, the ports, the services that they share, and small parts.
 const NODE_LAYERS: &str = "main lib program gateway lifecycle
-    client_port peer connection http
-    api service login watch paging members discovery
-    tls config slow_log audit logging memory metrics methods admission socket rotation line_queue log_limit task wakes tuning";
+    peer frontend
+    api service login history members memory
+    net config telemetry runtime tuning";
 
-/// The same for Raft.
+/// The modules of `varve-raft`, from the top down.
 const RAFT_LAYERS: &str = "lib bin tests fuzz simulation node consensus snapshot data_dir wire log
     config transport responder status error membership auth paths tuning";
 
-/// The same for the B+tree.
+/// The modules of the B+tree, from the top down.
 const BTREE_LAYERS: &str =
     "mod tests verify operations write store scrub_position space read file value_log page";
 
-/// The same for `varve-bench`: the commands, their frame, the load, and then small parts.
+/// The modules of `varve-bench`: the commands, their frame, the load, and then small parts.
 const BENCH_LAYERS: &str = "main lib cli idle_flags commands
     origin series runner session cluster figures wal_syncs summary
-    generator target workload
+    generator drivers workload
     child results table plot statistics sweep noise cgroup size usage random tuning";
 
 struct File {
@@ -87,8 +87,7 @@ fn files(endings: &[&str]) -> Vec<File> {
             let path = format!("{folder}/{name}");
             if entry.file_type().unwrap().is_dir() {
                 let is_hidden = name.starts_with('.') && name != ".ci" && name != ".cargo";
-                let is_built = name == "target" && !folder.ends_with("/src");
-                if !is_hidden && !is_built && !name.ends_with(".varve") {
+                if !is_hidden && name != "target" && !name.ends_with(".varve") {
                     folders.push(path);
                 }
             } else if endings.iter().any(|ending| name.ends_with(ending))
@@ -272,6 +271,17 @@ fn comments_name_the_actor() {
 #[test]
 fn the_node_imports_one_way() {
     assert_one_way("/server/src/", NODE_LAYERS);
+    for (folder, layers) in [
+        ("frontend", "mod client_port binary http"),
+        ("history", "mod watch paging"),
+        ("net", "mod tls admission socket"),
+        (
+            "telemetry",
+            "mod slow_log audit logging metrics rotation line_queue log_limit",
+        ),
+    ] {
+        assert_one_way(&format!("/server/src/{folder}/"), layers);
+    }
 }
 
 #[test]

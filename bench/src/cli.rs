@@ -243,7 +243,7 @@ impl BenchCommand {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::target::system::System;
+    use crate::drivers::system::System;
     use crate::workload::choice::OpMix;
     use crate::workload::shape::Protocol;
 

@@ -18,11 +18,11 @@ use varve_harness::slow_disk::{DiskControl, SlowDisk, Writes};
 use varve_harness::{Error, Result, http};
 
 use crate::cgroup::Cgroup;
+use crate::drivers::peer::PeerSite;
+use crate::drivers::stream::Certificates;
+use crate::drivers::system::{Program, System, TargetKind};
+use crate::drivers::{Admin, Chore, prepare};
 use crate::noise;
-use crate::target::peer::PeerSite;
-use crate::target::stream::Certificates;
-use crate::target::system::{Program, System, TargetKind};
-use crate::target::{Admin, Chore, prepare};
 use crate::tuning::{
     HEALTH_POLL_INTERVAL, HEALTH_TIMEOUT, NODE_STOP_POLL_INTERVAL, NODE_STOP_TIMEOUT,
     PEER_GREETING_TIMEOUT, RECOVERY_TIMEOUT,

@@ -5,7 +5,7 @@
 //!
 //! - `tuning` has the timeouts and intervals.
 //! - `workload` chooses requests and checks their answers.
-//! - `target` speaks the protocols of the systems under test, and has the loop of every connection.
+//! - `drivers` speak the protocols of the systems under test, and have the loop of every connection.
 //! - `generator` runs a phase of load on threads, and a `session` runs the phases of one `cluster`.
 //! - `runner` starts the clusters of a command, and writes its results and each [`plot`].
 //! - `commands` has a module for each command. [`engines`] measures storage engines without a node.
@@ -16,6 +16,7 @@ mod child;
 mod cli;
 mod cluster;
 mod commands;
+mod drivers;
 mod figures;
 mod generator;
 mod idle_flags;
@@ -32,7 +33,6 @@ mod statistics;
 mod summary;
 mod sweep;
 mod table;
-mod target;
 mod tuning;
 mod usage;
 mod wal_syncs;

@@ -11,13 +11,13 @@ use varve_harness::slow_disk::SlowDisk;
 use varve_harness::{Error, Result};
 
 use crate::cluster::{Cluster, SpawnArgs};
+use crate::drivers::system::Program;
 use crate::figures;
 use crate::noise::{BUSY_CORES, Neighbours};
 use crate::plot::Plot;
 use crate::results::{OutputArgs, ResultFile};
 use crate::summary::{self, FLOOR_OPS_PER_SEC, Run};
 use crate::table::Table;
-use crate::target::system::Program;
 use crate::workload::shape::LoadShape;
 
 /// Threshold of a rate's 95 % margin of error, in percent, above which it gets a warning.

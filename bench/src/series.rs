@@ -6,12 +6,12 @@ use serde_json::{Value, json};
 use varve_harness::{Error, Result};
 
 use crate::cluster::Cluster;
+use crate::drivers::system::Program;
 use crate::plot::{Axis, Estimate, Plot};
 use crate::runner::Runner;
 use crate::session::LoadSession;
 use crate::summary::Run;
 use crate::table::grouped;
-use crate::target::system::Program;
 use crate::usage::name_of;
 use crate::wal_syncs::{LogActivity, LogCounters};
 use crate::workload::choice::OpMix;

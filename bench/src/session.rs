@@ -9,11 +9,11 @@ use futures_util::future::join_all;
 use varve_harness::{Error, Result};
 
 use crate::cluster::Cluster;
+use crate::drivers::system::TargetKind;
+use crate::drivers::{Admin, Chore, REVISION};
 use crate::generator::verify::{Baseline, Verification, verify};
 use crate::generator::{LoadPhase, Memory, Work};
 use crate::summary::{self, Run};
-use crate::target::system::TargetKind;
-use crate::target::{Admin, Chore, REVISION};
 use crate::tuning::{
     CATCH_UP_POLL_INTERVAL, CATCH_UP_TIMEOUT, MAX_JOB_TIME, SETTLE_INTERVAL, STATUS_TIMEOUT,
 };

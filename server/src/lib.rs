@@ -1,57 +1,46 @@
-//! The Varve node. The program `varve` is [`main`].
+//! The Varve node. A program needs little of this crate:
 //!
-//! [`config::load`] returns a [`config::Config`], and [`lifecycle::node::RunningNode`] starts a
-//! node from it. The node opens a data directory, starts the replica of `varve_raft` with a
-//! store of `varve_engine`, and listens on two ports:
+//! | to | use |
+//! |---|---|
+//! | be the program `varve`, for example with one more storage engine | [`main`] |
+//! | run a node inside another program | [`config::load`] for a [`config::Config`], then [`lifecycle::node::RunningNode`] |
+//! | add a frontend, as `varve-etcd` does | [`client_port`], [`service::Gate`] and [`api`] |
+//! | send requests to a node | the crate `varve-client` |
 //!
-//! - [`client_port::ClientPort`] accepts clients. Each client that speaks the binary protocol
-//!   gets a [`connection::Connection`], and [`http`] answers the others.
-//! - [`peer::PeerPort`] accepts other members. [`peer::Peers`] carries messages and snapshots.
-//!
-//! An [`admission::Admission`] limits the open connections of each port, and `tls` encrypts those of
-//! `https` URLs.
-//!
-//! All connections share one [`service::Service`]: the replica's handle, the limits, the
-//! [`metrics::Metrics`] and the [`watch::Hub`], which finds the watches that a change concerns.
-//! Each request of a client passes its gate, `service::gate`. The [`login`] finds out who a client is.
-//! Locks and elections are in `coordination`. The [`audit`] log records who changed what.
-//! Before its first start, a node can find the other members through `discovery`.
-//! The [`logging`] writes the log of the process, and [`slow_log`] reports slow requests.
-//! [`lifecycle`] also has everything that happens before and after serving, such as joining a
-//! cluster and healing a damaged member.
+//! A node opens a data directory, starts the replica of `varve_raft` with a store of `varve_engine`, and listens
+//! on a port for clients and on one for other members. All connections share one [`service::Service`].
+//! `ARCHITECTURE.md` has the layers.
 
-pub mod admission;
-pub mod api;
-pub mod audit;
-pub mod client_port;
-pub mod config;
-pub mod connection;
-mod discovery;
+// The program, and the life of its node.
 mod gateway;
-pub mod http;
 pub mod lifecycle;
-mod line_queue;
-pub mod log_limit;
-pub mod logging;
+mod program;
+
+// The ports.
+mod frontend;
+pub mod peer;
+
+// The implementation of each request.
+pub mod api;
+mod history;
 pub mod login;
 pub mod members;
 pub mod memory;
-mod methods;
-pub mod metrics;
-mod paging;
-pub mod peer;
-mod program;
-mod rotation;
 pub mod service;
-pub mod slow_log;
-mod socket;
-mod task;
-mod tls;
-mod tuning;
-mod wakes;
-pub mod watch;
 
+// Parts for all of these.
+pub mod config;
+mod net;
+mod runtime;
+mod telemetry;
+mod tuning;
+
+// The public paths are released, so they do not follow the folders.
+pub use frontend::{binary as connection, client_port, http};
+pub use history::watch;
+pub use net::admission;
 pub use program::main;
+pub use telemetry::{audit, log_limit, logging, metrics, slow_log};
 
 /// The version of the node.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

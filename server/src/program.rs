@@ -25,9 +25,9 @@ use crate::config::{self, Called, Config, ConfigError, EXIT_START, GatewayConfig
 use crate::gateway;
 use crate::lifecycle::node::{Finding, NodeError, RunningNode};
 use crate::lifecycle::{address_space, founder, open_files, orphans, systemd};
-use crate::logging::{Log, LogLevel, LogOptions, Output};
 use crate::members::FormerCluster;
-use crate::task::boxed;
+use crate::runtime::task::boxed;
+use crate::telemetry::logging::{Log, LogLevel, LogOptions, Output};
 use crate::tuning::{FAILED_STOP_TIMEOUT, MAX_BLOCKING_THREADS, SYSTEMD_READY_TIMEOUT};
 
 /// Runs the command line of this process as `varve` does. Programs with an engine of their own call

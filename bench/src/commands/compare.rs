@@ -6,12 +6,12 @@ use varve_harness::Result;
 use varve_harness::interrupt::unless_interrupted;
 
 use crate::cluster::SpawnArgs;
+use crate::drivers::system::{Program, System, TargetKind};
 use crate::results::OutputArgs;
 use crate::runner::Runner;
 use crate::series::{self, Series};
 use crate::summary;
 use crate::table::{Table, grouped};
-use crate::target::system::{Program, System, TargetKind};
 use crate::usage::name_of;
 use crate::wal_syncs::LogActivity;
 use crate::workload::choice::OpMix;

@@ -8,13 +8,13 @@ use varve_harness::interrupt::unless_interrupted;
 use varve_harness::machine::device_bytes_written;
 
 use crate::cluster::SpawnArgs;
+use crate::drivers::system::{Program, System, TargetKind};
 use crate::plot::{Axis, Plot};
 use crate::results::OutputArgs;
 use crate::runner::Runner;
 use crate::session::LoadSession;
 use crate::summary::{self, Run};
 use crate::table::{Table, figure};
-use crate::target::system::{Program, System, TargetKind};
 use crate::tuning::{HEAP_POLL_INTERVAL, MAX_GET_TIME};
 use crate::usage::some;
 use crate::workload::choice::OpMix;

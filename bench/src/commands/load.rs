@@ -6,12 +6,12 @@ use varve_harness::interrupt::unless_interrupted;
 use varve_harness::{Error, Result};
 
 use crate::cluster::SpawnArgs;
+use crate::drivers::system::System;
 use crate::results::OutputArgs;
 use crate::runner::Runner;
 use crate::series::Series;
 use crate::session::LoadSession;
 use crate::summary;
-use crate::target::system::System;
 use crate::usage::require;
 use crate::workload::choice::OpMix;
 use crate::workload::shape::LoadShape;

@@ -21,9 +21,9 @@ use tokio::sync::{Barrier, oneshot};
 use tokio::task::{JoinSet, LocalSet};
 use varve_harness::{Error, Result};
 
-use crate::target::LoadLink;
-use crate::target::script::SharedScript;
-use crate::target::system::TargetKind;
+use crate::drivers::LoadLink;
+use crate::drivers::script::SharedScript;
+use crate::drivers::system::TargetKind;
 use crate::tuning::{
     CONNECT_TIMEOUT, FILL_TIMEOUT, RETRY_BACKOFF, STOPPED_PHASE_TIMEOUT, WORKER_POLL_INTERVAL,
 };

@@ -15,8 +15,8 @@
 use varve_harness::{Error, Result};
 use varve_types::KeyValue;
 
-use crate::target::system::TargetKind;
-use crate::target::{Admin, Chore};
+use crate::drivers::system::TargetKind;
+use crate::drivers::{Admin, Chore};
 use crate::tuning::VERIFY_PAGE_TIMEOUT;
 use crate::workload::ledger::{KeyRecord, Ledger};
 use crate::workload::value::{self, ValueSize};

@@ -16,7 +16,7 @@ mod authority;
 #[path = "../../varvectl/src/backup/name.rs"]
 mod backup_name;
 #[allow(dead_code)]
-#[path = "../../src/http/v2/form.rs"]
+#[path = "../../src/frontend/http/v2/form.rs"]
 mod form;
 #[allow(dead_code)]
 #[path = "../../varvectl/src/time.rs"]

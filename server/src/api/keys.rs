@@ -12,8 +12,8 @@ use varve_types::{Command, ResponseHeader};
 
 use super::answer::command_reply;
 use super::{Answer, Failure};
-use crate::metrics::{Kind, Kinds, Metrics};
 use crate::service::{BatchedWrite, Gate, WriteOutcome};
+use crate::telemetry::metrics::{Kind, Kinds, Metrics};
 
 /// Counts a read. The result is called when its reply begins, with whether it succeeded.
 pub(super) fn counted(metrics: &Metrics, kind: Kind) -> impl FnOnce(bool) {

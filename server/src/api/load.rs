@@ -15,8 +15,8 @@ use super::Answer;
 use crate::VERSION;
 use crate::members::peer_client;
 use crate::memory::process_bytes;
-use crate::metrics::{BOUNDS_US, Kind, get};
 use crate::service::{Gate, Service};
+use crate::telemetry::metrics::{BOUNDS_US, Kind, get};
 use crate::tuning::LOAD_CACHE_TTL;
 
 pub(crate) async fn load(gate: &Gate, _: EmptyRequest) -> Answer<LoadResponse> {

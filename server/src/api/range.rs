@@ -10,10 +10,10 @@ use varve_types::{ApiError, KeyValueRef};
 
 use super::Failure;
 use super::keys::counted;
+use crate::history::paging::ReplyProgress;
 use crate::memory::Share;
-use crate::metrics::{Kind, add};
-use crate::paging::ReplyProgress;
 use crate::service::{Gate, Guarded, PIECE_BYTES, cold};
+use crate::telemetry::metrics::{Kind, add};
 
 /// The reply to a range request.
 pub struct RangeReply {

@@ -27,11 +27,11 @@ use varve_types::{ApiError, EventRef};
 
 use super::leader::{dismissal, leader_lost};
 use super::{Failure, Out, Requests, code};
+use crate::history::watch::{QuietReport, Subscriber};
 use crate::memory::Charge;
-use crate::metrics::{CODES, Kind, Kinds, add, subtract};
 use crate::service::{Gate, Service, WatchCursor};
+use crate::telemetry::metrics::{CODES, Kind, Kinds, add, subtract};
 use crate::tuning::BUSY_WATCH_PERIOD;
-use crate::watch::{QuietReport, Subscriber};
 
 /// Size in bytes at which a watch message takes no further revisions, because many clients refuse more than 4
 /// MiB.

@@ -6,7 +6,7 @@ use varve_client::{Endpoint, url_list};
 use varve_engine::backend::conformance::Random;
 
 use super::{AutoCompaction, ClusterState, Config, Console, Invocation, LogLevel, join, load};
-use crate::logging::Output;
+use crate::telemetry::logging::Output;
 
 fn run(arguments: &[&str], variables: &[(&str, &str)]) -> Result<Config, String> {
     let arguments: Vec<_> = arguments.iter().map(|text| (*text).to_owned()).collect();

@@ -51,7 +51,7 @@ use varve_client::url_list::unquoted;
 use varve_protocol::EtcdVersion;
 use varve_raft::InitialCluster;
 
-pub use crate::logging::LogLevel;
+pub use crate::telemetry::logging::LogLevel;
 
 /// The result of parsing the command line.
 #[derive(Debug)]

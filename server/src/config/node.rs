@@ -17,8 +17,8 @@ use super::formation::Formation;
 use super::http::HttpAccess;
 use super::tls::TlsSettings;
 use super::urls::Url;
-use crate::audit::AuditOptions;
-use crate::logging::{LogLevel, LogOptions};
+use crate::telemetry::audit::AuditOptions;
+use crate::telemetry::logging::{LogLevel, LogOptions};
 
 /// The settings of a node.
 #[derive(Debug, Clone, Default)]

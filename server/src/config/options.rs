@@ -15,7 +15,7 @@ use super::values::{
     address, boolean, duration, lacks_unit, list, number, path, positive, trimmed, verbatim, word,
 };
 use super::{AuthToken, ClusterState, Config, Console, Disk, Engine, LogLevel, Url, auth, etcd};
-use crate::logging::{Output, RotationOptions};
+use crate::telemetry::logging::{Output, RotationOptions};
 use crate::tuning::SHORTEST_MEANT_DURATION;
 
 /// The section of `--help` that lists a setting. The sections have these titles and this order.

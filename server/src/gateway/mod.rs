@@ -17,9 +17,9 @@ use tokio::net::{TcpListener, TcpStream};
 use self::balancer::Balancer;
 use crate::config::GatewayConfig;
 use crate::lifecycle::systemd;
-use crate::log_limit::LogLimit;
-use crate::socket::{Arrivals, set_options};
-use crate::task::boxed;
+use crate::net::socket::{Arrivals, set_options};
+use crate::runtime::task::boxed;
+use crate::telemetry::log_limit::LogLimit;
 use crate::tuning::{GATEWAY_KEEPALIVE_INTERVAL, SHORTEST_MEANT_DURATION, WARNING_INTERVAL};
 
 /// Forwards connections. Returns only if the gateway cannot start.

@@ -14,10 +14,10 @@ use varve_client::Backoff;
 use varve_raft::{Auth, Member, Membership};
 use varve_types::{ClusterVersion, Command, Quota, opcode};
 
-use crate::log_limit::LogLimit;
 use crate::login::random_bytes;
 use crate::members::{Features, Wishes, peer_client};
 use crate::service::{Guarded, Service, ask, propose_own};
+use crate::telemetry::log_limit::LogLimit;
 use crate::tuning::{AGREEMENT_BACKOFF_MAX, AGREEMENT_BACKOFF_MIN, MAINTENANCE_WARNING_INTERVAL};
 
 /// The other members that count, each with its answer.

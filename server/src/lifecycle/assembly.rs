@@ -13,19 +13,19 @@ use super::ports::Ports;
 use super::settings::{client_memory, cluster_links, http_settings, identity, request_limits};
 use super::storage::Storage;
 use super::{agreement, auto_compaction, force_new_cluster, formation, founder, quota};
-use crate::audit::{AuditLog, AuditOptions};
 use crate::config::{Config, PortTls};
+use crate::history::watch::{Feed, Hub};
 use crate::login::Login;
-use crate::metrics::Metrics;
 use crate::peer::{CoreThread, Peers, RuntimeThread};
+use crate::runtime::task::boxed;
+use crate::runtime::wakes::Courier;
 use crate::service::{
     Lifecycle, Queues, Service, dismiss_clients, get_ready, recheck_watches, share_tokens,
 };
-use crate::slow_log::SlowLog;
-use crate::task::boxed;
+use crate::telemetry::audit::{AuditLog, AuditOptions};
+use crate::telemetry::metrics::Metrics;
+use crate::telemetry::slow_log::SlowLog;
 use crate::tuning::FORCED_MEMBER_POLL_INTERVAL;
-use crate::wakes::Courier;
-use crate::watch::{Feed, Hub};
 
 impl RunningNode {
     /// Starts the replica, the service and its tasks, and accepts connections.

@@ -15,8 +15,8 @@ use varve_types::{ApiError, Command, CompactionRequest};
 
 use crate::config::AutoCompaction;
 use crate::lifecycle::agreement::ask_members;
-use crate::log_limit::LogLimit;
 use crate::service::{Guarded, Service};
+use crate::telemetry::log_limit::LogLimit;
 use crate::tuning::{
     AUTO_COMPACTION_DELAY, AUTO_COMPACTION_INTERVAL_MAX, AUTO_COMPACTION_START_DELAY,
     MAINTENANCE_WARNING_INTERVAL, REVISION_COUNT_POLL_INTERVAL, REVISION_TIME_TOLERANCE,

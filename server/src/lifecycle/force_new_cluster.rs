@@ -12,9 +12,9 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
 use varve_raft::{Change, CheckOthers, Member, Membership};
 
-use crate::audit::AuditLog;
 use crate::members::peer_client::{self, MemberReport, PeerAnswer};
-use crate::tls::Dialer;
+use crate::net::tls::Dialer;
+use crate::telemetry::audit::AuditLog;
 use crate::tuning::{FORCE_NEW_CLUSTER_PROBE_INTERVAL, FORCE_NEW_CLUSTER_PROBE_TIMEOUT};
 
 /// Returns the check. It blocks, so it must not be called on an async worker.

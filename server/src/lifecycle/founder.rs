@@ -18,7 +18,7 @@ use crate::lifecycle::error::NodeError;
 use crate::lifecycle::heal;
 use crate::members::FormerCluster;
 use crate::members::peer_client::{self, Certainty, PeerAnswer};
-use crate::tls::Dialer;
+use crate::net::tls::Dialer;
 use crate::tuning::{FORMER_CLUSTER_LEADER_TIMEOUT, PROCESS_DOWN_BACKOFF_MAX, YOUNG_DATA_DIR_AGE};
 
 /// The default peer URL, at which no other machine can call.

@@ -19,12 +19,12 @@ use crate::config::Config;
 use crate::lifecycle::error::NodeError;
 use crate::lifecycle::ports::Ports;
 use crate::lifecycle::standby::StandbyPorts;
-use crate::log_limit::WaitLog;
 use crate::members::StandbyNotice;
 use crate::members::peer_client::{
     self, ChangeRequest, MemberReport, PeerAnswer, ReplaceError, ReplaceRequest,
 };
-use crate::tls::Dialer;
+use crate::net::tls::Dialer;
+use crate::telemetry::log_limit::WaitLog;
 use crate::tuning::HEAL_RETRY_INTERVAL;
 
 /// Added to the message when the other voters can never be a quorum, as in a cluster of

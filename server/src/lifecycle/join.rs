@@ -21,7 +21,7 @@ use crate::lifecycle::ports::Ports;
 use crate::lifecycle::standby::StandbyPorts;
 use crate::members::peer_client::{self, Certainty, MemberReport, PeerAnswer};
 use crate::members::{Directory, StandbyNotice};
-use crate::tls::Dialer;
+use crate::net::tls::Dialer;
 use crate::tuning::{
     JOIN_FIRST_ANSWER_TIMEOUT, JOIN_LOG_INTERVAL, JOIN_MISMATCH_TIMEOUT, JOIN_POLL_INTERVAL,
     PEER_DNS_TIMEOUT,

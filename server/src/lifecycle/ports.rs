@@ -10,14 +10,14 @@ use tokio::task::JoinSet;
 use varve_client::tls::TlsError;
 
 use super::error::NodeError;
-use crate::admission::{Admission, MAX_METRICS_CLIENTS};
-use crate::client_port::{ClientPort, Protocols};
 use crate::config::{Config, Port, Scheme, Url};
+use crate::frontend::client_port::{ClientPort, Protocols};
+use crate::net::admission::{Admission, MAX_METRICS_CLIENTS};
+use crate::net::socket::BoundSocket;
+use crate::net::tls::{Acceptor, Dialer};
 use crate::peer::{PeerPort, Peers};
+use crate::runtime::task::boxed;
 use crate::service::Service;
-use crate::socket::BoundSocket;
-use crate::task::boxed;
-use crate::tls::{Acceptor, Dialer};
 
 /// The listeners. They stay open while the process lives, also across healing.
 pub(crate) struct Ports {

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use varve_engine::mvcc::View;
 use varve_raft::wall_clock;
 
-use crate::log_limit::LogLimit;
-use crate::metrics::get;
 use crate::service::Service;
+use crate::telemetry::log_limit::LogLimit;
+use crate::telemetry::metrics::get;
 use crate::tuning::{
     EARLY_COMPACTION_QUIET_PERIOD, MAINTENANCE_WARNING_INTERVAL, QUOTA_GROWTH_WINDOW,
     QUOTA_POLL_INTERVAL, QUOTA_SAMPLE_INTERVAL,

@@ -11,7 +11,7 @@ use varve_raft::{CheckRestored, Member};
 
 use super::first_start::has_run;
 use crate::members::peer_client::{self, PeerAnswer};
-use crate::tls::Dialer;
+use crate::net::tls::Dialer;
 
 /// Returns the check. It blocks, so it must not be called on an async worker.
 pub(crate) fn check(dialer: Dialer) -> CheckRestored {

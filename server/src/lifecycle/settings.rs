@@ -10,11 +10,11 @@ use crate::config::{ClusterState, Config, join};
 use crate::lifecycle::data_dir::DataDir;
 use crate::lifecycle::storage::Storage;
 use crate::lifecycle::{force_new_cluster, restored};
-use crate::log_limit::{LogLimit, OncePerText};
 use crate::members::{Directory, Leave, Wishes};
 use crate::memory::{ClientMemory, memory_bytes, replica_bytes};
+use crate::net::tls::Dialer;
 use crate::service::{ClusterLinks, HttpSettings, Identity, Loads, RequestLimits};
-use crate::tls::Dialer;
+use crate::telemetry::log_limit::{LogLimit, OncePerText};
 use crate::tuning::{WARNING_INTERVAL, WATCH_PROGRESS_INTERVAL_MIN};
 
 pub(super) fn identity(config: &Config, storage: &Storage, node: &NodeHandle) -> Identity {

@@ -15,9 +15,9 @@ use super::settings::raft_config;
 use super::storage::Storage;
 use super::{founder, heal, join, peer_hosts};
 use crate::config::Config;
-use crate::discovery;
 use crate::login::Login;
 use crate::members::FormerCluster;
+use crate::members::discovery;
 use crate::tuning::FULL_DISK_RETRY_INTERVAL;
 
 /// Why a node starts again.

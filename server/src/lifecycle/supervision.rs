@@ -9,8 +9,8 @@ use varve_types::{ApiError, Command, MemberAttributes};
 use super::formation;
 use super::node::RunningNode;
 use crate::config::{Config, Url};
+use crate::runtime::task::boxed;
 use crate::service::{Service, encoded, propose_own};
-use crate::task::boxed;
 use crate::tuning::{LEAVE_RETRY_INTERVAL, PUBLISH_RETRY_INTERVAL};
 
 impl RunningNode {

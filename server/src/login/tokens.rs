@@ -25,7 +25,7 @@ use varve_types::{ApiError, Caller, ClusterVersion};
 use super::jwt::Jwt;
 use super::uses::Uses;
 use crate::config::{AuthToken, Config};
-use crate::log_limit::LogLimit;
+use crate::telemetry::log_limit::LogLimit;
 use crate::tuning::ENDED_TOKEN_LOG_INTERVAL;
 
 const MAC_BYTES: usize = 32;

@@ -9,7 +9,7 @@ use tokio::sync::Mutex;
 use varve_client::SrvLookup;
 
 use crate::config::{Config, Url};
-use crate::tls::Dialer;
+use crate::net::tls::Dialer;
 
 /// Maximum number of DNS addresses of the host in `--join`. More than a cluster can have members are a
 /// mistake.

@@ -13,7 +13,7 @@ use varve_raft::identity::{cluster_id, have_same_founders};
 use varve_raft::{Damaged, NodeHandle};
 
 use super::peer_client::{self, MemberReport, PeerAnswer};
-use crate::tls::Dialer;
+use crate::net::tls::Dialer;
 use crate::tuning::{FORMER_CLUSTER_APPLY_TIMEOUT, FORMER_CLUSTER_POLL_INTERVAL};
 
 /// Maximum number of a connecting member's peer URLs that are queried about its cluster.

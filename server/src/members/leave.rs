@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use varve_raft::{Member, NodeHandle};
 
 use crate::members::peer_client::{self, Certainty, MemberReport, PeerAnswer};
-use crate::tls::Dialer;
+use crate::net::tls::Dialer;
 use crate::tuning::{LEAVE_DELAY, LEAVE_TIMEOUT, STAY_PROMISE_TTL};
 
 /// Whether this member is leaving, and whether it has promised to stay.

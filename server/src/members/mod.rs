@@ -2,6 +2,7 @@
 //! and whether one may join, be replaced or leave.
 
 mod directory;
+pub(crate) mod discovery;
 mod features;
 mod former_cluster;
 pub(crate) mod leave;

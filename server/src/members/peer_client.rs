@@ -12,7 +12,7 @@ use varve_types::ClusterVersion;
 
 use crate::config::Url;
 use crate::members::{Candidate, Features};
-use crate::tls::Dialer;
+use crate::net::tls::Dialer;
 use crate::tuning::{MEMBER_CHANGE_TIMEOUT, MEMBER_LIST_TIMEOUT, MEMBER_LOAD_TIMEOUT};
 
 /// Limit for the length of an answer.

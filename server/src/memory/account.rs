@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use varve_types::ApiError;
 
 use super::{ClientMemory, Share};
-use crate::metrics::{Metrics, add};
+use crate::telemetry::metrics::{Metrics, add};
 use crate::tuning::{MEMORY_RETRY_INTERVAL, REPLY_MEMORY_TIMEOUT};
 
 /// The memory of a connection whose requests run side by side.
@@ -157,7 +157,7 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
-    use crate::metrics::get;
+    use crate::telemetry::metrics::get;
 
     const BUDGET: usize = 1 << 20;
 

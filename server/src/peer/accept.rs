@@ -24,14 +24,14 @@ use super::handshake::{
 use super::liveness::{Receipts, ping};
 use super::thread::adopt;
 use super::{Peers, TransportState, snapshot_in};
-use crate::admission::{Admission, MAX_UNIDENTIFIED_PEERS, Slot};
 use crate::config::Port;
-use crate::http;
+use crate::frontend::http;
 use crate::members::FormerCluster;
-use crate::metrics::{OpenGuard, add};
+use crate::net::admission::{Admission, MAX_UNIDENTIFIED_PEERS, Slot};
+use crate::net::socket::Arrivals;
+use crate::net::tls::{self, Acceptor, MemberCertificate};
 use crate::service::Service;
-use crate::socket::Arrivals;
-use crate::tls::{self, Acceptor, MemberCertificate};
+use crate::telemetry::metrics::{OpenGuard, add};
 use crate::tuning::PEER_TIMEOUT;
 
 /// Limit of connections that bring snapshots. Only one snapshot is loaded at a time.

@@ -21,7 +21,7 @@ use super::{MAX_NEWCOMERS, TransportState};
 use crate::VERSION;
 use crate::config::Url;
 use crate::members::peer_client::{self, PeerAnswer};
-use crate::tls::MemberCertificate;
+use crate::net::tls::MemberCertificate;
 use crate::tuning::{PEER_ACK_TIMEOUT, PEER_KEEPALIVE_IDLE, PEER_KEEPALIVE_INTERVAL, PEER_TIMEOUT};
 
 const READ_BYTES: usize = 64 << 10;

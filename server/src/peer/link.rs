@@ -16,7 +16,7 @@ use super::TransportState;
 use super::handshake::{PeerError, connect};
 use super::liveness::{self, Pings, ping_ticks};
 use super::thread::adopt;
-use crate::metrics::{OpenGuard, Peer, add};
+use crate::telemetry::metrics::{OpenGuard, Peer, add};
 use crate::tuning::{
     PROCESS_DOWN_BACKOFF_MAX, PROCESS_DOWN_NEWS_PERIOD, RECONNECT_BACKOFF_MAX,
     RECONNECT_BACKOFF_MIN,
@@ -321,7 +321,7 @@ mod tests {
         link.push(vec![message; 6]);
         assert_eq!(link.lock().messages.len(), 4);
         assert!(link.lock().dropped);
-        assert_eq!(crate::metrics::get(&link.peer.send_failures), 2);
+        assert_eq!(crate::telemetry::metrics::get(&link.peer.send_failures), 2);
         assert!(link.drop_queued());
         let queue = link.lock();
         assert_eq!((queue.bytes, queue.dropped), (0, false));

@@ -16,7 +16,7 @@ use varve_protocol::peer::{self, PeerFrame};
 use varve_types::ClusterVersion;
 
 use super::handshake::{FrameReader, PeerError};
-use crate::metrics::Peer;
+use crate::telemetry::metrics::Peer;
 use crate::tuning::{
     OLD_PEER_ANSWER_TIMEOUT, PEER_ANSWER_ELECTION_TIMEOUTS, PEER_ANSWER_TIMEOUT,
     PEER_ARRIVAL_INTERVAL, PEER_PING_INTERVAL, PEER_RECEIPT_INTERVAL,

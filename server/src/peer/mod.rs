@@ -38,10 +38,10 @@ use varve_protocol::peer::Refusal;
 use varve_raft::{Membership, NodeHandle, SnapshotStream, Transport};
 use varve_types::ClusterVersion;
 
-use crate::log_limit::LogLimit;
 use crate::members::check_follows;
-use crate::metrics::Metrics;
-use crate::tls::Dialer;
+use crate::net::tls::Dialer;
+use crate::telemetry::log_limit::LogLimit;
+use crate::telemetry::metrics::Metrics;
 use crate::tuning::WARNING_INTERVAL;
 use handshake::PeerError;
 use link::PeerLink;

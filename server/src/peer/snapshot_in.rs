@@ -13,7 +13,7 @@ use varve_raft::{NodeHandle, RaftError, SnapshotAnnouncement, SnapshotReceiver};
 
 use super::TransportState;
 use super::handshake::{FrameReader, PeerError, write};
-use crate::metrics::add;
+use crate::telemetry::metrics::add;
 use crate::tuning::{SNAPSHOT_BUSY_POLL_INTERVAL, SNAPSHOT_BUSY_TIMEOUT, SNAPSHOT_SENDER_TIMEOUT};
 
 /// Limit of received parts that wait for the disk.

@@ -17,7 +17,7 @@ use varve_raft::{SnapshotAnnouncement, SnapshotOutcome, SnapshotStream};
 
 use super::TransportState;
 use super::handshake::{FrameReader, PeerError, connect, write};
-use crate::metrics::{Peer, add};
+use crate::telemetry::metrics::{Peer, add};
 use crate::tuning::{
     SNAPSHOT_FAILURE_DELAY, SNAPSHOT_INSTALL_TIMEOUT, SNAPSHOT_PART_TIMEOUT,
     SNAPSHOT_REFUSAL_BACKOFF, SNAPSHOT_REFUSAL_DELAY_MAX,

@@ -8,7 +8,7 @@ use varve_engine::mvcc::View;
 use varve_types::{KeyRange, RangeRequest};
 
 use super::Service;
-use crate::metrics::add;
+use crate::telemetry::metrics::add;
 use crate::tuning::{SHORT_SCAN_BYTES, SHORT_SCAN_KEYS};
 
 /// Returns whether the request is for one key, which should be [fetched](Service::fetch) first.

@@ -20,8 +20,8 @@ use varve_types::{ApiError, Caller};
 
 use super::peer::Peer;
 use super::{Gate, Guarded, Service};
-use crate::audit::Origin;
 use crate::login::{TokenRefusal, TokenScope, caller_without_password, is_sealed_by};
+use crate::telemetry::audit::Origin;
 
 /// The words of a client about itself.
 #[derive(Debug, PartialEq, Eq)]

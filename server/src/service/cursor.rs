@@ -14,8 +14,8 @@ use varve_protocol::{WatchRequest, WireError};
 use varve_types::{ApiError, EventKind, EventRef, Need};
 
 use super::{Guarded, cold};
-use crate::metrics::add;
-use crate::watch::{EventSource, OwnedRange, Subscriber};
+use crate::history::watch::{EventSource, OwnedRange, Subscriber};
+use crate::telemetry::metrics::add;
 
 /// A watch of a key range. Dropping it ends it.
 pub(crate) struct WatchCursor {

@@ -19,10 +19,10 @@ use varve_types::Command;
 
 use super::credentials::PasswordCheck;
 use super::{BatchedWrite, Credentials, GivesUp, Guarded, Needs, Service, Session, WriteOutcome};
-use crate::audit::{Origin, Pending};
 use crate::login::caller_without_password;
-use crate::metrics::{Call, Method, add};
-use crate::slow_log::Subject;
+use crate::telemetry::audit::{Origin, Pending};
+use crate::telemetry::metrics::{Call, Method, add};
+use crate::telemetry::slow_log::Subject;
 
 /// The way of a request to the node. Thousands wait at a time, so their futures are kept small: rare
 /// steps are boxed.

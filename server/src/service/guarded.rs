@@ -16,10 +16,10 @@ use varve_raft::{Auth, Proposal, Replies, Responder};
 use varve_types::{ApiError, Caller, Check, ClusterVersion, Command, push_command};
 
 use super::{Peer, Service, ask, encoded, random_id};
-use crate::audit::Origin;
 use crate::login::caller_without_password;
-use crate::metrics::{Method, add};
-use crate::slow_log::SlowRequest;
+use crate::telemetry::audit::Origin;
+use crate::telemetry::metrics::{Method, add};
+use crate::telemetry::slow_log::SlowRequest;
 
 /// Calls its argument for everything that a request needs.
 pub(crate) type Needs<'n> = dyn Fn(&mut Check<'_>) -> Result<(), ApiError> + Sync + 'n;

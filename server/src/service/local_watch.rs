@@ -8,7 +8,7 @@ use varve_protocol::{WatchRequest, WireError};
 use varve_types::{Action, Event};
 
 use super::{Guarded, WatchCursor};
-use crate::watch::Subscriber;
+use crate::history::watch::Subscriber;
 
 /// Size in bytes of events at which one read of a watch stops.
 const MAX_BYTES: usize = 1 << 20;

@@ -10,7 +10,7 @@ use varve_raft::{Change, Membership, identity, parse_urls, wall_clock};
 use varve_types::ApiError;
 
 use super::{Answer, Guarded, Service, ask};
-use crate::audit::Origin;
+use crate::telemetry::audit::Origin;
 
 impl Service {
     /// Returns the members as of the last applied entry.

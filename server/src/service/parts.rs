@@ -10,9 +10,9 @@ use varve_protocol::EtcdVersion;
 use super::dismissal::Dismissals;
 use super::loads::Loads;
 use crate::config::{Console, HttpAccess};
-use crate::log_limit::{LogLimit, OncePerText};
 use crate::members::{Directory, FormerCluster, Leave, Wishes};
-use crate::tls::Dialer;
+use crate::net::tls::Dialer;
+use crate::telemetry::log_limit::{LogLimit, OncePerText};
 
 /// Which member this is, and how it was built and started.
 pub struct Identity {

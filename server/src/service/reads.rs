@@ -11,8 +11,8 @@ use varve_raft::{ReadView, Responder};
 use varve_types::{Command, KeyValueRef, RangeRequest, TxnRequest};
 
 use super::{Answer, Guarded, Needs, Service, WriteOutcome, ask, cold};
-use crate::metrics::add;
-use crate::paging::ReplyProgress;
+use crate::history::paging::ReplyProgress;
+use crate::telemetry::metrics::add;
 
 /// Size in bytes at which a piece of a range reply takes no further keys.
 pub(crate) const PIECE_BYTES: usize = 256 << 10;

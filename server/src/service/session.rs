@@ -14,7 +14,7 @@ use varve_types::{ApiError, Command};
 
 use super::{ClientBatch, Credentials, Gate, Guarded, Peer, Service, WriteOutcome, Writes};
 use crate::memory::Account;
-use crate::metrics::Method;
+use crate::telemetry::metrics::Method;
 
 /// Memory that a batch takes beside its commands.
 const BATCH_BYTES: usize = 2 << 10;

@@ -11,13 +11,13 @@ use varve_types::{ApiError, ResponseHeader};
 
 use super::coordination::Queues;
 use super::parts::{ClusterLinks, HttpSettings, Identity, Lifecycle};
-use crate::audit::AuditLog;
+use crate::history::paging::Paging;
+use crate::history::watch::Hub;
 use crate::login::Login;
 use crate::memory::{Account, ClientMemory};
-use crate::metrics::Metrics;
-use crate::paging::Paging;
-use crate::slow_log::SlowLog;
-use crate::watch::Hub;
+use crate::telemetry::audit::AuditLog;
+use crate::telemetry::metrics::Metrics;
+use crate::telemetry::slow_log::SlowLog;
 
 /// Limits for client requests.
 #[derive(Debug, Clone, Copy)]

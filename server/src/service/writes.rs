@@ -28,9 +28,9 @@ use varve_types::{
 use super::commands::encoded;
 use super::{Guarded, Service, ask, too_long};
 use crate::memory::{NO_ROOM_FOR_REPLY, Permit, Share};
-use crate::metrics::{Kind, Kinds, add};
+use crate::runtime::wakes;
+use crate::telemetry::metrics::{Kind, Kinds, add};
 use crate::tuning::CLUSTER_VERSION_POLL_INTERVAL;
-use crate::wakes;
 
 /// A batch of this size takes no further writes, and a write of this size joins no batch.
 const BATCH_BYTES: usize = 1 << 20;

@@ -15,13 +15,13 @@ use varve_harness::interrupt::unless_interrupted;
 use varve_harness::{Error, Result};
 
 use crate::cluster::SpawnArgs;
+use crate::drivers::system::{Program, TargetKind};
 use crate::plot::{Axis, Estimate, Plot};
 use crate::results::OutputArgs;
 use crate::runner::Runner;
 use crate::session::LoadSession;
 use crate::statistics::{Ratio, RatioVerdict};
 use crate::table::Table;
-use crate::target::system::{Program, TargetKind};
 use crate::tuning::BUILD_SLICE;
 use crate::usage::name_of;
 use crate::workload::choice::OpMix;

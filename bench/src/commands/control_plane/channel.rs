@@ -9,7 +9,7 @@ use prost::Message;
 use tokio::sync::Mutex;
 use varve_harness::http::authority;
 
-use crate::target::etcd::{CallError, framed, open, receive, request, start};
+use crate::drivers::etcd::{CallError, framed, open, receive, request, start};
 use crate::tuning::{GRPC_CALL_TIMEOUT, GRPC_RETRY_BACKOFF};
 
 pub(super) struct Channel {

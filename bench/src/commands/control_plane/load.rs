@@ -22,7 +22,7 @@ use varve_types::KeyRange;
 
 use super::channel::Channel;
 use super::objects::{ChangeSum, ObjectKind, ObjectWrite, Objects};
-use crate::target::etcd::{COMPACT, RANGE, TXN, WATCH, next_chunk, next_events};
+use crate::drivers::etcd::{COMPACT, RANGE, TXN, WATCH, next_chunk, next_events};
 use crate::tuning::{CONTROL_PLANE_START_DELAY, LAST_EVENTS_POLL_INTERVAL, MAX_CONTROL_PLANE_LAG};
 
 /// Number of object types that an API server watches, each on its own connection.

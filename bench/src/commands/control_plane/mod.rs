@@ -16,13 +16,13 @@ use varve_harness::interrupt::unless_interrupted;
 
 use self::load::{ApiServers, ClusterSize};
 use crate::cluster::{Cluster, SpawnArgs};
+use crate::drivers::system::{System, TargetKind};
+use crate::drivers::{Admin, Chore};
 use crate::plot::{Axis, Plot};
 use crate::results::OutputArgs;
 use crate::runner::Runner;
 use crate::size::Size;
 use crate::table::Table;
-use crate::target::system::{System, TargetKind};
-use crate::target::{Admin, Chore};
 use crate::tuning::FINAL_HEALTH_TIMEOUT;
 use crate::usage::require;
 

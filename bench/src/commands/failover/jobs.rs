@@ -12,7 +12,7 @@ use super::outcome::{FailoverJob, FailoverOutcome, LeaderLoss};
 use super::traffic::{TimedCall, Traffic, longest_pause, millis, open_loop, p50_millis};
 use super::trial::{FailoverTrial, MEMBERS};
 use super::watcher::TimedWatcher;
-use crate::target::system::Program;
+use crate::drivers::system::Program;
 use crate::tuning::{
     CUT_TIME, DISTANT_GET_INTERVAL, DISTANT_GET_TIME, FAILOVER_PUT_INTERVAL, ISOLATION_TIME,
     LATE_AFTER, LOAD_AFTER_ELECTION, MIN_LOAD_AFTER_KILL, NEW_LEADER_TIMEOUT, SLOW_DISK_SPAN,

@@ -17,9 +17,9 @@ use varve_harness::interrupt::unless_interrupted;
 
 use self::outcome::{FailoverJob, FailoverOutcome};
 use crate::cluster::SpawnArgs;
+use crate::drivers::system::{Program, System};
 use crate::results::OutputArgs;
 use crate::runner::Runner;
-use crate::target::system::{Program, System};
 use crate::usage::{name_of, some};
 
 /// Arguments of `failover`.

@@ -8,10 +8,10 @@ use itertools::Itertools;
 use serde::Serialize;
 
 use super::traffic::{TimedCall, longest_pause, millis};
+use crate::drivers::system::{Program, TargetKind};
 use crate::plot::{Axis, Plot};
 use crate::statistics::median;
 use crate::table::{Table, grouped};
-use crate::target::system::{Program, TargetKind};
 use crate::tuning::{FAILOVER_CALL_TIMEOUT, FAILOVER_PUT_INTERVAL};
 use crate::usage::name_of;
 

@@ -16,9 +16,9 @@ use prost::Message;
 use varve_etcd_api::RangeResponse;
 use varve_types::KeyValue;
 
+use crate::drivers::balancer::Balancer;
+use crate::drivers::etcd::{PUT, RANGE, put_request, range_request};
 use crate::statistics::median;
-use crate::target::balancer::Balancer;
-use crate::target::etcd::{PUT, RANGE, put_request, range_request};
 
 /// The range of all keys.
 pub(super) const KEYS: Range<&[u8]> = b"failover/"..b"failover0";

@@ -9,9 +9,9 @@ use varve_harness::{Error, Result};
 use super::outcome::{FailoverJob, FailoverOutcome};
 use super::traffic::{KEYS, Traffic};
 use crate::cluster::{Cluster, SpawnArgs};
-use crate::target::balancer::Balancer;
-use crate::target::system::Program;
-use crate::target::{Admin, Chore};
+use crate::drivers::balancer::Balancer;
+use crate::drivers::system::Program;
+use crate::drivers::{Admin, Chore};
 use crate::tuning::{
     DISTANT_RTT, LEADER_POLL_INTERVAL, LOAD_BEFORE_FAULT, NEW_LEADER_TIMEOUT, STATUS_TIMEOUT,
     VERIFY_PAGE_TIMEOUT,

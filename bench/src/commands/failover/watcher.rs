@@ -11,8 +11,8 @@ use tokio::time::sleep;
 use varve_etcd_api::{KeyValue, WatchRequest};
 
 use super::traffic::{KEYS, Traffic, longest_gap};
-use crate::target::balancer::Balancer;
-use crate::target::etcd::{WATCH, framed, next_chunk, next_events};
+use crate::drivers::balancer::Balancer;
+use crate::drivers::etcd::{WATCH, framed, next_chunk, next_events};
 use crate::tuning::{
     LATE_AFTER, MISSED_EVENT_TIMEOUT, MISSING_EVENTS_POLL_INTERVAL, RECONNECT_BACKOFF,
 };

@@ -9,9 +9,9 @@ use varve_harness::Result;
 use varve_harness::http::Metrics;
 
 use crate::cluster::Cluster;
+use crate::drivers::system::TargetKind;
+use crate::drivers::{Admin, Chore};
 use crate::random::Random;
-use crate::target::system::TargetKind;
-use crate::target::{Admin, Chore};
 use crate::workload::value;
 
 const PREFIX: &[u8] = b"\x7fballast/";

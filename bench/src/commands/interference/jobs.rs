@@ -19,11 +19,11 @@ use super::ballast::Ballast;
 use super::outcome::{BigJob, Done, JobOutcome};
 use super::{InterferenceArgs, Subject};
 use crate::cluster::Cluster;
+use crate::drivers::system::{Program, TargetKind};
+use crate::drivers::{Chore, REVISION};
 use crate::runner::Runner;
 use crate::session::LoadSession;
 use crate::summary;
-use crate::target::system::{Program, TargetKind};
-use crate::target::{Chore, REVISION};
 use crate::tuning::{
     JOIN_DELAY, JOIN_POLL_INTERVAL, LOAD_AFTER_JOB, SHRINK_POLL_INTERVAL, SHRINK_TIMEOUT,
 };

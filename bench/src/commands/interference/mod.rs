@@ -18,10 +18,10 @@ use varve_harness::interrupt::unless_interrupted;
 
 use self::outcome::BigJob;
 use crate::cluster::SpawnArgs;
+use crate::drivers::system::{Program, System, TargetKind};
 use crate::results::OutputArgs;
 use crate::runner::Runner;
 use crate::table::{Table, grouped};
-use crate::target::system::{Program, System, TargetKind};
 use crate::usage::{name_of, require, some_time};
 use crate::workload::value::MIN_VALUE_SIZE;
 

@@ -11,13 +11,13 @@ use varve_harness::interrupt::unless_interrupted;
 use super::ballast::Ballast;
 
 use crate::cluster::SpawnArgs;
+use crate::drivers::REVISION;
+use crate::drivers::system::TargetKind;
 use crate::results::OutputArgs;
 use crate::runner::Runner;
 use crate::session::LoadSession;
 use crate::summary::Run;
 use crate::table::{Table, grouped};
-use crate::target::REVISION;
-use crate::target::system::TargetKind;
 use crate::tuning::{VACUUM_POLL_INTERVAL, VACUUM_TIMEOUT};
 use crate::workload::choice::OpMix;
 use crate::workload::shape::LoadShape;

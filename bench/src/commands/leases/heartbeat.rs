@@ -15,9 +15,9 @@ use varve_types::{
 };
 
 use super::trial::{LeaseTrial, shared};
+use crate::drivers::script::Script;
 use crate::generator::Work;
 use crate::table::grouped;
-use crate::target::script::Script;
 use crate::tuning::{HEARTBEAT_SETTLE_TIME, HEARTBEAT_WARMUP};
 use crate::workload::counts::latency_histogram;
 

@@ -9,8 +9,8 @@ use varve_protocol::{LockRequest, LockResponse, Request, UnlockRequest, decode_r
 
 use super::requests::{Grants, LONG_TTL};
 use super::trial::{LeaseTrial, shared};
+use crate::drivers::script::Script;
 use crate::generator::Work;
-use crate::target::script::Script;
 use crate::tuning::LOCK_QUEUE_WARMUP;
 
 const NAME: &[u8] = b"varve-bench";

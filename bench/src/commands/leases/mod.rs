@@ -17,10 +17,10 @@ use serde_json::json;
 use varve_harness::Result;
 use varve_harness::interrupt::unless_interrupted;
 
+use crate::drivers::system::TargetKind;
 use crate::plot::{Axis, Plot};
 use crate::runner::Runner;
 use crate::table::{Table, figure};
-use crate::target::system::TargetKind;
 use crate::usage::name_of;
 use args::{LeaseKind, LeasesArgs};
 use trial::LeaseTrial;

@@ -8,7 +8,7 @@ use varve_client::RawConnection;
 use varve_protocol::{LeaseKeepAliveRequest, LeaseKeepAliveResponse, Request, decode_reply};
 use varve_types::{LeaseGrantRequest, PutRequest};
 
-use crate::target::script::Script;
+use crate::drivers::script::Script;
 
 /// The time to live, in seconds, of leases that must not end.
 pub(super) const LONG_TTL: i64 = 24 * 3600;

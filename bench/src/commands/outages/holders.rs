@@ -13,7 +13,7 @@ use varve_etcd_api::{
 
 use super::journal::HarmKind;
 use super::scene::{MEMBERS, Reply, Scene, ask, member_name};
-use crate::target::etcd::{LEASE_GRANT, LEASE_KEEP_ALIVE, PUT, framed};
+use crate::drivers::etcd::{LEASE_GRANT, LEASE_KEEP_ALIVE, PUT, framed};
 use crate::tuning::{
     BOUND_RENEWAL_TIMEOUT, OUTAGE_POLL_INTERVAL, RENEWAL_INTERVAL, SHORT_LEASE_TTL,
 };

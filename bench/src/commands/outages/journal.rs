@@ -8,9 +8,9 @@ use itertools::Itertools;
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use crate::drivers::system::{Program, TargetKind};
 use crate::plot::{Axis, Plot};
 use crate::table::Table;
-use crate::target::system::{Program, TargetKind};
 
 /// A time is worse than etcd's if it is longer by this factor, and by [`WORSE_SECONDS`].
 const WORSE_FACTOR: f64 = 1.1;

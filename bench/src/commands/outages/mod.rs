@@ -36,9 +36,9 @@ use self::scene::{MEMBERS, Scene};
 use self::schedule::{DEFAULT_FAULTS, FaultPattern, PlannedFault};
 use self::writers::SteadyWriter;
 use crate::cluster::SpawnArgs;
+use crate::drivers::system::{Program, System};
 use crate::results::OutputArgs;
 use crate::runner::Runner;
-use crate::target::system::{Program, System};
 use crate::tuning::{MAX_JOB_TIME, OUTAGE_COMPACTION_INTERVAL, SHORT_LEASE_TTL};
 use crate::usage::{require, some_time};
 

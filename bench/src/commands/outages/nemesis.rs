@@ -14,8 +14,8 @@ use super::probes::leading_term;
 use super::scene::{MEMBERS, QUIET_KEY, Reply, Scene, ask, member_name, put, revision_of};
 use super::schedule::{FaultKind, FaultTarget, PlannedFault};
 use crate::cluster::Cluster;
+use crate::drivers::etcd::{self, DELETE_RANGE, RANGE, framed};
 use crate::random::Random;
-use crate::target::etcd::{self, DELETE_RANGE, RANGE, framed};
 use crate::tuning::{
     BALLAST_INTERVAL, CALM_TIME, HEALTH_TIMEOUT, HOLD_BEFORE_RESTART, OUTAGE_CHORE_TIMEOUT,
     OUTAGE_POLL_INTERVAL, PROBE_TIMEOUT, QUIET_PUT_INTERVAL, WATCH_RECOVERY_TIMEOUT,

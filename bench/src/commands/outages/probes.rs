@@ -9,8 +9,8 @@ use varve_etcd_api::{EmptyRequest, HealthRequest, HealthResponse, StatusResponse
 
 use super::journal::HarmKind;
 use super::scene::{QUIET_KEY, Reply, Scene, ask, member_name};
-use crate::target::balancer::call_once;
-use crate::target::etcd::{self, HEALTH_CHECK, RANGE, STATUS, framed};
+use crate::drivers::balancer::call_once;
+use crate::drivers::etcd::{self, HEALTH_CHECK, RANGE, STATUS, framed};
 use crate::tuning::{OUTAGE_POLL_INTERVAL, PROBE_TIMEOUT};
 
 /// The status of a healthy server in `grpc.health.v1`.

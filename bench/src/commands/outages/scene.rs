@@ -10,8 +10,8 @@ use varve_etcd_api::{CompactionRequest, PutResponse, RangeResponse, ResponseHead
 use varve_harness::Result;
 
 use super::journal::Journal;
-use crate::target::balancer::Balancer;
-use crate::target::etcd::{self, COMPACT, PUT, RANGE, framed};
+use crate::drivers::balancer::Balancer;
+use crate::drivers::etcd::{self, COMPACT, PUT, RANGE, framed};
 use crate::tuning::{OUTAGE_CHORE_TIMEOUT, OUTAGE_POLL_INTERVAL};
 
 pub(super) const MEMBERS: [usize; 3] = [0, 1, 2];

@@ -13,8 +13,8 @@ use varve_harness::{Error, Result};
 
 use super::journal::HarmKind;
 use super::scene::{BUSY_KEY, MEMBERS, Reply, Scene, ask, member_name, put};
-use crate::target::balancer::Balancer;
-use crate::target::etcd::{self, RANGE};
+use crate::drivers::balancer::Balancer;
+use crate::drivers::etcd::{self, RANGE};
 use crate::tuning::{
     BUSY_PUT_INTERVAL, FAILOVER_CALL_TIMEOUT, MIN_COUNTED_PAUSE, SHORT_DEADLINE, SHORT_WRITER_REST,
     VERIFY_PAGE_TIMEOUT,

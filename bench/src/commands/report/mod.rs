@@ -24,9 +24,9 @@ use varve_harness::{Error, Result};
 
 use crate::child;
 use crate::commands::engines;
+use crate::drivers::system::TargetKind;
 use crate::figures::{list, number};
 use crate::results::{OutputArgs, ResultFile};
-use crate::target::system::TargetKind;
 use crate::tuning::STEP_STOP_TIMEOUT;
 use crate::usage::require;
 

@@ -21,10 +21,10 @@ use self::clock::{DAY, FastClock};
 use self::keeper::{Findings, Keeper};
 use self::load::Load;
 use crate::cluster::SpawnArgs;
+use crate::drivers::system::{Program, System, TargetKind};
 use crate::results::OutputArgs;
 use crate::runner::Runner;
 use crate::table::grouped;
-use crate::target::system::{Program, System, TargetKind};
 use crate::tuning::SOAK_TRUE_SLACK;
 use crate::usage::{require, some, within};
 

@@ -8,8 +8,8 @@ use varve_harness::Result;
 use varve_harness::duration::parse_duration;
 
 use crate::cluster::SpawnArgs;
+use crate::drivers::system::System;
 use crate::results::OutputArgs;
-use crate::target::system::System;
 use crate::usage::{require, some, some_time, within};
 use crate::workload::value::MIN_VALUE_SIZE;
 

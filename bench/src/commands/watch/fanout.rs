@@ -11,10 +11,10 @@ use varve_harness::{Error, Result};
 
 use super::args::WatchLoadArgs;
 use crate::cluster::Cluster;
+use crate::drivers::{Admin, LoadLink, Notice};
 use crate::generator::progress::{self, Total};
 use crate::summary::{self, micros};
 use crate::table::grouped;
-use crate::target::{Admin, LoadLink, Notice};
 use crate::tuning::{DUPLICATE_EVENTS_TIMEOUT, MISSING_EVENTS_POLL_INTERVAL};
 use crate::workload::deliveries::Deliveries;
 use crate::workload::ledger::Ledger;

@@ -11,10 +11,10 @@ use serde_json::json;
 use varve_harness::Result;
 use varve_harness::interrupt::unless_interrupted;
 
+use crate::drivers::system::Program;
 use crate::runner::Runner;
 use crate::sweep::{self, KEEPS_UP, LATE_MICROS};
 use crate::table::{Table, grouped};
-use crate::target::system::Program;
 use args::WatchLoadArgs;
 use fanout::{Fanout, WatchRun};
 

@@ -36,13 +36,13 @@ use crate::config::Config;
 use crate::lifecycle::first_start::{EarlierStarts, FirstStart, LostMember};
 use crate::lifecycle::ports::Ports;
 use crate::lifecycle::standby::StandbyPorts;
-use crate::log_limit::WaitLog;
 use crate::members::peer_client::{
     self, Certainty, ChangeRequest, JoinRequest, MemberReport, PeerAnswer,
 };
 use crate::members::{Candidate, Directory, JoinTarget, StandbyNotice};
+use crate::net::tls::Dialer;
 use crate::service::random_id;
-use crate::tls::Dialer;
+use crate::telemetry::log_limit::WaitLog;
 use crate::tuning::{FORMATION_BACKOFF_MAX, FORMATION_BACKOFF_STEP};
 
 /// The answer at each listed address.

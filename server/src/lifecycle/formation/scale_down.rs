@@ -9,10 +9,10 @@ use tokio::time::sleep;
 use varve_raft::Change;
 
 use super::{ask_all, confirmed};
-use crate::log_limit::LogLimit;
 use crate::members::Directory;
 use crate::members::peer_client::{self, PeerAnswer};
 use crate::service::Service;
+use crate::telemetry::log_limit::LogLimit;
 use crate::tuning::{
     REMOVAL_POLL_INTERVAL, SCALE_DOWN_LOG_INTERVAL, SCALE_DOWN_POLL_INTERVAL_MAX,
     SCALE_DOWN_POLL_INTERVAL_MIN,

@@ -91,6 +91,6 @@ pub(super) async fn refuse(stream: Stream, notice: &StandbyNotice) -> io::Result
 async fn say_last(mut stream: Stream, out: &[u8]) -> io::Result<()> {
     stream.write_all(out).await?;
     stream.flush().await?;
-    crate::tls::linger(stream).await;
+    crate::net::tls::linger(stream).await;
     Ok(())
 }

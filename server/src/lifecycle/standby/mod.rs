@@ -21,14 +21,14 @@ use std::sync::Arc;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-use crate::admission::{Admission, MAX_METRICS_CLIENTS, MAX_UNIDENTIFIED_PEERS};
 use crate::config::{Config, Port};
-use crate::http;
+use crate::frontend::http;
 use crate::lifecycle::ports::Ports;
 use crate::members::StandbyNotice;
-use crate::socket::{Arrivals, set_options};
-use crate::task::boxed;
-use crate::tls::{self, Acceptor};
+use crate::net::admission::{Admission, MAX_METRICS_CLIENTS, MAX_UNIDENTIFIED_PEERS};
+use crate::net::socket::{Arrivals, set_options};
+use crate::net::tls::{self, Acceptor};
+use crate::runtime::task::boxed;
 
 /// Answers on the ports of a node on standby. Dropping it closes the connections but
 /// keeps the listeners.
@@ -122,8 +122,8 @@ mod tests {
 
     use super::*;
     use crate::lifecycle::ports::Listener;
-    use crate::socket::BoundSocket;
-    use crate::tls::Dialer;
+    use crate::net::socket::BoundSocket;
+    use crate::net::tls::Dialer;
 
     fn listener() -> (Listener, SocketAddr) {
         let socket = BoundSocket::tcp(([127, 0, 0, 1], 0).into(), false).unwrap();

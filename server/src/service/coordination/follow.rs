@@ -7,8 +7,8 @@ use varve_types::KeyRange;
 
 use super::keys::{MAX_NAME_BYTES, QueueKeys};
 use super::queue::{LockQueue, QueueState};
+use crate::runtime::task::boxed;
 use crate::service::{Guarded, LocalWatch, Service, too_long};
-use crate::task::boxed;
 use crate::tuning::LOCK_RETRY_INTERVAL;
 
 /// Maximum number of keys under the name of a lock. A member keeps them in memory while its clients wait.

@@ -15,8 +15,8 @@ use varve_types::{
 use super::keys::QueueKeys;
 use super::retry::is_temporary;
 use super::settled::is_settled;
+use crate::runtime::task::boxed;
 use crate::service::Guarded;
-use crate::task::boxed;
 use crate::tuning::LOCK_RETRY_INTERVAL;
 
 /// The time to live in seconds of a lease that the node grants, as in etcd.

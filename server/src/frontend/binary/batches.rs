@@ -1,0 +1,76 @@
+//! The batches into which the requests of one read of the socket are sorted.
+
+use varve_protocol::{Frame, FrameHeader, opcode};
+
+use super::limits::LimitShare;
+use super::pending_reads::Reads;
+use super::tag::RequestTag;
+use crate::service::Writes;
+use crate::telemetry::audit::Pending;
+use crate::telemetry::metrics::{Kind, Kinds};
+use crate::telemetry::slow_log::Subject;
+
+/// The requests of one read of the socket.
+#[derive(Default)]
+pub(super) struct Batches {
+    pub(super) writes: Writes<BatchRequests>,
+    /// Reads that must see every write that was acknowledged before.
+    pub(super) linearizable: Reads,
+    /// Reads from the newest local state.
+    pub(super) local: Reads,
+    /// The request id of each keep-alive.
+    pub(super) keep_alive_requests: Vec<u64>,
+    /// The lease of each keep-alive, in the order of `keep_alive_requests`.
+    pub(super) keep_alive_leases: Vec<i64>,
+    /// The requests that are neither reads nor writes.
+    pub(super) others: Kinds,
+    /// Whether the queue of unconfirmed requests needs a new confirmation that this member's permissions are
+    /// current.
+    pub(super) must_confirm: bool,
+}
+
+impl Batches {
+    /// Creates the batches for `input_bytes` of input.
+    pub(super) fn new(input_bytes: usize) -> Self {
+        let mut batches = Self::default();
+        batches.writes.size_hint = input_bytes;
+        batches
+    }
+
+    pub(super) fn push_read(&mut self, frame: &Frame<'_>, kind: Kind, is_local: bool) {
+        if is_local {
+            self.local.push(frame, kind);
+        } else {
+            self.linearizable.push(frame, kind);
+        }
+    }
+}
+
+/// A request that is checked once this member knows enough.
+pub(super) struct Unconfirmed {
+    pub(super) header: FrameHeader,
+    pub(super) body: Vec<u8>,
+    /// The request's line in the audit log, in case it gets no further.
+    pub(super) pending: Option<Pending>,
+    pub(super) load: LimitShare,
+}
+
+/// Returns whether the connection itself answers such requests. Others get a task.
+pub(super) fn is_batched(opcode: u8) -> bool {
+    use opcode::*;
+    matches!(
+        opcode,
+        RANGE | PUT | DELETE_RANGE | TXN | COMPACTION | HELLO | PING
+    ) || matches!(opcode, LEASE_GRANT | LEASE_REVOKE | LEASE_KEEP_ALIVE)
+        || matches!(opcode, WATCH..=WATCH_CREDIT | SNAPSHOT_CREDIT | WAIT_CANCEL)
+}
+
+/// The requests of a batch.
+#[derive(Default)]
+pub(super) struct BatchRequests {
+    /// Each request, with its line in the audit log.
+    pub(super) requests: Vec<(RequestTag, Option<Box<Pending>>)>,
+    /// The keys of the first request, for the log of slow requests.
+    pub(super) subject: Subject,
+    pub(super) load: LimitShare,
+}

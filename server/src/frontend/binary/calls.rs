@@ -1,0 +1,137 @@
+//! Counts the requests that come in batches, and their replies, under etcd's names. A run of the same
+//! kind costs one addition. Other requests are counted by their tasks.
+
+use std::sync::Arc;
+
+use varve_protocol::{ErrorCode, Flags, first_encoded};
+
+use super::batches::is_batched;
+use crate::telemetry::metrics::{Call, Method, Metrics, add};
+
+/// The code of gRPC for an error that cannot be read.
+const UNKNOWN: u8 = 2;
+
+/// The requests that are not counted yet.
+#[derive(Default)]
+pub(super) struct Calls {
+    /// The opcode of the current run of equal requests, and the length of the run.
+    requests: (u8, u64),
+    /// The streams of an etcd client that watches, and of one that renews leases. Each counts as
+    /// open from the first such request on.
+    streams: [Option<Call>; 2],
+    /// The offset in the output up to which replies are counted.
+    pub(super) seen: usize,
+}
+
+fn method_of(opcode: u8) -> Option<Method> {
+    Method::of_request(opcode, &[]).filter(|_| is_batched(opcode))
+}
+
+impl Calls {
+    /// Notes a request.
+    pub(super) fn received(&mut self, metrics: &Arc<Metrics>, opcode: u8) {
+        if opcode != self.requests.0 {
+            self.count_requests(metrics);
+        }
+        self.requests = (opcode, self.requests.1 + 1);
+    }
+
+    /// Counts the noted requests.
+    pub(super) fn count_requests(&mut self, metrics: &Arc<Metrics>) {
+        let (opcode, count) = std::mem::take(&mut self.requests);
+        match method_of(opcode) {
+            Some(method) if method.is_unary() => add(&metrics.calls.of(method).started, count),
+            Some(method) => {
+                add(&metrics.calls.of(method).messages[0], count);
+                let stream = &mut self.streams[usize::from(method != Method::Watch)];
+                stream.get_or_insert_with(|| Call::stream(metrics, method));
+            }
+            None => {}
+        }
+    }
+
+    /// Counts the new replies in the output.
+    pub(super) fn count_replies(&mut self, metrics: &Metrics, out: &[u8]) {
+        let count_run = |((opcode, code), count)| match method_of(opcode) {
+            Some(method) if method.is_unary() => metrics.calls.handled(method, code, count),
+            Some(method) => add(&metrics.calls.of(method).messages[1], count),
+            None => {}
+        };
+        let mut run = ((0, 0), 0);
+        while let Some((frame, length)) = first_encoded(&out[self.seen..]) {
+            self.seen += length;
+            let is_error = frame.header.flags.has(Flags::ERROR);
+            let code = if is_error { code_of(frame.body) } else { 0 };
+            if run.0 != (frame.header.opcode, code) {
+                count_run(std::mem::replace(
+                    &mut run,
+                    ((frame.header.opcode, code), 0),
+                ));
+            }
+            run.1 += u64::from(!frame.header.flags.has(Flags::MORE));
+        }
+        count_run(run);
+    }
+
+    /// Counts the streams that end because the connection broke.
+    pub(super) fn broke(&self, metrics: &Metrics) {
+        for (stream, counter) in self.streams.iter().zip(&metrics.broken_streams) {
+            add(counter, u64::from(stream.is_some()));
+        }
+    }
+}
+
+fn code_of(error: &[u8]) -> u8 {
+    let number = error.first_chunk().copied().map(u16::from_le_bytes);
+    number.map_or(UNKNOWN, |number| ErrorCode::from_number(number).grpc_code())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::Ordering;
+
+    use varve_protocol::{Empty, WireError, encode_error, encode_put_reply, encode_reply, opcode};
+    use varve_types::{ApiError, ResponseHeader};
+
+    use super::*;
+
+    #[test]
+    fn each_request_is_counted_once_with_its_code() {
+        let metrics = Arc::<Metrics>::default();
+        let mut calls = Calls::default();
+        let requests = [
+            opcode::PUT,
+            opcode::PUT,
+            opcode::STATUS,
+            opcode::PUT,
+            opcode::LEASE_KEEP_ALIVE,
+            opcode::PING,
+        ];
+        for opcode in requests {
+            calls.received(&metrics, opcode);
+        }
+        calls.count_requests(&metrics);
+        let mut out = Vec::new();
+        let head = ResponseHeader::default();
+        encode_put_reply(&mut out, 1, &head);
+        encode_put_reply(&mut out, 2, &head);
+        let error = WireError::from(ApiError::NoLeader);
+        encode_error(&mut out, opcode::PUT, 4, &error);
+        encode_reply(&mut out, opcode::STATUS, 3, &head, &Empty);
+        calls.count_replies(&metrics, &out);
+        assert_eq!(calls.seen, out.len());
+        let load = |counter: &std::sync::atomic::AtomicU64| counter.load(Ordering::Relaxed);
+        let counts = |method| {
+            let counters = metrics.calls.of(method);
+            let handled = [0, 14].map(|code: usize| load(&counters.handled[code]));
+            (load(&counters.started), handled)
+        };
+        assert_eq!(counts(Method::Put), (3, [2, 1]));
+        assert_eq!(counts(Method::Status), (0, [0, 0]), "its task counts it");
+        assert_eq!(counts(Method::LeaseKeepAlive), (1, [0, 0]));
+        let renewals = &metrics.calls.of(Method::LeaseKeepAlive).messages[0];
+        assert_eq!(load(renewals), 1);
+        drop(calls);
+        assert_eq!(counts(Method::LeaseKeepAlive), (1, [1, 0]));
+    }
+}

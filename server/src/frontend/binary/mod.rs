@@ -1,0 +1,186 @@
+//! A client connection that speaks the binary protocol. One task reads, answers and writes.
+//!
+//! The `intake` sorts the requests of one read of the socket into batches of `writes`, `reads` and
+//! keep-alives. Watches stay in the connection (`watches`), and other requests become `tasks`. These files
+//! hold the steps. The data that they work on is below them, in `state` and its parts.
+//!
+//! Invariants:
+//! - Allocations, locks and wake-ups happen per batch, not per request. All writes of one
+//!   read of the socket are one proposal, and all linearizable reads wait for one view.
+//! - Backpressure: the socket is not read while too much is in flight or unsent. So a client that
+//!   does not read its replies slows down only itself.
+//! - Output in memory is bounded by `OUT_HIGH_WATER` plus one piece of a reply. Whatever is left
+//!   of it after a write to the socket comes from the node's [`ClientMemory`].
+//! - A poll ends once its `PollBudget` is spent, and keeps no view afterwards.
+
+mod batches;
+mod budget;
+mod calls;
+mod departures;
+mod inbox;
+mod input;
+mod intake;
+mod limits;
+mod memory;
+mod open_tasks;
+mod output;
+mod pending_reads;
+mod reads;
+mod receive_buffer;
+mod reservation;
+mod state;
+mod tag;
+mod task_reply;
+mod tasks;
+mod watches;
+mod writes;
+
+use std::io;
+use std::task::{Context, Poll};
+use std::time::Instant;
+
+use self::budget::PollBudget;
+use self::inbox::Delivery;
+pub use self::inbox::Inbox;
+use self::limits::{
+    MAX_IN_FLIGHT, MAX_IN_FLIGHT_BYTES, MAX_IN_FLIGHT_REPLY_BYTES, OUT_READ_LIMIT, SMALL,
+};
+pub use self::state::Connection;
+#[cfg(doc)]
+use crate::memory::ClientMemory;
+use crate::telemetry::metrics::add;
+
+impl Connection {
+    /// Serves the connection until the client closes it or an error ends it.
+    pub async fn run(mut self) {
+        let ended = std::future::poll_fn(|context| self.poll(context)).await;
+        if let Err(error) = ended {
+            tracing::debug!("connection of {}: {error}", self.service.origin().address);
+            self.calls.broke(&self.service.metrics);
+        } else if self.failed {
+            self.linger().await;
+        }
+    }
+
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut budget = PollBudget::new();
+        loop {
+            let mut progress = self.take_mail(budget.now());
+            self.answer_reads(&mut budget);
+            progress |= self.send_events(context, &mut budget);
+            progress |= self.write(context)?;
+            if self.is_done() {
+                return Poll::Ready(Ok(()));
+            }
+            self.check_memory(context)?;
+            if self.may_read() && self.input.held {
+                self.take_frames();
+                progress = true;
+            } else if self.may_read()
+                && let Poll::Ready(read) = self.poll_read(context)
+            {
+                read?;
+                progress = true;
+            }
+            progress |= self.poll_queued(context);
+            if budget.is_spent() {
+                // There may be more to do, but the worker's other connections come first.
+                // Waking this task is not enough: a worker checks its sockets only now
+                // and then while a task is ready, and this one would always be ready.
+                let _ = std::pin::pin!(tokio::task::yield_now()).poll(context);
+            } else if progress {
+                continue;
+            }
+            self.reads.release();
+            // If the budget is spent, new results wait for the next poll.
+            if self.inbox.wait(context) || budget.is_spent() {
+                return Poll::Pending;
+            }
+        }
+    }
+
+    fn is_done(&self) -> bool {
+        let is_answered =
+            self.in_flight.requests == 0 && self.reads.is_empty() && !self.tasks.has_snapshot();
+        self.out.is_sent() && (self.failed || (self.ended && is_answered))
+    }
+
+    fn may_read(&self) -> bool {
+        let load = self.in_flight;
+        !self.failed
+            && !self.ended
+            && load.requests < MAX_IN_FLIGHT
+            && load.bytes < MAX_IN_FLIGHT_BYTES
+            && load.reply_bytes < MAX_IN_FLIGHT_REPLY_BYTES
+            && self.out.unsent() < OUT_READ_LIMIT
+            && self.queued.is_empty()
+            && (self.memory.is_covered || (load.requests == 0 && self.out.unsent() == 0))
+    }
+
+    /// Handles the results in the inbox. Returns whether there were any.
+    fn take_mail(&mut self, now: Instant) -> bool {
+        if !self.inbox.take(&mut self.mail) {
+            return false;
+        }
+        let mut deliveries = std::mem::take(&mut self.mail.deliveries);
+        for (load, delivery) in deliveries.drain(..) {
+            self.in_flight.remove(load);
+            match delivery {
+                Delivery::Writes(asked, committed) => self.answer_writes(asked, committed, load),
+                Delivery::Reads(reads, read) => self.take_view(reads, read, now),
+                Delivery::Confirmed(count, known) => self.take_again(count, known),
+                Delivery::Task(reply) => self.take_task_reply(reply),
+            }
+        }
+        // Kept to reuse the memory.
+        self.mail.deliveries = deliveries;
+        if let Some(watches) = &mut self.watches {
+            watches.woken(&self.mail.watches);
+        }
+        self.mail.watches.clear();
+        true
+    }
+
+    /// Sends events and notices of watches. Returns whether a notice was due.
+    fn send_events(&mut self, context: &mut Context<'_>, budget: &mut PollBudget) -> bool {
+        let others = self.held_bytes() - self.out.bytes.len();
+        let Some(watches) = &mut self.watches else {
+            return false;
+        };
+        // Events can wait where they are, so they take no scarce memory.
+        let room = if self.service.memory.is_scarce() {
+            watches.room().min(SMALL)
+        } else {
+            watches.room()
+        };
+        let length = self.out.length_with(room);
+        let free = self.out.length_with(SMALL);
+        let share = &mut self.memory.share;
+        // Waiting does not help an event that is larger than the whole budget.
+        let budget_bytes = self.service.memory.usage().1;
+        let may_grow = |length| {
+            length <= free || others + length > budget_bytes || share.cover(others + length)
+        };
+        watches.pump(context, &mut self.out.bytes, length, budget, may_grow);
+        let has_room = self.out.unsent() < SMALL;
+        watches.poll_notice(context, has_room, &mut self.out.bytes)
+    }
+
+    /// Writes as much as the socket accepts. Returns whether it accepted anything.
+    fn write(&mut self, context: &mut Context<'_>) -> io::Result<bool> {
+        (self.calls).count_replies(&self.service.metrics, &self.out.bytes);
+        let written = self.out.poll_write(&mut self.stream, context)?;
+        if written > 0 {
+            self.memory.stall.moved(written);
+            add(&self.service.metrics.sent_bytes, written as u64);
+        }
+        self.tasks.sent(written);
+        self.calls.seen = self.out.bytes.len();
+        if self.out.is_sent()
+            && let Some(slow) = self.slow.take()
+        {
+            slow.log(true);
+        }
+        Ok(written > 0)
+    }
+}

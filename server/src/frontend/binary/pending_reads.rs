@@ -1,0 +1,106 @@
+//! The reads of a connection that have no complete reply yet.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use varve_engine::mvcc::View;
+use varve_protocol::Frame;
+use varve_raft::Auth;
+use varve_types::ResponseHeader;
+
+use super::limits::LimitShare;
+use super::tag::RequestTag;
+use crate::history::paging::ReplyProgress;
+use crate::telemetry::metrics::{Kind, Kinds};
+
+/// Reads that share one view.
+#[derive(Default)]
+pub(super) struct Reads {
+    /// Request id, opcode, and the end of the body in `bodies`.
+    pub(super) requests: Vec<(u64, u8, usize)>,
+    pub(super) bodies: Vec<u8>,
+    pub(super) kinds: Kinds,
+    /// Whether the requested values were just read from the disk.
+    pub(super) is_fetched: bool,
+    /// When the reads began, and when they got their view.
+    pub(super) times: Option<(Instant, Instant)>,
+    /// The number of answered requests.
+    pub(super) done: usize,
+    /// The size in bytes of the replies to the answered requests.
+    pub(super) reply_bytes: usize,
+    /// The position of the request that took longest, and how long.
+    pub(super) slowest: (usize, Duration),
+    /// The view, response header and permissions for the replies. Released at the end of a poll, even if
+    /// requests remain. They are answered from a newer view, and a client that does not read keeps no old
+    /// pages in use.
+    pub(super) source: Option<(Arc<View>, ResponseHeader, Option<Arc<Auth>>)>,
+}
+
+impl Reads {
+    pub(super) fn push(&mut self, frame: &Frame<'_>, kind: Kind) {
+        if self.requests.is_empty() {
+            // Enough for most batches, and small for the allocator.
+            self.requests.reserve(32);
+            self.bodies.reserve(1000);
+        }
+        self.bodies.extend_from_slice(frame.body);
+        let header = frame.header;
+        let body_end = self.bodies.len();
+        self.requests
+            .push((header.request_id, header.opcode, body_end));
+        self.kinds[kind as usize] += 1;
+    }
+
+    /// Returns the next request as a batch of its own.
+    pub(super) fn next_alone(&self) -> Self {
+        let (RequestTag { id, opcode }, body) = self.get(self.done);
+        Self {
+            requests: vec![(id, opcode, body.len())],
+            bodies: body.to_vec(),
+            times: self.times,
+            ..Self::default()
+        }
+    }
+
+    /// Returns a request and its body.
+    pub(super) fn get(&self, at: usize) -> (RequestTag, &[u8]) {
+        let start = at.checked_sub(1).map_or(0, |last| self.requests[last].2);
+        let (id, opcode, end) = self.requests[at];
+        (RequestTag { id, opcode }, &self.bodies[start..end])
+    }
+}
+
+/// A range with an incomplete reply.
+pub(super) struct PausedRange {
+    /// A batch of this request alone.
+    pub(super) request: Reads,
+    pub(super) header: ResponseHeader,
+    pub(super) position: ReplyProgress,
+}
+
+/// Reads that have their view, but no complete reply.
+#[derive(Default)]
+pub(super) struct PendingReads {
+    pub(super) batches: VecDeque<(Reads, LimitShare)>,
+    pub(super) ranges: VecDeque<PausedRange>,
+    /// The last poll had no budget left for ranges.
+    pub(super) ranges_waited: bool,
+}
+
+impl PendingReads {
+    pub(super) fn is_empty(&self) -> bool {
+        self.batches.is_empty() && self.ranges.is_empty()
+    }
+
+    /// Returns the memory of the keys that are collected to be sorted.
+    pub(super) fn held_bytes(&self) -> usize {
+        let ranges = self.ranges.iter();
+        ranges.map(|range| range.position.cursor.held_bytes()).sum()
+    }
+
+    /// Releases the views, so that old pages can be reused.
+    pub(super) fn release(&mut self) {
+        (self.batches.iter_mut()).for_each(|(reads, _)| reads.source = None);
+    }
+}

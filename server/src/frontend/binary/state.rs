@@ -1,0 +1,120 @@
+//! The state of a connection. The other files of this folder add its steps.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Instant;
+
+use varve_client::tls::Stream;
+use varve_protocol::{WireError, encode_error};
+
+use super::batches::Unconfirmed;
+use super::calls::Calls;
+use super::departures::Departures;
+use super::inbox::{Inbox, Mail};
+use super::limits::LimitShare;
+use super::open_tasks::Tasks;
+use super::output::ReplyBuffer;
+use super::pending_reads::PendingReads;
+use super::receive_buffer::InputBuffer;
+use super::reservation::Reservation;
+use super::tag::RequestTag;
+use super::watches::WatchSet;
+use crate::net::admission::Slot;
+use crate::service::{Guarded, Peer, RunningBatch, Service};
+use crate::telemetry::log_limit::LogLimit;
+use crate::telemetry::metrics::add;
+use crate::telemetry::slow_log::SlowRequest;
+
+/// A client connection.
+pub struct Connection {
+    pub(super) service: Guarded,
+    /// The token of the last login, and when its use was last noted.
+    pub(super) token: Option<(String, Instant)>,
+    pub(super) stream: Stream,
+    pub(super) slot: Slot,
+    pub(super) inbox: Arc<Inbox>,
+    /// A spare buffer that is swapped with the contents of the inbox, to reuse its memory.
+    pub(super) mail: Mail,
+    pub(super) input: InputBuffer,
+    pub(super) in_flight: LimitShare,
+    /// Batches of writes that cannot be proposed yet. No further input is taken meanwhile.
+    pub(super) queued: VecDeque<RunningBatch>,
+    pub(super) departures: Departures,
+    /// Requests that wait until this member knows every acknowledged change of permissions.
+    pub(super) unconfirmed: Vec<Unconfirmed>,
+    pub(super) reads: PendingReads,
+    pub(super) watches: Option<WatchSet>,
+    pub(super) tasks: Tasks,
+    pub(super) out: ReplyBuffer,
+    pub(super) memory: Reservation,
+    pub(super) calls: Calls,
+    pub(super) log_limit: Arc<LogLimit>,
+    /// A slow request whose reply is not sent yet.
+    pub(super) slow: Option<Box<SlowRequest>>,
+    /// The client has closed its side.
+    pub(super) ended: bool,
+    /// The connection ends once the output is written.
+    pub(super) failed: bool,
+}
+
+impl Connection {
+    /// Creates the connection. The client is the user in its certificate until it names another.
+    pub fn new(
+        service: &Arc<Service>,
+        stream: Stream,
+        slot: Slot,
+        log_limit: Arc<LogLimit>,
+        certificate_user: Option<String>,
+    ) -> Self {
+        Self {
+            service: Guarded::for_peer(service, &Peer::of(&stream, certificate_user)),
+            token: None,
+            stream,
+            slot,
+            inbox: Arc::default(),
+            mail: Mail::default(),
+            input: InputBuffer::new(service.limits.request_bytes),
+            in_flight: LimitShare::default(),
+            queued: VecDeque::new(),
+            departures: Departures::default(),
+            unconfirmed: Vec::new(),
+            reads: PendingReads::default(),
+            watches: None,
+            tasks: Tasks::default(),
+            out: ReplyBuffer::default(),
+            memory: Reservation::new(&service.memory),
+            calls: Calls::default(),
+            log_limit,
+            slow: None,
+            ended: false,
+            failed: false,
+        }
+    }
+
+    /// Answers a request with an error.
+    pub(super) fn refuse(&mut self, request: RequestTag, error: impl Into<WireError>) {
+        add(&self.service.metrics.failed, 1);
+        encode_error(
+            &mut self.out.bytes,
+            request.opcode,
+            request.id,
+            &error.into(),
+        );
+    }
+
+    /// Logs a slow request once its reply is sent.
+    pub(super) fn report(&mut self, line: Box<SlowRequest>) {
+        if let Some(earlier) = self.slow.replace(line) {
+            earlier.log(false);
+        }
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        if let Some(slow) = &self.slow {
+            slow.log(false);
+        }
+        self.inbox.close();
+    }
+}

@@ -1,0 +1,86 @@
+//! Bodies of requests and replies. A reply is whole, or comes in pieces while they are produced.
+
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use http_body_util::combinators::BoxBody;
+use http_body_util::{Either, Full};
+use hyper::body::{Body as HttpBody, Bytes, Frame};
+use tokio::sync::mpsc;
+
+use crate::api::Failure;
+use crate::telemetry::metrics::Call;
+
+/// Capacity of the queue of body pieces that wait for the client. The producing task waits while it is full.
+const WAITING_PIECES: usize = 2;
+
+/// The body of a request, over any version of HTTP.
+pub type Incoming = BoxBody<Bytes, std::io::Error>;
+
+/// The body of a reply.
+pub(crate) type Body = Either<Full<Bytes>, Pieces>;
+
+/// Takes the pieces of a body. An error is the last of them.
+pub(crate) type Sender = mpsc::Sender<Result<Bytes, Failure>>;
+
+/// A producer broke off its reply, so that the client does not take it for complete.
+#[derive(Debug, thiserror::Error)]
+#[error("broke off a reply")]
+pub(crate) struct BrokenOff;
+
+/// A body in pieces. Each is one HTTP chunk.
+pub(crate) struct Pieces {
+    first: Option<Bytes>,
+    rest: mpsc::Receiver<Result<Bytes, Failure>>,
+    /// Returns the last piece after an error, unless the body breaks off there.
+    last: fn(&Failure) -> Option<Bytes>,
+    /// The request, which ends with the last piece.
+    pub(super) call: Option<Call>,
+}
+
+impl Pieces {
+    /// Returns a body, and the sender of its pieces. Dropping the sender ends the body, and
+    /// sending fails once the client is gone.
+    pub(crate) fn new() -> (Sender, Body) {
+        let (sender, rest) = mpsc::channel(WAITING_PIECES);
+        (sender, Self::body(None, rest, |_| None))
+    }
+
+    /// Returns a body of these pieces.
+    pub(crate) fn body(
+        first: Option<Bytes>,
+        rest: mpsc::Receiver<Result<Bytes, Failure>>,
+        last: fn(&Failure) -> Option<Bytes>,
+    ) -> Body {
+        Either::Right(Self {
+            first,
+            rest,
+            last,
+            call: None,
+        })
+    }
+}
+
+impl HttpBody for Pieces {
+    type Data = Bytes;
+    type Error = BrokenOff;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BrokenOff>>> {
+        let piece = match self.first.take() {
+            Some(first) => Some(Ok(first)),
+            None => ready!(self.rest.poll_recv(context)),
+        };
+        let piece = match piece {
+            Some(Err(failure)) => (self.last)(&failure).ok_or(BrokenOff),
+            Some(Ok(piece)) => Ok(piece),
+            None => return Poll::Ready(None),
+        };
+        if let (Some(call), Ok(piece)) = (&self.call, &piece) {
+            call.sent(piece.len());
+        }
+        Poll::Ready(Some(piece.map(Frame::data)))
+    }
+}

@@ -1,0 +1,101 @@
+//! `/health`, with etcd's replies. It checks alarms first, then a read.
+
+use std::sync::Arc;
+
+use hyper::StatusCode;
+use varve_engine::mvcc::View;
+use varve_types::{AlarmKind, ApiError};
+
+use super::response::{JSON, Reply, ok, reply};
+use crate::service::{Service, ask};
+use crate::telemetry::logging::JsonObject;
+use crate::telemetry::metrics::add;
+use crate::tuning::HEALTH_READ_TIMEOUT;
+
+/// Answers 200 if no alarm is active, a read succeeds and no damage was found.
+/// `?exclude=` ignores an alarm. `?serializable=true` reads without asking the leader.
+pub(super) async fn health(service: &Service, query: &str) -> Reply {
+    let has = |wanted: &str| query.split('&').any(|pair| pair == wanted);
+    let serializable = has("serializable=true") || has("serializable=1");
+    let excluded = |name: &str| has(&format!("exclude={name}"));
+    let alarm = [AlarmKind::NoSpace, AlarmKind::Corrupt]
+        .into_iter()
+        .find(|kind| service.node.members().is_on(*kind) && !excluded(kind.name()));
+    let checked = match alarm {
+        Some(kind) => Err(format!("ALARM {}", kind.name())),
+        None => check(service, serializable).await,
+    };
+    match checked.and_then(|()| check_damage(service)) {
+        Ok(()) => {
+            add(&service.metrics.health_success, 1);
+            ok(JSON, body(true, ""))
+        }
+        Err(reason) => {
+            add(&service.metrics.health_failures, 1);
+            // Clients repeat health checks.
+            if let Some(suppressed) = service.http.health_log.pass() {
+                tracing::warn!(suppressed, "/health error: {reason}");
+            }
+            reply(StatusCode::SERVICE_UNAVAILABLE, JSON, body(false, &reason))
+        }
+    }
+}
+
+/// Formats the body with etcd's order of keys and its boolean as a string.
+fn body(healthy: bool, reason: &str) -> String {
+    let body = JsonObject::of("health", healthy.to_string());
+    body.with("reason", reason).to_string()
+}
+
+/// Checks that the node has not failed and that a read works. Returns the error text if not.
+pub(super) async fn check(service: &Service, serializable: bool) -> Result<(), String> {
+    let range_error = |error: &dyn std::fmt::Display| format!("RANGE ERROR:{error}");
+    if let Some(failure) = service.node.failure() {
+        return Err(format!("the node has stopped: {failure}"));
+    }
+    let view = if serializable {
+        service.node.view()
+    } else {
+        if service.node.status().leader == 0 {
+            return Err("RAFT NO LEADER".to_owned());
+        }
+        match tokio::time::timeout(HEALTH_READ_TIMEOUT, read_index(service)).await {
+            // The cluster cannot count on it yet.
+            Ok(Ok(_)) if service.node.awaits_vote() => return Err("RAFT LEARNER".to_owned()),
+            Ok(Ok(view)) => view,
+            Ok(Err(error)) => return Err(range_error(&error)),
+            Err(_) => return Err(range_error(&"context deadline exceeded")),
+        }
+    };
+    view.get(b"health", |_| ())
+        .map(drop)
+        .map_err(|error| range_error(&error))
+}
+
+/// Waits for a view that includes every acknowledged write.
+pub(super) async fn read_index(service: &Service) -> Result<Arc<View>, ApiError> {
+    let answer = ask(|responder| service.node.read(responder)).await?;
+    Ok(answer.view)
+}
+
+/// Fails if damage was found in this member's files.
+pub(super) fn check_damage(service: &Service) -> Result<(), String> {
+    match service.node.found_damage() {
+        Some(damage) => Err(format!("ALARM CORRUPT:{damage}")),
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bodies() {
+        assert_eq!(body(true, ""), r#"{"health":"true","reason":""}"#);
+        assert_eq!(
+            body(false, "a \"b\""),
+            r#"{"health":"false","reason":"a \"b\""}"#
+        );
+    }
+}

@@ -1,0 +1,75 @@
+//! `GET /members` on the peer port: the members of the cluster, for another node.
+
+use std::time::Instant;
+
+use hyper::Request;
+use varve_raft::Membership;
+
+use super::body::Incoming;
+use super::health;
+use super::response::{JSON, Reply, of_cluster, ok, with_header};
+use crate::members::peer_client::{Certainty, DAMAGED_HEADER, MemberJson};
+use crate::net::tls::MemberCertificate;
+use crate::service::Service;
+use crate::tuning::MEMBER_LIST_CONFIRM_TIMEOUT;
+
+/// Lists the members for another node, which may ask whether it can leave or whether the list is
+/// confirmed.
+pub(super) async fn members(service: &Service, request: &Request<Incoming>) -> Reply {
+    let query = request.uri().query().unwrap_or("");
+    let pairs = || query.split('&');
+    let leaving = pairs().find_map(|pair| pair.strip_prefix("leaves="));
+    let stays = leaving.is_none_or(|id| {
+        let id = u64::from_str_radix(id, 16);
+        let id = id.ok().filter(|id| is_from(service, request, *id));
+        id.is_some_and(|id| service.cluster.leave.promise(id, Instant::now()))
+    });
+    let certainty = if stays && pairs().any(|pair| pair == "confirm=true") {
+        certainty(service).await
+    } else {
+        Certainty::Unconfirmed
+    };
+    let answer = list_members(service, &service.node.members());
+    let answer = with_header(answer, Certainty::HEADER, certainty.name());
+    if service.node.found_damage().is_some() {
+        return with_header(answer, DAMAGED_HEADER, "true");
+    }
+    answer
+}
+
+/// Returns whether a request on the peer port is from this member. Without client certificates
+/// there is no way to tell, so every request passes.
+fn is_from(service: &Service, request: &Request<Incoming>, id: u64) -> bool {
+    let members = service.node.members();
+    let urls = members
+        .get(id)
+        .map_or(&[][..], |member| &member.peer_urls[..]);
+    certificate(request).is_none_or(|certificate| certificate.is_for(urls))
+}
+
+/// Returns the certificate with which a request arrived on the peer port.
+pub(super) fn certificate(request: &Request<Incoming>) -> Option<&MemberCertificate> {
+    request.extensions().get()
+}
+
+/// Returns how reliable this member's list of members is.
+async fn certainty(service: &Service) -> Certainty {
+    let status = service.node.status();
+    // The bootstrap entry has index 1 and term 1. Every vote and every leader's first
+    // entry has a higher term.
+    if (status.term, status.last_index) == (1, 1) {
+        return Certainty::BootstrapOnly;
+    }
+    let read = health::read_index(service);
+    match tokio::time::timeout(MEMBER_LIST_CONFIRM_TIMEOUT, read).await {
+        Ok(Ok(_)) if status.leader != 0 => Certainty::Confirmed,
+        _ => Certainty::Unconfirmed,
+    }
+}
+
+pub(super) fn list_members(service: &Service, members: &Membership) -> Reply {
+    let members: Vec<_> = members.members().map(MemberJson::from).collect();
+    // Writing to a string cannot fail.
+    let body = serde_json::to_string(&members).unwrap_or_default() + "\n";
+    of_cluster(service.identity.cluster_id, ok(JSON, body))
+}

@@ -1,0 +1,195 @@
+//! Metrics of the log and the store.
+
+use varve_types::KeyRange;
+
+use super::labels::info;
+use crate::service::Service;
+use crate::telemetry::metrics::get;
+use crate::telemetry::metrics::text::{Page, Powers, Samples};
+
+pub(super) fn storage(page: &mut Page, service: &Service) {
+    let backend = service.node.backend();
+    let stats = backend.stats();
+    let quota = service.node.members().quota().map_or(0, |it| it.bytes);
+    let disk = service.identity.disk;
+    let fallback = u8::from(service.identity.disk_fallback);
+    let in_use = service.node.view().bytes_in_use();
+    // etcd's alert compares the size with the quota. It must fire although the file is smaller.
+    let least = match quota {
+        0 => 0,
+        _ if service.node.is_quota_used_up() => in_use.max(quota),
+        _ => in_use,
+    };
+    let values = service.node.backend().value_stats();
+    let size = stats.file_bytes.max(least);
+    let quota = if quota == 0 { -1.0 } else { quota as f64 };
+    let left = match get(&service.metrics.quota_seconds_left) {
+        u64::MAX => "+Inf".to_owned(),
+        seconds => seconds.to_string(),
+    };
+    metrics! { page:
+        gauge "etcd_mvcc_db_total_size_in_bytes" = size,
+            "Size of the database's file in bytes, or the used part of the quota if that is more.";
+        gauge "etcd_debugging_mvcc_db_total_size_in_bytes" = size, "The same under its older name.";
+        gauge "etcd_mvcc_db_total_size_in_use_in_bytes" = stats.used_bytes.max(least),
+            "Total size of the underlying database logically in use in bytes.";
+        gauge "varve_store_file_bytes" = stats.file_bytes, "Size of the store's file.";
+        gauge "varve_store_dead_bytes" = values.dead_bytes,
+            "Bytes of replaced and deleted values that wait for the sweep.";
+        counter "varve_store_moved_bytes_total" = values.moved_bytes,
+            "Bytes of values that the sweep or a vacuum has stored again.";
+        counter "varve_store_updates_in_place_total" = values.updates_in_place,
+            "Puts that copied no leaf.";
+        gauge "etcd_server_quota_backend_bytes" = quota,
+            "Current backend storage quota size in bytes. -1 for none.";
+        gauge "varve_quota_used_bytes" = in_use,
+            "Bytes that count for the quota: keys, values and history. Equal on all members.";
+        gauge "varve_quota_live_bytes" = service.node.view().live_bytes(),
+            "The same without history.";
+        counter "varve_early_compactions_total" = service.node.metrics().early_compactions,
+            "How often history was compacted before its time, to stay within the quota.";
+        gauge "varve_quota_seconds_left" = left,
+            "Seconds until the quota is used up, at the rate of the last 5 minutes.";
+        gauge "etcd_mvcc_db_open_read_transactions" = stats.readers,
+            "The number of currently open read transactions.";
+        gauge "varve_store_readers" = stats.readers, "Open readers of the store.";
+        gauge "varve_store_oldest_reader_states" = stats.oldest_reader_states,
+            "How many published states the oldest open reader is behind the newest.";
+        gauge "varve_store_pinned_bytes" = stats.pinned_bytes,
+            "Bytes that cannot be reused before readers close.";
+        gauge "varve_store_checkpoint_pending_bytes" = stats.checkpoint_bytes,
+            "Bytes that cannot be reused before the next checkpoint.";
+        gauge "varve_store_vacuum_in_progress" = backend.vacuums(),
+            "1 while free space is returned to the file system, 0 otherwise.";
+        gauge "varve_disk_info" = info(format!("disk=\"{disk}\",fallback=\"{fallback}\"")),
+            "The disk access in use. fallback is 1 if the system forbids the configured one.";
+    }
+}
+
+pub(super) fn log(page: &mut Page, service: &Service) {
+    let stats = service.node.wal_stats();
+    metrics! { page:
+        counter "varve_wal_syncs_total" = stats.syncs, "Synced writes of the log.";
+        histogram "etcd_disk_wal_fsync_duration_seconds" = Powers(vec![&stats.sync_us], 1e-6),
+            "The latency distributions of fsync called by WAL.";
+        histogram "etcd_disk_wal_write_duration_seconds" = Powers(vec![&stats.sync_us], 1e-6),
+            "The latency distributions of write called by WAL: the same, as it is one operation.";
+        histogram "varve_wal_batch_records" = Powers(vec![&stats.batch_records], 1.0),
+            "Records per group commit.";
+        histogram "varve_wal_batch_bytes" = Powers(vec![&stats.batch_bytes], 1.0),
+            "Bytes per group commit.";
+        gauge "varve_wal_segments" = stats.segments, "Segments of the log.";
+        counter "etcd_disk_wal_write_bytes_total" = stats.end_lsn,
+            "Total number of bytes written in WAL.";
+        gauge "varve_wal_latched" = stats.latched,
+            "1 if a disk error has stopped the log, 0 otherwise.";
+    }
+}
+
+pub(super) fn store(page: &mut Page, service: &Service) {
+    let view = service.node.view();
+    // O(log n) on the B+tree. Errors of the store are reported elsewhere.
+    let sums = view.live_sums(KeyRange::From(b"")).ok();
+    metrics! { page:
+        gauge "etcd_debugging_mvcc_keys_total" = sums.map(|sums| sums.keys),
+            "Total number of keys.";
+        gauge "varve_live_bytes" = sums.map(|sums| sums.bytes), "Bytes of live keys and values.";
+        gauge "etcd_debugging_mvcc_current_revision" = view.revision(),
+            "The current revision of store.";
+        gauge "etcd_debugging_mvcc_compact_revision" = view.compacted(),
+            "The revision of the last compaction in store.";
+        gauge "varve_store_compaction_pending" = view.compaction_pending(),
+            "1 while compacted history is still stored, 0 otherwise.";
+        gauge "etcd_debugging_mvcc_watcher_total" = service.hub.watchers(),
+            "Total number of watchers.";
+        gauge "etcd_debugging_mvcc_slow_watcher_total" = service.hub.behind(),
+            "Total number of unsynced slow watchers.";
+        gauge "etcd_debugging_auth_revision" = service.node.auth().revision(),
+            "Revision of users and roles.";
+        gauge "etcd_debugging_mvcc_pending_events_total" = 0_u64,
+            "Total number of pending events to be sent.";
+    }
+}
+
+pub(super) fn maintenance(page: &mut Page, service: &Service) {
+    let server = &service.metrics;
+    let replica = service.node.metrics();
+    metrics! { page:
+        counter "etcd_debugging_mvcc_total_put_size_in_bytes" = replica.put_bytes,
+            "Total size of the keys and values that were put.";
+        gauge "etcd_disk_defrag_inflight" = service.node.backend().vacuums(),
+            "Whether or not defrag is active on the member. 1 means active, 0 means not.";
+        histogram "etcd_disk_backend_snapshot_duration_seconds" =
+            Powers(vec![&server.snapshot_ms], 1e-3),
+            "Durations of snapshots to clients.";
+        histogram "etcd_disk_backend_defrag_duration_seconds" =
+            Powers(vec![&replica.vacuum_ms], 1e-3),
+            "Durations of requested defragmentations.";
+        histogram "etcd_mvcc_hash_duration_seconds" = server.hash_times[0],
+            "The latency distribution of storage hash operation.";
+        histogram "etcd_mvcc_hash_rev_duration_seconds" = server.hash_times[1],
+            "The latency distribution of storage hash by revision operation.";
+        counter "etcd_debugging_mvcc_db_compaction_keys_total" = replica.compacted_changes,
+            "Total number of db keys compacted.";
+        gauge "etcd_debugging_mvcc_db_compaction_last" = replica.last_compaction,
+            "The unix time of the last db compaction.";
+        histogram "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds" =
+            Milliseconds(&replica.compaction_pause),
+            "Bucketed histogram of db compaction pause duration.";
+        histogram "etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds" =
+            Milliseconds(&replica.compaction_pause),
+            "The same, as the index is compacted in the same steps.";
+        histogram "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds" =
+            Milliseconds(&replica.compaction_duration),
+            "Bucketed histogram of db compaction total duration.";
+        counter "etcd_debugging_lease_granted_total" = replica.leases_granted,
+            "The total number of granted leases.";
+        counter "etcd_debugging_lease_revoked_total" = replica.leases_revoked,
+            "The total number of revoked leases.";
+        counter "etcd_debugging_server_lease_expired_total" = replica.leases_expired,
+            "The total number of expired leases.";
+        histogram "etcd_debugging_lease_ttl_total" = Powers(vec![&replica.lease_ttls], 1.0),
+            "Bucketed histogram of lease TTLs.";
+    }
+}
+
+/// A histogram that etcd shows in milliseconds instead of seconds.
+struct Milliseconds<'h>(&'h varve_raft::Histogram);
+
+impl Samples for Milliseconds<'_> {
+    fn write(&self, page: &mut Page, name: &str, labels: &str) {
+        let (counts, sum_us) = self.0.snapshot();
+        let bounds = varve_raft::BUCKET_BOUNDS_US.map(|us| us * 1000);
+        page.histogram(name, labels, &bounds, &counts, sum_us * 1000);
+    }
+}
+
+pub(super) fn scrub(page: &mut Page, service: &Service) {
+    // Damage that a request has met is not counted by each engine.
+    let is_damaged = service.node.damage().is_some();
+    let places = service.node.known_damage().places.max(is_damaged.into());
+    metrics! { page:
+        gauge "varve_damaged_places" = places,
+            "Damaged pages of the store and damaged groups of the log.";
+    }
+    let Some(stats) = service.node.scrub_stats() else {
+        return;
+    };
+    let progress = get(&stats.pass_bytes) as f64 / get(&stats.total_bytes).max(1) as f64;
+    let since = stats
+        .job()
+        .completed()
+        .unwrap_or(service.identity.started_at);
+    let age = since.elapsed().unwrap_or_default().as_secs();
+    metrics! { page:
+        counter "varve_scrub_passes_total" = stats.passes,
+            "Complete passes of the scrub since the start.";
+        counter "varve_scrub_read_bytes_total" = stats.read_bytes, "Bytes that the scrub has read.";
+        counter "varve_scrub_errors_total" = stats.errors,
+            "Damaged places found by the scrub. Each pass counts them again.";
+        gauge "varve_scrub_progress_ratio" = progress.min(0.99),
+            "Completed part of the current scrub pass.";
+        gauge "varve_scrub_last_pass_age_seconds" = age,
+            "Time since the scrub last completed a pass, or since the start if it never has.";
+    }
+}

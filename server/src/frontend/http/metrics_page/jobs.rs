@@ -1,0 +1,45 @@
+//! Metrics of background jobs, and of the certificates that an operator must renew.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use varve_engine::job::JobStatus;
+
+use super::labels::each;
+use crate::net::tls::expiry;
+use crate::service::Service;
+use crate::telemetry::metrics::text::Page;
+
+pub(super) fn jobs(page: &mut Page, service: &Service) {
+    let replica = service.node.metrics();
+    let mut jobs: Vec<(&str, &JobStatus)> = vec![
+        ("checkpoint", &replica.checkpoint_job),
+        ("auto_compaction", &service.metrics.auto_compaction),
+        ("compaction", &replica.compaction_job),
+        ("vacuum", &replica.vacuum_job),
+        ("state_comparison", &replica.comparison_job),
+    ];
+    jobs.extend(service.node.scrub_stats().map(|it| ("scrub", it.job())));
+    // Prometheus uses the label `job` itself.
+    let label = |name| format!("task=\"{name}\"");
+    let certificates = service
+        .certificates
+        .iter()
+        .filter_map(|(port, path)| Some((format!("port=\"{port}\""), expiry::of_file(path)?)));
+    let certificates: Vec<_> = certificates.collect();
+    metrics! { page:
+        gauge "varve_job_last_completion_timestamp_seconds" =
+            each(&jobs, |(name, job)| (label(name), job.completed().map_or(0, unix_seconds))),
+            "When a background job has last completed, or 0 if it has not.";
+        gauge "varve_job_overdue_seconds" =
+            each(&jobs, |(name, job)| (label(name), job.overdue().as_secs())),
+            "Time since a background job should have completed, or 0 if it is on time or has no work.";
+        gauge "varve_certificate_expiry_timestamp_seconds" = certificates,
+            "When the first certificate in --cert-file or --peer-cert-file expires.";
+    }
+}
+
+fn unix_seconds(time: SystemTime) -> u64 {
+    time.duration_since(UNIX_EPOCH)
+        .unwrap_or_default()
+        .as_secs()
+}

@@ -1,0 +1,53 @@
+//! The counters of the frontends and of the peer port.
+
+use crate::telemetry::metrics::Metrics;
+use crate::telemetry::metrics::text::Page;
+
+pub(super) fn counters(page: &mut Page, metrics: &Metrics) {
+    metrics! { page:
+        counter "varve_requests_failed_total" = metrics.failed,
+            "Requests answered with an error.";
+        counter "varve_proposals_total" = metrics.proposals,
+            "Batches of writes proposed by connections.";
+        counter "varve_proposed_commands_total" = metrics.proposed_commands,
+            "Writes in these batches.";
+        counter "varve_read_batches_total" = metrics.read_batches,
+            "Batches of linearizable reads from connections.";
+        counter "etcd_network_client_grpc_received_bytes_total" = metrics.received_bytes,
+            "The total number of bytes received from clients.";
+        counter "etcd_network_client_grpc_sent_bytes_total" = metrics.sent_bytes,
+            "The total number of bytes sent to clients.";
+        gauge "varve_connections" = metrics.connections,
+            "Client connections.";
+        counter "varve_connections_refused_total" = metrics.connections_refused,
+            "Client connections closed because of --max-connections.";
+        counter "varve_connections_stalled_total" = metrics.stalled,
+            "Client connections closed because memory was scarce, and the client neither read a \
+             large reply nor finished a large request.";
+        counter "varve_requests_malformed_total" = metrics.malformed,
+            "Malformed frames and requests.";
+        gauge "etcd_debugging_mvcc_watch_stream_total" = metrics.watch_streams,
+            "Total number of watch streams.";
+        counter "etcd_debugging_mvcc_events_total" = metrics.events_sent,
+            "Total number of events sent by this member.";
+        counter "varve_watch_store_reads_total" = metrics.watch_store_reads,
+            "Reads of the store for watches that were behind.";
+        counter "varve_cold_reads_total" = metrics.cold_reads,
+            "Gets that waited for the disk beside the socket threads.";
+        counter "etcd_debugging_lease_renewed_total" = metrics.leases_renewed,
+            "The number of renewed leases seen by this member.";
+        counter "varve_slow_requests_total" = metrics.slow_requests,
+            "Requests that took longer than --warning-unary-request-duration. Those that arrived \
+             together count once.";
+        counter "varve_peer_refused_total" = metrics.peer_refused,
+            "Connections refused on the peer port.";
+        counter "varve_snapshot_received_bytes_total" = metrics.snapshot_received_bytes,
+            "Bytes of snapshots received from other members.";
+        counter "varve_snapshot_sent_bytes_total" = metrics.snapshot_sent_bytes,
+            "Bytes of snapshots sent to other members.";
+        counter "etcd_server_health_success" = metrics.health_success,
+            "The total number of successful health checks.";
+        counter "etcd_server_health_failures" = metrics.health_failures,
+            "The total number of failed health checks.";
+    }
+}

@@ -1,0 +1,85 @@
+//! Reads requests, with memory from the budget that all clients share.
+
+use std::sync::Arc;
+
+use http_body_util::BodyExt;
+use hyper::Request;
+use varve_types::ApiError;
+
+use crate::frontend::http::body::Incoming;
+use crate::memory::Share;
+use crate::service::Service;
+use crate::telemetry::metrics::add;
+use crate::tuning::HTTP_REQUEST_TIMEOUT;
+
+/// Maximum bytes of an oversized request that are read and discarded. Many clients send everything before
+/// they read the refusal.
+const DISCARDED_BYTES: usize = 16 << 20;
+
+/// Why a request could not be read.
+#[derive(Debug)]
+pub(super) enum ReadError {
+    TooLong,
+    /// The memory budget is used up.
+    NoMemory,
+    /// The client sent the body too slowly, or broke off.
+    Broken(String),
+}
+
+/// Returns the body of a request that is always short. Fails if it is longer than `limit`.
+pub(super) async fn read_short(
+    service: &Service,
+    request: Request<Incoming>,
+    limit: usize,
+) -> Result<Vec<u8>, String> {
+    let mut share = Share::new(Arc::clone(&service.memory));
+    let body = read(service, request, limit, 1, &mut share).await;
+    body.map_err(|error| match error {
+        ReadError::TooLong => format!("the body is longer than {limit} bytes"),
+        ReadError::NoMemory => ApiError::TooManyRequests.to_string(),
+        ReadError::Broken(text) => text,
+    })
+}
+
+/// Returns the body of a request, which may have `limit` bytes. `share` covers `copies` of it.
+pub(super) async fn read(
+    service: &Service,
+    request: Request<Incoming>,
+    limit: usize,
+    copies: usize,
+    share: &mut Share,
+) -> Result<Vec<u8>, ReadError> {
+    let mut incoming = request.into_body();
+    let mut body = Vec::new();
+    let mut length = 0;
+    let reading = async {
+        while let Some(frame) = incoming.frame().await {
+            let frame = frame.map_err(|error| ReadError::Broken(error.to_string()))?;
+            let Ok(data) = frame.into_data() else {
+                continue;
+            };
+            length += data.len();
+            if length > limit + DISCARDED_BYTES {
+                return Err(ReadError::TooLong);
+            }
+            if length > limit {
+                body = Vec::new();
+                continue;
+            }
+            if !share.cover(copies * length) {
+                add(&service.metrics.memory_refusals, 1);
+                return Err(ReadError::NoMemory);
+            }
+            body.extend_from_slice(&data);
+        }
+        Ok(())
+    };
+    match tokio::time::timeout(HTTP_REQUEST_TIMEOUT, reading).await {
+        Ok(Ok(())) if length > limit => Err(ReadError::TooLong),
+        Ok(read) => read.map(|()| body),
+        Err(_) => {
+            let text = format!("no complete body within {HTTP_REQUEST_TIMEOUT:?}");
+            Err(ReadError::Broken(text))
+        }
+    }
+}

@@ -1,0 +1,239 @@
+//! Long polls and streams. The events come from the store's history, so a wait can begin at any
+//! index that is not compacted.
+
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use hyper::StatusCode;
+use hyper::body::Bytes;
+use varve_engine::mvcc::{EventLimits, MvccError, Revision, View};
+use varve_protocol::WireError;
+use varve_types::{Action, Check, Event, EventKind, KeyRange, KeyValueRef, Need};
+
+use super::access::NodeAccess;
+use super::error::{Code, V2Error};
+use super::json::{NodeChange, NodeEnd, Times};
+use super::lease_times::times_of;
+use super::node::{TreeNode, below, is_hidden, is_in};
+use super::response::key_reply;
+use crate::frontend::http::body::{Pieces, Sender};
+use crate::frontend::http::response::Reply;
+use crate::history::watch::OwnedRange;
+use crate::runtime::task::boxed;
+use crate::service::{Guarded, LocalWatch};
+use crate::telemetry::metrics::{OpenGuard, add};
+
+/// A request to wait for a change.
+#[derive(Debug)]
+pub(super) struct Wait {
+    pub(super) path: Vec<u8>,
+    /// The first index that counts, or 0 for the next one.
+    pub(super) index: i64,
+    pub(super) is_recursive: bool,
+    /// Continue after the first change.
+    pub(super) is_stream: bool,
+}
+
+/// Answers with the headers at once. The body follows with the first change.
+pub(super) async fn answer(
+    service: &Guarded,
+    wait: Wait,
+    access: NodeAccess<'_>,
+) -> Result<Reply, V2Error> {
+    let view = access.view(service, true).await?.view;
+    let start = match wait.index {
+        0 => view.revision() + 1,
+        index => index,
+    };
+    if start < view.compacted() {
+        let cause = format!(
+            "the requested history has been cleared [{}/{start}]",
+            view.compacted()
+        );
+        let error = V2Error::at(Code::CLEARED, cause.as_bytes(), view.revision());
+        return Err(error);
+    }
+    // The range begins with the file, and ends with the marker of the directory or its content.
+    let (marker, end) = below(&wait.path);
+    let end = if wait.is_recursive {
+        end
+    } else {
+        [&marker[..], b"\0"].concat()
+    };
+    let hides_file = access.names_directory && !NodeAccess::to_read(&wait.path).is_allowed(service);
+    let first = if wait.path.is_empty() || hides_file {
+        &marker
+    } else {
+        &wait.path
+    };
+    let mut watch = LocalWatch::open(service, first, &end, start, true)?;
+    // The range has keys beside the node, which are not shown.
+    watch.cursor.needed = vec![
+        OwnedRange::new(first, b""),
+        OwnedRange::new(&marker, &below(&wait.path).1),
+    ];
+    let header = service.header(view.revision(), service.term());
+    let (sender, body) = Pieces::new();
+    let waiter = Waiter {
+        service: service.clone(),
+        wait,
+        begun_at: view.revision(),
+        last: 0,
+    };
+    drop(view);
+    tokio::spawn(boxed(async move {
+        let gone = sender.clone();
+        let metrics = Arc::clone(&waiter.service.metrics);
+        let _open = OpenGuard::new(&metrics.nodes.waits);
+        add(&metrics.nodes.all_waits, 1);
+        tokio::select! {
+            () = waiter.run(watch, sender) => {}
+            // The client no longer waits.
+            () = gone.closed() => {}
+        }
+    }));
+    Ok(key_reply(service, StatusCode::OK, &header, "").map(|_| body))
+}
+
+struct Waiter {
+    service: Guarded,
+    wait: Wait,
+    /// The index when the wait began.
+    begun_at: i64,
+    /// The last index that was reported.
+    last: i64,
+}
+
+impl Waiter {
+    async fn run(mut self, mut watch: LocalWatch, sender: Sender) {
+        loop {
+            let (lines, ends) = match self.next(&mut watch).await {
+                Ok(next) => next,
+                Err(error) => {
+                    // The status is sent already. Clients recognize an error by its fields.
+                    let error = V2Error::from(error);
+                    let _ = sender.send(Ok(error.body().into())).await;
+                    return;
+                }
+            };
+            let mut start = 0;
+            for end in ends {
+                let line = lines.slice(start..end);
+                if sender.send(Ok(line)).await.is_err() || !self.wait.is_stream {
+                    return;
+                }
+                start = end;
+            }
+        }
+    }
+
+    /// Waits for changes. Returns a line for each, and the ends of the lines.
+    async fn next(&mut self, watch: &mut LocalWatch) -> Result<(Bytes, Vec<usize>), WireError> {
+        let service = self.service.clone();
+        watch.changed().await;
+        // So the watches that one change wakes do not all hold their events at the same time.
+        let _place = service.memory.changes.wait(1).await;
+        let (events, actions) = watch.read()?;
+        let mut lines = Vec::new();
+        let mut ends = Vec::new();
+        for (event, action) in events.into_iter().zip(actions) {
+            let Some(change) = self.change_of(event, action) else {
+                continue;
+            };
+            let times = self.times_of(&change).await;
+            lines.append(&mut change.line(&times));
+            ends.push(lines.len());
+            if !self.wait.is_stream {
+                break;
+            }
+        }
+        let charge = service.account().wait(lines.capacity()).await;
+        Ok((charge.hold(lines), ends))
+    }
+
+    /// Returns the change that an event stands for, if the client waits for it.
+    fn change_of(&mut self, event: Event, action: Action) -> Option<NodeChange> {
+        let key = &event.kv.key[..];
+        let path = key.strip_suffix(b"/").unwrap_or(key);
+        let watched = &self.wait.path[..];
+        if path != watched && !is_in(path, watched) {
+            return None;
+        }
+        let index = event.kv.mod_revision;
+        if action == Action::Silent {
+            // A node that is deleted with the directory around it tells of that directory.
+            if event.kind == EventKind::Put || self.last == index {
+                return None;
+            }
+            let view = self.service.node.view();
+            let directory = deleted_directory(&view, index);
+            let (directory, plain) = directory.ok().flatten()?;
+            // A client that may not read the directory learns only that its node is deleted.
+            let needs = |check: &mut Check<'_>| check(Need::Read(KeyRange::One(&directory.kv.key)));
+            let (event, action) = match self.service.check_now(&needs) {
+                Ok(()) => (directory, plain),
+                Err(_) => (event, Action::Plain),
+            };
+            self.last = index;
+            return Some(change_of(&event, action));
+        }
+        // History is reported in full, as in etcd.
+        let is_new = index > self.begun_at;
+        if is_new && path != watched && is_hidden(&path[watched.len() + 1..]) {
+            return None;
+        }
+        self.last = index;
+        Some(change_of(&event, action))
+    }
+
+    /// Returns when the nodes of a change end. A node that has just expired ended now.
+    async fn times_of(&self, change: &NodeChange) -> Times {
+        let old_lease = change.prev.as_ref().map_or(0, |prev| prev.lease);
+        let mut times = times_of(&self.service, [change.node.lease, old_lease]).await;
+        if change.action == "expire" && change.node.modified > self.begun_at && old_lease != 0 {
+            let at = SystemTime::now();
+            times.insert(old_lease, NodeEnd { at, ttl: 0 });
+        }
+        times
+    }
+}
+
+/// Returns the deletion of the directory that `/v2` or the end of a lease removed at `index`. It is
+/// the first change of its index.
+fn deleted_directory(view: &View, index: i64) -> Result<Option<(Event, Action)>, MvccError> {
+    let limits = EventLimits {
+        events: 1,
+        ..EventLimits::default()
+    };
+    let mut found = None;
+    let everything = KeyRange::From(b"");
+    let from = Revision::first_of(index);
+    view.events(everything, from, limits, true, &mut |event| {
+        found = Some((event.to_owned(), event.action));
+        std::ops::ControlFlow::Continue(())
+    })?;
+    Ok(found.filter(|(event, action)| {
+        event.kv.mod_revision == index && *action != Action::Silent && event.kv.key.ends_with(b"/")
+    }))
+}
+
+fn change_of(event: &Event, action: Action) -> NodeChange {
+    let prev = event.prev_kv.as_ref();
+    let prev = prev.map(|kv| TreeNode::of(&KeyValueRef::from(kv)));
+    let action = match (event.kind, action) {
+        (EventKind::Put, Action::Create) => "create",
+        (EventKind::Put, Action::Update) => "update",
+        (EventKind::Put, Action::Compare) => "compareAndSwap",
+        (EventKind::Put, _) => "set",
+        (EventKind::Delete, Action::Expire) => "expire",
+        (EventKind::Delete, Action::Compare) => "compareAndDelete",
+        (EventKind::Delete, _) => "delete",
+    };
+    let mut node = TreeNode::of(&KeyValueRef::from(&event.kv));
+    if event.kind == EventKind::Delete {
+        node.value = None;
+        node.created = prev.as_ref().map_or(0, |prev| prev.created);
+    }
+    node.modified = event.kv.mod_revision;
+    NodeChange { action, node, prev }
+}

@@ -1,0 +1,140 @@
+//! The headers `Grpc-Timeout` and `Grpc-Metadata-hasleader`, with which a client limits its wait.
+
+use std::future::pending;
+use std::pin::Pin;
+use std::time::Duration;
+
+use hyper::HeaderMap;
+use tokio::time::{Instant, sleep_until};
+
+use crate::api::{self, Failure, code};
+use crate::service::{Gate, Service};
+use crate::telemetry::metrics::Method;
+use crate::tuning::MAX_HTTP_DEADLINE;
+
+/// The conditions under which a client wants its call to go on.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Terms {
+    deadline: Option<Instant>,
+    needs_leader: bool,
+}
+
+impl Terms {
+    /// Reads the headers, and starts the clock. Fails if the timeout is malformed.
+    pub(super) fn of(headers: &HeaderMap) -> Result<Self, Failure> {
+        let timeout = match headers.get("grpc-timeout") {
+            Some(value) => timeout(value.as_bytes())?,
+            None => None,
+        };
+        let has_leader = headers.get("grpc-metadata-hasleader");
+        Ok(Self {
+            deadline: timeout.map(|time| Instant::now() + time),
+            needs_leader: has_leader.is_some_and(|value| value == "true"),
+        })
+    }
+
+    /// Fails if the call must not begin.
+    pub(super) fn check(self, service: &Service) -> Result<(), Failure> {
+        if self.has_expired() {
+            return Err(api::deadline_exceeded());
+        }
+        if self.needs_leader {
+            api::require_leader(service)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn has_expired(self) -> bool {
+        self.deadline.is_some_and(|it| it <= Instant::now())
+    }
+
+    /// Returns the outcome of a step, unless the deadline comes first.
+    pub(super) async fn within<T>(
+        self,
+        step: Pin<&mut impl Future<Output = Result<T, Failure>>>,
+    ) -> Result<T, Failure> {
+        tokio::select! {
+            biased;
+            outcome = step => outcome,
+            failure = self.expiry() => Err(failure),
+        }
+    }
+
+    /// Lets a stream of watches look for the leader itself, because it reports their progress before it
+    /// ends. Returns the terms that are left to the frontend.
+    pub(super) fn leave_to(mut self, gate: &mut Gate, method: Option<Method>) -> Self {
+        if method == Some(Method::Watch) {
+            gate.needs_leader = std::mem::take(&mut self.needs_leader);
+        }
+        self
+    }
+
+    /// Waits until a stream must end.
+    pub(super) async fn end_of_stream(self, service: &Service) -> Failure {
+        tokio::select! {
+            failure = self.expiry() => failure,
+            failure = api::leader_lost(service), if self.needs_leader => failure,
+        }
+    }
+
+    async fn expiry(self) -> Failure {
+        match self.deadline {
+            Some(deadline) => sleep_until(deadline).await,
+            None => pending().await,
+        }
+        api::deadline_exceeded()
+    }
+}
+
+/// Reads the header as etcd's gateway does: nothing and zero mean no limit, and a negative time is over.
+fn timeout(text: &[u8]) -> Result<Option<Duration>, Failure> {
+    let (is_negative, amount) = match text {
+        [] => return Ok(None),
+        [b'-', b'0'..=b'9', ..] => (true, &text[1..]),
+        _ => (false, text),
+    };
+    let Some(time) = api::parse_timeout(amount) else {
+        let text = format!("invalid grpc-timeout: {}", String::from_utf8_lossy(text));
+        return Err(Failure::new(code::INVALID_ARGUMENT, text));
+    };
+    Ok(match time {
+        Duration::ZERO => None,
+        _ if is_negative => Some(Duration::ZERO),
+        _ => Some(time.min(MAX_HTTP_DEADLINE)),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timeouts_are_read_as_by_the_gateway() {
+        for (text, expected) in [
+            ("", None),
+            ("0S", None),
+            ("-0S", None),
+            ("+2S", Some(Duration::from_secs(2))),
+            ("-2S", Some(Duration::ZERO)),
+            ("9223372036854775807H", Some(MAX_HTTP_DEADLINE)),
+        ] {
+            assert_eq!(timeout(text.as_bytes()).unwrap(), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_short_text_is_taken_only_if_it_is_a_number_with_a_unit() {
+        let alphabet = b"019+-. Sms\xff";
+        let mut texts = vec![Vec::new()];
+        for _ in 0..4 {
+            let longer = |text: &Vec<u8>| alphabet.map(|byte| [&text[..], &[byte]].concat());
+            texts = texts.iter().flat_map(longer).collect();
+            for text in &texts {
+                let (unit, number) = text.split_last().unwrap();
+                let is_number = str::from_utf8(number).is_ok_and(|it| it.parse::<i64>().is_ok());
+                let is_valid = is_number && b"Sm".contains(unit);
+                assert_eq!(timeout(text).is_ok(), is_valid, "{}", text.escape_ascii());
+            }
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! The connection between the apply thread and the readers of history. It also records changes of
+//! the members that no client asked for.
+
+use std::fmt::Display;
+use std::sync::Arc;
+use std::time::Instant;
+
+use varve_engine::mvcc::{LiveEvents, View};
+use varve_raft::{Change, Watchers};
+use varve_types::ApiError;
+
+use super::Hub;
+use crate::history::paging::Paging;
+use crate::runtime::wakes::Courier;
+use crate::telemetry::audit::AuditLog;
+use crate::tuning::HISTORY_READER_POLL_INTERVAL_MIN;
+
+/// Hands events to the hub, and knows which history is in use.
+pub(crate) struct Feed {
+    hub: Arc<Hub>,
+    paging: Arc<Paging>,
+    audit: Option<Arc<AuditLog>>,
+    courier: Courier,
+    /// The compacted revision and the oldest revision in use at the last scan of the readers.
+    last_look: (i64, i64),
+    next_look: Option<Instant>,
+}
+
+impl Feed {
+    pub(crate) fn new(
+        hub: Arc<Hub>,
+        paging: Arc<Paging>,
+        audit: Option<Arc<AuditLog>>,
+        courier: Courier,
+    ) -> Self {
+        Self {
+            hub,
+            paging,
+            audit,
+            courier,
+            last_look: (0, 0),
+            next_look: None,
+        }
+    }
+}
+
+impl Watchers for Feed {
+    fn wanted(&self) -> bool {
+        self.hub.watchers() > 0
+    }
+
+    fn notify(&mut self, events: LiveEvents, _view: Arc<View>) {
+        self.hub.take(events);
+    }
+
+    fn answer(&mut self, answer_all: &mut dyn FnMut()) {
+        self.courier.together(answer_all);
+    }
+
+    fn members_changed(&mut self, change: &Change, outcome: Result<(), ApiError>) {
+        if let Some(log) = &self.audit {
+            let refusal = outcome.as_ref().err();
+            let pending = log.begin_change(&Arc::default(), change);
+            pending.end(refusal.map(|error| error as &dyn Display));
+        }
+    }
+
+    /// Readers only move forward, and new ones begin at the compacted revision or later. So an old
+    /// answer is valid until the next compaction.
+    fn oldest_needed(&mut self, compacted: i64, now: Instant) -> i64 {
+        let is_due = self.next_look.is_none_or(|due| due <= now);
+        if is_due || self.last_look.0 != compacted {
+            let started = Instant::now();
+            // Events have their previous values only while the revision before them is kept.
+            let watched = self.hub.oldest_unread(now).max(1) - 1;
+            let oldest = watched.min(self.paging.oldest(now));
+            self.last_look = (compacted, oldest);
+            // With very many watches this takes at most a hundredth of the time.
+            self.next_look =
+                Some(now + HISTORY_READER_POLL_INTERVAL_MIN.max(100 * started.elapsed()));
+        }
+        self.last_look.1
+    }
+}

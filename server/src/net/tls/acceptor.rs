@@ -1,0 +1,242 @@
+//! The accepting side of TLS.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::server::{NoServerSessionStorage, ResolvesServerCert};
+use tokio_rustls::rustls::sign::SingleCertAndKey;
+use tokio_rustls::rustls::{CertificateError, Error, ServerConfig};
+use varve_client::tls::files::ReloadCell;
+use varve_client::tls::{Stream, TlsError, TlsPolicy, Trust, explain};
+use varve_raft::layout::FIXTURES;
+
+use super::identity::{AllowedNames, ClientVerifier, common_name};
+use super::self_signed::SelfSigned;
+use crate::config::{Called, Config, Port, PortTls, Url};
+use crate::telemetry::log_limit::LogLimit;
+use crate::tuning::{TLS_HANDSHAKE_TIMEOUT, TLS_LINGER_TIMEOUT, WARNING_INTERVAL};
+
+/// Limit of the encrypted bytes that a connection holds until the client reads them.
+pub(crate) const BUFFER_BYTES: usize = 32 << 10;
+/// The type of the first TLS record of a connection, which is its first byte.
+const HANDSHAKE_RECORD: u8 = 22;
+
+/// Protocols for ALPN that give `h2` only to clients that offer nothing else.
+pub(crate) const HTTP1_FIRST: &[&str] = &["http/1.1", "http/1.0", "h2"];
+
+const PLAIN_TEXT_REPLY: &[u8] = b"HTTP/1.0 400 Bad Request\r\nContent-Type: text/plain\r\n\r\n\
+    This port speaks TLS: use https://\n";
+
+/// Performs the TLS handshakes of a port. It reads its files again when they change.
+pub(crate) struct Acceptor {
+    config: ReloadCell<ServerConfig>,
+    /// Whether a certificate says which user the client is.
+    names_users: bool,
+    /// The flag with the CA of the clients, for messages.
+    ca_flag: &'static str,
+    /// Rate limits of the log lines for missing certificates, unsuitable ones and other failures. So a
+    /// frequent failure does not hide the others.
+    log_limits: [LogLimit; 3],
+}
+
+impl Acceptor {
+    /// Reads the files of a port. Fails if one cannot be used.
+    pub(crate) fn new(config: &Config, port: Port) -> Result<Arc<Self>, TlsError> {
+        let (mut settings, ca_flag, urls) = match port {
+            Port::Peer => {
+                let urls = config.listen_peer_urls.iter();
+                let urls = urls.chain(&config.advertise_peer_urls);
+                let settings = config.tls.peers.clone();
+                (settings, "--peer-trusted-ca-file", urls)
+            }
+            Port::Client | Port::Metrics => {
+                let urls = config.listen_client_urls.iter();
+                let urls = urls.chain(&config.advertise_client_urls);
+                (config.tls.clients.clone(), "--trusted-ca-file", urls)
+            }
+        };
+        if port == Port::Metrics {
+            // Probes have no certificates.
+            settings.files.ca = None;
+            settings.files.crl = None;
+        }
+        let policy = config.tls.policy()?;
+        let mut own = None;
+        let provider = policy.provider();
+        if settings.is_self_signed() {
+            let hosts = urls.map(|url: &Url| url.host().to_owned()).collect();
+            let years = config.tls.self_signed_years;
+            // Scripts for etcd use these files.
+            let side = if port == Port::Peer { "peer" } else { "client" };
+            let directory = config.data_dir.join(FIXTURES).join(side);
+            let directory = (config.called == Called::Etcd).then_some(directory);
+            let made = SelfSigned::new(hosts, years, directory, provider);
+            own = Some(Arc::new(made.map_err(Error::General)?));
+        }
+        let paths = settings.files.paths();
+        let names_users = settings.client_cert_auth;
+        let load = move || server_config(&settings, &policy, own.clone());
+        Ok(Arc::new(Self {
+            config: ReloadCell::new(paths, load)?,
+            names_users,
+            ca_flag,
+            log_limits: std::array::from_fn(|_| LogLimit::new(WARNING_INTERVAL)),
+        }))
+    }
+
+    /// Returns the user whom the client's certificate names. As in etcd, this needs
+    /// `--client-cert-auth`.
+    pub(crate) fn user_of(&self, stream: &Stream) -> Option<String> {
+        let certificate = stream.peer_certificate().filter(|_| self.names_users);
+        certificate.and_then(common_name)
+    }
+
+    /// Encrypts a new connection. Logs why it is refused.
+    async fn accept(self: &Arc<Self>, socket: TcpStream, protocols: &[&str]) -> Option<Stream> {
+        let from = socket.peer_addr();
+        let handshake = self.handshake(socket, protocols);
+        let (error, socket) = match timeout(TLS_HANDSHAKE_TIMEOUT, handshake).await {
+            Ok(Ok(stream)) => return Some(stream),
+            // Port scans and health checks close the connection without a word.
+            Ok(Err((error, _))) if error.kind() == io::ErrorKind::UnexpectedEof => return None,
+            Ok(Err((error, socket))) => (error, Some(socket)),
+            Err(_) => {
+                let why = format!("no handshake within {TLS_HANDSHAKE_TIMEOUT:?}");
+                (io::Error::other(why), None)
+            }
+        };
+        self.log_refusal(from, error);
+        if let Some(socket) = socket {
+            linger(Stream::Plain(socket)).await;
+        }
+        None
+    }
+
+    fn log_refusal(&self, from: io::Result<SocketAddr>, error: io::Error) {
+        let cause = error
+            .get_ref()
+            .and_then(|cause| cause.downcast_ref::<Error>());
+        let (kind, advice) = match cause {
+            Some(Error::NoCertificatesPresented) => (0, "needs one from a CA in"),
+            Some(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
+                (1, "must be from a CA in")
+            }
+            Some(Error::InvalidCertificate(_)) => (1, ""),
+            _ => (2, ""),
+        };
+        if let Some(suppressed) = self.log_limits[kind].pass() {
+            let from = from.map_or_else(|_| "a client".to_owned(), |from| from.to_string());
+            let error = explain(error, "client");
+            let advice = match advice {
+                "" => String::new(),
+                advice => format!("; it {advice} {}", self.ca_flag),
+            };
+            tracing::warn!(
+                suppressed,
+                "refused the TLS connection of {from}: {error}{advice}"
+            );
+        }
+    }
+
+    /// Returns the socket of a connection that is refused.
+    async fn handshake(
+        self: &Arc<Self>,
+        mut socket: TcpStream,
+        protocols: &[&str],
+    ) -> Result<Stream, (io::Error, TcpStream)> {
+        let mut first = [0];
+        if matches!(socket.peek(&mut first).await, Ok(1..)) && first[0] != HANDSHAKE_RECORD {
+            if first[0].is_ascii_uppercase() {
+                // The client may be gone.
+                let _ = socket.write_all(PLAIN_TEXT_REPLY).await;
+            }
+            let why = "it sent plain text to an https:// port";
+            return Err((io::Error::other(why), socket));
+        }
+        let here = Arc::clone(self);
+        // The files may be on a disk that hangs.
+        let mut config = match tokio::task::spawn_blocking(move || here.config.get()).await {
+            Ok(config) => Arc::unwrap_or_clone(config),
+            Err(error) => return Err((io::Error::other(error), socket)),
+        };
+        config.alpn_protocols = protocols.iter().map(|name| (*name).into()).collect();
+        let accepting = TlsAcceptor::from(Arc::new(config)).accept_with(socket, |session| {
+            session.set_buffer_limit(Some(BUFFER_BYTES));
+        });
+        let stream = accepting.into_fallible().await?;
+        Ok(Stream::Tls(Box::new(stream.into())))
+    }
+}
+
+/// Closes a connection. A socket that is closed with unread input resets the connection, and the
+/// reason for the refusal would be lost.
+pub(crate) async fn linger(mut socket: Stream) {
+    let reading = async {
+        socket.shutdown().await?;
+        while socket.read(&mut [0; 4096]).await? > 0 {}
+        Ok::<_, io::Error>(())
+    };
+    let _ = timeout(TLS_LINGER_TIMEOUT, reading).await;
+}
+
+fn server_config(
+    settings: &PortTls,
+    policy: &TlsPolicy,
+    self_signed: Option<Arc<SelfSigned>>,
+) -> Result<ServerConfig, TlsError> {
+    let provider = policy.provider();
+    let own: Arc<dyn ResolvesServerCert> = if let Some(own) = self_signed {
+        own
+    } else {
+        let own = settings.files.identity(&provider)?;
+        let own = own.ok_or_else(|| Error::General("no certificate is set".to_owned()))?;
+        Arc::new(SingleCertAndKey::from(own))
+    };
+    let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
+        .with_protocol_versions(policy.versions())?;
+    let builder = if settings.files.ca.is_some() {
+        let trust = Trust::read(&settings.files, &provider)?;
+        builder.with_client_cert_verifier(Arc::new(ClientVerifier {
+            subjects: trust.subjects(),
+            trust,
+            algorithms: provider.signature_verification_algorithms,
+            names: AllowedNames::new(settings),
+        }))
+    } else {
+        builder.with_no_client_auth()
+    };
+    let mut config = builder.with_cert_resolver(own);
+    // A resumed session would skip the check of the client's certificate, which may have expired.
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    Ok(config)
+}
+
+/// Takes a new connection of a port, and performs the handshake if the port has `tls`. It offers
+/// `protocols` by ALPN. Returns the connection and its first byte, which tells HTTP from frames. Returns
+/// `None` if the connection ends before that or is refused.
+pub(crate) async fn open(
+    socket: TcpStream,
+    tls: Option<&Arc<Acceptor>>,
+    protocols: &[&str],
+) -> io::Result<Option<(Stream, u8)>> {
+    let Some(tls) = tls else {
+        let mut first = [0];
+        let count = socket.peek(&mut first).await?;
+        return Ok((count > 0).then_some((Stream::Plain(socket), first[0])));
+    };
+    let Some(Stream::Tls(mut stream)) = tls.accept(socket, protocols).await else {
+        return Ok(None);
+    };
+    let first = match stream.fill_buf().await {
+        Ok(bytes) => bytes.first().copied(),
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => None,
+        Err(error) => return Err(explain(error, "client")),
+    };
+    Ok(first.map(|first| (Stream::Tls(stream), first)))
+}

@@ -1,0 +1,182 @@
+//! The settings of the log.
+
+use std::fmt;
+use std::path::PathBuf;
+
+use serde::Deserialize;
+
+use crate::telemetry::rotation::{Dated, Older, Rotation};
+
+/// `--log-level`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum LogLevel {
+    /// Details for developers.
+    Debug,
+    /// Normal operation.
+    #[default]
+    Info,
+    /// Problems that an operator should look at.
+    Warn,
+    /// Failures.
+    Error,
+}
+
+/// The settings of the log.
+#[derive(Debug, Clone, Default)]
+pub struct LogOptions {
+    /// `--log-outputs`.
+    pub outputs: Vec<Output>,
+    /// `--log-format json`.
+    pub is_json: bool,
+    /// `--enable-log-rotation`.
+    pub rotates: bool,
+    /// `--log-rotation-config-json`.
+    pub rotation: RotationOptions,
+}
+
+/// An output of the log.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub enum Output {
+    Stderr,
+    Stdout,
+    Journal,
+    File(PathBuf),
+}
+
+impl fmt::Display for Output {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Stderr => formatter.write_str("stderr"),
+            Self::Stdout => formatter.write_str("stdout"),
+            Self::Journal => formatter.write_str("the journal of systemd"),
+            Self::File(path) => path.display().fmt(formatter),
+        }
+    }
+}
+
+impl Output {
+    /// Parses a comma-separated list. An output counts only once.
+    pub(crate) fn parse_list(text: &str) -> Result<Vec<Self>, String> {
+        let mut outputs = Vec::new();
+        for name in text
+            .split(',')
+            .map(str::trim)
+            .filter(|name| !name.is_empty())
+        {
+            let output = match name {
+                "default" | "stderr" => Self::Stderr,
+                "stdout" => Self::Stdout,
+                "systemd/journal" => Self::Journal,
+                path => Self::File(path.into()),
+            };
+            if !outputs.contains(&output) {
+                outputs.push(output);
+            }
+        }
+        if outputs.is_empty() {
+            return Err("name an output, such as stderr".to_owned());
+        }
+        Ok(outputs)
+    }
+}
+
+/// When a new file begins, and which older ones stay, as in etcd.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+#[allow(missing_docs)]
+pub struct RotationOptions {
+    /// Size in MiB at which the log file is rotated. 0 means 100.
+    pub maxsize: u32,
+    /// Number of days for which rotated files are kept. 0 means forever.
+    pub maxage: u32,
+    /// Number of rotated files to keep. 0 means all.
+    pub maxbackups: u32,
+    pub localtime: bool,
+    pub compress: bool,
+}
+
+impl RotationOptions {
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        serde_json::from_str(text).map_err(|error| error.to_string())
+    }
+}
+
+impl LogOptions {
+    /// Checks the settings against each other.
+    pub(crate) fn check(&self) -> Result<(), String> {
+        match &self.outputs[..] {
+            [Output::File(_)] => Ok(()),
+            _ if self.rotates => {
+                Err("--enable-log-rotation needs exactly one file in --log-outputs".to_owned())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns how the log's file is rotated.
+    pub(super) fn rotation(&self) -> Rotation {
+        let options = &self.rotation;
+        let size = match options.maxsize {
+            0 => 100,
+            size => size,
+        };
+        Rotation {
+            file_bytes: if self.rotates {
+                u64::from(size) << 20
+            } else {
+                u64::MAX
+            },
+            // Lines about slow requests name keys.
+            mode: 0o600,
+            older: Older::Dated(Dated {
+                max_files: options.maxbackups as usize,
+                max_days: options.maxage,
+                local_time: options.localtime,
+                compress: options.compress,
+            }),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+    use crate::telemetry::rotation::RotatingFile;
+
+    #[test]
+    fn only_the_owner_may_read_a_new_log() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("node.log");
+        let options = LogOptions::default();
+        let mode = || path.metadata().unwrap().permissions().mode() & 0o777;
+        RotatingFile::open(&path, options.rotation()).unwrap();
+        assert_eq!(mode(), 0o600);
+        std::fs::set_permissions(&path, PermissionsExt::from_mode(0o640)).unwrap();
+        RotatingFile::open(&path, options.rotation()).unwrap();
+        assert_eq!(mode(), 0o640, "chosen by the owner");
+    }
+
+    #[test]
+    fn only_one_file_can_be_rotated() {
+        let mut options = LogOptions {
+            rotates: true,
+            rotation: RotationOptions::parse("{\"maxsize\": 1, \"compress\": true}").unwrap(),
+            ..LogOptions::default()
+        };
+        for (outputs, is_fine) in [
+            ("default,stderr", false),
+            ("/a.log", true),
+            ("/a.log,/a.log", true),
+            ("/a.log,stderr", false),
+        ] {
+            options.outputs = Output::parse_list(outputs).unwrap();
+            assert_eq!(options.check().is_ok(), is_fine, "{outputs}");
+        }
+        assert_eq!(options.rotation().file_bytes, 1 << 20);
+        assert!(Output::parse_list(" ,").is_err());
+        assert!(RotationOptions::parse("{\"maxsize\": -1}").is_err());
+    }
+}
