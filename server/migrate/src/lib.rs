@@ -1,4 +1,5 @@
-//! Moves data between etcd and Varve: `varve import` and `varve export`.
+//! Moves data between etcd and Varve: `varve import` and `varve export`. A program fills in an [`Import`] or
+//! an [`Export`], and runs it.
 //!
 //! | module | subject |
 //! |---|---|

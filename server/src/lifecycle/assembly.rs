@@ -20,7 +20,8 @@ use crate::peer::{CoreThread, Peers, RuntimeThread};
 use crate::runtime::task::boxed;
 use crate::runtime::wakes::Courier;
 use crate::service::{
-    Lifecycle, Queues, Service, dismiss_clients, get_ready, recheck_watches, share_tokens,
+    FormerFields, Lifecycle, Queues, Service, dismiss_clients, get_ready, recheck_watches,
+    share_tokens,
 };
 use crate::telemetry::audit::{AuditLog, AuditOptions};
 use crate::telemetry::metrics::Metrics;
@@ -69,12 +70,16 @@ impl RunningNode {
         }
         peers.set_node(handle.clone());
 
+        let identity = identity(config, storage, &handle);
+        let http = http_settings(config);
+        let cluster = cluster_links(config, &ports.dialer);
+        let former_fields = FormerFields::new(&identity, &http, &cluster);
         let service = Arc::new(Service {
-            identity: identity(config, storage, &handle),
-            http: http_settings(config),
+            identity,
+            http,
             certificates: certificates(config),
-            lifecycle: Lifecycle::new(healed_from, damaged_sets),
-            cluster: cluster_links(config, &ports.dialer),
+            lifecycle: Lifecycle::new(healed_from, damaged_sets, former_fields),
+            cluster,
             node: handle,
             hub,
             login: Arc::clone(login),

@@ -9,6 +9,7 @@
 //! Two members that ask at the same time refuse each other, and both try again after a
 //! random delay.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
@@ -21,9 +22,10 @@ use crate::net::tls::Dialer;
 use crate::tuning::{LEAVE_DELAY, LEAVE_TIMEOUT, STAY_PROMISE_TTL};
 
 /// Whether this member is leaving, and whether it has promised to stay.
-#[derive(Debug, Default)]
+/// Clones share their state.
+#[derive(Debug, Default, Clone)]
 pub struct Leave {
-    state: Mutex<LeaveState>,
+    state: Arc<Mutex<LeaveState>>,
 }
 
 #[derive(Debug, Default)]
@@ -33,6 +35,9 @@ struct LeaveState {
     /// The member to which this one has promised to stay, and the time of the promise.
     promised: Option<(u64, Instant)>,
 }
+
+// Programs may rely on this, because the released type had it from its fields.
+impl std::panic::UnwindSafe for Leave {}
 
 impl Leave {
     /// Promises to stay while member `id` leaves. Returns false if this member is leaving

@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime};
 use tokio::sync::{SetOnce, watch};
 use varve_protocol::EtcdVersion;
 
+use super::FormerFields;
 use super::dismissal::Dismissals;
 use super::loads::Loads;
 use crate::config::{Console, HttpAccess};
@@ -68,6 +69,7 @@ pub struct Lifecycle {
     pub healed_from: Option<u64>,
     /// How many sets of damaged files the data directory had at the start.
     pub damaged_sets: usize,
+    pub(super) former_fields: FormerFields,
 }
 
 /// The state with which this member finds and asks the others.
@@ -88,7 +90,11 @@ pub struct ClusterLinks {
 
 impl Lifecycle {
     /// Returns the state of a member that has just started.
-    pub(crate) fn new(healed_from: Option<u64>, damaged_sets: usize) -> Self {
+    pub(crate) fn new(
+        healed_from: Option<u64>,
+        damaged_sets: usize,
+        former_fields: FormerFields,
+    ) -> Self {
         Self {
             ready: SetOnce::new(),
             leaving: watch::Sender::new(false),
@@ -97,6 +103,7 @@ impl Lifecycle {
             former_cluster: SetOnce::new(),
             healed_from,
             damaged_sets,
+            former_fields,
         }
     }
 }

@@ -1,15 +1,16 @@
 //! Limits log lines about errors that a client can repeat at will.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// Allows one log line per interval and counts the suppressed ones.
-#[derive(Debug)]
+/// Allows one log line per interval and counts the suppressed ones. Clones share the limit.
+#[derive(Debug, Clone)]
 pub struct LogLimit {
     interval: Duration,
-    state: Mutex<SuppressedLines>,
+    state: Arc<Mutex<SuppressedLines>>,
 }
 
 #[derive(Debug, Default)]
@@ -18,12 +19,15 @@ struct SuppressedLines {
     suppressed: u64,
 }
 
+// Programs may rely on this, because the released type had it from its fields.
+impl std::panic::UnwindSafe for LogLimit {}
+
 impl LogLimit {
     /// Allows one line per `interval`.
     pub fn new(interval: Duration) -> Self {
         Self {
             interval,
-            state: Mutex::default(),
+            state: Arc::default(),
         }
     }
 

@@ -35,6 +35,10 @@ pub struct LogError {
 /// The log of this process. Dropping it waits until the queued lines are written.
 pub struct Log(Outputs);
 
+// Programs may rely on this, because the released type had it from its fields.
+impl std::panic::UnwindSafe for Log {}
+impl std::panic::RefUnwindSafe for Log {}
+
 impl Log {
     /// Starts to log everything from `level` on, and panics.
     pub fn start(level: LogLevel, options: &LogOptions) -> Result<Self, LogError> {
