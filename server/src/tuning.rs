@@ -418,6 +418,10 @@ pub(crate) const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the end of the node waits for the audit log.
 pub(crate) const AUDIT_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Threshold below which a duration given without a unit gets a warning, wherever it is set. It is probably
+/// meant as seconds, and not as nanoseconds.
+pub(crate) const SHORTEST_MEANT_DURATION: Duration = Duration::from_millis(10);
+
 // Relations.
 
 const fn is_shorter(one: Duration, other: Duration) -> bool {
@@ -446,7 +450,3 @@ const _: () = assert!(is_shorter(DISCOVERY_BACKOFF_MIN, DISCOVERY_BACKOFF_MAX));
 const _: () = assert!(is_shorter(AGREEMENT_BACKOFF_MIN, AGREEMENT_BACKOFF_MAX));
 const _: () = assert!(is_shorter(RECONNECT_BACKOFF_MIN, PROCESS_DOWN_BACKOFF_MAX));
 const _: () = assert!(is_shorter(PROCESS_DOWN_BACKOFF_MAX, RECONNECT_BACKOFF_MAX));
-
-/// Threshold below which a duration given without a unit gets a warning, wherever it is set. It is probably
-/// meant as seconds, and not as nanoseconds.
-pub(crate) const SHORTEST_MEANT_DURATION: Duration = Duration::from_millis(10);

@@ -117,7 +117,7 @@ impl Auth {
         &self.secret
     }
 
-    /// Returns whether the key that signs tokens is the hash of a password, which operators keep in templates.
+    /// Returns whether the key that signs tokens comes from hashes of passwords, which operators keep in templates.
     /// [`opcode::TOKEN_KEY`](varve_types::opcode::TOKEN_KEY) replaces such a key.
     pub fn has_weak_key(&self) -> bool {
         self.is_enabled && self.secret.len() != Self::KEY_BYTES

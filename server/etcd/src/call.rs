@@ -67,6 +67,7 @@ fn is_recent(version: &HeaderValue) -> bool {
 struct Caller {
     /// Whether the call is a stream that only its client ends, see [`Route::is_endless`].
     is_stream: bool,
+    is_login: bool,
     is_recent: bool,
     needs_leader: bool,
 }
@@ -75,7 +76,11 @@ impl Caller {
     /// Returns an error in the form after which the client does the right thing.
     fn understood(self, mut failure: Failure) -> Failure {
         let is = |error| is_error(&failure, error);
-        if is(ApiError::NoLeader) && self.is_stream && !self.needs_leader {
+        let wants_to_know = self.needs_leader && is(ApiError::NoLeader);
+        if self.is_login && failure.code == code::UNAVAILABLE && !wants_to_know {
+            // It logs in before each stream, and gives its watches up if that fails with one of etcd's texts.
+            failure.message += ": cannot check the password";
+        } else if is(ApiError::NoLeader) && self.is_stream && !self.needs_leader {
             // It would give its watches up for good.
             failure = ApiError::LeaderChanged.into();
         } else if is(ApiError::NoLeader) {
@@ -142,6 +147,7 @@ pub(crate) fn answer<'l>(
         redirect: link.turn_away.begin(&link.service, id, movable),
         caller: Caller {
             is_stream: route.is_endless(),
+            is_login: route.method() == Some(Method::Authenticate),
             is_recent: headers.get("client-api-version").is_some_and(is_recent),
             needs_leader: metadata.needs_leader,
         },
@@ -394,7 +400,7 @@ mod tests {
             let caller = Caller {
                 is_stream,
                 is_recent,
-                needs_leader: false,
+                ..Caller::default()
             };
             caller.understood(error.into()).code
         };
@@ -414,5 +420,13 @@ mod tests {
         };
         let resumed = watch.understood(ApiError::NoLeader.into());
         assert!(resumed.code == 14 && resumed.message != text);
+        let login = Caller {
+            is_login: true,
+            ..Caller::default()
+        };
+        for error in ApiError::ALL {
+            let is_of_etcd = login.understood((*error).into()).message == error.to_string();
+            assert_eq!(is_of_etcd, Failure::from(*error).code != 14, "{error}");
+        }
     }
 }

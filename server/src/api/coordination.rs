@@ -13,6 +13,10 @@ use super::{Answer, Failure, Out, code};
 use crate::service::{self, Gate};
 
 fn unknown(error: WireError) -> Failure {
+    if error.api() == Some(ApiError::InvalidAuthToken) {
+        // Clients log in again only after its own code.
+        return error.into();
+    }
     Failure::new(code::UNKNOWN, error.message)
 }
 

@@ -143,3 +143,28 @@ fn a_list_has_the_same_urls_in_every_style() {
         assert_eq!(url_list::plain(list), list);
     }
 }
+
+#[test]
+fn a_duration_without_a_unit_gets_a_warning_unless_a_file_means_nanoseconds() {
+    let warning = "--scrub-interval 600 has no unit, and counts as 600ns: add one";
+    for config in [
+        run(&["--scrub-interval", "600"], &[]),
+        run(&[], &[("VARVE_SCRUB_INTERVAL", "600")]),
+        from_file("scrub-interval: 600"),
+    ] {
+        let warnings = config.unwrap().warnings;
+        assert!(warnings[0].starts_with(warning), "{warnings:?}");
+    }
+    for config in [
+        run(&["--scrub-interval=0"], &[]),
+        from_file("scrub-interval: 600000000000"),
+    ] {
+        assert_eq!(config.unwrap().warnings, [""; 0]);
+    }
+    let config = run(
+        &["--auth-token=jwt,sign-method=HS256,priv-key=k,ttl=300"],
+        &[],
+    )
+    .unwrap();
+    assert!(config.warnings[0].contains("ttl=300 in --auth-token has no unit, and counts as 300s"));
+}

@@ -95,7 +95,7 @@ impl Setting {
     /// Returns a warning if a value that was taken is a duration without a unit. etcd's config files have
     /// nanoseconds, so there it takes a value too short to be meant.
     pub(super) fn unit_warning(&self, text: &str, is_in_file: bool) -> Option<String> {
-        let (name, default) = (self.name, self.default);
+        let Self { name, default, .. } = *self;
         let text = unquoted(text);
         if name == "auth-token" {
             return auth::unit_warning(text);

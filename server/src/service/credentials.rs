@@ -81,8 +81,8 @@ impl Credentials {
             Self::Password(..) => true,
             Self::None | Self::Malformed => false,
         };
-        if may_be_ahead && service.node.status().leader != 0 {
-            let _ = service.confirm_rights().await;
+        if may_be_ahead {
+            service.confirm_rights_if_led().await;
         }
     }
 
@@ -114,6 +114,9 @@ impl Credentials {
             }
             _ => ("", Err(ApiError::InvalidAuthToken.into())),
         };
+        if caller.is_err() && !service.node.auth().is_enabled() {
+            return Ok(None); // It has caught up with an `auth disable`.
+        }
         if let (Err(error), Some(log)) = (&caller, &service.audit) {
             let login = Request::Authenticate(AuthenticateRequest {
                 name: name.to_owned(),

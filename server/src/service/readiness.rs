@@ -62,6 +62,13 @@ impl Service {
         Ok(())
     }
 
+    /// Calls [`Service::confirm_rights`] for a request that goes by this member's own state if there is no leader.
+    pub(crate) async fn confirm_rights_if_led(&self) {
+        if self.node.status().leader != 0 {
+            let _ = self.confirm_rights().await;
+        }
+    }
+
     /// Returns an error if this member must refuse the request. A stopping member refuses
     /// everything but status requests. A learner also answers logins, serializable ranges and
     /// snapshots. One that only waits for its vote answers everything once it is ready.

@@ -322,3 +322,62 @@ async fn a_member_behind_auth_enable_lists_the_members_for_a_new_token() {
         Ok(())
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_lags_refuses_no_valid_password_or_certificate() {
+    let table = Table::start("--auth-token=simple").await;
+    let network = &table.network;
+    let behind = network.followers[0];
+    let root = as_root(network.member(network.leader).endpoint());
+    let guest = AuthChange::AddUser {
+        name: "guest".to_owned(),
+        password: String::new(),
+    };
+    change(&root, [new_user("joe", "shop"), vec![guest]].concat()).await;
+    let password = [Credential::Password("joe".to_owned(), "first".to_owned())];
+    let certificate = [Credential::Certificate(table.authority.certify("ann", &[]))];
+    let same_password = AuthChange::ChangePassword {
+        name: "joe".to_owned(),
+        password: "first".to_owned(),
+    };
+    assert!(
+        table.visitors(behind, &password)[0]
+            .may(Operation::Write)
+            .await
+    );
+    for (changes, credential) in [
+        (new_user("ann", "shop"), &certificate),
+        (vec![same_password], &password),
+        (vec![AuthChange::Disable], &password),
+    ] {
+        network.set_isolated(behind, true);
+        change(&root, changes.clone()).await;
+        let visitors = table.visitors(behind, credential);
+        let writes = join_all(visitors.iter().map(|it| it.may(Operation::Write)));
+        assert_eq!(
+            join(writes, table.release_soon()).await.0,
+            [true; 5],
+            "{changes:?}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn in_the_v2_api_a_certificate_without_a_user_is_a_guest() {
+    let table = Table::start("--auth-token=simple").await;
+    let leader = table.network.leader;
+    let mut guest = new_user("guest", "shop");
+    guest[0] = AuthChange::AddUser {
+        name: "guest".to_owned(),
+        password: String::new(),
+    };
+    change(&as_root(table.network.member(leader).endpoint()), guest).await;
+    let certificate = Credential::Certificate(table.authority.certify("nobody", &[]));
+    for visitor in table.visitors(leader, &[certificate]) {
+        assert_eq!(
+            visitor.may(Operation::Write).await,
+            visitor.frontend == Frontend::V2,
+            "{visitor:?}"
+        );
+    }
+}

@@ -1,7 +1,7 @@
 //! Users and roles. etcd and Varve both store the bcrypt hashes of passwords, so these stay valid.
 
 use prost::Message;
-use ring::digest::{Context, SHA256};
+use ring::digest::{Context, SHA512};
 use ring::rand::{SecureRandom, SystemRandom};
 use varve_raft::Auth;
 use varve_types::{ApiError, AuthChange};
@@ -82,26 +82,42 @@ fn decode<T: Message + Default>(database: &Database, name: &[u8]) -> Result<Vec<
     decoded.map_err(|error| database.damaged(format!("a user or role: {error}")))
 }
 
-/// Returns the key that signs tokens. All members of the new cluster need the same one, but each is
-/// imported on its own. So the key comes from the password hashes, which nobody else knows.
+/// Returns the key that signs tokens. All members of the new cluster need the same one, but each is imported on
+/// its own. So for several the key comes from the password hashes. Its length makes it [weak](Auth::has_weak_key),
+/// and the first leader replaces it.
 fn token_key(users: &[User], is_single: bool) -> Result<Vec<u8>> {
-    if users.iter().any(|user| !user.password.is_empty()) {
-        let mut context = Context::new(&SHA256);
-        for user in users {
-            context.update(&user.name);
-            context.update(&user.password);
-        }
-        return Ok(context.finish().as_ref().to_vec());
+    let mut key = vec![0; Auth::KEY_BYTES];
+    if is_single && SystemRandom::new().fill(&mut key).is_ok() {
+        return Ok(key);
     }
-    let mut key = vec![0; 32];
-    let filled = SystemRandom::new().fill(&mut key);
-    if is_single && filled.is_ok() {
-        Ok(key)
-    } else {
-        Err(MigrateError::Refused(
+    if users.iter().all(|user| user.password.is_empty()) {
+        return Err(MigrateError::Refused(
             "no user has a password, so the members could not agree on a key for tokens: import a \
              single member, and add the others to it with `varvectl member add`"
                 .to_owned(),
-        ))
+        ));
+    }
+    let mut context = Context::new(&SHA512);
+    for user in users {
+        context.update(&user.name);
+        context.update(&user.password);
+    }
+    Ok(context.finish().as_ref().to_vec())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_is_random_or_due_to_be_replaced() {
+        let users = [User {
+            password: "hash".into(),
+            ..User::default()
+        }];
+        let key = |is_single| token_key(&users, is_single).unwrap();
+        assert_ne!(key(true), key(true));
+        assert_eq!(key(false), key(false));
+        assert_ne!(key(false).len(), Auth::KEY_BYTES);
     }
 }

@@ -62,8 +62,16 @@ pub(super) async fn answer(
     }
     let credentials = Credentials::of(request.headers());
     let user = peer.user(&service.http.cors, request.headers());
-    // As in etcd, the holder of a certificate that names no user is a guest.
     let is_user = |name: &&str| service.node.auth().user(name).is_some();
+    let needs_newest_users = match credentials {
+        // The log checks a write against the newest password, which may be the same text set again.
+        Credentials::Password(..) => !request.method().is_safe(),
+        _ => user.is_some_and(|name| !is_user(&name)) && guest(service).is_some(),
+    };
+    if needs_newest_users && service.node.auth().is_enabled() {
+        service.confirm_rights_if_led().await;
+    }
+    // As in etcd, the holder of a certificate that names no user is a guest.
     let user = user.filter(is_user).or_else(|| guest(service)).or(user);
     let gate = credentials.gate(service, peer, user).await;
     let pending = gate.as_ref().ok().and_then(|gate| {
