@@ -34,7 +34,8 @@ pub(super) fn scan<T>(view: &View, step: impl FnOnce() -> T) -> T {
 pub(super) fn is_short_scan(view: &View, range: KeyRange<'_>) -> bool {
     let mut keys = 0;
     let mut bytes = 0;
-    let mut is_short = !view.may_wait(None);
+    // A store counts as cold until many gets have hit. Most queues of locks have only the key that was just written.
+    let mut is_short = !view.may_wait(None) || view.count(range, 0).is_ok_and(|keys| keys <= 1);
     if is_short {
         // The scan itself reports any error.
         let _ = view.scan(range, 0, Direction::Forward, &mut |kv| {

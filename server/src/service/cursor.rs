@@ -154,7 +154,7 @@ impl WatchCursor {
             ControlFlow::Continue(())
         };
         let mut read = || source.read(&view, range, next, options.prev_kv, visit);
-        let end = if is_stored && next.main <= view.revision() {
+        let end = if is_stored && next.main <= view.revision() && !client.hub.is_new(next.main) {
             cold::scan(&view, read)
         } else {
             read()

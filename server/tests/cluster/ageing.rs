@@ -152,6 +152,10 @@ async fn damage_that_a_compaction_meets_stops_no_node() {
 #[tokio::test(flavor = "multi_thread")]
 async fn locks_of_many_names_start_no_threads() {
     let cluster = Cluster::start(1, &[]);
+    assert_that_locks_start_no_threads(&cluster).await;
+}
+
+pub(crate) async fn assert_that_locks_start_no_threads(cluster: &Cluster) {
     let client = cluster.client();
     let session = Session::open(&client, Duration::from_secs(600))
         .await

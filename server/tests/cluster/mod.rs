@@ -1,6 +1,6 @@
 //! Clusters of several node processes.
 
-mod ageing;
+pub(crate) mod ageing;
 mod auto_compaction;
 mod backup;
 mod corruption;

@@ -5,6 +5,7 @@ use std::fs::File;
 use rustix::fs::{Advice, fadvise};
 use varve_engine::disk::{self, OpenMode};
 
+use crate::cluster::ageing::assert_that_locks_start_no_threads;
 use crate::common::{Cluster, all, get, put};
 
 #[tokio::test]
@@ -33,5 +34,6 @@ async fn values_from_the_disk_are_fetched_beside_the_sockets() {
         assert_eq!(get(&client, key).await.as_ref(), Some(value));
     }
     member.wait_for_metric("varve_cold_reads_total", 1.0..);
+    assert_that_locks_start_no_threads(&cluster).await;
     assert!(all(&client, "1").await == pairs);
 }

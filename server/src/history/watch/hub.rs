@@ -237,6 +237,12 @@ impl Hub {
         (next, source)
     }
 
+    /// Returns whether a revision was written so recently that the hub has not dispatched its events. Its pages
+    /// are then in memory.
+    pub(crate) fn is_new(&self, revision: i64) -> bool {
+        revision >= self.table().position
+    }
+
     /// Reports that the watcher has sent everything below `next`. Returns whether it is
     /// idle now. If not, there may be more events, and its connection continues.
     pub(crate) fn settle(&self, key: usize, next: i64) -> bool {
