@@ -21,6 +21,7 @@ mod memory;
 mod metrics;
 mod migration;
 mod mirror;
+mod promise;
 pub(crate) mod protocol;
 mod quota;
 mod ranges;
