@@ -42,8 +42,8 @@ async fn ask(service: &Service, member: Member) -> MemberLoad {
     }
     match peer_client::load(&service.cluster.dialer, &member.peer_urls).await {
         Ok(load) => load,
-        Err(unreachable) => MemberLoad {
-            unreachable,
+        Err(error) => MemberLoad {
+            unreachable: error.to_string(),
             ..named(member)
         },
     }

@@ -19,7 +19,7 @@ use crate::lifecycle::formation;
 use crate::lifecycle::peer_hosts::with_urls_of;
 use crate::lifecycle::ports::Ports;
 use crate::lifecycle::standby::StandbyPorts;
-use crate::members::peer_client::{self, Certainty, MemberReport, PeerAnswer};
+use crate::members::peer_client::{self, Asked, Certainty, MemberReport, PeerAnswer};
 use crate::members::{Directory, StandbyNotice};
 use crate::net::tls::Dialer;
 use crate::tuning::{
@@ -118,10 +118,11 @@ async fn start_new(config: &Config, ports: &Ports) -> Result<FirstStart, String>
         for (other, answer) in others.iter().zip(answers) {
             let id = other.id;
             match answer {
-                Ok(PeerAnswer::Running(report)) => running.push((id, report)),
-                Ok(PeerAnswer::New(..)) => drop(new_ids.insert(id)),
-                Ok(PeerAnswer::Healing(_)) => silent.push((id, "it heals".to_owned())),
-                Err(error) => silent.push((id, error)),
+                Some(Ok(PeerAnswer::Running(report))) => running.push((id, report)),
+                Some(Ok(PeerAnswer::New(..))) => drop(new_ids.insert(id)),
+                Some(Ok(PeerAnswer::Healing(_))) => silent.push((id, "it heals".to_owned())),
+                Some(Err(error)) => silent.push((id, error.to_string())),
+                None => silent.push((id, "it has no URL".to_owned())),
             }
         }
         let conflict = two_clusters(running.iter().map(|(_, report)| report));
@@ -266,12 +267,13 @@ fn check_own_entry(own: &Member, report: &MemberReport) -> Result<Option<FirstSt
     }
 }
 
-/// Returns the answer of the first URL that answers, or the last error.
-async fn ask_any_url(dialer: &Dialer, member: &Member) -> Result<PeerAnswer, String> {
-    let mut last = Err("it has no URL".to_owned());
+/// Returns the answer of the first URL that answers, or the last error. Returns `None` if the
+/// member has no URL.
+async fn ask_any_url(dialer: &Dialer, member: &Member) -> Option<Asked> {
+    let mut last = None;
     for url in &member.peer_urls {
-        last = peer_client::confirmed_members(dialer, url).await;
-        if last.is_ok() {
+        last = Some(peer_client::confirmed_members(dialer, url).await);
+        if matches!(last, Some(Ok(_))) {
             break;
         }
     }

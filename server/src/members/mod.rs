@@ -8,6 +8,7 @@ mod former_cluster;
 pub(crate) mod leave;
 mod notice;
 pub(crate) mod peer_client;
+mod peer_http;
 
 pub(crate) use directory::{Directory, JoinTarget};
 pub(crate) use features::{Features, Wishes, check_follows};

@@ -1,22 +1,16 @@
 //! Asks other members over HTTP: before this node has a replica, and for their load.
 
-use std::time::Duration;
-
 use futures_util::future::join_all;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::timeout;
+use hyper::{Method, Response};
 use varve_etcd_api::json;
 use varve_etcd_api::own::MemberLoad;
 use varve_raft::{Joining, Member, Membership};
-use varve_types::ClusterVersion;
 
-use crate::config::Url;
+pub(crate) use super::peer_http::FOLLOWS_HEADER;
+use super::peer_http::{ExchangeError, exchange};
 use crate::members::{Candidate, Features};
 use crate::net::tls::Dialer;
 use crate::tuning::{MEMBER_CHANGE_TIMEOUT, MEMBER_LIST_TIMEOUT, MEMBER_LOAD_TIMEOUT};
-
-/// Limit for the length of an answer.
-const MAX_BYTES: u64 = 2 << 20;
 
 /// A running member's view of its cluster.
 #[derive(Debug, Clone)]
@@ -40,9 +34,6 @@ impl MemberReport {
 
 /// The header that says that the member has found damage. Release 8597b81 chooses its successor by it.
 pub(crate) const DAMAGED_HEADER: &str = "x-varve-damaged";
-
-/// The header with the highest cluster version that the asking node follows.
-pub(crate) const FOLLOWS_HEADER: &str = "x-varve-follows";
 
 /// How reliable a member's list of members is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -82,8 +73,29 @@ pub(crate) enum PeerAnswer {
     New(u64, Option<Candidate>),
 }
 
+/// Why a member gave no usable answer.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AskError {
+    #[error(transparent)]
+    Exchange(#[from] ExchangeError),
+    /// The status is not 200. It is 0 if the answer is not HTTP.
+    #[error("it answers with status {0}")]
+    Status(u16),
+    #[error("no list of members")]
+    NoMembers,
+    #[error("it answers with something else than an object")]
+    NoObject,
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    #[error("it has no peer URL")]
+    NoUrl,
+    /// All URLs of a member failed. Holds the last one.
+    #[error("{url}: {error}")]
+    AtUrl { url: String, error: Box<Self> },
+}
+
 /// The answer at a peer URL, or the reason why there is none.
-pub(crate) type Asked = Result<PeerAnswer, String>;
+pub(crate) type Asked = Result<PeerAnswer, AskError>;
 
 /// The body of a request to add this node.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -128,7 +140,7 @@ pub(crate) enum ReplaceError {
 
 /// Asks for the members.
 pub(crate) async fn members(dialer: &Dialer, url: &str) -> Asked {
-    ask(dialer, url, "GET /members").await
+    ask(dialer, url, "/members").await
 }
 
 /// Asks for the members at all URLs at once. Returns each URL with its answer.
@@ -140,51 +152,61 @@ pub(crate) async fn survey(dialer: &Dialer, urls: Vec<String>) -> Vec<(String, A
 /// Asks for the members after a linearizable read. The answer says whether the read
 /// succeeded.
 pub(crate) async fn confirmed_members(dialer: &Dialer, url: &str) -> Asked {
-    ask(dialer, url, "GET /members?confirm=true").await
+    ask(dialer, url, "/members?confirm=true").await
 }
 
 /// Asks for the members, and for a promise to stay while member `id` leaves. Without the
 /// promise the list is not confirmed.
 pub(crate) async fn promise_to_stay(dialer: &Dialer, url: &str, id: u64) -> Asked {
-    let request = format!("GET /members?confirm=true&leaves={id:x}");
-    ask(dialer, url, &request).await
+    let path = format!("/members?confirm=true&leaves={id:x}");
+    ask(dialer, url, &path).await
 }
 
-async fn ask(dialer: &Dialer, url: &str, request: &str) -> Asked {
-    let answer = exchange(dialer, url, request, "", MEMBER_LIST_TIMEOUT).await?;
-    parse(url, &answer).ok_or_else(|| "no list of members".to_owned())
+async fn ask(dialer: &Dialer, url: &str, path: &str) -> Asked {
+    let answer = exchange(dialer, url, Method::GET, path, "", MEMBER_LIST_TIMEOUT).await?;
+    answer
+        .and_then(|answer| parse(url, &answer))
+        .ok_or(AskError::NoMembers)
 }
 
 /// Asks how busy the member with these URLs is.
-pub(crate) async fn load(dialer: &Dialer, urls: &[String]) -> Result<MemberLoad, String> {
+pub(crate) async fn load(dialer: &Dialer, urls: &[String]) -> Result<MemberLoad, AskError> {
     let read = |body: String| {
         let mut loads = json::read_all(body.as_bytes());
         match (loads.next(), loads.next()) {
-            (Some(load), None) if body.starts_with('{') => load.map_err(|error| error.to_string()),
-            _ => Err("it answers with something else than an object".to_owned()),
+            (Some(load), None) if body.starts_with('{') => Ok(load?),
+            _ => Err(AskError::NoObject),
         }
     };
-    first_answer(dialer, urls, "GET /load", read).await
+    first_answer(dialer, urls, "/load", read).await
 }
 
 /// Asks which tokens the member with these URLs has seen lately.
-pub(crate) async fn token_uses(dialer: &Dialer, urls: &[String]) -> Result<String, String> {
-    first_answer(dialer, urls, "GET /tokens", Ok).await
+pub(crate) async fn token_uses(dialer: &Dialer, urls: &[String]) -> Result<String, AskError> {
+    first_answer(dialer, urls, "/tokens", Ok).await
 }
 
 /// Asks whether the member with these URLs has left the key of a lock to its client, as it was written
 /// at `revision`. A member that does not answer has not.
 pub(crate) async fn is_settled(dialer: &Dialer, urls: &[String], revision: i64) -> bool {
-    let request = format!("GET /settled?{revision}");
-    let answer = first_answer(dialer, urls, &request, Ok).await;
+    let path = format!("/settled?{revision}");
+    let answer = first_answer(dialer, urls, &path, Ok).await;
     answer.is_ok_and(|body| body == "true")
 }
 
 /// Asks the member with these URLs for its features. Returns `None` if it does not answer.
 pub(crate) async fn features(dialer: &Dialer, urls: &[String]) -> Option<Features> {
     for url in urls {
-        if let Ok(answer) = exchange(dialer, url, "GET /features", "", MEMBER_LOAD_TIMEOUT).await {
-            return Some(Features::parse(status_and_body(&answer)?.1));
+        let asked = exchange(
+            dialer,
+            url,
+            Method::GET,
+            "/features",
+            "",
+            MEMBER_LOAD_TIMEOUT,
+        );
+        if let Ok(answer) = asked.await {
+            return Some(Features::parse(answer?.body()));
         }
     }
     None
@@ -194,24 +216,30 @@ pub(crate) async fn features(dialer: &Dialer, urls: &[String]) -> Option<Feature
 async fn first_answer<T>(
     dialer: &Dialer,
     urls: &[String],
-    request: &str,
-    read: impl Fn(String) -> Result<T, String>,
-) -> Result<T, String> {
-    let mut problem = "it has no peer URL".to_owned();
+    path: &str,
+    read: impl Fn(String) -> Result<T, AskError>,
+) -> Result<T, AskError> {
+    let mut problem = AskError::NoUrl;
     for url in urls {
-        match get(dialer, url, request).await.and_then(&read) {
+        match get(dialer, url, path).await.and_then(&read) {
             Ok(answer) => return Ok(answer),
-            Err(error) => problem = format!("{url}: {error}"),
+            Err(error) => {
+                problem = AskError::AtUrl {
+                    url: url.clone(),
+                    error: Box::new(error),
+                }
+            }
         }
     }
     Err(problem)
 }
 
-async fn get(dialer: &Dialer, url: &str, request: &str) -> Result<String, String> {
-    let answer = exchange(dialer, url, request, "", MEMBER_LOAD_TIMEOUT).await?;
-    match status_and_body(&answer).unwrap_or_default() {
-        (200, body) => Ok(body.to_owned()),
-        (status, _) => Err(format!("it answers with status {status}")),
+async fn get(dialer: &Dialer, url: &str, path: &str) -> Result<String, AskError> {
+    let answer = exchange(dialer, url, Method::GET, path, "", MEMBER_LOAD_TIMEOUT).await?;
+    let answer = answer.ok_or(AskError::Status(0))?;
+    match answer.status().as_u16() {
+        200 => Ok(answer.into_body()),
+        status => Err(AskError::Status(status)),
     }
 }
 
@@ -222,18 +250,27 @@ pub(crate) async fn change(
     request: &ChangeRequest,
 ) -> Result<MemberReport, ReplaceError> {
     let (path, body) = match request {
-        ChangeRequest::Join(it) => ("POST /members/join", serde_json::to_string(it)),
-        ChangeRequest::Replace(it) => ("POST /members/replace", serde_json::to_string(it)),
+        ChangeRequest::Join(it) => ("/members/join", serde_json::to_string(it)),
+        ChangeRequest::Replace(it) => ("/members/replace", serde_json::to_string(it)),
     };
     let body = body.unwrap_or_default();
-    let answer = exchange(dialer, url, path, &body, MEMBER_CHANGE_TIMEOUT).await;
-    let answer = answer.map_err(ReplaceError::NotYet)?;
+    let answer = exchange(
+        dialer,
+        url,
+        Method::POST,
+        path,
+        &body,
+        MEMBER_CHANGE_TIMEOUT,
+    )
+    .await;
+    let answer = answer.map_err(|error| ReplaceError::NotYet(error.to_string()))?;
+    let answer = answer.ok_or_else(|| ReplaceError::NotYet(AskError::Status(0).to_string()))?;
     if let Some(PeerAnswer::Running(report)) = parse(url, &answer) {
         return Ok(report);
     }
-    let (status, body) = status_and_body(&answer).unwrap_or((0, ""));
-    let message = serde_json::from_str(body).map(|body: Message| body.message);
-    let message = message.unwrap_or_else(|_| format!("it answers with status {status}"));
+    let status = answer.status().as_u16();
+    let message = serde_json::from_str(answer.body()).map(|body: Message| body.message);
+    let message = message.unwrap_or_else(|_| AskError::Status(status).to_string());
     Err(match status {
         410 => ReplaceError::Removed(message),
         400..=499 => ReplaceError::Refused(message),
@@ -241,52 +278,12 @@ pub(crate) async fn change(
     })
 }
 
-async fn exchange(
-    dialer: &Dialer,
-    url: &str,
-    request: &str,
-    body: &str,
-    limit: Duration,
-) -> Result<String, String> {
-    let url = Url::parse(url)?;
-    let authority = url.authority();
-    let length = body.len();
-    let follows = ClusterVersion::NEWEST;
-    let exchange = async {
-        let mut stream = dialer.connect(&url).await?;
-        // HTTP 1.0, so that the answer is not chunked and ends with the connection.
-        let request = format!(
-            "{request} HTTP/1.0\r\nHost: {authority}\r\nContent-Length: {length}\r\n\
-             {FOLLOWS_HEADER}: {follows}\r\nConnection: close\r\n\r\n{body}"
-        );
-        stream.write_all(request.as_bytes()).await?;
-        stream.flush().await?;
-        let mut answer = Vec::new();
-        stream.take(MAX_BYTES).read_to_end(&mut answer).await?;
-        Ok::<_, std::io::Error>(answer)
-    };
-    let answer = timeout(limit, exchange).await;
-    let answer = answer.map_err(|_| format!("no answer within {limit:?}"))?;
-    let answer = answer.map_err(|error| error.to_string())?;
-    String::from_utf8(answer).map_err(|error| error.to_string())
-}
-
-fn status_and_body(answer: &str) -> Option<(u16, &str)> {
-    let (head, body) = answer.split_once("\r\n\r\n")?;
-    Some((head.split(' ').nth(1)?.parse().ok()?, body))
-}
-
 /// Parses an answer. Returns `None` if it is neither a list of members nor the status of
 /// a standby node.
-fn parse(url: &str, answer: &str) -> Option<PeerAnswer> {
-    let (status, body) = status_and_body(answer)?;
-    let (head, _) = answer.split_once("\r\n\r\n")?;
-    let header = |wanted: &str| {
-        head.lines().find_map(|line| {
-            let (name, value) = line.split_once(':')?;
-            name.eq_ignore_ascii_case(wanted).then(|| value.trim())
-        })
-    };
+fn parse(url: &str, answer: &Response<String>) -> Option<PeerAnswer> {
+    let status = answer.status();
+    let body = answer.body();
+    let header = |name: &str| answer.headers().get(name)?.to_str().ok();
     let cluster_id = header("x-etcd-cluster-id").and_then(|id| u64::from_str_radix(id, 16).ok());
     if status == 503 {
         let body: Message = serde_json::from_str(body).ok()?;
@@ -378,11 +375,28 @@ impl From<&Member> for MemberJson {
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+
     use super::*;
+    use crate::members::peer_http::send;
 
     const ANSWER: &str = "HTTP/1.1 200 OK\r\nX-Etcd-Cluster-Id: cdf818194e3a8c32\r\n\r\n[{\"id\":7,\
         \"peerURLs\":[\"http://h:2\",\"http://h:1\"],\"name\":\"a\",\"clientURLs\":[\"http://h:3\"]},\
         {\"id\":18446744073709551615,\"peerURLs\":[\"http://i:1\"],\"isLearner\":true}]\n";
+
+    /// Parses the answer of a server that sends `text` and closes the connection.
+    fn parse(url: &str, text: &str) -> Option<PeerAnswer> {
+        let (client, mut server) = duplex(4096);
+        let serve = async move {
+            server.read_u8().await.unwrap();
+            server.write_all(text.as_bytes()).await.unwrap();
+        };
+        let both = async { tokio::join!(send(client, hyper::Request::default()), serve) };
+        let runtime = tokio::runtime::Builder::new_current_thread().build();
+        let (answer, ()) = runtime.unwrap().block_on(both);
+        let answer = answer.ok()?.map(|body| String::from_utf8(body).unwrap());
+        super::parse(url, &answer)
+    }
 
     pub(crate) fn report() -> MemberReport {
         match parse("http://h:1", ANSWER) {

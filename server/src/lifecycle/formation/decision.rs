@@ -52,7 +52,7 @@ pub(super) enum Decision {
 /// Decides what a node does, given the answers at all listed addresses.
 pub(super) fn decide<P: Display>(
     own: &Own,
-    answers: &[(P, Result<PeerAnswer, String>)],
+    answers: &[(P, Result<PeerAnswer, impl Display>)],
 ) -> Decision {
     let running = answers.iter().filter_map(|(place, answer)| match answer {
         Ok(PeerAnswer::Running(report)) => Some((place, report)),
@@ -93,7 +93,10 @@ pub(super) fn decide<P: Display>(
 }
 
 /// Decides what a node does while no member of a cluster answers.
-fn without_cluster<P: Display>(own: &Own, answers: &[(P, Result<PeerAnswer, String>)]) -> Decision {
+fn without_cluster<P: Display>(
+    own: &Own,
+    answers: &[(P, Result<PeerAnswer, impl Display>)],
+) -> Decision {
     let wait = |why: &str| Decision::Wait(why.to_owned());
     // A node may have several addresses.
     let mut nodes = BTreeMap::new();

@@ -37,7 +37,7 @@ use crate::lifecycle::first_start::{EarlierStarts, FirstStart, LostMember};
 use crate::lifecycle::ports::Ports;
 use crate::lifecycle::standby::StandbyPorts;
 use crate::members::peer_client::{
-    self, Certainty, ChangeRequest, JoinRequest, MemberReport, PeerAnswer,
+    self, Asked, Certainty, ChangeRequest, JoinRequest, MemberReport, PeerAnswer,
 };
 use crate::members::{Candidate, Directory, JoinTarget, StandbyNotice};
 use crate::net::tls::Dialer;
@@ -46,7 +46,7 @@ use crate::telemetry::log_limit::WaitLog;
 use crate::tuning::{FORMATION_BACKOFF_MAX, FORMATION_BACKOFF_STEP};
 
 /// The answer at each listed address.
-type Answers = Vec<(JoinTarget, Result<PeerAnswer, String>)>;
+type Answers = Vec<(JoinTarget, Asked)>;
 
 /// Asks all listed nodes at once.
 async fn ask_all(directory: &Directory, dialer: &Dialer) -> Result<Answers, String> {
