@@ -17,6 +17,41 @@ const VERSION: u32 = 1;
 /// Maximum bytes of calls in a block.
 const BLOCK_BYTES: usize = 256 << 10;
 
+/// Why the bytes of a trace cannot be read.
+#[derive(Debug, Error)]
+pub(super) enum TraceFault {
+    #[error(transparent)]
+    Io(io::Error),
+    #[error(
+        "the trace is cut; a node writes it only when it reaches \
+         its limit or stops in order, so wait for that, or copy it again"
+    )]
+    Truncated,
+    #[error("this is no trace; record one with `varve --engine-trace FILE`")]
+    NoTrace,
+    #[error("the trace has format {version}, and this program reads {VERSION}; use a newer one")]
+    UnknownFormat { version: u32 },
+    #[error("the trace does not fit into memory; record a shorter one")]
+    TooLarge,
+    #[error("the trace is damaged: {0}; copy or record it again")]
+    Damaged(#[from] TraceDamage),
+}
+
+/// The kinds of damage in a trace.
+#[derive(Debug, Error)]
+pub(super) enum TraceDamage {
+    #[error("bytes follow its end")]
+    TrailingBytes,
+    #[error("a block is too long")]
+    LongBlock,
+    #[error("a block has a wrong checksum")]
+    Checksum,
+    #[error("call {number} is invalid")]
+    InvalidCall { number: u64 },
+    #[error(transparent)]
+    Compression(lz4_flex::block::DecompressError),
+}
+
 /// The reason why a file is no whole trace.
 #[derive(Debug, Error)]
 #[error("{}: at byte {offset}: {what}", path.display())]
@@ -57,17 +92,17 @@ impl Trace {
     pub fn read(path: &Path) -> Result<Self, TraceError> {
         let read = match File::open(path) {
             Ok(file) => Self::decode(BufReader::new(file)),
-            Err(error) => Err((0, error.to_string())),
+            Err(error) => Err((0, TraceFault::Io(error))),
         };
         read.map_err(|(offset, what)| TraceError {
             path: path.to_owned(),
             offset,
-            what,
+            what: what.to_string(),
         })
     }
 
-    /// Reads the bytes of a file. Fails with an offset and a text.
-    pub(super) fn decode(mut file: impl Read) -> Result<Self, (u64, String)> {
+    /// Reads the bytes of a file. Fails with an offset and the fault there.
+    pub(super) fn decode(mut file: impl Read) -> Result<Self, (u64, TraceFault)> {
         read_header(&mut file).map_err(|what| (0, what))?;
         let mut calls = Vec::new();
         let mut crc = 0;
@@ -84,7 +119,7 @@ impl Trace {
             }
         }
         if file.read(&mut [0]).is_ok_and(|count| count > 0) {
-            return Err((offset, damaged("bytes follow its end")));
+            return Err((offset, TraceDamage::TrailingBytes.into()));
         }
         check_calls(&calls).map_err(|(at, what)| {
             let block = starts.iter().rfind(|(start, _)| *start <= at);
@@ -100,67 +135,59 @@ impl Trace {
     }
 }
 
-fn damaged(what: &str) -> String {
-    format!("the trace is damaged: {what}; copy or record it again")
-}
-
-fn fill(file: &mut impl Read, bytes: &mut [u8]) -> Result<(), String> {
+fn fill(file: &mut impl Read, bytes: &mut [u8]) -> Result<(), TraceFault> {
     file.read_exact(bytes).map_err(|error| match error.kind() {
-        io::ErrorKind::UnexpectedEof => "the trace is cut; a node writes it only when it reaches \
-            its limit or stops in order, so wait for that, or copy it again"
-            .to_owned(),
-        _ => error.to_string(),
+        io::ErrorKind::UnexpectedEof => TraceFault::Truncated,
+        _ => TraceFault::Io(error),
     })
 }
 
-fn read_u32(file: &mut impl Read) -> Result<u32, String> {
+fn read_u32(file: &mut impl Read) -> Result<u32, TraceFault> {
     let mut bytes = [0; _];
     fill(file, &mut bytes).map(|()| u32::from_le_bytes(bytes))
 }
 
-fn read_header(file: &mut impl Read) -> Result<(), String> {
+fn read_header(file: &mut impl Read) -> Result<(), TraceFault> {
     let mut magic = [0; _];
     fill(file, &mut magic)?;
     if magic != *MAGIC {
-        return Err("this is no trace; record one with `varve --engine-trace FILE`".into());
+        return Err(TraceFault::NoTrace);
     }
     match read_u32(file)? {
         VERSION => Ok(()),
-        other => Err(format!(
-            "the trace has format {other}, and this program reads {VERSION}; use a newer one"
-        )),
+        version => Err(TraceFault::UnknownFormat { version }),
     }
 }
 
-fn read_block(file: &mut impl Read, crc: &mut u32) -> Result<Vec<u8>, String> {
+fn read_block(file: &mut impl Read, crc: &mut u32) -> Result<Vec<u8>, TraceFault> {
     let length = read_u32(file)?;
     if length as usize > lz4_flex::block::get_maximum_output_size(BLOCK_BYTES) {
-        return Err(damaged("a block is too long"));
+        return Err(TraceDamage::LongBlock.into());
     }
     let mut block = vec![0; length as usize];
     fill(file, &mut block)?;
     *crc = crc32c::crc32c_append(crc32c::crc32c_append(*crc, &length.to_le_bytes()), &block);
     if read_u32(file)? != *crc {
-        return Err(damaged("a block has a wrong checksum"));
+        return Err(TraceDamage::Checksum.into());
     }
     Ok(block)
 }
 
-fn decompress(block: &[u8], calls: &mut Vec<u8>) -> Result<(), String> {
+fn decompress(block: &[u8], calls: &mut Vec<u8>) -> Result<(), TraceFault> {
     if block.is_empty() {
         return Ok(());
     }
     let plain = lz4_flex::block::decompress(block, BLOCK_BYTES);
-    let plain = plain.map_err(|error| damaged(&error.to_string()))?;
+    let plain = plain.map_err(TraceDamage::Compression)?;
     if calls.len() + plain.len() > MAX_TRACE_BYTES || calls.try_reserve(plain.len()).is_err() {
-        return Err("the trace does not fit into memory; record a shorter one".into());
+        return Err(TraceFault::TooLarge);
     }
     calls.extend(plain);
     Ok(())
 }
 
 /// Fails, with its position, at the first call that is invalid or out of place.
-fn check_calls(calls: &[u8]) -> Result<(), (usize, String)> {
+fn check_calls(calls: &[u8]) -> Result<(), (usize, TraceFault)> {
     let mut rest = calls;
     let mut order = CallOrder::default();
     for number in 1_u64.. {
@@ -169,7 +196,7 @@ fn check_calls(calls: &[u8]) -> Result<(), (usize, String)> {
             break;
         }
         if !Call::decode(&mut rest).is_some_and(|call| order.allows(call)) {
-            return Err((at, damaged(&format!("call {number} is invalid"))));
+            return Err((at, TraceDamage::InvalidCall { number }.into()));
         }
     }
     Ok(())

@@ -82,6 +82,7 @@ fn each_cut_and_each_flipped_bit_is_an_error_at_its_block() {
             .rfind(|it| *it <= at)
             .unwrap() as u64;
         let (offset, what) = Trace::decode(&file[..at]).err().unwrap();
+        let what = what.to_string();
         assert!(
             offset == block && what.contains("is cut"),
             "{at}: {offset} {what}"
@@ -108,6 +109,7 @@ fn calls_out_of_order_are_refused() {
         (&[stored(b"k", MAX_VALUE_BYTES + 1)], 1),
     ] {
         let (_, what) = Trace::decode(&file_of(&encoded(calls))[..]).err().unwrap();
+        let what = what.to_string();
         assert!(
             what.contains(&format!("call {number} is invalid")),
             "{what}"

@@ -24,6 +24,22 @@ pub fn is_path(name: &str) -> bool {
     name.contains('/') || name.ends_with(".so")
 }
 
+/// Why a loaded library does not fit `varve_engine.h`.
+#[derive(Debug, thiserror::Error)]
+enum InterfaceError {
+    #[error("it has no `{SYMBOL}`; define it as varve_engine.h declares it")]
+    NoSymbol,
+    #[error(
+        "it has version {version} of the interface, and this program has {VERSION}; build \
+         it with this program's varve_engine.h"
+    )]
+    Version { version: u32 },
+    #[error("`{SYMBOL}.{field}` is NULL; set it")]
+    NullField { field: &'static str },
+    #[error("its name is {name:?}; choose 1 to 16 lower-case letters and digits")]
+    InvalidName { name: &'static CStr },
+}
+
 /// A loaded library. It is never unloaded, because its threads may outlive its databases.
 #[derive(Clone, Copy)]
 pub(super) struct Library {
@@ -53,23 +69,20 @@ impl Library {
         let symbol = unsafe { library.get::<*const Methods>(SYMBOL.as_bytes()) };
         let methods = symbol.ok().map(|it| *it).filter(|it| !it.is_null());
         std::mem::forget(library);
-        let missing = || format!("it has no `{SYMBOL}`; define it as varve_engine.h declares it");
+        let methods = methods.ok_or_else(|| unfit(InterfaceError::NoSymbol.to_string()))?;
         // SAFETY: the header declares the symbol.
-        unsafe { Self::of(methods.ok_or_else(|| unfit(missing()))?) }.map_err(unfit)
+        unsafe { Self::of(methods) }.map_err(|error| unfit(error.to_string()))
     }
 
     /// Checks the methods of a library.
     ///
     /// # Safety
     /// `methods` points to the constant of some version of the header, which stays loaded.
-    unsafe fn of(methods: *const Methods) -> std::result::Result<Self, String> {
+    unsafe fn of(methods: *const Methods) -> std::result::Result<Self, InterfaceError> {
         // SAFETY: all versions begin with their number.
         let version = unsafe { methods.cast::<u32>().read() };
         if !(1..=VERSION).contains(&version) {
-            return Err(format!(
-                "it has version {version} of the interface, and this program has {VERSION}; build \
-                 it with this program's varve_engine.h"
-            ));
+            return Err(InterfaceError::Version { version });
         }
         let scrub_view = match version {
             1 => None,
@@ -79,7 +92,7 @@ impl Library {
         // SAFETY: all versions begin with these fields.
         let methods = unsafe { &*methods };
         if let Some(field) = methods.first_missing() {
-            return Err(format!("`{SYMBOL}.{field}` is NULL; set it"));
+            return Err(InterfaceError::NullField { field });
         }
         // SAFETY: the name is not null, and so a constant C string.
         let name = unsafe { CStr::from_ptr(methods.name) };
@@ -93,9 +106,7 @@ impl Library {
                 methods,
                 scrub_view,
             }),
-            None => Err(format!(
-                "its name is {name:?}; choose 1 to 16 lower-case letters and digits"
-            )),
+            None => Err(InterfaceError::InvalidName { name }),
         }
     }
 
