@@ -17,6 +17,7 @@
 #![allow(unsafe_code)] // pages are shared memory; the protocol above guards them
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::atomic::{AtomicPtr, AtomicU64, Ordering};
@@ -33,8 +34,8 @@ use super::view::{StateView, ViewSource};
 use crate::activity::Activity;
 use crate::backend::{BackendError, DamageLog, Result};
 use crate::btree::page::{
-    self, Extent, Kind, META_PAGES, PAGE_BYTES, SEGMENT_BYTES, SEGMENT_PAGES, TreePage, extent_of,
-    run_pages,
+    self, Extent, Kind, META_PAGES, PAGE_BYTES, PageDamage, SEGMENT_BYTES, SEGMENT_PAGES, TreePage,
+    extent_of, run_pages,
 };
 use crate::btree::value_log::{Appender, Segment, Updates};
 use crate::disk::{Disk, DiskError, File, Map};
@@ -455,7 +456,7 @@ impl PageFile {
     pub(super) fn values(&self, offset: u64, length: usize) -> Result<&[u8]> {
         let first = offset / SEGMENT_BYTES * SEGMENT_PAGES;
         if first + SEGMENT_PAGES > self.end() {
-            return Err(self.damaged(first, "is referred to, but does not exist in the file"));
+            return Err(self.damaged(first, PageDamage::Missing));
         }
         let start = self.address(0).cast::<u8>().wrapping_add(offset as usize);
         // SAFETY: positions and lengths end inside their segment, which is inside the file. Its
@@ -466,19 +467,23 @@ impl PageFile {
 
     /// Checks the content of a page that has its checksum. `run` says whether it must start a
     /// run.
-    pub(super) fn check(&self, number: u64, run: bool) -> std::result::Result<&TreePage, String> {
+    pub(super) fn check(
+        &self,
+        number: u64,
+        run: bool,
+    ) -> std::result::Result<&TreePage, PageDamage> {
         if number >= self.end() || number < META_PAGES {
-            return Err("is referred to, but does not exist in the file".to_owned());
+            return Err(PageDamage::Missing);
         }
         // SAFETY: inside the file; see `StateView::page`.
         let page = unsafe { &*self.address(number) };
         let pages = match (run, page.kind()) {
             (false, Some(Kind::Leaf | Kind::Branch | Kind::Bitmap | Kind::Directory)) => 1,
             (true, Some(Kind::Overflow)) => run_pages(page.run_length()),
-            (_, kind) => return Err(format!("has kind {kind:?}, which is wrong here")),
+            (_, kind) => return Err(PageDamage::WrongKind { kind }),
         };
         if number + pages > self.end() {
-            return Err("starts a run that ends beyond the file".to_owned());
+            return Err(PageDamage::RunBeyondFile);
         }
         // SAFETY: the bytes are inside the file, and pages with a checksum do not change while
         // they are read.
@@ -486,7 +491,7 @@ impl PageFile {
             let start = self.address(number).cast::<u8>();
             std::slice::from_raw_parts(start, pages as usize * PAGE_BYTES)
         };
-        page::decode(bytes, number).map(|()| page)
+        page::verify(bytes, number).map(|()| page)
     }
 
     /// Whether readers find `bytes` in the pages from `number` on. Pages that are not in memory
@@ -526,7 +531,7 @@ impl PageFile {
     }
 
     /// Returns an error that names the page, and adds the page to the damage log.
-    pub(crate) fn damaged(&self, page: u64, what: impl Into<String>) -> BackendError {
+    pub(crate) fn damaged(&self, page: u64, what: impl Display) -> BackendError {
         let error = damaged(self.file(), page, what);
         self.damage.note(page, &error);
         error
@@ -558,11 +563,11 @@ fn no_room(file: &dyn File, why: String) -> BackendError {
 }
 
 /// Returns an error that names a page of `file`.
-pub(crate) fn damaged(file: &dyn File, page: u64, what: impl Into<String>) -> BackendError {
+pub(crate) fn damaged(file: &dyn File, page: u64, what: impl Display) -> BackendError {
     BackendError::Damaged {
         path: file.path().to_owned(),
         page,
-        what: what.into(),
+        what: what.to_string(),
     }
 }
 

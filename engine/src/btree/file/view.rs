@@ -2,6 +2,7 @@
 #![allow(unsafe_code)] // the invariants of `page_file.rs` guard the pages
 
 use std::borrow::Cow;
+use std::fmt::Display;
 
 use super::misses::Misses;
 use super::page_file::{BatchToken, PageFile};
@@ -172,7 +173,7 @@ impl<'v> StateView<'v> {
     }
 
     /// Returns an error that names the page, and adds the page to the damage log.
-    pub(crate) fn damaged(&self, page: u64, what: impl Into<String>) -> BackendError {
+    pub(crate) fn damaged(&self, page: u64, what: impl Display) -> BackendError {
         self.page_file.damaged(page, what)
     }
 }

@@ -16,6 +16,7 @@
 use std::ops::Range;
 
 use super::extent::Extent;
+use super::fault::PageDamage;
 use super::header::{Kind, MAX_INLINE_ENTRY_BYTES, MAX_KEY_BYTES, TreePage, run_pages};
 use super::position::{MAX_SEGMENT_VALUE_BYTES, ValuePlace};
 use crate::backend::Sums;
@@ -90,7 +91,7 @@ impl OverflowRef {
     }
 
     /// Fails if `page` is not the first page of this run.
-    pub(crate) fn check_start(self, page: &TreePage) -> Result<(), String> {
+    pub(crate) fn check_start(self, page: &TreePage) -> Result<(), PageDamage> {
         let is_it = page.kind() == Some(Kind::Overflow)
             && page.number() == self.page
             && page.birth() == self.birth
@@ -98,10 +99,10 @@ impl OverflowRef {
         if is_it {
             Ok(())
         } else {
-            Err(format!(
-                "does not start a run of {} bytes from state {}",
-                self.length, self.birth
-            ))
+            Err(PageDamage::WrongRun {
+                length: self.length,
+                birth: self.birth,
+            })
         }
     }
 }

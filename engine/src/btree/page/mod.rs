@@ -5,6 +5,7 @@ mod bitmap;
 mod branch;
 mod cells;
 mod extent;
+mod fault;
 mod header;
 mod leaf;
 mod link;
@@ -21,6 +22,7 @@ pub(super) use self::bitmap::{
 pub(super) use self::branch::{Child, Delta, minus, plus};
 pub(super) use self::cells::Cells;
 pub(super) use self::extent::{Extent, Freed};
+pub(super) use self::fault::PageDamage;
 pub use self::header::{
     BODY_BYTES, HEADER_BYTES, Kind, MAX_INLINE_ENTRY_BYTES, MAX_KEY_BYTES, MAX_VALUE_BYTES,
     PAGE_BYTES, SLOT_BYTES,
@@ -41,4 +43,4 @@ pub(crate) use self::slotted::common_bytes;
 pub(super) use self::slotted::{NewCell, common_prefix, joined};
 pub(super) use self::state::{Root, StoreState};
 pub use self::validate::decode;
-pub(super) use self::validate::validate;
+pub(super) use self::validate::{validate, verify};

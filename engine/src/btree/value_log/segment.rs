@@ -12,8 +12,8 @@
 use super::trailer::Trailer;
 use crate::backend::Result;
 use crate::btree::page::{
-    Extent, Freed, MAX_SEGMENT_VALUE_BYTES, PAGE_BYTES, SEGMENT_BYTES, SEGMENT_CAPACITY,
-    SEGMENT_PAGES, ValuePlace, extent_of,
+    Extent, Freed, MAX_SEGMENT_VALUE_BYTES, PAGE_BYTES, PageDamage, SEGMENT_BYTES,
+    SEGMENT_CAPACITY, SEGMENT_PAGES, ValuePlace, extent_of,
 };
 
 /// Minimum length of a full value segment. In a shorter one, any value still fits.
@@ -63,15 +63,15 @@ impl Segment {
     }
 
     /// Fails unless `bytes` begin with the content of this segment.
-    pub(crate) fn check(self, bytes: &[u8]) -> std::result::Result<(), String> {
+    pub(crate) fn check(self, bytes: &[u8]) -> std::result::Result<(), PageDamage> {
         let content = bytes.get(..self.length.into()).filter(|_| self.exists());
-        let content = content.ok_or("is referred to as a segment of values, but is none")?;
+        let content = content.ok_or(PageDamage::NoSegment)?;
         match crc32c::crc32c(content) {
             actual if actual == self.crc => Ok(()),
-            actual => Err(format!(
-                "starts a segment of values whose checksum is {actual:08x}, the table says {:08x}",
-                self.crc
-            )),
+            actual => Err(PageDamage::SegmentChecksum {
+                actual,
+                stored: self.crc,
+            }),
         }
     }
 }

@@ -5,6 +5,8 @@
 //! verifies the segments, the meta page and the free space: every page of the file must be exactly one of
 //! free, in use by the state, in use by the free map, or freed and still needed.
 
+use std::fmt::Display;
+
 use crate::backend::{BackendError, CheckReport, Result, Sums};
 use crate::btree::file::{PageFile, StateView, disk_error};
 use crate::btree::page::{
@@ -268,7 +270,7 @@ impl<'v> Checker<'v> {
         Ok(())
     }
 
-    fn wrong(&self, page: u64, what: impl Into<String>) -> BackendError {
+    fn wrong(&self, page: u64, what: impl Display) -> BackendError {
         self.view.damaged(page, what)
     }
 

@@ -1,6 +1,7 @@
 //! Reading a store's file without opening the store, for `varvectl inspect`. Writes nothing,
 //! verifies everything before using it, and gives an answer for any bytes.
 
+use std::fmt::Display;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -222,7 +223,7 @@ impl Inspector {
         newest.ok_or_else(|| self.damaged(0, "and page 1 are not valid meta pages"))
     }
 
-    fn damaged(&self, page: u64, what: impl Into<String>) -> BackendError {
+    fn damaged(&self, page: u64, what: impl Display) -> BackendError {
         damaged(&*self.file, page, what)
     }
 
@@ -272,7 +273,7 @@ impl Inspector {
                     run_length: segment.length.into(),
                     ..PageHeader::default()
                 },
-                fault: segment.check(&content).err(),
+                fault: segment.check(&content).err().map(|it| it.to_string()),
                 is_used: self.is_used(number).ok(),
                 slots: Vec::new(),
             });

@@ -18,6 +18,8 @@
 //!   follow the end of the undo log.
 //! - Pages below a damaged branch cannot be visited. The pass continues after them.
 
+use std::fmt::Display;
+
 use crate::backend::{MAX_TREES, ScrubStep, TreeId};
 use crate::btree::file::{PageFile, disk_error};
 use crate::btree::operations::checkpoint;
@@ -294,7 +296,7 @@ impl Scrubber<'_> {
         false
     }
 
-    fn damaged(&mut self, number: u64, what: impl Into<String>) {
+    fn damaged(&mut self, number: u64, what: impl Display) {
         self.page_file.condemn(number);
         let error = self.page_file.damaged(number, what);
         self.step.damage.push(error);
