@@ -16,6 +16,24 @@ use super::state_comparison::StateMark;
 use crate::membership::change::Tagged;
 use crate::wire;
 
+/// Why a message from another member is ignored.
+#[derive(Debug, thiserror::Error)]
+enum MessageError {
+    #[error(transparent)]
+    Unreadable(#[from] varve_types::DecodeError),
+    #[error("{origin:x} is not a member")]
+    UnknownOrigin { origin: u64 },
+    #[error("kind {kind} is unknown; if the sender has a newer version, upgrade this member")]
+    UnknownKind { kind: u8 },
+    #[error("it speaks for member {claimed:x}")]
+    WrongSender { claimed: u64 },
+    #[error("its term {term} is too far above {own}")]
+    ImplausibleTerm { term: u64, own: u64 },
+    /// The message breaks a rule of [`message_check`].
+    #[error("{0}")]
+    Invalid(&'static str),
+}
+
 impl Replica {
     /// Takes the bytes that member `from` sent.
     pub(super) fn peer_message(&mut self, from: u64, bytes: &Bytes) {
@@ -34,61 +52,59 @@ impl Replica {
         }
     }
 
-    fn take_message(&mut self, from: u64, bytes: &Bytes) -> Result<(), String> {
-        let unreadable = |error: varve_types::DecodeError| error.to_string();
+    fn take_message(&mut self, from: u64, bytes: &Bytes) -> Result<(), MessageError> {
         match bytes.first() {
             Some(&wire::CHANGE) => {
-                let tagged = Tagged::decode(wire::CHANGE, bytes).map_err(unreadable)?;
+                let tagged = Tagged::decode(wire::CHANGE, bytes)?;
                 if self.raft.membership.get(tagged.origin).is_none() {
-                    return Err(format!("{:x} is not a member", tagged.origin));
+                    return Err(MessageError::UnknownOrigin {
+                        origin: tagged.origin,
+                    });
                 }
                 self.reconfiguration.forwarded(&mut self.raft, tagged);
             }
             Some(&wire::REFUSAL) => {
-                let (number, error) = wire::decode_refusal(bytes).map_err(unreadable)?;
+                let (number, error) = wire::decode_refusal(bytes)?;
                 self.reconfiguration.refused(number, error);
             }
             Some(&wire::STATE) => {
-                let mark = StateMark::decode(bytes).map_err(unreadable)?;
+                let mark = StateMark::decode(bytes)?;
                 if from == self.raft.leader() && !self.health.is_store_stuck() {
                     self.committed.push_job(ApplyJob::Compare { from, mark });
                 }
             }
             Some(&wire::STATE_ANSWER) => {
                 let alarms = self.comparison.answered(&self.raft, from, bytes);
-                for alarm in alarms.map_err(unreadable)? {
+                for alarm in alarms? {
                     self.proposals.push(alarm, self.raft.tick);
                 }
             }
             Some(kind) if leases::KINDS.contains(kind) => {
-                let taken = self.lessor.message(&mut self.raft, from, bytes);
-                taken.map_err(unreadable)?;
+                self.lessor.message(&mut self.raft, from, bytes)?;
             }
             Some(&wire::DURABLE) => {
-                let taken = self.early_commit.message(&self.raft, from, bytes);
-                taken.map_err(unreadable)?;
+                self.early_commit.message(&self.raft, from, bytes)?;
             }
             Some(&wire::REPORT) => {
-                let taken = self.leadership.message(&mut self.raft, from, bytes);
-                taken.map_err(unreadable)?;
+                self.leadership.message(&mut self.raft, from, bytes)?;
             }
             Some(&wire::PROBE) => {}
             Some(&kind) if kind != wire::VERSION => {
-                return Err(format!(
-                    "kind {kind} is unknown; if the sender has a newer version, upgrade this member"
-                ));
+                return Err(MessageError::UnknownKind { kind });
             }
             _ => {
-                let message = wire::decode(bytes).map_err(unreadable)?;
+                let message = wire::decode(bytes)?;
                 if message.from != from {
-                    return Err(format!("it speaks for member {:x}", message.from));
+                    return Err(MessageError::WrongSender {
+                        claimed: message.from,
+                    });
                 }
                 if !self.raft.is_plausible(message.term) {
                     let term = message.term;
                     let own = self.raft.term();
-                    return Err(format!("its term {term} is too far above {own}"));
+                    return Err(MessageError::ImplausibleTerm { term, own });
                 }
-                message_check::check(&self.raft, &message)?;
+                message_check::check(&self.raft, &message).map_err(MessageError::Invalid)?;
                 self.step_raft(message);
             }
         }
