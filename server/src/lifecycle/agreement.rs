@@ -138,7 +138,7 @@ async fn replace_weak_key(service: &Service) -> Result<(), String> {
     if !node.auth().has_weak_key() || node.members().cluster_version() < ClusterVersion::FIFTH {
         return Ok(());
     }
-    let key = random_bytes(Auth::KEY_BYTES)?;
+    let key = random_bytes(Auth::KEY_BYTES).map_err(|error| error.to_string())?;
     let replaced = propose_own(node, opcode::TOKEN_KEY, &key).await;
     replaced.map_err(|error| format!("cannot replace the key for tokens yet: {error}"))
 }

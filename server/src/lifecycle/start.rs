@@ -102,7 +102,8 @@ impl<'c> Start<'c> {
     ) -> Result<Self, NodeError> {
         let data_dir = DataDir::wait_for(&config.data_dir, config.wal_dir.as_deref()).await?;
         // A node that cannot check users must not join a cluster.
-        let login = Arc::new(Login::new(config).map_err(NodeError::Login)?);
+        let login = Login::new(config).map_err(|error| NodeError::Login(error.to_string()))?;
+        let login = Arc::new(login);
         let storage = storage(config);
         let began = Instant::now();
         let is_new = !data_dir.has_member();

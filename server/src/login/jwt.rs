@@ -7,6 +7,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
 use varve_protocol::WireError;
 
+use super::error::KeyError;
 use super::keys::TokenKeys;
 use crate::config::JwtOptions;
 
@@ -26,7 +27,7 @@ pub(crate) struct Jwt {
 
 impl Jwt {
     /// Reads the keys. Fails if others may know the one that signs.
-    pub(super) fn new(options: &JwtOptions) -> Result<Self, String> {
+    pub(super) fn new(options: &JwtOptions) -> Result<Self, KeyError> {
         Ok(Self {
             method: options.method.clone(),
             ttl: options.ttl,

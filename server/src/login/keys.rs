@@ -23,6 +23,7 @@ use x509_parser::pem::Pem;
 use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo};
 use x509_parser::public_key::PublicKey;
 
+use super::error::{KeyError, SECRET_ADVICE, SecretError};
 use crate::config::JwtOptions;
 
 /// Minimum length of an HMAC secret in bytes. A shorter one can be brute-forced within days, from one token
@@ -62,27 +63,28 @@ pub(super) enum TokenKeys {
 impl TokenKeys {
     /// Reads the keys. Fails if they do not suit the method, or if others may know the one that
     /// signs.
-    pub(super) fn read(options: &JwtOptions) -> Result<Self, String> {
+    pub(super) fn read(options: &JwtOptions) -> Result<Self, KeyError> {
         let private = options.private_key.as_deref();
         let public = options.public_key.as_deref();
-        let missing = "--auth-token: jwt needs a key";
         let hash = match &*options.method {
             "HS256" => hmac::HMAC_SHA256,
             "HS384" => hmac::HMAC_SHA384,
             "HS512" => hmac::HMAC_SHA512,
             name => {
-                let method = Method::named(name).ok_or_else(|| {
-                    let known = "HS, RS, PS, ES, EdDSA";
-                    format!("--auth-token: sign-method {name:?} is none of {known}")
-                })?;
-                return method.keys(private, public)?.ok_or(missing.to_owned());
+                let method =
+                    Method::named(name).ok_or_else(|| KeyError::UnknownMethod(name.to_owned()))?;
+                return method.keys(private, public)?.ok_or(KeyError::Missing);
             }
         };
-        let file = private.or(public).ok_or(missing)?;
+        let file = private.or(public).ok_or(KeyError::Missing)?;
         let secret = read(file)?;
         let checked = check_secret(&secret, hash.digest_algorithm().output_len());
-        if let Some(weakness) = checked.map_err(|why| problem(file, &why))? {
-            tracing::warn!("{}", problem(file, &weakness));
+        let weak = |error| KeyError::WeakSecret {
+            file: file.into(),
+            error,
+        };
+        if let Some(weakness) = checked.map_err(weak)? {
+            tracing::warn!("--auth-token: {}: {weakness}", file.display());
         }
         Ok(Self::Secret(
             hmac::Key::new(hash, &secret),
@@ -109,7 +111,7 @@ impl TokenKeys {
 
 /// Fails if others may know a secret. Otherwise returns what speaks against it. RFC 7518 demands as
 /// many bytes as the hash has, but clusters live with shorter ones that are hard to guess.
-fn check_secret(secret: &[u8], hash_bytes: usize) -> Result<Option<String>, String> {
+fn check_secret(secret: &[u8], hash_bytes: usize) -> Result<Option<String>, SecretError> {
     let text = String::from_utf8_lossy(secret);
     let is_private = text.contains("PRIVATE KEY-----");
     // The last byte of such a file may look like a space.
@@ -119,17 +121,14 @@ fn check_secret(secret: &[u8], hash_bytes: usize) -> Result<Option<String>, Stri
     // Most files end with a newline. It belongs to the secret, but does not make it harder to guess.
     let secret = secret.trim_ascii();
     let length = secret.len();
-    let advice = "put another one into this file on all members: `openssl rand -hex 64`";
     if text.contains("-----BEGIN ") && !is_private || text.starts_with("ssh-") || is_public {
-        let why = "sign-method=HS needs a secret, but this is a public key or certificate";
-        return Err(format!("{why}; use sign-method=RS256 or {advice}"));
+        return Err(SecretError::Public);
     }
-    let guessable = "anybody could guess this secret and act as any user";
     if length < MIN_SECRET {
-        return Err(format!("{guessable}: it has {length} bytes; {advice}"));
+        return Err(SecretError::Short { length });
     }
     if secret.iter().all(|byte| *byte == secret[0]) {
-        return Err(format!("{guessable}: all its bytes are the same; {advice}"));
+        return Err(SecretError::Uniform);
     }
     Ok(if is_private {
         let why = "sign-method=HS uses this private key as a secret that all verifiers need";
@@ -137,7 +136,7 @@ fn check_secret(secret: &[u8], hash_bytes: usize) -> Result<Option<String>, Stri
     } else if length < hash_bytes {
         let why = "users may be able to guess this secret and act as others";
         Some(format!(
-            "{why}: it has {length} of {hash_bytes} bytes; {advice}"
+            "{why}: it has {length} of {hash_bytes} bytes; {SECRET_ADVICE}"
         ))
     } else {
         None
@@ -188,7 +187,7 @@ impl Method {
         &self,
         private: Option<&Path>,
         public: Option<&Path>,
-    ) -> Result<Option<TokenKeys>, String> {
+    ) -> Result<Option<TokenKeys>, KeyError> {
         let private = private.map(|file| self.private_key(file)).transpose()?;
         let own = private.as_ref().and_then(|private| {
             let info = private.key.public_key()?;
@@ -199,12 +198,12 @@ impl Method {
         };
         let given = self.public_key(file)?;
         if own.is_some_and(|own| own != given) {
-            return Err(problem(file, "it does not belong to the key in priv-key"));
+            return Err(KeyError::OtherPair { file: file.into() });
         }
         Ok(Some(TokenKeys::Pair(private, self.verifies, given)))
     }
 
-    fn private_key(&self, file: &Path) -> Result<Private, String> {
+    fn private_key(&self, file: &Path) -> Result<Private, KeyError> {
         let bytes = read(file)?;
         let provider = TlsPolicy::default().provider();
         let mut keys = Pem::iter_from_buffer(&bytes).flatten().filter_map(|part| {
@@ -212,20 +211,17 @@ impl Method {
             provider.key_provider.load_private_key(key).ok()
         });
         let key = keys.find(|key| key.choose_scheme(&[self.scheme]).is_some());
-        let why = || {
-            format!(
-                "expected {}, private, in PEM, without a password",
-                self.needs
-            )
-        };
-        let key = key.ok_or_else(|| problem(file, &why()))?;
+        let key = key.ok_or_else(|| KeyError::NoPrivateKey {
+            file: file.into(),
+            needs: self.needs,
+        })?;
         Ok(Private {
             key,
             scheme: self.scheme,
         })
     }
 
-    fn public_key(&self, file: &Path) -> Result<Vec<u8>, String> {
+    fn public_key(&self, file: &Path) -> Result<Vec<u8>, KeyError> {
         let bytes = read(file)?;
         let mut parts = Pem::iter_from_buffer(&bytes).flatten();
         let key = parts.find_map(|part| match &*part.label {
@@ -235,8 +231,10 @@ impl Method {
             }
             _ => self.public_key_of(&part.contents),
         });
-        let why = || format!("expected {}, public, in PEM", self.needs);
-        key.ok_or_else(|| problem(file, &why()))
+        key.ok_or_else(|| KeyError::NoPublicKey {
+            file: file.into(),
+            needs: self.needs,
+        })
     }
 
     /// Returns the key in a `SubjectPublicKeyInfo` if it suits the method.
@@ -282,12 +280,11 @@ impl Private {
     }
 }
 
-fn problem(file: &Path, why: &str) -> String {
-    format!("--auth-token: {}: {why}", file.display())
-}
-
-fn read(file: &Path) -> Result<Vec<u8>, String> {
-    std::fs::read(file).map_err(|error| problem(file, &error.to_string()))
+fn read(file: &Path) -> Result<Vec<u8>, KeyError> {
+    std::fs::read(file).map_err(|error| KeyError::Unreadable {
+        file: file.into(),
+        error,
+    })
 }
 
 #[cfg(test)]
@@ -297,6 +294,7 @@ mod tests {
     use rcgen::PublicKeyData;
 
     use super::*;
+    use crate::login::LoginError;
 
     fn keys(method: &str, private: &str, public: &str) -> Result<TokenKeys, String> {
         let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/keys");
@@ -307,6 +305,7 @@ mod tests {
             method: method.to_owned(),
             ttl: Duration::ZERO,
         })
+        .map_err(|error| LoginError::from(error).to_string())
     }
 
     /// Tries each method with each two files, of which there may be none.

@@ -2,6 +2,7 @@
 //!
 //! A token names the user, and every member accepts it. Nothing about it is in the log.
 
+mod error;
 mod jwt;
 mod keys;
 mod passwords;
@@ -11,6 +12,7 @@ mod uses;
 use varve_client::boot_clock;
 use varve_types::Caller;
 
+pub(crate) use self::error::LoginError;
 use self::passwords::Passwords;
 pub(crate) use self::passwords::is_hash;
 use self::tokens::Tokens;
@@ -24,9 +26,8 @@ pub struct Login {
 }
 
 impl Login {
-    /// Reads the keys for tokens, and starts the threads for passwords. Returns what is wrong if it
-    /// fails.
-    pub(crate) fn new(config: &Config) -> Result<Self, String> {
+    /// Reads the keys for tokens, and starts the threads for passwords.
+    pub(crate) fn new(config: &Config) -> Result<Self, LoginError> {
         Ok(Self {
             passwords: Passwords::new(config.bcrypt_cost)?,
             tokens: Tokens::new(config)?,
@@ -45,10 +46,10 @@ impl Login {
 }
 
 /// Returns `length` random bytes.
-pub(crate) fn random_bytes(length: usize) -> Result<Vec<u8>, String> {
+pub(crate) fn random_bytes(length: usize) -> Result<Vec<u8>, LoginError> {
     let mut bytes = vec![0; length];
     let filled = ring::rand::SecureRandom::fill(&ring::rand::SystemRandom::new(), &mut bytes);
-    filled.map_err(|_| "the system has no random numbers".to_owned())?;
+    filled.map_err(|_| LoginError::NoRandomness)?;
     Ok(bytes)
 }
 

@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 use varve_protocol::{ErrorCode, WireError};
 use varve_types::{ApiError, Caller};
 
-use super::random_bytes;
+use super::{LoginError, random_bytes};
 
 /// Capacity of the queue of passwords that wait for bcrypt. Further logins are refused.
 const MAX_WAITING: usize = 4096;
@@ -36,7 +36,7 @@ pub(crate) struct Passwords {
 
 impl Passwords {
     /// Starts the threads, which end with the last reference. `cost` is the logarithm of the time.
-    pub(super) fn new(cost: u32) -> Result<Self, String> {
+    pub(super) fn new(cost: u32) -> Result<Self, LoginError> {
         let (jobs, waiting) = sync_channel(MAX_WAITING);
         let waiting = Arc::new(Mutex::new(waiting));
         // On a small machine, one leaves a CPU to the node.
@@ -48,7 +48,7 @@ impl Passwords {
             let waiting = Arc::clone(&waiting);
             let thread = std::thread::Builder::new().name("varve-passwords".to_owned());
             let started = thread.spawn(move || run(&waiting));
-            started.map_err(|error| format!("cannot start the thread for passwords: {error}"))?;
+            started.map_err(|error| LoginError::Thread { error })?;
         }
         let key = random_bytes(32)?;
         Ok(Self {

@@ -22,6 +22,7 @@ use varve_protocol::WireError;
 use varve_raft::{Auth, wall_clock};
 use varve_types::{ApiError, Caller, ClusterVersion};
 
+use super::error::KeyError;
 use super::jwt::Jwt;
 use super::uses::Uses;
 use crate::config::{AuthToken, Config};
@@ -60,7 +61,7 @@ pub(crate) struct Tokens {
 }
 
 impl Tokens {
-    pub(super) fn new(config: &Config) -> Result<Self, String> {
+    pub(super) fn new(config: &Config) -> Result<Self, KeyError> {
         let jwt = match &config.auth_token {
             AuthToken::Simple => None,
             AuthToken::Jwt(options) => Some(Jwt::new(options)?),

@@ -39,7 +39,7 @@ impl Guarded {
     pub(crate) async fn change_auth(&self, mut change: AuthChange) -> Answer<Empty> {
         match &mut change {
             AuthChange::Enable { secret } => {
-                *secret = random_bytes(Auth::KEY_BYTES).map_err(WireError::internal)?;
+                *secret = new_token_key()?;
             }
             // Without a password, only a certificate proves who the user is.
             AuthChange::AddUser { password, .. } | AuthChange::ChangePassword { password, .. }
@@ -70,7 +70,7 @@ impl Guarded {
         let change = Command::Auth(change);
         let written =
             if ends_tokens && self.node.members().cluster_version() >= ClusterVersion::FIFTH {
-                let key = random_bytes(Auth::KEY_BYTES).map_err(WireError::internal)?;
+                let key = new_token_key()?;
                 self.write_before(&change, Some((opcode::TOKEN_KEY, &key)))
                     .await?
             } else {
@@ -132,4 +132,8 @@ impl Guarded {
         })
         .await
     }
+}
+
+fn new_token_key() -> Result<Vec<u8>, WireError> {
+    random_bytes(Auth::KEY_BYTES).map_err(|error| WireError::internal(error.to_string()))
 }

@@ -76,7 +76,8 @@ impl Acceptor {
             let directory = config.data_dir.join(FIXTURES).join(side);
             let directory = (config.called == Called::Etcd).then_some(directory);
             let made = SelfSigned::new(hosts, years, directory, provider);
-            own = Some(Arc::new(made.map_err(Error::General)?));
+            let made = made.map_err(|error| Error::General(error.to_string()))?;
+            own = Some(Arc::new(made));
         }
         let paths = settings.files.paths();
         let names_users = settings.client_cert_auth;

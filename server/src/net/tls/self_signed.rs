@@ -20,6 +20,17 @@ use varve_migrate::output::Output;
 
 use super::expiry;
 
+/// Why a self-signed certificate cannot be made.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot make a certificate: {0}")]
+pub(super) enum SelfSignedError {
+    /// The expiry date is out of range.
+    Validity(#[from] jiff::Error),
+    Generate(#[from] rcgen::Error),
+    /// rustls refuses the new key.
+    Load(tokio_rustls::rustls::Error),
+}
+
 /// A certificate for some hosts, which is replaced when it has expired.
 #[derive(Debug)]
 pub(super) struct SelfSigned {
@@ -38,7 +49,7 @@ impl SelfSigned {
         years: u16,
         directory: Option<PathBuf>,
         provider: Arc<CryptoProvider>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, SelfSignedError> {
         let file = |name| directory.as_ref().map(|directory| directory.join(name));
         let kept = TlsFiles {
             cert: file("cert.pem"),
@@ -90,18 +101,16 @@ fn make(
     years: u16,
     directory: Option<&Path>,
     provider: &CryptoProvider,
-) -> Result<Arc<CertifiedKey>, String> {
-    let failed = |error: &dyn std::fmt::Display| format!("cannot make a certificate: {error}");
+) -> Result<Arc<CertifiedKey>, SelfSignedError> {
     let today = Timestamp::now().to_zoned(TimeZone::UTC).date();
-    let last = today.checked_add(i32::from(years).years());
-    let last = last.map_err(|error| failed(&error))?;
-    let mut params = CertificateParams::new(hosts).map_err(|error| failed(&error))?;
+    let last = today.checked_add(i32::from(years).years())?;
+    let mut params = CertificateParams::new(hosts)?;
     params.distinguished_name.push(DnType::CommonName, "varve");
     let month = last.month().unsigned_abs();
     let day = last.day().unsigned_abs();
     params.not_after = date_time_ymd(last.year().into(), month, day);
-    let key = KeyPair::generate().map_err(|error| failed(&error))?;
-    let certificate = params.self_signed(&key).map_err(|error| failed(&error))?;
+    let key = KeyPair::generate()?;
+    let certificate = params.self_signed(&key)?;
     if let Some(directory) = directory {
         for (name, text) in [
             ("cert.pem", certificate.pem()),
@@ -118,7 +127,7 @@ fn make(
     let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key.serialize_der()));
     CertifiedKey::from_der(vec![certificate.der().clone()], key, provider)
         .map(Arc::new)
-        .map_err(|error| failed(&error))
+        .map_err(SelfSignedError::Load)
 }
 
 fn write(path: &Path, text: &str) -> io::Result<()> {
