@@ -109,11 +109,11 @@ impl RunningNode {
             return std::future::pending().await;
         }
         let cluster = &service.cluster;
-        let mut last = String::new();
+        let mut last = None;
         while let Err(waits_for) = cluster.leave.try_leave(handle, &cluster.dialer).await {
-            if waits_for != last {
+            if last.as_ref() != Some(&waits_for) {
                 tracing::warn!("damage was found, but this member keeps serving: {waits_for}");
-                last = waits_for;
+                last = Some(waits_for);
             }
             tokio::time::sleep(LEAVE_RETRY_INTERVAL).await;
         }

@@ -1,6 +1,7 @@
 //! The nodes that `--join` lists.
 
 use std::fmt;
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,6 +44,20 @@ impl fmt::Display for JoinTarget {
     }
 }
 
+/// Why the nodes that `--join` lists cannot be found.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LookupError {
+    /// [`Url::parse`] refuses a peer URL.
+    #[error("{0}")]
+    Url(String),
+    #[error("cannot look up {host}: {error}")]
+    Dns { host: String, error: io::Error },
+    #[error("DNS has no address of {host}")]
+    NoAddress { host: String },
+    #[error("DNS has {count} addresses of {host}, but a cluster has at most {MAX_PLACES} members")]
+    TooManyAddresses { host: String, count: usize },
+}
+
 /// Finds the nodes that `--join` lists.
 #[derive(Debug)]
 pub(crate) struct Directory {
@@ -76,7 +91,7 @@ impl Directory {
     }
 
     /// Returns where the nodes may be. Fails if DNS does not answer or has no address.
-    pub(crate) async fn places(&self) -> Result<Vec<JoinTarget>, String> {
+    pub(crate) async fn places(&self) -> Result<Vec<JoinTarget>, LookupError> {
         let place = |url: &Url, address| JoinTarget {
             url: url.to_string(),
             address,
@@ -86,14 +101,20 @@ impl Directory {
         };
         let host = url.host();
         let found = self.lookup.addresses(host).await;
-        let found = found.map_err(|error| format!("cannot look up {host}: {error}"))?;
+        let found = found.map_err(|error| LookupError::Dns {
+            host: host.to_owned(),
+            error,
+        })?;
         let at = |address| place(url, Some(SocketAddr::new(address, url.port())));
         match found.len() {
-            0 => Err(format!("DNS has no address of {host}")),
+            0 => Err(LookupError::NoAddress {
+                host: host.to_owned(),
+            }),
             1..=MAX_PLACES => Ok(found.into_iter().map(at).collect()),
-            count => Err(format!(
-                "DNS has {count} addresses of {host}, but a cluster has at most {MAX_PLACES} members"
-            )),
+            count => Err(LookupError::TooManyAddresses {
+                host: host.to_owned(),
+                count,
+            }),
         }
     }
 
@@ -103,15 +124,17 @@ impl Directory {
         &self,
         places: &'a [JoinTarget],
         peer_url: &str,
-    ) -> Result<Option<&'a JoinTarget>, String> {
+    ) -> Result<Option<&'a JoinTarget>, LookupError> {
         if self.host.is_none() {
             return Ok(places.iter().find(|place| place.url == peer_url));
         }
-        let url = Url::parse(peer_url)?;
+        let url = Url::parse(peer_url).map_err(LookupError::Url)?;
         // Only the host of all nodes may be known to a name server of its own.
         let addresses = SrvLookup::default().addresses(url.host()).await;
-        let addresses =
-            addresses.map_err(|error| format!("cannot look up {}: {error}", url.host()))?;
+        let addresses = addresses.map_err(|error| LookupError::Dns {
+            host: url.host().to_owned(),
+            error,
+        })?;
         let mut found = addresses
             .into_iter()
             .map(|address| Some(SocketAddr::new(address, url.port())));

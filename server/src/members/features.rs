@@ -30,17 +30,27 @@ pub(crate) struct Features {
     pub(crate) wishes: Option<Wishes>,
 }
 
+/// The refusal of a node whose release is too old for the cluster version.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the cluster version is {version}, and a node of an earlier release cannot follow it: start \
+     that node with the release of the other members"
+)]
+pub(crate) struct OutdatedNode {
+    version: ClusterVersion,
+}
+
 /// Fails with the reason for an operator if a node that `follows` up to some version cannot be a
 /// member of this cluster.
-pub(crate) fn check_follows(follows: ClusterVersion, members: &Membership) -> Result<(), String> {
+pub(crate) fn check_follows(
+    follows: ClusterVersion,
+    members: &Membership,
+) -> Result<(), OutdatedNode> {
     let version = members.cluster_version();
     if follows >= version {
         return Ok(());
     }
-    Err(format!(
-        "the cluster version is {version}, and a node of an earlier release cannot follow it: start \
-         that node with the release of the other members"
-    ))
+    Err(OutdatedNode { version })
 }
 
 impl Wishes {

@@ -21,6 +21,22 @@ use crate::members::peer_client::{self, Certainty, MemberReport, PeerAnswer};
 use crate::net::tls::Dialer;
 use crate::tuning::{LEAVE_DELAY, LEAVE_TIMEOUT, STAY_PROMISE_TTL};
 
+/// Why this member may not leave yet.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum LeaveError {
+    #[error("member {id:x} heals first")]
+    Promised { id: u64 },
+    #[error("the other members take too long to answer")]
+    Timeout,
+    #[error(
+        "the {other_count} other voters can never be a quorum ({quorum}); add members with \
+         `varvectl member add`"
+    )]
+    TooFewVoters { other_count: usize, quorum: usize },
+    #[error("this needs {quorum} of the other voters, and {stay} of them have a leader and stay")]
+    TooFewStay { quorum: usize, stay: usize },
+}
+
 /// Whether this member is leaving, and whether it has promised to stay.
 /// Clones share their state.
 #[derive(Debug, Default, Clone)]
@@ -72,19 +88,19 @@ impl Leave {
         &self,
         handle: &NodeHandle,
         dialer: &Dialer,
-    ) -> Result<(), String> {
+    ) -> Result<(), LeaveError> {
         sleep(LEAVE_DELAY + random_part(LEAVE_DELAY)).await;
         let started = Instant::now();
         if let Err(id) = self.begin(started) {
-            return Err(format!("member {id:x} heals first"));
+            return Err(LeaveError::Promised { id });
         }
         let outcome = timeout(LEAVE_TIMEOUT, check_others(handle, dialer)).await;
-        let late = |_| Err("the other members take too long to answer".to_owned());
+        let late = |_| Err(LeaveError::Timeout);
         outcome.unwrap_or_else(late).inspect_err(|_| self.give_up())
     }
 }
 
-async fn check_others(handle: &NodeHandle, dialer: &Dialer) -> Result<(), String> {
+async fn check_others(handle: &NodeHandle, dialer: &Dialer) -> Result<(), LeaveError> {
     let quorum = handle.members().voters().count() / 2 + 1;
     let is_other = |voter: &&Member| voter.id != handle.member_id();
     let other_count = handle.members().voters().filter(is_other).count();
@@ -95,14 +111,12 @@ async fn check_others(handle: &NodeHandle, dialer: &Dialer) -> Result<(), String
         return Ok(());
     }
     Err(if other_count < quorum {
-        format!(
-            "the {other_count} other voters can never be a quorum ({quorum}); add members with \
-             `varvectl member add`"
-        )
+        LeaveError::TooFewVoters {
+            other_count,
+            quorum,
+        }
     } else {
-        format!(
-            "this needs {quorum} of the other voters, and {stay} of them have a leader and stay"
-        )
+        LeaveError::TooFewStay { quorum, stay }
     })
 }
 

@@ -10,7 +10,7 @@ mod notice;
 pub(crate) mod peer_client;
 mod peer_http;
 
-pub(crate) use directory::{Directory, JoinTarget};
+pub(crate) use directory::{Directory, JoinTarget, LookupError};
 pub(crate) use features::{Features, Wishes, check_follows};
 pub(crate) use former_cluster::FormerCluster;
 pub use leave::Leave;

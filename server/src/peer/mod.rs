@@ -108,7 +108,7 @@ impl TransportState {
             return Ok(());
         };
         let checked = check_follows(follows, &node.members());
-        checked.map_err(|text| PeerError::Refused(Refusal::Other(text)))
+        checked.map_err(|error| PeerError::Refused(Refusal::Other(error.to_string())))
     }
 
     fn newcomers(&self) -> MutexGuard<'_, HashMap<u64, Vec<String>>> {

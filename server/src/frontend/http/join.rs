@@ -22,7 +22,7 @@ use super::response::Reply;
 use crate::api::Peer;
 use crate::frontend::http::body::Incoming;
 use crate::members::peer_client::{self, JoinRequest, PeerAnswer};
-use crate::members::{Directory, JoinTarget};
+use crate::members::{Directory, JoinTarget, LookupError};
 use crate::service::Service;
 use crate::tuning::JOIN_DNS_TIMEOUT;
 
@@ -87,7 +87,7 @@ async fn try_join(service: &Service, request: Request<Incoming>, peer: &Peer) ->
 async fn places_of(
     directory: &Directory,
     node: &Member,
-) -> Result<Option<Vec<JoinTarget>>, String> {
+) -> Result<Option<Vec<JoinTarget>>, LookupError> {
     let places = directory.places().await?;
     let mut found = Vec::new();
     for url in &node.peer_urls {

@@ -92,7 +92,7 @@ impl Applicant {
     /// Fails if the node could never catch up, or if this member has no leader.
     pub(super) fn check_cluster(&self, service: &Service) -> Result<(), Refusal> {
         check_follows(self.follows, &service.node.members())
-            .map_err(|it| (StatusCode::CONFLICT, it))?;
+            .map_err(|it| (StatusCode::CONFLICT, it.to_string()))?;
         if service.node.status().leader == 0 {
             return Err(later(format!("{} has no leader", service.identity.name)));
         }

@@ -37,9 +37,9 @@ use crate::lifecycle::first_start::{EarlierStarts, FirstStart, LostMember};
 use crate::lifecycle::ports::Ports;
 use crate::lifecycle::standby::StandbyPorts;
 use crate::members::peer_client::{
-    self, Asked, Certainty, ChangeRequest, JoinRequest, MemberReport, PeerAnswer,
+    self, Asked, Certainty, ChangeRequest, JoinRequest, MemberReport, PeerAnswer, ReplaceError,
 };
-use crate::members::{Candidate, Directory, JoinTarget, StandbyNotice};
+use crate::members::{Candidate, Directory, JoinTarget, LookupError, StandbyNotice};
 use crate::net::tls::Dialer;
 use crate::service::random_id;
 use crate::telemetry::log_limit::WaitLog;
@@ -49,7 +49,7 @@ use crate::tuning::{FORMATION_BACKOFF_MAX, FORMATION_BACKOFF_STEP};
 type Answers = Vec<(JoinTarget, Asked)>;
 
 /// Asks all listed nodes at once.
-async fn ask_all(directory: &Directory, dialer: &Dialer) -> Result<Answers, String> {
+async fn ask_all(directory: &Directory, dialer: &Dialer) -> Result<Answers, LookupError> {
     let ask = |place: JoinTarget| async move {
         let answer = peer_client::confirmed_members(&place.dialer(dialer), &place.url).await;
         (place, answer)
@@ -94,7 +94,7 @@ pub(super) async fn plan_first_start(
         let answers = ask_all(directory, &ports.dialer).await;
         let decision = match &answers {
             Ok(answers) => decide(&own, answers),
-            Err(error) => Decision::Wait(error.clone()),
+            Err(error) => Decision::Wait(error.to_string()),
         };
         let waits_for = match decision {
             Decision::Form => {
@@ -159,6 +159,20 @@ fn replaces(report: &MemberReport, id: u64) -> FirstStart {
     })
 }
 
+/// Why the cluster has not added this node yet.
+#[derive(Debug, thiserror::Error)]
+enum NotAdded {
+    #[error("no member answers")]
+    NoAnswer,
+    #[error("{place} says: {error}")]
+    Refused {
+        place: JoinTarget,
+        error: ReplaceError,
+    },
+    #[error("{place} does not know of it yet")]
+    NotListed { place: JoinTarget },
+}
+
 /// Asks one of the members to add this node. They take turns, since one of them may refuse what
 /// another one allows.
 async fn ask_to_join(
@@ -166,19 +180,24 @@ async fn ask_to_join(
     answers: &Answers,
     round: u32,
     dialer: &Dialer,
-) -> Result<Joining, String> {
+) -> Result<Joining, NotAdded> {
     let members: Vec<_> = confirmed(answers).map(|(place, _)| place).collect();
     let turn = round as usize % members.len().max(1);
-    let place = members.get(turn).ok_or("no member answers")?;
+    let place = *members.get(turn).ok_or(NotAdded::NoAnswer)?;
     let id = own.candidate.id;
     let request = ChangeRequest::Join(JoinRequest {
         id: format!("{id:x}"),
         peer_urls: own.peer_urls.clone(),
     });
     let asked = peer_client::change(&place.dialer(dialer), &place.url, &request).await;
-    let report = asked.map_err(|error| format!("{place} says: {error}"))?;
+    let report = asked.map_err(|error| NotAdded::Refused {
+        place: place.clone(),
+        error,
+    })?;
     if report.members.get(id).is_none() {
-        return Err(format!("{place} does not know of it yet"));
+        return Err(NotAdded::NotListed {
+            place: place.clone(),
+        });
     }
     Ok(report.joining(id))
 }

@@ -9,8 +9,8 @@ use tokio::time::sleep;
 use varve_raft::Change;
 
 use super::{ask_all, confirmed};
-use crate::members::Directory;
 use crate::members::peer_client::{self, PeerAnswer};
+use crate::members::{Directory, LookupError};
 use crate::service::Service;
 use crate::telemetry::log_limit::LogLimit;
 use crate::tuning::{
@@ -72,8 +72,17 @@ pub(in crate::lifecycle) async fn run(service: Arc<Service>) {
     }
 }
 
+/// Why DNS does not show which members were scaled down.
+#[derive(Debug, thiserror::Error)]
+enum ScaleDownError {
+    #[error(transparent)]
+    Lookup(#[from] LookupError),
+    #[error("DNS does not list this member")]
+    NotListed,
+}
+
 /// Returns the other members that are silent and not in DNS.
-async fn missing(service: &Service, directory: &Directory) -> Result<Vec<u64>, String> {
+async fn missing(service: &Service, directory: &Directory) -> Result<Vec<u64>, ScaleDownError> {
     let places = directory.places().await?;
     let members = service.node.members();
     let mut missing = Vec::new();
@@ -95,7 +104,7 @@ async fn missing(service: &Service, directory: &Directory) -> Result<Vec<u64>, S
         }
     }
     if !lists_this {
-        return Err("DNS does not list this member".to_owned());
+        return Err(ScaleDownError::NotListed);
     }
     Ok(missing)
 }
