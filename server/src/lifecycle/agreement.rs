@@ -11,10 +11,11 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 use varve_client::Backoff;
+use varve_protocol::WireError;
 use varve_raft::{Auth, Member, Membership};
-use varve_types::{ClusterVersion, Command, Quota, opcode};
+use varve_types::{ApiError, ClusterVersion, Command, Quota, opcode};
 
-use crate::login::random_bytes;
+use crate::login::{LoginError, random_bytes};
 use crate::members::{Features, Wishes, peer_client};
 use crate::service::{Guarded, Service, ask, propose_own};
 use crate::telemetry::log_limit::LogLimit;
@@ -69,8 +70,8 @@ pub(super) async fn run(service: Arc<Service>) {
         if *leader != 0 && (leads || may_rise) && agreed_at != Some(lost) {
             match agree(&service, leads, *allowed).await {
                 Ok(is_complete) => agreed_at = is_complete.then_some(lost),
-                Err(text) if backoff.is_at_max() && warnings.pass().is_some() => {
-                    tracing::warn!("{text}");
+                Err(obstacle) if backoff.is_at_max() && warnings.pass().is_some() => {
+                    tracing::warn!("{obstacle}");
                 }
                 Err(_) => {}
             }
@@ -83,12 +84,36 @@ pub(super) async fn run(service: Arc<Service>) {
     }
 }
 
+/// Why the cluster lacks the version, the quota or the key that this member wants.
+#[derive(Debug, thiserror::Error)]
+enum Obstacle {
+    #[error("cannot raise the cluster version yet: {error}")]
+    RaiseVersion { error: ApiError },
+    #[error(
+        "the cluster version stays at {version}, because member {id:x} does not answer or runs an \
+         earlier release: start, upgrade or remove it"
+    )]
+    MemberBehind { version: ClusterVersion, id: u64 },
+    #[error(transparent)]
+    NewKey(#[from] LoginError),
+    #[error("cannot replace the key for tokens yet: {error}")]
+    ReplaceKey { error: ApiError },
+    #[error("cannot set the quota yet: {error}")]
+    SetQuota { error: WireError },
+    #[error(
+        "the cluster keeps a quota of {bytes} bytes with --early-compaction={is_early}, because \
+         another member has other flags than this one, or does not tell them: give all members \
+         the same flags"
+    )]
+    OtherFlags { bytes: u64, is_early: bool },
+}
+
 /// Runs one round. Returns whether all members have answered, or the obstacle.
 async fn agree(
     service: &Arc<Service>,
     leads: bool,
     allowed: ClusterVersion,
-) -> Result<bool, String> {
+) -> Result<bool, Obstacle> {
     let Some(answers) = ask_members(service).await else {
         return Ok(false);
     };
@@ -112,7 +137,7 @@ async fn raise_version(
     service: &Service,
     answers: &Answers,
     allowed: ClusterVersion,
-) -> Option<String> {
+) -> Option<Obstacle> {
     let current = service.node.members().cluster_version();
     let follows = |answer: &Option<Features>| answer.map_or(current, |it| it.follows());
     let lowest = answers.iter().map(|(id, it)| (follows(it), *id)).min();
@@ -120,31 +145,28 @@ async fn raise_version(
     if version.min(allowed) > current {
         let body = [version.min(allowed).0];
         if let Err(error) = propose_own(&service.node, opcode::CLUSTER_VERSION, &body).await {
-            return Some(format!("cannot raise the cluster version yet: {error}"));
+            return Some(Obstacle::RaiseVersion { error });
         }
     }
-    (version.max(current) < allowed).then(|| {
-        format!(
-            "the cluster version stays at {}, because member {id:x} does not answer or runs an \
-             earlier release: start, upgrade or remove it",
-            version.max(current)
-        )
+    (version.max(current) < allowed).then(|| Obstacle::MemberBehind {
+        version: version.max(current),
+        id,
     })
 }
 
 /// Replaces a key for tokens that is the hash of a password, once all members can follow.
-async fn replace_weak_key(service: &Service) -> Result<(), String> {
+async fn replace_weak_key(service: &Service) -> Result<(), Obstacle> {
     let node = &service.node;
     if !node.auth().has_weak_key() || node.members().cluster_version() < ClusterVersion::FIFTH {
         return Ok(());
     }
-    let key = random_bytes(Auth::KEY_BYTES).map_err(|error| error.to_string())?;
+    let key = random_bytes(Auth::KEY_BYTES)?;
     let replaced = propose_own(node, opcode::TOKEN_KEY, &key).await;
-    replaced.map_err(|error| format!("cannot replace the key for tokens yet: {error}"))
+    replaced.map_err(|error| Obstacle::ReplaceKey { error })
 }
 
 /// Proposes the quota of all members, unless it is set. Returns why it is not this member's own.
-async fn set_quota(service: &Arc<Service>, answers: &Answers) -> Option<String> {
+async fn set_quota(service: &Arc<Service>, answers: &Answers) -> Option<Obstacle> {
     let members = service.node.members();
     let own = service.cluster.wishes;
     let others = answers
@@ -162,16 +184,11 @@ async fn set_quota(service: &Arc<Service>, answers: &Answers) -> Option<String> 
             .write(&Command::Quota(quota))
             .await
         {
-            return Some(format!("cannot set the quota yet: {error}"));
+            return Some(Obstacle::SetQuota { error });
         }
     }
-    (bytes != own.quota_bytes || bytes > 0 && is_early != own.early_compaction).then(|| {
-        format!(
-            "the cluster keeps a quota of {bytes} bytes with --early-compaction={is_early}, because \
-             another member has other flags than this one, or does not tell them: give all members \
-             the same flags"
-        )
-    })
+    (bytes != own.quota_bytes || bytes > 0 && is_early != own.early_compaction)
+        .then_some(Obstacle::OtherFlags { bytes, is_early })
 }
 
 /// Returns the largest quota that a member wants, and whether all want early compaction. A member

@@ -1,6 +1,6 @@
 //! The ways in which a node without data can start.
 
-use varve_raft::{Damaged, Joining, Member};
+use varve_raft::{Damaged, InitialClusterError, Joining, Member};
 
 /// How a node without a data directory starts.
 #[derive(Debug)]
@@ -41,4 +41,65 @@ pub(crate) enum EarlierStarts {
     Former,
     /// The data directory has files of a member, but they do not tell of which one.
     Unknown,
+}
+
+/// Why a node without data cannot become a member.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum JoinError {
+    #[error(transparent)]
+    InitialCluster(#[from] InitialClusterError),
+    #[error(
+        "member {id:x} of cluster {cluster_id:x} was removed from the cluster; add it again \
+         with `varvectl member add`, and start it with --initial-cluster-state existing"
+    )]
+    Removed { id: u64, cluster_id: u64 },
+    #[error(
+        "cannot fetch cluster info from peer urls: could not retrieve cluster \
+         information from the given URLs: {}{advice}",
+        list_reasons(reasons)
+    )]
+    NoReport {
+        reasons: Vec<String>,
+        advice: String,
+    },
+    #[error(
+        "{url} belongs to cluster {id:x}, and {other_url} to {other_id:x}, because one of \
+         them was restored from a backup: stop the members of the former cluster and restore \
+         them, too"
+    )]
+    TwoClusters {
+        url: String,
+        id: u64,
+        other_url: String,
+        other_id: u64,
+    },
+    /// `--initial-cluster` lists other members than the running cluster has.
+    #[error("{difference}{advice}")]
+    Mismatch { difference: String, advice: String },
+    #[error(
+        "this member is damaged. Its files do not tell which member it is, and the \
+         cluster has no entry for it: move everything out of the data directory, and \
+         start it again"
+    )]
+    UnknownMember,
+    #[error(
+        "member {id:x} was damaged ({damage}), and {why}: it cannot be replaced any more. \
+         Add it again with `varvectl member add`, move everything except the \
+         damaged-* directories out of DATA-DIR/member, and start it with \
+         --initial-cluster-state existing"
+    )]
+    RemovedWhileDamaged {
+        id: u64,
+        damage: String,
+        why: String,
+    },
+}
+
+/// Lists why each of the other members gave no report.
+fn list_reasons(reasons: &[String]) -> String {
+    if reasons.is_empty() {
+        "no other member is listed".to_owned()
+    } else {
+        reasons.join("; ")
+    }
 }

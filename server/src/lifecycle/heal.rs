@@ -17,6 +17,7 @@ use varve_raft::{Damaged, Healing, Membership, RaftError};
 
 use crate::config::Config;
 use crate::lifecycle::error::NodeError;
+use crate::lifecycle::first_start::JoinError;
 use crate::lifecycle::ports::Ports;
 use crate::lifecycle::standby::StandbyPorts;
 use crate::members::StandbyNotice;
@@ -132,7 +133,7 @@ pub(crate) async fn replace_member(
     let standby = StandbyPorts::open(ports, &notice, config);
     let members = wait_until_replaced(config, healing, &notice, &ports.dialer).await;
     drop(standby);
-    let Some(members) = members.map_err(NodeError::Join)? else {
+    let Some(members) = members.map_err(|error| NodeError::Join(error.to_string()))? else {
         tracing::warn!(
             "member {damaged:x} was removed from the cluster, so this node joins as a new member"
         );
@@ -150,7 +151,7 @@ async fn wait_until_replaced(
     healing: &Healing,
     notice: &Arc<StandbyNotice>,
     dialer: &Dialer,
-) -> Result<Option<Membership>, String> {
+) -> Result<Option<Membership>, JoinError> {
     let peer_urls = config.peer_urls();
     let request = ChangeRequest::Replace(ReplaceRequest {
         cluster_id: format!("{:x}", healing.cluster_id),
@@ -183,13 +184,11 @@ async fn wait_until_replaced(
                 }
                 Err(ReplaceError::Removed(_)) if config.formation.is_set() => return Ok(None),
                 Err(ReplaceError::Removed(why)) => {
-                    return Err(format!(
-                        "member {:x} was damaged ({}), and {why}: it cannot be replaced any more. \
-                         Add it again with `varvectl member add`, move everything except the \
-                         damaged-* directories out of DATA-DIR/member, and start it with \
-                         --initial-cluster-state existing",
-                        healing.damaged_id, healing.reason
-                    ));
+                    return Err(JoinError::RemovedWhileDamaged {
+                        id: healing.damaged_id,
+                        damage: healing.reason.clone(),
+                        why,
+                    });
                 }
                 Err(ReplaceError::Refused(why)) => {
                     waits_for = format!("{} refuses the replacement: {why}", report.url);

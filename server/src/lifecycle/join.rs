@@ -13,7 +13,7 @@ use varve_raft::identity::have_same_founders;
 use varve_raft::{Damaged, InitialCluster, Member};
 
 use crate::config::{ClusterState, Config};
-use crate::lifecycle::first_start::{EarlierStarts, has_run};
+use crate::lifecycle::first_start::{EarlierStarts, JoinError, has_run};
 pub use crate::lifecycle::first_start::{FirstStart, LostMember};
 use crate::lifecycle::formation;
 use crate::lifecycle::peer_hosts::with_urls_of;
@@ -32,7 +32,7 @@ pub(crate) async fn plan_first_start(
     config: &Config,
     ports: &Ports,
     history: EarlierStarts,
-) -> Result<FirstStart, String> {
+) -> Result<FirstStart, JoinError> {
     if let Some(directory) = Directory::new(config) {
         return formation::plan_first_start(config, &directory, ports, history).await;
     }
@@ -43,7 +43,7 @@ pub(crate) async fn plan_first_start(
         ClusterState::New if verify.is_err() => Ok(FirstStart::Form),
         ClusterState::New => start_new(config, ports).await,
         ClusterState::Existing => {
-            verify.map_err(|error| error.to_string())?;
+            verify?;
             if is_founder(config, &ports.dialer).await {
                 start_new(config, ports).await
             } else {
@@ -91,10 +91,9 @@ async fn is_founder(config: &Config, dialer: &Dialer) -> bool {
 /// it started anew, it could vote twice in one term, and acknowledged writes could be
 /// lost. It is certainly new if a member that has seen every committed entry says so, or
 /// if a quorum of members holds only the bootstrap entry.
-async fn start_new(config: &Config, ports: &Ports) -> Result<FirstStart, String> {
+async fn start_new(config: &Config, ports: &Ports) -> Result<FirstStart, JoinError> {
     let token = &config.initial_cluster_token;
-    let formed = config.initial_cluster.membership(token);
-    let formed = formed.map_err(|error| error.to_string())?;
+    let formed = config.initial_cluster.membership(token)?;
     let cluster_id = formed.cluster_id();
     let own = formed
         .members()
@@ -131,7 +130,7 @@ async fn start_new(config: &Config, ports: &Ports) -> Result<FirstStart, String>
             is_restored |= report.cluster_id != cluster_id
                 && have_same_founders(report.cluster_id, cluster_id);
             let seen = match &conflict {
-                Some(conflict) => Seen::Unsure(conflict.clone()),
+                Some(conflict) => Seen::Unsure(conflict.to_string()),
                 None => judge(config, own, cluster_id, &report).await?,
             };
             match seen {
@@ -177,7 +176,7 @@ async fn judge(
     own: &Member,
     cluster_id: u64,
     report: &MemberReport,
-) -> Result<Seen, String> {
+) -> Result<Seen, JoinError> {
     // A cluster may be rebuilt in place, member by member, so that one may be replaced soon.
     if !have_same_founders(report.cluster_id, cluster_id) {
         return Ok(Seen::Unsure(format!(
@@ -216,18 +215,19 @@ async fn judge(
 
 /// Returns advice if some of the members were restored from a backup, and others still belong to the
 /// former cluster.
-fn two_clusters<'r>(reports: impl Iterator<Item = &'r MemberReport>) -> Option<String> {
+fn two_clusters<'r>(reports: impl Iterator<Item = &'r MemberReport>) -> Option<JoinError> {
     let mut reports = reports.peekable();
     let first = *reports.peek()?;
     let other = reports.find(|other| {
         other.cluster_id != first.cluster_id
             && have_same_founders(other.cluster_id, first.cluster_id)
     })?;
-    Some(format!(
-        "{} belongs to cluster {:x}, and {} to {:x}, because one of them was restored from a backup: \
-         stop the members of the former cluster and restore them, too",
-        first.url, first.cluster_id, other.url, other.cluster_id
-    ))
+    Some(JoinError::TwoClusters {
+        url: first.url.clone(),
+        id: first.cluster_id,
+        other_url: other.url.clone(),
+        other_id: other.cluster_id,
+    })
 }
 
 /// Returns how this member joins the reported cluster, if that has the members in its flags. The
@@ -236,7 +236,7 @@ async fn join_if_listed(
     config: &Config,
     report: &MemberReport,
     started: Instant,
-) -> Option<Result<FirstStart, String>> {
+) -> Option<Result<FirstStart, JoinError>> {
     let members = &report.members;
     let deadline = started + PEER_DNS_TIMEOUT;
     let listed = with_urls_of(members, &config.initial_cluster, deadline).await;
@@ -246,7 +246,7 @@ async fn join_if_listed(
 
 /// Checks this member's entry in the membership that a running member reports. Returns
 /// `None` if that member does not show that this one has run before.
-fn check_own_entry(own: &Member, report: &MemberReport) -> Result<Option<FirstStart>, String> {
+fn check_own_entry(own: &Member, report: &MemberReport) -> Result<Option<FirstStart>, JoinError> {
     let found = &report.cluster_id;
     let members = &report.members;
     // A replacement for a damaged member has another id than the one derived from the
@@ -259,11 +259,10 @@ fn check_own_entry(own: &Member, report: &MemberReport) -> Result<Option<FirstSt
             Ok(Some(FirstStart::Heal(lost)))
         }
         Some(_) => Ok(None),
-        None => Err(format!(
-            "member {:x} of cluster {found:x} was removed from the cluster; add it again \
-             with `varvectl member add`, and start it with --initial-cluster-state existing",
-            own.id
-        )),
+        None => Err(JoinError::Removed {
+            id: own.id,
+            cluster_id: *found,
+        }),
     }
 }
 
@@ -298,21 +297,15 @@ fn lost_member(id: u64, cluster_id: u64) -> LostMember {
     }
 }
 
-async fn start_existing(config: &Config, dialer: &Dialer) -> Result<FirstStart, String> {
+async fn start_existing(config: &Config, dialer: &Dialer) -> Result<FirstStart, JoinError> {
     let started = Instant::now();
     loop {
         let others = ask_members(config, dialer).await;
         let Some(first) = others.running.first() else {
-            return Err(format!(
-                "cannot fetch cluster info from peer urls: could not retrieve cluster \
-                 information from the given URLs: {}{}",
-                if others.errors.is_empty() {
-                    "no other member is listed".to_owned()
-                } else {
-                    others.errors.join("; ")
-                },
-                same_name(&config.initial_cluster)
-            ));
+            return Err(JoinError::NoReport {
+                reasons: others.errors,
+                advice: same_name(&config.initial_cluster),
+            });
         };
         if let Some(conflict) = two_clusters(others.running.iter()) {
             return Err(conflict);
@@ -325,7 +318,10 @@ async fn start_existing(config: &Config, dialer: &Dialer) -> Result<FirstStart, 
         }
         if is_late {
             let listed = &config.initial_cluster;
-            return Err(mismatch(listed, first) + &same_name(listed));
+            return Err(JoinError::Mismatch {
+                difference: mismatch(listed, first),
+                advice: same_name(listed),
+            });
         }
         sleep(JOIN_POLL_INTERVAL).await;
     }
@@ -348,13 +344,16 @@ fn join_as_listed(
     listed: &InitialCluster,
     own_name: &str,
     report: &MemberReport,
-) -> Result<FirstStart, String> {
+) -> Result<FirstStart, JoinError> {
     let own = listed.members().find(|(name, _)| *name == own_name);
     let own_urls = own.map(|(_, urls)| urls);
     let is_own = |member: &&Member| Some(&member.peer_urls[..]) == own_urls;
     let Some(own) = report.members.members().find(is_own) else {
         // Unreachable after `matches`, which has found every list of URLs.
-        return Err(mismatch(listed, report));
+        return Err(JoinError::Mismatch {
+            difference: mismatch(listed, report),
+            advice: String::new(),
+        });
     };
     if has_run(own) {
         return Ok(FirstStart::Heal(lost_member(own.id, report.cluster_id)));

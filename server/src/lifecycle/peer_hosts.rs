@@ -2,6 +2,7 @@
 //!
 //! The peer URLs in `--initial-cluster` count, since the ids of members follow from them.
 
+use std::io;
 use std::net::SocketAddr;
 
 use tokio::net::lookup_host;
@@ -11,11 +12,21 @@ use varve_raft::{InitialCluster, Membership};
 use crate::config::{ClusterState, Config, Scheme, Url};
 use crate::tuning::{PEER_DNS_RETRY_INTERVAL, PEER_DNS_TIMEOUT};
 
+/// Why a peer URL has no addresses.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PeerHostError {
+    /// [`Url::parse`] refuses a peer URL.
+    #[error("{0}")]
+    Url(String),
+    #[error("cannot find the host of peer URL {url}: {error}")]
+    UnknownHost { url: Url, error: io::Error },
+}
+
 /// Replaces the peer URLs that this member advertises by those in `--initial-cluster`.
 ///
 /// A member of a new cluster keeps its URLs if they have other addresses, and its start reports that
 /// later. For a member that joins a cluster, only the list counts, as in etcd.
-pub(crate) async fn use_listed_urls(config: &mut Config) -> Result<(), String> {
+pub(crate) async fn use_listed_urls(config: &mut Config) -> Result<(), PeerHostError> {
     let mut members = config.initial_cluster.members();
     let own = members.find(|(name, _)| *name == config.listed_name);
     let Some((_, listed)) = own else {
@@ -24,7 +35,9 @@ pub(crate) async fn use_listed_urls(config: &mut Config) -> Result<(), String> {
     let advertised = config.peer_urls();
     let joins = config.initial_cluster_state == ClusterState::Existing;
     if joins || have_same_addresses(&advertised, listed, Instant::now() + PEER_DNS_TIMEOUT).await? {
-        let listed = listed.iter().map(|url| Url::parse(url));
+        let listed = listed
+            .iter()
+            .map(|url| Url::parse(url).map_err(PeerHostError::Url));
         config.advertise_peer_urls = listed.collect::<Result<_, _>>()?;
     }
     Ok(())
@@ -67,7 +80,7 @@ async fn have_same_addresses(
     some: &[String],
     others: &[String],
     deadline: Instant,
-) -> Result<bool, String> {
+) -> Result<bool, PeerHostError> {
     if some.len() != others.len() {
         return Ok(false);
     }
@@ -89,15 +102,15 @@ async fn have_same_addresses(
 }
 
 /// Returns the addresses of a URL. Asks again until the deadline if the host is unknown.
-async fn resolve(url: &str, deadline: Instant) -> Result<(Scheme, Vec<SocketAddr>), String> {
-    let url = Url::parse(url)?;
+async fn resolve(url: &str, deadline: Instant) -> Result<(Scheme, Vec<SocketAddr>), PeerHostError> {
+    let url = Url::parse(url).map_err(PeerHostError::Url)?;
     loop {
         let error = match lookup_host(url.authority()).await {
             Ok(found) => return Ok((url.scheme(), found.collect())),
             Err(error) => error,
         };
         if Instant::now() >= deadline {
-            return Err(format!("cannot find the host of peer URL {url}: {error}"));
+            return Err(PeerHostError::UnknownHost { url, error });
         }
         tracing::warn!("cannot find the host of peer URL {url} yet: {error}");
         sleep(PEER_DNS_RETRY_INTERVAL).await;
@@ -136,12 +149,13 @@ mod tests {
             ),
         ] {
             let same = have_same_addresses(&urls(some), &urls(others), Instant::now()).await;
+            let same = same.map_err(|error| error.to_string());
             assert_eq!(same, Ok(expected), "{some} {others}");
         }
         let unknown = urls("http://a.invalid:1");
         let known = urls("http://127.0.0.1:1");
         let failed = have_same_addresses(&unknown, &known, Instant::now()).await;
-        let error = failed.unwrap_err();
+        let error = failed.unwrap_err().to_string();
         assert!(error.contains("http://a.invalid:1"), "{error}");
     }
 

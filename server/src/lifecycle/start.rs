@@ -231,7 +231,7 @@ impl<'c> Start<'c> {
 
     async fn first_start(&self, history: EarlierStarts) -> Result<FirstStart, NodeError> {
         let start = join::plan_first_start(&self.listed, &self.ports, history).await;
-        start.map_err(NodeError::Join)
+        start.map_err(|error| NodeError::Join(error.to_string()))
     }
 
     async fn replace(&self, raft: Box<RaftConfig>) -> Result<Stage, NodeError> {
@@ -294,6 +294,6 @@ async fn discovered(config: &Config) -> Result<Config, NodeError> {
     let mut found = found.map_err(|error| NodeError::Join(error.to_string()))?;
     peer_hosts::use_listed_urls(&mut found)
         .await
-        .map_err(NodeError::Join)?;
+        .map_err(|error| NodeError::Join(error.to_string()))?;
     Ok(found)
 }

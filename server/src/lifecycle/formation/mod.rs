@@ -33,7 +33,7 @@ use varve_raft::{Damaged, Joining};
 use self::decision::{Decision, Own, decide};
 pub(super) use self::scale_down::{returned_too_late, run as remove_the_gone};
 use crate::config::Config;
-use crate::lifecycle::first_start::{EarlierStarts, FirstStart, LostMember};
+use crate::lifecycle::first_start::{EarlierStarts, FirstStart, JoinError, LostMember};
 use crate::lifecycle::ports::Ports;
 use crate::lifecycle::standby::StandbyPorts;
 use crate::members::peer_client::{
@@ -74,7 +74,7 @@ pub(super) async fn plan_first_start(
     directory: &Directory,
     ports: &Ports,
     history: EarlierStarts,
-) -> Result<FirstStart, String> {
+) -> Result<FirstStart, JoinError> {
     let new_id = || random_id().unsigned_abs();
     let mut own = Own {
         candidate: Candidate {
@@ -114,12 +114,7 @@ pub(super) async fn plan_first_start(
             }
             Decision::Heal(report, id) => return Ok(replaces(&report, id)),
             Decision::Join if history == EarlierStarts::Unknown => {
-                return Err(
-                    "this member is damaged. Its files do not tell which member it is, and the \
-                     cluster has no entry for it: move everything out of the data directory, and \
-                     start it again"
-                        .to_owned(),
-                );
+                return Err(JoinError::UnknownMember);
             }
             Decision::Join => {
                 let answers = answers.unwrap_or_default();
