@@ -86,7 +86,7 @@ fn gateway_main(called: Called, arguments: &[String]) -> ExitCode {
     };
     run_logged(called, LogLevel::Info, &log, || {
         open_files::raise();
-        let failed = |error| format!("cannot start the gateway: {error}");
+        let failed = gateway::GatewayError::Process;
         let runtime = tokio::runtime::Runtime::new().map_err(failed)?;
         let outcome = runtime.block_on(async {
             let mut signals = Signals::new().map_err(failed)?;

@@ -10,11 +10,12 @@ use varve_client::tls::{ClientTls, Connector};
 use varve_client::{Endpoint, SrvLookup};
 
 use super::balancer::Route;
+use super::error::GatewayError;
 use crate::config::GatewayConfig;
 use crate::tuning::GATEWAY_DIAL_TIMEOUT;
 
 /// Returns the usable endpoints from DNS, or else those of `--endpoints`. Fails if there are none.
-pub(super) async fn find(config: &GatewayConfig) -> Result<Vec<Route>, String> {
+pub(super) async fn find(config: &GatewayConfig) -> Result<Vec<Route>, GatewayError> {
     let uses_dns = !config.discovery_srv.is_empty();
     if config.trusted_ca_file.is_some() && (!uses_dns || config.insecure_discovery) {
         tracing::warn!(
@@ -33,22 +34,22 @@ pub(super) async fn find(config: &GatewayConfig) -> Result<Vec<Route>, String> {
         routes.extend(config.endpoints.iter().map(route));
     }
     if routes.is_empty() {
-        return Err("no endpoints found: check --endpoints or --discovery-srv".to_owned());
+        return Err(GatewayError::NoEndpoints);
     }
     Ok(routes)
 }
 
-async fn discover(config: &GatewayConfig) -> Result<Vec<Route>, String> {
+async fn discover(config: &GatewayConfig) -> Result<Vec<Route>, GatewayError> {
     let domain = &config.discovery_srv;
     let server = config.discovery_dns;
     let mut tls = ClientTls::default();
     tls.files.ca.clone_from(&config.trusted_ca_file);
     let verifies = tls.files.ca.is_some() && !config.insecure_discovery;
     let connector = verifies.then(|| Connector::new(tls)).transpose();
-    let connector = connector.map_err(|error| format!("--trusted-ca-file: {error}"))?;
+    let connector = connector.map_err(|error| GatewayError::TrustedCa { error })?;
     let found = SrvLookup { server }.client_targets(domain, &config.discovery_srv_name);
     let mut routes = Vec::new();
-    for (scheme, target) in found.await.map_err(|error| error.to_string())? {
+    for (scheme, target) in found.await? {
         let address = format!("{}:{}", target.host, target.port);
         if scheme == "http" && !config.insecure_discovery {
             tracing::warn!("ignoring {address}: without TLS, it needs --insecure-discovery");
@@ -78,7 +79,7 @@ async fn verify(connector: &Connector, address: &str, domain: &str) -> io::Resul
 }
 
 /// Fails if an endpoint is the gateway itself, which would forward a connection without end.
-pub(super) async fn refuse_loop(routes: &[Route], own: SocketAddr) -> Result<(), String> {
+pub(super) async fn refuse_loop(routes: &[Route], own: SocketAddr) -> Result<(), GatewayError> {
     let is_own = |other: SocketAddr| {
         let ip = other.ip().to_canonical();
         if own.ip().is_unspecified() {
@@ -95,9 +96,9 @@ pub(super) async fn refuse_loop(routes: &[Route], own: SocketAddr) -> Result<(),
         match lookup_host(address).await {
             Ok(mut found) => {
                 if found.any(|other| other.port() == own.port() && is_own(other)) {
-                    return Err(format!(
-                        "endpoint {address} is the gateway itself: choose another --listen-addr"
-                    ));
+                    return Err(GatewayError::Loop {
+                        address: address.clone(),
+                    });
                 }
             }
             Err(error) => tracing::warn!("cannot resolve endpoint {address}: {error}"),

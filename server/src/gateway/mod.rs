@@ -5,6 +5,7 @@
 
 mod balancer;
 mod endpoints;
+mod error;
 
 use std::convert::Infallible;
 use std::io;
@@ -15,6 +16,7 @@ use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 
 use self::balancer::Balancer;
+pub(crate) use self::error::GatewayError;
 use crate::config::GatewayConfig;
 use crate::lifecycle::systemd;
 use crate::net::socket::{Arrivals, set_options};
@@ -23,13 +25,16 @@ use crate::telemetry::log_limit::LogLimit;
 use crate::tuning::{GATEWAY_KEEPALIVE_INTERVAL, SHORTEST_MEANT_DURATION, WARNING_INTERVAL};
 
 /// Forwards connections. Returns only if the gateway cannot start.
-pub(crate) async fn run(config: &GatewayConfig) -> Result<Infallible, String> {
+pub(crate) async fn run(config: &GatewayConfig) -> Result<Infallible, GatewayError> {
     let delay = config.retry_delay;
     if delay < SHORTEST_MEANT_DURATION {
         tracing::warn!("--retry-delay counts as {delay:?}: if it has no unit, add one, as in 1m");
     }
     let routes = endpoints::find(config).await?;
-    let failed = |error| format!("cannot listen on {}: {error}", config.listen_addr);
+    let failed = |error| GatewayError::Listen {
+        address: config.listen_addr.clone(),
+        error,
+    };
     let listener = TcpListener::bind(&config.listen_addr).await;
     let listener = listener.map_err(failed)?;
     let own = listener.local_addr().map_err(failed)?;
