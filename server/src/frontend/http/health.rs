@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use hyper::StatusCode;
-use varve_engine::mvcc::View;
+use varve_engine::mvcc::{MvccError, View};
 use varve_types::{AlarmKind, ApiError};
 
 use super::response::{JSON, Reply, ok, reply};
@@ -11,6 +11,33 @@ use crate::service::{Service, ask};
 use crate::telemetry::logging::JsonObject;
 use crate::telemetry::metrics::add;
 use crate::tuning::HEALTH_READ_TIMEOUT;
+
+/// Why `/health`, `/livez` or `/readyz` fails.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Unhealthy {
+    #[error("ALARM {}", kind.name())]
+    Alarm { kind: AlarmKind },
+    #[error("ALARM CORRUPT:{damage}")]
+    Damaged { damage: String },
+    #[error("the node has stopped: {failure}")]
+    Stopped { failure: String },
+    #[error("RAFT NO LEADER")]
+    NoLeader,
+    #[error("RAFT LEARNER")]
+    AwaitsVote,
+    #[error("RANGE ERROR:{0}")]
+    ReadIndex(ApiError),
+    #[error("RANGE ERROR:context deadline exceeded")]
+    ReadTimeout,
+    #[error("RANGE ERROR:{0}")]
+    Store(MvccError),
+    #[error("writes of the log do not complete")]
+    DiskStuck,
+    #[error("not supported for learner")]
+    Learner,
+    #[error("alarm activated: CORRUPT")]
+    CorruptAlarm,
+}
 
 /// Answers 200 if no alarm is active, a read succeeds and no damage was found.
 /// `?exclude=` ignores an alarm. `?serializable=true` reads without asking the leader.
@@ -22,7 +49,7 @@ pub(super) async fn health(service: &Service, query: &str) -> Reply {
         .into_iter()
         .find(|kind| service.node.members().is_on(*kind) && !excluded(kind.name()));
     let checked = match alarm {
-        Some(kind) => Err(format!("ALARM {}", kind.name())),
+        Some(kind) => Err(Unhealthy::Alarm { kind }),
         None => check(service, serializable).await,
     };
     match checked.and_then(|()| check_damage(service)) {
@@ -36,7 +63,11 @@ pub(super) async fn health(service: &Service, query: &str) -> Reply {
             if let Some(suppressed) = service.http.health_log.pass() {
                 tracing::warn!(suppressed, "/health error: {reason}");
             }
-            reply(StatusCode::SERVICE_UNAVAILABLE, JSON, body(false, &reason))
+            reply(
+                StatusCode::SERVICE_UNAVAILABLE,
+                JSON,
+                body(false, &reason.to_string()),
+            )
         }
     }
 }
@@ -47,29 +78,28 @@ fn body(healthy: bool, reason: &str) -> String {
     body.with("reason", reason).to_string()
 }
 
-/// Checks that the node has not failed and that a read works. Returns the error text if not.
-pub(super) async fn check(service: &Service, serializable: bool) -> Result<(), String> {
-    let range_error = |error: &dyn std::fmt::Display| format!("RANGE ERROR:{error}");
+/// Checks that the node has not failed and that a read works.
+pub(super) async fn check(service: &Service, serializable: bool) -> Result<(), Unhealthy> {
     if let Some(failure) = service.node.failure() {
-        return Err(format!("the node has stopped: {failure}"));
+        return Err(Unhealthy::Stopped { failure });
     }
     let view = if serializable {
         service.node.view()
     } else {
         if service.node.status().leader == 0 {
-            return Err("RAFT NO LEADER".to_owned());
+            return Err(Unhealthy::NoLeader);
         }
         match tokio::time::timeout(HEALTH_READ_TIMEOUT, read_index(service)).await {
             // The cluster cannot count on it yet.
-            Ok(Ok(_)) if service.node.awaits_vote() => return Err("RAFT LEARNER".to_owned()),
+            Ok(Ok(_)) if service.node.awaits_vote() => return Err(Unhealthy::AwaitsVote),
             Ok(Ok(view)) => view,
-            Ok(Err(error)) => return Err(range_error(&error)),
-            Err(_) => return Err(range_error(&"context deadline exceeded")),
+            Ok(Err(error)) => return Err(Unhealthy::ReadIndex(error)),
+            Err(_) => return Err(Unhealthy::ReadTimeout),
         }
     };
     view.get(b"health", |_| ())
         .map(drop)
-        .map_err(|error| range_error(&error))
+        .map_err(Unhealthy::Store)
 }
 
 /// Waits for a view that includes every acknowledged write.
@@ -79,9 +109,9 @@ pub(super) async fn read_index(service: &Service) -> Result<Arc<View>, ApiError>
 }
 
 /// Fails if damage was found in this member's files.
-pub(super) fn check_damage(service: &Service) -> Result<(), String> {
+pub(super) fn check_damage(service: &Service) -> Result<(), Unhealthy> {
     match service.node.found_damage() {
-        Some(damage) => Err(format!("ALARM CORRUPT:{damage}")),
+        Some(damage) => Err(Unhealthy::Damaged { damage }),
         None => Ok(()),
     }
 }

@@ -7,7 +7,7 @@
 use hyper::StatusCode;
 use varve_types::AlarmKind;
 
-use super::health;
+use super::health::{self, Unhealthy};
 use super::response::{PLAIN, Reply, ok, reply};
 use crate::service::Service;
 
@@ -37,16 +37,12 @@ impl Check {
         }
     }
 
-    async fn run(self, service: &Service) -> Result<(), String> {
+    async fn run(self, service: &Service) -> Result<(), Unhealthy> {
         match self {
-            Self::Disk if service.node.is_disk_stuck() => {
-                Err("writes of the log do not complete".to_owned())
-            }
-            Self::NonLearner if service.node.is_learner() => {
-                Err("not supported for learner".to_owned())
-            }
+            Self::Disk if service.node.is_disk_stuck() => Err(Unhealthy::DiskStuck),
+            Self::NonLearner if service.node.is_learner() => Err(Unhealthy::Learner),
             Self::DataCorruption if service.node.members().is_on(AlarmKind::Corrupt) => {
-                Err("alarm activated: CORRUPT".to_owned())
+                Err(Unhealthy::CorruptAlarm)
             }
             Self::DataCorruption => health::check_damage(service),
             Self::Disk | Self::NonLearner => Ok(()),

@@ -17,12 +17,15 @@ use crate::tuning::HTTP_REQUEST_TIMEOUT;
 const DISCARDED_BYTES: usize = 16 << 20;
 
 /// Why a request could not be read.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(super) enum ReadError {
-    TooLong,
+    #[error("the body is longer than {limit} bytes")]
+    TooLong { limit: usize },
     /// The memory budget is used up.
+    #[error("{}", ApiError::TooManyRequests)]
     NoMemory,
     /// The client sent the body too slowly, or broke off.
+    #[error("{0}")]
     Broken(String),
 }
 
@@ -31,14 +34,9 @@ pub(super) async fn read_short(
     service: &Service,
     request: Request<Incoming>,
     limit: usize,
-) -> Result<Vec<u8>, String> {
+) -> Result<Vec<u8>, ReadError> {
     let mut share = Share::new(Arc::clone(&service.memory));
-    let body = read(service, request, limit, 1, &mut share).await;
-    body.map_err(|error| match error {
-        ReadError::TooLong => format!("the body is longer than {limit} bytes"),
-        ReadError::NoMemory => ApiError::TooManyRequests.to_string(),
-        ReadError::Broken(text) => text,
-    })
+    read(service, request, limit, 1, &mut share).await
 }
 
 /// Returns the body of a request, which may have `limit` bytes. `share` covers `copies` of it.
@@ -60,7 +58,7 @@ pub(super) async fn read(
             };
             length += data.len();
             if length > limit + DISCARDED_BYTES {
-                return Err(ReadError::TooLong);
+                return Err(ReadError::TooLong { limit });
             }
             if length > limit {
                 body = Vec::new();
@@ -75,7 +73,7 @@ pub(super) async fn read(
         Ok(())
     };
     match tokio::time::timeout(HTTP_REQUEST_TIMEOUT, reading).await {
-        Ok(Ok(())) if length > limit => Err(ReadError::TooLong),
+        Ok(Ok(())) if length > limit => Err(ReadError::TooLong { limit }),
         Ok(read) => read.map(|()| body),
         Err(_) => {
             let text = format!("no complete body within {HTTP_REQUEST_TIMEOUT:?}");

@@ -113,7 +113,7 @@ pub(super) async fn answer(gate: &Gate, path: &str, request: Request<Incoming>) 
     }
     let body = match request::read_short(service, request, MAX_BODY_BYTES).await {
         Ok(body) => body,
-        Err(text) => return message(StatusCode::BAD_REQUEST, &text),
+        Err(error) => return message(StatusCode::BAD_REQUEST, &error.to_string()),
     };
     if let Err(error) = service.confirm_rights().await {
         return refused(&error);

@@ -5,6 +5,17 @@ use percent_encoding::{percent_decode, percent_encode_byte};
 /// Limit of fields in a form. Each takes far more memory than its text.
 const MAX_FIELDS: usize = 100;
 
+/// Why a form or a path is malformed.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum FormError {
+    #[error("invalid semicolon separator in query")]
+    Semicolon,
+    #[error("the form has more than {MAX_FIELDS} fields")]
+    TooManyFields,
+    #[error("invalid URL escape \"%{escape}\"")]
+    InvalidEscape { escape: String },
+}
+
 /// Fields of a form. The first field of a name counts.
 #[derive(Debug, Default)]
 pub(super) struct Form(Vec<(Vec<u8>, Vec<u8>)>);
@@ -12,16 +23,16 @@ pub(super) struct Form(Vec<(Vec<u8>, Vec<u8>)>);
 impl Form {
     /// Adds the fields of `text`, which has the form `name=value&name=value`. Returns what is
     /// wrong with it, if it is malformed.
-    pub(super) fn add(&mut self, text: &[u8]) -> Result<(), String> {
+    pub(super) fn add(&mut self, text: &[u8]) -> Result<(), FormError> {
         for pair in text.split(|byte| *byte == b'&') {
             if pair.contains(&b';') {
-                return Err("invalid semicolon separator in query".to_owned());
+                return Err(FormError::Semicolon);
             }
             if pair.is_empty() {
                 continue;
             }
             if self.0.len() == MAX_FIELDS {
-                return Err(format!("the form has more than {MAX_FIELDS} fields"));
+                return Err(FormError::TooManyFields);
             }
             let mut parts = pair.splitn(2, |byte| *byte == b'=');
             let name = parts.next();
@@ -59,12 +70,12 @@ impl Form {
 }
 
 /// Replaces `%XX`, and `+` by a space if `plus` is set. Names the first invalid escape.
-pub(super) fn unescape(text: &[u8], plus: bool) -> Result<Vec<u8>, String> {
+pub(super) fn unescape(text: &[u8], plus: bool) -> Result<Vec<u8>, FormError> {
     for at in (0..text.len()).filter(|at| text[*at] == b'%') {
         let escape = &text[at + 1..text.len().min(at + 3)];
         if escape.len() < 2 || !escape.iter().all(u8::is_ascii_hexdigit) {
-            let escape = String::from_utf8_lossy(escape);
-            return Err(format!("invalid URL escape \"%{escape}\""));
+            let escape = String::from_utf8_lossy(escape).into_owned();
+            return Err(FormError::InvalidEscape { escape });
         }
     }
     let spaced = |byte: &u8| if plus && *byte == b'+' { b' ' } else { *byte };
@@ -124,7 +135,10 @@ mod tests {
             (b"a=%4", "invalid URL escape \"%4\""),
             (b"a;b", "invalid semicolon separator in query"),
         ] {
-            assert_eq!(form.add(text), Err(error.to_owned()));
+            assert_eq!(
+                form.add(text).map_err(|it| it.to_string()),
+                Err(error.to_owned())
+            );
         }
     }
 
@@ -132,7 +146,7 @@ mod tests {
     fn forms_with_many_fields_are_refused() {
         let mut form = Form::default();
         assert_eq!(form.add("a&".repeat(MAX_FIELDS).as_bytes()), Ok(()));
-        let error = form.add(b"a").unwrap_err();
+        let error = form.add(b"a").unwrap_err().to_string();
         assert_eq!(error, "the form has more than 100 fields");
     }
 

@@ -229,12 +229,14 @@ async fn read_form(
         let limit = MAX_FORM_BYTES.min(3 * service.limits.request_bytes + (64 << 10));
         let body = request::read(service, request, limit, COPIES, share).await;
         let body = body.map_err(|error| match error {
-            ReadError::TooLong => invalid("http: POST too large".to_owned()),
+            ReadError::TooLong { .. } => invalid("http: POST too large".to_owned()),
             ReadError::NoMemory => ApiError::TooManyRequests.into(),
             ReadError::Broken(cause) => invalid(cause),
         })?;
-        form.add(&body).map_err(invalid)?;
+        form.add(&body)
+            .map_err(|error| invalid(error.to_string()))?;
     }
-    form.add(query.as_bytes()).map_err(invalid)?;
+    form.add(query.as_bytes())
+        .map_err(|error| invalid(error.to_string()))?;
     Ok(form)
 }

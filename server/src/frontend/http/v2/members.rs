@@ -97,7 +97,7 @@ async fn urls_of(service: &Service, request: Request<Incoming>) -> Result<Vec<St
     }
     let bad = |text: String| message(StatusCode::BAD_REQUEST, &text);
     let body = request::read_short(service, request, MAX_BODY_BYTES).await;
-    let body = body.map_err(bad)?;
+    let body = body.map_err(|error| bad(error.to_string()))?;
     let urls: Urls = serde_json::from_slice(&body).map_err(|error| bad(error.to_string()))?;
     if urls.peer_urls.is_empty() {
         return Err(bad("no valid URLs given".to_owned()));

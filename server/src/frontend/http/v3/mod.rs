@@ -378,7 +378,7 @@ async fn read(
     let body = request::read(service, request, request_limit(service), COPIES, share).await;
     let body = body.inspect(|body| add(&service.metrics.received_bytes, body.len() as u64));
     body.map(Input::whole).map_err(|error| match error {
-        ReadError::TooLong => ApiError::RequestTooLarge.into(),
+        ReadError::TooLong { .. } => ApiError::RequestTooLarge.into(),
         ReadError::NoMemory => ApiError::TooManyRequests.into(),
         ReadError::Broken(text) => Failure::new(
             code::INVALID_ARGUMENT,
