@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::values::{duration, lacks_unit};
+use super::values::{ValueError, duration, lacks_unit};
 
 /// Longest name of a user or role. Each proposal of a user has its name.
 pub(crate) const MAX_USER_BYTES: usize = 1024;
@@ -31,14 +31,29 @@ pub struct JwtOptions {
     pub ttl: Duration,
 }
 
+/// Why a value of `--auth-token` is invalid.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum AuthTokenError {
+    #[error("expected simple or jwt,OPTION=VALUE,...")]
+    UnknownKind,
+    #[error("unknown option {part:?}, expected pub-key, priv-key, sign-method or ttl")]
+    UnknownOption { part: String },
+    #[error("jwt needs sign-method")]
+    NoMethod,
+    #[error("jwt needs pub-key or priv-key")]
+    NoKey,
+    #[error(transparent)]
+    Ttl(#[from] ValueError),
+}
+
 impl AuthToken {
     /// Parses `simple` or `jwt,pub-key=FILE,priv-key=FILE,sign-method=RS256,ttl=10m`.
-    pub(super) fn parse(text: &str) -> Result<Self, String> {
+    pub(super) fn parse(text: &str) -> Result<Self, AuthTokenError> {
         let mut parts = text.split(',').map(str::trim);
         match parts.next() {
             Some("simple") if parts.next().is_none() => return Ok(Self::Simple),
             Some("jwt") => {}
-            _ => return Err("expected simple or jwt,OPTION=VALUE,...".to_owned()),
+            _ => return Err(AuthTokenError::UnknownKind),
         }
         let mut options = JwtOptions {
             public_key: None,
@@ -55,16 +70,17 @@ impl AuthToken {
                 Some(("sign-method", method)) => options.method = method.to_owned(),
                 Some(("ttl", ttl)) => options.ttl = time_to_live(ttl)?,
                 _ => {
-                    let known = "pub-key, priv-key, sign-method or ttl";
-                    return Err(format!("unknown option {part:?}, expected {known}"));
+                    return Err(AuthTokenError::UnknownOption {
+                        part: part.to_owned(),
+                    });
                 }
             }
         }
         if options.method.is_empty() {
-            return Err("jwt needs sign-method".to_owned());
+            return Err(AuthTokenError::NoMethod);
         }
         if options.public_key.is_none() && options.private_key.is_none() {
-            return Err("jwt needs pub-key or priv-key".to_owned());
+            return Err(AuthTokenError::NoKey);
         }
         Ok(Self::Jwt(options))
     }
@@ -72,7 +88,7 @@ impl AuthToken {
 
 /// Parses the option `ttl`. A token lives for whole seconds, so a number that is less than one in nanoseconds
 /// counts seconds.
-fn time_to_live(text: &str) -> Result<Duration, String> {
+fn time_to_live(text: &str) -> Result<Duration, ValueError> {
     let ttl = duration(text)?;
     Ok(if lacks_unit(text) && ttl.as_secs() == 0 {
         Duration::from_secs(ttl.subsec_nanos().into())

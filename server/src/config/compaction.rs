@@ -17,6 +17,21 @@ pub enum AutoCompaction {
     Revisions(i64),
 }
 
+/// Why the retention does not suit `--auto-compaction-mode`.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum RetentionError {
+    #[error(
+        "--auto-compaction-retention {0:?} is not a number of revisions, such as 1000; 0 turns \
+         automatic compaction off"
+    )]
+    NoRevisions(String),
+    #[error(
+        "--auto-compaction-retention {0:?} is not a period, such as 30m or 1h; 0 turns \
+         automatic compaction off"
+    )]
+    NoPeriod(String),
+}
+
 impl AutoCompaction {
     /// Returns whether it is sure to keep all history that `other` keeps.
     pub(crate) fn covers(self, other: Self) -> bool {
@@ -28,18 +43,12 @@ impl AutoCompaction {
     }
 
     /// Interprets both flags as etcd does: a bare number is a number of hours or of revisions.
-    pub(super) fn parse(is_periodic: bool, retention: &str) -> Result<Self, String> {
+    pub(super) fn parse(is_periodic: bool, retention: &str) -> Result<Self, RetentionError> {
         let number = number::<i64>(retention).ok().filter(|number| *number >= 0);
-        let wrong = |what| {
-            format!(
-                "--auto-compaction-retention {retention:?} is not {what}; 0 turns automatic \
-                 compaction off"
-            )
-        };
         Ok(match (is_periodic, number) {
             (_, Some(0)) => Self::Off,
             (false, Some(revisions)) => Self::Revisions(revisions),
-            (false, None) => return Err(wrong("a number of revisions, such as 1000")),
+            (false, None) => return Err(RetentionError::NoRevisions(retention.to_owned())),
             (true, number) => {
                 let period = match number {
                     Some(hours) => (hours as u64).checked_mul(3600).map(Duration::from_secs),
@@ -48,7 +57,7 @@ impl AutoCompaction {
                 match period {
                     Some(Duration::ZERO) => Self::Off,
                     Some(period) => Self::Periodic(period),
-                    None => return Err(wrong("a period, such as 30m or 1h")),
+                    None => return Err(RetentionError::NoPeriod(retention.to_owned())),
                 }
             }
         })
@@ -101,7 +110,9 @@ mod tests {
             (false, "1h"),
             (false, "-5"),
         ] {
-            let error = AutoCompaction::parse(is_periodic, text).unwrap_err();
+            let error = AutoCompaction::parse(is_periodic, text)
+                .unwrap_err()
+                .to_string();
             assert!(error.contains(&format!("{text:?} is not a")), "{error}");
         }
     }

@@ -31,6 +31,23 @@ pub struct Discovery {
     pub dns: Option<SocketAddr>,
 }
 
+/// A contradiction between the flags of discovery.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum DiscoveryConflict {
+    #[error(
+        "multiple discovery or bootstrap flags are set. Choose one of \
+         \"initial-cluster\", \"discovery\", \"discovery-endpoints\" or \"discovery-srv\""
+    )]
+    SeveralMethods,
+    #[error(
+        "both v2 discovery settings (discovery, discovery-proxy) and v3 discovery \
+         settings (discovery-token, discovery-endpoints) are set"
+    )]
+    BothVersions,
+    #[error("both --discovery-token and --discovery-endpoints must be set")]
+    Incomplete,
+}
+
 impl Discovery {
     /// Returns whether the node looks for members before its first start.
     pub fn is_set(&self) -> bool {
@@ -58,7 +75,7 @@ impl Discovery {
     }
 
     /// Checks the flags against each other. The texts are etcd's.
-    pub(super) fn check(&self, cluster_given: bool) -> Result<(), String> {
+    pub(super) fn check(&self, cluster_given: bool) -> Result<(), DiscoveryConflict> {
         let ways = [
             cluster_given,
             !self.url.is_empty(),
@@ -66,22 +83,14 @@ impl Discovery {
             !self.srv.is_empty(),
         ];
         if ways.iter().filter(|way| **way).count() > 1 {
-            return Err(
-                "multiple discovery or bootstrap flags are set. Choose one of \
-                 \"initial-cluster\", \"discovery\", \"discovery-endpoints\" or \"discovery-srv\""
-                    .to_owned(),
-            );
+            return Err(DiscoveryConflict::SeveralMethods);
         }
         let has_v3 = !self.token.is_empty() || !self.endpoints.is_empty();
         if !self.proxy.is_empty() && has_v3 {
-            return Err(
-                "both v2 discovery settings (discovery, discovery-proxy) and v3 discovery \
-                 settings (discovery-token, discovery-endpoints) are set"
-                    .to_owned(),
-            );
+            return Err(DiscoveryConflict::BothVersions);
         }
         if self.token.is_empty() != self.endpoints.is_empty() {
-            return Err("both --discovery-token and --discovery-endpoints must be set".to_owned());
+            return Err(DiscoveryConflict::Incomplete);
         }
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! The errors of the settings, and their exit codes.
 
+use std::fmt::Display;
 use std::path::PathBuf;
 
 /// Exit code for an invalid command line.
@@ -39,6 +40,10 @@ pub enum ConfigError {
 }
 
 impl ConfigError {
+    pub(super) fn invalid(why: impl Display) -> Self {
+        Self::Invalid(why.to_string())
+    }
+
     /// Returns the exit code of the process.
     pub fn exit_code(&self) -> u8 {
         match self {

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::options;
-use super::values::{boolean, list};
+use super::values::{ValueError, boolean, list};
 
 /// Names that etcd has given up. Those with `experimental-` in front are not listed.
 const OLD_NAMES: [(&str, &str); 4] = [
@@ -135,21 +135,43 @@ const FEATURES: [&str; 9] = [
     "TxnModeWriteWithSharedBuffer",
 ];
 
+/// Why a value of `--feature-gates` is invalid.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum FeatureGateError {
+    #[error(transparent)]
+    List(#[from] ValueError),
+    #[error("missing bool value for {gate}")]
+    NoValue { gate: String },
+    #[error("invalid value of {name}={value}: {why}")]
+    InvalidValue {
+        name: String,
+        value: String,
+        why: ValueError,
+    },
+    #[error("unrecognized feature gate: {name}")]
+    Unknown { name: String },
+}
+
 /// Parses `--feature-gates`. Returns the value of `InitialCorruptCheck`, if it is set. The errors
 /// are etcd's.
-pub(super) fn corrupt_check_gate(text: &str) -> Result<Option<bool>, String> {
+pub(super) fn corrupt_check_gate(text: &str) -> Result<Option<bool>, FeatureGateError> {
     let list = list(text)?;
     let mut gates = BTreeMap::new();
     for gate in &list {
         let (name, value) = gate
             .split_once('=')
-            .ok_or_else(|| format!("missing bool value for {gate}"))?;
+            .ok_or_else(|| FeatureGateError::NoValue { gate: gate.clone() })?;
         let name = name.trim();
         let value = value.trim();
-        let is_on =
-            boolean(value).map_err(|why| format!("invalid value of {name}={value}: {why}"))?;
+        let is_on = boolean(value).map_err(|why| FeatureGateError::InvalidValue {
+            name: name.to_owned(),
+            value: value.to_owned(),
+            why,
+        })?;
         if ![CORRUPT_CHECK, ALL_ALPHA].contains(&name) && !FEATURES.contains(&name) {
-            return Err(format!("unrecognized feature gate: {name}"));
+            return Err(FeatureGateError::Unknown {
+                name: name.to_owned(),
+            });
         }
         gates.insert(name, is_on);
     }

@@ -28,6 +28,21 @@ const SECURITY_WORDS: [&str; 10] = [
 /// Maximum number of typing errors with which an unknown key still resembles a setting.
 const TYPOS: usize = 3;
 
+/// Why the text of a config file is invalid.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ConfigFileError {
+    #[error(transparent)]
+    Syntax(Box<serde_saphyr::Error>),
+    #[error("expected lines such as `name: n1`")]
+    NoMapping,
+    #[error("section {section:?} has no settings")]
+    InvalidSection { section: &'static str },
+    #[error("unknown setting {key:?}; the nearest one is {nearest:?}")]
+    UnknownSetting { key: String, nearest: &'static str },
+    #[error("setting {key:?} must be a string, a number or a list")]
+    NoScalar { key: String },
+}
+
 /// Reads the settings in `path`, and adds a warning for each unknown key.
 pub(super) fn read(
     path: &Path,
@@ -46,13 +61,13 @@ pub(super) fn read(
         )));
     }
     let text = std::fs::read_to_string(path).map_err(|error| failed(error.to_string()))?;
-    parse(&text, warnings).map_err(failed)
+    parse(&text, warnings).map_err(|error| failed(error.to_string()))
 }
 
 pub(super) fn parse(
     text: &str,
     warnings: &mut Vec<String>,
-) -> Result<Vec<(&'static str, String)>, String> {
+) -> Result<Vec<(&'static str, String)>, ConfigFileError> {
     let mut settings = document(text)?;
     let mut sections = Vec::new();
     for (section, prefix) in SECTIONS {
@@ -60,7 +75,7 @@ pub(super) fn parse(
         match settings.remove(section) {
             Some(Value::Object(entries)) => flatten(prefix, entries, &mut flags),
             None | Some(Value::Null) => {}
-            Some(_) => return Err(format!("section {section:?} has no settings")),
+            Some(_) => return Err(ConfigFileError::InvalidSection { section }),
         }
         let is_about_security = section.ends_with("security");
         sections.extend(flags.into_iter().map(|flag| (flag, is_about_security)));
@@ -75,10 +90,10 @@ pub(super) fn parse(
             known.push((flag, scalar(&key, &value)?));
             continue;
         }
-        let unknown = format!(
-            "unknown setting {key:?}; the nearest one is {:?}",
-            nearest(&key).1
-        );
+        let unknown = ConfigFileError::UnknownSetting {
+            key: key.clone(),
+            nearest: nearest(&key).1,
+        };
         // Without such a setting, a port might be open to everybody.
         if is_about_security || resembles_security(&key, &value) {
             return Err(unknown);
@@ -89,7 +104,7 @@ pub(super) fn parse(
 }
 
 /// Parses the file. Each scalar is the text as it is written, so `007` and `1.10` stay names.
-fn document(text: &str) -> Result<BTreeMap<String, Value>, String> {
+fn document(text: &str) -> Result<BTreeMap<String, Value>, ConfigFileError> {
     // Templates print the marker of a further document, which then has nothing.
     let mut end = text.len();
     let mut at = text.len();
@@ -105,10 +120,11 @@ fn document(text: &str) -> Result<BTreeMap<String, Value>, String> {
         duplicate_keys: serde_saphyr::DuplicateKeyPolicy::LastWins,
     };
     let document = serde_saphyr::from_str_with_options(&text[..end], options);
-    match as_written(document.map_err(|error| error.to_string())?, text) {
+    let document = document.map_err(|error| ConfigFileError::Syntax(Box::new(error)))?;
+    match as_written(document, text) {
         Value::Object(settings) => Ok(settings.into_iter().collect()),
         Value::Null => Ok(BTreeMap::new()),
-        _ => Err("expected lines such as `name: n1`".to_owned()),
+        _ => Err(ConfigFileError::NoMapping),
     }
 }
 
@@ -245,7 +261,7 @@ fn flag_of(prefix: &str, key: &str) -> String {
 }
 
 /// Converts a value to the text that a flag would have. Lists are joined by commas.
-fn scalar(key: &str, value: &Value) -> Result<String, String> {
+fn scalar(key: &str, value: &Value) -> Result<String, ConfigFileError> {
     match value {
         Value::String(text) => Ok(text.clone()),
         Value::Array(items) => items
@@ -253,16 +269,16 @@ fn scalar(key: &str, value: &Value) -> Result<String, String> {
             .map(|item| scalar(key, item))
             .collect::<Result<Vec<_>, _>>()
             .map(|items| items.join(",")),
-        _ => Err(format!(
-            "setting {key:?} must be a string, a number or a list"
-        )),
+        _ => Err(ConfigFileError::NoScalar {
+            key: key.to_owned(),
+        }),
     }
 }
 
 #[cfg(test)]
 mod tests {
     fn parse(text: &str) -> Result<Vec<(&'static str, String)>, String> {
-        super::parse(text, &mut Vec::new())
+        super::parse(text, &mut Vec::new()).map_err(|error| error.to_string())
     }
 
     #[test]
@@ -282,7 +298,8 @@ mod tests {
     #[test]
     fn an_unknown_key_is_a_warning_unless_it_is_about_security() {
         let mut warnings = Vec::new();
-        let settings = super::parse("nmae: x\nname: y\nlabels: {a: b}", &mut warnings);
+        let settings = super::parse("nmae: x\nname: y\nlabels: {a: b}", &mut warnings)
+            .map_err(|error| error.to_string());
         assert_eq!(settings, Ok(vec![("name", "y".to_owned())]));
         let text =
             "config file: ignoring the unknown setting \"nmae\"; the nearest one is \"name\"";

@@ -77,7 +77,7 @@ pub(super) fn split(
 }
 
 /// Returns the error for a flag's value.
-pub(super) fn invalid(name: &str, text: &str, why: &str) -> ConfigError {
+pub(super) fn invalid(name: &str, text: &str, why: impl std::fmt::Display) -> ConfigError {
     ConfigError::Flag(format!("invalid value {text:?} for flag -{name}: {why}"))
 }
 

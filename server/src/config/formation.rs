@@ -23,6 +23,30 @@ pub struct Formation {
     pub forget_after: Duration,
 }
 
+/// Why `--join` cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum JoinFlagError {
+    #[error("expected dns:///HOST or dns:///HOST:PORT")]
+    NoHost,
+    /// A listed URL or the derived client URL is invalid.
+    #[error("{0}")]
+    Url(String),
+    #[error(
+        "--join finds the members: remove --initial-cluster, --discovery, \
+         --discovery-endpoints and --discovery-srv"
+    )]
+    SeveralMethods,
+    #[error("--listen-peer-urls is empty")]
+    NoPeerUrl,
+    /// The host in DNS gives no valid peer URL.
+    #[error("--join: {0}")]
+    InvalidHost(String),
+    #[error("--join: invalid port")]
+    InvalidPort,
+    #[error("--join must list all nodes, but {url} of --initial-advertise-peer-urls is missing")]
+    NotListed { url: Url },
+}
+
 impl Formation {
     /// Returns whether `--join` was given.
     pub fn is_set(&self) -> bool {
@@ -30,15 +54,15 @@ impl Formation {
     }
 
     /// Takes the text of `--join`.
-    pub(super) fn parse(&mut self, text: &str) -> Result<(), String> {
+    pub(super) fn parse(&mut self, text: &str) -> Result<(), JoinFlagError> {
         self.given = String::new();
         self.urls = Vec::new();
         match text.trim() {
             "" => {}
             text => match text.strip_prefix(DNS) {
-                Some("") => return Err("expected dns:///HOST or dns:///HOST:PORT".to_owned()),
+                Some("") => return Err(JoinFlagError::NoHost),
                 Some(host) => self.given = host.to_owned(),
-                None => self.urls = Url::parse_list(text)?,
+                None => self.urls = Url::parse_list(text).map_err(JoinFlagError::Url)?,
             },
         }
         Ok(())
@@ -46,17 +70,13 @@ impl Formation {
 }
 
 /// Derives the URLs that were not given from the host in DNS, and checks the flags.
-pub(super) fn finish(config: &mut Config, given: &[&str]) -> Result<(), String> {
+pub(super) fn finish(config: &mut Config, given: &[&str]) -> Result<(), JoinFlagError> {
     let has_host = !config.formation.given.is_empty();
     if !has_host && config.formation.urls.is_empty() {
         return Ok(());
     }
     if config.cluster_given || config.discovery.is_set() {
-        return Err(
-            "--join finds the members: remove --initial-cluster, --discovery, \
-             --discovery-endpoints and --discovery-srv"
-                .to_owned(),
-        );
+        return Err(JoinFlagError::SeveralMethods);
     }
     if has_host {
         let advertises = given.contains(&"initial-advertise-peer-urls");
@@ -65,23 +85,25 @@ pub(super) fn finish(config: &mut Config, given: &[&str]) -> Result<(), String> 
         } else {
             config.listen_peer_urls.first()
         };
-        let own = own.ok_or("--listen-peer-urls is empty")?;
-        let wrong = |error: String| format!("--join: {error}");
+        let own = own.ok_or(JoinFlagError::NoPeerUrl)?;
         let (host, port) = match config.formation.given.rsplit_once(':') {
-            Some((host, port)) => (host, port.parse().map_err(|_| "--join: invalid port")?),
+            Some((host, port)) => (host, port.parse().map_err(|_| JoinFlagError::InvalidPort)?),
             None => (&*config.formation.given, own.port()),
         };
-        let all = own.with(host, port).map_err(wrong)?;
+        let all = own.with(host, port).map_err(JoinFlagError::InvalidHost)?;
         let name = format!("{}.{}", config.name, host.trim_end_matches('.'));
         if !advertises {
-            config.advertise_peer_urls = vec![all.with(&name, port).map_err(wrong)?];
+            config.advertise_peer_urls =
+                vec![all.with(&name, port).map_err(JoinFlagError::InvalidHost)?];
         }
         if !given.contains(&"advertise-client-urls")
             && let Some(listens) = config.listen_client_urls.first()
         {
             config.advertise_client_urls = vec![match listens.socket_file() {
                 Some(_) => listens.clone(),
-                None => listens.with(&name, listens.port())?,
+                None => listens
+                    .with(&name, listens.port())
+                    .map_err(JoinFlagError::Url)?,
             }];
         }
         config.formation.host = Some(all);
@@ -90,9 +112,7 @@ pub(super) fn finish(config: &mut Config, given: &[&str]) -> Result<(), String> 
     let listed = &config.formation.urls;
     let own = &config.advertise_peer_urls;
     match own.iter().find(|url| !listed.contains(url)) {
-        Some(url) => Err(format!(
-            "--join must list all nodes, but {url} of --initial-advertise-peer-urls is missing"
-        )),
+        Some(url) => Err(JoinFlagError::NotListed { url: url.clone() }),
         None => Ok(()),
     }
 }

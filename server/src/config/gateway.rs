@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use varve_client::{Endpoint, url_list};
+use varve_client::{ClientError, Endpoint, url_list};
 
-use super::values::{address, boolean, duration, path};
+use super::values::{ValueError, address, boolean, duration, path};
 use super::{Called, ConfigError, flags};
 
 const FLAGS: &str = "
@@ -39,6 +39,19 @@ pub(crate) struct GatewayConfig {
     pub(crate) discovery_dns: Option<SocketAddr>,
     pub(crate) insecure_discovery: bool,
     pub(crate) trusted_ca_file: Option<PathBuf>,
+}
+
+/// Why a flag of the gateway is invalid.
+#[derive(Debug, thiserror::Error)]
+enum GatewayFlagError {
+    #[error(transparent)]
+    Value(#[from] ValueError),
+    #[error(transparent)]
+    Endpoint(#[from] ClientError),
+    #[error("expected HOST:PORT, such as 127.0.0.1:23790")]
+    ListenAddress,
+    #[error("no such flag")]
+    Unknown,
 }
 
 impl GatewayConfig {
@@ -81,24 +94,23 @@ impl GatewayConfig {
         let defaults = [("listen-addr", "127.0.0.1:23790"), ("retry-delay", "1m")];
         for (name, text) in defaults.into_iter().chain(given) {
             let set = config.set(name, text);
-            set.map_err(|why| flags::invalid(name, text, &why))?;
+            set.map_err(|why| flags::invalid(name, text, why))?;
         }
         Ok(Some(config))
     }
 
-    fn set(&mut self, name: &str, text: &str) -> Result<(), String> {
+    fn set(&mut self, name: &str, text: &str) -> Result<(), GatewayFlagError> {
         match name {
             "endpoints" => {
                 for endpoint in url_list::split(text) {
-                    let parsed = Endpoint::parse(&endpoint).map_err(|error| error.to_string())?;
-                    self.endpoints.push(parsed);
+                    self.endpoints.push(Endpoint::parse(&endpoint)?);
                 }
             }
             "listen-addr" => match text.rsplit_once(':') {
                 Some((host, _)) if !host.is_empty() && !host.contains('/') => {
                     self.listen_addr = text.to_owned();
                 }
-                _ => return Err("expected HOST:PORT, such as 127.0.0.1:23790".to_owned()),
+                _ => return Err(GatewayFlagError::ListenAddress),
             },
             "retry-delay" => match duration(text)? {
                 // As in etcd.
@@ -110,7 +122,7 @@ impl GatewayConfig {
             "discovery-dns" => self.discovery_dns = address(text)?,
             "insecure-discovery" => self.insecure_discovery = boolean(text)?,
             "trusted-ca-file" => self.trusted_ca_file = path(text)?,
-            _ => return Err("no such flag".to_owned()),
+            _ => return Err(GatewayFlagError::Unknown),
         }
         Ok(())
     }

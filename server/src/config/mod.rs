@@ -23,6 +23,7 @@ mod http;
 mod node;
 mod options;
 mod port;
+mod setting_error;
 mod tls;
 mod urls;
 mod validate;
@@ -113,7 +114,7 @@ pub fn load_as(
     let mut given = Vec::new();
     for setting in options::SETTINGS {
         // A test checks that every default is valid.
-        (setting.set)(&mut config, setting.default()).map_err(ConfigError::Invalid)?;
+        (setting.set)(&mut config, setting.default()).map_err(ConfigError::invalid)?;
     }
     let mut unit_warnings = BTreeMap::new();
     let mut apply = |name: &'static str, text: &str, is_in_file| {
@@ -125,7 +126,7 @@ pub fn load_as(
         // Only the last value counts.
         let warning = setting.and_then(|it| it.unit_warning(text, is_in_file));
         unit_warnings.insert(name, warning);
-        Ok::<_, String>(())
+        Ok::<_, setting_error::SettingError>(())
     };
     for (name, text) in &from_file {
         apply(name, text, true).map_err(|why| ConfigError::File {
@@ -137,11 +138,11 @@ pub fn load_as(
         apply(variable.flag, &variable.value, false).map_err(|why| ConfigError::Environment {
             variable: variable.name.clone(),
             value: variable.value.clone(),
-            why,
+            why: why.to_string(),
         })?;
     }
     for (name, text) in &flags.settings {
-        apply(name, text, false).map_err(|why| flags::invalid(name, text, &why))?;
+        apply(name, text, false).map_err(|why| flags::invalid(name, text, why))?;
     }
     config
         .warnings
@@ -149,12 +150,12 @@ pub fn load_as(
     let about_variables = environment.warnings(called, &flags.settings);
     config.warnings.extend(about_variables);
     config.warnings.extend(etcd::warnings(&given));
-    finish(&mut config, &given).map_err(ConfigError::Invalid)?;
+    finish(&mut config, &given).map_err(ConfigError::invalid)?;
     if path.is_some() {
         // With a config file, etcd does not insist on it.
         given.push("advertise-client-urls");
     }
-    let warnings = validate::check(&config, &given).map_err(ConfigError::Invalid)?;
+    let warnings = validate::check(&config, &given).map_err(ConfigError::invalid)?;
     config.warnings.extend(warnings);
     Ok(Invocation::Run(Box::new(config)))
 }
@@ -178,8 +179,21 @@ fn named_version(flags: &flags::Flags, mut environment: env::Environment) -> Etc
     given.unwrap_or_default()
 }
 
+/// Why the defaults that depend on other settings cannot be derived.
+#[derive(Debug, thiserror::Error)]
+enum DefaultsError {
+    #[error(transparent)]
+    Discovery(#[from] discovery::DiscoveryConflict),
+    #[error(transparent)]
+    Join(#[from] formation::JoinFlagError),
+    #[error(transparent)]
+    Retention(#[from] compaction::RetentionError),
+    #[error(transparent)]
+    InitialCluster(#[from] varve_raft::InitialClusterError),
+}
+
 /// Sets defaults that depend on other settings.
-fn finish(config: &mut Config, given: &[&str]) -> Result<(), String> {
+fn finish(config: &mut Config, given: &[&str]) -> Result<(), DefaultsError> {
     if !given.contains(&"data-dir") || config.data_dir.as_os_str().is_empty() {
         config.data_dir = config.called.data_dir(&config.name);
     }
@@ -216,7 +230,7 @@ fn finish(config: &mut Config, given: &[&str]) -> Result<(), String> {
     if !config.cluster_given {
         let pair = |url| format!("{}={url}", config.name);
         let pairs = Vec::from_iter(config.advertise_peer_urls.iter().map(pair)).join(",");
-        config.initial_cluster = InitialCluster::parse(&pairs).map_err(|it| it.to_string())?;
+        config.initial_cluster = InitialCluster::parse(&pairs)?;
     }
     Ok(())
 }

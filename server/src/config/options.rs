@@ -11,8 +11,10 @@ use varve_engine::trace::MAX_TRACE_BYTES;
 use varve_raft::InitialCluster;
 use varve_types::parse_duration;
 
+use super::setting_error::SettingError;
 use super::values::{
-    address, boolean, duration, lacks_unit, list, number, path, positive, trimmed, verbatim, word,
+    ValueError, address, boolean, duration, lacks_unit, list, number, path, positive, trimmed,
+    verbatim, word,
 };
 use super::{AuthToken, ClusterState, Config, Console, Disk, Engine, LogLevel, Url, auth, etcd};
 use crate::telemetry::logging::{Output, RotationOptions};
@@ -42,7 +44,7 @@ const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 
 /// Parses a setting's text into the configuration. The error text follows `invalid value
 /// "x" for flag -name: `.
-type Setter = fn(&mut Config, &str) -> Result<(), String>;
+type Setter = fn(&mut Config, &str) -> Result<(), SettingError>;
 
 /// A setting.
 pub(super) struct Setting {
@@ -72,7 +74,7 @@ impl Setting {
     /// Takes a value as templates and files of variables write it. If the setting refuses the text,
     /// quotes around it do not count, and nothing or 0 stands for the default. Returns whether a value
     /// was given.
-    pub(super) fn take(&self, config: &mut Config, text: &str) -> Result<bool, String> {
+    pub(super) fn take(&self, config: &mut Config, text: &str) -> Result<bool, SettingError> {
         let Err(why) = (self.set)(config, text) else {
             return Ok(true);
         };
@@ -122,7 +124,10 @@ macro_rules! settings {
             group: Group::$group,
             default: $default,
             help: $help,
-            $(set: |config, text| $parse(text).map(|value| config.$($field).+ = value),)?
+            $(set: |config, text| {
+                config.$($field).+ = $parse(text)?;
+                Ok(())
+            },)?
             $(set: |$config, $text| {
                 $set;
                 Ok(())
@@ -156,10 +161,7 @@ settings! {
         "Time (in milliseconds) for an election to timeout.";
     Clustering "initial-cluster" = "default=http://localhost:2380",
         "Members of the initial cluster: name=peer-URL,name=peer-URL.",
-        |config, text| {
-            let cluster = InitialCluster::parse(&url_list::plain(text));
-            config.initial_cluster = cluster.map_err(|error| error.to_string())?;
-        };
+        |config, text| config.initial_cluster = InitialCluster::parse(&url_list::plain(text))?;
     Clustering "initial-cluster-state" = "new",
         "'new' to form a cluster, 'existing' to join one.\n\
          Ignored once the data directory is initialized.",
@@ -276,7 +278,7 @@ settings! {
         "Cost of hashing a password, from 4 to 31. Each step doubles the time.",
         |config, text| config.bcrypt_cost = match number(text)? {
             cost @ 4..=31 => cost,
-            _ => return Err("must be from 4 to 31".to_owned()),
+            _ => return Err(SettingError::OutOfRange { min: 4, max: 31 }),
         };
     Limits "max-request-bytes" = "1572864",
         "Maximum client request size in bytes the server will accept.",
@@ -308,7 +310,7 @@ settings! {
          snapshot ends if it makes the store grow or delays another one.",
         |config, text| config.slow_snapshot_timeout = match duration(text)? {
             time if (1..=24 * 3600).contains(&time.as_secs()) => time,
-            _ => return Err("must be from 1s to 24h".to_owned()),
+            _ => return Err(SettingError::TimeoutOutOfRange),
         };
     Security "cert-file" = "" => tls.clients.files.cert: path,
         "Path to the certificate for https:// URLs of clients, in PEM. This file and all others of\n\
@@ -387,7 +389,7 @@ settings! {
         "How much history automatic compaction keeps: a period such as 30m, or a number of hours\n\
          or revisions. 0 to disable. The default is 0 for mode 'revision', and as etcd.",
         |config, text| config.compaction_retention = match unquoted(text) {
-            "" => return Err("expected a period or a number".to_owned()),
+            "" => return Err(SettingError::NoRetention),
             text => text.to_owned(),
         };
     Storage "snapshot-count" = "10000" => snapshot_count: positive,
@@ -401,7 +403,7 @@ settings! {
          Smaller ones save space, but need more open files, and heavy writes may wait for them.",
         |config, text| config.wal_segment_mib = match number(text)? {
             mib @ 4..=1024 => mib,
-            _ => return Err("must be from 4 to 1024".to_owned()),
+            _ => return Err(SettingError::OutOfRange { min: 4, max: 1024 }),
         };
     Storage "memory-mlock" = "false" => memory_mlock: boolean,
         "Keep the whole store in memory, so that the kernel cannot evict its pages. The store must\n\
@@ -433,7 +435,7 @@ settings! {
         "Memory (in MiB) at which the trace ends. The store's keys may take half of it.",
         |config, text| config.engine_trace.max_bytes = match positive::<usize>(text)? {
             mib if mib <= MAX_TRACE_BYTES >> 20 => mib << 20,
-            _ => return Err(format!("must be at most {}", MAX_TRACE_BYTES >> 20)),
+            _ => return Err(SettingError::TooLarge { max: MAX_TRACE_BYTES >> 20 }),
         };
     Storage "engine-trace-hide-keys" = "false" => engine_trace.hides_keys: boolean,
         "Hide the text of the keys in the trace. Their lengths, order and common prefixes stay.";
@@ -457,7 +459,7 @@ settings! {
     Process "watch-progress-notify-interval" = "10m",
         "Interval between progress notifications of an idle watch.",
         |config, text| config.watch_progress_interval = match duration(text)? {
-            Duration::ZERO => return Err("must be greater than 0".to_owned()),
+            Duration::ZERO => return Err(ValueError::NotPositive.into()),
             interval => interval,
         };
     Process "log-level" = "info",
@@ -474,7 +476,7 @@ settings! {
                 ("fatal", LogLevel::Error),
             ];
             config.log_level =
-                word(text, &levels).map_err(|_| format!("unrecognized level: {text:?}"))?;
+                word(text, &levels).map_err(|_| SettingError::UnknownLevel(text.to_owned()))?;
         };
     Process "logger" = "zap",
         "For etcd's configurations: zap or capnslog. Has no effect.",
@@ -510,10 +512,10 @@ settings! {
 }
 
 /// Parses a list of URLs for clients that may be empty.
-fn urls(text: &str) -> Result<Vec<Url>, String> {
+fn urls(text: &str) -> Result<Vec<Url>, SettingError> {
     match text {
         "" => Ok(Vec::new()),
-        text => Url::parse_client_list(text),
+        text => Ok(Url::parse_client_list(text)?),
     }
 }
 

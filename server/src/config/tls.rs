@@ -42,6 +42,39 @@ pub struct PortTls {
     pub allowed_hosts: Vec<String>,
 }
 
+/// A contradiction in the TLS settings. `peer`, `kind` and `side` are prefixes of flags.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum TlsConflict {
+    #[error(transparent)]
+    Policy(#[from] TlsError),
+    #[error("--{peer}{kind}cert-file and --{peer}{kind}key-file must be set together")]
+    IncompletePair {
+        peer: &'static str,
+        kind: &'static str,
+    },
+    #[error("--{side}cert-allowed-cn and --{side}cert-allowed-hostname exclude each other")]
+    NamesAndHosts { side: &'static str },
+    #[error("{url}: https needs --{peer}cert-file and --{peer}key-file, or --{peer}auto-tls")]
+    NoCertificate { url: Url, peer: &'static str },
+    #[error("{url}: {flag} needs --{peer}trusted-ca-file")]
+    NoCa {
+        url: Url,
+        flag: String,
+        peer: &'static str,
+    },
+    #[error(
+        "{url}: no member has a certificate from --peer-trusted-ca-file with \
+         --peer-auto-tls; set --peer-cert-file and --peer-key-file"
+    )]
+    SelfSignedWithCa { url: Url },
+    #[error("{url} would admit everybody in spite of {flag}: use {tls}://, or remove the flag")]
+    Unprotected {
+        url: Url,
+        flag: String,
+        tls: &'static str,
+    },
+}
+
 impl PortTls {
     /// Returns whether the certificate is made at the start.
     pub fn is_self_signed(&self) -> bool {
@@ -50,41 +83,41 @@ impl PortTls {
 
     /// Checks the settings against each other and against the port's URLs. `peer` is `peer-` for
     /// members.
-    fn check(&self, peer: &str, urls: &[&Url]) -> Result<(), String> {
+    fn check(&self, peer: &'static str, urls: &[&Url]) -> Result<(), TlsConflict> {
         for (kind, cert, key) in [
             ("", &self.files.cert, &self.files.key),
             ("client-", &self.client_cert, &self.client_key),
         ] {
             if cert.is_some() != key.is_some() {
-                return Err(format!(
-                    "--{peer}{kind}cert-file and --{peer}{kind}key-file must be set together"
-                ));
+                return Err(TlsConflict::IncompletePair { peer, kind });
             }
         }
         if !self.allowed_names.is_empty() && !self.allowed_hosts.is_empty() {
             let side = if peer.is_empty() { "client-" } else { peer };
-            return Err(format!(
-                "--{side}cert-allowed-cn and --{side}cert-allowed-hostname exclude each other"
-            ));
+            return Err(TlsConflict::NamesAndHosts { side });
         }
         let Some(url) = urls.iter().find(|url| url.scheme() == Scheme::Https) else {
             return Ok(());
         };
         if self.files.cert.is_none() && !self.auto_tls {
-            return Err(format!(
-                "{url}: https needs --{peer}cert-file and --{peer}key-file, or --{peer}auto-tls"
-            ));
+            return Err(TlsConflict::NoCertificate {
+                url: Url::clone(url),
+                peer,
+            });
         }
         if let Some(flag) = self.restriction(peer)
             && self.files.ca.is_none()
         {
-            return Err(format!("{url}: {flag} needs --{peer}trusted-ca-file"));
+            return Err(TlsConflict::NoCa {
+                url: Url::clone(url),
+                flag,
+                peer,
+            });
         }
         if !peer.is_empty() && self.is_self_signed() && self.files.ca.is_some() {
-            return Err(format!(
-                "{url}: no member has a certificate from --peer-trusted-ca-file with \
-                 --peer-auto-tls; set --peer-cert-file and --peer-key-file"
-            ));
+            return Err(TlsConflict::SelfSignedWithCa {
+                url: Url::clone(url),
+            });
         }
         Ok(())
     }
@@ -121,7 +154,7 @@ impl PortTls {
     /// Checks the `http` URLs of a port, which have neither encryption nor certificates. A port that
     /// asks for certificates may have them only for programs on this machine, beside `https`.
     /// Returns a warning if they are open in spite of the settings.
-    fn check_plain(&self, peer: &str, urls: &[&Url]) -> Result<Option<String>, String> {
+    fn check_plain(&self, peer: &str, urls: &[&Url]) -> Result<Option<String>, TlsConflict> {
         let (plain, encrypted): (Vec<&Url>, Vec<_>) =
             urls.iter().partition(|url| url.scheme() == Scheme::Http);
         let may_stay = |url: &Url| !encrypted.is_empty() && url.is_local();
@@ -129,9 +162,11 @@ impl PortTls {
             && let Some(url) = plain.iter().find(|url| !may_stay(url))
         {
             let tls = url.socket_file().map_or("https", |_| "unixs");
-            return Err(format!(
-                "{url} would admit everybody in spite of {flag}: use {tls}://, or remove the flag"
-            ));
+            return Err(TlsConflict::Unprotected {
+                url: Url::clone(url),
+                flag,
+                tls,
+            });
         }
         let flag = self.wish(peer).filter(|_| !plain.is_empty());
         let plain: Vec<_> = plain.into_iter().map(Url::as_str).collect();
@@ -162,8 +197,8 @@ impl TlsSettings {
 }
 
 /// Checks the TLS settings of a node. Returns warnings.
-pub(super) fn check(config: &Config) -> Result<Vec<String>, String> {
-    config.tls.policy().map_err(|error| error.to_string())?;
+pub(super) fn check(config: &Config) -> Result<Vec<String>, TlsConflict> {
+    config.tls.policy()?;
     let clients = config.listen_client_urls.iter();
     let clients: Vec<_> = clients.chain(&config.listen_client_http_urls).collect();
     let peers: Vec<_> = config.listen_peer_urls.iter().collect();

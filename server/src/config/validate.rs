@@ -1,8 +1,12 @@
 //! etcd's checks that involve several settings, with its error texts.
 
-use varve_raft::MAX_NAME_BYTES;
+use std::time::Duration;
 
+use varve_raft::{InitialClusterError, MAX_NAME_BYTES};
+
+use super::tls::TlsConflict;
 use super::{Config, MAX_USER_BYTES, Url, join, tls};
+use crate::telemetry::logging::LogOptionError;
 use crate::tuning::WATCH_PROGRESS_INTERVAL_MIN;
 
 /// Longest election timeout.
@@ -14,8 +18,46 @@ pub(super) const MAX_REQUEST_BYTES: u32 = 32 << 20;
 const _: () =
     assert!(MAX_REQUEST_BYTES as usize + MAX_USER_BYTES + 128 <= varve_raft::MAX_PROPOSAL_BYTES);
 
+/// Why the complete settings cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ValidationError {
+    /// A listen URL has no address to bind.
+    #[error("{0}")]
+    ListenUrl(String),
+    #[error("--initial-cluster: {why}")]
+    ListedUrl { why: String },
+    #[error(transparent)]
+    Tls(#[from] TlsConflict),
+    #[error(transparent)]
+    Log(#[from] LogOptionError),
+    #[error(transparent)]
+    Timing(#[from] TimingError),
+    #[error("{flag} {list:?} must be \"host:port\" (unexpected empty host ({url}))")]
+    EmptyHost {
+        flag: &'static str,
+        list: String,
+        url: Url,
+    },
+    #[error("{flag}: {error}")]
+    AdvertisedUrls {
+        flag: &'static str,
+        error: InitialClusterError,
+    },
+    #[error("--advertise-client-urls is required when --listen-client-urls is set explicitly")]
+    NotAdvertised,
+    #[error(
+        "--watch-progress-notify-interval {progress:?} must be at least \
+         {WATCH_PROGRESS_INTERVAL_MIN:?}"
+    )]
+    ShortProgressInterval { progress: Duration },
+    #[error("--name must not be empty")]
+    EmptyName,
+    #[error("--name must have at most {MAX_NAME_BYTES} bytes")]
+    LongName,
+}
+
 /// Checks the settings against each other, and returns warnings.
-pub(super) fn check(config: &Config, given: &[&str]) -> Result<Vec<String>, String> {
+pub(super) fn check(config: &Config, given: &[&str]) -> Result<Vec<String>, ValidationError> {
     for url in config
         .listen_peer_urls
         .iter()
@@ -24,11 +66,11 @@ pub(super) fn check(config: &Config, given: &[&str]) -> Result<Vec<String>, Stri
         .chain(&config.listen_metrics_urls)
         .filter(|url| url.socket_file().is_none())
     {
-        url.bind_address()?;
+        url.bind_address().map_err(ValidationError::ListenUrl)?;
     }
     let listed = config.initial_cluster.members().flat_map(|(_, urls)| urls);
     for url in listed.filter(|url| url.starts_with("unix")) {
-        Url::parse(url).map_err(|why| format!("--initial-cluster: {why}"))?;
+        Url::parse(url).map_err(|why| ValidationError::ListedUrl { why })?;
     }
     let warnings = tls::check(config)?;
     config.log.check()?;
@@ -37,57 +79,73 @@ pub(super) fn check(config: &Config, given: &[&str]) -> Result<Vec<String>, Stri
         ("--advertise-client-urls", &config.advertise_client_urls),
     ] {
         if let Some(url) = urls.iter().find(|url| url.host().is_empty()) {
-            return Err(format!(
-                "{flag} {:?} must be \"host:port\" (unexpected empty host ({url}))",
-                join(urls)
-            ));
+            return Err(ValidationError::EmptyHost {
+                flag,
+                list: join(urls),
+                url: url.clone(),
+            });
         }
-        varve_raft::parse_urls(&join(urls)).map_err(|error| format!("{flag}: {error}"))?;
+        varve_raft::parse_urls(&join(urls))
+            .map_err(|error| ValidationError::AdvertisedUrls { flag, error })?;
     }
-    let heartbeat = config.heartbeat_ms;
-    let election = config.election_ms;
-    if heartbeat == 0 {
-        return Err("--heartbeat-interval must be >0 (set to 0ms)".to_owned());
-    }
-    if election == 0 {
-        return Err("--election-timeout must be >0 (set to 0ms)".to_owned());
-    }
-    if heartbeat.saturating_mul(5) > election {
-        return Err(format!(
-            "--election-timeout[{election}ms] should be at least as 5 times as \
-             --heartbeat-interval[{heartbeat}ms]"
-        ));
-    }
-    if election > MAX_ELECTION_MS {
-        return Err(format!(
-            "--election-timeout[{election}ms] is too long, and should be set less than \
-             {MAX_ELECTION_MS}ms"
-        ));
-    }
+    check_timing(config.heartbeat_ms, config.election_ms)?;
     // With a host in DNS, the URLs follow from it.
     if given.contains(&"listen-client-urls")
         && !given.contains(&"advertise-client-urls")
         && config.formation.host.is_none()
     {
-        return Err(
-            "--advertise-client-urls is required when --listen-client-urls is set explicitly"
-                .to_owned(),
-        );
+        return Err(ValidationError::NotAdvertised);
     }
     let progress = config.watch_progress_interval;
     if progress < WATCH_PROGRESS_INTERVAL_MIN {
-        return Err(format!(
-            "--watch-progress-notify-interval {progress:?} must be at least \
-             {WATCH_PROGRESS_INTERVAL_MIN:?}"
-        ));
+        return Err(ValidationError::ShortProgressInterval { progress });
     }
     if config.name.is_empty() {
-        return Err("--name must not be empty".to_owned());
+        return Err(ValidationError::EmptyName);
     }
     if config.name.len() > MAX_NAME_BYTES {
-        return Err(format!("--name must have at most {MAX_NAME_BYTES} bytes"));
+        return Err(ValidationError::LongName);
     }
     Ok(warnings)
+}
+
+/// Why the heartbeat interval or the election timeout cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum TimingError {
+    #[error("--heartbeat-interval must be >0 (set to 0ms)")]
+    ZeroHeartbeat,
+    #[error("--election-timeout must be >0 (set to 0ms)")]
+    ZeroElection,
+    #[error(
+        "--election-timeout[{election}ms] should be at least as 5 times as \
+         --heartbeat-interval[{heartbeat}ms]"
+    )]
+    ShortElection { election: u64, heartbeat: u64 },
+    #[error(
+        "--election-timeout[{election}ms] is too long, and should be set less than \
+         {MAX_ELECTION_MS}ms"
+    )]
+    LongElection { election: u64 },
+}
+
+/// Checks the heartbeat interval and the election timeout, both in milliseconds.
+fn check_timing(heartbeat: u64, election: u64) -> Result<(), TimingError> {
+    if heartbeat == 0 {
+        return Err(TimingError::ZeroHeartbeat);
+    }
+    if election == 0 {
+        return Err(TimingError::ZeroElection);
+    }
+    if heartbeat.saturating_mul(5) > election {
+        return Err(TimingError::ShortElection {
+            election,
+            heartbeat,
+        });
+    }
+    if election > MAX_ELECTION_MS {
+        return Err(TimingError::LongElection { election });
+    }
+    Ok(())
 }
 
 #[cfg(test)]

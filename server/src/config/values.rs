@@ -7,8 +7,21 @@ use std::time::Duration;
 
 use varve_types::parse_duration;
 
+/// Why a text is no value of the expected type.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum ValueError {
+    #[error("parse error")]
+    Malformed,
+    #[error("must be greater than 0")]
+    NotPositive,
+    #[error("expected IP:PORT")]
+    NoAddress,
+    #[error("invalid value, expected one of {known}")]
+    UnknownWord { known: String },
+}
+
 /// Parses a whole number, also as templates print it: `8.589934592e+09`, `1000.0`, `1_000`.
-pub(super) fn number<T: FromStr>(text: &str) -> Result<T, String> {
+pub(super) fn number<T: FromStr>(text: &str) -> Result<T, ValueError> {
     let mut text = text.trim().replace('_', "");
     for (prefix, radix) in [("0x", 16), ("0o", 8), ("0b", 2)] {
         if let Some(Ok(whole)) = text
@@ -25,32 +38,32 @@ pub(super) fn number<T: FromStr>(text: &str) -> Result<T, String> {
     {
         text = format!("{float:.0}");
     }
-    text.parse().map_err(|_| "parse error".to_owned())
+    text.parse().map_err(|_| ValueError::Malformed)
 }
 
 /// Parses a boolean as Go or YAML does.
-pub(super) fn boolean(text: &str) -> Result<bool, String> {
+pub(super) fn boolean(text: &str) -> Result<bool, ValueError> {
     match &*text.trim().to_ascii_lowercase() {
         "1" | "t" | "true" | "y" | "yes" | "on" => Ok(true),
         "0" | "f" | "false" | "n" | "no" | "off" => Ok(false),
-        _ => Err("parse error".to_owned()),
+        _ => Err(ValueError::Malformed),
     }
 }
 
-pub(super) fn positive<T: FromStr + PartialOrd + From<u8>>(text: &str) -> Result<T, String> {
+pub(super) fn positive<T: FromStr + PartialOrd + From<u8>>(text: &str) -> Result<T, ValueError> {
     let value: T = number(text)?;
     if value < T::from(1) {
-        return Err("must be greater than 0".to_owned());
+        return Err(ValueError::NotPositive);
     }
     Ok(value)
 }
 
 /// Parses a duration as Go does, such as `1h30m` or `250ms`. A bare number means
 /// nanoseconds.
-pub(super) fn duration(text: &str) -> Result<Duration, String> {
+pub(super) fn duration(text: &str) -> Result<Duration, ValueError> {
     match number(text) {
         Ok(nanos) => Ok(Duration::from_nanos(nanos)),
-        Err(_) => parse_duration(text).map_err(|_| "parse error".to_owned()),
+        Err(_) => parse_duration(text).map_err(|_| ValueError::Malformed),
     }
 }
 
@@ -60,37 +73,37 @@ pub(super) fn lacks_unit(text: &str) -> bool {
 }
 
 /// Parses a path. An empty text means none.
-pub(super) fn path(text: &str) -> Result<Option<PathBuf>, String> {
+pub(super) fn path(text: &str) -> Result<Option<PathBuf>, ValueError> {
     Ok((!text.is_empty()).then(|| text.into()))
 }
 
 /// Parses `IP:PORT`. An empty text means none.
-pub(super) fn address(text: &str) -> Result<Option<SocketAddr>, String> {
+pub(super) fn address(text: &str) -> Result<Option<SocketAddr>, ValueError> {
     let address = (!text.is_empty()).then(|| text.parse()).transpose();
-    address.map_err(|_| "expected IP:PORT".to_owned())
+    address.map_err(|_| ValueError::NoAddress)
 }
 
-pub(super) fn verbatim<T: From<String>>(text: &str) -> Result<T, String> {
+pub(super) fn verbatim<T: From<String>>(text: &str) -> Result<T, ValueError> {
     Ok(text.to_owned().into())
 }
 
-pub(super) fn trimmed(text: &str) -> Result<String, String> {
+pub(super) fn trimmed(text: &str) -> Result<String, ValueError> {
     verbatim(text.trim())
 }
 
 /// Parses a comma-separated list.
-pub(super) fn list(text: &str) -> Result<Vec<String>, String> {
+pub(super) fn list(text: &str) -> Result<Vec<String>, ValueError> {
     let items = text.split(',').filter(|item| !item.trim().is_empty());
     items.map(trimmed).collect()
 }
 
 /// Parses one of a few words, in any case.
-pub(super) fn word<T: Copy>(text: &str, words: &[(&str, T)]) -> Result<T, String> {
+pub(super) fn word<T: Copy>(text: &str, words: &[(&str, T)]) -> Result<T, ValueError> {
     if let Some((_, value)) = words.iter().find(|(it, _)| it.eq_ignore_ascii_case(text)) {
         return Ok(*value);
     }
     let known = Vec::from_iter(words.iter().map(|(word, _)| *word)).join(", ");
-    Err(format!("invalid value, expected one of {known}"))
+    Err(ValueError::UnknownWord { known })
 }
 
 #[cfg(test)]

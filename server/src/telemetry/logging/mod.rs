@@ -20,6 +20,7 @@ use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::prelude::*;
 
 pub(crate) use self::object::JsonObject;
+pub(crate) use self::options::LogOptionError;
 pub use self::options::{LogLevel, LogOptions, Output, RotationOptions};
 use self::writer::OutputQueue;
 use crate::tuning::LOG_FLUSH_TIMEOUT;

@@ -55,9 +55,20 @@ impl fmt::Display for Output {
     }
 }
 
+/// Why the settings of the log cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LogOptionError {
+    #[error("name an output, such as stderr")]
+    NoOutput,
+    #[error(transparent)]
+    RotationJson(serde_json::Error),
+    #[error("--enable-log-rotation needs exactly one file in --log-outputs")]
+    RotationNeedsFile,
+}
+
 impl Output {
     /// Parses a comma-separated list. An output counts only once.
-    pub(crate) fn parse_list(text: &str) -> Result<Vec<Self>, String> {
+    pub(crate) fn parse_list(text: &str) -> Result<Vec<Self>, LogOptionError> {
         let mut outputs = Vec::new();
         for name in text
             .split(',')
@@ -75,7 +86,7 @@ impl Output {
             }
         }
         if outputs.is_empty() {
-            return Err("name an output, such as stderr".to_owned());
+            return Err(LogOptionError::NoOutput);
         }
         Ok(outputs)
     }
@@ -97,19 +108,17 @@ pub struct RotationOptions {
 }
 
 impl RotationOptions {
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        serde_json::from_str(text).map_err(|error| error.to_string())
+    pub(crate) fn parse(text: &str) -> Result<Self, LogOptionError> {
+        serde_json::from_str(text).map_err(LogOptionError::RotationJson)
     }
 }
 
 impl LogOptions {
     /// Checks the settings against each other.
-    pub(crate) fn check(&self) -> Result<(), String> {
+    pub(crate) fn check(&self) -> Result<(), LogOptionError> {
         match &self.outputs[..] {
             [Output::File(_)] => Ok(()),
-            _ if self.rotates => {
-                Err("--enable-log-rotation needs exactly one file in --log-outputs".to_owned())
-            }
+            _ if self.rotates => Err(LogOptionError::RotationNeedsFile),
             _ => Ok(()),
         }
     }

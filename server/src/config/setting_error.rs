@@ -1,0 +1,45 @@
+//! The error of a row in the table of settings.
+
+use varve_raft::InitialClusterError;
+
+use super::auth::AuthTokenError;
+use super::etcd::FeatureGateError;
+use super::formation::JoinFlagError;
+use super::values::ValueError;
+use crate::telemetry::logging::LogOptionError;
+
+/// Why a setting refuses a value.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SettingError {
+    #[error(transparent)]
+    Value(#[from] ValueError),
+    #[error(transparent)]
+    AuthToken(#[from] AuthTokenError),
+    #[error(transparent)]
+    FeatureGate(#[from] FeatureGateError),
+    #[error(transparent)]
+    InitialCluster(#[from] InitialClusterError),
+    #[error(transparent)]
+    Join(#[from] JoinFlagError),
+    #[error(transparent)]
+    Log(#[from] LogOptionError),
+    #[error("must be from {min} to {max}")]
+    OutOfRange { min: u32, max: u32 },
+    #[error("must be from 1s to 24h")]
+    TimeoutOutOfRange,
+    #[error("expected a period or a number")]
+    NoRetention,
+    #[error("must be at most {max}")]
+    TooLarge { max: usize },
+    #[error("unrecognized level: {0:?}")]
+    UnknownLevel(String),
+    /// A URL, an engine or a version of etcd is invalid. Their public parsers return text.
+    #[error("{0}")]
+    Unparsed(String),
+}
+
+impl From<String> for SettingError {
+    fn from(why: String) -> Self {
+        Self::Unparsed(why)
+    }
+}
