@@ -29,42 +29,44 @@ pub(crate) fn duration(duration: Duration) -> String {
     format!("{prefix}{}{point}{fraction}{unit}", nanos / per_unit)
 }
 
+/// An error of Go's `strconv`. Holds the expected type, such as `Int`, and the input.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum StrconvError {
+    #[error("strconv.Parse{0}: parsing {text}: invalid syntax", text = quote(.1.as_bytes()))]
+    Syntax(&'static str, String),
+    #[error("strconv.Parse{0}: parsing {text}: value out of range", text = quote(.1.as_bytes()))]
+    Range(&'static str, String),
+}
+
 /// Parses a decimal `i64`.
-pub(crate) fn parse_int(text: &str) -> Result<i64, String> {
+pub(crate) fn parse_int(text: &str) -> Result<i64, StrconvError> {
     parse_int_radix(text, 10)
 }
 
 /// Parses an `i64` in the given radix.
-pub(crate) fn parse_int_radix(text: &str, radix: u32) -> Result<i64, String> {
+pub(crate) fn parse_int_radix(text: &str, radix: u32) -> Result<i64, StrconvError> {
     use std::num::IntErrorKind::{NegOverflow, PosOverflow};
     i64::from_str_radix(text, radix).map_err(|error| match error.kind() {
-        PosOverflow | NegOverflow => unparsed("Int", text, "value out of range"),
-        _ => unparsed("Int", text, "invalid syntax"),
+        PosOverflow | NegOverflow => StrconvError::Range("Int", text.to_owned()),
+        _ => StrconvError::Syntax("Int", text.to_owned()),
     })
 }
 
 /// Parses a hexadecimal id like Go's `strconv.ParseUint(text, 16, 64)`.
-pub(crate) fn parse_hex_id(text: &str) -> Result<u64, String> {
-    let fails = |why| unparsed("Uint", text, why);
+pub(crate) fn parse_hex_id(text: &str) -> Result<u64, StrconvError> {
     if text.is_empty() || !text.bytes().all(|digit| digit.is_ascii_hexdigit()) {
-        return Err(fails("invalid syntax"));
+        return Err(StrconvError::Syntax("Uint", text.to_owned()));
     }
-    u64::from_str_radix(text, 16).map_err(|_| fails("value out of range"))
+    u64::from_str_radix(text, 16).map_err(|_| StrconvError::Range("Uint", text.to_owned()))
 }
 
 /// Parses a boolean.
-pub(crate) fn parse_bool(text: &str) -> Result<bool, String> {
+pub(crate) fn parse_bool(text: &str) -> Result<bool, StrconvError> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
-        _ => Err(unparsed("Bool", text, "invalid syntax")),
+        _ => Err(StrconvError::Syntax("Bool", text.to_owned())),
     }
-}
-
-/// Returns an error of Go's `strconv`.
-fn unparsed(kind: &str, text: &str, why: &str) -> String {
-    let text = quote(text.as_bytes());
-    format!("strconv.Parse{kind}: parsing {text}: {why}")
 }
 
 /// Formats bytes like Go's `%x`.
@@ -260,11 +262,11 @@ mod tests {
     fn numbers() {
         assert_eq!(parse_int("-5"), Ok(-5));
         assert_eq!(
-            parse_int("x").unwrap_err(),
+            parse_int("x").unwrap_err().to_string(),
             "strconv.ParseInt: parsing \"x\": invalid syntax"
         );
         assert_eq!(
-            parse_int("9223372036854775808").unwrap_err(),
+            parse_int("9223372036854775808").unwrap_err().to_string(),
             "strconv.ParseInt: parsing \"9223372036854775808\": value out of range"
         );
         assert_eq!(parse_int_radix("694d", 16), Ok(0x694d));

@@ -2,6 +2,8 @@
 //! overrides the defaults.
 
 use std::cell::OnceCell;
+use std::convert::Infallible;
+use std::fmt::Display;
 use std::time::Duration;
 
 use varve_client::{Client, ClientConfig, ClientError, Credentials, SrvLookup, url_list};
@@ -44,10 +46,10 @@ pub(crate) fn variable(name: &str) -> Option<std::ffi::OsString> {
 }
 
 /// Returns the flag's value, or the one from the environment.
-pub(crate) fn resolve<T>(
+pub(crate) fn resolve<T, E: Display>(
     flag: Option<T>,
     name: &str,
-    parse: impl Fn(&str) -> Result<T, String>,
+    parse: impl Fn(&str) -> Result<T, E>,
 ) -> Outcome<Option<T>> {
     if flag.is_some() {
         return Ok(flag);
@@ -95,12 +97,12 @@ impl Settings {
         let keepalive_timeout = period(global.keepalive_timeout, "KEEPALIVE_TIMEOUT")?;
         config.keepalive_timeout = keepalive_timeout.unwrap_or(config.keepalive_timeout);
         let bytes = resolve(global.max_request_bytes, "MAX_REQUEST_BYTES", |text| {
-            text.parse().map_err(|_| "expected a number".to_owned())
+            text.parse().map_err(|_| "expected a number")
         })?;
         if let Some(bytes @ 1..) = bytes {
             config.max_request_bytes = bytes;
         }
-        let text = |text: &str| Ok(text.to_owned());
+        let text = |text: &str| Ok::<_, Infallible>(text.to_owned());
         let insecure_discovery = global.tls.insecure_discovery;
         let insecure_discovery = resolve(insecure_discovery, "INSECURE_DISCOVERY", parse_bool)?;
         let mut tls = global.tls.resolve()?;
@@ -110,7 +112,7 @@ impl Settings {
             Some(domain) => {
                 let name = resolve(global.discovery_srv_name, "DISCOVERY_SRV_NAME", text)?;
                 let server = resolve(global.discovery_dns, "DISCOVERY_DNS", |text| {
-                    text.parse().map_err(|_| "expected IP:PORT".to_owned())
+                    text.parse().map_err(|_| "expected IP:PORT")
                 })?;
                 let name = name.unwrap_or_default();
                 let mut found = SrvLookup { server }.endpoints(&domain, &name).await?;

@@ -3,19 +3,30 @@
 use jiff::Timestamp;
 use varve_types::parse_duration;
 
+/// Why a text is no time.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum TimeError {
+    /// [`parse_duration`] refuses the text after the minus sign.
+    #[error("{0}")]
+    Relative(String),
+    #[error(
+        "expected a time with its zone, such as 2026-12-24T18:00:00Z, or a time before now, such \
+         as -10m"
+    )]
+    Absolute,
+}
+
 /// Parses `2026-12-24T18:00:00Z`, or a time before now such as `-10m`. Returns the seconds since
 /// 1970 in the one case, and in the other the seconds before now, as a number of 0 or less.
-pub(crate) fn parse_time(text: &str) -> Result<i64, String> {
+pub(crate) fn parse_time(text: &str) -> Result<i64, TimeError> {
     if let Some(ago) = text.strip_prefix('-') {
-        let ago = parse_duration(ago)?;
+        let ago = parse_duration(ago).map_err(TimeError::Relative)?;
         return Ok(-(ago.as_secs_f64().ceil() as i64));
     }
     let time = text.parse::<Timestamp>().map(Timestamp::as_second);
-    time.ok().filter(|time| *time > 0).ok_or_else(|| {
-        "expected a time with its zone, such as 2026-12-24T18:00:00Z, or a time before now, such \
-         as -10m"
-            .to_owned()
-    })
+    time.ok()
+        .filter(|time| *time > 0)
+        .ok_or(TimeError::Absolute)
 }
 
 /// Formats a time as RFC 3339 in UTC. Returns `None` for 0, which stands for an unknown time.

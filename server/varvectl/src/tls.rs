@@ -1,5 +1,6 @@
 //! The flags for TLS, and their environment variables.
 
+use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -60,7 +61,7 @@ pub(crate) fn given(path: Option<PathBuf>) -> Option<PathBuf> {
 impl TlsFlags {
     /// Adds the variables of the environment.
     pub(crate) fn resolve(self) -> Outcome<TlsOptions> {
-        let path = |text: &str| Ok(PathBuf::from(text));
+        let path = |text: &str| Ok::<_, Infallible>(PathBuf::from(text));
         let is_insecure = resolve(self.insecure_transport, "INSECURE_TRANSPORT", parse_bool)?;
         let skip_verify = resolve(
             self.insecure_skip_tls_verify,

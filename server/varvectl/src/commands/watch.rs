@@ -1,6 +1,7 @@
 //! `watch`, also in interactive mode.
 
 use std::ffi::{OsStr, OsString};
+use std::fmt::Display;
 use std::io::BufRead;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::ExitStatusExt;
@@ -48,9 +49,7 @@ async fn interactive(settings: &Settings, env: &EnvKeys) -> Outcome {
             line = lines.recv() => line,
             Some(failure) = failures.recv() => return Err(failure),
         };
-        let line = line
-            .ok_or_else(|| read_error("EOF"))?
-            .map_err(|e| read_error(&e))?;
+        let line = line.ok_or_else(|| read_error("EOF"))?.map_err(read_error)?;
         let mut words = words::split(&line)?.into_iter();
         match words.next().as_deref().map(OsStrExt::as_bytes) {
             None => note!("Invalid command: {line} (watch and progress supported)"),
@@ -77,16 +76,15 @@ async fn interactive(settings: &Settings, env: &EnvKeys) -> Outcome {
     }
 }
 
-fn read_error(reason: &str) -> CtlError {
+fn read_error(reason: impl Display) -> CtlError {
     CtlError::invalid_input(format!("Error reading watch request line: {reason}"))
 }
 
 /// Reads lines from standard input on a separate thread.
-fn standard_input() -> mpsc::Receiver<Result<String, String>> {
+fn standard_input() -> mpsc::Receiver<std::io::Result<String>> {
     let (lines, receiver) = mpsc::channel(1);
     std::thread::spawn(move || {
         for line in std::io::stdin().lock().lines() {
-            let line = line.map_err(|error| error.to_string());
             if lines.blocking_send(line).is_err() {
                 return;
             }

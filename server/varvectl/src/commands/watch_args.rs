@@ -8,7 +8,25 @@ use varve_protocol::WatchRequest;
 
 use super::selection::prefix_range;
 use crate::arguments::WatchTarget;
+use crate::go_format::quote;
 use crate::settings::variable;
+
+/// Why the arguments of a watch are invalid.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum WatchArgsError {
+    #[error("ETCDCTL_WATCH_KEY is empty but got ETCDCTL_WATCH_RANGE_END={}", quote(end.as_bytes()))]
+    EndWithoutKey { end: OsString },
+    #[error("bad number of arguments (found separator --, but no commands)")]
+    NoCommand,
+    #[error("bad number of arguments (found conflicting environment key)")]
+    ConflictingKeys,
+    #[error("bad number of arguments")]
+    NoKey,
+    #[error("`range_end` and `--prefix` are mutually exclusive")]
+    EndWithPrefix,
+    #[error("{}", crate::usage::message(.0))]
+    Usage(#[from] clap::Error),
+}
 
 /// Key and range end from the environment, for keys that a command line cannot contain.
 #[derive(Debug, Clone, Default)]
@@ -18,16 +36,13 @@ pub(super) struct EnvKeys {
 }
 
 impl EnvKeys {
-    pub(super) fn read() -> Result<Self, String> {
+    pub(super) fn read() -> Result<Self, WatchArgsError> {
         let keys = Self {
             key: variable("WATCH_KEY"),
             range_end: variable("WATCH_RANGE_END"),
         };
         match (&keys.key, &keys.range_end) {
-            (None, Some(end)) => Err(format!(
-                "ETCDCTL_WATCH_KEY is empty but got ETCDCTL_WATCH_RANGE_END={}",
-                crate::go_format::quote(end.as_bytes())
-            )),
+            (None, Some(end)) => Err(WatchArgsError::EndWithoutKey { end: end.clone() }),
             _ => Ok(keys),
         }
     }
@@ -47,28 +62,30 @@ pub(super) struct WatchOp {
 
 impl WatchOp {
     /// Validates the arguments. `separator` says whether they contained `--`.
-    pub(super) fn new(target: WatchTarget, separator: bool, env: &EnvKeys) -> Result<Self, String> {
+    pub(super) fn new(
+        target: WatchTarget,
+        separator: bool,
+        env: &EnvKeys,
+    ) -> Result<Self, WatchArgsError> {
         if separator && target.command.is_empty() {
-            let message = "bad number of arguments (found separator --, but no commands)";
-            return Err(message.to_owned());
+            return Err(WatchArgsError::NoCommand);
         }
         let keys = match &env.key {
             Some(_) if !target.args.is_empty() => {
-                let message = "bad number of arguments (found conflicting environment key)";
-                return Err(message.to_owned());
+                return Err(WatchArgsError::ConflictingKeys);
             }
             Some(key) => [key].into_iter().chain(&env.range_end).cloned().collect(),
             None => target.args,
         };
         let mut keys = keys.into_iter().map(OsString::into_vec);
-        let key = keys.next().ok_or("bad number of arguments")?;
+        let key = keys.next().ok_or(WatchArgsError::NoKey)?;
         // Of three arguments, etcdctl ignores all but the first.
         let range_end = match (keys.next(), keys.next()) {
             (Some(end), None) => Some(end),
             _ => None,
         };
         if range_end.is_some() && target.prefix {
-            return Err("`range_end` and `--prefix` are mutually exclusive".to_owned());
+            return Err(WatchArgsError::EndWithPrefix);
         }
         let (key, range_end) = if target.prefix {
             prefix_range(&key)
@@ -86,7 +103,7 @@ impl WatchOp {
     }
 
     /// Parses a line of the interactive mode without its first word.
-    pub(super) fn from_words(words: Vec<OsString>, env: &EnvKeys) -> Result<Self, String> {
+    pub(super) fn from_words(words: Vec<OsString>, env: &EnvKeys) -> Result<Self, WatchArgsError> {
         #[derive(Debug, Parser)]
         #[command(
             no_binary_name = true,
@@ -98,8 +115,7 @@ impl WatchOp {
             target: WatchTarget,
         }
         let separator = words.iter().any(|word| word == "--");
-        let line =
-            WatchLine::try_parse_from(words).map_err(|error| crate::usage::message(&error))?;
+        let line = WatchLine::try_parse_from(words)?;
         Self::new(line.target, separator, env)
     }
 
@@ -127,7 +143,7 @@ mod tests {
 
     fn op(line: &str, env: &EnvKeys) -> Result<WatchOp, String> {
         let words = line.split_whitespace().map(OsString::from).collect();
-        WatchOp::from_words(words, env)
+        WatchOp::from_words(words, env).map_err(|error| error.to_string())
     }
 
     fn expected(key: &str, range_end: &str, rev: i64, command: &[&str]) -> WatchOp {
@@ -177,6 +193,7 @@ mod tests {
             assert_eq!(op(line, env), Ok(want), "{line}");
         }
         let prefix_of_all = WatchOp::from_words(vec!["".into(), "--prefix".into()], &none);
+        let prefix_of_all = prefix_of_all.map_err(|error| error.to_string());
         assert_eq!(prefix_of_all, Ok(expected("\0", "\0", 0, &[])));
         assert!(op("--rev 5 --prev-kv foo", &none).unwrap().prev_kv);
     }
