@@ -35,9 +35,10 @@ pub enum Activity {
 }
 
 struct Record {
-    /// Steps that have begun and not ended, with their starts.
+    /// The background operations in progress, each with its start time.
     running: Vec<(Activity, Instant)>,
-    /// The end of the last long step of each activity.
+    /// For each kind of background work, the time at which it last ended. Operations shorter than
+    /// `MIN_NOTED_ACTIVITY` are left out.
     ended: Vec<(Activity, Instant)>,
 }
 

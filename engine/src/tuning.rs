@@ -26,7 +26,8 @@ pub(crate) const LOG_SPARE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 pub(crate) const LOG_REMOVAL_STEP_BYTES: u64 = 4 << 20;
 /// The pause between two steps of truncating a surplus spare log segment.
 pub(crate) const LOG_REMOVAL_PAUSE: Duration = Duration::from_millis(50);
-/// The bytes of the next log segment that an open searches for records, while the last has no seal.
+/// Bytes of the preallocated next WAL segment that recovery searches for records if the last segment lacks
+/// its end-of-segment record.
 pub(crate) const LOG_UNSEALED_SEARCH_BYTES: u64 = 1 << 20;
 /// Maximum number of spare segments that closing the log removes, because each may take tens of
 /// milliseconds. The next open finds the others.
@@ -36,8 +37,8 @@ pub(crate) const LOG_CLOSING_REMOVALS: usize = 4;
 pub(crate) const LOG_TIGHT_DISK_BYTES: u64 = 256 << 20;
 /// Maximum bytes merged into one group commit. A larger group of records is written alone.
 pub(crate) const GROUP_COMMIT_BYTES: usize = 4 << 20;
-/// The time without a batch after which an embedded store logs a mark, which proves that the records
-/// before it were durable ([`Wal::sync_mark`](crate::wal::Wal::sync_mark)).
+/// Idle time after which an embedded store appends a marker record to its WAL, which proves that the
+/// records before it were durable ([`Wal::sync_mark`](crate::wal::Wal::sync_mark)).
 pub(crate) const LOG_MARK_DELAY: Duration = Duration::from_millis(500);
 
 // ---- The applier ----
@@ -63,31 +64,34 @@ pub(crate) const FREEING_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(2);
 /// Minimum time before a checkpoint that only frees pages, as a multiple of the last checkpoint's
 /// duration. Such checkpoints then use at most a sixteenth of the disk's time.
 pub(crate) const FREEING_CHECKPOINT_FACTOR: u32 = 16;
-/// Freed pages that may wait for a checkpoint in a store that is written to, in addition to twice the
-/// pages in use: 64 MiB.
+/// Base number of freed pages awaiting a checkpoint that triggers one in a busy store: 64 MiB. Twice the
+/// pages in use are added. For value-log pages alone, the threshold is half of this plus a twelfth of the
+/// pages in use.
 pub(crate) const MAX_WAITING_PAGES: u64 = 16_384;
-/// New pages without a log entry that make a checkpoint due: 128 MiB. No log grows with them, so
-/// gigabytes could pile up, and writes of the log would wait when the kernel flushes them.
+/// Number of pages dirtied without a log entry, as by compaction, that triggers a checkpoint if they are at
+/// least half of all new pages: 128 MiB. No log grows with them, so gigabytes could pile up, and writes of
+/// the log would wait when the kernel flushes them.
 pub(crate) const MAX_UNLOGGED_PAGES: u64 = 32_768;
 /// Dirty pages trigger a checkpoint once they exceed the memory size divided by this, in a store that
 /// is not all in memory.
 pub(crate) const DIRTY_MEMORY_DIVISOR: u64 = 20;
 /// Minimum dirty bytes before memory pressure triggers a checkpoint.
 pub(crate) const MIN_DIRTY_BYTES: u64 = 32 << 20;
-/// Maximum size of a step of a checkpoint's write-back, in stretches of 1 MiB. The log's syncs wait
-/// for a step.
+/// Maximum MiB of the file that a checkpoint writes back at a time. The log's syncs wait for each such
+/// write.
 pub(crate) const WRITE_BACK_STEP_STRETCHES: u64 = 16;
 /// Maximum pause between two steps of a checkpoint's write-back. A shutdown waits for the pause to end.
 pub(crate) const WRITE_BACK_LONGEST_PAUSE: Duration = Duration::from_millis(50);
 /// The time that a store which is about to be closed still gives to checkpoints.
 pub(crate) const CLOSING_CHECKPOINT_TIMEOUT: Duration = Duration::from_millis(200);
-/// Maximum remaining write-back, in stretches of 1 MiB, that a checkpoint still finishes after the
-/// timeout for closing the store has expired.
+/// Maximum remaining write-back, in MiB, that a checkpoint still finishes after the timeout for closing the
+/// store has expired.
 pub(crate) const CLOSING_CHECKPOINT_STRETCHES: usize = 32;
 
 // ---- Garbage collection of the value log (`papers/value-log.md`) ----
 
-/// Base threshold of dead bytes for a value-log garbage collection. A share of the live bytes is added.
+/// Base threshold of dead bytes for a value-log garbage collection. A share of the live bytes is added, and
+/// the base is 32 times higher for a collection that deletions trigger.
 pub(crate) const GC_MIN_DEAD_BYTES: u64 = 256 << 10;
 /// Bytes of values that a garbage collection pass visits for each byte that is appended. A higher
 /// pace keeps the file smaller, and lets writes wait longer during a pass.
@@ -113,15 +117,16 @@ pub(crate) const GROWTH_DIVISOR: u64 = 64;
 pub(crate) const MIN_GROWTH_PAGES: u64 = 256;
 /// Maximum growth step of the store's file, unless one allocation needs more: 64 MiB.
 pub(crate) const MAX_GROWTH_PAGES: u64 = 16_384;
-/// Base threshold of spare pages for a vacuum: 4 MiB. An eighth of the pages in use is added.
+/// Base number of unneeded free pages above which a vacuum is worthwhile: 4 MiB. An eighth of the pages in
+/// use is added.
 pub(crate) const VACUUM_MIN_SPARE_PAGES: u64 = 1024;
 /// Free pages that a vacuum leaves for the next batches.
 pub(crate) const VACUUM_SLACK_PAGES: u64 = 256;
-/// Maximum number of checkpoints that a vacuum waits for after its first pass. It makes a new pass
-/// after every second one. Readers hold whatever it could not free by then.
+/// Maximum number of checkpoints that a vacuum waits for to free the end of the file. It moves pages again
+/// after every second one. Pages that are not free by then are pinned by readers.
 pub(crate) const VACUUM_CHECKPOINTS: u32 = 8;
-/// Pages that a vacuum moves before it waits for a checkpoint: 64 MiB. This keeps checkpoints short,
-/// and a shutdown waits for them.
+/// Pages that a vacuum moves before it waits for a checkpoint, unless other writes have dirtied more: 64
+/// MiB. This keeps checkpoints short, and a shutdown waits for them.
 pub(crate) const VACUUM_MAX_MOVED_PAGES: u64 = 16_384;
 /// Bytes of pages and values that a step of a vacuum visits. It moves a quarter of that at most.
 pub(crate) const VACUUM_STEP_BYTES: u64 = 4 << 20;
@@ -148,7 +153,7 @@ pub(crate) const TRUNCATION_PAUSE_FACTOR: u32 = 2;
 // ---- Full disks ----
 
 /// Minimum free space that an embedded store leaves on the disk for its log, which must still take a
-/// deletion.
+/// deletion. Writes that may use the space reserve leave half of it.
 pub(crate) const MIN_LOG_ROOM_BYTES: u64 = 512 << 10;
 /// An embedded store leaves its own size divided by this free on the disk for its log, on top of the
 /// minimum.
@@ -175,8 +180,8 @@ pub(crate) const LOAD_CHECKPOINT_BYTES: usize = 64 << 20;
 
 // ---- Large deletions ----
 
-/// How long the hashes and sizes precomputed for a large deletion are kept if the deletion does not
-/// arrive. It counts from the survey's last step.
+/// How long the hashes and sizes precomputed for a large deletion are kept if the deletion does not arrive.
+/// It counts from the last of these computations.
 pub(crate) const SURVEY_TIMEOUT: Duration = Duration::from_secs(60);
 
 // ---- The time of revisions ----
@@ -193,7 +198,8 @@ pub(crate) const MIN_NOTED_ACTIVITY: Duration = Duration::from_millis(5);
 
 // ---- The scrub ----
 
-/// The bytes that the scrub reads in one step, approximately.
+/// Approximate bytes that the scrub reads between two pauses. The amount grows once a pass has read more
+/// than the store holds.
 pub(crate) const SCRUB_STEP_BYTES: u64 = 256 << 10;
 /// Minimum time between two steps of the scrub. It leaves the disk to others even if a pass is late.
 pub(crate) const SCRUB_MIN_STEP_INTERVAL: Duration = Duration::from_millis(5);

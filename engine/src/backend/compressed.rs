@@ -44,7 +44,8 @@ pub enum Compression {
 pub const MIN_PLAIN_BYTES: usize = 1024;
 /// Maximum length of a value to compress.
 pub const MAX_PLAIN_BYTES: usize = 8 << 20;
-/// The bytes of [`MAX_PLAIN_BYTES`] in LEB128. A longer length is damage.
+/// Maximum size in bytes of the LEB128 length field of a compressed value: enough for [`MAX_PLAIN_BYTES`].
+/// A longer field means corruption.
 const MAX_LENGTH_BYTES: usize = MAX_PLAIN_BYTES.ilog2() as usize / 7 + 1;
 /// A value is stored compressed only if that saves at least its length divided by this.
 const MIN_SAVED_DIVISOR: usize = 8;

@@ -18,7 +18,7 @@ pub enum BackendError {
     Io {
         /// The action that failed.
         action: &'static str,
-        /// The file.
+        /// The path of the file or directory on which the operation failed.
         path: PathBuf,
         /// Offset in the file. 0 if it is unknown or does not apply.
         offset: u64,
@@ -28,11 +28,11 @@ pub enum BackendError {
     /// A page is damaged.
     #[error("{}: page {page} is damaged: {what}", path.display())]
     Damaged {
-        /// The file.
+        /// The path of the damaged file.
         path: PathBuf,
-        /// The page number.
+        /// The number of the damaged page.
         page: u64,
-        /// The damage.
+        /// A description of the corruption, for the error message.
         what: String,
     },
     /// The store is damaged, and its engine names no page.
@@ -40,15 +40,15 @@ pub enum BackendError {
     Corrupt {
         /// The engine's name.
         engine: &'static str,
-        /// The damage.
+        /// A description of the corruption, for the error message.
         what: String,
     },
     /// The file belongs to another program or engine.
     #[error("{}: {what}", path.display())]
     Foreign {
-        /// The file.
+        /// The path of the file that is not a store of this engine.
         path: PathBuf,
-        /// The mismatch.
+        /// A description of how the file differs from the expected one, for the error message.
         what: String,
     },
     /// The file has a format that this version does not read.
@@ -57,7 +57,7 @@ pub enum BackendError {
         path.display()
     )]
     Version {
-        /// The file.
+        /// The path of the file whose format version is not supported.
         path: PathBuf,
         /// The format found, and the one that this version reads.
         what: String,
@@ -65,7 +65,7 @@ pub enum BackendError {
     /// The store is open already, or a snapshot of it still exists.
     #[error("{}: the store is open already, in this process or another", path.display())]
     Locked {
-        /// The store.
+        /// The path of the store that is already open.
         path: PathBuf,
     },
     /// A key is too long for the engine.
@@ -73,7 +73,7 @@ pub enum BackendError {
     KeyTooLong {
         /// Length of the key in bytes.
         length: usize,
-        /// The engine's limit.
+        /// Maximum key length in bytes that the engine accepts.
         limit: usize,
     },
     /// A value is too long for the engine.
@@ -81,7 +81,7 @@ pub enum BackendError {
     ValueTooLong {
         /// Length of the value in bytes.
         length: usize,
-        /// The engine's limit.
+        /// Maximum value length in bytes that the engine accepts.
         limit: usize,
     },
     /// A tree does not exist.
@@ -93,15 +93,15 @@ pub enum BackendError {
     /// This build has no engine of that name.
     #[error("there is no engine {name:?}: the engines are {}, or name a shared library such as ./mine.so", super::names::names().join(", "))]
     UnknownEngine {
-        /// The name.
+        /// The requested engine name, which matches no engine.
         name: String,
     },
     /// The shared library of an engine is missing, or does not fit.
     #[error("cannot load the engine in {}: {what}", path.display())]
     Library {
-        /// The library.
+        /// The path of the shared library that could not be loaded.
         path: PathBuf,
-        /// The fault, and its remedy.
+        /// A description of the problem and how to fix it, for the error message.
         what: String,
     },
     /// The engine is read-only since a write or sync failed.

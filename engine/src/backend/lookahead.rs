@@ -9,8 +9,8 @@ use super::{Batch, TreeId};
 /// Number of commands whose keys are prefetched into the CPU cache at a time. It is about the number
 /// of cache misses that a core can have outstanding.
 pub(crate) const NEAR: usize = 16;
-/// Commands whose keys are read from the disk at a time. A disk is fastest with many
-/// reads at a time.
+/// Number of upcoming commands whose pages are read ahead from the disk together. A disk is fastest with
+/// many concurrent reads.
 pub(crate) const FAR: usize = 512;
 
 /// Reads commands ahead of the writer, and has the engine load the pages that they need:
@@ -18,11 +18,13 @@ pub(crate) const FAR: usize = 512;
 #[derive(Debug)]
 pub struct Lookahead<'a, I> {
     commands: I,
-    /// The first keys of [`FAR`] commands. The empty key if a command has none.
+    /// The first key of each command in the read-ahead window of up to [`FAR`] commands. Empty for a
+    /// command without a key.
     keys: Vec<&'a [u8]>,
-    /// The index in `keys` of the next command.
+    /// The position of the next command to apply within the read-ahead window.
     next: usize,
-    /// The keys that are deleted. A deletion always needs the whole value.
+    /// The first key of each delete command in the read-ahead window. Their values are read ahead too,
+    /// because a deletion always needs the whole value.
     deleted: Vec<&'a [u8]>,
 }
 

@@ -13,7 +13,7 @@ pub(super) const FJALL: &str = "fjall";
 #[cfg(feature = "sqlite")]
 pub(super) const SQLITE: &str = "sqlite";
 
-/// The engines of this crate.
+/// The names of the storage engines built into this crate.
 const BUILT_IN: &[&str] = &[
     BTREE,
     MEMORY,
@@ -27,7 +27,7 @@ const BUILT_IN: &[&str] = &[
     SQLITE,
 ];
 
-/// The engines of other crates, the newest first.
+/// The names of the storage engines registered at run time, the newest first.
 static REGISTERED: RwLock<Vec<&str>> = RwLock::new(Vec::new());
 
 /// Whether an engine of another crate may have this name.

@@ -21,7 +21,7 @@ use ::redb::{Durability, ReadOnlyTable, ReadableDatabase, ReadableTableMetadata,
 
 use super::{BackendError, Bounds, Changes, Database, Direction, Fallible, View, Visitor, Wrapped};
 
-/// The name that `--engine` takes.
+/// The name by which users select this storage engine (`--engine`).
 pub const NAME: &str = Redb::NAME;
 
 /// The longest key. redb itself allows gigabytes, but keys are held in memory.

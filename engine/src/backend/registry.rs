@@ -16,10 +16,10 @@ pub use super::names::names;
 /// Opens a store at a path.
 pub type Opener = fn(&Path) -> Result<Arc<dyn Backend>>;
 
-/// The engines of other crates.
+/// The functions that open the storage engines registered by other crates, by engine name.
 static REGISTERED: RwLock<BTreeMap<&str, Opener>> = RwLock::new(BTreeMap::new());
 
-/// The engines in shared libraries.
+/// The storage engines loaded from shared libraries, by engine name.
 static LOADED: RwLock<BTreeMap<&str, Library>> = RwLock::new(BTreeMap::new());
 
 /// Adds an engine of another crate to this program, and makes it the default of `--engine`. Call

@@ -20,10 +20,10 @@ use rusqlite::{Connection, ErrorCode, OptionalExtension, params_from_iter};
 use super::{Bounds, Changes, Database, Direction, Fallible, View, Visitor, Wrapped};
 use crate::sync::lock;
 
-/// The name that `--engine` takes.
+/// The name by which users select this storage engine (`--engine`).
 pub const NAME: &str = Sqlite::NAME;
 
-/// The longest key.
+/// Maximum key length in bytes that this storage engine accepts.
 pub const MAX_KEY_BYTES: usize = Wrapped::<Sqlite>::MAX_KEY_BYTES;
 
 const DATA: &str = "store.sqlite";
@@ -36,7 +36,7 @@ const LARGEST_CHUNK: usize = 64;
 /// Number of passive SQLite checkpoints that run concurrently with the writer, so that little of the
 /// log is left for the one that blocks the writer.
 const PASSES: usize = 3;
-/// How long a checkpoint waits for readers of older states.
+/// The pause between a checkpoint's attempts to empty SQLite's WAL while readers still use it.
 const MOMENT: Duration = Duration::from_millis(1);
 const MOMENTS: usize = 20;
 

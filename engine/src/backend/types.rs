@@ -62,7 +62,8 @@ pub type Entry<'e> = (&'e [u8], &'e [u8]);
 #[derive(Debug, Default)]
 pub(crate) struct PackedEntries {
     bytes: Vec<u8>,
-    /// The start of each key, the start of its value, and the end of the value.
+    /// For each entry, three offsets into the buffer: start of the key, start of the value, end of the
+    /// value.
     offsets: Vec<[usize; 3]>,
 }
 
@@ -176,7 +177,7 @@ pub type PeekVisitor<'v> = dyn FnMut(&[u8], Peek<'_>) -> ControlFlow<()> + 'v;
 /// value.
 #[derive(Debug, Clone, Copy)]
 pub struct Keep<'k> {
-    /// The tree.
+    /// The tree that receives the old value.
     pub tree: TreeId,
     /// The key that receives the old value. It must not be the key that is put.
     pub key: &'k [u8],
@@ -191,7 +192,8 @@ pub enum VacuumExtent {
     All,
     /// Free space that recent batches did not need.
     Spare {
-        /// Nothing was written for a while, so no free space is needed.
+        /// Whether the store has had no writes for a while, so that the vacuum need not keep free space for
+        /// them.
         idle: bool,
     },
 }
@@ -205,8 +207,8 @@ pub struct Stats {
     pub used_bytes: u64,
     /// Number of snapshots that readers hold.
     pub readers: u64,
-    /// How many published states the oldest snapshot of a reader is behind the newest state. 0 if the
-    /// engine does not know.
+    /// Age of the oldest snapshot that a reader holds, in batches committed since. 0 if the engine does not
+    /// know.
     pub oldest_reader_states: u64,
     /// Bytes that become free when readers drop old snapshots.
     pub pinned_bytes: u64,
@@ -220,9 +222,9 @@ pub struct Stats {
 pub struct ValueStats {
     /// Bytes of replaced and deleted values that are not reusable yet.
     pub dead_bytes: u64,
-    /// Bytes of values that maintenance has stored again since the open.
+    /// Bytes of values that garbage collection and vacuum have rewritten since the store was opened.
     pub moved_bytes: u64,
-    /// Puts since the open that copied no leaf.
+    /// Number of puts since the store was opened that updated a leaf in place instead of copying it.
     pub updates_in_place: u64,
 }
 

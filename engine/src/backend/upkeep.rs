@@ -70,11 +70,13 @@ impl CheckpointPace {
 /// time, because the engine has no clock.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Upkeep {
-    /// When the store was last checked for a vacuum, or was last in one.
+    /// The time of the last check whether a vacuum is worthwhile, or at which one was last seen running.
     last_look: Option<Instant>,
-    /// The size of the file and of its dead values before the last vacuum, until that has ended.
+    /// File size and bytes of dead values at the start of the running vacuum, to tell afterwards whether it
+    /// freed anything.
     before: Option<(u64, u64)>,
-    /// The vacuums in a row that have freed nothing, for example because a reader holds the end of the file.
+    /// Number of consecutive vacuums that freed nothing, for example because a reader pins the end of the
+    /// file. It sets the backoff.
     futile: u32,
 }
 

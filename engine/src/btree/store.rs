@@ -28,15 +28,16 @@ pub(crate) struct TreeStore {
     space: Mutex<Space>,
     /// How far the scrub has come.
     scrub: Mutex<ScrubPosition>,
-    /// The newest state for which a checkpoint has begun.
+    /// Sequence number of the newest batch for which a checkpoint has begun.
     checkpoint_begun: AtomicU64,
-    /// The state of the last durable checkpoint.
+    /// Sequence number of the last batch in the last durable checkpoint.
     durable: AtomicU64,
     durable_applied: Mutex<Applied>,
-    /// The newest state whose batch needed pages that were not in memory.
+    /// Sequence number of the last batch that needed pages missing from the page cache, or 0.
     cold: AtomicU64,
     error: OnceLock<String>,
-    /// Whether a batch has read a value in a segment. Revisioned stores do so for each update.
+    /// Whether any write batch has read a value from the value log, as the MVCC layer does for each update.
+    /// Prefetching then loads old values too.
     reads_values: AtomicBool,
     /// The time at which the store was told that it is about to be closed.
     hurried: OnceLock<Instant>,
@@ -214,5 +215,5 @@ impl TreeStore {
     }
 }
 
-/// The name that `--engine` takes.
+/// The name by which users select this storage engine (`--engine`).
 pub const NAME: &str = crate::backend::names::BTREE;

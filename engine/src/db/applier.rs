@@ -20,9 +20,9 @@ use crate::backend::Backend;
 use crate::pipeline::Machine;
 use crate::wal::{Completion, Group};
 
-/// Maximum number of batches that are published together.
+/// Maximum number of logged write batches that are applied in one commit of the storage engine.
 pub(super) const MAX_BATCHES: usize = 4096;
-/// The bytes of batches after which no more are added to the same publication.
+/// Payload bytes after which no more logged write batches join the same commit of the storage engine.
 pub(super) const MAX_BYTES: usize = 4 << 20;
 
 /// The log's result for one batch.
@@ -32,7 +32,7 @@ pub(super) type Job<T> = Completion<Waiter<T>>;
 pub(super) struct Batches<S: BatchStore> {
     pub(super) store: S,
     pub(super) gate: Arc<Gate<S::Output>>,
-    /// The answers to the last batches. Kept to reuse the memory.
+    /// A reusable buffer for the results of the write batches being applied.
     pub(super) outputs: Vec<S::Output>,
     /// Number of batches still to be applied one at a time, after applying them as a group has failed.
     pub(super) singles: usize,

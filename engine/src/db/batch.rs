@@ -18,17 +18,18 @@ use super::table::{NAMED, UNNAMED};
 use crate::backend::TreeId;
 use crate::wal::{FIRST_MAX_PAYLOAD_BYTES, Group, Lsn};
 
-/// The kind of a batch's record.
+/// The WAL record type of a write batch.
 const KIND_BATCH: u8 = 1;
 
 /// The format version of a batch's log record.
 const FORMAT: u8 = 1;
-/// The version of a record with named tables.
+/// The format version of a batch's log record if the batch changes named tables.
 const FORMAT_TABLES: u8 = 2;
 
 /// Maximum bytes of commands in a batch.
 const MAX_BYTES: usize = FIRST_MAX_PAYLOAD_BYTES - 1;
-/// The bytes of a put beside key and value: length, opcode, flags, lease, and two lengths.
+/// Encoding overhead of a put in bytes, besides key and value: length, opcode, flags, lease, and two
+/// lengths.
 const PUT_BYTES: usize = 5 + 9 + 4 + 4;
 
 /// Changes that become durable and visible together. After a crash, all of them are there or
@@ -234,7 +235,7 @@ pub(super) fn of_record(lsn: Lsn, kind: u8, payload: &[u8]) -> Result<Logged<'_>
     Ok(batch)
 }
 
-/// The record of a batch without changes.
+/// The payload of the log record of an empty write batch.
 pub(super) const EMPTY_RECORD: &[u8] = &[FORMAT];
 
 fn frees(command: &Command<'_>) -> bool {

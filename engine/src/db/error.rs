@@ -56,7 +56,7 @@ pub enum DbError {
     Io {
         /// The operation that failed.
         action: &'static str,
-        /// The file or directory.
+        /// The path of the file or directory on which the operation failed.
         path: PathBuf,
         /// The system's error.
         source: io::Error,
@@ -72,9 +72,9 @@ pub enum DbError {
     /// The batch does not fit into one record of the log.
     #[error("batch of {bytes} bytes is over the limit of {limit}; split it")]
     BatchTooLarge {
-        /// The length of the batch.
+        /// The encoded size of the rejected batch, in bytes.
         bytes: usize,
-        /// The longest possible batch.
+        /// Maximum encoded size of a batch, in bytes.
         limit: usize,
     },
     /// The entries of a bulk load are not sorted.
@@ -83,13 +83,13 @@ pub enum DbError {
          keys as byte strings, and remove duplicates"
     )]
     NotSorted {
-        /// The number of the entry, counted from 0.
+        /// Index of the first out-of-order entry in the bulk load, counted from 0.
         entry: u64,
     },
     /// The log and the store in a directory do not belong together.
     #[error("{}: log and store do not belong together: {what}", path.display())]
     Inconsistent {
-        /// The directory.
+        /// The directory of the store that does not match its log.
         path: PathBuf,
         /// The mismatch, and how to resolve it.
         what: String,
@@ -99,9 +99,9 @@ pub enum DbError {
         "log: invalid record at lsn {lsn}: {what}; another program or a newer version wrote it"
     )]
     Record {
-        /// The position of the record.
+        /// The log position of the invalid record.
         lsn: Lsn,
-        /// The reason why it is invalid.
+        /// The reason why the log record is invalid.
         what: String,
     },
     /// An earlier error stopped the store, or it was closed.
@@ -110,7 +110,7 @@ pub enum DbError {
     /// The name of a table is too long.
     #[error("table name of {bytes} bytes is over the limit of {MAX_NAME_BYTES}")]
     NameTooLong {
-        /// The length of the name.
+        /// The length of the rejected table name, in bytes.
         bytes: usize,
     },
     /// The store was opened read-only.

@@ -67,7 +67,8 @@ struct Flow<T> {
     /// The lsn of the last batch in the last checkpoint.
     durable: Lsn,
     steps_without_room: u32,
-    /// The damage that maintenance has met. Maintenance is suspended from then on, and writes go on.
+    /// Description of the corruption that background maintenance has found, if any. Maintenance is
+    /// suspended from then on, and writes go on.
     maintenance_damage: Option<String>,
     /// The first error that stopped the store.
     stopped: Option<String>,

@@ -2,13 +2,15 @@
 
 use crate::wal::Identity;
 
-/// Marks the log, so that neither a [`super::Db`] nor a node opens it.
+/// The owner id in the WAL of an embedded `Kv`. It keeps a [`super::Db`] or a server node from opening that
+/// log.
 pub(super) const KV: Identity = Identity {
     cluster_id: u64::from_le_bytes(*b"varve-kv"),
     member_id: 1,
 };
 
-/// Marks the log, so that neither a [`super::Kv`] nor a node opens it.
+/// The owner id in the WAL of an embedded `Db`. It keeps a [`super::Kv`] or a server node from opening that
+/// log.
 pub(super) const DB: Identity = Identity {
     cluster_id: u64::from_le_bytes(*b"varve-db"),
     member_id: 1,

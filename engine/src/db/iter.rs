@@ -17,10 +17,10 @@ use crate::mvcc::View;
 /// cannot be reused. The iterator's memory does not grow with the range.
 pub struct Iter {
     view: Arc<View>,
-    /// The revision to read at, or 0 for the newest of `view`.
+    /// The revision to read at, or 0 for the newest one in the iterator's snapshot.
     revision: i64,
     direction: Direction,
-    /// The range that is not read yet.
+    /// The key range that the iterator has not yet fetched from the store. `None` once it has fetched all.
     rest: Option<Span>,
     chunk: VecDeque<KeyValue>,
 }

@@ -39,7 +39,8 @@ use crate::wal::WalStats;
 /// A failing disk [raises SIGBUS](crate#a-failing-disk-raises-sigbus), so call
 /// [`sigbus::install`](crate::disk::sigbus::install) first.
 pub struct Kv {
-    /// The state that readers get while a large transaction is published but not yet durable.
+    /// The snapshot from before a transaction too large for the WAL. Readers get it until a checkpoint has
+    /// made that transaction durable.
     pub(super) before_commit: ArcSwapOption<Arc<dyn Snapshot>>,
     pub(super) store: OpenStore<()>,
     pub(super) turns: Turns,

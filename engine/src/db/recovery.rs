@@ -132,9 +132,9 @@ struct Replay<S: BatchStore> {
     applied: Lsn,
     /// Whether the log contains the last batch that the store had applied at the open.
     is_found: bool,
-    /// The payloads of `batches`, concatenated.
+    /// The concatenated payloads of the log records that wait to be replayed.
     bytes: Vec<u8>,
-    /// The batches to apply next, with the end of each payload.
+    /// The log records that wait to be replayed: the LSN of each, and its end offset in the payload buffer.
     batches: Vec<(Lsn, usize)>,
     outputs: Vec<S::Output>,
     replayed: u64,

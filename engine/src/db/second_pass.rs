@@ -17,17 +17,18 @@ use crate::wal::Lsn;
 
 /// Minimum number of attempts to apply a batch on a full disk, counted since maintenance last freed space.
 const MIN_ATTEMPTS: u64 = 8;
-/// Bytes of the store's file for which a batch on a full disk gets one extra attempt. Each attempt
-/// lets the garbage collection visit several times that, and a pass may free nothing before its end.
+/// Bytes of store file per extra attempt to replay a batch on a full disk. Each attempt lets the garbage
+/// collection scan several times that, and it may free nothing until it has scanned everything.
 const BYTES_PER_ATTEMPT: u64 = 1 << 20;
 
 pub(super) struct SecondPass<'s, S> {
     store: &'s mut S,
     is_read_only: bool,
-    /// The lsn of the last batch that the first pass has applied.
+    /// The LSN of the last batch that crash recovery replayed before it met a full disk or corruption.
     applied: Lsn,
     pub(super) replayed: u64,
-    /// The keys that the rest of the log writes. Set once damage has ended the pass in a read-only store.
+    /// The keys written by the log records that could not be replayed. Set once corruption has stopped the
+    /// recovery of a read-only store.
     pub(super) unapplied: Option<UnappliedKeys>,
     pub(super) result: Result<()>,
 }

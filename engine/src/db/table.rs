@@ -21,12 +21,13 @@ pub(super) const UNNAMED: TreeId = TreeId(0);
 /// [`crate::backend::compressed`].
 pub(super) const NAMED: TreeId = TreeId(7);
 
-/// The longest name. It keeps all keys of tables below the mark of compression in [`NAMED`].
+/// Maximum length of a table name, in bytes. Keys begin with that length, so the limit keeps them below the
+/// compression layer's marker key in the tree [`NAMED`].
 pub(super) const MAX_NAME_BYTES: u8 = 64;
 
 /// Maximum number of keys that an iterator reads at a time.
 pub(super) const CHUNK_KEYS: usize = 256;
-/// Bytes after which an iterator ends one read.
+/// Bytes of keys and values after which an iterator stops refilling its buffer.
 pub(super) const CHUNK_BYTES: usize = 64 << 10;
 
 /// A key and its value.
@@ -107,7 +108,7 @@ pub(super) struct Span {
     pub(super) tree: TreeId,
     pub(super) prefix_bytes: usize,
     start: Vec<u8>,
-    /// The key after the last one.
+    /// The exclusive upper bound of the key range, or `None` if it has none.
     end: Option<Vec<u8>>,
 }
 
@@ -166,7 +167,7 @@ impl Span {
 /// An iterator over keys and values in order, from either end. It ends after an error.
 pub struct Entries<S> {
     state: S,
-    /// The keys between `front` and `back`, unless all are read.
+    /// The key range that the iterator has not yet fetched from the store. `None` once it has fetched all.
     rest: Option<Span>,
     /// Entries that were read ahead at the front, the lowest key first.
     front: VecDeque<OwnedEntry>,

@@ -32,7 +32,8 @@ use crate::backend::{self, Batch, Bounds, Direction, Read, TreeId, Visitor};
 pub struct Transaction<'k> {
     kv: &'k Kv,
     batch: RefCell<Box<dyn Batch + 'k>>,
-    /// The changes for the log, or the reason why they do not fit.
+    /// The transaction's changes as a WAL record, or the error once they are too large for one. It then
+    /// commits by a checkpoint.
     record: RefCell<Result<WriteBatch>>,
     /// The transaction's exclusive right to write. The last field, because it must be released last.
     _turn: Turn<'k>,

@@ -11,7 +11,8 @@ use crate::sync::lock;
 #[derive(Default)]
 pub(super) struct Turns {
     lock: RwLock<()>,
-    /// The thread of the open transaction. A [`Turn`] cannot move to another one.
+    /// The thread that has a write transaction open, if any. Its lock guard ([`Turn`]) cannot move to
+    /// another thread.
     holder: Mutex<Option<ThreadId>>,
 }
 

@@ -38,7 +38,7 @@ pub fn is_aligned(buf: &[u8], offset: u64) -> bool {
 #[derive(Default)]
 pub struct AlignedBuf {
     blocks: Vec<Block>,
-    /// Bytes in use, at most the size of `blocks`.
+    /// Number of bytes in use, at most the buffer's capacity.
     length: usize,
 }
 

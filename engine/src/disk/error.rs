@@ -15,7 +15,7 @@ pub enum DiskError {
         /// The operation: `open`, `read`, `write`, `overwrite`, `sync`, `allocate`, `truncate`,
         /// `map`, `rename`, `remove`, `list`, `create dir` or `sync dir`.
         action: &'static str,
-        /// The file.
+        /// The path of the file or directory on which the operation failed.
         path: PathBuf,
         /// The offset in the file, or 0 if it has no meaning.
         offset: u64,
@@ -25,7 +25,7 @@ pub enum DiskError {
     /// No disk has this name.
     #[error("unknown disk {name:?}: use uring or psync")]
     UnknownDisk {
-        /// The unknown name.
+        /// The requested name, which matches no disk I/O implementation.
         name: String,
     },
 }

@@ -83,7 +83,7 @@ fn refuse(action: &'static str, path: &Path) -> Result<()> {
 struct FrozenFile {
     path: PathBuf,
     file: fs::File,
-    /// The file's bytes and their number, once it is mapped.
+    /// The private in-memory image of the file and its length in bytes, once the file is mapped.
     memory: Mutex<Option<(Map, usize)>>,
 }
 

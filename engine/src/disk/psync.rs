@@ -16,9 +16,9 @@ use super::{BLOCK_BYTES, Disk, DiskError, File, Map, OpenMode, Result, align, se
 use crate::mutations::{Mutation, is_on};
 use crate::tuning::{GROWTH_ROOM_BYTES, OVERWRITE_ROOM_BYTES};
 
-/// New files and directories are accessible to their owner only, even in a directory that is
-/// open to others.
+/// The permission bits of new files: owner only, even in a directory that is open to others.
 const FILE_MODE: u32 = 0o600;
+/// The permission bits of new directories: owner only.
 const DIR_MODE: u32 = 0o700;
 
 /// Real files with one system call per operation. Works on every Linux.

@@ -23,7 +23,7 @@ const PAGE_BYTES: usize = 4096;
 struct MappedRange {
     base: AtomicUsize,
     length: AtomicUsize,
-    /// The descriptor of the guard's file.
+    /// The descriptor of the mapped file, for the SIGBUS handler, or -1 if it could not be duplicated.
     file: AtomicI32,
     /// The file's name, as a leaked `Box<String>`. It is never freed, because the handler may read it
     /// at any time. There are few names.
@@ -39,7 +39,8 @@ static RANGES: [MappedRange; SLOTS] = [const {
     }
 }; SLOTS];
 
-/// The value of `base` while a slot is being filled. No mapping starts at this address.
+/// The placeholder base address that reserves an entry in the SIGBUS handler's table while it is being
+/// filled in. No mapping starts at this address.
 const TAKEN: usize = 1;
 
 /// Keeps a range registered until it is dropped.

@@ -25,10 +25,11 @@ use super::{Disk, DiskError, File, Map, OpenMode, Result};
 use crate::forward::forward;
 use crate::sync::lock;
 
-/// Entries of a ring. A durable write needs two at most.
+/// Size of an io_uring's submission queue. A durable write needs two entries at most.
 const RING_ENTRIES: u32 = 4;
 
-/// From about this length on, a write through the ring is as fast as a plain one.
+/// Write size in bytes below which `with_short_writes_plain` bypasses io_uring. From about this size on,
+/// io_uring is as fast as a plain system call.
 const SHORT_BYTES: usize = 32 << 10;
 
 /// Real files whose group commits go through io_uring.
@@ -194,9 +195,9 @@ impl File for UringFile {
     }
 }
 
-/// Index of the buffered descriptor among the registered ones.
+/// Index of the descriptor for buffered I/O among the files registered with io_uring.
 const BUFFERED: types::Fixed = types::Fixed(0);
-/// Index of the direct descriptor, if there is one.
+/// Index of the `O_DIRECT` descriptor among the files registered with io_uring, if there is one.
 const DIRECT: types::Fixed = types::Fixed(1);
 
 /// The io_uring `user_data` of a write.
@@ -204,7 +205,7 @@ const WRITE: u64 = 1;
 /// The io_uring `user_data` of a sync.
 const SYNC: u64 = 2;
 
-/// The failed action if the kernel did not take the submission.
+/// The operation name in the error for a failed io_uring submission.
 const SUBMIT: &str = "submit";
 
 /// A ring with the registered descriptors of a file. Nothing is in flight between two calls.

@@ -16,9 +16,10 @@ const LOOKUP_ENTRIES: usize = 8;
 pub(super) struct StepBudget {
     entries: usize,
     bytes: usize,
-    /// In a transaction, the compacted revision.
+    /// The store's compacted revision if this is a transaction's budget, otherwise `None`. Tombstones up to
+    /// it are not charged, because members remove them at different times.
     compacted: Option<i64>,
-    /// Whether the step has done anything.
+    /// Whether any entry has been charged to this budget.
     pub(super) is_used: bool,
 }
 

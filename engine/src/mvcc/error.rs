@@ -35,7 +35,7 @@ pub enum MvccError {
         tree: TreeId,
         /// The key of the damaged entry.
         key: Vec<u8>,
-        /// The damage.
+        /// A description of the corruption, for the error message.
         what: &'static str,
     },
     /// A newer version, or one between two releases, wrote the data.
@@ -69,11 +69,11 @@ pub enum MvccError {
     /// A change of another store cannot be taken over.
     #[error("revision {revision}, key \"{}\": {what}", key.escape_ascii())]
     Import {
-        /// The revision of the change.
+        /// The revision of the change that could not be imported.
         revision: i64,
-        /// The key of the change.
+        /// The key of the change that could not be imported.
         key: Vec<u8>,
-        /// The problem.
+        /// The reason why the change could not be imported.
         what: &'static str,
     },
     /// The integrity check failed.

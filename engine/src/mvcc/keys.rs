@@ -3,14 +3,14 @@
 /// A point in the store's history: the transaction, and the change within it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Revision {
-    /// The number of the transaction.
+    /// The store revision that clients see. Each transaction that writes gets the next one.
     pub main: i64,
     /// The number of the change within its transaction, from 0.
     pub sub: u32,
 }
 
-/// Bytes of a LOG key: main as big-endian `u64`, then sub as big-endian `u32`. Byte order
-/// is therefore the order of revisions.
+/// Length in bytes of a key in the history tree: the main revision as big-endian `u64`, then the
+/// sub-revision as big-endian `u32`. Keys therefore sort by revision.
 pub(super) const LOG_KEY_BYTES: usize = 12;
 
 pub(super) type LogKey = [u8; LOG_KEY_BYTES];
@@ -56,13 +56,14 @@ impl Revision {
     }
 }
 
-/// Prefix of the names in META that are reserved for the store.
+/// Prefix of the keys in the metadata tree that are reserved for the MVCC store itself.
 pub(super) const RESERVED: &[u8] = b"mvcc/";
-/// Name of the [`MvccState`](super::state::MvccState) in META.
+/// The key of the [`MvccState`](super::state::MvccState) record in the metadata tree.
 pub(super) const STATE: &[u8] = b"mvcc/state";
-/// Name of the progress of compaction in META. It differs between members.
+/// The key in the metadata tree that records how far compaction has removed history. Its value differs
+/// between members.
 pub(super) const PRUNED: &[u8] = b"mvcc/pruned";
-/// Name of the marker in META that is present while a snapshot is being loaded.
+/// The key in the metadata tree that is present while a snapshot is being loaded.
 pub(super) const LOADING: &[u8] = b"mvcc/loading";
 /// Prefix of members' attributes, followed by the id in big-endian.
 pub(super) const MEMBER: &[u8] = b"member/";

@@ -30,7 +30,8 @@ use crate::backend::{
 use crate::forward::forward;
 
 const TRIE: TreeId = TreeId(7);
-/// The first byte of the keys of the trie that stores long keys. 0, 1 and 3 belong to pieces of deletions.
+/// The first byte of the keys of the trie that stores long keys. In the same tree, 0, 1 and 3 belong to
+/// deferred range deletions.
 const TAG: u8 = 2;
 const NODE_BYTES: usize = 9;
 const CHUNK_BYTES: usize = MAX_STORED_KEY_BYTES - NODE_BYTES - 1;
@@ -38,7 +39,7 @@ const CHUNK_BYTES: usize = MAX_STORED_KEY_BYTES - NODE_BYTES - 1;
 /// A snapshot or batch with long keys.
 struct LongKeys<S> {
     stored: S,
-    /// The highest number of a trie node, if there is a long key.
+    /// The highest node id in the trie that stores over-long keys. `None` if there are no such keys.
     last_node: Option<u64>,
 }
 

@@ -72,7 +72,8 @@ impl Default for BatchOptions {
 
 /// Maximum number of entries that one step of compaction removes.
 const MAX_STEP_ENTRIES: usize = 1 << 16;
-/// About the length of an entry of LOG with a short key and value.
+/// Approximate bytes of a history entry with a short key and value. It converts bytes written into entries
+/// for compaction to remove.
 const SHORT_ENTRY_BYTES: usize = 64;
 
 /// How much history one step of compaction may read.
@@ -90,7 +91,7 @@ impl CompactBudget {
         bytes: 0,
     };
 
-    /// The budget of a step on a full disk.
+    /// The small budget with which a compaction step is retried on a full disk.
     pub(super) const MIN: Self = Self {
         entries: 16,
         bytes: 1 << 20,
@@ -135,7 +136,7 @@ impl Default for CompactBudget {
 /// Limits of a replay of events. It may stop within a revision, and always makes progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EventLimits {
-    /// Maximum number of events.
+    /// Maximum number of watch events that one call replays.
     pub events: usize,
     /// Maximum bytes of keys and values.
     pub bytes: usize,

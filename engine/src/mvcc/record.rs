@@ -40,7 +40,7 @@ const MAX_ANCHORS: usize = 10;
 pub(super) struct VersionRecord<'a> {
     /// False for a tombstone.
     pub(super) live: bool,
-    /// The change that wrote this version.
+    /// The revision at which this version was written.
     pub(super) modified: Revision,
     /// Number of versions of the key up to and including this one.
     pub(super) depth: u64,
@@ -48,7 +48,7 @@ pub(super) struct VersionRecord<'a> {
     pub(super) create: i64,
     /// Number of puts since the key was created. 0 in a tombstone.
     pub(super) version: i64,
-    /// The attached lease, or 0.
+    /// The id of the lease attached to the key, or 0 for none.
     pub(super) lease: i64,
     /// The hash of the record, if it is stored.
     pub(super) hash: Option<u128>,

@@ -27,13 +27,13 @@ use crate::backend::{Read, break_if};
 pub(super) struct ReplyBudget {
     /// Whether a reply is needed at all.
     pub(super) wanted: bool,
-    /// Bytes of keys and values that ranges may still add.
+    /// Bytes of keys and values that the transaction's range reads may still add to the reply.
     pub(super) range_bytes: usize,
     /// Entries and bytes that ranges may still read, in the reply or not.
     pub(super) range_reads: StepBudget,
     /// Bytes of keys and values in the reply.
     pub(super) used: usize,
-    /// Whether a range has ended before its limit.
+    /// Whether a range read was truncated because this budget ran out.
     pub(super) is_cut: bool,
 }
 

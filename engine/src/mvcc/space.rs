@@ -18,13 +18,15 @@ use crate::backend::{Direction, Read, first_key, is_empty};
 /// Selects the lines of a report.
 #[derive(Debug, Clone, Copy)]
 pub struct SpaceQuery<'a> {
-    /// The prefix of the keys.
+    /// The key prefix whose space usage is reported.
     pub prefix: &'a [u8],
-    /// The end of a path component. If it is empty, there are no directories.
+    /// The delimiter that splits keys into path components, such as `/`. If it is empty, there are no
+    /// directories.
     pub separator: &'a [u8],
     /// Number of directory levels. 0 means 1.
     pub depth: usize,
-    /// The line to continue after: its name, and whether it is a directory.
+    /// The pagination cursor: the name of the last key or directory reported, and whether it is a
+    /// directory.
     pub after: Option<(&'a [u8], bool)>,
 }
 

@@ -11,7 +11,8 @@ use super::usage::Usage;
 use crate::backend::{Batch, Read};
 
 const FORMAT: u8 = 3;
-/// The format of a store with pieces of a deletion. Versions that do not know them refuse it.
+/// The format version of a store that has unfinished deferred range deletions. Releases that do not know
+/// them refuse it.
 const FORMAT_WITH_PIECES: u8 = 4;
 const STATE_BYTES: usize = 1 + 8 + 8 + 16 + 16 + 3 * 8;
 
@@ -28,13 +29,14 @@ pub(super) struct MvccState {
     pub(super) lease_hash: u128,
     /// Bytes in use.
     pub(super) usage: Usage,
-    /// History below this revision is removed. While [`super::compaction`] is at work it
-    /// lies behind the compacted revision. It differs between members.
+    /// The revision below which history is physically removed. While [`super::compaction`] is at work it
+    /// lags the compacted revision. It differs between members.
     pub(super) pruned: Revision,
     /// The state for timestamping revisions. It differs between members and is not part of the stored
     /// record.
     pub(super) dating: Dating,
-    /// Whether there may be pieces of a [`super::deletion`]. It differs between members.
+    /// Whether a large range [`super::deletion`] may still have deferred per-key writes. It differs between
+    /// members.
     pub(super) has_pieces: bool,
     /// The limits on the reads and the reply of one command. They are not part of the stored record.
     pub(super) limits: CommandLimits,

@@ -99,12 +99,13 @@ pub struct Store {
     scratch: Scratch,
     survey: Survey,
     limits: DeletionLimits,
-    /// History added since the last [`Store::tidy`]. While there are pieces, also the keys and
-    /// values that were put, so that the sweep frees space faster than they take it.
+    /// Entries and bytes of history added since the last [`Store::tidy`], which size its next run. While a
+    /// range deletion is unfinished, the bytes put count too, so that its cleanup frees space faster than
+    /// puts take it.
     added: CompactBudget,
     /// The oldest revision that a reader needs.
     needed: i64,
-    /// Changes that compaction has removed.
+    /// Number of history entries that compaction has removed since the store was opened.
     removed: u64,
     /// Whether the last batch ended without being published.
     is_unpublished: bool,
@@ -313,8 +314,8 @@ impl Store {
 pub struct WriteTxn<'s> {
     pub(super) writer: BatchWriter<'s>,
     published: &'s mut MvccState,
-    /// The store's slot for the survey of large deletions. It gets the survey back only if the batch
-    /// is published.
+    /// The store's cache of hashes and sizes precomputed for large deletions. The transaction takes its
+    /// content, and puts it back only if it commits.
     survey: &'s mut Survey,
     backend: &'s dyn Backend,
     newest: &'s ArcSwap<View>,
@@ -322,7 +323,7 @@ pub struct WriteTxn<'s> {
     needed: i64,
     removed: &'s mut u64,
     is_unpublished: &'s mut bool,
-    /// The timestamp for the revisions after `dated`, in seconds since 1970.
+    /// The timestamp to record for the revisions that have none yet, in seconds since 1970.
     time: Option<i64>,
     /// Whether the timestamp comes from the leader's clock.
     is_leaders_time: bool,

@@ -34,7 +34,7 @@ pub(super) struct Usage {
     pub(super) live: u64,
     /// Bytes of all history since the first revision.
     pub(super) history: u64,
-    /// The part of `history` that is compacted.
+    /// Bytes of history that have been compacted since the first revision.
     pub(super) compacted: u64,
 }
 

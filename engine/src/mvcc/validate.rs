@@ -236,7 +236,8 @@ fn check_keys(txn: &TxnRequest<'_>) -> Result<()> {
 /// The keys that a list of operations writes.
 #[derive(Default)]
 struct Writes<'a> {
-    /// Keys put, each with the nested transaction that puts it.
+    /// The keys that the branch puts, each with the index of the nested transaction that puts it, or `None`
+    /// for a direct put.
     puts: HashMap<&'a [u8], Option<usize>>,
     deletes: Intervals<'a>,
 }

@@ -107,7 +107,7 @@ fn new_fields<'a>(
 /// Fields of a version that do not follow from its put.
 #[derive(Default)]
 pub(super) struct Special {
-    /// The action that `/v2` reports.
+    /// The action that etcd's v2 API reports for this change.
     pub(super) action: Action,
     /// The create revision and version to give the key, instead of the computed ones.
     pub(super) life: Option<(i64, i64)>,
@@ -123,7 +123,7 @@ pub(super) struct BatchWriter<'b> {
     pub(super) limits: DeletionLimits,
     /// Number of changes that the current command has made.
     pub(super) changes: u32,
-    /// History that the batch has added.
+    /// Entries and bytes of MVCC history that the batch has added.
     pub(super) added: CompactBudget,
     /// Leases that the batch has created or ended.
     pub(super) leases: Vec<LeaseChange>,

@@ -59,7 +59,7 @@ pub trait Machine {
 
 /// The task that owns a store's writer.
 pub struct Applier<M: Machine> {
-    /// The store.
+    /// The state machine to which log entries are applied.
     pub machine: M,
     queue: Receiver<M::Job>,
     jobs: VecDeque<M::Job>,

@@ -10,7 +10,8 @@ use crate::backend::{Backend, CheckpointPace, CheckpointReason};
 use crate::tuning::{ENGINE_CHECKPOINT_INTERVAL, ENTRIES_CHECKPOINT_INTERVAL};
 use crate::wal::Lsn;
 
-/// A restart point is due after the log has grown by [`CheckpointPolicy::log_bytes`] divided by this.
+/// The deprecated `take_restart_point` returns true each time the log has grown by
+/// [`CheckpointPolicy::log_bytes`] divided by this.
 const RESTART_POINT_DIVISOR: u64 = 8;
 
 /// The limits since the last checkpoint. When one is reached, the next checkpoint is due,
@@ -41,9 +42,10 @@ pub struct Checkpointer {
     /// The bytes logged after which a checkpoint is due, whatever it costs.
     max_log_bytes: u64,
     pace: CheckpointPace,
-    /// The position of the last checkpoint.
+    /// The applied index and the end of the log at the last checkpoint.
     covered: Position,
-    /// The end of the log at the last restart point or checkpoint.
+    /// The end of the log at the last checkpoint, or when the deprecated `take_restart_point` last returned
+    /// true.
     marked: Lsn,
 }
 

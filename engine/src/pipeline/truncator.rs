@@ -15,8 +15,8 @@ use crate::tuning::{
 /// Decides how much a step truncates, and when the next one follows.
 #[derive(Debug, Default)]
 pub struct Truncator {
-    /// The log position at the last step and that step's size in bytes, while there is something to
-    /// truncate.
+    /// The log position at the previous truncation call, and the bytes that it was to cut off. `None`
+    /// unless a file is being shrunk.
     last: Option<(Position, u64)>,
 }
 

@@ -5,7 +5,8 @@ use std::ops::Bound;
 use crate::backend::{Bounds, Direction, MAX_TREES, Sums, TreeId};
 use crate::varint;
 
-/// The `from` of a read in the open batch. Snapshots have higher numbers.
+/// The snapshot number that marks a traced read as made in the open write batch. Real snapshots have higher
+/// numbers.
 pub const BATCH: u64 = 0;
 
 /// Maximum length of a value in a valid trace.

@@ -14,7 +14,7 @@ pub const MAX_TRACE_BYTES: usize = 4000 << 20;
 
 const MAGIC: &[u8; 8] = b"VARVETRC";
 const VERSION: u32 = 1;
-/// Maximum bytes of calls in a block.
+/// Maximum bytes of recorded engine calls in one block of a trace file.
 const BLOCK_BYTES: usize = 256 << 10;
 
 /// Why the bytes of a trace cannot be read.
@@ -56,11 +56,11 @@ pub(super) enum TraceDamage {
 #[derive(Debug, Error)]
 #[error("{}: at byte {offset}: {what}", path.display())]
 pub struct TraceError {
-    /// The file.
+    /// The path of the trace file.
     pub path: PathBuf,
-    /// The start of the header or block with the fault.
+    /// File offset of the header or block in which the error occurred.
     pub offset: u64,
-    /// The fault, and its remedy.
+    /// A description of the problem and how to fix it, for the error message.
     pub what: String,
 }
 

@@ -21,9 +21,9 @@ pub(super) struct Tape {
 #[derive(Default)]
 struct TapeState {
     calls: Vec<u8>,
-    /// The newest [`Call::Time`].
+    /// The last timestamp recorded ([`Call::Time`]), in microseconds since the trace began.
     micros: u64,
-    /// Rises before and after each publication, so it is odd during one.
+    /// A seqlock counter, incremented before and after each commit of a batch. It is odd during a commit.
     publications: u64,
     snapshots: u64,
     is_discarded: bool,

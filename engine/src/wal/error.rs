@@ -27,11 +27,12 @@ pub enum WalError {
     /// [`super::MAX_GROUP_BYTES`].
     #[error("log: {what} of {length} bytes is over the limit of {limit}")]
     TooLarge {
-        /// `record` or `group`.
+        /// The name of the oversized item, for the error message: `record`, or `group` for a batch of
+        /// records.
         what: &'static str,
         /// Length of the record or group in bytes.
         length: usize,
-        /// The limit.
+        /// Maximum allowed length in bytes.
         limit: usize,
     },
     /// There is no record at this position: it was released, or the log ends before it.
@@ -55,7 +56,7 @@ pub enum WalError {
         offset: u64,
         /// The position of the record.
         lsn: Lsn,
-        /// The flaw of the record.
+        /// A description of the corruption, for the error message.
         what: &'static str,
     },
     /// Recovery cannot open this log.

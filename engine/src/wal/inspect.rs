@@ -18,14 +18,14 @@ pub use super::segment::SegmentHeader;
 /// A segment file and its header.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SegmentView {
-    /// The file.
+    /// The path of the WAL segment's file.
     pub path: PathBuf,
     /// The segment number in the file's name.
     pub number: u64,
     /// The size of the file.
     pub file_bytes: u64,
-    /// `None` if the header is invalid, because this is the prepared next segment or the header
-    /// is damaged.
+    /// The segment's decoded header. `None` if it is invalid, because this is the preallocated next segment
+    /// or the header is damaged.
     pub header: Option<SegmentHeader>,
 }
 
@@ -50,7 +50,7 @@ pub enum Item<'i> {
         lsn: Lsn,
         /// The offset of the first bad record in the segment's file.
         offset: u64,
-        /// The flaw of the first bad record.
+        /// The reason why the first bad record is invalid.
         flaw: Flaw,
     },
 }

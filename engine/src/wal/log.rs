@@ -34,7 +34,7 @@ pub struct Committed {
     /// Position of the group's first record. Add the offset that [`Group::push`] returned to
     /// get the position of another record.
     pub first_lsn: Lsn,
-    /// Everything below this is durable.
+    /// The log position below which all records are durable.
     pub end_lsn: Lsn,
 }
 
@@ -42,13 +42,13 @@ pub struct Committed {
 pub struct Wal {
     dir: PathBuf,
     identity: Identity,
-    /// The format of new segments.
+    /// The format version of new segments.
     version: u32,
     shared: Arc<SegmentList>,
     stats: Arc<WalStats>,
     pool: SegmentPool,
     active: Arc<Segment>,
-    /// The position of the next group: always the start of a block.
+    /// The log position of the next group commit: always the start of a block.
     end: Lsn,
     /// The checksum of the last record.
     prev_crc: u32,
@@ -57,7 +57,7 @@ pub struct Wal {
     poison: Option<String>,
     /// Whether the last write found no space, although the segment had room for it.
     is_full: bool,
-    /// A reusable buffer for the log's own records: marks and seals.
+    /// A reusable buffer for the log's internal records: durability markers and end-of-segment records.
     own: Group,
     zeroing: Zeroing,
 }

@@ -8,7 +8,7 @@ use super::record::{self, HEADER_BYTES};
 use super::segment::Segment;
 use super::types::Lsn;
 
-/// Bytes of the first read. Most records fit.
+/// Bytes read to fetch a WAL record before its length is known. Most records fit, and need no second read.
 const FIRST_READ_BYTES: usize = 4096;
 
 /// State shared by the writer and its readers. The list of segments changes only at rotation and
@@ -16,7 +16,7 @@ const FIRST_READ_BYTES: usize = 4096;
 #[derive(Debug)]
 pub(super) struct SegmentList {
     pub(super) segments: RwLock<Vec<Arc<Segment>>>,
-    /// Everything before this position is committed.
+    /// The log position below which all records are durable.
     pub(super) end_lsn: AtomicU64,
 }
 

@@ -18,28 +18,28 @@
 use super::types::Lsn;
 use crate::disk::{BLOCK_BYTES, align};
 
-/// The highest kind for records of the log's user. The kinds above it belong to the log.
+/// The highest record type that callers may use. Higher ones are reserved for the log's internal records.
 pub const MAX_KIND: u8 = 0xEF;
 
-/// The longest payload of a record: a request of 32 MiB, and what comes with it.
+/// Maximum payload of a WAL record in bytes: a request of 32 MiB, plus 8 KiB for its metadata.
 pub const MAX_PAYLOAD_BYTES: usize = (32 << 20) + (8 << 10);
 
-/// The largest group, with headers and padding.
+/// Maximum bytes of a group of WAL records that are written together, with headers and padding.
 pub const MAX_GROUP_BYTES: usize = 36 << 20;
 
-/// The longest payload in a log of format 1, whose groups have up to twice as much.
+/// Maximum payload of a record in bytes in WAL format 1. A group commit may have up to twice as much there.
 pub const FIRST_MAX_PAYLOAD_BYTES: usize = 4 << 20;
 
-/// A mark: proves that everything before it was durable.
+/// The record type of a durability marker, which proves that all records before it were durable.
 pub(super) const KIND_MARK: u8 = 0xFE;
 
-/// The last record of a segment that has a successor.
+/// The record type that ends a WAL segment, and says that another segment follows.
 pub(super) const KIND_SEAL: u8 = 0xFF;
 
 /// Bytes of a record's header.
 pub(super) const HEADER_BYTES: usize = 32;
 
-/// Set in the last record of a group.
+/// The header flag of the last record of a group commit.
 pub(super) const FLAG_GROUP_END: u8 = 1;
 
 const ALIGN: usize = 8;
@@ -54,13 +54,13 @@ const _: () = assert!(MAX_KIND < KIND_MARK);
 pub struct Header {
     /// The length of the payload.
     pub length: u32,
-    /// The kind of the payload.
+    /// The record type: 1 to `MAX_KIND` for callers' records, higher for the log's internal ones.
     pub kind: u8,
     /// Bit 0: last record of its group.
     pub flags: u8,
     /// The position of the record.
     pub lsn: Lsn,
-    /// Everything before this position was durable when the record was written.
+    /// The log position below which all records were durable when this one was written.
     pub durable_lsn: Lsn,
     /// The checksum of the record before.
     pub prev_crc: u32,
@@ -218,7 +218,7 @@ pub struct WholeGroup {
 pub struct BadGroup {
     /// The offset of the first bad record.
     pub offset: usize,
-    /// The flaw of the first bad record.
+    /// The reason why the first bad record is invalid.
     pub flaw: Flaw,
     /// The number of intact records before the first bad one.
     pub whole: usize,

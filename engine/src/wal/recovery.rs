@@ -53,7 +53,7 @@ pub struct Recovered {
     pub end_lsn: Lsn,
     /// Bytes of a torn last group that were removed.
     pub truncated_bytes: u64,
-    /// Number of records visited.
+    /// Number of log records that recovery passed to the caller for replay.
     pub records: u64,
     /// Number of segments, without the prepared next one.
     pub segments: u64,
@@ -269,7 +269,7 @@ fn check_headerless(file: &Segment, end: Lsn, bytes: u64) -> Result<()> {
 struct LogWalk<'s> {
     segments: &'s [Arc<Segment>],
     lsn: Lsn,
-    /// Records before this position are not visited.
+    /// The log position at which replay starts. Earlier records are not passed to the caller.
     first: Lsn,
     /// The position of the last intact group.
     last_group: Lsn,

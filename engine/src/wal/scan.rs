@@ -20,7 +20,7 @@ const SHORT_WINDOW_BYTES: usize = 256 << 10;
 /// A part of a segment in memory.
 pub(super) struct ScanWindow<'s> {
     segment: &'s Segment,
-    /// The offset in the file of the first byte in `bytes`.
+    /// The file offset of the first buffered byte.
     start: u64,
     bytes: AlignedBuf,
     /// Whether to bypass the page cache.
@@ -223,10 +223,10 @@ pub(super) fn find_any_record(
 
 /// The bytes after the end of the log.
 pub(super) struct Leftover {
-    /// Whether there are only zeroes.
+    /// Whether the bytes after the end of the log are all zero.
     pub(super) zero: bool,
-    /// The range of blocks in which something looks like a record of its own position: the
-    /// remains of a torn group.
+    /// The LSN range of the blocks after the end of the log that seem to hold a record header with the
+    /// right LSN: the remains of a torn write.
     pub(super) records: Option<(Lsn, Lsn)>,
 }
 

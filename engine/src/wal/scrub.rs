@@ -14,11 +14,13 @@ use crate::disk::AlignedBuf;
 /// The progress of a pass over the sealed segments.
 #[derive(Debug, Default)]
 pub struct LogScrub {
-    /// Everything before this position is done.
+    /// The log position up to which the current scrub pass has come.
     lsn: Lsn,
-    /// The checksum that the next group must repeat. `None` at the start of a segment.
+    /// The checksum of the last verified record, to which the next record must chain. `None` at the start
+    /// of a segment.
     prev_crc: Option<u32>,
-    /// The end of the pass, once it has begun.
+    /// The log position at which the scrub pass stops: the end of the log when it began. `None` before
+    /// that.
     until: Option<Lsn>,
 }
 

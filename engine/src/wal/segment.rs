@@ -25,7 +25,7 @@ use crate::disk::{AlignedBuf, BLOCK_BYTES, File};
 
 /// The format version of a new log.
 pub(super) const VERSION: u32 = 1;
-/// The first version with long records.
+/// The first WAL format version that allows record payloads above 4 MiB.
 pub(super) const LONG_RECORDS_VERSION: u32 = 2;
 /// The highest version that this program reads: see [`Wal::raise_format`](super::Wal::raise_format).
 pub(super) const NEWEST_VERSION: u32 = 3;
@@ -98,7 +98,8 @@ pub(super) struct Segment {
     pub(super) file: Arc<dyn File>,
     /// The size of the file.
     pub(super) file_bytes: u64,
-    /// The bytes that an earlier use of the file is known to have written.
+    /// Length in bytes of the file when it was recycled, which needs no zeroing ahead. 0 if it is not known
+    /// to be recycled.
     pub(super) written_bytes: u64,
 }
 

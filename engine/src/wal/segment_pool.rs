@@ -34,9 +34,10 @@ use crate::tuning::{
     LOG_SPARE_CHECK_INTERVAL, LOG_TIGHT_DISK_BYTES,
 };
 
-/// The size of the first segment of a growing log.
+/// Size in bytes of the first and smallest segment of a WAL whose segments start small and double.
 pub(super) const MIN_SEGMENT_BYTES: u64 = 64 << 10;
-/// A segment of a growing log takes at most the disk's free space divided by this.
+/// In a WAL whose segments start small and double, a new one is capped at the disk's free space divided by
+/// this, but not below `MIN_SEGMENT_BYTES`.
 const FREE_DIVISOR: u64 = 64;
 
 /// Creates, reuses and removes segment files.
@@ -44,11 +45,13 @@ pub(super) struct SegmentFiles {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) dir: PathBuf,
     pub(super) config: WalConfig,
-    /// In a growing log, the size of the segment before the next one.
+    /// Size in bytes of the newest segment, which the next one may double. `None` if all segments have the
+    /// configured size.
     pub(super) last_bytes: Option<u64>,
     /// Files of released segments, to be used again.
     pub(super) spares: Vec<PathBuf>,
-    /// Released segments that are not disposed of yet, oldest first.
+    /// Number and path of the segments that the log no longer needs and that await recycling or deletion,
+    /// oldest first.
     pub(super) released: VecDeque<(u64, PathBuf)>,
 }
 
@@ -213,7 +216,7 @@ enum NextSegment {
 /// Prepares segments itself, or through a thread.
 pub(super) struct SegmentPool {
     next: NextSegment,
-    /// After a failure, the position of the log at which to try again.
+    /// The position that the log must reach before a failed preallocation of the next segment is retried.
     retry_at: Lsn,
     stats: Arc<WalStats>,
     config: WalConfig,

@@ -50,15 +50,15 @@ pub struct WalStats {
     /// 1 while a group is being written and synced. If it stays 1 while `syncs` does not
     /// change, the disk hangs.
     pub writing: AtomicU64,
-    /// Number of groups from callers.
+    /// Number of record batches from callers that were written. Several may share one group commit.
     pub groups: AtomicU64,
     /// Records per group commit.
     pub batch_records: Histogram,
     /// Bytes per group commit, with headers and padding.
     pub batch_bytes: Histogram,
-    /// Callers' groups per group commit.
+    /// Number of callers' record batches merged into each group commit.
     pub batch_groups: Histogram,
-    /// Number of new segments.
+    /// Number of times that the log has switched to a new segment.
     pub rotations: AtomicU64,
     /// Number of segments, without spares and the prepared next one.
     pub segments: AtomicU64,

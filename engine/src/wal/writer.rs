@@ -21,9 +21,9 @@ use crate::tuning::{FULL_DISK_RETRY_INTERVAL, GROUP_COMMIT_BYTES};
 /// The result of one submitted group.
 #[derive(Debug)]
 pub struct Completion<T = u64> {
-    /// The caller's tag for the group.
+    /// The value that the caller submitted with the records, to match this completion to its request.
     pub tag: T,
-    /// The group. Its memory can be reused after [`Group::clear`].
+    /// The submitted records, handed back so that their buffer can be reused after [`Group::clear`].
     pub group: Group,
     /// The position of the group in the log, or the reason why it is not durable.
     ///
@@ -86,16 +86,18 @@ type Complete<T> = Box<dyn FnMut(Completion<T>) + Send>;
 pub struct LogWriter<T = u64> {
     wal: Wal,
     requests: Receiver<LogRequest<T>>,
-    /// The request that has ended the last sleep.
+    /// The request that woke the writer and is not processed yet.
     received: Option<LogRequest<T>>,
     complete: Complete<T>,
     /// Groups that were taken off the queue, but not written yet.
     waiting: VecDeque<(T, Group)>,
     /// The buffer in which several groups are merged for one commit.
     merged: Group,
-    /// The groups in `merged`, with their offsets.
+    /// The callers' record batches in the current group commit, each with its tag and its byte offset in
+    /// the merged buffer.
     parts: Vec<(T, Group, u64)>,
-    /// The time without a request after which the log is marked ([`Wal::sync_mark`]).
+    /// Idle time after which the writer appends a marker record, which proves that the earlier ones were
+    /// durable ([`Wal::sync_mark`]).
     idle: Duration,
     last_request: Option<Instant>,
     /// The time of the next attempt, while the disk is full.

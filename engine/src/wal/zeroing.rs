@@ -13,7 +13,7 @@ use crate::tuning::{LOG_GROUP_MEAN_DIVISOR, LOG_LONG_GROUP_BYTES, LOG_ZEROING_ST
 /// The size of recent groups, and the end of the zeroes.
 #[derive(Debug, Default)]
 pub(super) struct Zeroing {
-    /// [`LOG_GROUP_MEAN_DIVISOR`] times the moving mean of the groups' bytes.
+    /// The moving average of the bytes per group commit, multiplied by [`LOG_GROUP_MEAN_DIVISOR`].
     recent_bytes: u64,
     /// The number of the segment that last got zeroes, and the offset of their end.
     zeroed: (u64, u64),

@@ -37,7 +37,7 @@ impl AlarmKind {
 messages! {
     /// An alarm of a member.
     Alarm: Copy, PartialOrd, Ord, Hash {
-        /// The member, or 0 if it is unknown which member has the problem.
+        /// The id of the member that has the problem, or 0 if it is unknown.
         member_id: u64,
         /// The kind of the member's problem.
         kind: AlarmKind,
@@ -51,16 +51,16 @@ messages! {
 }
 
 impl Alarm {
-    /// Length of the encoding.
+    /// Length of an encoded alarm, in bytes.
     pub const BYTES: usize = 9;
 }
 
 /// A request about alarms.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AlarmRequest {
-    /// The action.
+    /// Whether to list, raise or end alarms.
     pub action: AlarmAction,
-    /// The member. 0 lists or ends the alarms of all members.
+    /// The id of the member that the alarm is about. 0 lists or ends the alarms of all members.
     pub member_id: u64,
     /// The kind of alarm. `None` lists or ends alarms of all kinds, and is not valid for
     /// raising one.

@@ -22,11 +22,12 @@ byte_enums! {
 messages! {
     /// Allows the access to a range of keys.
     Permission: PartialOrd, Ord {
-        /// The access.
+        /// The kind of access granted: read, write or both.
         access: Access,
-        /// First key.
+        /// The key that the permission covers, or the first key of its range.
         key: Vec<u8>,
-        /// See [`KeyRange`].
+        /// The exclusive end of the key range. Empty selects only the one key, and `\0` all keys from it on
+        /// ([`KeyRange`]).
         range_end: Vec<u8>,
     }
 }
@@ -65,23 +66,23 @@ pub enum AuthChange {
     },
     /// Changes a user's password. Ends all its sessions.
     ChangePassword {
-        /// The user.
+        /// The name of the user whose password changes.
         name: String,
         /// The new password.
         password: String,
     },
     /// Gives a role to a user.
     GrantRole {
-        /// The user.
+        /// The name of the user who gets the role.
         user: String,
-        /// The role.
+        /// The name of the role to grant.
         role: String,
     },
     /// Takes a role from a user.
     RevokeRole {
-        /// The user.
+        /// The name of the user who loses the role.
         user: String,
-        /// The role.
+        /// The name of the role to revoke.
         role: String,
     },
     /// Adds a role without permissions.
@@ -96,18 +97,19 @@ pub enum AuthChange {
     },
     /// Adds a permission to a role, or changes the access to exactly this range.
     GrantPermission {
-        /// The role.
+        /// The name of the role that gets the permission.
         role: String,
-        /// The permission.
+        /// The key range and the kind of access to grant.
         permission: Permission,
     },
     /// Removes the permission for exactly this range.
     RevokePermission {
-        /// The role.
+        /// The name of the role that loses the permission.
         role: String,
-        /// First key.
+        /// The key that the permission covers, or the first key of its range.
         key: Vec<u8>,
-        /// See [`KeyRange`].
+        /// The exclusive end of the key range. Empty selects only the one key, and `\0` all keys from it on
+        /// ([`KeyRange`]).
         range_end: Vec<u8>,
     },
 }
@@ -131,19 +133,19 @@ variants! {
 /// node itself sent them.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Caller {
-    /// The user. Empty if the client did not say who it is.
+    /// The name of the authenticated user. Empty for an anonymous client.
     pub name: String,
-    /// The revision of users and roles at which the user got the password that the client knew, or
-    /// 0 if a certificate proved who it is. A session ends when the password changes. See also
-    /// [`Caller::BY_TOKEN`].
+    /// The auth revision at which the password that the client used was set, or 0 for a client certificate.
+    /// A session ends when the password changes. See also [`Caller::BY_TOKEN`].
     pub since: u64,
 }
 
 message!(Caller { since, name });
 
 impl Caller {
-    /// The bit of `since` that marks a session with a token. The other bits then have the last revision that
-    /// ended the user's tokens, which a new password of root does too. The log has it from cluster version 5 on.
+    /// The flag in `Caller::since` for a client that authenticated with a token. The other bits then hold
+    /// the last auth revision that invalidated the user's tokens, as a new root password also does. It
+    /// appears in the log from cluster version 5 on.
     pub const BY_TOKEN: u64 = 1 << 63;
 }
 

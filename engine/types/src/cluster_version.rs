@@ -15,18 +15,20 @@ use std::fmt;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClusterVersion(pub u8);
 
-/// The name of a role that holds the version back. The highest allowed version follows.
+/// The name prefix of an auth role that caps the cluster version. The highest allowed version follows it.
 ///
-/// A role is the one record that every release replicates, backs up and reserves for root without
-/// looking at it. So the hold works on a cluster that knows nothing of versions yet.
+/// A role is the one record that every release replicates, backs up and reserves for root without looking
+/// at it. So the cap works on a cluster that knows nothing of versions yet.
 const HOLD: &str = "varve-holds-cluster-version-";
-/// Comes between the version of a program and a cluster version, as SemVer's build metadata.
+/// The separator between the program version and the cluster version, as in `0.1.0+cluster.3` (SemVer build
+/// metadata).
 const TAG: &str = "+cluster.";
 
 impl ClusterVersion {
-    /// The version of a cluster whose log says nothing else.
+    /// The initial cluster version, in effect until a log entry raises it.
     pub const FIRST: Self = Self(1);
-    /// The newest version whose releases do not name it in their hello.
+    /// Cluster version 2, the last whose releases do not announce their cluster version in the peer
+    /// handshake.
     pub const SECOND: Self = Self(2);
     /// The first version with long keys and large requests.
     pub const THIRD: Self = Self(3);

@@ -15,31 +15,32 @@ pub mod opcode {
     pub const DELETE_RANGE: u8 = 3;
     pub const TXN: u8 = 4;
     pub const COMPACTION: u8 = 5;
-    /// Only in the log: a member publishes its name and client URLs.
+    /// The opcode by which a member publishes its name and client URLs. It occurs only in the Raft log.
     pub const MEMBER_ATTRIBUTES: u8 = 6;
     pub const ALARM: u8 = 7;
-    /// Only in the log: the leader sets the quota of the cluster.
+    /// The opcode by which the leader sets the cluster's storage quota. It occurs only in the Raft log.
     pub const QUOTA: u8 = 8;
-    /// Only in the log: the user who sent the following commands of the proposal.
+    /// The opcode that names the user who sent the following commands of a proposal. It occurs only in the
+    /// Raft log.
     pub const CALLER: u8 = 9;
-    /// Only in the log: the cluster version rises. The body is its number, and only the replica
-    /// reads it.
+    /// The opcode that raises the cluster version to the number in its body. It occurs only in the Raft
+    /// log, and only the replication layer reads it.
     pub const CLUSTER_VERSION: u8 = 10;
-    /// Only in the log: a random key for tokens replaces one that is the hash of a password. The body is
-    /// the key, and only the replica reads it.
+    /// The opcode that replaces the token-signing key, such as one that is the hash of a password, by the
+    /// random key in its body. It occurs only in the Raft log, and only the replication layer reads it.
     pub const TOKEN_KEY: u8 = 11;
     pub const LEASE_GRANT: u8 = 48;
     pub const LEASE_REVOKE: u8 = 49;
-    /// Only in the log: the leader ends leases.
+    /// The opcode by which the leader ends expired leases. It occurs only in the Raft log.
     pub const LEASE_EXPIRE: u8 = 50;
-    /// Changes users or roles.
+    /// The opcode of a command that changes users or roles.
     pub const AUTH_CHANGE: u8 = 80;
 }
 
 messages! {
     /// The attributes that a member publishes when it starts.
     MemberAttributes: Default {
-        /// The member.
+        /// The id of the member that these attributes describe.
         member_id: u64,
         /// The member's name.
         name: String,
@@ -51,14 +52,15 @@ messages! {
     Quota: Copy {
         /// The leader that set the quota. The alarm NOSPACE names this member.
         member_id: u64,
-        /// The limit, or 0 for none. [`Quota::GIVES_WAY`] may be added to a limit.
+        /// The storage quota in bytes, or 0 for none. The flag [`Quota::GIVES_WAY`] may be added to a
+        /// nonzero quota.
         bytes: u64,
     }
 }
 
 impl Quota {
-    /// The bit of `bytes` that lets history give way: the members compact it early, and refuse a
-    /// write only if the live data does not fit. Without it, all history counts as live data does.
+    /// The flag in `Quota::bytes` that makes members compact history early to stay within the quota, and
+    /// refuse a write only if the live data does not fit. Without it, all history counts as live data does.
     pub const GIVES_WAY: u64 = 1 << 63;
 }
 

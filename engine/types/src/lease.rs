@@ -24,7 +24,7 @@ messages! {
 
     /// Ends a lease and deletes its keys.
     LeaseRevokeRequest: Copy, Default {
-        /// The lease.
+        /// The id of the lease to revoke.
         id: i64,
     }
 
@@ -33,7 +33,7 @@ messages! {
         /// The term of the leader that found the leases expired. In an entry of another term the
         /// command has no effect.
         term: u64,
-        /// The leases.
+        /// The ids of the expired leases.
         ids: Vec<i64>,
     }
 }

@@ -72,7 +72,7 @@ pub const MAX_REPLY_BYTES: usize = 64 << 20;
 pub const MAX_TXN_KEYS: usize = 1_000_000;
 /// Maximum bytes of values that the compares of one transaction may read, and its ranges too (256 MiB).
 pub const MAX_TXN_VALUE_BYTES: usize = 256 << 20;
-/// Default of `--max-txn-ops`.
+/// Default limit on the compares, and on the operations, in one transaction (`--max-txn-ops`).
 pub const DEFAULT_MAX_TXN_OPS: usize = 128;
 /// Deepest nesting of transactions.
 pub const MAX_TXN_DEPTH: usize = 16;

@@ -5,7 +5,8 @@ use crate::ApiError;
 use crate::codec::{DecodeError, Reader, put_i64};
 use crate::fields::byte_enums;
 
-/// Digits of a revision in an in-order key.
+/// Number of decimal digits of the revision that ends an automatically numbered key (an in-order key of
+/// etcd's v2 API).
 pub const IN_ORDER_DIGITS: usize = 20;
 
 byte_enums! {
@@ -32,9 +33,10 @@ byte_enums! {
 /// The additions of `/v2` to a put.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct NodePut {
-    /// The action to report.
+    /// The action that events of etcd's v2 API report for this put.
     pub action: Action,
-    /// Begin a new life of the key: its create revision becomes that of this put.
+    /// Whether the key counts as newly created even if it exists: its create revision becomes that of this
+    /// put.
     pub is_new: bool,
     /// Replace the last [`IN_ORDER_DIGITS`] bytes of the key, which must be zeros, by the
     /// revision of this put. A slash may follow them.

@@ -75,9 +75,10 @@ messages! {
         min_create_revision: i64,
         /// Largest create revision to return. 0 is no filter.
         max_create_revision: i64,
-        /// First key.
+        /// The key to read, or the first key of the range.
         key: &'a [u8],
-        /// See [`KeyRange`].
+        /// The exclusive end of the key range. Empty selects only the one key, and `\0` all keys from it on
+        /// ([`KeyRange`]).
         range_end: &'a [u8],
     }
 }
@@ -113,7 +114,7 @@ impl<'a> RangeRequest<'a> {
 /// Writes one key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct PutRequest<'a> {
-    /// The key.
+    /// The key to write.
     pub key: &'a [u8],
     /// The key's new value.
     pub value: &'a [u8],
@@ -173,9 +174,10 @@ impl<'a> PutRequest<'a> {
 /// Deletes keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct DeleteRangeRequest<'a> {
-    /// First key.
+    /// The key to delete, or the first key of the range.
     pub key: &'a [u8],
-    /// See [`KeyRange`].
+    /// The exclusive end of the key range. Empty selects only the one key, and `\0` all keys from it on
+    /// ([`KeyRange`]).
     pub range_end: &'a [u8],
     /// Return the deleted keys.
     pub prev_kv: bool,
@@ -251,14 +253,15 @@ nested!(CompareTarget<'a>, 1 + 4);
 messages! {
     /// One condition of a transaction.
     Compare<'a>: Copy {
-        /// The required relation.
+        /// The comparison operator, such as equal or less.
         result: CompareResult,
         /// The field, and the value to compare it with.
         target: CompareTarget<'a>,
         /// The key, or the first key of a range. The relation must hold for all keys of the
         /// range.
         key: &'a [u8],
-        /// See [`KeyRange`].
+        /// The exclusive end of the key range. Empty selects only the one key, and `\0` all keys from it on
+        /// ([`KeyRange`]).
         range_end: &'a [u8],
     }
 }
@@ -292,7 +295,7 @@ pub enum RequestOp<'a> {
 /// revision.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TxnRequest<'a> {
-    /// The conditions.
+    /// The conditions that must all hold for the success branch to run.
     pub compare: Vec<Compare<'a>>,
     /// Operations to run if all conditions hold.
     pub success: Vec<RequestOp<'a>>,
@@ -389,8 +392,8 @@ messages! {
         /// Answer only after the space is free for reuse.
         physical,
     ] {
-        /// Versions that were replaced at or before this revision are dropped. The revision
-        /// itself stays readable.
+        /// The revision to compact to. Versions that were replaced at or before it are dropped, and the
+        /// revision itself stays readable.
         revision: i64,
     }
 }

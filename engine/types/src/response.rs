@@ -16,7 +16,7 @@ pub struct KeyValue {
     pub version: i64,
     /// The value.
     pub value: Vec<u8>,
-    /// The attached lease, or 0.
+    /// The id of the lease attached to the key, or 0 for none.
     pub lease: i64,
 }
 
@@ -38,9 +38,9 @@ nested!(KeyValue, KeyValue::LEAST_SIZE);
 messages! {
     /// The header of every reply.
     ResponseHeader: Copy, Default {
-        /// The cluster that answered.
+        /// The id of the cluster that answered.
         cluster_id: u64,
-        /// The member that answered.
+        /// The id of the member that answered.
         member_id: u64,
         /// The store's revision after the request.
         revision: i64,
@@ -50,7 +50,7 @@ messages! {
 }
 
 impl ResponseHeader {
-    /// Length of the encoding.
+    /// Length of an encoded response header, in bytes.
     pub const SIZE: usize = 32;
 }
 

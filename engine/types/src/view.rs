@@ -13,7 +13,7 @@ messages! {
         mod_revision: i64,
         /// Number of puts since the key was created. 0 for a deleted key.
         version: i64,
-        /// The attached lease, or 0.
+        /// The id of the lease attached to the key, or 0 for none.
         lease: i64,
         /// The key.
         key: &'a [u8],

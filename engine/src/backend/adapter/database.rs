@@ -37,11 +37,11 @@ pub type Fallible<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
 /// A database with one ordered key space.
 pub trait Database: Send + Sync + Sized + 'static {
-    /// The name that `--engine` takes.
+    /// The name by which users select this storage engine (`--engine`).
     const NAME: &'static str;
-    /// The longest key that the database takes: at least
-    /// [`MAX_STORED_KEY_BYTES`](varve_types::MAX_STORED_KEY_BYTES) and one byte, which tells the
-    /// trees apart.
+    /// Maximum key length in bytes that the database accepts. It must be at least
+    /// [`MAX_STORED_KEY_BYTES`](varve_types::MAX_STORED_KEY_BYTES) plus one byte for the tree id that
+    /// prefixes each key.
     const MAX_KEY_BYTES: usize;
     /// A state of the database.
     type View: View;
@@ -118,11 +118,11 @@ pub trait View: Send + Sync + 'static {
 /// A [`Database`] as a storage engine.
 pub struct Wrapped<D: Database> {
     newest: Mutex<Arc<State<D>>>,
-    /// Log position and state of the last checkpoint.
+    /// The last log entry that the last checkpoint covers, and the snapshot that it made durable.
     durable: Mutex<(Applied, Weak<State<D>>)>,
-    /// Held during a checkpoint.
+    /// The lock that serializes checkpoints.
     checkpoint: Mutex<()>,
-    /// Held while a batch is open.
+    /// The single-writer lock, held while a write batch is open.
     writer: Mutex<()>,
     /// The error of the first failed sync.
     poison: Poison,
@@ -146,7 +146,7 @@ struct State<D: Database> {
 }
 
 impl<D: Database> Wrapped<D> {
-    /// The longest key.
+    /// Maximum key length in bytes that this storage engine accepts.
     pub const MAX_KEY_BYTES: usize = D::MAX_KEY_BYTES - TAG_BYTES;
 
     /// Opens the store in the directory `path`, or creates one.

@@ -18,7 +18,7 @@ pub(in crate::backend) const APPLIED: &[u8] = &[0];
 /// Length of the tag: the key prefix that names the tree.
 pub(in crate::backend) const TAG_BYTES: usize = 1;
 
-/// Tagged keys up to this length are on the stack.
+/// Maximum length in bytes of a key, with its tree-id prefix, that is built without a heap allocation.
 const INLINE: usize = 128;
 
 /// A key with the tag of its tree in front.

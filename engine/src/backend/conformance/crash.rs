@@ -24,7 +24,7 @@ const STORE: &str = "VARVE_CONFORMANCE_STORE";
 const JOB: &str = "VARVE_CONFORMANCE_JOB";
 const FAIL_SYNCS: &str = "fail syncs";
 
-/// Marks the child's reports among other output.
+/// The text that marks a line of the crash test's child process as a report to its parent.
 const MARK: &str = "conformance report: ";
 
 const CRASHES: u64 = 12;

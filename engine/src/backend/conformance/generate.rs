@@ -43,7 +43,7 @@ pub enum KeyShape {
     },
     /// A mix of short, path-like and long keys.
     Mixed {
-        /// The limit of long keys.
+        /// Maximum length in bytes of the long keys in the mix.
         max: usize,
     },
 }

@@ -12,7 +12,7 @@ pub(super) type Entries = Vec<(Vec<u8>, Vec<u8>)>;
 /// The expected content of a store.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Model {
-    /// The trees.
+    /// The expected keys and values of each tree, indexed by tree id.
     pub trees: [BTreeMap<Vec<u8>, Vec<u8>>; MAX_TREES],
     /// The last log entry applied to the model.
     pub applied: Applied,

@@ -7,7 +7,7 @@ use std::{fs, io};
 
 use libc::{BPF_ABS, BPF_JEQ, BPF_JMP, BPF_JSET, BPF_LD, BPF_RET, BPF_W};
 
-/// The calls that can make data durable.
+/// The numbers of the system calls that can make data durable.
 const CALLS: [libc::c_long; 7] = [
     libc::SYS_fsync,
     libc::SYS_fdatasync,

@@ -9,36 +9,36 @@ use crate::backend::{Backend, Direction, Result};
 pub enum Operation {
     /// Sets a key.
     Put {
-        /// The tree.
+        /// The id of the tree to write to.
         tree: u8,
-        /// The key.
+        /// The key to write.
         key: Vec<u8>,
-        /// The value.
+        /// The key's new value.
         value: Vec<u8>,
     },
     /// Reads a key and then sets it, like most writes of the revisioned store.
     GetPut {
-        /// The tree.
+        /// The id of the tree to write to.
         tree: u8,
-        /// The key.
+        /// The key to write.
         key: Vec<u8>,
-        /// The value.
+        /// The key's new value.
         value: Vec<u8>,
     },
     /// Sets many keys, some of them more than once, and in any order.
     Append {
-        /// The tree.
+        /// The id of the tree to write to.
         tree: u8,
-        /// Keys and values.
+        /// The key-value pairs to append.
         entries: Vec<(Vec<u8>, Vec<u8>)>,
     },
     /// Sets a key, and stores its old value under another key.
     PutAndKeep {
-        /// The tree.
+        /// The id of the tree to write to.
         tree: u8,
-        /// The key.
+        /// The key to write.
         key: Vec<u8>,
-        /// The value.
+        /// The key's new value.
         value: Vec<u8>,
         /// The tree that receives the old value.
         keep_tree: u8,
@@ -49,43 +49,43 @@ pub enum Operation {
     },
     /// Removes a key.
     Delete {
-        /// The tree.
+        /// The id of the tree to delete from.
         tree: u8,
-        /// The key.
+        /// The key to delete.
         key: Vec<u8>,
     },
     /// Removes a range.
     DeleteRange {
-        /// The tree.
+        /// The id of the tree to delete from.
         tree: u8,
-        /// The bounds.
+        /// The key range to delete.
         range: Range,
     },
     /// Starts a vacuum and does some steps of it.
     Vacuum,
     /// Reads a key, in the batch and in the newest snapshot.
     Get {
-        /// The tree.
+        /// The id of the tree to read.
         tree: u8,
-        /// The key.
+        /// The key to look up.
         key: Vec<u8>,
     },
     /// Reads a range.
     Scan {
-        /// The tree.
+        /// The id of the tree to read.
         tree: u8,
-        /// The bounds.
+        /// The key range to scan.
         range: Range,
-        /// The order.
+        /// Whether to scan in ascending or descending key order.
         direction: Direction,
         /// Maximum number of entries to read.
         limit: usize,
     },
     /// Sums over a range.
     Sums {
-        /// The tree.
+        /// The id of the tree to read.
         tree: u8,
-        /// The bounds.
+        /// The key range whose entries and bytes are counted.
         range: Range,
     },
     /// Publishes the open batch. The next operation starts a new one.
@@ -98,7 +98,7 @@ pub enum Operation {
     Keep,
     /// Compares a held snapshot with the model of its time and drops it.
     Release {
-        /// Index of the snapshot among the held ones.
+        /// Index of the snapshot to drop, modulo the number of snapshots that the test holds.
         which: usize,
     },
     /// Drops the open batch, closes the store and opens it again.
@@ -110,9 +110,9 @@ pub enum Operation {
 /// The bounds of a range. A bound is a key, and whether the range includes it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Range {
-    /// The start, or `None` to start at the first key.
+    /// The lower bound's key and whether it is inclusive, or `None` to start at the first key.
     pub start: Option<(Vec<u8>, bool)>,
-    /// The end, or `None` to end after the last key.
+    /// The upper bound's key and whether it is inclusive, or `None` to end after the last key.
     pub end: Option<(Vec<u8>, bool)>,
 }
 

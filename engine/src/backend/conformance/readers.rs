@@ -11,7 +11,7 @@ use crate::backend::{Backend, Snapshot};
 const READERS: u64 = 4;
 /// Number of batches written before the readers start, and again while they run.
 const BATCHES: u64 = 40;
-/// Minimum number of rounds that each reader runs.
+/// Minimum number of times that each reader thread takes a snapshot and checks its reads.
 const MIN_ROUNDS: usize = 10;
 /// Minimum time that each reader runs. On a busy or single core, two reads overlap only if a thread
 /// is preempted within one, so each reader must live through many time slices.

@@ -22,9 +22,9 @@ pub struct Session<'s> {
     opener: &'s mut Opener<'s>,
     traits: Traits,
     backend: Arc<dyn Backend>,
-    /// The model of the published state.
+    /// The expected contents of the store after the last committed batch.
     published: Model,
-    /// The model of the last checkpoint's state.
+    /// The expected contents of the store as of the last checkpoint.
     durable: Model,
     kept: Vec<(Arc<dyn Snapshot>, Model)>,
     /// Called after each publish and checkpoint.

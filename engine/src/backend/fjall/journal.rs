@@ -35,7 +35,7 @@ use crate::backend::{BackendError, Result};
 const ASIDE: &str = "journal.aside";
 const TRAILER: &[u8; 4] = b"FJL\x03";
 
-/// The error of a batch that is cut off or invalid.
+/// The error kind by which the journal parser reports a truncated or invalid batch.
 const TORN: ErrorKind = ErrorKind::UnexpectedEof;
 
 /// The copy of a journal that was cut, now or before an earlier crash.

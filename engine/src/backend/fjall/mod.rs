@@ -20,10 +20,10 @@ use ::fjall::{Keyspace, KeyspaceCreateOptions, PersistMode, Readable};
 
 use super::{BackendError, Bounds, Changes, Database, Direction, Fallible, View, Visitor, Wrapped};
 
-/// The name that `--engine` takes.
+/// The name by which users select this storage engine (`--engine`).
 pub const NAME: &str = Fjall::NAME;
 
-/// The longest key.
+/// Maximum key length in bytes that this storage engine accepts.
 pub const MAX_KEY_BYTES: usize = Wrapped::<Fjall>::MAX_KEY_BYTES;
 
 const DATA: &str = "data";

@@ -16,7 +16,7 @@ use self::database::LibraryDatabase;
 use self::header::{Methods, MethodsOfVersion2, SYMBOL, TakeView, VERSION};
 use super::{Backend, BackendError, Result, Wrapped};
 
-/// The longest key of an engine in a library.
+/// Maximum key length in bytes for a storage engine that is loaded from a shared library.
 pub const MAX_KEY_BYTES: usize = Wrapped::<LibraryDatabase>::MAX_KEY_BYTES;
 
 /// Returns whether the name of an engine is the path of a library.

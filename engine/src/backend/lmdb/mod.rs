@@ -40,7 +40,7 @@ use super::{
 use crate::backend::error::Poison;
 use crate::sync::lock;
 
-/// The name that `--engine` takes.
+/// The name by which users select this storage engine (`--engine`).
 pub const NAME: &str = super::names::LMDB;
 
 /// The longest key. It fits into pages of 4 KiB, the smallest that LMDB uses, so it is
@@ -57,9 +57,9 @@ pub struct Lmdb {
     published: Mutex<Arc<LmdbSnapshot>>,
     /// The state of the last checkpoint. Its read transaction protects its pages.
     durable: Mutex<Arc<LmdbSnapshot>>,
-    /// Held while a batch is open.
+    /// The single-writer lock, held while a write batch is open.
     writer: Mutex<()>,
-    /// Held during a checkpoint.
+    /// The lock that serializes checkpoints.
     checkpointing: Mutex<()>,
     /// The error that made the store read-only.
     poison: Poison,

@@ -36,7 +36,8 @@ pub(super) const META_PAGES: u64 = 2;
 const MAP_BYTES: usize = 1 << 40;
 const MIN_MAP_BYTES: usize = 1 << 30;
 
-/// Maximum number of published states that can be held at a time.
+/// Maximum number of concurrent LMDB read transactions. Each version of the store that is still read takes
+/// one.
 const MAX_READERS: u32 = 4096;
 
 type Env = heed::Env<WithoutTls>;
@@ -58,7 +59,7 @@ pub(super) struct LmdbSnapshot {
     /// The read transaction. Declared before `store`, so it ends before the environment closes.
     pub(super) txn: RoTxn<'static, WithoutTls>,
     pub(super) applied: Applied,
-    /// Both meta pages when this state was published.
+    /// A copy of LMDB's two meta pages as of this snapshot.
     pub(super) metas: Vec<u8>,
     /// Length of the data file when this state was published.
     pub(super) data_bytes: u64,

@@ -19,7 +19,7 @@ use super::{
 use crate::forward::forward;
 use crate::sync::lock;
 
-/// The name that `--engine` takes.
+/// The name by which users select this storage engine (`--engine`).
 pub const NAME: &str = super::names::MEMORY;
 
 /// An engine that keeps everything in memory.
@@ -28,7 +28,7 @@ pub struct Memory {
     published: Mutex<Arc<MemorySnapshot>>,
     durable: Mutex<Applied>,
     held: HeldCount,
-    /// Held while a batch is open.
+    /// The single-writer lock, held while a write batch is open.
     writer: Mutex<()>,
 }
 

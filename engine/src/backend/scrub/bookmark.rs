@@ -23,14 +23,16 @@ const MAX_BYTES: usize = 16 << 10;
 /// The progress of a scrub.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Bookmark {
-    /// When the current pass began, or when the next one is due.
+    /// When the current scrub pass began, or when the next one is due.
     pub(super) began: SystemTime,
-    /// When the last complete pass ended.
+    /// When the last complete scrub pass ended.
     pub(super) completed: Option<SystemTime>,
     pub(super) pass_bytes: u64,
-    /// The position in the log, once the store is done.
+    /// The WAL position that the scrub has reached. `None` while it still verifies the store, which comes
+    /// first.
     pub(super) lsn: Option<Lsn>,
-    /// See [`Backend::scrub_position`](crate::backend::Backend::scrub_position).
+    /// The storage engine's opaque cursor for resuming its scrub, from
+    /// [`Backend::scrub_position`](crate::backend::Backend::scrub_position).
     pub(super) position: Vec<u8>,
 }
 

@@ -5,15 +5,15 @@ use std::sync::Mutex;
 
 use crate::sync::lock;
 
-/// Maximum number of damaged places that are remembered. Further ones are only counted.
+/// Maximum number of damaged pages or WAL positions that are remembered. Further ones are only counted.
 const MAX_PLACES: usize = 1024;
 
 /// Damage found since a store was opened, by a reader, a batch, a check or a scrub.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Damage {
-    /// Number of damaged places.
+    /// Number of pages or WAL positions at which corruption was found.
     pub places: u64,
-    /// Description of the first damaged place.
+    /// Description of the first corruption that was found.
     pub first: Option<String>,
 }
 

@@ -14,11 +14,11 @@ pub type Checksums = fn(Arc<dyn Snapshot>) -> Result<EntryChecksum>;
 
 /// Entries with a common checksum: the sum of their hashes, modulo 2^128.
 pub struct EntryChecksum {
-    /// The entries.
+    /// The snapshot whose entries the checksum covers.
     pub entries: Arc<dyn Snapshot>,
     /// Returns the hash of a key and its value.
     pub hash: fn(TreeId, &[u8], &[u8]) -> u128,
-    /// The sum of the hashes of all entries.
+    /// The expected checksum: the wrapping sum of the hashes of all entries.
     pub sum: u128,
 }
 

@@ -45,9 +45,9 @@ pub use entries::{Checksums, EntryChecksum};
 pub struct ScrubStep {
     /// Bytes read.
     pub read_bytes: u64,
-    /// Whether the pass is complete. The next step then starts a new one.
+    /// Whether the scrub has reached the end of the store. The next call then starts a new pass.
     pub is_finished: bool,
-    /// Each place that is damaged or cannot be read.
+    /// One error for each corruption or failed read that this scrub step found.
     pub damage: Vec<BackendError>,
 }
 
@@ -62,7 +62,7 @@ pub struct ScrubStats {
     pub pass_bytes: AtomicU64,
     /// Approximate number of bytes that a pass has to read.
     pub total_bytes: AtomicU64,
-    /// Damaged places found in store and log.
+    /// Number of corruptions and failed reads that the scrub has found in store and WAL.
     pub errors: AtomicU64,
     job: JobStatus,
     last_pass: Mutex<Option<Instant>>,
@@ -109,15 +109,18 @@ pub struct Scrubber {
     interval: Duration,
     stats: Arc<ScrubStats>,
     stage: Stage,
-    /// When the current pass began, or when the next one is due.
+    /// When the current scrub pass began, or when the next one is due.
     began: SystemTime,
-    /// Whether there was a step since the start.
+    /// Whether this scrubber has run at least once. Its first run checks the saved progress against the
+    /// WAL.
     has_stepped: bool,
-    /// Whether the current pass has left out a part for another reason than damage.
+    /// Whether the current scrub pass has skipped the store after an error other than corruption. Such a
+    /// pass does not count as completed.
     has_gap: bool,
     checksums: Checksums,
     bookmark_file: Option<BookmarkFile>,
-    /// The position of the engine's scrub before a restart, until the engine has it.
+    /// The storage engine's scrub cursor, as saved before a restart. `None` once it is handed to the
+    /// engine.
     resume_at: Option<Vec<u8>>,
 }
 

@@ -6,7 +6,8 @@ use std::cell::Cell;
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// Number of consecutive residency checks without a miss after which the store counts as in memory again.
+/// Number of consecutive page-cache hits, after a miss, until readers again assume that the store is in
+/// memory and check only rarely.
 const WARY_LOOKS: u32 = 8192;
 
 /// Remembers that pages were missing.

@@ -62,22 +62,26 @@ pub(crate) struct PageFile {
     capacity: u64,
     /// Pages in the file.
     end: AtomicU64,
-    /// Held while the file's length changes. Keeps the older maps.
+    /// The lock that serializes changes of the file's length. It also keeps the superseded memory mappings
+    /// alive, because readers may point into them.
     length: Mutex<Vec<Arc<Map>>>,
-    /// Older maps whose pages count twice as memory of the process. The next checkpoint unmaps
-    /// them, because the writer would wait some 100 ms for each GiB.
+    /// Superseded memory mappings whose pages still count a second time as resident memory. The next
+    /// checkpoint unmaps those pages, because the writer would wait some 100 ms for each GiB.
     outgrown: Mutex<Vec<Arc<Map>>>,
-    /// The pages outside of segments that need no verification any more.
+    /// One bit per page outside the value log, set if the page has been verified or was written since the
+    /// store was opened.
     verified: PageBits,
     pub(super) checks: ValueChecks,
-    /// The number of the state at which the store was opened. None of its pages was written by a
-    /// later state.
+    /// The sequence number of the last batch in the store when it was opened. No page of that version has a
+    /// higher one.
     opened: u64,
-    /// The disk, if the file must leave room on it for a log that grows with its use.
+    /// The disk that the file shares with a growing WAL, for which it must leave free space. `None` if it
+    /// need not leave any.
     pub(crate) shared_disk: Option<Arc<dyn Disk>>,
-    /// The segments of the state that was opened.
+    /// The table of value-log segments as it was when the store was opened.
     pub(crate) opened_segments: Arc<[Segment]>,
-    /// The groups of pages in which a folio was split since the last checkpoint.
+    /// Indexes of the 16-page groups in which a large page-cache folio was split since the last checkpoint,
+    /// so that each is split only once.
     split_groups: Mutex<FxHashSet<u64>>,
     /// Pages that were found damaged after their first use.
     condemned: Mutex<BTreeSet<u64>>,
@@ -105,7 +109,7 @@ impl FileCut<'_> {
 /// the pages of its free map.
 #[derive(Debug, Default)]
 pub(crate) struct BatchToken {
-    /// The state number that is stamped on pages created with this token.
+    /// The sequence number of the batch, which is stamped on the pages created with this token.
     birth: u64,
     /// The page after the last one created with this token.
     next_page: u64,
@@ -571,7 +575,7 @@ pub(crate) fn damaged(file: &dyn File, page: u64, what: impl Display) -> Backend
     }
 }
 
-/// Bytes of an overflow run written at a time.
+/// Bytes of a large value that are written to its overflow pages at a time.
 const RUN_PART_BYTES: usize = 1 << 18;
 
 /// The purpose of an allocation. It decides how much of the reserve must stay (`reserve.rs`).

@@ -19,8 +19,8 @@ use crate::btree::value_log::Updates;
 use crate::mutations::{Mutation, is_on};
 use crate::sync::{Arc, ArcSwap, AtomicU64, Mutex, MutexGuard, fence};
 
-/// Number of later batches with in-place updates after which a state is sealed. This bounds the
-/// memory and the work of a long-lived reader.
+/// Maximum number of later batches whose in-place updates a snapshot keeps undo records for. Its pages then
+/// become immutable, which bounds the memory and the work of a long-lived reader.
 const MAX_LATER_BATCHES: usize = 16;
 
 /// A pinned state. Its pages are not reused.
@@ -30,7 +30,7 @@ pub(crate) type Pin = Arc<PublishedState>;
 #[derive(Debug)]
 pub(crate) struct PublishedState {
     pub(crate) state: StoreState,
-    /// The number of batches in `later`.
+    /// Number of later batches whose in-place updates a reader of this snapshot must undo.
     count: AtomicU64,
     later: [OnceLock<Arc<Updates>>; MAX_LATER_BATCHES],
 }
@@ -69,7 +69,7 @@ impl PublishedState {
 struct Pinnable {
     /// The published states that readers may have pinned, oldest first.
     states: Vec<Pin>,
-    /// The newest state that is sealed.
+    /// Sequence number of the newest version of the store whose pages must no longer be updated in place.
     sealed: u64,
 }
 

@@ -19,12 +19,14 @@ use crate::tuning::MAX_MISSING_TRAILERS;
 /// The progress of the verification of values.
 #[derive(Debug)]
 pub(super) struct ValueChecks {
-    /// The pages of segments that need no verification any more. Trees have their own set, so that a
-    /// wrong reference never makes values pass for a page of a tree.
+    /// One bit per value-log page, set if the page needs no further checksum verification. Tree pages have
+    /// their own bitmap, so that a corrupt reference never makes values pass for a verified tree page.
     pub(super) verified: PageBits,
-    /// Whether most pages will be read, so that whole segments cost less.
+    /// Whether the first read of a value verifies its whole value-log segment instead of only its pages.
+    /// That is cheaper if most pages will be read.
     is_dense: AtomicBool,
-    /// Full segments in a row that had no trailer.
+    /// Number of consecutive reads of full value-log segments that found no valid trailer of per-page
+    /// checksums.
     missing_trailers: AtomicU32,
 }
 

@@ -35,9 +35,9 @@ pub(crate) struct WriteBatch<'b> {
     _writer: MutexGuard<'b, ()>,
     state: StoreState,
     pages: BatchPages<'b>,
-    /// The last position in each tree.
+    /// For each tree, a cursor at the last key accessed, which saves a descent for a nearby key.
     cursors: [RefCell<TreeCursor>; MAX_TREES],
-    /// The payload of a value that moves to another entry.
+    /// A reusable buffer for the leaf payload of an old value that `put_and_keep` moves to another key.
     kept: Vec<u8>,
     /// The error that made the batch unusable.
     broken: Option<String>,

@@ -31,7 +31,7 @@ use crate::btree::store::{LastCheckpoint, TreeStore};
 use crate::disk::{self, AlignedBuf, Disk, File, OpenMode};
 use crate::mutations::{Mutation, is_on};
 
-/// Pages in a new file.
+/// Initial size of a new store's file, in pages.
 const NEW_PAGES: u64 = 64;
 
 /// Options for opening a store.

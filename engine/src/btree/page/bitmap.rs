@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use super::header::BODY_BYTES;
 
-/// Words in a chunk: the body of one bitmap page.
+/// Number of 64-bit words in one page of the free-space bitmap.
 pub(crate) const CHUNK_WORDS: usize = BODY_BYTES / 8;
-/// Pages that one chunk describes.
+/// Number of file pages that one page of the free-space bitmap covers.
 pub(crate) const CHUNK_PAGES: u64 = CHUNK_WORDS as u64 * 64;
 
 pub(crate) type ChunkWords = [u64; CHUNK_WORDS];
@@ -35,7 +35,8 @@ pub(crate) struct Bitmap {
     chunks: Vec<Chunk>,
     /// The chunk at which a search starts: no lower chunk has a free page.
     lowest_chunk: usize,
-    /// The end of the last run that was allocated.
+    /// The page after the last multi-page allocation. The next search for contiguous free pages starts
+    /// here.
     run_cursor: u64,
     count: u64,
 }

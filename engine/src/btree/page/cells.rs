@@ -14,13 +14,14 @@ const MAX_CELLS: usize = 2 * (BODY_BYTES / (SLOT_BYTES + 2)) + 2;
 /// A sequence of cells.
 pub(crate) struct Cells<'c> {
     first: &'c TreePage,
-    /// The page after `first`, and how many of its first cells to skip.
+    /// The right-hand page if the cells come from two siblings, and how many of its first cells to skip.
     second: Option<(&'c TreePage, usize)>,
     /// The index of the new cell.
     at: usize,
     new: &'c NewCell<'c>,
     count: usize,
-    /// The sum of [`Cells::cost`] of all cells before each index.
+    /// Prefix sums of the cell sizes in bytes ([`Cells::cost`]): element `i` is the total of the cells
+    /// before index `i`.
     ends: [u32; MAX_CELLS],
 }
 

@@ -45,8 +45,8 @@ pub const MAX_INLINE_ENTRY_BYTES: usize = BODY_BYTES / 2 - SLOT_BYTES - CELL_LEN
 /// Bytes of the length field at the start of a cell.
 const CELL_LENGTH_BYTES: usize = 2;
 
-/// Set if a value in or below the page lies outside its leaf. The flag may outlive the last
-/// such value until the page is rebuilt.
+/// The page-header flag that says that a value in the page's subtree is stored outside its leaf. It may
+/// outlive the last such value until the page is rebuilt.
 pub(crate) const FLAG_OVERFLOW: u16 = 1;
 
 pub(crate) const CRC_BYTES: usize = 4;

@@ -21,7 +21,7 @@ use super::header::{Kind, MAX_INLINE_ENTRY_BYTES, MAX_KEY_BYTES, TreePage, run_p
 use super::position::{MAX_SEGMENT_VALUE_BYTES, ValuePlace};
 use crate::backend::Sums;
 
-/// The longest value that is put into a leaf.
+/// Maximum length in bytes of a value that an ordinary put stores inline in its leaf.
 pub(crate) const MAX_SHORT_BYTES: usize = 64;
 /// Minimum length of a value whose first [`COPIED_BYTES`] are also copied into its leaf.
 const LONG_BYTES: usize = 1024;
@@ -39,9 +39,9 @@ pub(crate) type PayloadBuffer = [u8; OVERFLOW_REF_BYTES + COPIED_BYTES];
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct OverflowRef {
     pub(crate) page: u64,
-    /// The number of the state that wrote the run.
+    /// The sequence number of the batch that wrote the overflow pages.
     pub(crate) birth: u64,
-    /// Bytes in the run.
+    /// Number of value bytes in the overflow pages.
     pub(crate) length: u32,
 }
 
@@ -56,9 +56,11 @@ pub(crate) enum Place {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LongValue<'p> {
     pub(crate) place: Place,
-    /// Bytes of the value that come before those at `place`.
+    /// Number of leading bytes of the value that are stored only in the leaf, ahead of its out-of-line
+    /// bytes.
     before: u16,
-    /// The first bytes of the value: those before `place`, then a copy of the first ones there.
+    /// The value's prefix in the leaf: the bytes stored only there, then a copy of the first out-of-line
+    /// bytes.
     pub(crate) beginning: &'p [u8],
 }
 

@@ -13,7 +13,8 @@ pub(crate) const MAX_DEPTH: usize = 40;
 #[derive(Clone, Copy)]
 pub(crate) struct PageLink {
     pub(crate) page: u64,
-    /// The newest state that may have written the linked page.
+    /// Upper bound for the sequence number of the batch that wrote the linked page. No page is newer than
+    /// its parent.
     pub(crate) birth: u64,
     /// The expected level of the page. `None` for a root, which may have any level.
     pub(crate) level: Option<u8>,

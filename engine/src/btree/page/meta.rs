@@ -23,7 +23,7 @@ use super::header::PAGE_BYTES;
 use super::state::StoreState;
 use crate::backend::{Applied, MAX_TREES};
 
-/// Pages at the start of the file that the allocator does not manage.
+/// Number of meta pages at the start of the file. The allocator does not manage them.
 pub(crate) const META_PAGES: u64 = 2;
 
 const MAGIC: [u8; 8] = *b"VARVEBT\0";
@@ -43,9 +43,9 @@ pub(crate) struct Meta {
     pub(crate) state: StoreState,
     /// Pages in the file.
     pub(crate) end: u64,
-    /// First page of the free map's directory.
+    /// Page number of the head of the linked list that locates the pages of the free-space bitmap.
     pub(crate) directory: u64,
-    /// First page of the table of segments.
+    /// Page number at which the table of value-log segments begins.
     pub(crate) segments: u64,
     /// Whether an earlier release wrote the meta page. The first checkpoint upgrades the file.
     pub(crate) is_version_2: bool,

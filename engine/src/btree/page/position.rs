@@ -3,12 +3,12 @@
 use super::extent::Extent;
 use super::header::PAGE_BYTES;
 
-/// Pages of a segment. It begins at a multiple of this.
+/// Size of a value-log segment, in pages. Its first page number is a multiple of this.
 pub(crate) const SEGMENT_PAGES: u64 = 16;
 pub(crate) const SEGMENT_BYTES: u64 = SEGMENT_PAGES * PAGE_BYTES as u64;
 /// Maximum bytes of values in a value segment.
 pub(crate) const SEGMENT_CAPACITY: usize = u16::MAX as usize;
-/// The longest value in a segment. A longer one gets a run of pages.
+/// Maximum length in bytes of a value in the value log. A longer one gets contiguous overflow pages.
 pub(crate) const MAX_SEGMENT_VALUE_BYTES: usize = 16 << 10;
 
 const _: () = assert!(SEGMENT_CAPACITY as u64 + 1 == SEGMENT_BYTES);

@@ -50,18 +50,20 @@ struct LeafWalk<'v> {
     direction: Direction,
     /// The branches from the root down, and the child taken in each.
     branches: Vec<(&'v TreePage, usize)>,
-    /// Leaves to go until the next check whether the following ones are in memory.
+    /// Number of leaves to visit until the scan next checks whether the upcoming leaves are in the page
+    /// cache.
     until_look: usize,
 }
 
-/// Number of leaves that a scan visits between two checks whether the next ones are in memory. Short
-/// scans never check.
+/// Number of leaves that a scan visits between two checks whether the upcoming ones are in the page cache.
+/// `scan` first checks after this many, `peek_scan` already at its second leaf.
 const LOOK_LEAVES: usize = 16;
-/// Leaves to read ahead if they are not in memory.
+/// Maximum number of leaves that a scan reads ahead when it finds them missing from the page cache.
 const READ_AHEAD_LEAVES: usize = 64;
-/// Bytes of values between two checks whether the next ones are in memory.
+/// Bytes of values that a scan visits between two checks whether the next value is in the page cache. After
+/// a recent miss it reads ahead regardless.
 const LOOK_BYTES: usize = 64 << 10;
-/// Values that are prefetched ahead of a scan.
+/// Maximum number of values that a scan prefetches into the CPU cache ahead of its position.
 const VALUES_AHEAD: usize = 8;
 
 impl<'v> LeafWalk<'v> {

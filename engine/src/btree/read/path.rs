@@ -76,7 +76,7 @@ impl Path {
 #[derive(Debug, Default)]
 pub(crate) struct TreeCursor {
     pub(crate) path: Path,
-    /// Whether `path` is still right.
+    /// Whether the cached root-to-leaf path still matches the tree, so that a seek may reuse it.
     pub(crate) valid: bool,
     /// The last key searched for.
     key: Vec<u8>,

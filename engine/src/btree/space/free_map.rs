@@ -20,18 +20,18 @@ use crate::btree::page::{
 };
 use crate::btree::value_log::Segment;
 
-/// Number of entries in each page of a linked list of pages. One page of the free map's directory
-/// covers 64 GB.
+/// Number of `u64` entries per page in the on-disk lists of free-space bitmap pages and of value-log
+/// segments. One page of the former covers 64 GB.
 const CHAIN_ENTRIES: usize = BODY_BYTES / 8 - 1;
-/// Number of entries in a page of the free map's directory. Unit tests use 2, so that small files
-/// have several such pages.
+/// Number of free-space bitmap pages that one directory page lists. Unit tests use 2, so that small files
+/// have several directory pages.
 const DIRECTORY_ENTRIES: usize = if cfg!(test) { 2 } else { CHAIN_ENTRIES };
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct FreeMap {
-    /// The pages of the directory, in order.
+    /// The numbers of the pages that list the pages of the free-space bitmap, in order.
     pub(crate) directory: Vec<u64>,
-    /// For each chunk, its bitmap page and the content of that page.
+    /// The page number and content of each page of the free-space bitmap, in order.
     pub(crate) chunks: Vec<(u64, Arc<ChunkWords>)>,
     /// The pages that store the table of value segments, in order.
     pub(crate) table: Vec<u64>,

@@ -48,11 +48,12 @@ pub(crate) struct Space {
     gc: Option<GarbageCollection>,
     /// Number of segments that the open batch has taken from the garbage collection's reserve.
     taken_by_gc: u64,
-    /// Whether no GC has found room since the last checkpoint.
+    /// Whether a value-log garbage collection could not start for lack of space. Writes then trigger no new
+    /// attempt until the next checkpoint.
     is_gc_stuck: bool,
     value_stats: ValueStats,
-    /// Pages of the newest published state. Checkpoints share the chunks. A chunk is copied
-    /// when a batch changes it meanwhile.
+    /// Bitmap of the pages that the newest committed version of the store uses. Its chunks are shared with
+    /// checkpoints, and copied on write.
     live: Vec<Arc<ChunkWords>>,
     /// Pages made since the last checkpoint began.
     new_pages: NewPages,
@@ -61,14 +62,16 @@ pub(crate) struct Space {
     pending: PendingFree,
     use_of_free: UseOfFree,
     vacuum: Option<reclaim::Vacuum>,
-    /// Whether checkpoints leave the truncation of the file to another caller.
+    /// Whether a background task truncates the file incrementally after a vacuum, so that checkpoints do
+    /// not.
     is_cut_in_steps: bool,
     /// Whether the disk was found full since the last checkpoint.
     is_disk_full: bool,
-    /// Whether the disk was full at the last attempt to grow the file, and entries have got no new
-    /// segment since.
+    /// Whether the last attempt to grow the file found the disk full. Cleared when an ordinary write gets a
+    /// new value-log segment.
     lacks_room: bool,
-    /// Whether the owner was last told that only the reserve is left.
+    /// Whether the last check of free space found only the reserve for deletions and compactions. It keeps
+    /// the warning from being repeated.
     is_on_reserve: bool,
     /// The most pages that a batch of log entries has allocated since the open.
     largest_batch_pages: u64,
@@ -77,15 +80,16 @@ pub(crate) struct Space {
 /// The pages that the next checkpoint has to write.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct NewPages {
-    /// One bit for each live page that may lack its checksum. Runs of several pages are written
-    /// with theirs.
+    /// One bit per page, set if the page is in use and may still lack its checksum. Multi-page extents get
+    /// theirs when they are written.
     pub(crate) without_checksum: Vec<u64>,
-    /// One bit for each stretch of [`STRETCH_PAGES`] pages that has new ones.
+    /// One bit per [`STRETCH_PAGES`] pages of the file, set if the next checkpoint must write any of them
+    /// back.
     pub(crate) stretches: Vec<u64>,
     /// Number of new pages. Single pages and segments that were freed again do not count, because
     /// they are reused first.
     pub(crate) count: u64,
-    /// The number of the first state that created any of the new pages.
+    /// The sequence number of the first batch that created any of the new pages.
     first_birth: Option<u64>,
     /// How many pages a vacuum has moved.
     moved: u64,
@@ -93,7 +97,7 @@ pub(crate) struct NewPages {
     unlogged: u64,
 }
 
-/// Pages in a stretch, the smallest unit of write-back: 1 MiB.
+/// The smallest unit in which a checkpoint writes the file back, in pages: 1 MiB.
 pub(crate) const STRETCH_PAGES: u64 = 256;
 
 impl NewPages {

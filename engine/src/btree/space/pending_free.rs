@@ -21,11 +21,11 @@ use crate::sync::AtomicU64;
 /// The states whose pages may still be needed.
 #[derive(Debug, Clone)]
 pub(crate) struct Horizon {
-    /// The pinned states in ascending order. Must be read before the durable state, to avoid a race
-    /// with a checkpoint.
+    /// Sequence numbers of the pinned snapshots, in ascending order. Must be read before that of the last
+    /// durable checkpoint, to avoid a race with a checkpoint.
     pub(crate) pins: Vec<u64>,
-    /// The state of the last durable checkpoint. Must be read after the pins, to avoid a race with a
-    /// checkpoint.
+    /// Sequence number of the last batch in the last durable checkpoint. Must be read after the pinned
+    /// snapshots, to avoid a race with a checkpoint.
     pub(crate) durable: u64,
 }
 
@@ -50,12 +50,14 @@ impl Horizon {
 /// Freed pages, grouped by what they wait for.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct PendingFree {
-    /// Pages freed since the last call of [`PendingFree::release`], with the first state that does
-    /// not have them.
+    /// Pages freed since the last call of [`PendingFree::release`], with the sequence number of the batch
+    /// that freed them.
     fresh: Vec<(u64, Vec<Freed>)>,
-    /// Freed pages that wait for readers, by the lowest pinned state that has them.
+    /// Freed pages that readers still need, keyed by the oldest pinned snapshot that uses them. Each comes
+    /// with the sequence number of the batch that freed it.
     pinned: BTreeMap<u64, Vec<(u64, Freed)>>,
-    /// Freed pages that wait for the next checkpoint, by the first state that does not have them.
+    /// Freed pages that wait for the next checkpoint, keyed by the sequence number of the batch that freed
+    /// them.
     checkpointed: BTreeMap<u64, Vec<Freed>>,
     held_by_readers: u64,
     held_by_checkpoint: u64,

@@ -14,12 +14,14 @@ use crate::tuning::{
 /// A running vacuum.
 #[derive(Debug, Clone)]
 pub(super) struct Vacuum {
-    /// The page where the file should end.
+    /// The target length of the file, in pages.
     cut: u64,
     stage: VacuumStage,
-    /// Checkpoints that followed a finished pass. Old copies of moved pages are free only after some.
+    /// Number of checkpoints that this vacuum has waited for after moving pages. The old copies become free
+    /// only after some checkpoints.
     checkpoints: u32,
-    /// Whether a checkpoint may have freed pages at the end of the file. The next pass may run meanwhile.
+    /// Whether a truncation is pending, because a checkpoint may have freed the end of the file. The vacuum
+    /// may move more pages meanwhile.
     is_truncating: bool,
 }
 

@@ -10,12 +10,13 @@ use crate::btree::page::Bitmap;
 pub(crate) struct VacuumPass {
     /// The target end of the file: pages at or after this page number are moved before it.
     pub(crate) cut: u64,
-    /// For each segment, whether a GC moves its values.
+    /// For each value-log segment, whether this garbage collection moves its live values out.
     pub(crate) victims: Arc<[bool]>,
-    /// The segments that were verified before the first of their values moved.
+    /// The value-log segments whose checksums this pass has verified, which it does before moving their
+    /// first value.
     pub(crate) verified: Bitmap,
     pub(crate) tree: usize,
-    /// The key in the current tree where the next step starts.
+    /// The key at which the vacuum resumes in the current tree.
     pub(crate) key: Vec<u8>,
 }
 

@@ -24,10 +24,10 @@ const MAX_BYTES_WITH_TRAILER: usize = SEGMENT_BYTES as usize - Trailer::MAX_BYTE
 /// An entry of the table. All fields are 0 if these pages are no segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Segment {
-    /// The checksum of the first `length` bytes.
+    /// The checksum of all value bytes appended to this segment.
     pub(crate) crc: u32,
     pub(crate) length: u16,
-    /// Bytes that a leaf refers to.
+    /// Bytes of live values in this segment: those that a leaf still refers to.
     pub(crate) live: u16,
 }
 
@@ -80,7 +80,8 @@ impl Segment {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Segments {
     table: Vec<Segment>,
-    /// The state that made each segment, or 0 if that was before the open.
+    /// For each value-log segment, the sequence number of the batch that created it, or 0 if it existed
+    /// when the store was opened.
     births: Vec<u64>,
     tail: Option<usize>,
     /// The running checksums of the segment that values are appended to. The first batch after the
@@ -167,7 +168,8 @@ impl Segments {
 /// The values that the open batch appends and removes.
 #[derive(Debug, Default)]
 pub(crate) struct Appender {
-    /// The segment to append to, without the bytes in `buffer`.
+    /// Index and metadata of the value-log segment being appended to. The metadata excludes values that are
+    /// still buffered.
     tail: Option<(usize, Segment)>,
     /// The running checksums of the segment that values are appended to.
     trailer: Trailer,
@@ -175,7 +177,8 @@ pub(crate) struct Appender {
     buffer: Vec<u8>,
     /// The file offset of the buffered values.
     offset: u64,
-    /// The segments after each write.
+    /// For each write of this batch to the value log: the segment's index, and its metadata and page
+    /// checksums afterwards.
     written: Vec<(usize, Segment, Trailer)>,
     removed: Vec<ValuePlace>,
     /// Bytes of all appended values.

@@ -24,10 +24,12 @@ pub(crate) struct Update {
 /// The updates of one batch.
 #[derive(Debug, Default)]
 pub(crate) struct Updates {
-    /// The tree of each leaf, and the index of its last update.
+    /// Maps the page number of each leaf updated in place to its tree id and the index of its newest
+    /// update.
     leaves: FxHashMap<u64, (u8, u32)>,
     list: Vec<Update>,
-    /// Number of updates in `list` whose leaf the batch has since replaced or freed.
+    /// Number of recorded in-place updates that are obsolete, because the batch has since replaced or freed
+    /// their leaf.
     forgotten: usize,
 }
 

@@ -65,7 +65,8 @@ fn check_meta(page_file: &PageFile, meta: &Meta) -> Result<()> {
 
 struct Checker<'v> {
     view: StateView<'v>,
-    /// The state of the last checkpoint. Pages born up to it have checksums.
+    /// Sequence number of the last batch in the last durable checkpoint. Pages written up to that batch
+    /// have checksums.
     durable: u64,
     /// One bit per page that was visited.
     seen: Bitmap,

@@ -42,17 +42,19 @@ pub enum MetaPage {
 /// The fields of a meta page.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MetaFields {
-    /// Increases with each checkpoint. The valid page with the higher number counts.
+    /// The sequence number of the checkpoint. Of the two meta pages, the valid one with the higher number
+    /// is current.
     pub sequence: u64,
-    /// Number of the state.
+    /// Number of batches committed up to this checkpoint.
     pub state: u64,
     /// The last log entry that is applied.
     pub applied: Applied,
     /// Pages in the file.
     pub end: u64,
-    /// First page of the free map's directory, 0 for none.
+    /// Page number of the head of the linked list that locates the pages of the free-space bitmap, or 0.
     pub directory: u64,
-    /// For each tree, the root page (0 if the tree is empty) and the sums.
+    /// For each tree, the root page (0 if the tree is empty), and the number and total bytes of its
+    /// entries.
     pub roots: [(u64, Sums); MAX_TREES],
 }
 
@@ -71,15 +73,16 @@ pub struct PageHeader {
     pub garbage: usize,
     /// The common prefix of all keys. Empty if the page is damaged.
     pub prefix: Vec<u8>,
-    /// Whether overflow runs may lie below the page.
+    /// Whether the page's subtree may have values that are stored outside their leaves.
     pub has_overflow: bool,
-    /// Number of the state that made the page.
+    /// The sequence number of the batch that created the page.
     pub birth: u64,
     /// The page number in the header.
     pub number: u64,
     /// The checksum in the header, and the computed one.
     pub checksums: (u32, u32),
-    /// Bytes in the overflow run that starts here, or in the segment of this page.
+    /// Bytes of value data in the overflow pages that start here, or in the value-log segment that contains
+    /// this page.
     pub run_length: usize,
 }
 
@@ -103,7 +106,7 @@ pub enum Payload {
         page: u64,
         /// Number and size of the entries below the child.
         sums: Sums,
-        /// Whether overflow runs may lie below the child.
+        /// Whether the child's subtree may have values that are stored outside their leaves.
         has_overflow: bool,
     },
 }
@@ -111,7 +114,7 @@ pub enum Payload {
 /// A page, as far as it can be read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PageView {
-    /// The header.
+    /// The decoded header of the page.
     pub header: PageHeader,
     /// The first fault of the page, if it has one.
     pub fault: Option<String>,
@@ -141,13 +144,13 @@ pub struct TreeView {
     pub leaf_bytes: u64,
     /// Bytes in use in all branches, without headers.
     pub branch_bytes: u64,
-    /// The sums that the meta page has for the tree.
+    /// The tree's entry count and total bytes, as recorded in the meta page.
     pub booked: Sums,
-    /// The sums over all entries that were found.
+    /// The tree's entry count and total bytes, as counted by walking it.
     pub found: Sums,
-    /// Number of faults.
+    /// Number of integrity errors found in the tree.
     pub fault_count: u64,
-    /// The first [`MAX_FAULTS`] faults.
+    /// Descriptions of the first [`MAX_FAULTS`] integrity errors.
     pub faults: Vec<String>,
 }
 

@@ -27,8 +27,8 @@ use crate::mutations::{Mutation, is_on};
 
 /// Pages allocated from the store's free space at a time.
 const POOL_PAGES: usize = 32;
-/// Bytes of values that a batch may put into leaves on a full disk: enough for a small deletion, and for
-/// the record that each batch of a revisioned store has.
+/// Bytes of values that a batch may store inline in leaves when the disk is too full for the value log:
+/// enough for a small deletion, and for the state record that each MVCC batch writes.
 const MAX_INLINED_BYTES: usize = 8 << 10;
 
 #[derive(Debug)]
@@ -41,13 +41,16 @@ pub(crate) struct BatchPages<'b> {
     /// Whether this batch or a recent one needed pages that were not in memory. Only then is it
     /// worth asking the kernel which pages are.
     is_cold: bool,
-    /// The newest sealed state when the batch began. Pages written up to it must not be updated in place.
+    /// The batch sequence number up to which pages were immutable when this batch began. Such pages must be
+    /// copied instead of updated in place.
     sealed: u64,
-    /// The state of the last durable checkpoint. Pages written up to it have their checksums.
+    /// Sequence number of the last batch in the last durable checkpoint. Pages written up to that batch
+    /// have checksums.
     durable: u64,
-    /// No reader holds a state before this one.
+    /// Lower bound for the sequence numbers of the snapshots that readers hold.
     oldest_pinned: u64,
-    /// The page that was last verified before a move.
+    /// The number of the page whose checksum was last verified before copying it, to avoid verifying it
+    /// twice in a row.
     last_verified: Cell<u64>,
     claim: Claim,
     may_use_reserve: bool,

@@ -54,7 +54,8 @@ struct LeafChanges {
 /// The last leaf of a tree that is being filled.
 struct Edge<'e, 'w, 'b> {
     writer: &'e mut TreeWriter<'w, 'b>,
-    /// The last leaf while entries can be appended to it. The writer's cursor points to it.
+    /// Page number of the tree's rightmost leaf, while a bulk load can append to it. The writer's cursor
+    /// points to it.
     leaf: Option<u64>,
     pending: LeafChanges,
 }

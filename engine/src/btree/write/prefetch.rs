@@ -54,7 +54,8 @@ fn top_of<'v>(view: StateView<'v>, root: &Root) -> Option<&'v TreePage> {
     (root.page != 0).then(|| view.page(root.page).ok())?
 }
 
-/// Sampling stride, in keys, of the check whether their pages are in memory.
+/// Sampling interval, in keys: read-ahead checks one key in this many for whether its pages are in the page
+/// cache.
 const SAMPLE: usize = 32;
 
 /// Asks the kernel to read the pages of `keys` that are not in memory, and those of the values that the

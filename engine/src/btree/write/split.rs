@@ -13,7 +13,8 @@ use crate::btree::page::{
 /// The new right half of a split page.
 #[derive(Debug)]
 pub(crate) struct Split {
-    /// Greater than all keys of the left half, and not greater than any of the right half.
+    /// The separator key for the parent: greater than all keys of the left half, and not greater than any
+    /// of the right half.
     pub(crate) separator: Vec<u8>,
     pub(crate) right: Child,
 }

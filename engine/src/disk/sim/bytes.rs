@@ -12,7 +12,7 @@ static ZEROES: Page = [0; PAGE_BYTES];
 /// A byte vector whose clones share their pages until one of them changes.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Bytes {
-    /// `None` is a page of zeroes.
+    /// The simulated file's content, page by page. `None` is a page of zeroes.
     pages: Vec<Option<Arc<Page>>>,
     length: usize,
 }

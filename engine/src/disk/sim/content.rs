@@ -9,13 +9,15 @@ use super::super::map::{Map, Region};
 use super::bytes::{Bytes, PAGE_BYTES};
 use super::model::SECTOR_BYTES;
 
-/// Minimum address space reserved for a mapped file, if the system allows. All its maps share them.
+/// Minimum bytes of address space reserved for a simulated mapped file, if the system allows. All mappings
+/// of the file share that space.
 const REGION_BYTES: usize = 16 << 30;
 
 /// The content of a file.
 #[derive(Debug)]
 pub(super) struct SimContent {
-    /// The bytes as last recorded. If the file is mapped, programs may have changed them since.
+    /// The file's content as the simulation last recorded it. Writes through a memory mapping may be
+    /// missing.
     bytes: Bytes,
     /// The current bytes, in memory shared with programs, if the file is mapped.
     region: Option<Arc<Region>>,

@@ -6,7 +6,8 @@ use super::model::{DiskOp, FileOp, Inode};
 use super::rng::Rng;
 use super::state::SimState;
 
-/// Maximum number of disk operations of the next process before a late write lands by itself.
+/// Maximum delay of a write that a dead process left in flight, counted in disk operations of the next
+/// process.
 const MAX_DELAY: u64 = 200;
 
 /// A write that the disk has not done yet.

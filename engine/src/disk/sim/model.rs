@@ -330,7 +330,7 @@ fn clip(pending: &mut Vec<PendingChange>, range: Range<u64>) {
 struct CrashChoices {
     seed: u64,
     rng: Rng,
-    /// Percentage of changes that survive.
+    /// Percentage of unsynced changes that survive the simulated crash.
     keep_percent: u64,
 }
 

@@ -31,8 +31,9 @@ pub(super) struct SimInode {
     pub(super) content: SimContent,
     pub(super) handles: usize,
     pub(super) linked: bool,
-    /// The bytes that the file has gained inside mapped pages of the kernel. Before Linux 6.13, ext4
-    /// leaves such a page writable. So it never learns of stores to the new blocks.
+    /// Byte ranges in which writes through the mapping are lost, because the file grew into them within an
+    /// already mapped kernel page. Before Linux 6.13, ext4 leaves such a page writable and never learns of
+    /// those writes.
     pub(super) unnoticed: Vec<Range<u64>>,
 }
 

@@ -2,15 +2,18 @@
 
 use crate::backend::PackedEntries;
 
-/// Bytes of keys and values at which a piece (a deferred key range of a large deletion) ends.
+/// Bytes of keys and values per chunk of a large range deletion. A chunk ends at this size or at its key
+/// limit.
 pub(super) const PIECE_BYTES: usize = 1 << 20;
 
 /// How a member divides the work of a deletion. It does not affect the state that members share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DeletionLimits {
-    /// Maximum number of keys in a piece (a deferred key range of a large deletion).
+    /// Number of keys per chunk of a large range deletion. Chunks are the unit in which tombstones are
+    /// written or deferred.
     pub piece_keys: u32,
-    /// Number of pieces that the command itself writes out.
+    /// Number of chunks of a range deletion whose tombstones and history the command writes immediately.
+    /// The rest is deferred to the background.
     pub pieces_at_once: u32,
 }
 

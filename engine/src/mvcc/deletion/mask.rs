@@ -72,8 +72,9 @@ fn backend_error(error: MvccError) -> BackendError {
     }
 }
 
-/// The first byte of the computed keys in [`PIECES`]. A revision and a key follow. No stored key begins
-/// with it: 0 and 1 belong to pieces, and 2 to long keys.
+/// The first byte of the virtual keys in the tree [`PIECES`] that look up a record whose deletion is
+/// deferred. A revision and a user key follow. No stored key begins with it: 0 and 1 belong to range
+/// tombstones, and 2 to long keys.
 const UNSWEPT: u8 = 3;
 
 /// Returns the last record of `key`, if a piece deletes it after `target`. The same record is in

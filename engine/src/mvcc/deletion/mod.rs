@@ -55,15 +55,17 @@ pub(super) use survey::KEYS_READ;
 pub(super) use survey::{Recount, Survey};
 pub(super) use sweep::Remains;
 
-/// Maximum number of pieces of a large deletion that are merged into one on a full disk. The merged
-/// piece takes less than the engine's reserve has for its keys, however long they are.
+/// Maximum number of adjacent chunks of a large deletion that share one range tombstone (`Piece`) on a full
+/// disk. It then takes less than the engine's space reserve has for its keys, however long they are.
 const JOINED_PIECES: u32 = 32;
 
 /// Headroom in bytes that the deferrable writes of a deletion leave for commands and for compaction.
 const SPARE_BYTES: usize = 512 << 10;
-/// Maximum bytes that a deletion writes out without first reserving space.
+/// Maximum bytes of keys and records that a deletion moves to the history without first reserving disk
+/// space.
 const FEW_BYTES: usize = 16 << 10;
-/// Minimum length of a deleted record that moves to LOG instead of being copied, if the engine can.
+/// Minimum length in bytes of a deleted record that moves to the history tree by reference instead of being
+/// copied, if the engine can.
 const MIN_MOVED_BYTES: usize = 1024;
 
 impl BatchWriter<'_> {

@@ -17,8 +17,8 @@ use crate::mvcc::keys::Revision;
 use crate::mvcc::usage::Usage;
 use crate::varint;
 
-/// The tree of the pieces: the deferred key ranges of large deletions. It differs between members,
-/// and no snapshot has it. It also holds the long keys, and the mark of
+/// The tree of the range tombstones (`Piece`) of large deletions whose per-key writes are deferred. It
+/// differs between members, and no snapshot has it. It also holds the long keys, and the marker key of
 /// [`crate::backend::compressed`].
 pub(super) const PIECES: TreeId = TreeId(7);
 
@@ -40,18 +40,18 @@ impl Order {
 /// All keys of LATEST in an interval, which one command has deleted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::mvcc) struct Piece {
-    /// The start of the interval, inclusive.
+    /// The start of the deleted key range, inclusive.
     pub(super) first: Vec<u8>,
-    /// The end of the key interval, exclusive.
+    /// The end of the deleted key range, exclusive.
     pub(super) until: Vec<u8>,
-    /// Number of keys.
+    /// Number of keys in the deleted range.
     pub(super) keys: u32,
-    /// The revision at which the piece's first key is deleted.
+    /// The revision at which the first key of this range is deleted.
     pub(in crate::mvcc) revision: Revision,
     pub(super) action: Action,
-    /// The state hash before the piece's first key is deleted.
+    /// The hash of all live keys in the store, just before the first key of this range is deleted.
     pub(super) hash: u128,
-    /// The bytes of all history before the piece's first key is deleted.
+    /// The store's running total of history bytes, just before the first key of this range is deleted.
     pub(super) history: u64,
 }
 

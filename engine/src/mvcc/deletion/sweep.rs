@@ -114,15 +114,15 @@ impl BatchWriter<'_> {
 /// The writes that replace a part of a piece.
 struct Rows<'p> {
     piece: &'p Piece,
-    /// The first key of the part, and its exclusive end.
+    /// The key range whose deferred deletion these writes carry out: its first key and its exclusive end.
     part: (&'p [u8], &'p [u8]),
-    /// The keys before the part that is written out. They become a piece of their own.
+    /// The range tombstone that remains for the deleted keys below those that these writes remove.
     before: Piece,
-    /// The keys after the part that is written out. They become a piece of their own.
+    /// The range tombstone that remains for the deleted keys above those that these writes remove.
     after: Piece,
     tombstones: Vec<(Vec<u8>, Vec<u8>)>,
     changes: Vec<(LogKey, Vec<u8>)>,
-    /// The entries to remove from LEASED.
+    /// The entries of the deleted keys to remove from the lease-to-key index (`LEASED`).
     leased: Vec<Vec<u8>>,
     added_bytes: usize,
     freed_bytes: usize,

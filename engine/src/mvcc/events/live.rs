@@ -196,7 +196,8 @@ impl LiveEvents {
 pub(in crate::mvcc) struct EventCollector {
     max_bytes: usize,
     batch: EventBatch,
-    /// First and last revision of dropped events.
+    /// First and last revision of the batch's events, once the collector has dropped them. Watchers then
+    /// read them from the store.
     over: Option<(i64, i64)>,
 }
 

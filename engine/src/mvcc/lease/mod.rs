@@ -25,13 +25,13 @@ use super::error::{MvccError, Result};
 use super::{LEASED, LEASES};
 use crate::backend::{Direction, Read};
 
-/// The value of a lease that has ended but still has keys.
+/// The stored time to live that marks a lease as ended while some of its keys are still to be deleted.
 const ENDED: i64 = 0;
 
 /// A lease that was created or has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaseChange {
-    /// The lease.
+    /// The id of the lease that was created or ended.
     pub id: i64,
     /// The lease's time to live in seconds. 0 if it has ended and some of its keys are left, and
     /// `None` if it is gone.

@@ -21,7 +21,8 @@ use crate::mvcc::keys::Revision;
 use crate::mvcc::record::{ChangeKind, LogEntry, VersionRecord};
 use crate::mvcc::{DEAD, LATEST, LOG};
 
-/// The number of tombstones that a transaction assumes, because the real number differs between members.
+/// The tombstone count that a transaction assumes when it chooses the cheaper way to count keys at an old
+/// revision. The real count differs between members.
 const ASSUMED_TOMBSTONES: u64 = 4096;
 
 /// The progress of a count.

@@ -52,27 +52,27 @@ pub enum SnapshotFileError {
     /// The file ends too early.
     #[error("it is cut off: at offset {offset} it should have {needed} more bytes, but has {left}")]
     Cut {
-        /// Offset of the incomplete part.
+        /// File offset of the header, length field or chunk that is truncated.
         offset: u64,
-        /// Expected length of the incomplete part, in bytes.
+        /// Number of bytes that the reader needed next.
         needed: u64,
-        /// Bytes of the incomplete part that the file has.
+        /// Number of bytes that were left in the file.
         left: u64,
     },
     /// The length of a chunk is out of range.
     #[error("damaged at offset {offset}: a chunk cannot have {length} bytes")]
     Length {
-        /// Offset of the length.
+        /// File offset of the invalid length field.
         offset: u64,
-        /// The length.
+        /// The invalid chunk length, in bytes.
         length: u32,
     },
     /// A chunk is damaged, or the chunks are incomplete.
     #[error("damaged at offset {offset}: {source}")]
     Chunk {
-        /// Offset of the chunk, or the end of the file.
+        /// File offset of the invalid chunk, or the end of the file if the snapshot as a whole is invalid.
         offset: u64,
-        /// The reason.
+        /// The reason why the chunk was rejected.
         source: MvccError,
     },
 }

@@ -13,7 +13,7 @@ use crate::backend::Backend;
 use crate::backend::memory::Memory;
 use crate::mvcc::{BatchOptions, MvccError, Store};
 
-/// Bytes of a chunk before its kind: checksum and number.
+/// Length in bytes of the checksum and the sequence number that begin a snapshot chunk.
 const CHUNK_HEADER_BYTES: usize = CRC_BYTES + 8;
 
 /// Verifies and loads `data` as a snapshot file. Returns whether it is a valid one.

@@ -36,8 +36,8 @@ use crate::mvcc::{
 };
 use crate::varint;
 
-/// Begins the first chunk: 128 plus the version. A program that knows only full snapshots reports
-/// an unknown format.
+/// The format byte in the first chunk of an incremental snapshot: 128 plus the version. A program that
+/// knows only full snapshots reports an unknown format.
 const FORMAT: u8 = 128 + 1;
 
 /// The state that an increment continues.
@@ -71,7 +71,7 @@ impl Base {
 /// The progress of a source that streams an increment.
 pub(super) struct Increment {
     pub(super) base: Base,
-    /// Changes that were sent.
+    /// Number of key changes that the incremental snapshot has emitted so far.
     pub(super) changes: u64,
     next: Revision,
     first_mark: [u8; 8],

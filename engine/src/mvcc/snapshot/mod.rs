@@ -38,7 +38,7 @@ pub use increment::IncrementSink;
 pub(super) const ORDER: [TreeId; 7] = [LATEST, DEAD, LOG, LEASES, LEASED, TIMES, META];
 pub(super) const FORMAT: u8 = 3;
 const CRC_BYTES: usize = 4;
-/// Bytes of a chunk before its body.
+/// Byte offset of the body in a snapshot chunk, after checksum, sequence number and kind.
 pub(super) const BODY_AT: usize = CRC_BYTES + 8 + 1;
 
 pub(super) const KIND_INFO: u8 = 0;
@@ -253,7 +253,7 @@ impl SnapshotSource {
     }
 }
 
-/// In a position, stands for a tree after the last one: all entries are sent.
+/// The sentinel tree id in a `SnapshotPosition` that means that all entries have been sent.
 const END_OF_ENTRIES: u8 = u8::MAX;
 
 /// Returns the place of a tree in the stream, or the number of trees if it is not in the

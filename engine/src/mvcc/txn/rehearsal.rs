@@ -107,7 +107,7 @@ struct Rehearsal<'r, 'a> {
     reads: StepBudget,
     /// Bytes that the reply may still take.
     room: usize,
-    /// The writes so far.
+    /// The transaction's puts that the dry run has passed so far.
     puts: Vec<PutRequest<'a>>,
     deletions: Vec<KeyRange<'a>>,
 }

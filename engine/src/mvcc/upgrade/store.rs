@@ -27,9 +27,9 @@ use crate::mvcc::{LATEST, LOG, META};
 /// First byte of the state record while it holds the progress of an upgrade. No format has this number.
 const IN_PROGRESS: u8 = 0;
 
-/// Bytes of entries that a step rewrites.
+/// Bytes of history entries that a format upgrade rewrites in one batch.
 const STEP_BYTES: usize = 4 << 20;
-/// Steps between two checkpoints, which free the pages of the old entries.
+/// Number of batches of a format upgrade between two checkpoints, which free the pages of the old entries.
 const STEPS_PER_CHECKPOINT: u64 = 16;
 
 /// A store of format 1, and the entries of LOG that are upgraded already.

@@ -34,9 +34,11 @@ use crate::mvcc::state::MvccState;
 use crate::mvcc::usage::{Usage, leased_bytes};
 use crate::tuning::SURVEY_TIMEOUT;
 
-/// Maximum number of tallies (hash and size of a key range) that one step of a deletion's survey computes.
+/// Maximum number of key ranges whose hash and size one background call precomputes for an upcoming large
+/// deletion.
 const STEP_TALLIES: usize = 64;
-/// Bytes of keys and values after which a step of a deletion's survey ends.
+/// Bytes of live data after which one background call stops precomputing hashes and sizes for an upcoming
+/// large deletion.
 const STEP_BYTES: u64 = 4 << 20;
 /// Capacity of the queue of ranges to read ahead of their deletion. Further announced ranges are ignored.
 const MAX_ANNOUNCED: usize = 128;
@@ -52,9 +54,9 @@ thread_local! {
 pub(super) struct Share {
     pub(super) keys: u32,
     hash: u128,
-    /// Live bytes that become free.
+    /// Bytes of live data that deleting these keys frees, as the quota counts them.
     live: u64,
-    /// Bytes of history that are added.
+    /// Bytes of MVCC history that deleting these keys adds, as the quota counts them.
     history: u64,
 }
 
@@ -110,7 +112,8 @@ pub(super) struct Tally {
     pub(super) first: Vec<u8>,
     pub(super) until: Vec<u8>,
     pub(super) share: Share,
-    /// Whether one of the keys may have a lease that belongs to it.
+    /// Whether a key in this range may have a lease that a put created for that key alone, and that must
+    /// end with it.
     pub(super) has_own_lease: bool,
 }
 
@@ -152,7 +155,8 @@ impl Tally {
 /// The announced ranges and their tallies.
 #[derive(Debug, Default)]
 pub(in crate::mvcc) struct Survey {
-    /// Start and end of the parts that are still to be read.
+    /// The key ranges of upcoming deletions whose hash and size are still to be computed: first key, and
+    /// exclusive end if any.
     announced: VecDeque<(Vec<u8>, Option<Vec<u8>>)>,
     /// Hash and size of each key range that has been read, keyed by the range's exclusive end.
     tallies: BTreeMap<Vec<u8>, Tally>,
