@@ -37,8 +37,8 @@ pub type CheckRestored = Arc<dyn Fn(u64, u64, Vec<Member>) -> Result<(), String>
 /// The settings of a node. The defaults are etcd's, where etcd has the same setting.
 #[derive(Clone)]
 pub struct Config {
-    /// The directory with the member's files. [`Config::new`] takes `member` below the given one, if it
-    /// exists.
+    /// The directory with the member's files. [`Config::new`] uses the subdirectory `member` of its
+    /// argument if that exists, and otherwise the argument itself.
     pub data_dir: PathBuf,
     /// The directory for the log, if it is not below `data_dir`.
     pub wal_dir: Option<PathBuf>,
@@ -51,9 +51,10 @@ pub struct Config {
     /// The running cluster to join instead of founding a new one. Ignored once the data directory is
     /// initialised.
     pub join: Option<Joining>,
-    /// Distinguishes clusters whose members have the same URLs.
+    /// A string that is hashed into the ids of a new cluster and its members. It distinguishes clusters
+    /// whose members have the same URLs.
     pub initial_cluster_token: String,
-    /// The disk for all files.
+    /// The file system interface through which the node accesses its files.
     pub disk: Arc<dyn Disk>,
     /// Opens the storage engine.
     pub open_store: StoreOpener,
@@ -61,12 +62,15 @@ pub struct Config {
     pub heartbeat_interval: Duration,
     /// The time without a heartbeat after which a follower may stand for election.
     pub election_timeout: Duration,
-    /// Of members that serve the cluster equally well, the one with the highest priority leads.
+    /// This member's priority for leadership. Of members that serve the cluster equally well, the one with
+    /// the highest priority leads.
     pub leader_priority: i32,
-    /// How many entries the log keeps behind the last checkpoint, for followers that lag.
+    /// Maximum entries before the last checkpoint that the log retains for followers that lag. A leader may
+    /// retain more for the receiver of a snapshot.
     pub snapshot_catchup_entries: u64,
-    /// Maximum bytes of entries that the log keeps behind the last checkpoint, for followers that lag.
-    /// The only member of a cluster keeps a sixteenth of them.
+    /// Maximum bytes of entries before the last checkpoint that the log retains for followers that lag. A
+    /// leader retains up to 16 times as much for the receiver of a snapshot, and the only member of a
+    /// cluster a sixteenth.
     pub snapshot_catchup_bytes: u64,
     /// The size of the chunks in which snapshots are sent. A chunk that ends with a large entry
     /// may be longer.
@@ -74,11 +78,13 @@ pub struct Config {
     /// How many bytes of a received or restored snapshot are loaded between two checkpoints. After a
     /// restart the transfer continues at the last one.
     pub snapshot_checkpoint_bytes: usize,
-    /// The number of applied entries after which a checkpoint is made.
+    /// The number of applied entries after which a checkpoint is due. It is postponed if the last one was
+    /// very recent, or if it would write more bytes than were logged since then.
     pub snapshot_count: u64,
-    /// The number of logged bytes after which a checkpoint is made, unless it would rewrite more.
+    /// The number of logged bytes after which a checkpoint is due. It is postponed while it would write
+    /// more bytes than were logged since the last one.
     pub checkpoint_bytes: u64,
-    /// The number of logged bytes after which a checkpoint is made in any case.
+    /// The number of logged bytes after which a checkpoint is made, however much it has to write.
     pub checkpoint_max_bytes: u64,
     /// The time after which a checkpoint is made if there were changes.
     pub checkpoint_interval: Duration,
@@ -88,14 +94,16 @@ pub struct Config {
     pub wal_segment_bytes: u64,
     /// How many bytes of recent log entries are kept in memory.
     pub log_cache_bytes: usize,
-    /// How many bytes of proposals may wait. Further ones are refused.
+    /// Maximum bytes of this member's proposals that may be queued or uncommitted. Further ones are
+    /// refused.
     pub max_pending_bytes: usize,
     /// Whether membership changes that endanger the quorum are refused.
     pub strict_reconfig_check: bool,
-    /// If set, all other members are removed, and this one continues as a cluster of one. The
-    /// check runs before that, and its error ends the start.
+    /// If set, the start removes all other members, and this one continues as a cluster of one. The
+    /// callback runs first, and aborts the start with an error if another member still answers.
     pub force_new_cluster: Option<CheckOthers>,
-    /// Called at the first start after a restore.
+    /// A callback for the first start after a restore from a backup. It aborts the start with an error if
+    /// another member has already run with this one.
     pub check_restored: Option<CheckRestored>,
     /// By how much a restore raises the revision. The history before it is then compacted. With
     /// 0 the revision and the history stay.
@@ -106,7 +114,8 @@ pub struct Config {
     pub max_learners: usize,
     /// The time between two comparisons of the members' states. Zero turns them off.
     pub corrupt_check_time: Duration,
-    /// Batches that take longer to apply are logged. Zero turns this off.
+    /// Threshold for the time to apply a batch of entries, above which it is logged as slow. Zero turns
+    /// this off.
     pub slow_apply: Duration,
 }
 

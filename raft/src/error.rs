@@ -53,9 +53,9 @@ pub enum RaftError {
         found_member: u64,
         /// The cluster id in the data directory.
         found_cluster: u64,
-        /// The member in the flags.
+        /// The member id that the command-line flags imply.
         expected_member: u64,
-        /// The cluster in the flags.
+        /// The cluster id that the command-line flags imply.
         expected_cluster: u64,
     },
     /// The data directory belongs to a member that was removed from its cluster.
@@ -66,9 +66,9 @@ pub enum RaftError {
     Removed {
         /// The data directory.
         path: PathBuf,
-        /// The member.
+        /// The id of the removed member.
         member: u64,
-        /// The cluster.
+        /// The id of the cluster from which the member was removed.
         cluster: u64,
         /// Advice to the operator.
         hint: &'static str,
@@ -78,7 +78,7 @@ pub enum RaftError {
     Record {
         /// The record's log sequence number.
         lsn: u64,
-        /// The record's kind.
+        /// The type byte of the log record that does not decode.
         kind: u8,
         /// The decoding error.
         source: DecodeError,

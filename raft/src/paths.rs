@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 
 /// Name of the directory with all files of a member.
 pub const MEMBER_DIR: &str = "member";
-/// Name of the file that exists while the member is being replaced.
+/// Name of the file that exists while a damaged member is being replaced by one with a new id.
 pub(crate) const HEALING_FILE: &str = "healing";
-/// Prefix of the directories with damaged files.
+/// Name prefix of the directories into which a damaged member's files are moved.
 pub(crate) const SET_ASIDE: &str = "damaged-";
 /// The directory with the files of a removed member.
 pub(crate) const REMOVED: &str = "removed";

@@ -17,8 +17,8 @@ type Abandoned = Box<dyn Fn() -> Vec<usize> + Send>;
 /// It must not block.
 pub struct Responder<T> {
     respond: Option<Respond<T>>,
-    /// Returns the positions of the commands that no caller waits for any more: see
-    /// [`Responder::with_abandoned`].
+    /// A callback that returns the positions, within the proposal, of the commands that no caller waits for
+    /// any more: see [`Responder::with_abandoned`].
     abandoned: Option<Abandoned>,
 }
 
@@ -99,16 +99,16 @@ pub struct Replies {
     pub term: u64,
     /// One reply for each command except [`varve_types::Command::Caller`], in order.
     pub replies: Vec<Reply>,
-    /// When the proposal passed its stages, if this is known.
+    /// The times at which the proposal was sent, committed and applied, if they were measured.
     pub stages: Option<Stages>,
 }
 
 /// The times at which a write passed its stages on this member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stages {
-    /// When the write went to the log and to the other members, or to the leader.
+    /// When this member sent the write: as the leader to its log and followers, otherwise to the leader.
     pub sent: Instant,
-    /// How long the slowest write of this member's log took since `sent`.
+    /// The duration of this member's slowest log write between sending this write and its commit.
     pub logged: Duration,
     /// When the write was durable here, and committed.
     pub committed: Instant,
@@ -119,7 +119,8 @@ pub struct Stages {
 /// The answer to a linearizable read.
 #[derive(Clone)]
 pub struct ReadView {
-    /// Contains every write that was acknowledged before the read was requested.
+    /// A snapshot of the store that contains every write that was acknowledged before the read was
+    /// requested.
     pub view: Arc<View>,
     /// The member's Raft term, for response headers.
     pub term: u64,
@@ -135,7 +136,7 @@ pub struct Proposal {
     /// Maximum bytes of keys and values that the replies can hold: the sum of
     /// [`varve_engine::mvcc::reply_bytes`] over the commands.
     pub reply_bytes: usize,
-    /// Takes the replies.
+    /// The callback that receives the commands' replies, or the error.
     pub responder: Responder<Replies>,
 }
 

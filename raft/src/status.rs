@@ -36,7 +36,7 @@ pub(crate) struct ReplicaStatus {
     /// Whether this is the only member, so that every acknowledged write is applied here.
     pub(crate) decides_alone: bool,
     pub(crate) is_removed: bool,
-    /// A member that says that this one was removed, although nothing confirms it, or 0.
+    /// The id of a peer that claims, without confirmation, that this member was removed, or 0.
     pub(crate) doubted_remover: u64,
     /// Whether the CORRUPT alarm names this member.
     pub(crate) is_corrupt: bool,
@@ -66,7 +66,7 @@ pub(crate) struct ReplicaStatus {
     /// Whether this member or another voter was recently cut off, stalled or stopped: see
     /// [`NodeHandle::had_outage`](crate::NodeHandle::had_outage).
     pub(crate) had_outage: bool,
-    /// Whether the voters that do not refuse connections are too few for a quorum.
+    /// Whether so many voters refuse connections that the rest cannot form a quorum.
     pub(crate) is_quorum_down: bool,
     /// Ticks since a log write completed, while writes are in flight.
     pub(crate) log_waits_ticks: u64,

@@ -13,12 +13,12 @@ pub(crate) const TICKS_PER_HEARTBEAT: u32 = 10;
 /// The shortest tick, whatever the heartbeat interval.
 pub(crate) const MIN_TICK: Duration = Duration::from_millis(1);
 
-/// Maximum ticks that the core handles in one turn of its loop: one heartbeat interval.
+/// Maximum ticks that the Raft event loop handles in one iteration: one heartbeat interval.
 pub(crate) const MAX_TICKS_PER_TURN: usize = 10;
 
 const _: () = assert!(MAX_TICKS_PER_TURN == TICKS_PER_HEARTBEAT as usize);
 
-/// Maximum inputs that the core handles in one turn of its loop, so that a flood does not delay the
+/// Maximum inputs that the Raft event loop handles in one iteration, so that a flood does not delay the
 /// ticks.
 pub(crate) const MAX_INPUTS_PER_TURN: usize = 4096;
 
@@ -59,20 +59,20 @@ const _: () = assert!(MAX_APPEND_WINDOW_MIB <= MAX_APPENDS_IN_FLIGHT);
 /// waits about twice as long behind a full window. With longer round trips the window does not grow.
 pub(crate) const APPEND_WINDOW_HALF_LIFE_MICROS: u64 = 250_000;
 
-/// How many bytes of other members' messages may wait for the core. Further ones are dropped, which
-/// Raft tolerates.
+/// Maximum bytes of other members' messages that may wait for the Raft event loop. Further ones are
+/// dropped, which Raft tolerates.
 pub(crate) const MAX_QUEUED_PEER_BYTES: usize = 256 << 20;
 
 // Who leads. These times are in tenths of an election timeout.
 
-/// Duration of the quick election after the leader's process has ended, in tenths of an election timeout.
-/// Meanwhile, candidates give way to each other.
+/// Duration of the election that begins at once when the leader's process ends, in tenths of an election
+/// timeout. During it, a candidate withdraws for a better one to avoid a split vote.
 pub(crate) const QUICK_ELECTION_TENTHS: u64 = 5;
 
 /// Interval between two health reports of a voter, in tenths of an election timeout.
 pub(crate) const REPORT_ELECTION_TENTHS: u64 = 3;
 
-/// Timeout of an offer of leadership, in tenths of an election timeout. The leader then asks the next
+/// Timeout of a leadership transfer, in tenths of an election timeout. The leader then tries the next
 /// member.
 pub(crate) const OFFER_ELECTION_TENTHS: u64 = 5;
 
@@ -84,25 +84,25 @@ const _: () = assert!(2 * OFFER_ELECTION_TENTHS <= STEP_ASIDE_ELECTION_TENTHS);
 
 /// When a leader acts on a reason that can wait.
 pub(crate) struct HandOverPace {
-    /// How long the reason for a hand-over must persist, in tenths of an election timeout.
+    /// How long the reason for a leadership transfer must persist, in tenths of an election timeout.
     pub(crate) wait: u64,
-    /// Minimum time since this member's last hand-over, in tenths of an election timeout.
+    /// Minimum time between two leadership transfers by this member, in tenths of an election timeout.
     pub(crate) rest: u64,
 }
 
-/// Delay and cooldown of a hand-over by a damaged leader. It needs the cooldown because, below cluster
-/// version 4, damaged members do not know of each other, and pass leadership around.
+/// Delay and cooldown of a leadership transfer by a leader with damaged files. Without the cooldown,
+/// damaged members would pass leadership around below cluster version 4, which has no health reports.
 pub(crate) const DAMAGE_PACE: HandOverPace = HandOverPace { wait: 0, rest: 50 };
 
-/// Delay and cooldown of a hand-over because of a cut link. The delay is short, because a follower's
-/// clients wait meanwhile. It is not zero, because two members notice the failure of a third at different
-/// times, by up to the age of a report.
+/// Delay and cooldown of a leadership transfer because the leader cannot reach a follower. The delay is
+/// short, because that follower's clients wait meanwhile. It is not zero, because two members notice the
+/// failure of a third at different times, by up to the age of a health report.
 pub(crate) const CUT_LINK_PACE: HandOverPace = HandOverPace { wait: 10, rest: 20 };
 
 const _: () = assert!(3 * REPORT_ELECTION_TENTHS <= CUT_LINK_PACE.wait);
 
-/// Delay and cooldown of a hand-over to a member with a faster disk or a higher priority. Both can be
-/// long, because all members serve meanwhile.
+/// Delay and cooldown of a leadership transfer to a member with a faster disk or a higher priority. Both
+/// can be long, because all members serve meanwhile.
 pub(crate) const PREFERENCE_PACE: HandOverPace = HandOverPace {
     wait: 30,
     rest: 300,
@@ -119,8 +119,8 @@ pub(crate) struct Slowness {
     pub(crate) ticks: u64,
 }
 
-/// Threshold by which a leader's log writes must be slower than another member's for a hand-over. Busy
-/// CPUs and a cloud's volumes stay below it.
+/// Threshold by which a leader's log writes must be slower than another member's for a leadership transfer.
+/// The jitter of busy CPUs and cloud volumes stays below it.
 pub(crate) const MUCH_SLOWER: Slowness = Slowness {
     factor: 3,
     micros: 20_000,
@@ -138,21 +138,21 @@ pub(crate) const SLOWER: Slowness = Slowness {
 const _: () = assert!(SLOWER.factor < MUCH_SLOWER.factor && SLOWER.micros < MUCH_SLOWER.micros);
 
 /// Lower bound, in microseconds, of the election timeout from which the isolation timeouts and the grace
-/// period of leases are computed. A shorter one is meant to give quick elections, and no refusals after
-/// each hiccup.
+/// period of leases are computed. A shorter election timeout should speed up elections, not make members
+/// refuse clients after each brief delay.
 pub(crate) const MIN_ISOLATION_UNIT_MICROS: u64 = 1_000_000;
 
 /// Time without hearing a leader or a quorum after which a member is isolated and refuses its clients, in
-/// tenths of an election timeout. A shorter silence causes no election either, and they lose nothing by
-/// waiting.
+/// tenths of an election timeout or of 1 s, whichever is longer. A shorter silence causes no election
+/// either, so clients lose nothing by waiting.
 pub(crate) const ISOLATION_ELECTION_TENTHS: u64 = 15;
 
-/// Time for which a peer must report that it does not hear this member before the isolation check counts
-/// it as unreachable, in tenths of an election timeout.
+/// Time for which a peer must report that it does not hear this member before the isolation check counts it
+/// as unreachable, in tenths of an election timeout or of 1 s, whichever is longer.
 pub(crate) const DEAF_ELECTION_TENTHS: u64 = 2 * REPORT_ELECTION_TENTHS;
 
-/// Time without a leader after which a member refuses its clients, in tenths of an election timeout. An
-/// election, or the hand-over after a cut link, takes less.
+/// Time without a leader after which a member refuses its clients, in tenths of an election timeout or of
+/// 1 s, whichever is longer. An election, or the leadership transfer after a link failure, takes less.
 pub(crate) const LEADERLESS_ELECTION_TENTHS: u64 = 40;
 
 // Admission control
@@ -163,8 +163,8 @@ pub(crate) const ADMISSION_TIMEOUT_MICROS: u64 = 2_000_000;
 
 const _: () = assert!((ADMISSION_TIMEOUT_MICROS as u128) < BASE_REQUEST_TIMEOUT.as_micros());
 
-/// Divides `max_pending_bytes` to give the sum of all voters' admission windows: 8 MiB by default. That
-/// keeps logs and appliers busy, and is far less than a link holds.
+/// Divides `Config::max_pending_bytes` to give the bytes of proposals that all voters together may have in
+/// flight: 8 MiB by default. That keeps logs and appliers busy, and is far less than a peer link buffers.
 pub(crate) const WINDOW_DIVISOR: usize = 8;
 
 /// Entries that may be committed but not applied before proposals are refused, as in etcd.
@@ -177,8 +177,8 @@ pub(crate) const MAX_DELAYED_REFUSALS: usize = 100_000;
 /// starve beside many busy clients.
 pub(crate) const MAX_TURN_BYTES: usize = 16 << 10;
 
-/// Threshold of queued bytes, not counting one command, up to which admission control favours a client as
-/// light. Long queues of other clients raise it.
+/// Bytes that a client may have queued, not counting one command, and still get priority in admission
+/// control. Long queues of other clients raise the threshold up to fourfold.
 pub(crate) const LIGHT_CLIENT_BYTES: usize = 64 << 10;
 
 /// Factor by which fair queueing multiplies the bytes of a heavy client, one with a long queue. An equal
@@ -191,17 +191,18 @@ pub(crate) const COMMAND_OVERHEAD_BYTES: usize = 128;
 
 // Backpressure, and the size of entries
 
-/// Divides `max_pending_bytes` to give the backlog at which backpressure begins: 32 MiB by default. That
-/// is four times the windows of all members, so only a member that falls behind the quorum reaches it.
+/// Divides `Config::max_pending_bytes` to give the backlog of unwritten and unapplied entries at which
+/// backpressure begins: 32 MiB by default. That is four times the admission windows of all members, so only
+/// a member that falls behind the quorum reaches it.
 pub(crate) const BACKLOG_DIVISOR: usize = 2;
 
 const _: () = assert!(WINDOW_DIVISOR >= 4 * BACKLOG_DIVISOR);
 
-/// Maximum batches of the leader's own entries that may wait for its disk. Proposals that come in
-/// meanwhile share the next batch.
+/// Maximum batches of proposals from the leader's own clients that may wait for its disk. Proposals that
+/// come in meanwhile share the next batch.
 pub(crate) const MAX_OWN_BATCHES: usize = 2;
 
-/// Maximum entries of this member's own proposals in one batch.
+/// Maximum log entries with proposals of this member's clients that are passed to Raft in one batch.
 pub(crate) const MAX_OWN_BATCH_ENTRIES: usize = 4;
 
 /// Maximum bytes of commands in an entry with several proposals.
@@ -211,14 +212,14 @@ pub(crate) const ENTRY_TARGET_BYTES: usize = 1 << 20;
 /// all of them in memory at once.
 pub(crate) const ENTRY_REPLY_BYTES: usize = varve_types::MAX_REPLY_BYTES;
 
-/// The number of proposals up to which all that are queued share an entry. Beyond it, an entry
-/// takes at most half of the waiting proposals: one half is applied while the other is logged. With
-/// all of them in one entry, the log and the applier would wait for each other in turns.
+/// Lower bound of the limit on proposals in one log entry. The limit is otherwise half of the waiting
+/// proposals, so that one half is applied while the other is logged. With all of them in one entry, the log
+/// and the applier would wait for each other.
 pub(crate) const MIN_ENTRY_PROPOSALS: usize = 16;
 
 // The log
 
-/// Maximum bytes of a group of log records that holds several entries.
+/// Maximum bytes of one log write with several entries. A single larger entry is not split.
 pub(crate) const GROUP_TARGET_BYTES: usize = 4 << 20;
 
 const _: () = assert!(ENTRY_TARGET_BYTES <= GROUP_TARGET_BYTES);
@@ -230,12 +231,12 @@ pub(crate) const SPARE_GROUPS: usize = 8;
 /// one while the disk hangs. Further ones are dropped, which Raft tolerates.
 pub(crate) const MAX_MESSAGES_PER_LOG_WRITE: usize = 1024;
 
-/// The time without a log write after which the log is marked
-/// ([`Wal::sync_mark`](varve_engine::wal::Wal::sync_mark)).
+/// The idle time after which the log appends a record that proves all earlier ones durable, so that crash
+/// recovery does not take damage for a torn write ([`Wal::sync_mark`](varve_engine::wal::Wal::sync_mark)).
 pub(crate) const LOG_IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Divides the size of a log segment to give the minimum bytes of log that a summary file must let a
-/// start skip: 8 MiB by default. For less, no summary is written.
+/// Divides the size of a log segment to give the minimum bytes of log that a summary file must save startup
+/// from reading: 8 MiB by default. For less, no summary is written.
 pub(crate) const SUMMARY_SEGMENT_DIVISOR: u64 = 8;
 
 /// Maximum completed reads of log entries from disk that raft-rs has not picked up yet.
@@ -251,27 +252,27 @@ pub(crate) const MAX_APPLY_BYTES: usize = 64 << 20;
 /// applies a long backlog.
 pub(crate) const MAX_APPLY_BATCH_ENTRIES: usize = 4096;
 
-/// Bytes of keys and values in replies after which a batch ends. All replies stay in memory until
-/// the batch is published. The proposer bounds the replies of a single entry.
+/// Bytes of keys and values in replies after which the applier ends a batch. All replies stay in memory
+/// until the batch is published. The proposer bounds the replies of a single entry.
 pub(crate) const APPLY_BATCH_REPLY_BYTES: usize = varve_types::MAX_REPLY_BYTES / 2;
 
-/// Commands after which a batch ends if it contains proposals of this member's clients. They get
-/// their replies, and can send the next requests, while the next batch is applied.
+/// The number of commands after which the applier ends a batch with proposals of this member's clients.
+/// They get their replies, and can send the next requests, while the next batch is applied.
 pub(crate) const AWAITED_BATCH_COMMANDS: u64 = 64;
 
-/// At most one log line about slow batches per interval.
+/// Minimum time between two warnings about batches that were slow to apply.
 pub(crate) const SLOW_APPLY_LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 // Polling
 
-/// Number of consecutive proposals of one client after which the core busy-polls its queue.
+/// Number of back-to-back proposals of one client after which the Raft event loop busy-polls its queue.
 pub(crate) const POLLING_PROPOSALS: u32 = 4;
 
 /// Maximum gap between two proposals of a client that count as consecutive for busy polling.
 pub(crate) const POLLING_PROPOSAL_GAP: Duration = Duration::from_micros(700);
 
-/// How long the core busy-polls its queue for a lone client before it sleeps. This covers a durable write
-/// of the log, or the time until the client's next request.
+/// How long the Raft event loop busy-polls its queue before it sleeps, while a single client writes back to
+/// back. This covers a durable write of the log, or the time until the client's next request.
 pub const SPIN_BEFORE_SLEEP: Duration = Duration::from_micros(250);
 
 /// Maximum duration of a yield during busy polling. A longer one has let another thread run on this CPU,
@@ -287,16 +288,16 @@ pub(crate) const READ_INDEX_RETRY_INTERVAL: Duration = Duration::from_millis(500
 
 const _: () = assert!(READ_INDEX_RETRY_INTERVAL.as_nanos() < BASE_REQUEST_TIMEOUT.as_nanos());
 
-/// Number of ReadIndex rounds that may always be in flight, whatever the budget per tick. Readers that
-/// get no round share the next one.
+/// Number of ReadIndex requests that may always be in flight, regardless of the rate limit per tick. Reads
+/// for which no request may be sent share the next one.
 pub(crate) const MIN_READ_ROUNDS: usize = 2;
 
-/// Maximum ReadIndex rounds beyond `MIN_READ_ROUNDS` that may begin in one tick, while answers take less
-/// than a tick. On busy CPUs, more would only make each round smaller.
+/// Maximum ReadIndex requests per tick beyond the `MIN_READ_ROUNDS` that may always be in flight, while
+/// answers take less than a tick. On busy CPUs, more would only make each serve fewer reads.
 pub(crate) const QUICK_READ_ROUNDS_PER_TICK: usize = 4;
 
-/// Maximum ReadIndex rounds beyond `MIN_READ_ROUNDS` that may begin in one tick, while answers take
-/// longer than a tick.
+/// Maximum ReadIndex requests per tick beyond the `MIN_READ_ROUNDS` that may always be in flight, while
+/// answers take longer than a tick.
 pub(crate) const READ_ROUNDS_PER_TICK: usize = 16;
 
 /// Maximum ReadIndex rounds in flight.
@@ -310,12 +311,13 @@ pub(crate) const MAX_HELD_READS: usize = 64;
 
 // Leases
 
-/// Silence, in heartbeat intervals, after which leases stop ageing: a leader has heard no quorum, or a
-/// follower no leader.
+/// Time, in heartbeat intervals, after which leases stop ageing if a leader hears no quorum, or a follower
+/// no leader. It is capped at one election timeout.
 pub(crate) const LEASE_SILENCE_HEARTBEATS: u64 = 3;
 
-/// Grace period in which leases do not age, in tenths of an election timeout. It follows an outage of
-/// about an election timeout or more. Links and clients come back only after their backoff.
+/// Grace period in which leases do not age, in tenths of an election timeout or of 1 s, whichever is
+/// longer. It follows an outage that paused the leases for over half an election timeout, because peers and
+/// clients reconnect only after their backoff.
 pub(crate) const LEASE_GRACE_ELECTION_TENTHS: u64 = 20;
 
 /// Maximum lease requests that may wait for the leader's answer.
@@ -345,8 +347,8 @@ pub(crate) const PROMOTION_ROUNDS: u32 = 2;
 
 // Snapshots
 
-/// How long a broken snapshot transfer may be resumed. Until then its state holds pages that the
-/// store could reuse.
+/// How long an interrupted snapshot transfer may be resumed. Until then the sender's snapshot pins pages
+/// that the store could reuse.
 pub(crate) const SNAPSHOT_RESUME_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Timeout after which a partly received snapshot is removed, unless a transfer resumes it.
@@ -359,23 +361,24 @@ const _: () = assert!(SNAPSHOT_RESUME_TIMEOUT.as_nanos() <= PARTIAL_STORE_TIMEOU
 /// the end of the transfer, and from the receiver's last progress.
 pub(crate) const LOG_HOLD_ELECTION_TIMEOUTS: u64 = 120;
 
-/// Factor by which the log kept for snapshot transfers may exceed the bytes kept for slow followers.
+/// Multiplies `Config::snapshot_catchup_bytes` to give the maximum bytes of log that a leader retains for
+/// the receiver of a snapshot.
 pub(crate) const TRANSFER_CATCHUP_FACTOR: u64 = 16;
 
-/// Divides the bytes of log that are kept for followers if the cluster has one member, since a new member
-/// gets a snapshot. The remaining bytes serve a store that has to open at the checkpoint before its last.
+/// Divides `Config::snapshot_catchup_bytes` to give the bytes of log retained in a cluster of one, since a
+/// new member gets a snapshot anyway. They let crash recovery fall back to the previous checkpoint.
 pub(crate) const SINGLE_MEMBER_CATCHUP_DIVISOR: u64 = 16;
 
 // Comparison of the members' states
 
-/// Maximum rounds of state comparison for which the leader still accepts answers.
+/// The number of most recent state hash comparisons for which the leader still accepts answers.
 pub(crate) const MAX_COMPARISON_ROUNDS: usize = 16;
 
 /// Number of consecutive state comparisons without a majority after which the alarm CORRUPT is raised
 /// without naming a member. Members that are slow or away may decide it earlier.
 pub(crate) const UNDECIDED_ROUNDS_BEFORE_ALARM: u32 = 10;
 
-/// Election timeouts after which an alarm is proposed again.
+/// Minimum time, in election timeouts, before the CORRUPT alarm is proposed again for the same member.
 pub(crate) const ALARM_RETRY_ELECTION_TIMEOUTS: u64 = 5;
 
 // Background maintenance
@@ -386,16 +389,16 @@ pub(crate) const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a physical compaction waits for clients that still read the old history.
 pub(crate) const COMPACTION_READER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long the members of a cluster keep compacted history for watches that a failing member ends.
+/// How long members retain compacted history so that the watches of a failing member can resume on another.
 /// It covers the time until that member notices its isolation, and the client's reconnection.
 pub(crate) const WATCH_RESUME_PERIOD: Duration = Duration::from_secs(5);
 
-/// Lower bound of the limit on stored history, in bytes, up to which readers may pin compacted history.
-/// The limit is the quota if that is larger. Otherwise a slow reader could fill the disk.
+/// Bytes of stored history up to which readers may pin compacted revisions, unless the storage quota is
+/// larger and sets the limit. Without a limit, a slow reader could fill the disk.
 pub(crate) const MIN_READER_HISTORY_BYTES: u64 = 64 << 20;
 
-/// A store up to this size is removed at once. A larger one is truncated in steps, because its
-/// removal takes seconds.
+/// Maximum bytes of an obsolete B+tree store file that is deleted at once. A larger one is truncated
+/// gradually, because deleting it takes seconds.
 pub(crate) const SMALL_STORE_BYTES: u64 = 16 << 20;
 
 // Deadlines of background jobs. A job that misses one goes on, and the metrics show it as overdue.

@@ -31,7 +31,7 @@ use varve_types::{ApiError, DecodeError, Reader, put_bytes, put_count};
 
 use crate::log::record::entry_type;
 
-/// First byte of Raft's own messages.
+/// The first byte of an encoded raft-rs message. It distinguishes it from Varve's other peer messages.
 pub(crate) const VERSION: u8 = 1;
 pub(crate) const CHANGE: u8 = 2;
 pub(crate) const REFUSAL: u8 = 3;

@@ -22,18 +22,19 @@ use crate::state::State;
 
 #[derive(Clone, Copy, Debug, Default, Hash, PartialEq)]
 pub(crate) struct Proposal {
-    /// The term of the first copy, or 0 before it is sent.
+    /// The term in which the proposal was first sent, or 0 before that.
     first_term: Term,
-    /// One bit for each term of which a copy is in the network.
+    /// Bit set of terms: bit `t` is set while a copy of the proposal sent in term `t` is in the network.
     in_flight: u8,
 }
 
 /// The memory of the member that waits for the proposal.
 #[derive(Clone, Copy, Debug, Hash, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Waiter {
-    /// The term of the last copy.
+    /// The term in which the member last sent the proposal.
     term: Term,
-    /// The index of the last snapshot. The member has not seen the entries up to there.
+    /// The index of the last snapshot that the member installed, or 0. The member cannot tell whether the
+    /// entries up to there contain the proposal.
     snapshot: Index,
 }
 

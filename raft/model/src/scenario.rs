@@ -5,18 +5,19 @@ use crate::members::Membership;
 /// The bounds of one search. Pauses, crashes, and late, lost or repeated messages have no bound.
 #[derive(Clone, Copy, Debug)]
 pub struct Scenario {
-    /// The members, and the change that a leader may make.
+    /// The cluster's members, and the membership change that a leader may propose.
     pub membership: Membership,
     /// The number of terms that have a leader, at most 4. Each leader appends an entry at once.
     /// A log holds at most 8 entries.
     pub terms: u8,
-    /// The number of further writes, in all terms together.
+    /// Maximum number of client writes in all terms together. A new leader's first entry does not count.
     pub writes: u8,
     /// Whether clients read, all the time and at all members.
     pub has_reads: bool,
     /// Whether a client makes one proposal, at any member.
     pub has_proposal: bool,
-    /// Whether entries are durable as soon as they are appended. That leaves room for wider bounds.
+    /// Whether entries are durable as soon as they are appended. That shrinks the state space, so a search
+    /// can cover more terms and writes.
     pub has_instant_sync: bool,
 }
 

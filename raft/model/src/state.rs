@@ -40,14 +40,15 @@ pub(crate) struct Member {
     pub(crate) votes_after: bool,
     /// Whether the member has applied the change of the membership, and so uses the new voters.
     pub(crate) has_applied_change: bool,
-    /// `Some` if the member has sent the proposal and may send it again.
+    /// The member's retry state for the client's proposal, if it has sent it and may send it again.
     pub(crate) waiter: Option<Waiter>,
 
     /// The last entry of each term that the member has synced in that term.
     pub(crate) acknowledged: PerTerm<Index>,
-    /// The highest index that the leader of each term has announced to the member.
+    /// For each term, the highest index that its leader has announced to the member as durable in the
+    /// leader's log.
     pub(crate) announced: PerTerm<Index>,
-    /// The index that the member's last read in each term must see.
+    /// For each term, the lowest read index at which the member's last read in that term is not stale.
     pub(crate) must_see: PerTerm<Index>,
 }
 
@@ -56,11 +57,11 @@ pub(crate) struct Member {
 pub(crate) struct History {
     /// The longest log that any member has committed.
     pub(crate) committed: Log,
-    /// Whether a member has committed an entry that differs from the one in `committed`.
+    /// Whether two different entries were committed at the same index, which violates safety.
     pub(crate) has_forked: bool,
-    /// Whether a follower has committed the change before any leader did.
+    /// Whether a follower has committed the membership change before any leader did.
     pub(crate) follower_committed_change_first: bool,
-    /// Whether a read has got a lower index than it must see.
+    /// Whether a read has got a read index below an entry that was applied before the read began.
     pub(crate) has_stale_read: bool,
 }
 

@@ -31,7 +31,7 @@ pub struct Auth {
     secret: Vec<u8>,
     users: BTreeMap<String, User>,
     roles: BTreeMap<String, Role>,
-    /// The hash of the encoding. Members compare it.
+    /// The hash of the encoded users and roles. Members compare it to detect divergence.
     hash: u128,
 }
 
@@ -40,7 +40,8 @@ pub struct Auth {
 pub struct User {
     /// The hash of the password, or empty if the user has none.
     pub password: String,
-    /// The revision at which the user got this password. For root, it also rises whenever all tokens end.
+    /// The auth revision at which the user's password was set. For root, it also rises whenever the tokens
+    /// of all users are invalidated.
     pub since: u64,
     /// The names of the user's roles.
     pub roles: BTreeSet<String>,

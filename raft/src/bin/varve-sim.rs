@@ -16,7 +16,8 @@ use varve_raft::simulation::{DEFAULT_STEPS, Options, Profile, Report, run};
 /// Time between two progress lines.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Number of seeds, each of [`LONG_RUN_STEPS`], from which on a run must reach every mechanism.
+/// Minimum number of seeds, each of at least [`LONG_RUN_STEPS`] steps, for the coverage check: such a run
+/// fails if a tracked code path never ran.
 const LONG_RUN_SEEDS: u64 = 1_000;
 const LONG_RUN_STEPS: u64 = 10_000;
 

@@ -45,18 +45,18 @@ impl ClientQueue {
 /// The proposals that wait, and the committed ones that still take room in the window.
 #[derive(Default)]
 pub(super) struct Admission {
-    /// The waiting proposals, by client. No queue is empty. They are dropped in order, which keeps the
-    /// simulation deterministic.
+    /// The proposals that wait for admission, by client id. No queue is empty. The map is ordered so that
+    /// its drop order is deterministic in the simulation.
     queues: BTreeMap<u64, ClientQueue>,
-    /// The schedule of fair queueing: the virtual time of the next turn of each client that has a queue,
-    /// and the client.
+    /// The schedule of fair queueing: `(virtual finish time of the next proposal, client id)` for each
+    /// client that has a queue. The lowest is admitted next.
     turns: BTreeSet<(u64, u64)>,
-    /// The virtual time of fair queueing: that of the last turn taken. It counts the bytes that a busy
-    /// client has sent.
+    /// The virtual time of fair queueing, in weighted bytes: the finish time of the last admitted proposal.
     turn: u64,
     count: usize,
     bytes: usize,
-    /// The responders of proposals that had no room to wait, with the tick of their arrival.
+    /// Arrival tick and responder of each proposal that was shed under overload. Its refusal is delayed to
+    /// slow down the client's retries.
     dropped: VecDeque<(u64, Responder<Replies>)>,
     /// Index and bytes of this member's entries that are committed, but not applied.
     applying: VecDeque<(u64, usize)>,

@@ -29,7 +29,8 @@ pub(super) struct Backpressure {
     /// Proposals that other members have forwarded, each with the tick at which it times out.
     forwarded: VecDeque<(u64, Message)>,
     forwarded_bytes: usize,
-    /// The last index of each of the newest batches of own entries, oldest first.
+    /// The last log index of each recent batch of proposals from this leader's own clients, oldest first.
+    /// Used to limit the batches that wait for the disk.
     own_batches: [u64; MAX_OWN_BATCHES],
 }
 

@@ -28,9 +28,9 @@ pub(super) struct CommittedEntries {
     unsettled: Vec<Entry>,
     jobs: Vec<ApplyJob>,
     applying: VecDeque<HandedBatch>,
-    /// The number of entries in all batches of `applying`.
+    /// The number of entries that were handed to the applier and are not applied yet.
     applying_entries: usize,
-    /// The bytes in memory of all batches of `applying`.
+    /// The bytes in memory of the entries that were handed to the applier and are not applied yet.
     applying_bytes: usize,
     /// Maximum bytes of entries in memory at the applier. Beyond it, the applier gets only their log
     /// positions.

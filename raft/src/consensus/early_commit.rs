@@ -21,12 +21,13 @@ use crate::wire;
 /// Tells the followers of commits, or finds them as a follower.
 #[derive(Default)]
 pub(super) struct EarlyCommit {
-    /// The commit index that this leader has told the others, or that they can find out.
+    /// The last commit index that this leader has broadcast, or that its followers can infer from its
+    /// announced durable index.
     told: u64,
-    /// The newest announcement of another member. A leader that has stepped down must not take its own
-    /// for one.
+    /// The newest durable index that another member has announced as the leader, with its term. It excludes
+    /// this member's own announcements, which it must not use after stepping down.
     received: Announcement,
-    /// How often this member has committed entries by an announcement.
+    /// How often this follower has inferred a commit from the leader's announced durable index.
     pub(super) commits: u64,
 }
 

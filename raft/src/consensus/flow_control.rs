@@ -18,11 +18,13 @@ use crate::tuning::{APPEND_WINDOW_HALF_LIFE_MICROS, MAX_APPEND_WINDOW_MIB, MAX_A
 
 /// The appends to one follower.
 pub(super) struct Flow {
-    /// Acknowledged bytes, halved once in each [`APPEND_WINDOW_HALF_LIFE_MICROS`].
+    /// Bytes of appends that the follower has acknowledged, halved once in each
+    /// [`APPEND_WINDOW_HALF_LIFE_MICROS`]. They set the size of its send window.
     recent_bytes: u64,
-    /// The number of the half-life in which `recent_bytes` was last updated.
+    /// The time of the follower's last acknowledgement, in units of `APPEND_WINDOW_HALF_LIFE_MICROS`.
     period: u64,
-    /// The tick since which the follower answers heartbeats, but none of the appends that block others.
+    /// The tick since which the follower answers heartbeats while unacknowledged appends pause its
+    /// replication. `Some(0)` after the transport has dropped messages, so that they are resent at once.
     blocked_since: Option<u64>,
 }
 

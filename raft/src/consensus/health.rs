@@ -45,7 +45,7 @@ pub(super) struct Health {
     store_since: u64,
     is_store_full: bool,
     is_store_stuck: bool,
-    /// The tick at which the member last became stalled.
+    /// The tick at which the member last became stalled, that is, its log or its store got stuck.
     stalled_at: u64,
     write_times: WriteTimes,
 }
@@ -147,9 +147,11 @@ impl Health {
 struct WriteTimes {
     waited_micros: u64,
     completed: u64,
-    /// The mean latency of log writes in each of the last periods in which a write completed.
+    /// The mean latency of log writes, in microseconds, for each recent period of one election timeout in
+    /// which a write completed.
     means: VecDeque<u64>,
-    /// The median of `means`. A single hang of the disk does not move it.
+    /// The median of the recent periods' mean log write latencies, in microseconds, or `None` with too few
+    /// samples. A single hang of the disk does not move it.
     median: Option<u64>,
 }
 

@@ -54,7 +54,7 @@ pub(crate) enum TurnInput {
         membership: Option<Arc<Membership>>,
         changes: Vec<AppliedChange>,
         leases: AppliedLeases,
-        /// The state of the store at `index`.
+        /// The revision and hashes of the store after the applied entries.
         state: StateHash,
     },
     /// The store has no space for the next entry.
@@ -125,16 +125,16 @@ pub(crate) struct ToApply {
     pub(crate) data: EntryData,
     /// The responders of the entry's proposals. Empty if another member proposed them.
     pub(crate) responders: Responders,
-    /// Set if the entry changes the membership.
+    /// The membership change in the entry, if it has one.
     pub(crate) change: Option<Box<ToChange>>,
-    /// The timestamps of the entry's stages, if this member proposed it.
+    /// The timestamps for the entry's latency breakdown, if this member proposed it.
     pub(crate) stages: Option<Stages>,
 }
 
 /// A membership change to apply.
 pub(crate) struct ToChange {
     pub(crate) tagged: Tagged,
-    /// Set if a client of this member asked for the change.
+    /// The callback for the result of the membership change, if a client of this member requested it.
     pub(crate) responder: Option<Responder<Arc<Membership>>>,
 }
 
@@ -173,12 +173,12 @@ pub(crate) struct TurnOutput {
     pub(crate) apply: Vec<ApplyJob>,
     /// Readers to serve from the newest published state.
     pub(crate) reads: Vec<Responder<ReadView>>,
-    /// Members to send a snapshot to, and the message that begins it.
+    /// The snapshot transfers to start: the receiver's member id, and Raft's snapshot message.
     pub(crate) snapshots: Vec<(u64, Message)>,
     pub(crate) fetches: Vec<Fetch>,
     /// The position below which the log is not needed any more.
     pub(crate) release: Option<Lsn>,
-    /// Received stores that are not used.
+    /// Stores loaded from received snapshots that will not be installed, and are to be deleted.
     pub(crate) discard: Vec<LoadedStore>,
 }
 

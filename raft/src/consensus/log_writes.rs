@@ -25,9 +25,10 @@ use crate::tuning::{GROUP_TARGET_BYTES, MAX_MESSAGES_PER_LOG_WRITE, SPARE_GROUPS
 #[derive(Default)]
 pub(super) struct PendingWrite {
     ticket: u64,
-    /// The memory of this write and its records.
+    /// The bytes of memory that this log write and its records use.
     bytes: usize,
-    /// Index, term and offset in the group of each entry.
+    /// For each entry in this log write: its index, its term, and the byte offset of its record in the
+    /// write.
     entries: Vec<(u64, u64, u64)>,
     /// Whether the write's entries belong to an append that overwrote entries of the log.
     replaces: bool,
@@ -35,10 +36,10 @@ pub(super) struct PendingWrite {
     pub(super) ready: Option<u64>,
     hard_state: Option<HardState>,
     messages: Vec<Message>,
-    /// A store from another member, in use once the log names it.
+    /// A store loaded from a received snapshot, to install once this log write is durable.
     pub(super) install: Option<LoadedStore>,
-    /// The offset of a marker that begins the log later, and the position of the first entry
-    /// after it, if there is one.
+    /// Set if this write compacts the log: the byte offset of its marker record in the write, and the log
+    /// position of the first retained entry, if there is one.
     compacted: Option<(u64, Option<Lsn>)>,
 }
 
@@ -62,7 +63,7 @@ pub(crate) struct LogWrites {
     bytes: usize,
     next_ticket: u64,
     spare: Vec<Group>,
-    /// Written but not yet taken by [`LogWrites::take`].
+    /// Log writes that wait for [`LogWrites::take`] to pass them on to the log writer.
     submitted: Vec<LogWrite>,
     /// Messages that may now be sent, because the writes that they waited for are durable.
     released: Vec<Message>,

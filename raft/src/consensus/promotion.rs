@@ -15,9 +15,9 @@ use crate::tuning::PROMOTION_ROUNDS;
 /// The progress of one learner.
 #[derive(Debug, Clone, Copy)]
 struct CatchUp {
-    /// The last index of the leader's log when the round began.
+    /// The index that the learner must reach in this catch-up round: the leader's last index at its start.
     goal: u64,
-    /// The tick at which the round began.
+    /// The tick at which the learner's current catch-up round began.
     since: u64,
     /// The number of consecutive catch-up rounds that were shorter than an election timeout.
     rounds: u32,

@@ -26,7 +26,7 @@ use crate::tuning::QUICK_ELECTION_TENTHS;
 pub(super) struct QuickElection {
     /// The term of the leader that is down, or of a candidate that has failed.
     term: u64,
-    /// The tick at which the election ends.
+    /// The tick at which the quick election is given up, and only the normal election timeouts apply.
     until: u64,
     /// Whether this member was fit to lead when the election began.
     is_fit: bool,

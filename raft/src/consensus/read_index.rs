@@ -24,14 +24,16 @@ use crate::tuning::{
     READ_ROUNDS_PER_TICK,
 };
 
-/// Length of a request's context: the member's id, its incarnation and the request's number.
+/// Length in bytes of the context that identifies a ReadIndex request: the member's id, its incarnation and
+/// the request's sequence number.
 pub(super) const CONTEXT_BYTES: usize = 3 * size_of::<u64>();
 
 /// Readers with their deadlines, in order.
 type Readers = VecDeque<(u64, Responder<ReadView>)>;
 
 struct ReadRound {
-    /// The number of the round's first request. The answer to this one or a later one serves the round.
+    /// The sequence number of the first ReadIndex request for this batch of reads. The answer to it or to
+    /// any later request serves the batch.
     number: u64,
     /// The tick of the last request to the leader, or `None` if a request is due.
     asked: Option<u64>,
@@ -41,15 +43,17 @@ struct ReadRound {
 /// The waiting readers of this member.
 #[derive(Default)]
 pub(crate) struct ReadIndex {
-    /// The first bytes of each context: the member's id and incarnation.
+    /// The first bytes of the context that identifies each ReadIndex request: the member's id and
+    /// incarnation.
     context_prefix: Vec<u8>,
     next_number: u64,
-    /// Readers for the next round.
+    /// Linearizable reads that wait for the next ReadIndex request to be sent.
     queued: Readers,
     rounds: VecDeque<ReadRound>,
-    /// The rounds beyond [`MIN_READ_ROUNDS`] that may still begin in this tick.
+    /// The number of ReadIndex round trips that may still begin in this tick while [`MIN_READ_ROUNDS`] or
+    /// more are in flight.
     spare_rounds: usize,
-    /// Readers whose index is known, but not applied yet.
+    /// Batches of reads that wait for their read index to be applied, each with that index.
     indexed: VecDeque<(u64, Readers)>,
     count: usize,
     timeout_ticks: u64,

@@ -27,7 +27,7 @@ use crate::wire;
 /// A change that a client of this member requested.
 struct WaitingChange {
     change: Change,
-    /// Tick after which the member gives up.
+    /// The tick at which the request for the membership change times out.
     deadline: u64,
     /// Whether a leader was lost while the change waited.
     leader_lost: bool,
@@ -38,7 +38,7 @@ struct WaitingChange {
 struct QueuedChange {
     tagged: Tagged,
     deadline: u64,
-    /// Whether this leader has tried to hand over, because the change removes it.
+    /// Whether this leader has tried to transfer leadership, because the membership change removes it.
     tried_hand_over: bool,
 }
 
@@ -72,9 +72,11 @@ pub(crate) struct Reconfiguration {
     next_number: u64,
     waiting: BTreeMap<u64, WaitingChange>,
     queue: VecDeque<QueuedChange>,
-    /// Origin and number of the newest applied changes.
+    /// The requesting member's id and the request number of each recently applied membership change. Used
+    /// to ignore duplicates.
     done: VecDeque<(u64, u64)>,
-    /// Index of the last proposed change. The next one waits for it.
+    /// The log index that must be applied before the next membership change is proposed. It is normally
+    /// that of the previous change.
     proposed: u64,
     moving: Option<Moving>,
     /// The tick at which the present leader was elected.

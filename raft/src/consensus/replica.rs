@@ -67,20 +67,23 @@ pub(crate) struct Replica {
     pub(super) removers: BTreeSet<u64>,
     /// The highest commit index that another member has sent as a leader since this one started.
     pub(super) leaders_commit: u64,
-    /// Requests of other members for a read index, until this leader has committed in its term.
+    /// ReadIndex requests of other members that are deferred until this leader has committed in its term.
     pub(super) held_reads: Vec<Message>,
-    /// Callers waiting until this member refuses requests.
+    /// Callers to notify once this member begins to refuse requests because it is stalled, isolated or
+    /// removed.
     await_refusal: Vec<Responder<ApiError>>,
     /// The tick before which refused messages are not logged.
     pub(super) quiet_until: u64,
-    /// Whether everything acknowledged anywhere is applied here.
+    /// Whether this leader is the only member and has caught up, so that every acknowledged write is
+    /// applied here.
     pub(super) decides_alone: bool,
     leader: u64,
-    /// The term in which `leader` was noted.
+    /// The Raft term in which this member observed the last leader change.
     leader_term: u64,
     pub(super) leader_changes: u64,
     pub(super) read_rounds: u64,
-    /// Requests of followers that this leader has answered without a round of heartbeats.
+    /// The number of followers' ReadIndex requests that this leader has answered without a round of
+    /// heartbeats.
     pub(super) quick_reads: u64,
     pub(crate) stopwatch: Stopwatch,
 }

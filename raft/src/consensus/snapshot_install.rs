@@ -9,13 +9,13 @@ use crate::snapshot::incoming::LoadedStore;
 /// The stores of snapshots, from their arrival to their use.
 #[derive(Default)]
 pub(super) struct SnapshotInstall {
-    /// Number of the store file in use or about to be.
+    /// The number in the name of the current store file, or of the one that is being installed.
     pub(super) store: u64,
-    /// Completely received stores that raft-rs has not been told of yet.
+    /// Stores loaded from completely received snapshots that raft-rs has not been told of yet.
     arrived: Vec<LoadedStore>,
-    /// A store that raft-rs has accepted.
+    /// The store of a snapshot that raft-rs has accepted, until the log record that installs it is written.
     accepted: Option<LoadedStore>,
-    /// Whether the log is about to name another store.
+    /// Whether a snapshot is accepted, but the log record that switches to its store is not durable yet.
     is_recording: bool,
     /// Received stores that will not be installed, and are to be removed.
     discard: Vec<LoadedStore>,

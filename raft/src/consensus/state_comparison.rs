@@ -37,7 +37,8 @@ pub(crate) struct StateHash {
 }
 
 impl StateHash {
-    /// The `unversioned` hash of a member that is past the entry, from cluster version 5 on.
+    /// The placeholder that a member sends for its hash of leases, users and roles if it has applied past
+    /// the compared index, and so no longer has that hash. Used from cluster version 5 on.
     pub(crate) const NOT_COMPARED: u128 = u128::MAX;
 
     /// Returns whether this answer equals the leader's state, as far as it was compared.
@@ -112,20 +113,21 @@ enum RoundVerdict {
 pub(super) struct StateComparison {
     /// Ticks between two comparisons, or 0 for no comparisons.
     interval_ticks: u64,
-    /// The newest state of this member.
+    /// This member's applied index, with the hash of its state at that index.
     newest: StateMark,
     rounds: VecDeque<Round>,
-    /// Rounds in a row that ended without a majority.
+    /// The number of consecutive comparisons in which no majority had the same state hash.
     unclear_rounds: u32,
     /// Whether this member's state differed in the last comparison: from the leader's or, if this
     /// member led, from the majority's.
     pub(super) differs: bool,
-    /// The tick at which the alarm was last proposed for each member.
+    /// The tick at which the CORRUPT alarm was last proposed for each member, by member id.
     raised: BTreeMap<u64, u64>,
-    /// The tick of the next round. A new leader begins one soon, however long the interval is.
+    /// The tick of the next comparison of state hashes. A new leader begins one within an election timeout,
+    /// however long the interval is.
     due_at: u64,
     checks: u64,
-    /// The answers that this member has got as a leader.
+    /// The number of state hashes that other members have returned to this one while it led.
     pub(super) answers: u64,
     mismatches: u64,
 }

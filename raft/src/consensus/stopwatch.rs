@@ -12,13 +12,16 @@ const MAX_KEPT: usize = 1024;
 /// Takes the times of one replica.
 #[derive(Default)]
 pub(crate) struct Stopwatch {
-    /// When the present turn began. Without it, no times are taken.
+    /// The start time of the current iteration of the Raft event loop. If `None`, no latencies are
+    /// measured.
     pub(crate) now: Option<Instant>,
-    /// The number of the first proposal in each entry on its way, and when the entry was sent.
+    /// For each uncommitted entry of this member: the sequence number of its first proposal, and its send
+    /// time.
     sent: VecDeque<(u64, Instant)>,
     /// Log writes that are in flight, and when they were submitted.
     writing: VecDeque<(u64, Instant)>,
-    /// When log writes ended, and how long they took. Each took longer than all later ones.
+    /// End time and duration of recent log writes, kept as a sliding-window maximum: each took longer than
+    /// all later ones.
     written: VecDeque<(Instant, Duration)>,
 }
 

@@ -13,9 +13,11 @@ use crate::tuning::{
 };
 
 struct Transfer {
-    /// The member has, or is being sent, everything up to this entry.
+    /// The log index up to which the snapshot's receiver has, or is being sent, all data. The log retains
+    /// the entries after it.
     index: u64,
-    /// The tick at which the log is released; `None` while the transfer is in progress.
+    /// The tick at which the leader stops retaining log entries for the snapshot's receiver. `None` while
+    /// the transfer is in progress.
     until: Option<u64>,
 }
 

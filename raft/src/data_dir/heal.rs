@@ -47,15 +47,15 @@ const MAX_SET_ASIDE: usize = 3;
 pub struct Healing {
     /// The id of the damaged member's cluster.
     pub cluster_id: u64,
-    /// The old member id.
+    /// The id of the damaged member that is being replaced.
     pub damaged_id: u64,
-    /// The new member id.
+    /// The new member id under which this node rejoins the cluster.
     pub fresh_id: u64,
-    /// The damage, in one line.
+    /// A one-line description of the damage that was found.
     pub reason: String,
-    /// Peer URLs of the other members, which can replace the damaged one.
+    /// Peer URLs of the other members, at which the replacement of the damaged member can be requested.
     pub peer_urls: Vec<String>,
-    /// The directory for the damaged files.
+    /// The name of the subdirectory into which the damaged member's files are moved.
     directory: String,
 }
 

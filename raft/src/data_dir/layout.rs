@@ -24,13 +24,14 @@ use crate::data_dir::member_file::{self, MEMBER_FILE};
 use crate::paths::{HEALING_FILE, REMOVED, SET_ASIDE};
 pub use crate::paths::{MEMBER_DIR, member_dir};
 
-/// The file that a process locks, beside the member file.
+/// The name of the lock file that keeps a second process out of a data directory.
 pub const LOCK_FILE: &str = "lock";
-/// The name of [`MEMBER_DIR`] until a restore is complete.
+/// The temporary name of [`MEMBER_DIR`] while a backup is being restored into it.
 pub const RESTORING: &str = "member.restore";
 /// The directory beside [`MEMBER_DIR`] in which etcd keeps self-signed certificates.
 pub const FIXTURES: &str = "fixtures";
-/// The name of [`MEMBER_DIR`] until the member file has made room for it.
+/// The temporary name of [`MEMBER_DIR`] during an upgrade from the flat layout, in which a file has the
+/// name `member`.
 const STAGED: &str = "member.upgrade";
 /// The name of the marker file that exists until an upgrade of the layout has moved all files.
 const UPGRADING: &str = "upgrading";

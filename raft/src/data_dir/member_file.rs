@@ -33,7 +33,7 @@ use crate::error::RaftError;
 use crate::membership::Membership;
 use crate::membership::identity;
 
-/// Name of the member file.
+/// The name of the file that records the member and the cluster that own a data directory.
 pub const MEMBER_FILE: &str = "member";
 /// The format of the member file that this version writes.
 pub(crate) const FORMAT: u32 = 1;
@@ -51,7 +51,7 @@ const CHECK: &str = "check ";
 /// The content of the member file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Owner {
-    /// The format that the file had when it was read.
+    /// The format version that the member file had when it was read.
     pub(crate) format: u32,
     pub(crate) identity: Identity,
     /// The membership of the cluster when this member joined. The log starts with it, even if the first
@@ -60,9 +60,10 @@ pub(crate) struct Owner {
     /// The first members of a cluster that this member founded. The log starts with them, even if the
     /// first start crashed before it created the log and the flags no longer name them.
     pub(crate) founded: Option<Membership>,
-    /// The damaged member that this member replaced.
+    /// The id of the damaged member that this member replaced, if any.
     pub(crate) healed: Option<u64>,
-    /// Whether the log was created. If so, it must exist.
+    /// Whether the write-ahead log was ever created. If so, a missing log means data loss, not a first
+    /// start.
     pub(crate) has_begun: bool,
     /// The storage engine that last opened the store.
     pub(crate) engine: Option<String>,

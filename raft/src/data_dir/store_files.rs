@@ -30,7 +30,7 @@ pub(crate) const FIRST_STORE: u64 = 1;
 /// A store that is removed after its last reader, and in steps if it is a B+tree.
 struct Retired {
     number: u64,
-    /// `None` once the store is closed.
+    /// The storage engine of the store that awaits deletion, or `None` once it is closed.
     backend: Option<Arc<dyn Backend>>,
 }
 

@@ -12,10 +12,11 @@ use crate::data_dir::{wal_dir, whole_file};
 use crate::log::summary::LogSummary;
 use crate::tuning::SUMMARY_SEGMENT_DIVISOR;
 
-/// The name of the file in the log's directory.
+/// The name of the file, in the log's directory, that indexes the checkpointed entries so that startup need
+/// not read them.
 pub(crate) const SUMMARY_FILE: &str = "summary";
 
-/// Maximum size of the summary file. A longer file is ignored. It would describe three million entries.
+/// Maximum bytes of the log's summary file, enough for three million entries. A longer file is ignored.
 const MAX_BYTES: u64 = 64 << 20;
 
 /// The file of a member's summary.
@@ -23,7 +24,7 @@ pub(crate) struct SummaryFile {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     owner: Identity,
-    /// Minimum bytes of log that a summary must let a start skip. For less, it is not written.
+    /// Minimum bytes of log that a summary must save startup from reading. For less, it is not written.
     least_bytes: u64,
 }
 

@@ -7,7 +7,7 @@ use varve_engine::disk::{Disk, OpenMode};
 
 use crate::error::RaftError;
 
-/// Maximum bytes that are read of a file. The rest is cut off.
+/// Maximum bytes that are read from a small text file in the data directory. The rest is ignored.
 const MAX_BYTES: u64 = 1 << 20;
 
 /// Returns the temporary name under which the next version is written.

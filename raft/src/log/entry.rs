@@ -26,7 +26,7 @@ const FORMAT: u8 = 1;
 const FORMAT_WITH_TIME: u8 = 3;
 /// Bytes that the timestamp adds to an entry.
 pub(crate) const TIME_BYTES: usize = 8;
-/// Bytes before the first proposal.
+/// Bytes of a log entry's header, which precedes its proposals, without the optional timestamp.
 pub(crate) const HEADER_BYTES: usize = 21;
 /// Bytes of a proposal before its commands.
 pub(crate) const PROPOSAL_HEADER_BYTES: usize = 8;
@@ -34,7 +34,7 @@ pub(crate) const PROPOSAL_HEADER_BYTES: usize = 8;
 /// The header of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct EntryHeader {
-    /// The member that proposed the entry.
+    /// The id of the member that proposed the entry.
     pub(crate) proposer: u64,
     /// The proposer's sequence number of the first proposal in the entry.
     pub(crate) number: u64,

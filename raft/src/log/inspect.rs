@@ -9,15 +9,15 @@ use crate::log::record::{self, LogRecord};
 /// A short description of a log record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordSummary {
-    /// `entry`, `config change`, `hard state` or `marker`.
+    /// The name of the record's type: `entry`, `config change`, `hard state` or `marker`.
     pub kind: &'static str,
     /// The record's log index, if it has one.
     pub index: Option<u64>,
     /// The record's term.
     pub term: u64,
-    /// The other fields as text.
+    /// A human-readable description of the contents that are specific to the record's type.
     pub detail: String,
-    /// The store that the marker names.
+    /// The number of the store file that a marker record refers to. `None` for other records.
     pub store: Option<u64>,
 }
 

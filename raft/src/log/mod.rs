@@ -43,7 +43,7 @@ use crate::log::record::LogRecord;
 use crate::membership::change;
 use crate::tuning::MAX_UNREAD_FETCHES;
 
-/// Bytes that each entry counts in addition to its data.
+/// Bytes charged for each log entry on top of its data in the limits on caching, reading and retention.
 const ENTRY_OVERHEAD: usize = 64;
 
 /// Term, position, size and type of an entry.
@@ -82,13 +82,13 @@ pub(crate) struct Fetch {
 #[derive(Debug)]
 pub(crate) struct RaftLog {
     first: u64,
-    /// Term of the entry before `first`.
+    /// The term of the entry just before the first one that the log retains.
     before_term: u64,
     slots: VecDeque<EntrySlot>,
     cache: VecDeque<Entry>,
     cache_bytes: usize,
     cache_limit: usize,
-    /// Entries up to this index have been passed to the applier.
+    /// The index of the last entry that was passed to the applier.
     handed: u64,
     /// The index of the newest entry that changes the membership, or 0. It can be out of date: see
     /// [`RaftLog::newest_change`].
@@ -97,7 +97,8 @@ pub(crate) struct RaftLog {
     initial: RaftState,
     reader: WalReader,
     fetches: RefCell<Fetches>,
-    /// The newest entry that the log reader could not read, or 0.
+    /// The highest index at which reading the log from disk has failed, or 0. A follower that needs that
+    /// entry gets a snapshot.
     unreadable: u64,
     /// Describes the snapshot that a follower would get now.
     snapshot: Snapshot,
@@ -105,11 +106,11 @@ pub(crate) struct RaftLog {
 
 #[derive(Debug, Default)]
 struct Fetches {
-    /// Fetches that were not sent to the log reader yet.
+    /// Requests to read entries from disk that were not sent to the log reader yet.
     new: Vec<Fetch>,
-    /// Fetches that the log reader has not answered yet, by first index.
+    /// The raft-rs contexts of the disk reads in progress, by the index of the first entry to read.
     waiting: HashMap<u64, GetEntriesContext>,
-    /// Entries that raft-rs has not read yet, by first index.
+    /// Entries read from disk that raft-rs has not picked up yet, by the index of the first one.
     done: HashMap<u64, Vec<Entry>>,
 }
 

@@ -40,9 +40,11 @@ pub(crate) struct Marker {
     pub(crate) index: u64,
     /// Term of the last entry before the log begins.
     pub(crate) term: u64,
-    /// Number of the store file.
+    /// The number in the name of the store file that holds the effect of all entries up to the marker's
+    /// index.
     pub(crate) store: u64,
-    /// Whether the marker removes the entries after `index`, too.
+    /// Whether the marker discards all earlier entry records, even those above its index. Set for a new
+    /// store: from a snapshot, a backup or the first start.
     pub(crate) reset: bool,
     /// The membership at `index` or later.
     pub(crate) membership: Membership,

@@ -27,9 +27,11 @@ pub(crate) struct Replay {
     hard_state: HardState,
     marker: Option<Marker>,
     error: Option<RaftError>,
-    /// The summary, until the first record shows whether the log begins at its last entry.
+    /// The saved summary of the checkpointed entries, which replay skips. It is held until the first record
+    /// read shows whether it matches the log.
     summary: Option<LogSummary>,
-    /// The index of the summary's marker. Markers with a lower index are older.
+    /// The index after which the adopted log summary begins, or 0. Replay ignores log compaction markers
+    /// with a lower index as outdated.
     summarized_from: u64,
 }
 

@@ -31,11 +31,12 @@ const HEAD: &[u8; 12] = b"VARVESUM\x01\0\0\0";
 /// The state of a log up to one of its entries.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct LogSummary {
-    /// A durable hard state. The log has newer ones only behind the last entry.
+    /// Raft's durable term, vote and commit index when the summary was made. Newer ones occur in the log
+    /// only after the last summarized entry.
     pub(super) hard_state: HardState,
     pub(super) newest_change: u64,
     pub(super) marker: Marker,
-    /// The entries after the marker's index. Never empty.
+    /// Term, log position, size and type of each summarized entry, in index order. Never empty.
     pub(super) slots: Vec<EntrySlot>,
 }
 

@@ -35,7 +35,7 @@ use varve_types::{DecodeError, Reader};
 
 use crate::membership::Member;
 
-/// First byte of a change in the log.
+/// The first byte of a log entry's data that identifies it as a membership change.
 pub(crate) const FORMAT: u8 = 2;
 
 /// Returns whether a log entry changes the membership.
@@ -52,7 +52,7 @@ pub enum Change {
     Remove(u64),
     /// Changes the peer URLs of a member.
     Update {
-        /// The member.
+        /// The id of the member whose peer URLs change.
         id: u64,
         /// The member's new peer URLs.
         peer_urls: Vec<String>,
@@ -61,7 +61,7 @@ pub enum Change {
     Promote(u64),
     /// Removes a damaged member and adds a learner with the same name and peer URLs, but a new id.
     Replace {
-        /// The damaged member.
+        /// The id of the damaged member to replace.
         id: u64,
         /// The new member. Only its id, name and peer URLs matter.
         by: Member,
@@ -96,9 +96,9 @@ impl fmt::Display for Change {
 /// A change with the request that it belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Tagged {
-    /// The member that got the request.
+    /// The id of the member that received the request for the membership change.
     pub(crate) origin: u64,
-    /// The number of the request at that member.
+    /// The request's sequence number at the member that received it.
     pub(crate) number: u64,
     pub(crate) change: Change,
 }

@@ -11,7 +11,8 @@
 
 use sha1::{Digest, Sha1};
 
-/// Bit mask of the half of a cluster's id that depends only on its first members.
+/// Bit mask of the half of a cluster's id that depends only on its initial members and its token. A restore
+/// from a backup changes only the other half.
 const FOUNDERS: u64 = u64::MAX << 32;
 
 /// Returns the id of one of the first members: the first eight bytes of the SHA-1 over the sorted

@@ -17,7 +17,8 @@ pub const MAX_NAME_BYTES: usize = 256;
 /// Maximum bytes of a member's peer URLs together, each with `URL_OVERHEAD`. The same limit holds for its
 /// client URLs.
 pub const MAX_URL_BYTES: usize = 2048;
-/// Bytes that each URL counts in addition to its text.
+/// Bytes charged for each URL on top of its length when a member's URLs are checked against
+/// `MAX_URL_BYTES`.
 const URL_OVERHEAD: usize = 4;
 
 /// Upper bound of the encoded bytes of a member, or of the log's marker record, besides names, URLs and

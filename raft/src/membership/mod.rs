@@ -40,7 +40,7 @@ pub struct Member {
     pub id: u64,
     /// The member's name. An added member has an empty name until it has published its attributes.
     pub name: String,
-    /// URLs for the other members.
+    /// The URLs at which other members reach this one.
     pub peer_urls: Vec<String>,
     /// URLs for clients. Empty until the member has published its attributes.
     pub client_urls: Vec<String>,
@@ -71,8 +71,8 @@ pub struct Membership {
     quota: Option<Quota>,
     /// Whether the quota has raised the alarm NOSPACE. If so, the quota also clears it.
     is_full: bool,
-    /// Whether history is compacted early to stay within the quota: the bit [`Quota::GIVES_WAY`]. `quota`
-    /// is without this bit.
+    /// Whether history is compacted early to stay within the storage quota. It holds the flag
+    /// [`Quota::GIVES_WAY`], which is cleared from the stored quota's byte count.
     gives_way: bool,
     version: ClusterVersion,
 }

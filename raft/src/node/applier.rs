@@ -26,16 +26,17 @@ use crate::tuning::{
 pub(crate) struct AppliedMember {
     pub(crate) state_machine: StateMachine,
     shared: Arc<Shared>,
-    /// Maximum entries in the next batch.
+    /// Maximum log entries to apply in the next batch.
     batch_entries: usize,
-    /// Whether maintenance has met damage. It then rests until another store replaces this one.
+    /// Whether compaction and vacuum are disabled because they found the store damaged. Installing a
+    /// snapshot enables them again.
     is_maintenance_off: bool,
-    /// Callers waiting to propose a large deletion.
+    /// Callers that wait to propose a large range deletion until the store has read its keys in advance.
     surveys: Vec<Responder<()>>,
     /// Callers waiting for physical compaction.
     compactions: Vec<Responder<()>>,
     recent_history: RecentHistory,
-    /// Since when compacted history is only kept for readers.
+    /// The time since which only open readers delay the removal of compacted history, if they do.
     kept_since: Option<Instant>,
     /// Callers waiting for the vacuum in progress.
     vacuum: Vec<Responder<()>>,

@@ -42,16 +42,18 @@ pub(crate) struct Outlets {
 /// The owner of the replica.
 pub(crate) struct Core {
     pub(crate) replica: Replica,
-    /// Collected by [`Core::poll`] for [`Core::carry_out`].
+    /// Pending I/O, such as log writes, messages and entries to apply. [`Core::poll`] collects it, and
+    /// [`Core::carry_out`] dispatches it.
     pub(crate) output: TurnOutput,
     pub(crate) inputs: Receiver<TurnInput>,
     outlets: Outlets,
     shared: Arc<Shared>,
     clock: WallClock,
-    /// The replica's unit of time.
+    /// The length of one tick of Raft's logical clock.
     tick: Duration,
     next_tick: Option<Instant>,
-    /// The ticks that the core sleeps through: see [`Replica::deferrable_ticks`].
+    /// The number of ticks that the idle event loop may sleep through, and catches up on when it wakes: see
+    /// [`Replica::deferrable_ticks`].
     deferred_ticks: u32,
     pub(crate) polling: Polling,
     /// Snapshots whose transfer broke, by member, with the tick at which they expire.

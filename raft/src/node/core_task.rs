@@ -16,7 +16,8 @@ use crate::error::RaftError;
 pub struct CoreTask {
     core: Option<Core>,
     shared: Arc<Shared>,
-    /// Tells the node when the core is gone.
+    /// A sender that is only held to be dropped. The disconnect tells the node that the Raft event loop has
+    /// ended.
     _ended: Sender<()>,
 }
 

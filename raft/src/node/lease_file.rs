@@ -23,7 +23,8 @@ use crate::paths::LEASE_FILE;
 
 const VERSION: u32 = 1;
 
-/// Maximum size of the lease file. A longer file is ignored. It would have ten million leases.
+/// Maximum bytes of the file with the leases' remaining times, enough for ten million leases. A longer file
+/// is ignored.
 const MAX_BYTES: u64 = 256 << 20;
 
 pub(crate) struct LeaseFile {

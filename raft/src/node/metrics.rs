@@ -83,7 +83,7 @@ pub struct Metrics {
     pub leases_expired: AtomicU64,
     /// Bytes of keys and values that were put.
     pub put_bytes: AtomicU64,
-    /// Batches applied.
+    /// The number of batches of committed entries that were applied to the store.
     pub batches_applied: AtomicU64,
     /// Leader changes that this member saw.
     pub leader_changes: AtomicU64,
@@ -97,7 +97,8 @@ pub struct Metrics {
     pub state_checks: AtomicU64,
     /// Answers to the state comparisons that this member started as leader.
     pub state_answers: AtomicU64,
-    /// Answers to state comparisons after which the known states did not all agree.
+    /// Replies to this leader's state hash comparisons after which the hashes received so far did not all
+    /// agree.
     pub state_mismatches: AtomicU64,
     /// ReadIndex requests to the leader.
     pub read_rounds: AtomicU64,
@@ -107,7 +108,7 @@ pub struct Metrics {
     pub early_commits: AtomicU64,
     /// Proposals of this member that were lost with a leader, and were sent to the next.
     pub proposals_repeated: AtomicU64,
-    /// How often this member saw the leader's process go down, and did not wait for a timeout.
+    /// How often this member saw the leader's process go down, and skipped the election timeout.
     pub quick_elections: AtomicU64,
     /// How often this member offered leadership to a better one.
     pub hand_overs: AtomicU64,
@@ -133,14 +134,15 @@ pub struct Metrics {
     pub disk_stalls: AtomicU64,
     /// Durations of applying a batch.
     pub apply_duration: Histogram,
-    /// Batches that took longer than [`Config::slow_apply`](crate::Config::slow_apply).
+    /// The number of batches that took longer to apply than
+    /// [`Config::slow_apply`](crate::Config::slow_apply).
     pub slow_applies: AtomicU64,
-    /// Durations of the commands by operation, first of successful ones, then of others. The time
-    /// of a batch counts in equal parts for its commands.
+    /// Apply durations of commands, indexed by operation and then by outcome: 0 for success, 1 for failure.
+    /// A batch's duration is divided equally among its commands.
     pub operations: [[Histogram; 2]; OPERATIONS.len()],
-    /// Changes that compaction has removed from the store.
+    /// The number of old key versions that compaction has removed from the store.
     pub compacted_changes: AtomicU64,
-    /// Durations of the steps of compaction, between which commands are applied.
+    /// Durations of the increments of history compaction. Each one pauses the applying of commands.
     pub compaction_pause: Histogram,
     /// Durations of whole compactions.
     pub compaction_duration: Histogram,
@@ -160,13 +162,14 @@ pub struct Metrics {
     pub is_installing: AtomicBool,
     /// Snapshots from other members that this one installed.
     pub snapshots_received: AtomicU64,
-    /// Checkpoints of the store.
+    /// The status of the background job that checkpoints the store.
     pub checkpoint_job: JobStatus,
-    /// The removal of compacted history that no reader needs.
+    /// The status of the background job that removes compacted history once no reader needs it.
     pub compaction_job: JobStatus,
-    /// Vacuums, with their garbage collection and truncation.
+    /// The status of the background job that vacuums the store, including garbage collection and
+    /// truncation.
     pub vacuum_job: JobStatus,
-    /// Comparisons of this member's state with that of another one.
+    /// The status of the background job that compares this member's state hash with those of other members.
     pub comparison_job: JobStatus,
 }
 

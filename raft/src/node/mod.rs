@@ -77,10 +77,10 @@ pub struct Node {
 struct Threads {
     /// The log writer's thread. It returns the log, or `None` after a panic.
     log: JoinHandle<Option<Wal>>,
-    /// A channel that disconnects once the core is gone.
+    /// A channel that disconnects once the Raft event loop has ended.
     core: Receiver<()>,
     tasks: Vec<JoinHandle<()>>,
-    /// Ends the scrub when dropped.
+    /// A sender that stops the background scrub's thread when it is dropped.
     stop_scrub: Sender<()>,
 }
 

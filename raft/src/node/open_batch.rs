@@ -27,13 +27,13 @@ use crate::tuning::{APPLY_BATCH_REPLY_BYTES, AWAITED_BATCH_COMMANDS};
 pub(super) struct OpenBatch<'a> {
     txn: WriteTxn<'a>,
     batch: ApplyBatch<'a>,
-    /// The store's last entry before the batch.
+    /// Index and term of the last entry that was applied before this batch.
     before: Applied,
-    /// The last entry that the batch or the store has.
+    /// Index and term of the last entry applied so far, in this batch or before it.
     last: Applied,
-    /// The number of jobs at the front of the queue that the batch covers.
+    /// The number of log entries at the front of the applier's queue that the batch covers.
     entries: usize,
-    /// Whether a client of this member waits for one of its entries.
+    /// Whether a client of this member waits for the result of an entry in the batch.
     is_awaited: bool,
     started: Instant,
 }
@@ -42,9 +42,9 @@ pub(super) struct OpenBatch<'a> {
 pub(super) struct PublishedBatch {
     /// The store's new state, events and leases.
     pub(super) store: Published,
-    /// The batch's last entry.
+    /// Index and term of the last entry that is applied after this batch.
     pub(super) last: Applied,
-    /// The number of jobs at the front of the queue that the batch covers.
+    /// The number of log entries at the front of the applier's queue that the batch covers.
     pub(super) entries: usize,
     /// The new membership, if an entry changed it.
     pub(super) membership: Option<Arc<Membership>>,

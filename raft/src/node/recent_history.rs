@@ -8,13 +8,13 @@ use std::time::Instant;
 
 use crate::tuning::WATCH_RESUME_PERIOD;
 
-/// Divides `WATCH_RESUME_PERIOD` to give the interval within which compactions share one element of the
-/// queue of recent compactions. This bounds the queue.
+/// The number of time buckets per `WATCH_RESUME_PERIOD` in which recent compactions are tracked.
+/// Compactions within one bucket share a record, which bounds the memory.
 const GRAIN_DIVISOR: u32 = 20;
 
 /// The compactions of the last [`WATCH_RESUME_PERIOD`].
 pub(super) struct RecentHistory {
-    /// The compacted revision at the last check.
+    /// The store's compacted revision as last observed. A higher one reveals a new compaction.
     compacted: i64,
     /// The time of each recent compaction, and the compacted revision before it. Oldest first.
     compactions: VecDeque<(Instant, i64)>,

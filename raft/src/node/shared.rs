@@ -51,12 +51,13 @@ pub type WakeCore = Arc<dyn Fn() + Send + Sync>;
 /// The shared state of one node.
 pub(crate) struct Shared {
     pub(crate) identity: Identity,
-    /// The core's queue.
+    /// The sender of the Raft event loop's input queue.
     inputs: Sender<TurnInput>,
     wake_core: WakeCore,
-    /// Whether the core has work that waits for the applier.
+    /// Whether the Raft event loop has work that waits for entries to be applied.
     awaits_applier: AtomicBool,
-    /// Whether the newest proposal was that of a [lone client](super::polling). The applier clears it.
+    /// Whether the newest proposal came from a [lone client](super::polling) that writes back to back, so
+    /// that busy polling pays. The applier clears it.
     pub(crate) has_lone_client: AtomicBool,
     pub(crate) observers: Observers,
     /// The store in use. The applier replaces it when it installs a snapshot.
@@ -69,28 +70,29 @@ pub(crate) struct Shared {
     pub(crate) wal_stats: Arc<WalStats>,
     pub(crate) files: StoreFiles,
     pub(crate) summary_file: SummaryFile,
-    /// The summary of the log that the core leaves when it stops.
+    /// The summary of the log that the Raft event loop leaves at shutdown. It shortens the next startup.
     pub(crate) last_summary: Mutex<Option<LogSummary>>,
     pub(crate) loading: Arc<Loading>,
-    /// Bytes of proposals in the core's queue.
+    /// Bytes of proposals in the Raft event loop's input queue.
     pub(crate) proposal_bytes: AtomicUsize,
-    /// Bytes of other members' messages in the core's queue.
+    /// Bytes of other members' messages in the Raft event loop's input queue.
     pub(crate) peer_bytes: AtomicUsize,
     pub(crate) max_pending_bytes: usize,
-    /// Whether the core has ended.
+    /// Whether the Raft event loop has ended.
     pub(crate) is_stopped: AtomicBool,
-    /// Whether a caller waits for a vacuum. It continues after each checkpoint, so the maintenance
-    /// thread makes them sooner.
+    /// Whether a caller waits for a vacuum. A vacuum needs checkpoints to advance, so the maintenance
+    /// thread then makes them sooner.
     pub(crate) is_vacuum_awaited: AtomicBool,
-    /// Whether the applier waits for space.
+    /// Whether the applier is blocked because the store has no disk space.
     pub(crate) is_store_full: AtomicBool,
-    /// Whether the store has no room left but its reserve.
+    /// Whether the disk is full and the store has only its reserved space left, for commands that free
+    /// space.
     pub(crate) is_on_reserve: AtomicBool,
-    /// Unset if the scrub is turned off.
+    /// The progress and findings of the background scrub. Unset if the scrub is turned off.
     pub(crate) scrub: OnceLock<Arc<ScrubStats>>,
     /// The first error that stopped the node.
     failure: OnceLock<String>,
-    /// The first damage that was found.
+    /// A description of the first corruption that was found in this member's files.
     damage: OnceLock<String>,
     status: SharedStatus,
 }

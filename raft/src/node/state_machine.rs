@@ -51,14 +51,16 @@ pub(crate) struct StateMachine {
     /// When the compaction in progress began.
     compacting_since: Option<Instant>,
     clock: Option<WallClock>,
-    /// Entries up to this index were in the log when the process started. An earlier process
-    /// may have applied them, at an unknown time.
+    /// The last log index when the process started. An earlier process may have applied the entries up to
+    /// it, at an unknown time.
     replayed: u64,
     /// Replies to send once the batch is published. Kept to reuse the memory.
     answers: Vec<ProposalReplies>,
-    /// The leader and its state, until this store can be compared with it.
+    /// A pending state comparison: the leader's id, and its applied index and state hash. It waits until
+    /// this member has applied that index.
     to_compare: Option<(u64, StateMark)>,
-    /// This member, or 0 if its own changes are not reported.
+    /// This member's id, used to report the outcome of membership changes that it requested and no caller
+    /// awaits. 0 turns that off.
     pub(crate) member_id: u64,
     /// Threshold above which a batch is logged as slow:
     /// [`Config::slow_apply`](crate::Config::slow_apply).
@@ -76,13 +78,13 @@ pub(crate) struct AppliedBatch {
     pub(crate) index: u64,
     /// The new membership, if the batch changed it.
     pub(crate) membership: Option<Arc<Membership>>,
-    /// Whether the batch changed users, roles or the hold of the cluster version.
+    /// Whether the batch changed users or roles, including a special role that pins the cluster version.
     pub(crate) has_new_auth: bool,
     /// The membership changes, in order.
     pub(crate) changes: Vec<AppliedChange>,
     /// How the batch changed the leases.
     pub(crate) leases: AppliedLeases,
-    /// The state of the store after the batch.
+    /// The revision and hashes of the store after the batch.
     pub(crate) state: StateHash,
     /// Callers to answer after the new membership is published.
     pub(crate) answers: Vec<ChangeAnswer>,

@@ -20,13 +20,13 @@ use crate::consensus::io::TurnInput;
 use crate::consensus::rule::Rule;
 use crate::responder::{Proposal, Responder};
 
-/// The connection of this module's writes.
+/// The client connection id of the writes that test faulty network links.
 const CONNECTION: u64 = u64::MAX - 1;
 
 const NARROW_BYTES_PER_SECOND: u64 = 60_000;
 const LONG_WRITE_BYTES: usize = 150_000;
 
-/// The time that a narrow link needs for the long write.
+/// The time that a throttled link needs to transmit a write of `LONG_WRITE_BYTES`.
 pub(super) const LONG_WRITE_US: Micros = LONG_WRITE_BYTES as u64 * SECOND / NARROW_BYTES_PER_SECOND;
 
 /// The size of a write that exceeds a member's admission window.
@@ -50,7 +50,7 @@ pub(super) enum LinkStep {
 pub(super) struct BadLinks {
     /// The earliest time at which the next fault may begin.
     pub(super) calm_at: Micros,
-    /// The successes of writes after a reset.
+    /// One item for each successful test write after a connection reset.
     written: Inbox<()>,
 }
 

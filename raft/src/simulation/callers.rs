@@ -16,11 +16,13 @@ use crate::log::entry;
 
 #[derive(Default)]
 pub(super) struct Callers {
-    /// The operations that their clients have given up.
+    /// The numbers of the operations that their clients no longer wait for.
     given_up: Arc<Mutex<BTreeSet<usize>>>,
-    /// For each put that a member has sent: that member, and the put's place among all first sendings.
+    /// For each sent put, by operation number: the sending member's id, and a sequence number that orders
+    /// all puts by their first transmission.
     sent: BTreeMap<usize, (u64, usize)>,
-    /// The highest place of each member's acknowledged puts.
+    /// For each member id, the highest sequence number, in order of first transmission, of its acknowledged
+    /// puts.
     acknowledged: BTreeMap<u64, usize>,
 }
 

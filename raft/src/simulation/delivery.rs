@@ -11,7 +11,7 @@ use crate::consensus::io::TurnInput;
 use crate::transport::SnapshotStream;
 use crate::wire;
 
-/// The time between two reports that bytes of a long message arrive.
+/// The interval, in microseconds, at which a receiver is notified that a large message is still arriving.
 const ARRIVAL_US: usize = 100_000;
 
 impl World {

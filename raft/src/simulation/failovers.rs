@@ -17,7 +17,7 @@ use crate::consensus::rule::Rule;
 /// The time of a sync on a slow disk.
 const SLOW_SYNC_US: Micros = 150_000;
 
-/// The time after a failure in which the members settle.
+/// How long all members must have been healthy before the next failure is injected.
 const SETTLE_US: Micros = SECOND;
 
 /// A rule that must hold for a member some time after a failure.

@@ -192,9 +192,9 @@ pub enum Outcome {
 #[derive(Debug)]
 pub struct Operation {
     pub action: Action,
-    /// Step at which the client sent the operation.
+    /// The simulation step at which the client sent the operation.
     pub invoked: u64,
-    /// Step at which the client got the answer.
+    /// The simulation step at which the client got the answer, if it got one.
     pub returned: Option<u64>,
     pub outcome: Outcome,
 }

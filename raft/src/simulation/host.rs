@@ -42,12 +42,13 @@ pub(super) struct Host {
     pub(super) config: Config,
     pub(super) disk: SimDisk,
     engine: SimEngine,
-    /// The engines that the host has opened, below their compression.
+    /// The storage engines that the host has opened, without their compression wrapper, so that checks can
+    /// read the stored bytes.
     opened: Inbox<Weak<dyn Backend>>,
     /// The host's wall clock.
     clock: Arc<AtomicI64>,
     seed: u64,
-    /// Number of starts.
+    /// How often the member's process has been started on this host.
     pub(super) lives: u64,
     pub(super) node: Option<SimNode>,
     pub(super) condition: Condition,
@@ -63,9 +64,11 @@ pub(super) struct Host {
     pub(super) disk_stuck_until: Micros,
     /// The time until which the member's applier does not run.
     pub(super) store_stuck_until: Micros,
-    /// The planned end of [`Host::fill_store`], if that is the run's only kind of fault.
+    /// The time at which the out-of-space fault of [`Host::fill_store`] ends. Set only in runs that stall
+    /// one store at a time.
     pub(super) store_full_until: Micros,
-    /// The time until which the member suffers from a failure of the profile `Failovers`.
+    /// The time until which the member is exempt from availability checks, because the profile `Failovers`
+    /// has injected a failure.
     pub(super) excused_until: Micros,
     /// Whether the host's disk returns errors or is full.
     pub(super) has_disk_fault: bool,

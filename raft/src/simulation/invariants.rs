@@ -31,7 +31,7 @@ pub(super) struct Invariants {
     committed: BTreeMap<u64, (u64, u64)>,
     /// The commit index that was checked last, by member and incarnation.
     seen_commit: BTreeMap<(u64, u64), u64>,
-    /// The index of each applied entry of proposals, by proposer and number.
+    /// The log index of each applied entry with proposals, by its proposer's id and sequence number.
     proposed: BTreeMap<(u64, u64), u64>,
     /// The state that all members must have, by applied index.
     states: BTreeMap<u64, State>,

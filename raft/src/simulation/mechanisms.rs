@@ -27,7 +27,8 @@ const OUTAGES: Profiles = &[Everything, Membership, Disks, Network, BitRot, Stuc
 /// Reads a number from a member's metrics or state.
 type Gauge = fn(&SimNode) -> u64;
 
-/// Mechanisms that have run if a task's turn has raised their gauge. `!` turns a fall into a rise.
+/// Code paths whose coverage is detected by a rise of a member's gauge: name, fault profiles that must
+/// reach it, and gauge. A gauge that falls instead is inverted with `!`.
 #[rustfmt::skip]
 const GAUGED: &[(&str, Profiles, Gauge)] = &[
     ("snapshots installed", OUTAGES, SimNode::installed),
@@ -64,7 +65,7 @@ const GAUGED: &[(&str, Profiles, Gauge)] = &[
     ("vacuum", ANY, |node| node.machine().backend().vacuums().into()),
 ];
 
-/// Mechanisms that the simulation counts under this name when it sees their result.
+/// Code paths whose coverage the simulation counts explicitly: name, and fault profiles that must reach it.
 const COUNTED: &[(&str, Profiles)] = &[
     ("terms led", ANY),
     ("leadership moved", &[Membership]),

@@ -94,7 +94,7 @@ pub(super) struct Planned {
 pub(super) struct DiskWaits {
     pub(super) log: u64,
     pub(super) store: u64,
-    /// The part of `store` for which the store was full.
+    /// The ticks for which the member has applied none of its pending entries while its store was full.
     pub(super) full_store: u64,
     /// The applied index at the last tick.
     applied: u64,
@@ -107,17 +107,17 @@ pub(super) struct SimNode {
     parts: Parts,
     pub(super) handle: NodeHandle,
     pub(super) planned: Planned,
-    /// Whether an input has woken the core since its last turn.
+    /// Whether an input has woken the Raft event loop since it last ran.
     is_woken: Arc<AtomicBool>,
-    /// The ticks that the core may still sleep through.
+    /// The number of ticks that the idle Raft event loop may still sleep through.
     deferrable_ticks: u64,
-    /// The ticks that the core has slept through.
+    /// The number of ticks that the idle Raft event loop has slept through.
     deferred_ticks: u64,
     /// Whether a log write is in progress.
     pub(super) is_syncing: bool,
     notifications: Inbox<Notification>,
     sent: Inbox<(u64, Transmission)>,
-    /// Idle watchers have all events below this revision.
+    /// The next revision to deliver to watchers that have caught up. They have all earlier events.
     pub(super) watch_position: i64,
     pub(super) waits: DiskWaits,
     pub(super) reader: Option<OpenRead>,
@@ -125,7 +125,8 @@ pub(super) struct SimNode {
     pub(super) held: Arc<AtomicI64>,
     pub(super) is_defragmenting: bool,
     pub(super) defragmented: Inbox<Result<(), ApiError>>,
-    /// The last values of the gauges in `mechanisms`.
+    /// The last value of each coverage gauge in `mechanisms::GAUGED`. A rise shows that its code path has
+    /// run.
     pub(super) gauges: Vec<u64>,
 }
 

@@ -13,10 +13,11 @@ use crate::wire;
 /// Maximum number of captured messages that are kept to be mutated.
 pub(super) const MAX_OVERHEARD: usize = 64;
 
-/// Messages in one burst.
+/// The number of fuzzed messages that one injected fault sends to a member.
 const BURST: u64 = 20;
 
-/// The position after the term in an encoded message.
+/// The byte offset just after the term in an encoded Raft message. Random bytes are overwritten only from
+/// here on.
 const AFTER_TERM: u64 = 4 + 3 * 8;
 
 impl World {

@@ -21,21 +21,23 @@ use crate::membership::identity;
 use crate::membership::{self, Membership};
 use crate::responder::{Proposal, Responder};
 
-/// The operator adds no members beyond this number.
+/// The cluster size at which the simulated operator stops adding members.
 const MAX_MEMBERS: usize = 6;
 
-/// Period, in seeds, of the runs in which users and roles change.
+/// One in this many seeds changes users and roles during its run.
 const AUTH_SEEDS: u64 = 7;
-/// Period, in seeds, of the choice of cluster version. In each period, one seed keeps the first cluster
-/// version, and two have holds. In the others it rises at once.
+/// The modulus by which a seed selects how the cluster version rises. Of this many seeds, one keeps the
+/// first version, two pin and raise it at random, and the rest raise it at once. Some profiles override
+/// this.
 const VERSION_SEEDS: u64 = 9;
-/// Period, in seeds, of the runs with quotas. In each period, one seed has plain quotas, and another one
-/// mostly quotas that compact history early.
+/// The modulus by which a seed selects storage quotas. Of this many seeds, one has plain quotas, one mostly
+/// quotas that compact history early, and the rest none.
 const QUOTA_SEEDS: u64 = 5;
-/// Each member has one of these quotas. Clients reach them between two compactions.
+/// The storage quotas, in bytes, from which each member draws one. They are small enough for clients to
+/// reach between two compactions.
 const QUOTA_BYTES: [u64; 3] = [5_000, 10_000, 20_000];
 
-/// The text of a wrong outcome begins with this.
+/// The prefix that marks the recorded outcome of a membership change as incorrect.
 const WRONG: &str = "wrong: ";
 
 /// Returns a responder that counts the outcome of a change, or of a leadership transfer.

@@ -99,7 +99,7 @@ pub(super) struct RunPlan {
     pub(super) drift_percent: u64,
     pub(super) clients: usize,
     pub(super) keys: u64,
-    /// Clients with leases.
+    /// The number of simulated clients that hold leases.
     pub(super) sessions: usize,
     pub(super) watchers: usize,
     /// Mean time between two operations of a client.
@@ -125,7 +125,8 @@ pub(super) struct RunPlan {
     pub(super) segment_bytes: u64,
     /// Probability that a member stores its data in the B+tree engine instead of in memory.
     pub(super) btree_percent: u64,
-    /// Bytes of writes that may wait at a member. Its admission window is a part of them.
+    /// Maximum bytes of writes that may be queued or uncommitted at a member (`Config::max_pending_bytes`).
+    /// Its admission window is a fraction of this.
     pub(super) max_pending_bytes: usize,
 }
 

@@ -17,22 +17,23 @@ use super::schedule::{Micros, SECOND};
 use super::world::World;
 use crate::responder::{Proposal, Responder};
 
-/// The connection of the steady client.
+/// The connection id of the client that writes continuously to each member to check liveness.
 const CONNECTION: u64 = u64::MAX;
 
-/// The key of the steady client. It is long, so that the log of a member that stalls fills within a run.
+/// The nonexistent key that the liveness check's clients keep deleting. It is long, so that the log of a
+/// member that stalls fills within a run.
 const KEY: [u8; 1000] = [b'-'; 1000];
 
-/// Mean time between two writes of a flood.
+/// Mean time between two writes of a client that overloads its member.
 const FLOOD_US: Micros = 1_000;
 
 /// The steady clients.
 #[derive(Default)]
 pub(super) struct Progress {
-    /// When each member last completed a write of its client, or had an excuse.
+    /// The time at which each member last completed a write of the liveness check, or was first checked.
     served: BTreeMap<u64, Micros>,
-    /// Members that have just answered a write of their steady client, with the time at which it was
-    /// sent, and its error.
+    /// Unprocessed answers to the liveness check's writes: member id, send time, and the error if there was
+    /// one.
     answers: Inbox<(u64, Micros, Option<ApiError>)>,
 }
 

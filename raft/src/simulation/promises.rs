@@ -9,16 +9,17 @@ use super::schedule::{Micros, SECOND};
 /// Maximum gap between two answered writes for which a leader still counts as serving.
 const SERVES_EVERY_US: Micros = SECOND;
 
-/// The longest that a lease may outlive its time if nothing fails.
+/// The longest that a lease may outlive its time to live if nothing fails.
 pub(super) const LATE_US: Micros = SECOND;
 
 /// Minimum time from sending a keep-alive to the lease's expiry for the keep-alive to count as in time.
 const IN_TIME_US: Micros = 300_000;
 
-/// The prefix of the keys of the lock. The rest of a key is the lease.
+/// The key prefix under which simulated clients queue for a distributed lock. The rest of a key is the
+/// client's lease id in hex.
 pub(super) const QUEUE: &[u8] = b"lock/";
 
-/// The key that only the lock's owner writes. Its value is the owner's token.
+/// The key that only the owner of the distributed lock writes. Its value is the owner's fencing token.
 pub(super) const GUARDED: &[u8] = b"guarded";
 
 /// Returns whether only clients with leases write this key.
@@ -30,9 +31,10 @@ pub(super) fn owns_key(key: &[u8]) -> bool {
 #[derive(Debug, Default)]
 pub(super) struct Promise {
     ttl_us: Micros,
-    /// The time until which the lease must live, because its holder was told so, or asked for it in time.
+    /// The time before which the lease must not expire, because its holder was told so or sent a keep-alive
+    /// in time.
     until: Micros,
-    /// Keep-alives without an answer.
+    /// The number of the lease's keep-alives that have no answer yet.
     pub(super) open: u32,
     /// The latest time at which a keep-alive may have taken effect, provided that none is unanswered.
     renewed: Micros,
@@ -46,12 +48,12 @@ pub(super) struct Promise {
 #[derive(Default)]
 pub(super) struct Promises {
     pub(super) leases: BTreeMap<i64, Promise>,
-    /// Create revisions of the lock's keys.
+    /// The create revisions of the keys that queue for the distributed lock. The lowest one owns the lock.
     queue: BTreeSet<i64>,
     last_token: i64,
     /// The time since which one leader has served without a gap.
     serves_since: Micros,
-    /// The serving leader's term, as a count of terms.
+    /// The ordinal, among the run's terms, of the term in which a write was last answered.
     term: u64,
     /// The time at which the serving leader last answered a write.
     served: Micros,

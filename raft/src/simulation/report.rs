@@ -5,17 +5,18 @@ use std::collections::BTreeMap;
 /// The result of a run.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Report {
-    /// A hash over everything that happened.
+    /// A hash of the run's events, messages and outcomes, for checking that a seed is deterministic.
     pub digest: u64,
-    /// Steps, with those after the faults ended.
+    /// The number of simulated events, including those of the recovery after the faults ended.
     pub steps: u64,
-    /// Virtual time.
+    /// The simulated duration of the run, in microseconds.
     pub simulated_us: u64,
     /// Number of faults by name.
     pub faults: BTreeMap<String, u64>,
     /// Number of operations of clients, operators and watchers by name.
     pub operations: BTreeMap<String, u64>,
-    /// How often each mechanism ran. One that this run's profile cannot reach is missing.
+    /// Coverage counts: how often each tracked code path ran, by name. A count of 0 is listed only if the
+    /// run's fault profile should reach the path.
     pub mechanisms: BTreeMap<String, u64>,
     /// The first violated invariant.
     pub violation: Option<String>,

@@ -22,7 +22,8 @@ pub enum Step {
     Read {
         key: Vec<u8>,
         end: Vec<u8>,
-        /// The revision to read at. 0 reads the newest revision, with the changes of earlier steps.
+        /// The revision to read at. 0 reads the newest revision, with the changes of the script's earlier
+        /// operations.
         revision: i64,
         /// Maximum number of keys to return, or 0 for all.
         limit: i64,
@@ -32,9 +33,9 @@ pub enum Step {
 /// The reply to a step.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Found {
-    /// Number of keys that the step has put, deleted or counted.
+    /// The number of keys that one operation of a script has put, deleted or counted.
     pub count: i64,
-    /// The keys that the step has read, or their previous values.
+    /// The keys and values that the operation has read or, for a write, their previous values.
     pub keys: Vec<(Vec<u8>, Version)>,
     pub more: bool,
 }

@@ -31,10 +31,11 @@ use super::world::World;
 use crate::consensus::leases::LeaseTime;
 use crate::responder::{ReadView, Responder};
 
-/// Mean time between two turns of a client. The shortest lease has room for several keep-alives.
+/// Mean time between two actions of a lease holder, each a keep-alive and its next request. The shortest
+/// lease has room for several keep-alives.
 const TURN_US: Micros = 200_000;
 
-/// The longest that a lease may outlive its time if requests and decisions get lost.
+/// The longest that a lease may outlive its time to live if faults lose requests and expiry proposals.
 const LATE_AFTER_FAULTS_US: Micros = 4 * SECOND;
 
 /// The next step of a client.
@@ -57,7 +58,7 @@ struct SimSession {
     /// The member that gets the session's keep-alives, until one fails.
     member: u64,
     phase: ClientPhase,
-    /// Whether a request of this phase has no answer yet.
+    /// Whether the session waits for the answer to a request other than a keep-alive.
     is_waiting: bool,
 }
 

@@ -14,13 +14,13 @@ use super::script::Step;
 use super::world::{Checked, World};
 use super::{Report, single_key};
 
-/// Time within which every client must complete a write.
+/// Time after the end of all faults within which every client must complete a write.
 const ANSWER_WITHIN_US: Micros = 60 * SECOND;
 
 /// Time within which all members must agree, once every client has completed a write after the faults.
 const AGREE_WITHIN_US: Micros = 120 * SECOND;
 
-/// Steps between two checks whether members agree.
+/// The number of simulated events between two checks whether the members' states have converged.
 const LOOK_EVERY: u64 = 50;
 
 impl World {

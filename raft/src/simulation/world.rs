@@ -58,7 +58,7 @@ pub(super) struct World {
     pub(super) streams: BTreeMap<u64, SimTransfer>,
     pub(super) next_stream: u64,
     pub(super) clients: Vec<SimClient>,
-    /// The client of each operation.
+    /// The index of the client that issued each operation, by operation number.
     pub(super) client_of: Vec<usize>,
     pub(super) operations: Vec<Operation>,
     /// The writes of each connection in their order, by member, incarnation and connection.
@@ -74,12 +74,12 @@ pub(super) struct World {
     pub(super) ledger: Ledger,
     pub(super) invariants: Invariants,
     pub(super) faults: BTreeMap<&'static str, u64>,
-    /// How often mechanisms ran, by name.
+    /// Coverage counts: how often each tracked code path or event occurred, by name.
     pub(super) counts: BTreeMap<&'static str, u64>,
     /// Whether the leader is paused when it next sends heartbeats for a read.
     pub(super) is_pause_due: bool,
     pub(super) is_healing: bool,
-    /// Whether clients begin no new operations.
+    /// Whether the run is ending, so that clients begin no new operations.
     pub(super) is_closing: bool,
     pub(super) steps: u64,
     pub(super) digest: DefaultHasher,

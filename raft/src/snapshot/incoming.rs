@@ -114,9 +114,9 @@ impl Label {
 #[derive(Default)]
 pub(crate) struct Loading {
     is_taken: AtomicBool,
-    /// Number of the next new store file.
+    /// The number for the file name of the next store that is loaded from a snapshot.
     next_store: AtomicU64,
-    /// Bytes between two checkpoints of a partial store.
+    /// Bytes of a received snapshot to load between two checkpoints.
     checkpoint_bytes: usize,
     /// The partial store of a broken transfer, and the time at which it is removed.
     partial: Mutex<Option<(PartialStore, Instant)>>,
@@ -244,7 +244,7 @@ pub(crate) struct IncomingSnapshot {
     partial: Option<PartialStore>,
     /// Blocks other transfers. Dropped last, so that the next transfer finds the partial store.
     permit: Option<Permit>,
-    /// Number of chunks from an earlier transfer.
+    /// The number of chunks that an interrupted transfer had already loaded when this one resumed it, or 0.
     resumed_at: u64,
 }
 

@@ -36,7 +36,7 @@ const BUMP_KEY: &[u8] = b"\0varve/restored";
 /// The result of a restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Restored {
-    /// The content of the backup file.
+    /// The backup's metadata: its last applied entry, revisions and hash.
     pub snapshot: SnapshotInfo,
     /// The first revision of the new cluster.
     pub revision: i64,
@@ -49,11 +49,11 @@ pub struct Restored {
 /// The content of a new cluster's store, besides keys and leases.
 #[derive(Debug, Default)]
 pub struct Loaded {
-    /// Describes the loaded store.
+    /// The loaded store's metadata: its last applied entry, revisions and hash.
     pub snapshot: SnapshotInfo,
     /// Users and roles, unless the loaded store has them already.
     pub auth: Option<Auth>,
-    /// Alarms that are on.
+    /// The alarms that are active when the new cluster starts.
     pub alarms: Vec<Alarm>,
 }
 
@@ -145,8 +145,8 @@ pub fn restore_with<E: From<RaftError>>(
     Ok(finish(config, membership, backend, loaded)?)
 }
 
-/// The number of a restored store's file. It is not the first number: a start creates a missing first
-/// store, but refuses to create others.
+/// The number in the file name of a restored store. It differs from `FIRST_STORE`, because startup would
+/// create that file if it were missing, instead of failing.
 const STORE: u64 = FIRST_STORE + 1;
 
 fn create_store(config: &Config) -> Result<Arc<dyn Backend>, RaftError> {

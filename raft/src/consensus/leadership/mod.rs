@@ -37,19 +37,19 @@ pub(super) struct Leadership {
     peers: Peers,
     /// Whether damage was found in this member's files.
     pub(super) is_damaged: bool,
-    /// The condition in this member's last reports.
+    /// The fitness to lead that this member last reported to its peers, or `None` if a report is due.
     reported: Option<Condition>,
-    /// The reason for which another member is better than this leader, and the tick since which it is.
+    /// The reason why another member would be a better leader, and the tick since which it has held.
     better: Option<(Reason, u64)>,
-    /// The ticks at which this leader has offered leadership to other members.
+    /// The tick of this leader's last attempt to transfer leadership to each member, by member id.
     offers: BTreeMap<u64, u64>,
-    /// The tick of this member's last offer, also in an earlier term.
+    /// The tick of this member's last attempt to transfer leadership, in any term.
     last_offer: Option<u64>,
     /// The last tick at which this member had a leader.
     led_at: Option<u64>,
-    /// The last tick at which a member may have been sending its clients away.
+    /// The last tick at which this member or another one may have been refusing its clients.
     outage_at: Option<u64>,
-    /// The number of offers that this member has made.
+    /// The number of leadership transfers that this member has started to a better leader.
     pub(super) hand_overs: u64,
 }
 

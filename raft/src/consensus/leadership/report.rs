@@ -9,7 +9,7 @@ use varve_types::{DecodeError, Reader};
 
 use crate::wire;
 
-/// Stands for a write time that is not known.
+/// The value that encodes an unknown log write latency in a health report.
 const UNKNOWN_TIME: u64 = u64::MAX;
 
 /// How fit a member is to lead, from best to worst.
@@ -41,8 +41,8 @@ pub(super) struct Report {
 }
 
 impl Report {
-    /// Stands for a member that sends no reports, as below cluster version 4. It is better only than
-    /// a leader in a bad condition.
+    /// The health report assumed for a member that sends none, as below cluster version 4. Such a member is
+    /// preferred only to a leader that is damaged, leaving or stalled.
     pub(super) const UNKNOWN: Self = Self {
         condition: Condition::Works,
         links: 0,

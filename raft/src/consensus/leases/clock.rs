@@ -14,7 +14,8 @@ pub(super) struct LeaseClock {
     now: u64,
     /// The last tick at which this member was in touch with its leader or, as the leader, with a quorum.
     in_touch_at: Option<u64>,
-    /// The tick at which the last grace period after an outage ends.
+    /// The tick at which the latest grace period ends. Leases do not age during this period after an
+    /// outage.
     grace_until: Option<u64>,
 }
 

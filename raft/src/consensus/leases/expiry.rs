@@ -13,7 +13,7 @@ use crate::consensus::raft_node::RaftNode;
 use crate::log::entry;
 use crate::tuning::LEASE_EXPIRIES_PER_SECOND;
 
-/// Stands for the proposer of an entry that no client waits for.
+/// The proposer id in log entries that expire leases. It names no member, because no client waits for them.
 const NO_PROPOSER: u64 = 0;
 
 impl Lessor {

@@ -12,7 +12,8 @@ pub(super) struct Inquiry {
     pub(super) tag: Tag,
     ids: Vec<i64>,
     answers: BTreeMap<u64, Vec<LeaseTime>>,
-    /// The time of the leases' clock at which the leader decides with the answers that it has.
+    /// The deadline, in ticks of the lease clock, for other members to report the leases' remaining times.
+    /// The leader then decides with the answers that it has.
     pub(super) until: u64,
 }
 

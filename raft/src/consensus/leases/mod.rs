@@ -51,7 +51,7 @@ pub(crate) use table::LeaseTable;
 
 /// A client's question about leases. The answer has a time for each id.
 pub(crate) struct LeaseRequest {
-    /// Whether to give the leases their full time again.
+    /// Whether the request is a keep-alive, which resets the leases to their full time to live.
     pub(crate) renew: bool,
     pub(crate) ids: Vec<i64>,
     pub(crate) responder: Responder<Vec<LeaseTime>>,
@@ -74,8 +74,8 @@ struct Question {
     number: u64,
     purpose: Purpose,
     ids: Vec<i64>,
-    /// The leader must have applied this index first, because the client may know of leases that
-    /// were created up to there.
+    /// The log index that the leader must have applied before it answers, because the client may know of
+    /// leases that were created up to there.
     index: u64,
 }
 
@@ -113,7 +113,7 @@ struct KeepAliveRound {
 #[derive(Default)]
 pub(super) struct Lessor {
     table: LeaseTable,
-    /// All times of `table` and `inquiry` are those of this clock.
+    /// The clock for all lease deadlines. It pauses while keep-alives cannot get through.
     clock: LeaseClock,
     /// Requests that wait for the leader's answer, by number, with the tick at which each is
     /// refused.
@@ -121,7 +121,7 @@ pub(super) struct Lessor {
     /// The number of the first request that was not sent to the leader yet.
     unsent: u64,
     next_number: u64,
-    /// Leases from entries up to this index were created at an unknown time before this start.
+    /// The last log index when this process started. Leases from entries up to it have an unknown age.
     old_until: u64,
     /// The leader's commit index at its first commit in its term, which covers all earlier terms. `None`
     /// before that, and on a follower.
@@ -129,7 +129,7 @@ pub(super) struct Lessor {
     questions: Vec<Question>,
     round: Option<KeepAliveRound>,
     inquiry: Option<Inquiry>,
-    /// The time of `clock` at which the leader last changed.
+    /// The time of the last leader change, in ticks of the lease clock.
     led_since: u64,
     relearning: Relearning,
 }

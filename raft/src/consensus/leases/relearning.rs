@@ -19,9 +19,10 @@ use crate::tuning::MAX_LEASES_PER_INQUIRY;
 #[derive(Default)]
 pub(super) struct Relearning {
     number: u64,
-    /// The leases in the open question, each with its position there.
+    /// The ids of the leases whose deadlines this follower has requested from the leader, each with its
+    /// position in the pending request.
     asked: HashMap<i64, usize>,
-    /// The tick from which the next question may be sent.
+    /// The earliest tick at which this follower may ask the leader for lease deadlines again.
     next_at: u64,
 }
 

@@ -13,11 +13,13 @@ pub(super) struct Lease {
     pub(super) ttl: i64,
     /// The tick at which the lease expires unless it is renewed.
     pub(super) deadline: u64,
-    /// The term of the leader from which this member has the deadline, or 0.
+    /// The Raft term in which the lease's deadline was set, or 0 if that is unknown, as after a restart.
     pub(super) term: u64,
-    /// Whether the deadline covers each keep-alive that a quorum with this member has noted.
+    /// Whether the lease's deadline is reliable. False if this member may have missed or forgotten a
+    /// keep-alive.
     is_known: bool,
-    /// The tick of the lease's entry in `LeaseTable::timers`. A keep-alive does not postpone it.
+    /// The tick at which the lease is next checked for expiry: its key in `LeaseTable::timers`. A
+    /// keep-alive does not postpone it.
     timer: u64,
 }
 
@@ -26,7 +28,8 @@ pub(super) struct Lease {
 pub(super) struct TickUnits {
     /// Microseconds in a tick.
     pub(super) tick_micros: u64,
-    /// Ticks that a member may be late with the message or the request that it handles.
+    /// Safety margin, in ticks, that is added to lease deadlines. After a pause, a member handles messages
+    /// before its clock has caught up.
     pub(super) delay: u64,
 }
 
@@ -35,8 +38,8 @@ pub(super) struct TickUnits {
 pub(super) struct Due {
     /// The leases whose deadline has passed.
     pub(super) over: Vec<i64>,
-    /// The due leases whose deadline the leader of another term has set. Other members may know a later
-    /// one.
+    /// The ids of the leases that may have expired, but whose deadline was not set in this term. Other
+    /// members may know a later one.
     pub(super) unsure: Vec<i64>,
 }
 
@@ -55,7 +58,8 @@ pub(crate) struct LeaseTable {
     leases: HashMap<i64, Lease>,
     /// The timer queue: the tick at which to check each lease for expiry, and its id.
     timers: BTreeSet<(u64, i64)>,
-    /// The leases whose deadlines are unknown, or from before a stop.
+    /// The ids of the leases whose deadlines must be fetched from the leader, because they are unknown or
+    /// were saved before a restart.
     outdated: BTreeSet<i64>,
     pub(super) units: TickUnits,
     pub(super) sources: LeaseSources,

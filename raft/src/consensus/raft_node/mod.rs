@@ -85,7 +85,8 @@ pub(crate) struct RaftNode {
     pub(crate) tick: u64,
     /// The wall clock at the last tick or poll, in seconds since 1970. 0 if there is none.
     pub(crate) time: i64,
-    /// Messages of a later term are refused until the next heartbeat interval.
+    /// The highest term that is accepted in a message. It is recomputed in each heartbeat interval, and
+    /// limits how fast a faulty peer can raise the term.
     max_term: u64,
     /// Index of the last applied entry.
     pub(crate) applied: u64,
@@ -93,7 +94,7 @@ pub(crate) struct RaftNode {
     pub(crate) outbox: Vec<(u64, Bytes)>,
     /// The tick at which each member was last heard of.
     heard: BTreeMap<u64, u64>,
-    /// The tick since which a long message of each member is arriving, if one is.
+    /// For each member from which a large message is partly received, the tick at which it began to arrive.
     arriving: BTreeMap<u64, u64>,
     /// Members that the transport has failed to reach since they were last heard of.
     unreachable: BTreeSet<u64>,
@@ -101,7 +102,7 @@ pub(crate) struct RaftNode {
     down: BTreeSet<u64>,
     /// The newest announcement of its durable index that this member has sent as a leader.
     pub(super) announcement: Announcement,
-    /// The tick until which this member wants another one to lead.
+    /// The tick until which this member tries to give up leadership, because it stops or is being removed.
     aside_until: u64,
     /// The flow control of this leader's appends to each member.
     pub(super) flows: BTreeMap<u64, Flow>,
