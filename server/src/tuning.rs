@@ -31,8 +31,8 @@ pub(crate) const FORCE_NEW_CLUSTER_PROBE_TIMEOUT: Duration = Duration::from_secs
 /// Interval between probes of the other members before `--force-new-cluster` removes them.
 pub(crate) const FORCE_NEW_CLUSTER_PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long systemd waits for a node that is not ready. The boot of a machine waits for its units, and
-/// must end even if the other members are down.
+/// Time after which a node that is not ready tells systemd that it has started anyway. The boot of a machine
+/// waits for its units, and must end even if the other members are down.
 pub(crate) const SYSTEMD_READY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Interval between the attempts of a starting member to reach a leader.
@@ -48,7 +48,7 @@ pub(crate) const SEND_AWAY_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a stopping member lets requests that are already on the network arrive and be refused.
 pub(crate) const STOP_REFUSAL_PERIOD: Duration = Duration::from_millis(50);
 
-/// How long finished replies get to leave the process.
+/// Time that a stopping node waits so that finished replies can be sent to their clients.
 pub(crate) const STOP_FLUSH_PERIOD: Duration = Duration::from_millis(100);
 
 /// How long a failed node may take to stop. One of its threads may hang.
@@ -107,17 +107,19 @@ pub(crate) const YOUNG_DATA_DIR_AGE: Duration = Duration::from_secs(60);
 /// How long a node that is about to rejoin its former cluster waits for that cluster to elect a leader.
 pub(crate) const FORMER_CLUSTER_LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a caller from the former cluster waits until this node has applied its log.
+/// Timeout for this node to apply its Raft log, before it decides whether a connecting member is from the
+/// cluster that it belonged to before losing its data.
 pub(crate) const FORMER_CLUSTER_APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Interval between checks whether this node has applied its log, while a caller from its former cluster
-/// waits.
+/// Interval between checks whether this node has applied its Raft log, while a connecting member that may be
+/// from its former cluster waits.
 pub(crate) const FORMER_CLUSTER_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Interval between the attempts of a damaged member to be replaced.
 pub(crate) const HEAL_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Delay before a damaged member tries to leave. Random jitter of up to the same length is added.
+/// Delay before a member with corrupt data tries to leave the cluster to be rebuilt. Random jitter of up to
+/// the same length is added.
 pub(crate) const LEAVE_DELAY: Duration = Duration::from_millis(500);
 
 /// How long a voter's promise to stay is valid, which lets a damaged member leave to heal. By then the
@@ -133,7 +135,7 @@ pub(crate) const MEMBER_LIST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout of the linearizable read that confirms the list of members.
 pub(crate) const MEMBER_LIST_CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Timeout for a membership change. Longer than the asked member waits itself.
+/// Timeout for a request to another member to change the membership. It exceeds that member's own timeout.
 pub(crate) const MEMBER_CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Timeout for fetching another member's load or its tokens in use. A late answer is useless.
@@ -165,7 +167,7 @@ pub(crate) const REVISION_TIME_TOLERANCE: Duration = Duration::from_secs(60);
 /// Interval between checks how much of the quota is used.
 pub(crate) const QUOTA_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Time without an early compaction after which the next one is announced again.
+/// Time without a quota-triggered compaction after which the next one is logged again.
 pub(crate) const EARLY_COMPACTION_QUIET_PERIOD: Duration = Duration::from_secs(24 * 3600);
 
 /// Time over which the growth of the used quota is measured.
@@ -186,8 +188,8 @@ pub(crate) const SLOW_SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The time by which automatic compaction may exceed its interval before it counts as overdue.
 pub(crate) const AUTO_COMPACTION_DELAY: Duration = Duration::from_secs(30 * 60);
 
-/// Automatic compaction first runs this long after the start, unless its interval is shorter. Usually there is
-/// a leader by then.
+/// Delay from startup to the first automatic compaction, unless its interval is shorter. Usually there is a
+/// leader by then.
 pub(crate) const AUTO_COMPACTION_START_DELAY: Duration = Duration::from_secs(10);
 
 // Connections of clients.
@@ -201,14 +203,16 @@ pub(crate) const PREFACE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a client may take for the handshake of TLS.
 pub(crate) const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long input is discarded after a refusal, so that the client can read the reason.
+/// How long input is discarded after a refused TLS handshake or the last reply of a node on standby, so that
+/// the client can read the reason.
 pub(crate) const TLS_LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long input is discarded after an error, so that the client can read the error before the
 /// connection is reset.
 pub(crate) const CONNECTION_LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Longest time of one poll of a connection. It is checked between steps.
+/// Time slice after which a connection of the binary protocol yields its thread. It is checked only between
+/// operations, so it can be exceeded.
 pub(crate) const POLL_TIME_SLICE: Duration = Duration::from_millis(1);
 
 /// How long a client may take to send the head of its request, and then the body. An idle
@@ -243,10 +247,11 @@ pub(crate) const GATEWAY_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
 // Client memory and admission control.
 
-/// How long a request waits for permits, which is as long as a client usually waits for a reply.
+/// Timeout for a request to pass admission control for reply memory or expensive reads. It is as long as a
+/// client usually waits for a reply.
 pub(crate) const PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a part of a reply waits for memory.
+/// Timeout for reserving memory for the next chunk of a streamed reply. The reply fails when it expires.
 pub(crate) const REPLY_MEMORY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Backoff of a task that waits for memory, after a release that freed too little for it. Watches of the
@@ -256,7 +261,8 @@ pub(crate) const MEMORY_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a client of HTTP or gRPC may read nothing while memory is scarce.
 pub(crate) const OUTPUT_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A client of the binary protocol that holds scarce memory must make progress in each such period.
+/// Period over which the progress of a client of the binary protocol is measured. While memory is scarce, a
+/// client that stalls a request or reply for this long is disconnected.
 pub(crate) const CONNECTION_STALL_PERIOD: Duration = Duration::from_secs(10);
 
 // Requests.
@@ -279,7 +285,8 @@ pub(crate) const REVOCATION_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Timeout of a lease revocation that makes no progress in deleting its keys.
 pub(crate) const REVOCATION_STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Interval before a step of a lock or an election is repeated after a temporary failure.
+/// Backoff before a read, write or watch for a client's lock or election is retried after a temporary
+/// failure.
 pub(crate) const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Interval at which a wait for a lock or an election checks for a Raft leader. The wait ends when the member
@@ -318,15 +325,15 @@ pub(crate) const BUSY_WATCH_PERIOD: Duration = Duration::from_secs(10);
 
 // Connections between members.
 
-/// Timeout of a connection attempt, a handshake, or the write of a short frame.
+/// Timeout for connecting to another member, for the handshake with it, or for writing a short frame to it.
 pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Initial backoff between two attempts to connect to another member.
 pub(crate) const RECONNECT_BACKOFF_MIN: Duration = Duration::from_millis(20);
 pub(crate) const RECONNECT_BACKOFF_MAX: Duration = Duration::from_secs(1);
 
-/// The longest backoff while the member's host answers, but its process does not. A member that has lost
-/// its data directory may learn that only from a call.
+/// Maximum reconnect backoff while a member's host answers, but its process does not. It is short because a
+/// member that has lost its data directory may learn that only from an incoming connection.
 pub(crate) const PROCESS_DOWN_BACKOFF_MAX: Duration = Duration::from_millis(100);
 
 /// Period after a connection has broken in which each refused attempt tells the replica that the member is
@@ -362,10 +369,12 @@ pub(crate) const PEER_KEEPALIVE_IDLE: Duration = Duration::from_secs(5);
 /// Interval between TCP keepalive probes on a peer connection.
 pub(crate) const PEER_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a connection is offered to another member before a new one replaces it.
+/// How long an unused reverse connection stays open before it is replaced. A node opens one to each member,
+/// in case that member cannot connect to it.
 pub(crate) const OFFER_LIFETIME: Duration = Duration::from_secs(20);
 
-/// Backoff after a failed attempt to offer a connection to another member. The member's link logs the reason.
+/// Backoff after a failure to open a reverse connection, which a member uses if it cannot connect to this
+/// node. The regular connection to that member logs the reason.
 pub(crate) const OFFER_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Burst size of the snapshot rate limit: after an idle time, the bytes of this period may be sent at once.
@@ -374,7 +383,7 @@ pub(crate) const SNAPSHOT_BURST_PERIOD: Duration = Duration::from_millis(100);
 /// How long the sender of a snapshot may be silent.
 pub(crate) const SNAPSHOT_SENDER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long to wait while another snapshot is being loaded. Its connection may have
+/// How long an incoming snapshot waits while another one is being loaded. The other one's connection may have
 /// broken unnoticed.
 pub(crate) const SNAPSHOT_BUSY_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -391,7 +400,7 @@ pub(crate) const SNAPSHOT_REFUSAL_BACKOFF: u32 = 10;
 /// The longest delay after a refused snapshot. The sender holds a view of its store meanwhile.
 pub(crate) const SNAPSHOT_REFUSAL_DELAY_MAX: Duration = Duration::from_secs(120);
 
-/// How long the receiver may take to load one part of a snapshot.
+/// Timeout for sending one snapshot chunk to a member, and for its acknowledgement that a chunk is loaded.
 pub(crate) const SNAPSHOT_PART_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long the receiver may take to install the snapshot.
@@ -399,23 +408,23 @@ pub(crate) const SNAPSHOT_INSTALL_TIMEOUT: Duration = Duration::from_secs(300);
 
 // The diagnostic log and the audit log.
 
-/// At most one log line of each kind per interval about refused or failed connections and requests,
+/// Minimum interval between log lines of the same kind about refused or failed connections and requests,
 /// failed health checks and dropped lines.
 pub(crate) const WARNING_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Minimum interval between log lines about expired tokens.
 pub(crate) const ENDED_TOKEN_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// At most one line about a slow request per interval.
+/// Minimum interval between log lines about slow requests.
 pub(crate) const SLOW_REQUEST_LOG_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long the start waits for the file of a log.
+/// Timeout for opening a diagnostic or audit log file at startup.
 pub(crate) const LOG_OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Timeout for flushing the outputs of the diagnostic log when the process ends.
 pub(crate) const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long the end of the node waits for the audit log.
+/// Timeout for flushing the audit log when the node stops.
 pub(crate) const AUDIT_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Threshold below which a duration given without a unit gets a warning, wherever it is set. It is probably

@@ -18,7 +18,7 @@ pub struct Reply<M> {
     pub message: M,
     /// Whether the request has changed something.
     pub is_write: bool,
-    /// The reservation for keys and values in the reply.
+    /// The memory reserved for the keys and values in the reply, held until the reply is dropped.
     _reservation: Option<Arc<service::ReplyReservation>>,
 }
 

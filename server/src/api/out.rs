@@ -12,7 +12,8 @@ use super::{Failure, code};
 use crate::memory::{Account, Charge};
 use crate::service::Service;
 
-/// Capacity of the queue of reply pieces that wait for the client. The sending method waits while it is full.
+/// Maximum number of encoded chunks of a streamed reply that are queued for the client. The sending method
+/// waits while the queue is full.
 const WAITING_PIECES: usize = 2;
 /// Maximum size in bytes of a message that waits for memory without a timeout.
 const SHORT_BYTES: usize = 1 << 10;

@@ -20,16 +20,16 @@ pub struct RangeReply {
     pub(crate) service: Guarded,
     pub(crate) header: ResponseHeader,
     range: RangeRequest,
-    /// The view for the first step.
+    /// The read view of the store from which the first keys are read. `None` once reading has begun.
     view: Option<Arc<View>>,
-    /// The cursor, and the revision of the reply.
+    /// The progress of the range scan: its cursor, and the revision at which it reads.
     position: ReplyProgress,
     /// The memory reserved for the keys that are collected to be sorted.
     share: Share,
 }
 
 impl RangeReply {
-    /// A buffer of this size holds a piece, unless its last value is long.
+    /// Buffer capacity in bytes for one chunk of a range reply. A chunk fits unless its last value is long.
     pub const PIECE_CAPACITY: usize = PIECE_BYTES * 5 / 4;
 
     /// Passes the reply to `begin`, and counts the request until that has ended.

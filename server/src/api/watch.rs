@@ -44,7 +44,8 @@ const SCARCE_MESSAGE_BYTES: usize = 32 << 10;
 const HISTORY_EVENTS: usize = 100;
 /// Size in bytes up to which events from before their watch was created still come in one message.
 const HISTORY_BYTES: usize = 16 << 20;
-/// The size of a fragment, unless its only event is larger. It is etcd's default limit of a request.
+/// Maximum size in bytes of one fragment of a watch response, unless its only event is larger. It equals
+/// etcd's default request size limit.
 const FRAGMENT_BYTES: usize = 1536 << 10;
 /// etcd's reason for refusing a watch whose id is in use.
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
@@ -99,7 +100,7 @@ struct WatchCall<'s> {
     out: &'s Out<WatchResponse>,
     watches: BTreeMap<i64, OpenWatch>,
     ready: Arc<Ready>,
-    /// The id to try for the next watch without one.
+    /// The next candidate id for a watch whose client did not choose an id.
     next_id: i64,
 }
 
@@ -345,7 +346,7 @@ struct OpenWatch {
     event_at: Option<Instant>,
     /// Whether the cursor has passed events that the client has not got in a complete message.
     is_inside_message: bool,
-    /// Whether events may be divided among messages.
+    /// Whether the client allows a large watch response to be split into fragments.
     fragments: bool,
     report: QuietReport,
 }
@@ -473,7 +474,7 @@ struct Draft {
     count_before_last: usize,
     bytes: usize,
     charge: Charge,
-    /// The size of the earlier fragments.
+    /// Total size in bytes of the fragments of this watch response that were already sent.
     sent: usize,
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::values::{ValueError, duration, lacks_unit};
 
-/// Longest name of a user or role. Each proposal of a user has its name.
+/// Maximum length in bytes of a user or role name. Every Raft proposal of a user carries the user's name.
 pub(crate) const MAX_USER_BYTES: usize = 1024;
 
 /// The tokens that a node issues.

@@ -19,9 +19,10 @@ pub struct Discovery {
     pub request_timeout: Duration,
     pub keepalive_time: Duration,
     pub keepalive_timeout: Duration,
-    /// `--discovery-cert`, `--discovery-key` and `--discovery-cacert`.
+    /// The TLS files for connections to the discovery service (`--discovery-cert`, `--discovery-key` and
+    /// `--discovery-cacert`).
     pub files: TlsFiles,
-    /// `NAME` or `NAME:PASSWORD`.
+    /// The credentials for the discovery service, as `NAME` or `NAME:PASSWORD` (`--discovery-user`).
     pub user: String,
     pub password: String,
     pub insecure_transport: bool,

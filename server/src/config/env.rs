@@ -5,13 +5,13 @@ use super::{Called, etcd};
 
 const VARVE: &str = "VARVE_";
 const ETCD: &str = "ETCD_";
-/// The variables that name the config file, without their prefix.
+/// The name of the environment variable with the config file's path, without its `VARVE_` or `ETCD_` prefix.
 const CONFIG_FILE: &str = "CONFIG_FILE";
 
 /// A setting from the environment.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Variable {
-    /// The flag of the setting.
+    /// The name of the command-line flag that this environment variable sets.
     pub(super) flag: &'static str,
     pub(super) name: String,
     pub(super) value: String,
@@ -20,10 +20,10 @@ pub(super) struct Variable {
 /// Settings from the environment.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Environment {
-    /// `VARVE_CONFIG_FILE` or `ETCD_CONFIG_FILE`.
+    /// The path of the config file, from `VARVE_CONFIG_FILE` or `ETCD_CONFIG_FILE`.
     pub(super) config_file: Option<String>,
     pub(super) settings: Vec<Variable>,
-    /// Variables with one of the prefixes that name no setting.
+    /// The names of the `VARVE_` and `ETCD_` environment variables that match no setting.
     pub(super) unknown: Vec<String>,
 }
 

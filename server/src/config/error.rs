@@ -19,19 +19,19 @@ pub enum ConfigError {
     /// An environment variable is invalid.
     #[error("invalid value {value:?} for {variable}: {why}")]
     Environment {
-        /// The variable.
+        /// The name of the environment variable.
         variable: String,
-        /// Its value.
+        /// The invalid value of the environment variable.
         value: String,
-        /// The reason.
+        /// The reason why the variable's value is invalid.
         why: String,
     },
     /// The config file cannot be used.
     #[error("config file {}: {why}", path.display())]
     File {
-        /// The file.
+        /// The path of the config file.
         path: PathBuf,
-        /// The reason.
+        /// The reason why the config file cannot be used.
         why: String,
     },
     /// The settings contradict each other.

@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use super::options;
 use super::values::{ValueError, boolean, list};
 
-/// Names that etcd has given up. Those with `experimental-` in front are not listed.
+/// Flags that etcd has renamed, as pairs of old and current name. Old names that begin with `experimental-`
+/// are not listed.
 const OLD_NAMES: [(&str, &str); 4] = [
     ("ca-file", "trusted-ca-file"),
     ("peer-ca-file", "peer-trusted-ca-file"),

@@ -13,7 +13,7 @@ use super::{ConfigError, etcd};
 
 /// Size limit of the config file.
 const MAX_FILE_BYTES: u64 = 1 << 20;
-/// The sections of etcd's config file, and the beginning of their flags.
+/// The nested sections of etcd's config file, each with the prefix that turns its keys into flag names.
 const SECTIONS: [(&str, &str); 4] = [
     ("client-transport-security", ""),
     ("peer-transport-security", "peer-"),

@@ -6,11 +6,11 @@ use super::{ConfigError, etcd, values};
 /// The parsed command line.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Flags {
-    /// `--version`.
+    /// Whether the command line asks to print the version (`--version`).
     pub(super) version: bool,
-    /// `-h` or `--help`.
+    /// Whether the command line asks to print the help text (`-h` or `--help`).
     pub(super) help: bool,
-    /// `--config-file`.
+    /// The path of the config file (`--config-file`).
     pub(super) config_file: Option<String>,
     /// Settings in the order of the arguments.
     pub(super) settings: Vec<(&'static str, String)>,

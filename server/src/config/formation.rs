@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{Config, Url};
 
-/// The beginning of `--join` with a host in DNS.
+/// The prefix of a `--join` value that names a DNS host instead of listing peer URLs.
 const DNS: &str = "dns:///";
 
 /// `--join`, `--expect` and `--forget-after`.

@@ -4,7 +4,7 @@ use std::fs::read_to_string;
 
 use super::Config;
 
-/// Stands for [`LocalNames`] in `--host-whitelist`.
+/// The keyword in `--host-whitelist` that allows all local host names (see [`LocalNames`]).
 pub(super) const LOCAL: &str = "local";
 
 /// Domains in which nobody can register a name.
@@ -31,9 +31,9 @@ const PRIVATE_DOMAINS: [&str; 11] = [
 /// The parts of HTTP on the client port that can be switched off.
 #[derive(Debug, Clone, Default)]
 pub struct HttpAccess {
-    /// `--enable-v2`: etcd's `/v2` API.
+    /// Whether etcd's `/v2` API is served (`--enable-v2`).
     pub v2: bool,
-    /// `--enable-grpc-gateway`: etcd's JSON API under `/v3`.
+    /// Whether etcd's JSON API under `/v3` is served (`--enable-grpc-gateway`).
     pub v3: bool,
     /// `--host-whitelist`: the host names that requests without TLS may be for. `*` or an empty list
     /// stands for all, and `local` for `local_names`.

@@ -31,14 +31,16 @@ pub struct Config {
     pub listen_client_http_urls: Vec<Url>,
     pub listen_peer_urls: Vec<Url>,
     pub listen_metrics_urls: Vec<Url>,
-    /// `--socket-reuse-port`.
+    /// Whether listeners set `SO_REUSEPORT`, to share a port with another process (`--socket-reuse-port`).
     pub reuse_port: bool,
-    /// `--grpc-keepalive-interval`. Zero turns the check of idle clients off.
+    /// Idle time after which the node probes a client connection (`--grpc-keepalive-interval`). Zero turns
+    /// the probes off.
     pub keepalive_interval: Duration,
-    /// `--grpc-keepalive-timeout`.
+    /// Time without an answer to keepalive probes after which a client connection is closed
+    /// (`--grpc-keepalive-timeout`).
     pub keepalive_timeout: Duration,
     pub http: HttpAccess,
-    /// `--emulated-etcd-version`.
+    /// The etcd version that the node reports to clients (`--emulated-etcd-version`).
     pub etcd_version: EtcdVersion,
     pub advertise_client_urls: Vec<Url>,
     pub advertise_peer_urls: Vec<Url>,
@@ -48,7 +50,7 @@ pub struct Config {
     pub initial_cluster_state: ClusterState,
     pub initial_cluster_token: String,
     pub discovery: Discovery,
-    /// `--join` and what belongs to it.
+    /// The settings for forming or joining a cluster automatically (`--join`, `--expect`, `--forget-after`).
     pub formation: Formation,
     pub strict_reconfig_check: bool,
     pub auto_heal: bool,
@@ -60,7 +62,7 @@ pub struct Config {
     pub checkpoint_max_log_mib: u64,
     pub wal_segment_mib: u64,
     pub memory_mlock: bool,
-    /// `--scrub-interval`.
+    /// Period in which the background scrub verifies all files once (`--scrub-interval`). Zero turns it off.
     pub scrub_interval: Duration,
     pub snapshot_catchup_entries: u64,
     /// Restart a cluster with this member only, from its own data.
@@ -79,7 +81,8 @@ pub struct Config {
     pub bcrypt_cost: u32,
     /// Certificates and encryption.
     pub tls: TlsSettings,
-    /// `--auto-compaction-mode` and `--auto-compaction-retention`.
+    /// The retention policy for automatic compaction of history (`--auto-compaction-mode` and
+    /// `--auto-compaction-retention`).
     pub auto_compaction: AutoCompaction,
     /// Whether history is compacted early, before the quota is used up.
     pub early_compaction: bool,
@@ -87,32 +90,37 @@ pub struct Config {
     pub(super) compacts_by_period: bool,
     pub(super) compaction_retention: String,
     pub max_request_bytes: u32,
-    /// `--quota-backend-bytes`. 0 means no limit.
+    /// The storage quota in bytes for keys, values and history (`--quota-backend-bytes`). 0 means no limit
+    /// here, unlike in the flag.
     pub quota_bytes: u64,
     pub max_txn_ops: u32,
     pub max_connections: u32,
     pub max_watches: u32,
     pub max_concurrent_streams: u32,
-    /// Memory for large requests and replies. 0 means a part of the machine's.
+    /// Memory budget in MiB for the requests and replies of all clients. 0 means a quarter of the machine's
+    /// memory, but at least ten times `--max-request-bytes`.
     pub client_memory_mib: u64,
     pub engine: Engine,
     /// The options of `--engine-trace`. The path is empty if no trace is wanted.
     pub engine_trace: TraceOptions,
     pub disk: Disk,
-    /// Whether `--disk` is `auto`.
+    /// Whether the I/O method is chosen per write: psync for short ones, `io_uring` for others
+    /// (`--disk auto`).
     pub disk_auto: bool,
-    /// Leave writes in the page cache.
+    /// Whether fsync is skipped, so that a power loss can destroy the data (`--unsafe-no-fsync`).
     pub unsafe_no_fsync: bool,
     pub value_compression: Compression,
     pub workers: u16,
     pub watch_progress_interval: Duration,
     pub log_level: LogLevel,
     pub log: LogOptions,
-    /// `--metrics extensive`.
+    /// Whether `/metrics` adds a latency histogram for each gRPC method (`--metrics extensive`).
     pub extensive_metrics: bool,
-    /// `--warning-unary-request-duration`.
+    /// Duration above which a request is logged as slow (`--warning-unary-request-duration`). Zero means
+    /// never.
     pub slow_request: Duration,
-    /// `--warning-apply-duration`.
+    /// Duration above which applying a batch of writes is logged as slow (`--warning-apply-duration`). Zero
+    /// means never.
     pub slow_apply: Duration,
     pub audit: AuditOptions,
     /// `--initial-cluster` was given, so the data directory must match it.

@@ -10,35 +10,40 @@ use super::{Config, Scheme, Url};
 #[derive(Debug, Clone, Default)]
 #[allow(missing_docs)] // Each is the flag of its name, with `tls-` before the versions.
 pub struct TlsSettings {
-    /// The port for clients.
+    /// The TLS settings of the client port.
     pub clients: PortTls,
-    /// The port for members, and connections to other members.
+    /// The TLS settings of the peer port, and of outgoing connections to other members.
     pub peers: PortTls,
     pub min_version: String,
     pub max_version: String,
     pub cipher_suites: Vec<String>,
-    /// `--self-signed-cert-validity`.
+    /// Validity in years of generated self-signed certificates (`--self-signed-cert-validity`).
     pub self_signed_years: u16,
-    /// `--peer-skip-client-san-verification`.
+    /// Whether a connecting member's certificate is accepted without naming a host of its peer URLs
+    /// (`--peer-skip-client-san-verification`).
     pub members_name_no_host: bool,
 }
 
 /// The TLS settings of one kind of port. Those for members have flags with `--peer-`.
 #[derive(Debug, Clone, Default)]
 pub struct PortTls {
-    /// `--cert-file`, `--key-file`, `--trusted-ca-file` and `--client-crl-file`.
+    /// The paths of the port's certificate, key, trusted CAs and revocation list (`--cert-file`,
+    /// `--key-file`, `--trusted-ca-file` and `--client-crl-file`).
     pub files: TlsFiles,
     /// `--client-cert-file`: this node's certificate on connections that it opens.
     pub client_cert: Option<PathBuf>,
-    /// `--client-key-file`.
+    /// The path of the private key for connections that this node opens (`--client-key-file`).
     pub client_key: Option<PathBuf>,
-    /// `--client-cert-auth`. As in etcd, clients need a certificate as soon as a CA is named.
+    /// Whether clients must present a certificate (`--client-cert-auth`). As in etcd, they also must as soon
+    /// as a trusted CA is set.
     pub client_cert_auth: bool,
-    /// `--auto-tls`. The files have precedence.
+    /// Whether the node uses a self-signed certificate if no certificate file is set (`--auto-tls`).
     pub auto_tls: bool,
-    /// `--client-cert-allowed-cn`.
+    /// The common names of which a client's certificate must have one, unless the list is empty
+    /// (`--client-cert-allowed-cn`).
     pub allowed_names: Vec<String>,
-    /// `--client-cert-allowed-hostname`.
+    /// The hosts of which a client's certificate must name one, unless the list is empty
+    /// (`--client-cert-allowed-hostname`).
     pub allowed_hosts: Vec<String>,
 }
 

@@ -12,7 +12,7 @@ use crate::tuning::WATCH_PROGRESS_INTERVAL_MIN;
 /// Longest election timeout.
 const MAX_ELECTION_MS: u64 = 50_000;
 
-/// Largest `--max-request-bytes`.
+/// The highest value in bytes that the request size limit (`--max-request-bytes`) may have.
 pub(super) const MAX_REQUEST_BYTES: u32 = 32 << 20;
 // A request fits into one proposal with its length and opcode, and with the user who sent it.
 const _: () =

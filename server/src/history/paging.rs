@@ -16,32 +16,35 @@ use varve_types::{KeyRange, KeyValueRef, RangeRequest};
 
 use crate::tuning::HISTORY_READER_TIMEOUT;
 
-/// Maximum number of bookmarks, which protect the revisions of paged reads. Compaction interrupts further
-/// readers.
+/// Maximum number of bookmarks, each of which keeps a revision readable between two pages of a paginated
+/// range read. A reader without one fails if its revision is compacted.
 const MAX_BOOKMARKS: usize = 1024;
-/// Maximum combined length in bytes of a range's key and end for it to get a bookmark. It bounds the memory.
+/// Maximum combined length in bytes of key and range end for which a paginated read is protected from
+/// compaction. It bounds the memory for tracking such reads.
 const MAX_KEY_BYTES: usize = 2 * (varve_types::MAX_LONG_KEY_BYTES + 1);
 
 /// The progress of one reply.
 #[derive(Default)]
 pub(crate) struct ReplyProgress {
     pub(crate) cursor: RangeCursor,
-    /// The revision that the reply reads. 0 before the first step.
+    /// The revision at which the range is read. 0 before reading begins.
     revision: i64,
     /// The highest key that was sent.
     reached: Vec<u8>,
-    /// The time of the last step. It holds the revision until it is dropped.
+    /// When the range scan last made progress. While this is held and recent, the revision stays readable
+    /// despite compaction.
     read_at: Option<Arc<Mutex<Instant>>>,
 }
 
 /// The place between two pages of a range, with the clients that are there.
 #[derive(Debug)]
 struct Bookmark {
-    /// The first key of the oldest known page. Later pages begin after it.
+    /// The start key of the earliest known page of this paginated range read. Later pages begin after it.
     start: Vec<u8>,
     /// The highest key that was sent. The next page begins right after it.
     reached: Vec<u8>,
-    /// The page size of the bookmark's readers. A client with another one may be an unrelated reader.
+    /// The page size in keys of this paginated range read. A request with another limit may be from an
+    /// unrelated reader.
     limit: i64,
     readers: usize,
     read_at: Instant,
@@ -57,7 +60,7 @@ impl Bookmark {
 
 #[derive(Debug, Default)]
 struct Readers {
-    /// The bookmarks, by the revision and the end of their range.
+    /// The positions of paginated range reads that are between two pages, by revision and range end.
     bookmarks: HashMap<(i64, Vec<u8>), Vec<Bookmark>>,
     bookmark_count: usize,
     replies: Vec<(i64, Weak<Mutex<Instant>>)>,

@@ -125,8 +125,8 @@ async fn compact(node: &Guarded, revision: i64) -> bool {
 enum Policy {
     Period {
         period: Duration,
-        /// Times, and the newest revision at each. The first one is older than the period if any
-        /// is.
+        /// Samples of the store's revision with their times, oldest first. The first is older than the
+        /// retention period if any is.
         seen: VecDeque<(Instant, i64)>,
     },
     Count {

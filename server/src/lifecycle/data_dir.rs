@@ -22,7 +22,7 @@ pub enum DataDirError {
     /// Creating, reading or writing the data directory failed.
     #[error("cannot use data directory {}: {action}: {source}", path.display())]
     Io {
-        /// The directory.
+        /// The path of the directory in which the operation failed.
         path: PathBuf,
         /// The operation that failed.
         action: &'static str,
@@ -35,7 +35,7 @@ pub enum DataDirError {
         path.display()
     )]
     NotADirectory {
-        /// The path.
+        /// The path that should be a directory, but is not.
         path: PathBuf,
     },
     /// The directory belongs to etcd.
@@ -46,7 +46,7 @@ pub enum DataDirError {
         path.display()
     )]
     OfEtcd {
-        /// The directory.
+        /// The path of the directory that holds etcd's data.
         path: PathBuf,
     },
     /// Another process has locked the directory.
@@ -56,7 +56,7 @@ pub enum DataDirError {
         path.display()
     )]
     Locked {
-        /// The directory.
+        /// The path of the directory that another process has locked.
         path: PathBuf,
     },
 }
@@ -65,7 +65,8 @@ pub enum DataDirError {
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
-    /// Holds the lock. The kernel releases it when the process ends for any reason.
+    /// The open file that holds the exclusive lock on the data directory. The kernel releases the lock when
+    /// the process ends for any reason.
     lock: File,
 }
 

@@ -18,9 +18,9 @@ pub enum NodeError {
     /// Listening on a port failed.
     #[error("cannot listen for {users} on {url}: {source}")]
     Listen {
-        /// "clients", "members" or "metrics".
+        /// The purpose of the listener, for the error message: "clients", "members" or "metrics".
         users: &'static str,
-        /// The URL.
+        /// The URL on which the node could not listen.
         url: String,
         /// The operating system's error.
         source: io::Error,
@@ -43,15 +43,15 @@ pub enum NodeError {
     /// This member is damaged and cannot heal on its own.
     #[error("this member is damaged: {found}. {why}")]
     Damaged {
-        /// The damage: segment, offset or page.
+        /// A description of the corruption, with its log segment, offset or page.
         found: String,
-        /// Why it cannot heal, and what the operator can do.
+        /// The reason why the member cannot repair itself automatically, with advice for the operator.
         why: String,
     },
     /// The file of `--audit-log` cannot be opened.
     #[error("cannot open the audit log {}: {source}", path.display())]
     Audit {
-        /// The file.
+        /// The path of the audit log file.
         path: PathBuf,
         /// The operating system's error.
         source: io::Error,

@@ -18,9 +18,9 @@ pub enum FirstStart {
 /// A member that has run before and lost its data directory.
 #[derive(Debug, PartialEq, Eq)]
 pub struct LostMember {
-    /// The member's id and cluster.
+    /// The cluster id and member id that this node had before it lost its data.
     pub damaged: Damaged,
-    /// The explanation for logs and errors.
+    /// The reason why the member's data counts as lost, for logs and errors.
     pub reason: String,
     /// Peer URLs of other members that `--initial-cluster` need not name.
     pub others: Vec<String>,

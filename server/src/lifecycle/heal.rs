@@ -28,8 +28,8 @@ use crate::net::tls::Dialer;
 use crate::telemetry::log_limit::WaitLog;
 use crate::tuning::HEAL_RETRY_INTERVAL;
 
-/// Added to the message when the other voters can never be a quorum, as in a cluster of
-/// two.
+/// Text appended to a damaged member's message if the other voters can never form a quorum, as in a cluster
+/// of two.
 const NEVER_A_QUORUM: &str = ", which is impossible without this member. If the other member \
 is intact, it has every acknowledged write: stop it and start it once with --force-new-cluster, \
 so that it continues alone; then add this member again with `varvectl member add`. Otherwise \

@@ -28,7 +28,7 @@ pub struct RunningNode {
     pub(super) tasks: JoinSet<()>,
     pub(super) _core_thread: CoreThread,
     pub(super) _peer_thread: RuntimeThread,
-    /// Keeps the directory locked.
+    /// The handle of the data directory, held to keep it locked while the node runs.
     pub(super) data_dir: Option<DataDir>,
     /// When this start created the member, if it did.
     pub(crate) created: Option<Instant>,

@@ -22,7 +22,8 @@ use crate::service::Service;
 /// The listeners. They stay open while the process lives, also across healing.
 pub(crate) struct Ports {
     pub(crate) clients: Vec<Listener>,
-    /// The listeners of `--listen-client-http-urls`. If there are any, `clients` has no HTTP.
+    /// The listeners for HTTP clients (`--listen-client-http-urls`). If there are any, those of
+    /// `--listen-client-urls` serve no HTTP.
     pub(crate) http: Vec<Listener>,
     pub(crate) members: Vec<Listener>,
     pub(crate) metrics: Vec<Listener>,
@@ -33,7 +34,7 @@ pub(crate) struct Ports {
 /// The listener of a URL.
 pub(crate) struct Listener {
     pub(crate) socket: Arc<BoundSocket>,
-    /// Set if the URL has `https` or `unixs`.
+    /// The TLS acceptor, if the listener's URL has the scheme `https` or `unixs`.
     pub(crate) tls: Option<Arc<Acceptor>>,
 }
 

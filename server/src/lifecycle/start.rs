@@ -88,9 +88,9 @@ struct Start<'c> {
     login: Arc<Login>,
     data_dir: DataDir,
     began: Instant,
-    /// The data directory had no member.
+    /// Whether the data directory held no member's data when this start began.
     is_new: bool,
-    /// A full disk has been logged.
+    /// Whether startup has already logged that it waits for free disk space, so that it logs this only once.
     waits_for_space: bool,
 }
 

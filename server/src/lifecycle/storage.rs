@@ -11,14 +11,15 @@ use varve_raft::StoreOpener;
 
 use crate::config::{Config, Disk, Engine};
 
-/// The trace of `--engine-trace`. It outlives the nodes that a process starts when it heals.
+/// The recorder of storage engine calls (`--engine-trace`). It is static so that it survives when a damaged
+/// node restarts within the process.
 pub(crate) static RECORDER: Recorder = Recorder::new();
 
 /// The disk in use.
 pub struct Storage {
-    /// The disk.
+    /// The disk I/O backend in use, such as `io_uring` or psync.
     pub disk: Arc<dyn varve_engine::disk::Disk>,
-    /// Why another disk is used than the one asked for, if so.
+    /// The reason why the I/O backend differs from the one requested with `--disk`, if it does.
     pub fallback: Option<String>,
 }
 

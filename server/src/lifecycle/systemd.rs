@@ -9,11 +9,11 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-/// The node is ready.
+/// The systemd notification that the node is ready to serve clients.
 pub const READY: &str = "READY=1\nSTATUS=ready";
-/// The node runs, but does not serve yet. systemd counts it as started.
+/// The systemd notification that the node runs, but does not serve yet. systemd counts it as started.
 pub const WAITING: &str = "READY=1\nSTATUS=not ready yet";
-/// The node is stopping.
+/// The systemd notification that the node is shutting down.
 pub const STOPPING: &str = "STOPPING=1";
 
 /// Sends `state` to systemd, if systemd started this process.

@@ -37,7 +37,8 @@ pub(crate) struct TokenScope<'a> {
     pub(crate) auth: &'a Auth,
     pub(crate) cluster_id: u64,
     pub(crate) version: ClusterVersion,
-    /// Whether `auth` has each change that was acknowledged before the token arrived.
+    /// Whether the users and roles that the token is checked against include every change that was
+    /// acknowledged before the token arrived.
     pub(crate) is_confirmed: bool,
 }
 
@@ -55,7 +56,7 @@ pub(crate) struct Tokens {
     jwt: Option<Jwt>,
     /// The last use of each token. For a JSON Web Token, only its issue counts as a use.
     pub(crate) uses: Uses,
-    /// The time of day in seconds.
+    /// Returns the wall-clock time in seconds since the Unix epoch.
     clock: fn() -> i64,
     log_limit: LogLimit,
 }

@@ -37,7 +37,7 @@ type Id = [u8; 16];
 pub(crate) struct Uses {
     pub(crate) ttl: Duration,
     file: Mutex<PathBuf>,
-    /// When each token ends, unless it is used before.
+    /// The expiry time of each token on the boot clock, unless a use extends it.
     ends: Mutex<HashMap<Id, Duration>>,
     /// Start time of the last round of token queries in which every other member answered or failed.
     pub(crate) asked: tokio::sync::Mutex<Option<Instant>>,

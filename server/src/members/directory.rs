@@ -21,7 +21,7 @@ const MAX_PLACES: usize = 64;
 pub(crate) struct JoinTarget {
     /// The target node's URL. With a host in DNS, all nodes have the same one.
     pub(crate) url: String,
-    /// The address in DNS.
+    /// The target node's socket address, if it was found through DNS.
     pub(crate) address: Option<SocketAddr>,
 }
 
@@ -64,11 +64,13 @@ pub(crate) struct Directory {
     host: Option<Url>,
     urls: Vec<Url>,
     lookup: SrvLookup,
-    /// `--expect`.
+    /// Minimum number of nodes to form a new cluster (`--expect`). With 0, this node only joins one.
     pub(crate) expect: usize,
-    /// `--forget-after`, if there is a host in DNS.
+    /// Time after which a silent member that DNS no longer lists is removed (`--forget-after`). `None` if
+    /// such members are never removed, as without a DNS host in `--join`.
     pub(crate) forget_after: Option<Duration>,
-    /// Held while a node is added, so that outsiders cannot cause many lookups at once.
+    /// The lock that admits one join request at a time, so that outsiders cannot cause many DNS lookups at
+    /// once.
     pub(crate) turn: Mutex<()>,
 }
 

@@ -46,9 +46,9 @@ pub struct Leave {
 
 #[derive(Debug, Default)]
 struct LeaveState {
-    /// Set while the member asks the others to stay, and after it has left.
+    /// Whether this damaged member is asking the other voters to stay up so that it can leave, or has left.
     is_leaving: bool,
-    /// The member to which this one has promised to stay, and the time of the promise.
+    /// The id of the damaged member that this one has promised to stay up for, and the time of the promise.
     promised: Option<(u64, Instant)>,
 }
 

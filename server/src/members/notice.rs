@@ -33,7 +33,7 @@ pub struct StandbyNotice {
     pub member_id: u64,
     /// Why the member is on standby.
     pub cause: StandbyCause,
-    /// The node's description for the others, with `--join`.
+    /// The state that this node reports to other nodes while it forms or joins a cluster with `--join`.
     candidate: Mutex<Option<Candidate>>,
     waits_for: Mutex<String>,
     /// The version of etcd that clients see. It is set before the ports open.

@@ -32,7 +32,8 @@ impl MemberReport {
     }
 }
 
-/// The header that says that the member has found damage. Release 8597b81 chooses its successor by it.
+/// The HTTP header with which a member reports that its data is corrupt. Members built from commit 8597b81
+/// use it to choose a successor.
 pub(crate) const DAMAGED_HEADER: &str = "x-varve-damaged";
 
 /// How reliable a member's list of members is.
@@ -48,7 +49,8 @@ pub(crate) enum Certainty {
 }
 
 impl Certainty {
-    /// The HTTP header that carries the certainty of a member list.
+    /// The HTTP header that says whether a member list is confirmed by a linearizable read, possibly stale,
+    /// or only the bootstrap configuration.
     pub(crate) const HEADER: &str = "x-varve-members";
 
     /// Returns the value of the header.
@@ -339,7 +341,7 @@ struct Message {
     message: String,
     fresh_id: Option<String>,
     new_id: Option<String>,
-    /// The node's name. Only a node with `--join` sends it, and `promised_to` and `was_member`.
+    /// The node's name. Only a node that was started with `--join` sends it.
     name: Option<String>,
     promised_to: Option<String>,
     #[serde(default)]

@@ -20,7 +20,7 @@ use varve_types::ClusterVersion;
 use crate::config::Url;
 use crate::net::tls::Dialer;
 
-/// The header with the highest cluster version that the asking node follows.
+/// The HTTP header with the highest cluster version that the requesting node supports.
 pub(crate) const FOLLOWS_HEADER: &str = "x-varve-follows";
 
 /// Limit for the body of an answer. A longer body is truncated, because the beginning of a list of

@@ -18,9 +18,9 @@ pub struct Account {
 }
 
 struct Balance {
-    /// The memory reserved from the node's budget. It covers `charged`.
+    /// The connection's reservation in the node's client memory budget. It covers the bytes in use.
     share: Share,
-    /// The sum of all charges.
+    /// Total bytes of memory that are currently charged to the connection.
     charged: usize,
 }
 

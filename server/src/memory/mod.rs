@@ -29,24 +29,25 @@ pub use stall::Stall;
 pub(crate) use stall::StallDetector;
 pub use varve_engine::disk::memory_bytes;
 
-/// Memory that every connection may hold beside the budget.
+/// Bytes of memory up to which a connection is not charged to the client memory budget.
 const FREE_BYTES: usize = 32 << 10;
-/// Connections take memory from the budget in multiples of this.
+/// Granularity in bytes in which connections reserve memory from the client memory budget.
 const STEP_BYTES: usize = 64 << 10;
-/// Divisor of the machine's memory that gives the default memory budget for clients.
+/// Divisor of the machine's memory that gives the default memory budget for clients. That default is at least
+/// ten times the request size limit.
 const DEFAULT_DIVISOR: usize = 4;
-/// The memory of a machine that does not tell its size.
+/// The machine's assumed memory size in bytes, if the real size cannot be determined.
 const ASSUMED_BYTES: usize = 1 << 30;
 /// Divisor of the machine's memory that gives the limit for each of the replica's queues and caches.
 const REPLICA_DIVISOR: usize = 16;
-/// Bytes of memory for which there is one permit for a long read.
+/// Bytes of the client memory budget per expensive read that may run concurrently, up to `MAX_LONG_READS`.
 const LONG_READ_BYTES: usize = 256 << 20;
-/// Bytes of reply memory for which there is one permit to read changes for a client of `/v2`.
+/// Bytes of the reply memory budget per `/v2` watch that may read its events concurrently.
 const CHANGES_BYTES: usize = 8 << 20;
 /// The error if there is no memory for the reply to a write.
 pub(crate) const NO_ROOM_FOR_REPLY: &str =
     "the request was carried out, but --client-memory-mib has no room for its reply";
-/// Limit of permits for long reads, whatever the memory. Each occupies a thread.
+/// Maximum number of concurrent expensive reads, however large the memory budget. Each occupies a thread.
 const MAX_LONG_READS: usize = 4;
 /// Limit of values that are read from the disk at a time. Each occupies a thread.
 const MAX_COLD_READS: usize = 32;
@@ -62,14 +63,14 @@ pub struct ClientMemory {
     pub(crate) small_replies: PermitPool,
     /// A permit for each KiB of the replies of writes that may return many keys.
     pub(crate) large_replies: PermitPool,
-    /// Permits for reads that may take long or build a large reply in one step.
+    /// The semaphore that limits concurrent reads that may take long or build a large reply all at once.
     pub(crate) long_reads: PermitPool,
     /// Permits for gets that wait for the disk.
     pub(crate) cold_reads: PermitPool,
-    /// Permits for reads of the changes that clients of `/v2` wait for.
+    /// The semaphore that limits how many `/v2` watches read their events at a time.
     pub(crate) changes: PermitPool,
-    /// A permit for each KiB of streams that stay open. They must leave some of the budget to their
-    /// messages.
+    /// The semaphore for memory that long-lived streams hold, with one permit per KiB. It has three quarters
+    /// of the connections' budget, so that some remains for messages.
     streams: PermitPool,
 }
 

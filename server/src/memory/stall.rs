@@ -14,8 +14,8 @@ use crate::tuning::OUTPUT_STALL_TIMEOUT;
 /// Divides the time in which a client holds memory into periods, and counts its progress in each.
 pub(crate) struct StallDetector {
     period: Duration,
-    /// The timer that ends the current period. Kept for the next one, because a busy connection starts and
-    /// stops all the time.
+    /// The timer that ends the current period of measuring the client's progress. It is reused, because a
+    /// busy connection starts and stops it all the time.
     end: Option<Pin<Box<Sleep>>>,
     is_running: bool,
     /// The bytes that the client has transferred in the current period.

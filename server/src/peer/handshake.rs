@@ -25,8 +25,8 @@ use crate::net::tls::MemberCertificate;
 use crate::tuning::{PEER_ACK_TIMEOUT, PEER_KEEPALIVE_IDLE, PEER_KEEPALIVE_INTERVAL, PEER_TIMEOUT};
 
 const READ_BYTES: usize = 64 << 10;
-/// Longest hello. A peer that has not identified itself cannot make this node buffer
-/// more.
+/// Maximum size in bytes of a peer's handshake message. A peer that has not identified itself cannot make
+/// this node buffer more.
 const HELLO_LIMIT: usize = 4 << 10;
 /// A member's peer URLs always fit into a hello.
 const _: () = assert!(MAX_URL_BYTES + 1024 <= HELLO_LIMIT);

@@ -24,7 +24,7 @@ use crate::tuning::{
 
 /// Limit of queued messages per member, in bytes. The largest entry fits, and heartbeats beside it.
 const MAX_QUEUED_BYTES: usize = varve_raft::MAX_PROPOSAL_BYTES + (2 << 20);
-/// A frame is closed after this size, so that the receiver can start on it.
+/// Size in bytes at which a frame takes no further Raft messages, so that the receiver can start on it.
 const FRAME_BYTES: usize = 1 << 20;
 
 #[derive(Debug, Default)]

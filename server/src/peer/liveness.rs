@@ -104,9 +104,10 @@ impl Pings {
 
 /// The receiver's side.
 pub(super) struct Receipts {
-    /// When the sender last got an answer.
+    /// When this member last answered the sending peer to show that its bytes arrive.
     answered: Instant,
-    /// When the replica last learned that the sender is there.
+    /// When the local Raft replica was last told that a long frame is arriving, and so that the peer is
+    /// alive.
     reported: Instant,
 }
 

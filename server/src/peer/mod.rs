@@ -55,22 +55,23 @@ const MAX_NEWCOMERS: usize = 64;
 
 /// The state that the parts of the transport share.
 pub(crate) struct TransportState {
-    /// Runs the transfer of snapshots.
+    /// The async runtime on which snapshot transfers run.
     runtime: Handle,
-    /// Runs the connections that carry messages.
+    /// The async runtime on which the connections for Raft messages run.
     core_thread: Handle,
     metrics: Arc<Metrics>,
     dialer: Dialer,
-    /// Set when the replica runs. Nothing is sent before that.
+    /// The handle of the local Raft replica, set once it runs. Nothing is sent before that.
     node: OnceLock<NodeHandle>,
     log_limit: LogLimit,
     /// Limits the rate of all outgoing snapshots together.
     snapshot_pace: SendPace,
-    /// `--election-timeout`.
+    /// The Raft election timeout (`--election-timeout`).
     election_timeout: Duration,
     /// Peer URLs of connecting members that are not in the membership yet.
     newcomers: Mutex<HashMap<u64, Vec<String>>>,
-    /// The connection that each member has offered last.
+    /// The latest reverse connection from each member, by member id. A member opens one in case this node
+    /// cannot connect to it.
     offered: Mutex<HashMap<u64, Stream>>,
     /// Counts changes of the membership.
     changes: watch::Sender<u64>,
@@ -204,7 +205,7 @@ impl Peers {
 struct Outgoing {
     shared: Arc<TransportState>,
     links: HashMap<u64, Arc<PeerLink>>,
-    /// The members' URLs at the last change.
+    /// The peer URLs of each member as of the last membership change, to detect changed URLs.
     urls: HashMap<u64, Vec<String>>,
 }
 

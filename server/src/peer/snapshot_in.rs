@@ -16,7 +16,7 @@ use super::handshake::{FrameReader, PeerError, write};
 use crate::telemetry::metrics::add;
 use crate::tuning::{SNAPSHOT_BUSY_POLL_INTERVAL, SNAPSHOT_BUSY_TIMEOUT, SNAPSHOT_SENDER_TIMEOUT};
 
-/// Limit of received parts that wait for the disk.
+/// Maximum number of received snapshot chunks that are queued to be written to the disk.
 const BUFFERED: usize = 4;
 
 /// A message from the loading thread.

@@ -23,9 +23,9 @@ use crate::tuning::{
     SNAPSHOT_REFUSAL_BACKOFF, SNAPSHOT_REFUSAL_DELAY_MAX,
 };
 
-/// Limit of parts that the receiver has not loaded yet.
+/// Maximum number of snapshot chunks that are sent but not yet acknowledged as loaded by the receiver.
 const WINDOW: u64 = 16;
-/// Parts that are read ahead from the store.
+/// Number of snapshot chunks that the sender reads ahead from the store.
 const READ_AHEAD: usize = 2;
 
 /// Sends the snapshot and reports the outcome.
@@ -103,11 +103,11 @@ struct Sender<'s> {
     counters: Arc<Peer>,
     reader: FrameReader<Stream>,
     id: u64,
-    /// The number of the first part to send.
+    /// The sequence number of the snapshot chunk at which this transfer began or resumed.
     first: u64,
-    /// The number of the next part to send.
+    /// The sequence number of the next snapshot chunk to send.
     sent: u64,
-    /// The number of parts that the receiver has loaded.
+    /// The number of snapshot chunks that the receiver has acknowledged as loaded.
     taken: u64,
     bytes: u64,
     started: Instant,

@@ -35,7 +35,8 @@ pub(crate) fn soon(wake: impl FnOnce() + Send + 'static) {
 /// Delivers wakes from the applier to the socket threads.
 pub(crate) struct Courier {
     runtime: Handle,
-    /// Wake-ups that were delivered singly, and wait to be run. The pipe has a byte while there are any.
+    /// Wake-up callbacks that arrived one at a time and wait to run on a socket thread. A byte in a pipe
+    /// signals that thread while there are any.
     queue: Arc<Mutex<Vec<Wake>>>,
     pipe: PipeWriter,
 }

@@ -22,17 +22,19 @@ pub(crate) struct WatchCursor {
     client: Guarded,
     hub_key: usize,
     pub(crate) range: OwnedRange,
-    /// The keys that the client must be allowed to read, if not all in the range are shown to it.
+    /// The key ranges for which the client needs read permission, if it sees only some of the watched keys.
+    /// Empty means the whole watched range.
     pub(crate) needed: Vec<OwnedRange>,
     /// The revision of users and roles at the last permission check, or 0. See [`Guarded::recheck`].
     checked: u64,
-    /// How often the member had ended all its watches when this one began. The next dismissal ends it.
+    /// How often the member had canceled all its watches when this one began. The watch ends once that count
+    /// rises.
     dismissals: u64,
     /// The position of the next event. Every earlier event has been read.
     next: Revision,
     /// The revision of the last event that was read.
     last: i64,
-    /// The request without its keys.
+    /// The watch's options: the request that created it, without key and range end.
     options: WatchRequest<'static>,
 }
 

@@ -21,11 +21,12 @@ use crate::tuning::DISMISSAL_INTERVAL;
 #[derive(Default)]
 pub(crate) struct Dismissals {
     count: AtomicU64,
-    /// When the member first ended all its watches since it last worked.
+    /// When the member first canceled all its watches in its current stall. `None` once it has recovered.
     first: Mutex<Option<Instant>>,
     /// When the member last ended all its watches.
     last: Mutex<Option<Instant>>,
-    /// Changes when the member begins to send its clients away.
+    /// Notifies subscribers when the member becomes stalled or isolated, so that clients should use another
+    /// one.
     began: watch::Sender<()>,
 }
 

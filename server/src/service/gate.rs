@@ -31,15 +31,16 @@ pub struct Gate {
     credentials: Credentials,
     /// The session that batches the connection's requests. With `None`, the request is a batch of its own.
     pub(super) session: Option<Arc<Session>>,
-    /// The request, if the audit log gets its outcome.
+    /// The request's audit log record, which waits for the outcome. `None` if the request is not audited.
     pending: Mutex<Option<Pending>>,
     /// The request's keys, for the log of slow requests.
     subject: OnceLock<Subject>,
     /// The times of the stages of the request's proposal.
     stages: OnceLock<Stages>,
-    /// A frontend sets this before it drops a request that its client has canceled.
+    /// Whether the client has canceled the request or its deadline has passed. A frontend sets it before it
+    /// drops the request.
     pub gives_up: GivesUp,
-    /// A frontend sets this if the client wants a stream of watches to end once the member has no leader.
+    /// Whether the client wants its watch stream to end once the member has no leader. A frontend sets it.
     pub needs_leader: bool,
 }
 

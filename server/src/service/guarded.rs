@@ -34,9 +34,10 @@ struct GuardedClient {
     caller: Option<Caller>,
     /// The encoded command that names the sender at the start of each of the client's proposals.
     command: Vec<u8>,
-    /// The older form of `command`, which a session with a token uses until the cluster has version 5.
+    /// The legacy encoding of the command that names a proposal's sender. A client with a token uses it until
+    /// the cluster has version 5.
     former_command: Option<Vec<u8>>,
-    /// The id of the client's connection. In an overload, the connections take turns.
+    /// The id of the client's connection, for fair scheduling among connections under overload.
     connection: u64,
     origin: Arc<Origin>,
 }

@@ -9,7 +9,7 @@ use varve_etcd_api::own::MemberLoad;
 pub(crate) struct Loads {
     /// When this node started.
     pub(crate) started: Instant,
-    /// When the members had answered, and their answers.
+    /// The cached load reports of the members, and when they were fetched.
     pub(crate) newest: Mutex<(Option<Instant>, Vec<MemberLoad>)>,
 }
 

@@ -14,7 +14,7 @@ use super::{Answer, Guarded, Service, ask};
 use crate::VERSION;
 use crate::tuning::STATUS_CATCH_UP_TIMEOUT;
 
-/// Limit of lines in one reply to a space request. They take a few milliseconds.
+/// Maximum number of entries in one reply about space usage. Computing that many takes a few milliseconds.
 const MAX_SPACE_LINES: usize = 256;
 
 impl Service {

@@ -25,9 +25,9 @@ pub struct Identity {
     pub member_id: u64,
     /// The storage engine's name.
     pub engine: &'static str,
-    /// The disk's name.
+    /// The name of the disk I/O backend in use.
     pub disk: &'static str,
-    /// Whether another disk was asked for.
+    /// Whether the node fell back to another I/O backend than the one requested with `--disk`.
     pub disk_fallback: bool,
     /// When the node started.
     pub started_at: SystemTime,
@@ -39,13 +39,13 @@ pub struct Identity {
 
 /// The settings of the HTTP frontend, and the limits of its log lines.
 pub struct HttpSettings {
-    /// The parts of HTTP on the client port that can be switched off.
+    /// The HTTP APIs that are enabled on the client port, and the host names that requests may use.
     pub access: HttpAccess,
     /// `--cors`: the origins of web pages that may use the API. `*` stands for all.
     pub cors: Vec<String>,
-    /// `--console`.
+    /// The mode of the web console: off, read-only or read-write (`--console`).
     pub console: Console,
-    /// `--metrics extensive`: histograms of all requests.
+    /// Whether `/metrics` adds a latency histogram for each gRPC method (`--metrics extensive`).
     pub extensive_metrics: bool,
     /// Limits log lines about failed health checks and refused HTTP requests.
     pub health_log: LogLimit,
@@ -63,11 +63,12 @@ pub struct Lifecycle {
     pub draining: AtomicBool,
     /// How often this member has ended all its watches, because it was stalled.
     pub(crate) dismissals: Dismissals,
-    /// Set once a member has called that knows this one from before the loss of its data.
+    /// The cluster that this node belonged to before it lost its data. Set once a member of it has connected.
     pub(crate) former_cluster: SetOnce<FormerCluster>,
     /// The id of the damaged member that this one replaced.
     pub healed_from: Option<u64>,
-    /// How many sets of damaged files the data directory had at the start.
+    /// The number of quarantined copies of corrupt data that automatic repairs had left in the data directory
+    /// at startup.
     pub damaged_sets: usize,
     pub(super) former_fields: FormerFields,
 }
@@ -78,13 +79,13 @@ pub struct ClusterLinks {
     pub(crate) dialer: Dialer,
     /// Finds the nodes that `--join` lists.
     pub(crate) directory: Option<Arc<Directory>>,
-    /// Coordinates which damaged member may leave to heal.
+    /// Coordinates which member with corrupt data may leave the cluster to be rebuilt.
     pub leave: Leave,
     /// How busy the members are.
     pub(crate) loads: Loads,
-    /// This member's flags for the history of the whole cluster.
+    /// This member's quota and compaction settings, which apply to the whole cluster when it leads.
     pub(crate) wishes: Wishes,
-    /// `--election-timeout`.
+    /// The Raft election timeout (`--election-timeout`).
     pub(crate) election_timeout: Duration,
 }
 

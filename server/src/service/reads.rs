@@ -14,7 +14,7 @@ use super::{Answer, Guarded, Needs, Service, WriteOutcome, ask, cold};
 use crate::history::paging::ReplyProgress;
 use crate::telemetry::metrics::add;
 
-/// Size in bytes at which a piece of a range reply takes no further keys.
+/// Size in bytes at which one chunk of a streamed range reply takes no further keys.
 pub(crate) const PIECE_BYTES: usize = 256 << 10;
 
 impl Service {

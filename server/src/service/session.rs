@@ -16,7 +16,7 @@ use super::{ClientBatch, Credentials, Gate, Guarded, Peer, Service, WriteOutcome
 use crate::memory::Account;
 use crate::telemetry::metrics::Method;
 
-/// Memory that a batch takes beside its commands.
+/// Estimated memory overhead in bytes of a batch of writes, in addition to its encoded commands.
 const BATCH_BYTES: usize = 2 << 10;
 
 /// Maximum initial capacity of a batch in bytes. Below it, a batch begins as large as the last one.
@@ -79,7 +79,7 @@ impl Drop for BatchedWrite {
 
 /// The state that the requests of one connection share.
 pub struct Session {
-    /// The memory of the connection.
+    /// The account of the memory that the connection holds from the client memory budget.
     pub account: Arc<Account>,
     open: Mutex<OpenBatches>,
 }
@@ -88,9 +88,9 @@ struct OpenBatches {
     /// The user of the last request. The next one is usually the same.
     client: Guarded,
     writes: Writes<Arc<SharedBatch>>,
-    /// The encoding of the last write.
+    /// A scratch buffer in which each write is encoded before it joins a batch.
     body: Vec<u8>,
-    /// The view for which linearizable reads wait.
+    /// The future read view of the store that the next batch of linearizable reads waits for.
     view: Option<Arc<SetOnce<Result<ReadView, ApiError>>>>,
 }
 

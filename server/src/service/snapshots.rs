@@ -20,20 +20,20 @@ use varve_types::{ApiError, Need, ResponseHeader};
 use super::Guarded;
 use crate::tuning::SLOW_SNAPSHOT_POLL_INTERVAL;
 
-/// Size of a chunk. Its last entry may exceed it.
+/// Size in bytes of one chunk of a snapshot that is streamed to a client. Its last entry may exceed it.
 const CHUNK_BYTES: usize = 256 << 10;
 const MIN_BYTES_PER_SECOND: u64 = 1 << 20;
 /// Minimum growth in bytes of the store's file before a slow snapshot is aborted for pinning old pages. The
 /// file must also have doubled.
 const MIN_GROWTH: u64 = 256 << 20;
-/// The length of the SHA-256 at the end of etcd's file. It has a part of its own.
+/// Length in bytes of the SHA-256 at the end of a snapshot in etcd's format. It is sent as a separate chunk.
 const CHECKSUM_BYTES: u64 = 32;
 
 /// A part of a snapshot.
 pub(crate) struct SnapshotPart {
     pub(crate) header: ResponseHeader,
     pub(crate) bytes: Vec<u8>,
-    /// The bytes that remain, or an estimate. `None` in the last part.
+    /// The bytes of the snapshot that follow this chunk, or an estimate. `None` in the last chunk.
     pub(crate) left: Option<u64>,
 }
 

@@ -22,13 +22,13 @@ use crate::telemetry::slow_log::SlowLog;
 /// Limits for client requests.
 #[derive(Debug, Clone, Copy)]
 pub struct RequestLimits {
-    /// `--max-request-bytes`.
+    /// Maximum size in bytes of a client request (`--max-request-bytes`).
     pub request_bytes: usize,
-    /// Limits that the store checks.
+    /// The limits on the number of compares and operations in a transaction (`--max-txn-ops`).
     pub store: Limits,
     /// Least time to live of a lease in seconds: one and a half election timeouts.
     pub least_lease_ttl: i64,
-    /// `--watch-progress-notify-interval`.
+    /// Interval between progress notifications of an idle watch (`--watch-progress-notify-interval`).
     pub progress_interval: Duration,
 }
 
@@ -64,13 +64,14 @@ pub struct Service {
     pub slow_log: SlowLog,
     /// Limits for client requests.
     pub limits: RequestLimits,
-    /// `--slow-snapshot-timeout`.
+    /// Time for which a client may read nothing of a snapshot (`--slow-snapshot-timeout`). After it, the
+    /// transfer is aborted if it makes the store grow or delays another snapshot.
     pub(crate) slow_snapshot_timeout: Duration,
     /// The directory for a snapshot in etcd's format, which is locked while it holds one.
     pub(crate) exports: Arc<tokio::sync::Mutex<PathBuf>>,
     /// The audit log, if there is one.
     pub audit: Option<Arc<AuditLog>>,
-    /// `--max-concurrent-streams`.
+    /// Maximum number of concurrent gRPC calls per connection (`--max-concurrent-streams`).
     pub max_streams: u32,
 }
 

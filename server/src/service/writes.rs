@@ -32,9 +32,10 @@ use crate::runtime::wakes;
 use crate::telemetry::metrics::{Kind, Kinds, add};
 use crate::tuning::CLUSTER_VERSION_POLL_INTERVAL;
 
-/// A batch of this size takes no further writes, and a write of this size joins no batch.
+/// Size in bytes at which a batch takes no further writes. A write of this size starts a new batch.
 const BATCH_BYTES: usize = 1 << 20;
-/// A write reserves memory for values up to this length in its reply, whatever is stored.
+/// Assumed maximum length in bytes of a stored value when a write reserves memory for its reply, unless the
+/// request size limit is lower. Longer values count only if they are actually stored.
 const USUAL_VALUE_BYTES: usize = 4 << 20;
 
 /// The reply to a command.
@@ -51,24 +52,26 @@ pub(crate) struct WriteOutcome {
 #[derive(Default)]
 pub(crate) struct Writes<W> {
     pub(crate) batches: Vec<ClientBatch<W>>,
-    /// The expected size of the next batch.
+    /// The expected size in bytes of the next batch, used as the initial capacity of its buffer.
     pub(crate) size_hint: usize,
 }
 
 /// Writes of one client that are proposed together.
 pub(crate) struct ClientBatch<W> {
     client: Guarded,
-    /// `[u32 length][u8 opcode][body]` for the sender and for each write.
+    /// The encoded commands, each as `[u32 length][u8 opcode][body]`: the one that names the sender, then the
+    /// writes.
     pub(crate) commands: Vec<u8>,
     pub(crate) count: usize,
     /// The largest possible size of the keys and values in the replies.
     pub(crate) reply_bytes: usize,
-    /// The size for which the batch reserves memory.
+    /// The estimated size in bytes of the batch's replies, for which memory is reserved before it is
+    /// proposed.
     likely_reply_bytes: usize,
     pub(crate) waiters: W,
     kinds: Kinds,
     steps: ExtraSteps,
-    /// The position and the lease of each revocation.
+    /// The index in the batch and the lease id of each lease revocation.
     revoked: Vec<(usize, i64)>,
 }
 
@@ -77,8 +80,8 @@ pub(crate) struct ClientBatch<W> {
 struct ExtraSteps {
     /// The cluster version that must be reached before the write is proposed.
     version: Option<ClusterVersion>,
-    /// The announcement with which the members prepare for the write's large deletions, before it is
-    /// proposed. Empty if it has none.
+    /// An encoded command that is proposed ahead of the write, so that the members prepare for its large
+    /// deletions. Empty if the write has none.
     announcement: Vec<u8>,
     /// Whether the write is a physical compaction, which then waits until the compacted history is removed.
     is_physical: bool,

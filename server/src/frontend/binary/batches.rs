@@ -22,7 +22,7 @@ pub(super) struct Batches {
     pub(super) keep_alive_requests: Vec<u64>,
     /// The lease of each keep-alive, in the order of `keep_alive_requests`.
     pub(super) keep_alive_leases: Vec<i64>,
-    /// The requests that are neither reads nor writes.
+    /// The number of requests of each kind that are neither reads nor writes, for the metrics.
     pub(super) others: Kinds,
     /// Whether the queue of unconfirmed requests needs a new confirmation that this member's permissions are
     /// current.
@@ -50,7 +50,7 @@ impl Batches {
 pub(super) struct Unconfirmed {
     pub(super) header: FrameHeader,
     pub(super) body: Vec<u8>,
-    /// The request's line in the audit log, in case it gets no further.
+    /// The request's audit log record, which is written only if the request ends before it is executed.
     pub(super) pending: Option<Pending>,
     pub(super) load: LimitShare,
 }

@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 
 use crate::tuning::POLL_TIME_SLICE;
 
-/// Units of work between two reads of the clock.
+/// Units of work after which a connection checks the clock for the end of its time slice. Reading one key
+/// costs one unit.
 const LOOK_EVERY: u32 = 16;
 
 /// The remaining budget of one poll.
@@ -21,9 +22,9 @@ pub(super) struct PollBudget {
 }
 
 impl PollBudget {
-    /// Cost of a step that handles one key.
+    /// Units of work charged to the connection's time slice for reading a single key.
     pub(super) const KEY: u32 = 1;
-    /// Cost of a step that may scan many keys.
+    /// Units of work charged for an operation that may scan many keys. They force a check of the clock.
     pub(super) const SCAN: u32 = LOOK_EVERY;
 
     /// Starts a budget.

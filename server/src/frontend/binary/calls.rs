@@ -8,7 +8,7 @@ use varve_protocol::{ErrorCode, Flags, first_encoded};
 use super::batches::is_batched;
 use crate::telemetry::metrics::{Call, Method, Metrics, add};
 
-/// The code of gRPC for an error that cannot be read.
+/// The gRPC status code `UNKNOWN`, under which metrics count an error reply that cannot be decoded.
 const UNKNOWN: u8 = 2;
 
 /// The requests that are not counted yet.
@@ -16,10 +16,10 @@ const UNKNOWN: u8 = 2;
 pub(super) struct Calls {
     /// The opcode of the current run of equal requests, and the length of the run.
     requests: (u8, u64),
-    /// The streams of an etcd client that watches, and of one that renews leases. Each counts as
-    /// open from the first such request on.
+    /// The connection's watch stream (index 0) and lease keep-alive stream (index 1) in the gRPC metrics.
+    /// Each counts as open from the first such request on.
     streams: [Option<Call>; 2],
-    /// The offset in the output up to which replies are counted.
+    /// The byte offset in the connection's output buffer up to which replies are counted in the metrics.
     pub(super) seen: usize,
 }
 

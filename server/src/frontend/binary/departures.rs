@@ -16,7 +16,7 @@ use crate::tuning::HALF_CLOSE_WINDOW;
 #[derive(Default)]
 pub(super) struct Departures {
     shared: Arc<Mutex<GivenUp>>,
-    /// The number of batches so far.
+    /// The number of write batches of this connection so far, which is the sequence number of the latest.
     batches: u64,
     /// Since when requests are in flight and the socket has no input.
     quiet_since: Option<Instant>,
@@ -25,7 +25,8 @@ pub(super) struct Departures {
 #[derive(Default)]
 struct GivenUp {
     has_left: bool,
-    /// Canceled request ids, each with the number of batches at that time. A later batch may reuse the id.
+    /// Canceled request ids, each with the sequence number of the last write batch that the cancellation
+    /// applies to. A later batch may reuse the id.
     canceled: HashMap<u64, u64>,
 }
 

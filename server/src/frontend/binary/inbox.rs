@@ -32,9 +32,10 @@ pub(super) enum Delivery {
 /// Everything that was left for a connection.
 #[derive(Default)]
 pub(super) struct Mail {
-    /// Results, each with the requests that are no longer in flight.
+    /// Results of asynchronous work for the connection, each with the share of the in-flight limits that it
+    /// releases.
     pub(super) deliveries: Vec<(LimitShare, Delivery)>,
-    /// Watches that have events to send.
+    /// The ids of the watches that have events to send.
     pub(super) watches: Vec<u64>,
 }
 

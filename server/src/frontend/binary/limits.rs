@@ -22,7 +22,7 @@ pub(super) const OUT_KEPT: usize = 16 << 10;
 /// Output and replies up to this size need no memory from the node's budget.
 pub(super) const SMALL: usize = 32 << 10;
 
-/// Memory that a task takes.
+/// Estimated memory in bytes of the async task that serves one request, for memory accounting.
 pub(super) const TASK_BYTES: usize = 2 << 10;
 
 /// The share of a connection's limits that requests hold until they are answered.

@@ -11,12 +11,14 @@ use super::limits::{SMALL, TASK_BYTES};
 use super::tag::RequestTag;
 use crate::service::{Gate, GivesUp};
 
-/// Limit of waiting requests per connection.
+/// Number of long-running requests on a connection at which further lock, campaign and observe requests are
+/// refused.
 const MAX_WAITING: usize = 16_384;
 
 /// The tasks of a connection.
 pub(super) struct Tasks {
-    /// The requests that end with the connection, by id. Dropping one ends it.
+    /// The long-running requests (locks, elections, logins, snapshots), by request id. Dropping an entry
+    /// cancels its request, so all end with the connection.
     pub(super) waiting: HashMap<u64, WaitControls>,
     /// The request id of the login in progress. There is only one, because the last login decides the
     /// client's user.
@@ -33,7 +35,7 @@ pub(super) struct Tasks {
 }
 
 pub(super) struct WaitControls {
-    /// The credit that the client has added.
+    /// The total flow-control credit in bytes that the client has added for a snapshot stream.
     credit: watch::Sender<u64>,
     gives_up: GivesUp,
 }

@@ -23,7 +23,7 @@ pub(super) struct Reads {
     pub(super) kinds: Kinds,
     /// Whether the requested values were just read from the disk.
     pub(super) is_fetched: bool,
-    /// When the reads began, and when they got their view.
+    /// When this batch of reads began, and when it got its read view of the store.
     pub(super) times: Option<(Instant, Instant)>,
     /// The number of answered requests.
     pub(super) done: usize,
@@ -73,7 +73,7 @@ impl Reads {
 
 /// A range with an incomplete reply.
 pub(super) struct PausedRange {
-    /// A batch of this request alone.
+    /// The paused range request, stored as a batch with one read.
     pub(super) request: Reads,
     pub(super) header: ResponseHeader,
     pub(super) position: ReplyProgress,
@@ -84,7 +84,8 @@ pub(super) struct PausedRange {
 pub(super) struct PendingReads {
     pub(super) batches: VecDeque<(Reads, LimitShare)>,
     pub(super) ranges: VecDeque<PausedRange>,
-    /// The last poll had no budget left for ranges.
+    /// Whether the connection's last time slice ran out with range reads still paused. One of them then
+    /// resumes first in the next slice.
     pub(super) ranges_waited: bool,
 }
 

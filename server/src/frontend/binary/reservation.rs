@@ -5,7 +5,8 @@ use std::sync::Arc;
 use crate::memory::{ClientMemory, Share, StallDetector};
 use crate::tuning::CONNECTION_STALL_PERIOD;
 
-/// Minimum bytes that a client must send and read in a stall period, or it counts as idle.
+/// Minimum bytes that a client must transfer per `CONNECTION_STALL_PERIOD` to count as making progress. A
+/// slower one may be disconnected while memory is scarce.
 const MIN_BYTES: usize = 64 << 10;
 
 /// The memory that a connection has taken.

@@ -53,7 +53,7 @@ pub struct Connection {
     pub(super) slow: Option<Box<SlowRequest>>,
     /// The client has closed its side.
     pub(super) ended: bool,
-    /// The connection ends once the output is written.
+    /// Whether the connection had a fatal error. It closes once its remaining output is sent.
     pub(super) failed: bool,
 }
 

@@ -11,7 +11,7 @@ use crate::service::{Answer, Guarded};
 pub(super) struct TaskReply {
     pub(super) request: RequestTag,
     pub(super) frames: Vec<u8>,
-    /// Whether this reply ends a request in `Tasks::waiting`.
+    /// Whether this is the final reply to a long-running request, such as a lock, a login or a snapshot.
     pub(super) has_waited: bool,
     pub(super) turn: Option<OwnedSemaphorePermit>,
     /// The user of a login, and its token.

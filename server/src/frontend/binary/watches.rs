@@ -24,10 +24,10 @@ use crate::service::{Guarded, Service, WatchCursor};
 use crate::telemetry::metrics::{add, get, subtract};
 use crate::tuning::MEMORY_RETRY_INTERVAL;
 
-/// Limit of watches per connection. One with long keys counts more.
+/// Maximum number of watches per connection. A watch counts once more for each KiB of its key and range end.
 const MAX_WATCHES: usize = 65_536;
-/// Limit for the events that wait for slow clients on all connections. Each connection may
-/// have an equal share, but at least `MIN_ROOM` and one event.
+/// Budget in bytes for the unsent watch events of all connections. Each gets an equal share, clamped to
+/// `MIN_ROOM..=OUT_HIGH_WATER`, and always room for one event.
 const MAX_UNSENT_BYTES: usize = 64 << 20;
 const MIN_ROOM: usize = 4 << 10;
 /// Maximum overhead in bytes of an event beyond its keys and values, including the header of its frame.
@@ -41,10 +41,10 @@ struct Watch {
     cursor: WatchCursor,
     /// The revision of the last event that was sent, or the one before the watch's first.
     told: i64,
-    /// Bytes of frames that the client allows to send.
+    /// The watch's remaining flow-control credit: the bytes of frames that the client still accepts.
     credit: i64,
     report: QuietReport,
-    /// The watch is in `ready`.
+    /// Whether the watch is in the connection's queue of watches that may have events to send.
     queued: bool,
 }
 
@@ -54,11 +54,12 @@ pub(super) struct WatchSet {
     inbox: Arc<Inbox>,
     watches: HashMap<u64, Watch>,
     ready: VecDeque<u64>,
-    /// Sum of the weights of the watched ranges.
+    /// The number of watches as counted against the connection's limit: one each, plus one per KiB of its
+    /// keys.
     weight: usize,
     /// Progress requests that wait until every watch has caught up.
     progress: Vec<u64>,
-    /// Ticks when notices of progress are due, once a watch wants them.
+    /// The timer for periodic progress notifications. `None` until a watch asks for them.
     notices: Option<Interval>,
     /// The timer for the next attempt to get memory for events.
     retry: Option<Pin<Box<Sleep>>>,

@@ -43,15 +43,15 @@ const PREFACE_POLLS: u32 = 200;
 /// A connection that begins with the preface of HTTP/2.
 #[non_exhaustive]
 pub struct Http2Client {
-    /// The node.
+    /// The node's shared state, which executes the client's requests.
     pub service: Arc<Service>,
     /// The connection. Nothing is read from it yet.
     pub stream: Stream,
     /// The connection's slot in the port's limit of connections.
     pub slot: Slot,
-    /// The client.
+    /// The client's address, and the user in its certificate.
     pub peer: Peer,
-    /// Whether its listener also serves the paths of HTTP.
+    /// Whether the listener that accepted the connection serves the HTTP API as well as gRPC.
     pub serves_http: bool,
     /// Whether the connection has no TLS.
     pub is_plain: bool,

@@ -11,7 +11,8 @@ use tokio::sync::mpsc;
 use crate::api::Failure;
 use crate::telemetry::metrics::Call;
 
-/// Capacity of the queue of body pieces that wait for the client. The producing task waits while it is full.
+/// Maximum number of chunks of a streamed response body that are queued for the client. The producing task
+/// waits while the queue is full.
 const WAITING_PIECES: usize = 2;
 
 /// The body of a request, over any version of HTTP.
@@ -32,9 +33,9 @@ pub(crate) struct BrokenOff;
 pub(crate) struct Pieces {
     first: Option<Bytes>,
     rest: mpsc::Receiver<Result<Bytes, Failure>>,
-    /// Returns the last piece after an error, unless the body breaks off there.
+    /// Encodes an error as the final chunk of the response body. If it returns `None`, the body is aborted.
     last: fn(&Failure) -> Option<Bytes>,
-    /// The request, which ends with the last piece.
+    /// The request's metrics tracker, which counts the request as running until the response body ends.
     pub(super) call: Option<Call>,
 }
 

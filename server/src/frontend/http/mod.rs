@@ -51,7 +51,7 @@ use crate::net::tls::MemberCertificate;
 use crate::service::Service;
 use crate::tuning::{HTTP_CLIENT_IDLE_TIMEOUT, HTTP_REQUEST_TIMEOUT};
 
-/// Largest head of a request.
+/// Maximum size in bytes of the request line and headers of an HTTP request.
 const HEAD_BYTES: usize = 64 << 10;
 
 /// Serves one connection until it ends. A request that names no user is one of the client's

@@ -60,7 +60,7 @@ pub(super) fn answer(service: &Service, outcome: Outcome, what: &str) -> Reply {
 pub(super) struct Applicant {
     certificate: Option<MemberCertificate>,
     follows: ClusterVersion,
-    /// The applicant's description for the audit log.
+    /// The identity and address of the node that asks to become a member, for the audit log.
     pub(super) origin: Arc<Origin>,
 }
 

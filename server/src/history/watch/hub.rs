@@ -31,9 +31,9 @@ use super::ring::Ring;
 use super::source::EventSource;
 use crate::tuning::HISTORY_READER_TIMEOUT;
 
-/// Limit for events that wait to be matched.
+/// Maximum bytes of events that are queued to be matched against the open watches.
 const MAX_INCOMING_BYTES: usize = 32 << 20;
-/// Limit of batches that one read of the ring returns.
+/// Maximum number of event batches that a watch takes from the in-memory buffer of recent events per read.
 const BATCHES_AT_ONCE: usize = 64;
 
 /// A message from the apply thread.
@@ -63,7 +63,8 @@ struct HubWatcher {
     subscriber: Arc<dyn Subscriber>,
     /// The id of the watch for its subscriber.
     watch: u64,
-    /// When [`Hub::oldest_unread`] first found the watcher at `next`.
+    /// When [`Hub::oldest_unread`] first found the watcher at its current revision. A watcher that stays
+    /// there too long no longer delays the removal of history.
     waits_since: Option<Instant>,
 }
 
@@ -82,7 +83,7 @@ struct WatchTable {
     ring: Ring,
     position: i64,
     watchers: Slab<HubWatcher>,
-    /// Sum of the weights of all watched ranges.
+    /// The number of watches as counted against `--max-watches`: one each, plus one per KiB of its keys.
     weight: usize,
     interest: Interest,
 }

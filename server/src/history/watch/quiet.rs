@@ -3,7 +3,7 @@
 /// Whether a watch wants reports of progress, and whether it has been quiet.
 pub(crate) struct QuietReport {
     is_wanted: bool,
-    /// No event was sent in this interval.
+    /// Whether the watch has sent no event in the current progress notification interval.
     is_quiet: bool,
 }
 

@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 use varve_engine::mvcc::{EventBatch, Revision};
 use varve_types::{EventRef, KeyRange};
 
-/// Limit for the events in memory.
+/// Capacity in bytes of the ring buffer of recent watch events. The newest batch stays even if it is larger.
 const MAX_BYTES: usize = 16 << 20;
 /// Minimum number of events for which a batch is sorted by key. Smaller batches are scanned.
 const SORTED_FROM: usize = 32;

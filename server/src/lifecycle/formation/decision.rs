@@ -14,7 +14,7 @@ pub(super) struct Own {
     pub(super) promised_name: String,
     /// This node's peer URLs, sorted.
     pub(super) peer_urls: Vec<String>,
-    /// `--expect`.
+    /// Minimum number of nodes to form a new cluster (`--expect`). With 0, this node only joins one.
     pub(super) expect: usize,
 }
 

@@ -94,7 +94,7 @@ pub(crate) async fn find_members(config: &Config) -> Result<Config, DiscoveryErr
 struct RegistryEntry {
     /// The member's id in hex.
     id: String,
-    /// `name=url`, several with commas between them.
+    /// The member's peer URLs, as comma-separated `name=url` pairs.
     urls: String,
 }
 

@@ -12,7 +12,7 @@ const KEY_EXISTS: i64 = 105;
 
 pub(super) struct V2Registry {
     client: V2Client,
-    /// The cluster's directory.
+    /// The `/v2` directory of the discovery service in which this cluster's members register.
     directory: String,
 }
 

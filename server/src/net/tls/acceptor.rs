@@ -35,9 +35,9 @@ const PLAIN_TEXT_REPLY: &[u8] = b"HTTP/1.0 400 Bad Request\r\nContent-Type: text
 /// Performs the TLS handshakes of a port. It reads its files again when they change.
 pub(crate) struct Acceptor {
     config: ReloadCell<ServerConfig>,
-    /// Whether a certificate says which user the client is.
+    /// Whether the common name of a client's certificate is taken as its user name.
     names_users: bool,
-    /// The flag with the CA of the clients, for messages.
+    /// The name of the flag that sets this port's trusted CAs, for error messages.
     ca_flag: &'static str,
     /// Rate limits of the log lines for missing certificates, unsuitable ones and other failures. So a
     /// frequent failure does not hide the others.

@@ -17,7 +17,7 @@ use crate::service::{Answer, Guarded};
 pub(crate) struct Observation {
     service: Guarded,
     request: LeaderRequest,
-    /// Keeps `first` up to date.
+    /// The election's queue of candidates, held so that changes of its leader key keep arriving.
     _queue: Arc<LockQueue>,
     first: watch::Receiver<Option<Turn>>,
     /// Create revision and mod revision of the leader key that was reported last.

@@ -43,7 +43,7 @@ pub(super) struct Order {
     read_at: i64,
     /// Create revision of each key.
     keys: HashMap<Arc<[u8]>, i64>,
-    /// Mod revision of each key, by create revision.
+    /// The keys that queue for a lock or election, ordered by create revision, each with its mod revision.
     turns: BTreeMap<(i64, Arc<[u8]>), i64>,
     waiting: HashMap<Arc<[u8]>, KeyWaiters>,
 }

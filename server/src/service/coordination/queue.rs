@@ -74,7 +74,7 @@ pub(super) struct LockQueue {
 #[derive(Default)]
 pub(super) struct QueueState {
     order: Mutex<Order>,
-    /// The first key, for observers.
+    /// Publishes the key at the head of the queue (the lock's holder or the election's leader) to observers.
     first: watch::Sender<Option<Turn>>,
 }
 

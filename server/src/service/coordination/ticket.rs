@@ -19,7 +19,8 @@ use crate::runtime::task::boxed;
 use crate::service::Guarded;
 use crate::tuning::LOCK_RETRY_INTERVAL;
 
-/// The time to live in seconds of a lease that the node grants, as in etcd.
+/// The time to live in seconds of the lease that the node grants for a lock or campaign request without one,
+/// as in etcd.
 const OWN_LEASE_TTL: i64 = 60;
 
 /// A key in a queue. Dropping it deletes the key, unless [`Ticket::keep`] was called.
@@ -31,7 +32,7 @@ pub(super) struct Ticket {
     service: Guarded,
     pub(super) key: Arc<[u8]>,
     pub(super) lease: i64,
-    /// The node has granted the lease for this ticket alone.
+    /// Whether the node has granted the lease just for this lock or campaign request.
     owns_lease: bool,
     /// The key's create revision.
     pub(super) created: i64,

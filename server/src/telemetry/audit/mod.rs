@@ -35,13 +35,13 @@ const QUEUED_BYTES: usize = 16 << 20;
 /// The settings of the audit log.
 #[derive(Debug, Clone, Default)]
 pub struct AuditOptions {
-    /// `--audit-log`. Without it, there is no audit log.
+    /// The path of the audit log file (`--audit-log`). Empty turns the audit log off.
     pub path: PathBuf,
-    /// `--audit-log-writes`: records writes too.
+    /// Whether writes are recorded in addition to administrative requests (`--audit-log-writes`).
     pub writes: bool,
     /// `--audit-log-size-mib` in bytes: the log continues in a new file at this size.
     pub file_bytes: u64,
-    /// `--audit-log-files`: how many older files stay.
+    /// Number of rotated audit log files to keep (`--audit-log-files`).
     pub old_files: u32,
 }
 
@@ -172,7 +172,7 @@ impl Drop for AuditLog {
 pub struct Pending {
     log: Arc<AuditLog>,
     origin: Arc<Origin>,
-    /// A JSON object. Empty if the request is not recorded.
+    /// The request's description for the audit log, as a JSON object. Empty if it is not to be recorded.
     request: String,
     result: String,
 }

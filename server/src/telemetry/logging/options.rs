@@ -24,13 +24,13 @@ pub enum LogLevel {
 /// The settings of the log.
 #[derive(Debug, Clone, Default)]
 pub struct LogOptions {
-    /// `--log-outputs`.
+    /// The destinations of the log: stderr, stdout, the systemd journal or files (`--log-outputs`).
     pub outputs: Vec<Output>,
-    /// `--log-format json`.
+    /// Whether log lines are written as JSON (`--log-format json`).
     pub is_json: bool,
-    /// `--enable-log-rotation`.
+    /// Whether the log file is rotated when it is full (`--enable-log-rotation`).
     pub rotates: bool,
-    /// `--log-rotation-config-json`.
+    /// The size limit of the log file, and the retention of rotated files (`--log-rotation-config-json`).
     pub rotation: RotationOptions,
 }
 

@@ -178,7 +178,7 @@ pub struct MethodCounters {
     pub started: AtomicU64,
     /// Requests that have ended, by code.
     pub handled: [AtomicU64; CODES.len()],
-    /// Messages on streams, first from clients, then to them.
+    /// Number of stream messages received from clients (index 0) and sent to them (index 1).
     pub messages: [AtomicU64; 2],
     /// How long the requests took that the cluster answered, except those of the service `KV`.
     pub times: Histogram,

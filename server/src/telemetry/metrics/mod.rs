@@ -49,7 +49,7 @@ pub struct Metrics {
     pub received_bytes: AtomicU64,
     /// The total number of bytes sent to clients.
     pub sent_bytes: AtomicU64,
-    /// Client connections.
+    /// Number of open client connections.
     pub connections: AtomicU64,
     /// Client connections closed because of --max-connections.
     pub connections_refused: AtomicU64,
@@ -60,18 +60,19 @@ pub struct Metrics {
     /// Malformed frames and requests.
     pub malformed: AtomicU64,
     pub watchers: AtomicU64,
-    /// Total number of watch streams.
+    /// Number of open watch streams.
     pub watch_streams: AtomicU64,
     pub slow_watchers: AtomicU64,
     /// Total number of events sent by this member.
     pub events_sent: AtomicU64,
     /// Reads of the store for watches that were behind.
     pub watch_store_reads: AtomicU64,
-    /// Gets that waited for the disk beside the socket threads.
+    /// Number of single-key reads whose value was not in memory, and was read from the disk on a blocking
+    /// thread.
     pub cold_reads: AtomicU64,
-    /// Connections that broke while they had watches, and while they renewed leases.
+    /// Number of connections that broke with a watch stream (index 0) or a lease keep-alive stream (index 1).
     pub broken_streams: [AtomicU64; 2],
-    /// Time to read a range, or a piece of one.
+    /// Durations of range reads from the store. Each chunk of a large range counts separately.
     pub range_times: Histogram,
     /// Durations of the snapshots that clients have read, in milliseconds.
     pub snapshot_ms: wal::Histogram,

@@ -36,11 +36,11 @@ impl NodeRequest {
 /// Requests to `/v2/keys`, and what they wait for.
 #[derive(Debug, Default)]
 pub struct NodeCounters {
-    /// Successes and failures by kind.
+    /// Number of successful and of failed `/v2` key requests, by kind of request.
     requests: [[AtomicU64; 2]; NodeRequest::ALL.len()],
-    /// Open waits.
+    /// Number of open `/v2` watches.
     pub waits: AtomicU64,
-    /// All waits since the start.
+    /// Number of `/v2` watches opened since the node started.
     pub all_waits: AtomicU64,
 }
 

@@ -10,7 +10,7 @@ use varve_engine::wal;
 
 use super::{BOUNDS_US, EtcdSnapshot, Histogram, HistogramSnapshot};
 
-/// The content type of the format.
+/// The HTTP content type of the Prometheus text format.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// A page of metrics.

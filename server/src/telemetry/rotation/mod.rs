@@ -58,10 +58,10 @@ pub(crate) struct RotatingFile {
     path: PathBuf,
     file: File,
     length: u64,
-    /// At this length the next file begins.
+    /// The length in bytes at which the current file is rotated. It is raised after a failed rotation.
     max_length: u64,
     rotation: Rotation,
-    /// The thread that tidies up dated files.
+    /// The background thread that compresses and deletes rotated log files.
     tidying: Option<JoinHandle<()>>,
 }
 

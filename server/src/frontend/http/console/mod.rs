@@ -18,7 +18,7 @@ use crate::config::Console;
 use crate::service::Service;
 
 const STYLE: &str = include_str!("console.css");
-/// The parts of the script, which share one scope.
+/// The web console's JavaScript: its source files concatenated, so that they share one scope.
 const SCRIPT: &str = concat!(
     include_str!("api.js"),
     include_str!("text.js"),

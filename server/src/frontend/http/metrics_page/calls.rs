@@ -7,7 +7,7 @@ use crate::service::Service;
 use crate::telemetry::metrics::text::Page;
 use crate::telemetry::metrics::{CODES, Method, MethodCounters, NodeRequest, get};
 
-/// The code of gRPC for a member that cannot serve.
+/// The gRPC status code `UNAVAILABLE`, returned by a member that cannot serve.
 const UNAVAILABLE: usize = 14;
 
 fn labels(method: Method) -> String {

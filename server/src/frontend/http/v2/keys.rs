@@ -29,7 +29,8 @@ use crate::telemetry::metrics::{NodeRequest, add};
 
 /// Largest body of a form, as in etcd.
 const MAX_FORM_BYTES: usize = 10 << 20;
-/// How many times the memory of a form is needed: as sent, decoded, and in the proposal.
+/// Memory reserved for a form body, as a multiple of its length. The form is held as sent, decoded, and in
+/// the Raft proposal.
 const COPIES: usize = 4;
 
 /// Answers a request about the node at `path`.

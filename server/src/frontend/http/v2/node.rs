@@ -21,13 +21,14 @@ pub(super) struct TreeNode {
     /// The node's path without a trailing slash, so empty for the root.
     pub(super) path: Vec<u8>,
     pub(super) is_dir: bool,
-    /// A file's value, if it is shown.
+    /// The value of a `/v2` key. `None` for a directory, or if the reply omits the value.
     pub(super) value: Option<Vec<u8>>,
     pub(super) created: i64,
     pub(super) modified: i64,
     /// The lease with which the node expires, or 0.
     pub(super) lease: i64,
-    /// False for a directory that only exists because there are keys below it.
+    /// Whether the store has a key for this `/v2` node. False for a directory that only the keys below it
+    /// imply.
     pub(super) has_key: bool,
 }
 

@@ -19,7 +19,8 @@ pub(super) enum Ask {
     Wait(Wait),
     Write {
         write: V2Write,
-        /// Answer only with the action.
+        /// Whether a successful reply has only the action's name, and omits the key and value
+        /// (`noValueOnSuccess`).
         hides_value: bool,
     },
 }

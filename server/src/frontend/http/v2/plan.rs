@@ -36,9 +36,9 @@ pub(super) struct V2Write {
     pub(super) ttl: Option<u64>,
     /// Change only the time to live, and tell no watcher.
     pub(super) is_refresh: bool,
-    /// The required value, if it is not empty.
+    /// The value that the key must have for the write to succeed (`prevValue`). Empty means no condition.
     pub(super) prev_value: Vec<u8>,
-    /// The required index, if it is not 0.
+    /// The mod revision that the key must have for the write to succeed (`prevIndex`). 0 means no condition.
     pub(super) prev_index: i64,
 }
 
@@ -57,7 +57,7 @@ enum Expect {
 enum PlannedOp {
     Put {
         key: Vec<u8>,
-        /// `None` keeps the value.
+        /// The value to store. `None` keeps the key's current value.
         value: Option<Vec<u8>>,
         node: NodePut,
     },
@@ -70,9 +70,10 @@ enum PlannedOp {
 pub(super) struct WritePlan {
     expects: Vec<Expect>,
     ops: Vec<PlannedOp>,
-    /// The index of the operation whose previous key is the node before the write.
+    /// The index of the transaction's operation that returns the previous state (`prev_kv`) of the requested
+    /// path.
     pub(super) named: usize,
-    /// The node before the write, as the view had it.
+    /// The `/v2` key or directory as it was read when the write was planned, if it existed.
     pub(super) old: Option<TreeNode>,
     /// The key that is put, if one is.
     pub(super) key: Vec<u8>,

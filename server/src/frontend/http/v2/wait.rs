@@ -27,10 +27,10 @@ use crate::telemetry::metrics::{OpenGuard, add};
 #[derive(Debug)]
 pub(super) struct Wait {
     pub(super) path: Vec<u8>,
-    /// The first index that counts, or 0 for the next one.
+    /// The first revision whose changes this `/v2` watch reports, or 0 for the store's next revision.
     pub(super) index: i64,
     pub(super) is_recursive: bool,
-    /// Continue after the first change.
+    /// Whether this `/v2` watch keeps streaming changes instead of ending after the first.
     pub(super) is_stream: bool,
 }
 
@@ -98,9 +98,9 @@ pub(super) async fn answer(
 struct Waiter {
     service: Guarded,
     wait: Wait,
-    /// The index when the wait began.
+    /// The store's revision when this `/v2` watch began.
     begun_at: i64,
-    /// The last index that was reported.
+    /// The revision of the last change that was reported to the client.
     last: i64,
 }
 

@@ -45,7 +45,7 @@ const DESCRIPTION: &str = "openapi.json";
 /// Estimated memory of a request while it is carried out, as a multiple of its length.
 const COPIES: usize = 3;
 
-/// Older paths that still work. Each is `kv/` and the present one.
+/// Legacy URL paths of the lease methods. Each is the current path with `kv/` in front.
 const ALIASES: [&str; 3] = ["kv/lease/revoke", "kv/lease/timetolive", "kv/lease/leases"];
 
 /// A request that is not decoded yet.

@@ -27,7 +27,7 @@ use crate::tuning::HALF_CLOSE_WINDOW;
 /// Capacity of the queue of WebSocket messages that wait for their method. The node reads ahead to answer
 /// pings, and to notice a client that leaves.
 const WAITING_MESSAGES: usize = 64;
-/// Size in bytes above which a message is queued only once the method has taken all others.
+/// Size in bytes above which an incoming WebSocket message waits until the handler's queue is empty.
 const SHORT_BYTES: usize = 1 << 10;
 
 /// Why a WebSocket ends before its reply is complete.

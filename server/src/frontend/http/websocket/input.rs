@@ -19,7 +19,8 @@ use crate::tuning::HTTP_REQUEST_TIMEOUT;
 
 /// Size in bytes up to which a WebSocket's input buffer is not charged to the memory budget.
 const SMALL_BYTES: usize = 32 << 10;
-/// Maximum bytes of one read. The rest of the buffer stays untouched.
+/// Maximum bytes of one read from a WebSocket's connection, so that the rest of the input buffer stays
+/// untouched.
 const READ_BYTES: usize = SMALL_BYTES / 2;
 /// Size in bytes of the frame header of a client's ping or pong.
 const CONTROL_HEAD_BYTES: usize = 6;

@@ -46,7 +46,7 @@ pub(super) struct WebSocket {
 /// A message of the client.
 pub(super) struct Received {
     pub(super) bytes: Vec<u8>,
-    /// The memory for the message and for its use.
+    /// The memory reserved for this WebSocket message and for the copies made while it is handled.
     pub(super) charge: Charge,
 }
 
