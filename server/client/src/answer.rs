@@ -6,9 +6,9 @@ use varve_types::ResponseHeader;
 /// A reply with its header.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Answer<T> {
-    /// The answering member, and its revision.
+    /// The response header, with the id of the answering member and its store revision.
     pub header: ResponseHeader,
-    /// The reply.
+    /// The reply's content, which depends on the kind of request.
     pub body: T,
 }
 

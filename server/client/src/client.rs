@@ -75,7 +75,8 @@ struct ClientCore {
     config: ClientConfig,
     endpoints: Endpoints,
     created: Instant,
-    /// Milliseconds after the creation at which the list of members is read again.
+    /// When the endpoints are next refreshed from the member list, in milliseconds since the client's
+    /// creation.
     sync_due: AtomicU64,
     /// Whether calls give up after the dial timeout, see [`Client::expecting_a_node`]. The first connection
     /// clears it.

@@ -25,7 +25,7 @@ pub struct ClientConfig {
     pub sync_interval: Duration,
     /// Longest request in bytes.
     pub max_request_bytes: usize,
-    /// Longest accepted frame in bytes.
+    /// Maximum size in bytes of a reply frame that the client accepts.
     pub max_reply_frame_bytes: usize,
     /// Bytes of events that the node may send before the application reads them.
     pub watch_window_bytes: u32,
@@ -35,7 +35,7 @@ pub struct ClientConfig {
     /// `https` endpoints need a certificate that the system trusts, and endpoints without a scheme
     /// use no TLS.
     pub tls: Option<Arc<Connector>>,
-    /// The client's user, for clusters that check users.
+    /// The credentials that the client logs in with, for clusters with authentication enabled.
     pub credentials: Option<Credentials>,
 }
 
@@ -65,7 +65,7 @@ pub(crate) const LOCAL_HOST: &str = "127.0.0.1";
 pub struct Endpoint {
     text: String,
     address: String,
-    /// From the scheme. `None` if there is none.
+    /// Whether the endpoint's URL scheme asks for TLS. `None` if it has no scheme.
     is_tls: Option<bool>,
 }
 

@@ -104,7 +104,7 @@ pub(crate) struct ReplyStream {
     pub(crate) connection: Arc<NodeConnection>,
     pub(crate) id: u64,
     frames: mpsc::UnboundedReceiver<Result<StreamFrame, CallError>>,
-    /// The request that tells the server when the stream is dropped.
+    /// The request that cancels this stream on the server. It is sent when the stream is dropped.
     pub(crate) cancel: Option<Request<'static>>,
 }
 
@@ -147,19 +147,20 @@ impl Sink {
 #[derive(Debug)]
 struct PendingCall {
     sink: Sink,
-    /// Position after this request in the stream of all queued bytes.
+    /// Offset of this request's end among all bytes ever queued on the connection. After a failure, it tells
+    /// whether the request may have been sent.
     end: u64,
 }
 
 #[derive(Debug, Default)]
 struct ConnectionState {
     output: Vec<u8>,
-    /// How many bytes the writer has removed from `output` in total.
+    /// Total bytes that the writer task has taken from the output buffer to send them.
     taken: u64,
     last_id: u64,
     waiting: HashMap<u64, PendingCall>,
     ended: Option<String>,
-    /// The client has credentials.
+    /// Whether the client has credentials, and so authenticates this connection.
     logs_in: bool,
     /// The login has expired.
     is_logged_out: bool,
@@ -183,12 +184,12 @@ impl ConnectionState {
 
 #[derive(Debug)]
 struct ConnectionCore {
-    /// The endpoint, for errors.
+    /// The server's address, for error messages.
     endpoint: String,
     state: Mutex<ConnectionState>,
-    /// Notifies the writer about new output.
+    /// Wakes the writer task when the output buffer has new requests, or the connection ends.
     work: Notify,
-    /// Notifies calls that wait for space in `output`.
+    /// Wakes calls that wait for space in the output buffer.
     room: Notify,
 }
 

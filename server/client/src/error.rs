@@ -39,23 +39,23 @@ pub enum ClientError {
     Unreachable {
         /// The endpoint that was tried last.
         endpoint: String,
-        /// Why it failed.
+        /// Why the attempt to connect failed.
         reason: String,
     },
     /// The connection broke before the reply arrived. A write may have happened or not.
     #[error("connection to {endpoint} lost: {reason}")]
     ConnectionLost {
-        /// The endpoint.
+        /// The endpoint whose connection was lost.
         endpoint: String,
-        /// Why it broke.
+        /// Why the connection was lost.
         reason: String,
     },
     /// A node sent a reply that cannot be decoded.
     #[error("malformed reply from {endpoint}: {source}")]
     MalformedReply {
-        /// The endpoint.
+        /// The endpoint that sent the reply.
         endpoint: String,
-        /// The reason.
+        /// Why the reply could not be decoded.
         source: DecodeError,
     },
     /// The endpoint is neither `host:port` nor a URL of a client port.
@@ -73,7 +73,7 @@ pub enum ClientError {
     RequestTooLarge {
         /// Size of the request in bytes.
         bytes: usize,
-        /// The limit.
+        /// The client's maximum request size in bytes.
         limit: usize,
     },
 }

@@ -26,9 +26,9 @@ use crate::config::LOCAL_HOST;
 use crate::socket::{self, UnixUrl};
 use crate::tls::{ClientTls, Connector, Stream};
 
-/// Longest accepted body.
+/// Maximum size in bytes of an HTTP response body that the client accepts.
 const MAX_BODY_BYTES: usize = 1 << 30;
-/// Longest accepted head of a proxy's reply.
+/// Maximum size in bytes of the status line and headers in a proxy's reply to `CONNECT`.
 const MAX_HEAD_BYTES: usize = 16 * 1024;
 
 /// Why an HTTP request got no reply.
@@ -38,25 +38,25 @@ pub enum HttpError {
     /// The URL cannot be used.
     #[error("{url}: {why}")]
     Url {
-        /// The URL.
+        /// The URL that cannot be used.
         url: String,
-        /// The reason.
+        /// Why the URL cannot be used.
         why: String,
     },
     /// No connection, or it broke.
     #[error("{url}: {why}")]
     Connection {
-        /// The URL.
+        /// The URL of the request that failed.
         url: String,
-        /// The reason.
+        /// Why the connection failed.
         why: String,
     },
     /// The reply did not start in time.
     #[error("{url}: no reply within {limit:?}")]
     Timeout {
-        /// The URL.
+        /// The URL of the request that timed out.
         url: String,
-        /// The timeout.
+        /// The timeout that expired.
         limit: Duration,
     },
 }
@@ -93,7 +93,7 @@ pub fn url_at(endpoint: &str, path: &str) -> String {
 /// Sends requests, directly or through a proxy.
 #[derive(Debug, Clone)]
 pub struct HttpClient {
-    /// Time to connect, and then again for the reply to start.
+    /// Timeout for connecting. It applies once more to the wait for the start of the response.
     pub timeout: Duration,
     /// `host:port` of an HTTP proxy.
     pub proxy: Option<String>,
@@ -263,7 +263,7 @@ struct Server {
     /// The value of the `Host` header.
     authority: String,
     host: String,
-    /// `host:port`, or `unix://PATH`.
+    /// The address to connect to: `host:port`, or `unix://PATH`.
     address: String,
     /// The URL's path, including the query.
     path: String,

@@ -21,7 +21,7 @@ const WINDOW: u32 = 4 << 20;
 #[derive(Debug)]
 pub struct Snapshot {
     stream: ReplyStream,
-    /// The time limit for each chunk.
+    /// Timeout for receiving each chunk of the snapshot.
     frame_timeout: Duration,
     is_over: bool,
 }

@@ -17,7 +17,7 @@ use tokio::net::UnixStream;
 pub struct UnixUrl<'a> {
     /// The socket's file: everything behind the scheme, with a port if there is one.
     pub path: &'a str,
-    /// The scheme is `unixs`.
+    /// Whether the URL asks for TLS, with the scheme `unixs`.
     pub is_tls: bool,
 }
 

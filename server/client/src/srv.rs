@@ -19,25 +19,25 @@ pub enum SrvError {
     /// The name is not a valid domain name.
     #[error("{name:?} is not a domain name: {why}")]
     Name {
-        /// The name.
+        /// The text that is not a valid domain name.
         name: String,
-        /// The reason.
+        /// Why the domain name is invalid.
         why: String,
     },
     /// No name server answered.
     #[error("lookup {name}: {source}")]
     Query {
-        /// The name of the records.
+        /// The DNS name whose SRV records were looked up.
         name: String,
-        /// The reason.
+        /// The I/O error of the DNS query.
         source: io::Error,
     },
     /// The answer has no usable record.
     #[error("lookup {name}: {why}")]
     NotFound {
-        /// The name of the records.
+        /// The DNS name whose SRV records were looked up.
         name: String,
-        /// The reason.
+        /// Why the lookup found no records.
         why: String,
     },
 }
@@ -52,7 +52,7 @@ pub struct SrvTarget {
     pub host: String,
     /// The port.
     pub port: u16,
-    /// The share among records of the same priority.
+    /// The record's weight: its relative share of clients among records of the same priority.
     pub weight: u16,
 }
 

@@ -9,14 +9,14 @@ pub(crate) const RETRY_BACKOFF_MAX: Duration = Duration::from_millis(500);
 /// Interval between retries of a lock or election request, which has no deadline.
 pub(crate) const WAIT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long to wait for the server's error after a write failed.
+/// How long to keep reading after a socket write failed, to receive the server's reason for closing.
 pub(crate) const CLOSING_ERROR_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Interval before a failed keep-alive is repeated.
 pub(crate) const KEEP_ALIVE_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How often a sleeping task looks at the clock. The runtime's timers stand still while the machine
-/// is suspended.
+/// Maximum sleep between two clock readings while a session waits for a deadline of its lease. The runtime's
+/// timers stand still while the machine is suspended.
 pub(crate) const CLOCK_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Minimum interval between two checks of the TLS files for changes.

@@ -43,7 +43,8 @@ pub struct Watch {
     last_header: ResponseHeader,
     /// An update that arrived while [`Watch::opened`] waited.
     early: Option<WatchUpdate>,
-    /// Endpoints that refused the watch since it was last open. Learners do so.
+    /// Endpoints that refused the watch as Raft learners since a node last confirmed it. The watch fails once
+    /// all endpoints have.
     learners: BTreeSet<String>,
 }
 
@@ -54,7 +55,7 @@ struct WatchStream {
     is_open: bool,
     /// Events of an incomplete revision.
     pending: Vec<Event>,
-    /// Bytes that were received and not yet returned as credit.
+    /// Bytes that were received and not yet returned to the node as flow-control credit.
     taken: u32,
 }
 

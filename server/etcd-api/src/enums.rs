@@ -13,9 +13,9 @@ use crate::json::{self, Style};
 
 /// The words of an enum.
 pub trait Words: Copy + 'static {
-    /// All names and values. Their positions are their numbers.
+    /// The enum's variants, each with its name in etcd's API, indexed by protobuf number.
     const WORDS: &'static [(&'static str, Self)];
-    /// The value of all other numbers, if etcd takes them.
+    /// The variant that unknown protobuf numbers map to, or `None` if etcd does not accept them.
     const OTHER: Option<Self> = None;
 }
 

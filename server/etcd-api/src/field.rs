@@ -311,7 +311,8 @@ fn merge_one<T: Element>(
 
 /// A message.
 pub trait Body: Message + Default {
-    /// The object that Go writes around the field, because it is one of several in protobuf.
+    /// Name of the extra object that Go's JSON encoding puts around this message's fields, if they form a
+    /// protobuf `oneof`.
     const GO_WRAPPER: Option<&'static str> = None;
 
     /// Returns its description.

@@ -11,7 +11,8 @@ use crate::json::MAX_ELEMENTS;
 use crate::{Body, Enum, Event, Field, WatchResponse};
 
 thread_local! {
-    /// The elements that the lists of a request may still have. `prost` passes no such state.
+    /// Remaining budget of list elements for the request that is being decoded; at 0 it is rejected. It is
+    /// thread-local because `prost` passes no such state.
     static ELEMENTS_LEFT: Cell<usize> = const { Cell::new(usize::MAX) };
 }
 

@@ -13,7 +13,7 @@ use bytes::{Buf, BytesMut};
 use httlib_huffman::DecoderSpeed;
 use tokio::io::{AsyncRead, ReadBuf};
 
-/// The bytes that a client sends before its first frame.
+/// Size in bytes of the HTTP/2 connection preface, which a client sends before its first frame.
 const PREFACE_BYTES: usize = 24;
 /// Size of an HTTP/2 frame header: the length in three bytes, the type, the flags and the stream id.
 const HEAD_BYTES: usize = 9;
@@ -27,15 +27,15 @@ const PADDED_BYTES: usize = 1;
 const PRIORITY: u8 = 0x20;
 /// Bytes that the `PRIORITY` flag puts before the header fields.
 const PRIORITY_BYTES: usize = 5;
-/// The place of `:authority` in HPACK's static table.
+/// The index of `:authority` in HPACK's static table.
 const AUTHORITY: usize = 1;
 
 /// The reading half of a socket, whose requests have a valid `:authority`.
 pub(crate) struct AnyAuthority<S> {
     stream: S,
-    /// Bytes that have arrived.
+    /// Bytes read from the socket and not yet passed to the HTTP/2 server.
     input: BytesMut,
-    /// Number of upcoming bytes that may go to the reader without further inspection.
+    /// Number of upcoming input bytes that may pass to the HTTP/2 server without further inspection.
     passing: usize,
 }
 

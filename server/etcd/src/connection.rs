@@ -37,10 +37,11 @@ const MAX_CANCELED: usize = 10_000;
 const CALL_WINDOW_BYTES: u32 = 256 << 10;
 /// HTTP/2 flow-control window of a connection: the bytes that a client may send ahead on all calls together.
 const CONNECTION_WINDOW_BYTES: u32 = 1 << 20;
-/// Budget in bytes for short frames that wait. `h2` charges up to 256 bytes for each, and ends the connection
-/// beyond the budget. It is enough for a window full of keep-alives.
+/// Budget in bytes for the overhead of a connection's small, unread HTTP/2 `DATA` frames: enough for a
+/// flow-control window full of keep-alives. `h2` charges up to 256 bytes for each, and closes the connection
+/// beyond the budget.
 const SHORT_FRAME_BYTES: usize = 16 << 20;
-/// Limit of the metadata of a call.
+/// Maximum size in bytes of a gRPC call's metadata (its HTTP/2 header list).
 const METADATA_BYTES: u32 = 16 << 10;
 
 /// Serves a connection until it ends.

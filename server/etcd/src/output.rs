@@ -22,7 +22,8 @@ struct Output<S> {
     socket: S,
     gathered: BytesMut,
     stall: Stall,
-    /// Whether `h2` has written something since its last flush, which ends with a whole frame.
+    /// Whether the output may end in the middle of an HTTP/2 frame, so that no frame can be inserted. Each
+    /// write by `h2` sets it, and each flush clears it.
     is_inside_frame: bool,
 }
 

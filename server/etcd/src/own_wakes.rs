@@ -12,7 +12,7 @@ use std::task::{Context, Poll, Wake, Waker};
 
 use futures_util::task::AtomicWaker;
 
-/// Maximum number of polls in a row before the task yields to others.
+/// Maximum number of consecutive polls of a future that wakes itself, before its task yields to the runtime.
 const MAX_POLLS: usize = 3;
 
 const SLEEPS: u8 = 0;

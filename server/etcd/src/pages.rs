@@ -14,8 +14,8 @@ use varve::api::Failure;
 use crate::context::CallContext;
 use crate::replies::{Replies, gone};
 
-/// Estimated memory in bytes of a request that is not gRPC, without its body. One fits into a connection's
-/// allowance outside the budget, so probes always work.
+/// Estimated memory in bytes of an HTTP request that is not gRPC, without its body. Each connection may use
+/// this much even when the node's memory budget is exhausted, so health probes always work.
 const REQUEST_BYTES: usize = 24 << 10;
 
 /// Answers a request. It is dropped as soon as the client is gone.

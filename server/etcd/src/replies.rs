@@ -23,8 +23,8 @@ use crate::context::CallContext;
 pub(crate) const GRPC: &str = "application/grpc";
 /// Size in bytes of the prefix of a gRPC message.
 pub(crate) const PREFIX_BYTES: usize = 5;
-/// Maximum size in bytes of a piece of a reply that is sent whole, and not split to fit the flow-control
-/// window.
+/// Maximum size in bytes of a reply buffer that is passed to `h2` whole. Longer ones are split to fit the
+/// flow-control window.
 const SHORT_BYTES: usize = 32 << 10;
 const STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
@@ -55,15 +55,16 @@ pub(crate) fn gone<T>(_: T) -> Failure {
 /// The sending half of a call.
 pub(crate) struct Replies {
     respond: SendResponse<Bytes>,
-    /// The stream of the response body. Set once the head is sent, which leaves with the first message.
+    /// The stream of the response body. `None` until the response headers are sent with the first message.
     body: Option<SendStream<Bytes>>,
     stall: Stall,
-    /// Whether a short first message is sent without waiting for flow-control credit. That needs memory to
-    /// spare, because nothing ends a client that leaves it unread.
+    /// Whether a short first message is sent without waiting for flow-control credit. False if memory is
+    /// scarce, because no timeout frees such a message if the client leaves it unread.
     is_eager: bool,
-    /// Set while the client has only a part of a message.
+    /// Whether a gRPC message has been sent only in part.
     pub(crate) is_inside_message: bool,
-    /// Set if the client ends the call, but not if its connection is lost.
+    /// Shared flag that is set when the client cancels the call or its deadline passes, but not when the
+    /// connection is lost.
     pub(crate) gives_up: GivesUp,
 }
 

@@ -26,9 +26,11 @@ use crate::tuning::MESSAGE_STALL_TIMEOUT;
 const SLACK_BYTES: usize = 512 << 10;
 /// Estimated memory in bytes of a call, without its request.
 pub(crate) const CALL_BYTES: usize = 8 << 10;
-/// Memory for a call's request, as a multiple of its length. Its batch has one more copy.
+/// Memory charged to a call for its request, as a multiple of the message's length. The batch that a write
+/// joins holds one more copy.
 const COPIES: usize = 2;
-/// The bytes of a message that [`CallReceiver::peek_hash`] looks at. They fit into any first frame.
+/// Number of leading bytes of a request that [`CallReceiver::peek_hash`] hashes to recognise a retry. They
+/// fit into any first frame.
 const HASHED_BYTES: usize = 1 << 10;
 
 /// The receiving half of a call.
@@ -36,11 +38,11 @@ pub(crate) struct CallReceiver {
     service: Arc<Service>,
     method: Option<Method>,
     body: RecvStream,
-    /// The compression of messages that say that they are compressed.
+    /// The call's `grpc-encoding` header, which names the algorithm of its compressed messages.
     encoding: Option<HeaderValue>,
-    /// The rest of the last frame.
+    /// The bytes of the last received HTTP/2 `DATA` frame that have not been consumed yet.
     unread: Bytes,
-    /// The length of the longest message.
+    /// Length in bytes of the longest request message of this call so far.
     pub(crate) longest: usize,
     pub(crate) charge: Charge,
 }

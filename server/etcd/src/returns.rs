@@ -19,16 +19,16 @@ use tokio::time::Instant;
 
 use crate::tuning::{FIRST_CALLS_PERIOD, RETURN_PERIOD, SETTINGS_HOLD_PERIOD, STAY_PERIOD};
 
-/// Capacity of [`DEPARTURES`].
+/// Maximum number of recent redirects of clients (by HTTP/2 GOAWAY) that [`DEPARTURES`] records.
 const MAX_DEPARTURES: usize = 4096;
 
-/// The clients that this process has lately sent away, oldest first.
+/// The clients that this process recently redirected to other members with HTTP/2 GOAWAY, oldest first.
 static DEPARTURES: Mutex<VecDeque<Departure>> = Mutex::new(VecDeque::new());
 
 struct Departure {
     host: String,
     at: Instant,
-    /// The call that its client is going to repeat, if there is one.
+    /// Fingerprint of the gRPC call that the redirected client is going to retry, if there is one.
     call: Option<CallPrint>,
 }
 
@@ -36,7 +36,7 @@ struct Departure {
 #[derive(Clone, Copy)]
 pub(crate) struct CallPrint {
     pub(crate) deadline: Option<Instant>,
-    /// The hash of its method, and of the start of its message.
+    /// Hash of the call's gRPC method and the first bytes of its request, to recognise a retry.
     pub(crate) hash: u64,
 }
 

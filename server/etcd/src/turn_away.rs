@@ -40,7 +40,7 @@ pub(crate) enum Redirect {
 pub(crate) struct TurnAway {
     visit: Visit,
     last_kept: AtomicU32,
-    /// Whether the client is sent away.
+    /// Whether this member has decided to redirect the client with GOAWAY. The frame may not be sent yet.
     is_decided: AtomicBool,
     is_sent: AtomicBool,
     plan: Mutex<Plan>,

@@ -54,7 +54,7 @@ struct Row {
 #[derive(Default)]
 pub(crate) struct WriteTable {
     batches: Vec<Vec<Row>>,
-    /// The number of rows in the last batch. The next one is usually alike.
+    /// Number of this connection's writes in the last batch, as a capacity hint for the next one.
     last_rows: usize,
 }
 

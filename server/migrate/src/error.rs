@@ -19,7 +19,7 @@ pub enum MigrateError {
     Io {
         /// The operation that failed.
         action: &'static str,
-        /// The path.
+        /// The file or directory on which the operation failed.
         path: PathBuf,
         /// The operating system's error.
         source: io::Error,
@@ -27,9 +27,9 @@ pub enum MigrateError {
     /// A file of etcd is damaged, or is not one of etcd's at all.
     #[error("{}: {what}", path.display())]
     Damaged {
-        /// The file.
+        /// The path of the damaged file.
         path: PathBuf,
-        /// The problem.
+        /// A description of the damage.
         what: String,
     },
     /// The data is intact, but cannot be moved as it is.
@@ -41,9 +41,9 @@ pub enum MigrateError {
     /// A snapshot of varve cannot be read.
     #[error("snapshot {}: {source}", path.display())]
     Snapshot {
-        /// The file.
+        /// The path of the snapshot file.
         path: PathBuf,
-        /// The reason.
+        /// Why the snapshot file could not be read.
         source: SnapshotFileError,
     },
     /// A node did not send its data.

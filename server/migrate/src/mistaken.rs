@@ -8,7 +8,7 @@ use varve_raft::layout::Layout;
 
 use crate::bbolt;
 
-/// The first bytes of compressed files, and how to unpack them.
+/// The magic bytes of compression formats, each with the command that unpacks it.
 const COMPRESSED: [(&[u8], &str); 4] = [
     (b"\x1f\x8b", "gunzip"),
     (b"\x28\xb5\x2f\xfd", "unzstd"),

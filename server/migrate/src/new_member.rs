@@ -21,15 +21,15 @@ const DIR_MODE: u32 = 0o700;
 pub struct NewMember {
     /// The data directory. It must be missing or empty.
     pub data_dir: PathBuf,
-    /// The engine of the store.
+    /// The name of the new member's storage engine.
     pub engine: &'static str,
-    /// `--name`.
+    /// The name of the new member (`--name`).
     pub name: String,
-    /// `--initial-cluster`.
+    /// The members of the new cluster, as comma-separated `NAME=PEER_URL` pairs (`--initial-cluster`).
     pub initial_cluster: String,
-    /// `--initial-cluster-token`.
+    /// The token that distinguishes the new cluster from others (`--initial-cluster-token`).
     pub initial_cluster_token: String,
-    /// `--initial-advertise-peer-urls`.
+    /// The comma-separated URLs at which other members reach the new one (`--initial-advertise-peer-urls`).
     pub advertise_peer_urls: String,
     /// How much to increase the revision. All earlier revisions are then compacted. 0
     /// keeps the revision.
@@ -61,7 +61,7 @@ pub enum NewMemberError {
     Io {
         /// The operation that failed.
         action: &'static str,
-        /// The path.
+        /// The file or directory on which the operation failed.
         path: PathBuf,
         /// The operating system's error.
         source: io::Error,

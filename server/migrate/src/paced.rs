@@ -12,7 +12,8 @@ use std::os::fd::AsFd;
 use rustix::fs::{Advice, fadvise, fdatasync};
 use rustix::io::Errno;
 
-/// Bytes between two syncs.
+/// Bytes written to a large file between two syncs. A longer backlog would delay the log syncs of a node on
+/// the same disk.
 const STRETCH_BYTES: usize = 2 << 20;
 
 /// A file or pipe that is written in small stretches. The caller syncs the last one.

@@ -11,7 +11,7 @@ use crate::release::Release;
 const UNIT: &str = include_str!("../system/etcd.service");
 /// The systemd unit of `snapshot follow`, which is not enabled.
 const BACKUP_UNIT: &str = include_str!("../system/varve-backup.service");
-/// The settings that the node's unit reads.
+/// The content of `etcd.conf`, the settings file that the node's systemd unit reads.
 const SETTINGS: &str = include_str!("../system/etcd.conf");
 
 /// A file, link or folder of a package.

@@ -24,7 +24,7 @@ const USERS: &str = "root:x:0:0:root:/root:/bin/sh\n\
                      nobody:x:65534:65534:nobody:/:/bin/sh\n";
 const GROUPS: &str = "root:x:0:\netcd:x:10001:\nnobody:x:65534:\n";
 
-/// Trusted certificates, in Debian and in Fedora.
+/// The paths of the system's CA bundle on Debian and on Fedora. The first readable one goes into the image.
 const CERTIFICATES: [&str; 2] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",

@@ -9,7 +9,8 @@ pub(crate) struct Release {
     pub(crate) varve: Program,
     pub(crate) varve_etcd: Program,
     pub(crate) varvectl: Program,
-    /// The time of every file, in seconds since 1970. Equal programs give equal packages.
+    /// The modification time of every packaged file, in Unix seconds. It is fixed so that packages are
+    /// reproducible.
     pub(crate) time: u32,
 }
 

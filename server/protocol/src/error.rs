@@ -11,7 +11,7 @@ pub enum FrameError {
     /// The stream does not use this protocol.
     #[error("not a Varve frame: starts with {:#04x} {:#04x}", found[0], found[1])]
     BadMagic {
-        /// The first bytes. Missing ones are 0.
+        /// The two bytes received instead of the magic number. Missing ones are 0.
         found: [u8; 2],
     },
     /// The peer uses another version of the protocol.
@@ -20,21 +20,21 @@ pub enum FrameError {
         crate::VERSION
     )]
     UnsupportedVersion {
-        /// The peer's version.
+        /// The protocol version in the received frame header.
         version: u8,
     },
     /// Undefined flags or reserved bytes are set.
     #[error("reserved bits are set in the frame header (flags {flags:#06x})")]
     ReservedBits {
-        /// The flags.
+        /// The flag bits in the received frame header.
         flags: u16,
     },
     /// The body is longer than this side accepts.
     #[error("frame body of {length} bytes is over the limit of {limit} bytes")]
     TooLarge {
-        /// Length in the header.
+        /// The body length in bytes that the frame header announces.
         length: u32,
-        /// The limit.
+        /// The maximum accepted body length in bytes.
         limit: usize,
     },
     /// The checksum does not match.
@@ -48,7 +48,8 @@ pub enum FrameError {
     /// The stream ended inside a frame.
     #[error("connection closed inside a frame ({buffered} bytes of it pending)")]
     Truncated {
-        /// Bytes that had arrived or were still to be skipped.
+        /// Number of bytes of the incomplete frame that were buffered, or were still to be skipped, when the
+        /// connection closed.
         buffered: usize,
     },
 }
@@ -63,17 +64,17 @@ pub enum RequestError {
     /// The body does not match the opcode.
     #[error("opcode {opcode}: {source}")]
     Malformed {
-        /// The opcode.
+        /// The opcode of the frame whose body could not be decoded.
         opcode: u8,
-        /// The reason and the offset.
+        /// The decoding error, with its byte offset.
         source: DecodeError,
     },
     /// The frame is a reply, or belongs to the other port.
     #[error("opcode {opcode} with flags {flags:#06x} is not a request")]
     NotARequest {
-        /// The opcode.
+        /// The opcode of the frame that is not a request.
         opcode: u8,
-        /// The flags.
+        /// The flag bits in the received frame header.
         flags: u16,
     },
 }

@@ -12,9 +12,9 @@ use crate::FrameError;
 /// First two bytes of every frame. The first one can start neither HTTP (an ASCII letter)
 /// nor TLS (0x16).
 pub const MAGIC: [u8; 2] = [0xd6, b'V'];
-/// Version of the framing and of the bodies.
+/// The wire protocol's version, which covers both framing and message bodies.
 pub const VERSION: u8 = 1;
-/// Bytes of the header.
+/// Size of a frame header in bytes.
 pub const HEADER_SIZE: usize = 24;
 /// How much the body of a request may exceed `--max-request-bytes`, as in etcd.
 pub const REQUEST_OVERHEAD: usize = 512 * 1024;
@@ -23,7 +23,7 @@ pub const REPLY_CHUNK: usize = 1024 * 1024;
 /// Default limit in bytes for a reply frame that a client accepts. A chunk may exceed [`REPLY_CHUNK`] by one
 /// entry.
 pub const DEFAULT_REPLY_LIMIT: usize = 256 * 1024 * 1024;
-/// Default limit for frames between members.
+/// Default size limit in bytes for frames between members.
 pub const DEFAULT_PEER_LIMIT: usize = 64 * 1024 * 1024;
 
 const LENGTH_AT: usize = 16;
@@ -71,31 +71,31 @@ impl Flags {
 /// The header of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct FrameHeader {
-    /// See [`crate::opcode`].
+    /// The frame's message type, see [`crate::opcode`].
     pub opcode: u8,
-    /// The flags.
+    /// The flag bits, which mark replies, errors, continued replies and the end of a stream.
     pub flags: Flags,
-    /// Chosen by the client and repeated in replies.
+    /// The id that matches replies to their request. The client chooses it.
     pub request_id: u64,
-    /// Size of the body.
+    /// Size of the frame's body in bytes.
     pub body_length: u32,
 }
 
 /// A frame that borrows the input buffer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Frame<'a> {
-    /// The header.
+    /// The decoded frame header.
     pub header: FrameHeader,
-    /// The body.
+    /// The frame's payload, still encoded.
     pub body: &'a [u8],
 }
 
 /// A frame that shares ownership of the input buffer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OwnedFrame {
-    /// The header.
+    /// The decoded frame header.
     pub header: FrameHeader,
-    /// The body.
+    /// The frame's payload, still encoded.
     pub body: Bytes,
 }
 

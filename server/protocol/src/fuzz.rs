@@ -26,7 +26,7 @@ use crate::{
     encode_snapshot_part, encode_watch, finish_frame, opcode,
 };
 
-/// Longest accepted body in bytes.
+/// Maximum size in bytes of a frame body that the fuzzed decoder accepts.
 const LIMIT: usize = 64 * 1024;
 
 /// Decodes `input` as a stream of frames, once in one piece and once in two, and decodes

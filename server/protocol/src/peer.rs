@@ -22,15 +22,15 @@ byte_enums! {
 messages! {
     /// The first frame in both directions. The connecting member sends it first.
     PeerHello: Default {
-        /// The sender's cluster.
+        /// The id of the sender's cluster.
         cluster_id: u64,
         /// The sender's id.
         from: u64,
-        /// The id of the member that the sender expects.
+        /// The id of the member that the sender expects at the other end of the connection.
         to: u64,
-        /// The purpose of the connection.
+        /// The traffic that the connection carries: Raft messages, or one snapshot.
         channel: Channel,
-        /// The sender's version, with the highest cluster version that it follows:
+        /// The sender's release version, tagged with the highest cluster version that it supports:
         /// [`ClusterVersion::tag`](varve_types::ClusterVersion::tag).
         server_version: String,
         /// The sender's peer URLs, because the receiver may not know the sender yet.
@@ -45,29 +45,29 @@ pub enum Refusal {
     /// The two members belong to different clusters.
     #[error("cluster ID mismatch (got {theirs:x} want {ours:x})")]
     ClusterMismatch {
-        /// The cluster of the refusing member.
+        /// The cluster id of the member that refuses the connection.
         ours: u64,
-        /// The cluster of the refused member.
+        /// The cluster id of the member whose connection is refused.
         theirs: u64,
     },
     /// The connection was meant for another member.
     #[error("member ID mismatch (got {wanted:x} want {ours:x})")]
     MemberMismatch {
-        /// The refusing member.
+        /// The id of the member that refuses the connection.
         ours: u64,
-        /// The member that the other side expected.
+        /// The id of the member that the other side expected to reach.
         wanted: u64,
     },
     /// The connecting member has been removed from the cluster.
     #[error("the member has been permanently removed from the cluster (member {member:x})")]
     Removed {
-        /// The removed member.
+        /// The id of the member that was removed from the cluster.
         member: u64,
     },
     /// The cluster does not know the connecting member.
     #[error("member {member:x} is not known to the cluster")]
     UnknownMember {
-        /// The unknown member.
+        /// The member id that the refusing member does not know.
         member: u64,
     },
     /// The two members have no common protocol version.
@@ -126,13 +126,13 @@ impl Refusal {
 messages! {
     /// Start of a snapshot.
     SnapshotBegin<'a>: Copy, Default {
-        /// Distinguishes this snapshot from others between the same two members.
+        /// The snapshot's id, which distinguishes it from others between the same two members.
         id: u64,
         /// Raft index of the snapshot.
         index: u64,
         /// Raft term of the entry at the snapshot's index.
         term: u64,
-        /// Estimated size of all chunks, or 0 if unknown.
+        /// Estimated total size of the snapshot's chunks in bytes, or 0 if unknown.
         estimated_bytes: u64,
         /// The Raft message that announces the snapshot. Not interpreted here.
         message: &'a [u8],
@@ -140,9 +140,9 @@ messages! {
 
     /// A piece of a snapshot.
     SnapshotChunk<'a>: Copy, Default {
-        /// The snapshot.
+        /// The id of the snapshot that this chunk belongs to.
         id: u64,
-        /// Number of the piece. The first is 0.
+        /// The chunk's position in the snapshot, counted from 0.
         sequence: u64,
         /// The chunk's bytes. Not interpreted here.
         data: &'a [u8],
@@ -150,11 +150,11 @@ messages! {
 
     /// End of a snapshot.
     SnapshotEnd: Copy, Default {
-        /// The snapshot.
+        /// The id of the snapshot whose transfer ends.
         id: u64,
         /// The number of chunks.
         chunks: u64,
-        /// The size of all chunks.
+        /// Total size of the snapshot's chunks in bytes.
         bytes: u64,
         /// The store's hash at the snapshot's revision.
         hash: u128,
@@ -167,12 +167,12 @@ messages! {
         /// The transfer failed but may be repeated.
         later,
     ] {
-        /// The snapshot.
+        /// The id of the snapshot that is acknowledged.
         id: u64,
-        /// The next chunk to send. All earlier chunks are stored.
+        /// The sequence number of the next chunk to send. All earlier chunks are stored.
         next: u64,
-        /// Opaque position that the sender needs to continue at `next`. Only in the reply to
-        /// the start.
+        /// Opaque cursor with which the sender resumes an interrupted transfer at the first missing chunk.
+        /// Only set in the reply to `SnapshotBegin`.
         position: Vec<u8>,
         /// Why the transfer failed, or empty.
         failure: String,

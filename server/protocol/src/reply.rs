@@ -126,9 +126,9 @@ pub struct RangeWriter<'o> {
 
 /// Offset within a frame of the range response's flags.
 const RANGE_FLAGS_AT: usize = HEADER_SIZE + ResponseHeader::SIZE;
-/// Offset within a frame of the range response's count.
+/// Byte offset, in a frame of a range response, of the total count of keys in the range.
 const RANGE_COUNT_AT: usize = RANGE_FLAGS_AT + 1;
-/// Offset within a frame of the range response's number of keys.
+/// Byte offset, in a frame of a range response, of the number of keys in that frame.
 const RANGE_KEYS_AT: usize = RANGE_COUNT_AT + 8;
 
 impl<'o> RangeWriter<'o> {
@@ -224,7 +224,7 @@ pub struct EventsWriter<'o> {
     events: u32,
 }
 
-/// Offset within a frame of the number of events.
+/// Byte offset, in a frame of a watch response, of the number of events in that frame.
 const EVENT_COUNT_AT: usize = HEADER_SIZE + ResponseHeader::SIZE + 1;
 
 impl<'o> EventsWriter<'o> {

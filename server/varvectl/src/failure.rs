@@ -7,19 +7,20 @@ use varve_migrate::new_member::NewMemberError;
 use varve_raft::RaftError;
 use varve_types::ApiError;
 
-/// The command failed.
+/// Exit code for a failure that has no more specific code.
 pub(crate) const EXIT_ERROR: i32 = 1;
-/// The cluster does not accept the client's password, or a question about a lease failed.
+/// Exit code when authentication fails, or the request of `lease timetolive`, `lease list` or
+/// `lease keep-alive` does.
 pub(crate) const EXIT_BAD_CONNECTION: i32 = 2;
-/// The input of `txn` or `watch -i` is invalid.
+/// Exit code when the input of `txn` or `watch -i` is invalid.
 pub(crate) const EXIT_INVALID_INPUT: i32 = 3;
-/// The value of a flag is not supported.
+/// Exit code when the value of a flag is not supported.
 pub(crate) const EXIT_BAD_FEATURE: i32 = 4;
-/// The server ended a watch.
+/// Exit code when the server cancels a watch, or a snapshot cannot be downloaded or saved.
 pub(crate) const EXIT_INTERRUPTED: i32 = 5;
-/// Writing the output failed.
+/// Exit code when writing to standard output, or writing a file of `cert`, fails.
 pub(crate) const EXIT_IO: i32 = 6;
-/// The arguments are invalid.
+/// Exit code when the arguments are invalid.
 pub(crate) const EXIT_BAD_ARGS: i32 = 128;
 
 /// The result of a command, or of one of its steps.
@@ -57,9 +58,9 @@ pub(crate) fn exit_unless(is_ok: bool) -> Outcome {
 #[error("{}", message.as_deref().unwrap_or_default())]
 pub(crate) struct CtlError {
     pub(crate) code: i32,
-    /// Printed after `Error: `, if present.
+    /// The error message, printed after `Error: `. With `None`, that line is left out.
     pub(crate) message: Option<String>,
-    /// Additional lines before the message.
+    /// Advice for the user, printed before the error message.
     pub(crate) hint: Option<String>,
     /// The cluster did not answer in time, so it may have no leader.
     pub(crate) is_unanswered: bool,

@@ -20,13 +20,14 @@ use crate::failure::{CtlError, Outcome, failed};
 /// Permissions of a snapshot file. It holds all keys, so only its owner may read it.
 pub(crate) const FILE_MODE: u32 = 0o600;
 
-/// The default of `--bump-revision`: more than a cluster writes between a backup and its restore.
+/// Default amount that a restore adds to the revision (`--bump-revision`): more than a cluster writes between
+/// a backup and its restore.
 pub(crate) const DEFAULT_BUMP: i64 = 1_000_000_000;
 
 /// The snapshot, and the member to create.
 #[derive(Debug, Clone)]
 pub(crate) struct RestoreOptions {
-    /// The snapshot file.
+    /// The path of the full snapshot to restore.
     pub(crate) file: PathBuf,
     /// The incremental snapshots that continue the full one, oldest first.
     pub(crate) increments: Vec<PathBuf>,

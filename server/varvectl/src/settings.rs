@@ -23,15 +23,15 @@ use crate::tuning::{COMMAND_TIMEOUT, ETCDCTL_TIMEOUT};
 pub(crate) struct Settings {
     pub(crate) endpoints: Vec<String>,
     config: ClientConfig,
-    /// `--command-timeout`, unless the default applies.
+    /// The command timeout that the user set (`--command-timeout`), or `None` if the default applies.
     pub(crate) given_timeout: Option<Duration>,
-    /// `--user`.
+    /// The user to log in as, `NAME` or `NAME:PASSWORD` (`--user`). Empty for none.
     user: String,
-    /// `--password`.
+    /// The user's password, if it is given separately (`--password`).
     password: Option<String>,
-    /// `--auth-jwt-token`, which overrides `--user` and `--password`.
+    /// The auth token to log in with (`--auth-jwt-token`). It overrides `--user` and `--password`.
     pub(crate) token: Option<String>,
-    /// The user with its password, once it was needed.
+    /// The login credentials, cached at first use so that a missing password is prompted for only once.
     credentials: OnceCell<Option<Credentials>>,
     write_out: String,
     hex: bool,

@@ -44,7 +44,8 @@ pub(crate) struct TlsOptions {
     /// Use TLS even for endpoints without a scheme.
     pub(crate) is_required: bool,
     pub(crate) skip_verify: bool,
-    /// The domain whose SRV records named the endpoints.
+    /// The name that server certificates must have instead of the endpoint's host: the SRV discovery domain,
+    /// with `--insecure-discovery=false`.
     pub(crate) server_name: Option<String>,
 }
 

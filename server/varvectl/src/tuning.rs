@@ -4,12 +4,12 @@ use std::time::Duration;
 
 // All commands.
 
-/// The default of `--command-timeout`. A node with default settings gives up after 7 s, and its
-/// error tells more than a timeout of the client.
+/// Default timeout of a command, including retries (`--command-timeout`). A node with default settings gives
+/// up after 7 s, and its error tells more than a timeout of the client.
 pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// The default of `--command-timeout` when the program runs under the name `etcdctl`. Probes and retry loops
-/// count on it.
+/// Default timeout of a command (`--command-timeout`) when the program is invoked as `etcdctl` or `etcdutl`.
+/// Probes and retry loops count on it.
 pub(crate) const ETCDCTL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Timeout of the probe that asks an endpoint why a command got no answer. The endpoint waits a second for
@@ -18,8 +18,8 @@ pub(crate) const QUORUM_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 // Continuous backups.
 
-/// Time by which a backup round starts before a multiple of the interval, so that a file has the end of each
-/// second.
+/// How long before each multiple of `--interval` the backup process polls for changes. A file's state is then
+/// close to the end of the second in its name.
 pub(crate) const BACKUP_ROUND_LEAD: Duration = Duration::from_millis(30);
 
 /// Timeout after which the backup process switches from a silent member to another one.
@@ -31,7 +31,7 @@ pub(crate) const BACKUP_CLEANUP_INTERVAL_MAX: Duration = Duration::from_mins(10)
 /// Interval between two status reports of the backup process, while nothing else happens.
 pub(crate) const BACKUP_REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Interval between two writes of the file for metrics.
+/// Interval between two writes of the backup process's Prometheus metrics file (`--metrics-file`).
 pub(crate) const BACKUP_METRICS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Seconds after which a backup chain gets a new file even without changes, as a heartbeat.
@@ -72,17 +72,18 @@ pub(crate) const ELECTION_TTL: Duration = Duration::from_secs(60);
 /// After the lock is lost, the command has this long to end before it is killed.
 pub(crate) const LOST_LOCK_KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Interval between the counts that `make-mirror` prints, as in etcdctl.
+/// Interval at which `make-mirror` prints the number of mirrored changes, as in etcdctl.
 pub(crate) const MIRROR_REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Initial backoff after a failure of a mirror.
 pub(crate) const MIRROR_BACKOFF_MIN: Duration = Duration::from_millis(250);
 pub(crate) const MIRROR_BACKOFF_MAX: Duration = Duration::from_secs(15);
 
-/// Minimum interval between two screens of `top`. The members are asked no more often than every half second.
+/// Minimum refresh interval of `top`, because load statistics are collected from the members at most every
+/// half second.
 pub(crate) const TOP_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
-/// How long `top` waits for the newest changes.
+/// Timeout of the watch with which `top` fetches the most recent key changes.
 pub(crate) const TOP_CHANGES_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Interval between two checks of `cluster-health --forever`.

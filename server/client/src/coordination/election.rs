@@ -137,7 +137,7 @@ pub struct Leaders {
     client: Client,
     name: Vec<u8>,
     stream: Option<ReplyStream>,
-    /// The first frames of a long reply.
+    /// The frame bodies received so far of a reply that spans several frames.
     earlier: Bodies,
     /// Create revision and mod revision of the leader key that was reported last.
     reported: Option<(i64, i64)>,

@@ -20,7 +20,8 @@ use crate::{Answer, Client, ClientError};
 pub(super) struct QueueHead {
     pub(super) session: Session,
     pub(super) leader: LeaderKey,
-    /// The guard that keeps the session's other tasks out of this queue. `None` once this task has left it.
+    /// The guard that keeps the session's other tasks from queueing for the same lock or election. `None`
+    /// once this task has left the queue.
     own: Option<OwnedMutexGuard<()>>,
 }
 

@@ -29,8 +29,8 @@ struct SessionCore {
     lease: i64,
     life: Life,
     keeper: AbortHandle,
-    /// The queues in which this session has a place or wants one. All requests of a session for
-    /// the same lock share one key, so only one at a time may use it.
+    /// A local mutex for each lock or election that this session holds or waits for, by name. The session's
+    /// requests for one name share one key, so only one at a time may use it.
     queues: Mutex<HashMap<Vec<u8>, Weak<tokio::sync::Mutex<()>>>>,
 }
 

@@ -32,7 +32,7 @@ pub struct ClientTls {
     pub skip_verify: bool,
     /// The name that the server's certificate must have, if not the endpoint's host.
     pub server_name: Option<String>,
-    /// Versions and cipher suites.
+    /// The allowed TLS versions and cipher suites.
     pub policy: TlsPolicy,
     /// The protocols for this connection that the server can choose from (ALPN), such as `h2`.
     pub protocols: Vec<Vec<u8>>,

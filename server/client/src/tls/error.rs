@@ -16,17 +16,17 @@ pub enum TlsError {
     /// A file cannot be read.
     #[error("cannot read {}: {source}", path.display())]
     Read {
-        /// The file.
+        /// The file that could not be read.
         path: PathBuf,
-        /// The reason.
+        /// The I/O error from reading the file.
         source: io::Error,
     },
     /// A file does not hold what it should.
     #[error("{}: {why}", path.display())]
     Content {
-        /// The file.
+        /// The file whose content cannot be used.
         path: PathBuf,
-        /// The reason.
+        /// Why the file's content cannot be used.
         why: String,
     },
     /// There is a certificate without a key.
@@ -55,9 +55,9 @@ pub enum TlsError {
     /// The minimum TLS version is above the maximum.
     #[error("the minimum TLS version {min} is above the maximum {max}")]
     VersionOrder {
-        /// The minimum.
+        /// The configured minimum TLS version.
         min: String,
-        /// The maximum.
+        /// The configured maximum TLS version.
         max: String,
     },
     /// A cipher suite is unknown, or none of the listed ones is supported.

@@ -183,7 +183,7 @@ pub struct ReloadCell<T> {
     paths: Vec<PathBuf>,
     load: Load<T>,
     value: RwLock<Arc<T>>,
-    /// The state of the files at the last check. Locked during a check.
+    /// The TLS files' metadata and load error as of the last check for changes. Locked during a check.
     seen: Mutex<Seen>,
 }
 

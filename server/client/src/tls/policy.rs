@@ -8,7 +8,7 @@ use tokio_rustls::rustls::{CipherSuite, SupportedCipherSuite, SupportedProtocolV
 
 use super::{TlsError, curve_p521};
 
-/// The versions from old to new.
+/// The supported TLS versions with their names in the configuration, oldest first.
 static VERSIONS: [(&str, &SupportedProtocolVersion); 2] = [("TLS1.2", &TLS12), ("TLS1.3", &TLS13)];
 
 /// The TLS versions and cipher suites that one side accepts. The default is all that are safe.

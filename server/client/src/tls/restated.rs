@@ -16,7 +16,8 @@ pub(super) const SEQUENCE: u8 = 0x30;
 const LIST_EXTENSIONS: u8 = 0xa0;
 const CERTIFICATE_EXTENSIONS: u8 = 0xa3;
 
-/// The fields of a certificate of version 1: serial number, algorithm, issuer, dates, subject, key.
+/// Number of signed fields in an X.509 v1 certificate: serial number, algorithm, issuer, validity, subject
+/// and public key.
 const VERSION_1_FIELDS: usize = 6;
 const CERTIFICATE_VERSION_3: &[u8] = &[0xa0, 3, INTEGER, 1, 2];
 const LIST_VERSION_2: &[u8] = &[INTEGER, 1, 1];

@@ -28,9 +28,9 @@ const VERSION: u32 = 2;
 
 const HEADER_BYTES: usize = 16;
 const META_BYTES: usize = 64;
-/// Bytes of a branch element, and of a leaf element.
+/// Size in bytes of an element header in a bbolt page, the same for branches and leaves.
 const ELEMENT_BYTES: usize = 16;
-/// Bytes of a bucket's entry without a page in it.
+/// Size in bytes of a bbolt bucket header. The page of an inline bucket follows it.
 const BUCKET_BYTES: usize = 16;
 
 const BRANCH: u16 = 1;
@@ -38,7 +38,7 @@ const LEAF: u16 = 2;
 const META: u16 = 4;
 const FREE_LIST: u16 = 16;
 
-/// The first flag of a leaf element: the value is a bucket.
+/// The flag bit of a bbolt leaf element whose value is a bucket.
 const IS_BUCKET: u32 = 1;
 
 /// The fields of the meta record that matter here.

@@ -10,7 +10,8 @@ use super::{
 };
 use crate::error::{MigrateError, Result, damaged, io_failed, refuse};
 
-/// The longest page that is read. It holds a value, and etcd's requests are far smaller.
+/// Maximum size in bytes of the overflow pages of a bbolt page. Pages grow to fit a value, and etcd's
+/// requests are far smaller.
 const MAX_PAGE_BYTES: u64 = 256 << 20;
 /// Limit of a tree's depth. No valid file of any size reaches it.
 const MAX_LEVELS: usize = 40;
@@ -208,7 +209,8 @@ pub(crate) struct BucketCursor<'d> {
     database: &'d Database,
     /// The pages from the root to a leaf, each with the current element.
     path: Vec<(BoltPage, usize)>,
-    /// How many pages the cursor may still read. A tree has no page twice.
+    /// How many more pages the cursor may read before it reports a cycle. It starts at the file's page count,
+    /// because a tree has no page twice.
     pages_left: u64,
 }
 

@@ -115,7 +115,8 @@ enum ElementBody<'a> {
 #[derive(Debug, Default)]
 struct Level {
     is_branch: bool,
-    /// The fields of each element, with its place in `data` instead of its position.
+    /// The element headers of the unfinished page, each with the offset of its key in `data`. A header's own
+    /// offset field is filled in when the page is written.
     elements: Vec<([u8; ELEMENT_BYTES], usize)>,
     data: Vec<u8>,
     first_key: Vec<u8>,

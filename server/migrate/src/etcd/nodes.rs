@@ -56,7 +56,8 @@ pub(crate) struct NodeStore {
     root: V2Node,
     #[serde(rename = "CurrentIndex")]
     pub(crate) index: u64,
-    /// The newest timestamp in a request that removes expired nodes.
+    /// The newest timestamp of an applied `SYNC` request, in Unix nanoseconds. Such requests remove expired
+    /// v2 keys.
     #[serde(skip)]
     pub(crate) time: i64,
     /// Expiration timestamps with their paths. A path may be gone by then, or expire at another time.

@@ -90,16 +90,17 @@ pub(super) struct NodeRequest {
     pub(super) prev_index: u64,
     #[prost(bool, optional, tag = "8")]
     pub(super) prev_exist: Option<bool>,
-    /// Unix time in nanoseconds, or 0.
+    /// When the v2 key expires, in Unix nanoseconds, or 0 for never.
     #[prost(int64, tag = "9")]
     pub(super) expiration: i64,
-    /// Decoded to tell a bare v2 request from a wrapped one: a method name does not decode as a request,
-    /// because its letters would give this field a wrong type.
+    /// The v2 request's `Wait` flag, whose value is unused. Declaring it tells a bare v2 request from a
+    /// wrapped one: a method name fails to decode as a request, because its letters give this field a wrong
+    /// type.
     #[prost(bool, tag = "10")]
     wait: bool,
     #[prost(bool, tag = "12")]
     pub(super) is_recursive: bool,
-    /// Unix time in nanoseconds.
+    /// The timestamp of a `SYNC` request, in Unix nanoseconds. The v2 keys that expire by then are removed.
     #[prost(int64, tag = "15")]
     pub(super) time: i64,
     #[prost(bool, tag = "17")]

@@ -23,9 +23,9 @@ pub struct EtcdSnapshotStatus {
     pub hash: u32,
     /// The revision of the last change.
     pub revision: i64,
-    /// The entries of all buckets: versions of keys, leases, users and so on.
+    /// Number of entries in all bbolt buckets: versions of keys, leases, users and so on.
     pub entries: u64,
-    /// The length of the database.
+    /// Size of the database in bytes.
     pub bytes: u64,
 }
 

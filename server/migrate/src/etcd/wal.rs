@@ -30,7 +30,7 @@ const CHECKSUM: i64 = 4;
 
 /// Sector size in bytes. A torn write leaves a whole sector of zeros.
 const SECTOR_BYTES: u64 = 512;
-/// The longest record that is read. etcd's requests are far smaller.
+/// Maximum accepted size in bytes of a record in etcd's log. etcd's requests are far smaller.
 const MAX_RECORD_BYTES: u64 = 256 << 20;
 
 #[derive(Clone, PartialEq, Message)]
@@ -76,7 +76,8 @@ pub(crate) struct Tail {
     applied: u64,
     places: Vec<EntryPlace>,
     commit: u64,
-    /// The newest timestamp in the entries up to `applied`, or 0.
+    /// The newest timestamp of a v2 request among the log entries that etcd has applied, in Unix nanoseconds,
+    /// or 0.
     pub(crate) time: i64,
 }
 

@@ -16,9 +16,9 @@ use crate::bbolt::{BoltWriter, BucketWriter};
 use crate::error::Result;
 use crate::etcd::{ChangeKey, bucket};
 
-/// The memory for keys that are sorted at a time.
+/// Memory budget in bytes for the keys of one run of the external sort by revision.
 const STEP_BYTES: usize = 2 << 20;
-/// The memory that a key takes besides its bytes.
+/// Estimated memory overhead in bytes of each key in the sort buffer.
 const KEY_OVERHEAD: usize = 64;
 
 /// Writes the bucket. Returns the number of changes.

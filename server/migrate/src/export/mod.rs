@@ -35,9 +35,9 @@ const FILE_MODE: u32 = 0o600;
 /// An export to etcd.
 #[derive(Debug)]
 pub struct Export {
-    /// The data of Varve.
+    /// The source to export from: a Varve data directory, snapshot file or running node.
     pub source: Source,
-    /// The file to write.
+    /// The path of the etcd snapshot to write.
     pub to: PathBuf,
 }
 
@@ -48,10 +48,10 @@ pub struct Exported {
     pub revision: i64,
     /// Number of key versions in the snapshot.
     pub changes: u64,
-    /// The length of the file.
+    /// Size of the snapshot file in bytes.
     pub bytes: u64,
-    /// Entries at the end of the member's log that are left out, because it did not know whether
-    /// they were committed.
+    /// Number of entries at the end of the member's log that were not exported, because the member did not
+    /// know whether they were committed.
     pub left_out: u64,
 }
 
@@ -130,10 +130,10 @@ pub fn export_view(
 
 /// An export under way.
 struct ExportJob<'j> {
-    /// The place for temporary files.
+    /// The directory for temporary files.
     directory: &'j Path,
     go_on: &'j dyn Fn() -> bool,
-    /// Counts changes.
+    /// The progress bar, which counts exported key versions.
     bar: ProgressBar,
 }
 

@@ -70,7 +70,7 @@ fn merge(first: impl Records, second: impl Records) -> impl Records {
 /// A file of sorted records, each behind its length.
 struct Run {
     input: BufReader<File>,
-    /// Records that have not been read.
+    /// Number of records in this sorted run that have not been read yet.
     left: u64,
 }
 

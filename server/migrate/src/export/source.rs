@@ -17,7 +17,8 @@ use varve_raft::{Config, MEMBER_FILE, engine_of, open_stopped};
 use crate::error::{MigrateError, Result, io_failed};
 use crate::progress;
 
-/// Bytes of a snapshot between two checkpoints. This bounds the changed pages in memory.
+/// Bytes of a snapshot that are loaded into the temporary store between two checkpoints. This bounds the
+/// dirty pages in memory.
 const CHECKPOINT_BYTES: usize = 64 << 20;
 
 /// The place of the data of Varve.
@@ -25,16 +26,16 @@ const CHECKPOINT_BYTES: usize = 64 << 20;
 pub enum Source {
     /// The data directory of a stopped node, or a snapshot that `varvectl snapshot save` wrote.
     Path {
-        /// The directory or file.
+        /// The data directory of a stopped node, or a snapshot file.
         path: PathBuf,
         /// The directory of the log, if it is not in the data directory.
         wal_dir: Option<PathBuf>,
     },
     /// A running node.
     Node {
-        /// Its address.
+        /// The client address of the running node.
         endpoint: String,
-        /// How to connect.
+        /// The client settings for connecting to the node, such as TLS and credentials.
         config: Box<ClientConfig>,
     },
 }

@@ -24,7 +24,7 @@ use crate::etcd::wal::Tail;
 use crate::mistaken;
 use crate::new_member::NewMember;
 
-/// Database and snapshots in a data directory of etcd.
+/// The subdirectory of etcd's data directory that holds its database and snapshots.
 const SNAP_DIR: &str = "member/snap";
 /// The default of `--quota-backend-bytes`, here and in etcd.
 const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
@@ -43,17 +43,17 @@ pub struct Import {
 /// The result of an import.
 #[derive(Debug)]
 pub struct Imported {
-    /// The new member.
+    /// A summary of the member that the import created.
     pub restored: Restored,
     /// The members of the old cluster: id, name and peer URLs.
     pub members: Vec<String>,
-    /// Live keys.
+    /// Number of live keys imported.
     pub keys: u64,
-    /// Leases.
+    /// Number of leases imported.
     pub leases: usize,
-    /// Users.
+    /// Number of users imported.
     pub users: usize,
-    /// Facts that the operator should know.
+    /// Notices about the import for the operator, such as data that was left out.
     pub notes: Vec<String>,
 }
 

@@ -27,7 +27,7 @@ struct SnapshotFile {
 
 #[derive(Clone, PartialEq, Message)]
 struct Snapshot {
-    /// The store as JSON.
+    /// etcd's v2 store, encoded as JSON.
     #[prost(bytes = "vec", tag = "1")]
     data: Vec<u8>,
     #[prost(message, required, tag = "2")]

@@ -19,22 +19,23 @@ use crate::etcd::wal::Tail;
 use crate::etcd::{ChangeKey, bucket};
 use crate::progress;
 
-/// The log position of an imported store. The log of the new cluster begins behind it.
+/// The applied Raft term and index of an imported store. The new cluster's log begins after it.
 pub(super) const APPLIED: Applied = Applied { term: 1, index: 1 };
-/// Bytes of keys and values that are published together.
+/// Target size in bytes of the keys and values in one transaction of an import. A revision is never split.
 const BATCH_BYTES: usize = 4 << 20;
-/// Bytes between two checkpoints. This bounds the changed pages in memory.
+/// Bytes that are imported between two checkpoints of the new store. This bounds the dirty pages in memory.
 const CHECKPOINT_BYTES: usize = 64 << 20;
-/// Placeholder key whose deletion stands for a last revision whose changes etcd has removed.
+/// Placeholder key whose deletion is recorded at etcd's last revision if compaction left that revision
+/// without changes. The imported store then ends at the same revision.
 const LAST_KEY: &[u8] = b"\0varve/imported";
 
 /// A store that is being filled.
 pub(super) struct Loader<'d> {
     database: &'d Database,
     pub(super) store: Store,
-    /// Holds only the alarms.
+    /// etcd's active alarms. The `Membership` is only their container, and has no members.
     pub(super) alarms: Membership,
-    /// Facts that the operator should know.
+    /// Notices about the import for the operator.
     pub(super) notes: Vec<String>,
 }
 

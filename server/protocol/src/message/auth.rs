@@ -6,7 +6,7 @@ use varve_types::fields::messages;
 messages! {
     /// Says who uses the connection, by password or by a token from an earlier reply.
     AuthenticateRequest: Default {
-        /// The user. Empty with a token.
+        /// The user's name. Empty when logging in with a token.
         name: String,
         /// The user's password.
         password: String,
@@ -16,7 +16,7 @@ messages! {
 
     /// The reply to [`AuthenticateRequest`].
     AuthenticateResponse: Default {
-        /// Proves who the user is on other connections, to any member and over HTTP.
+        /// The auth token. It logs the user in on other connections, to any member and over HTTP.
         token: String,
     }
 
@@ -31,19 +31,19 @@ messages! {
 
     /// Names a user or a role.
     NameRequest: Default {
-        /// The name.
+        /// The name of the user or role that the request is about.
         name: String,
     }
 
     /// The names of users or roles, in order.
     NamesResponse: Default {
-        /// The names.
+        /// The names of the users or roles, sorted.
         names: Vec<String>,
     }
 
     /// The permissions of a role.
     RoleResponse: Default {
-        /// The permissions, by first key.
+        /// The role's permissions, sorted by the start of their key ranges.
         permissions: Vec<Permission>,
     }
 }

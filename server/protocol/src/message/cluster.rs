@@ -24,13 +24,13 @@ messages! {
 
     /// Removes or promotes a member, or makes it the leader.
     MemberIdRequest: Copy, Default {
-        /// The member.
+        /// The id of the member to remove, to promote or to make the leader.
         id: u64,
     }
 
     /// Changes the peer URLs of a member.
     MemberUpdateRequest: Default {
-        /// The member.
+        /// The id of the member to update.
         id: u64,
         /// The new peer URLs.
         peer_urls: Vec<String>,

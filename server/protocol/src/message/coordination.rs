@@ -12,7 +12,7 @@ messages! {
     LockRequest: Default {
         /// The lock's name.
         name: Vec<u8>,
-        /// The lock is released when this lease ends. With 0 the node grants one of 60 seconds.
+        /// The id of the lease whose end releases the lock. With 0 the node grants one of 60 seconds.
         lease: i64,
     }
 
@@ -22,13 +22,13 @@ messages! {
         key: Vec<u8>,
         /// The fencing token: the key's create revision. Every later holder has a higher one.
         revision: i64,
-        /// The lease.
+        /// The id of the lease that the lock's key is attached to.
         lease: i64,
     }
 
     /// Releases a lock.
     UnlockRequest: Default {
-        /// [`LockResponse::key`].
+        /// The key of the lock to release, from [`LockResponse::key`].
         key: Vec<u8>,
     }
 
@@ -36,7 +36,7 @@ messages! {
     CampaignRequest: Default {
         /// The election's name.
         name: Vec<u8>,
-        /// The leadership ends with this lease. With 0 the node grants one of 60 seconds.
+        /// The id of the lease that the leadership ends with. With 0 the node grants one of 60 seconds.
         lease: i64,
         /// The value that observers see.
         value: Vec<u8>,
@@ -50,7 +50,7 @@ messages! {
         key: Vec<u8>,
         /// The fencing token: the key's create revision. Every later leader has a higher one.
         revision: i64,
-        /// The lease.
+        /// The id of the lease that the leader's key is attached to.
         lease: i64,
     }
 
@@ -62,15 +62,15 @@ messages! {
 
     /// Changes the value that observers see.
     ProclaimRequest: Default {
-        /// [`CampaignResponse::leader`].
+        /// The proof that the caller leads the election, from [`CampaignResponse::leader`].
         leader: LeaderKey,
-        /// The new value.
+        /// The leader's new value, which observers of the election see.
         value: Vec<u8>,
     }
 
     /// Ends a leadership.
     ResignRequest: Default {
-        /// [`CampaignResponse::leader`].
+        /// The proof of the leadership to give up, from [`CampaignResponse::leader`].
         leader: LeaderKey,
     }
 

@@ -5,13 +5,15 @@ use varve_types::fields::messages;
 messages! {
     /// Asks for the versions of a key, newest first.
     HistoryRequest<'a>: Copy, Default {
-        /// Limit of versions in the reply. The node has a limit too, and 0 means that one.
+        /// Maximum number of versions in the reply, capped by the node's own limit. 0 asks for the node's
+        /// limit.
         limit: u32,
-        /// Only versions before this revision. 0 means all.
+        /// The revision before which versions are listed, or 0 for no bound.
         before: i64,
-        /// Of the revision `before`, also the changes below this number.
+        /// A sub-revision (position of a change within a revision), for paging: changes of revision `before`
+        /// with a lower one are listed too.
         before_change: u32,
-        /// The key.
+        /// The key whose versions are listed.
         key: &'a [u8],
     }
 
@@ -29,17 +31,18 @@ messages! {
         create_revision: i64,
         /// Number of puts since the key was created.
         version: i64,
-        /// The lease, or 0.
+        /// The id of the lease that this version was attached to, or 0 for none.
         lease: i64,
-        /// The value.
+        /// The key's value in this version. Empty for a deletion.
         value: Vec<u8>,
     }
 
     /// The reply to [`HistoryRequest`].
     HistoryResponse: Default {
-        /// If there are more versions: `before` of the next request. Otherwise 0.
+        /// The revision to pass as `HistoryRequest::before` for the next page, or 0 if there are no more
+        /// versions.
         next: i64,
-        /// `before_change` of the next request.
+        /// The sub-revision to pass as `HistoryRequest::before_change` for the next page.
         next_change: u32,
         /// The versions, newest first.
         versions: Vec<KeyVersion>,
@@ -47,14 +50,14 @@ messages! {
 
     /// Asks for the newest revision at a time.
     RevisionAtRequest: Copy, Default {
-        /// Seconds since 1970. Counted back from now, by the clock of the node that answers, if it
-        /// is 0 or less.
+        /// The time to look up, in Unix seconds. A value of 0 or less is an offset from now, by the clock of
+        /// the node that answers.
         time: i64,
     }
 
     /// The reply to [`RevisionAtRequest`].
     RevisionAtResponse: Copy, Default {
-        /// The revision. It can still be read.
+        /// The newest revision at the requested time. It has not been compacted.
         revision: i64,
     }
 }

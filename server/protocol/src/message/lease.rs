@@ -5,13 +5,13 @@ use varve_types::fields::messages;
 messages! {
     /// Renews a lease. Clients send one about every third of its time to live.
     LeaseKeepAliveRequest: Copy, Default {
-        /// The lease.
+        /// The id of the lease to renew.
         id: i64,
     }
 
     /// The reply to [`LeaseKeepAliveRequest`].
     LeaseKeepAliveResponse: Copy, Default {
-        /// The lease.
+        /// The id of the lease that the request named.
         id: i64,
         /// Seconds that the lease lives from now on. 0 if there is no such lease, because it has expired or
         /// was revoked.
@@ -23,17 +23,17 @@ messages! {
         /// List the lease's keys as well.
         keys,
     ] {
-        /// The lease.
+        /// The id of the lease to look up.
         id: i64,
     }
 
     /// The reply to [`LeaseTimeToLiveRequest`].
     LeaseTimeToLiveResponse: Default {
-        /// The lease.
+        /// The id of the lease that the request named.
         id: i64,
         /// Seconds until the lease expires, or -1 if there is no such lease.
         ttl: i64,
-        /// The time to live that the lease was created with.
+        /// The time to live in seconds that the lease was created with.
         granted_ttl: i64,
         /// The lease's keys in order, if they were asked for.
         keys: Vec<Vec<u8>>,

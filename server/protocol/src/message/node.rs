@@ -11,14 +11,14 @@ messages! {
 
     /// The reply to a hello.
     HelloResponse: Default {
-        /// Version of the node, with the highest cluster version that it follows:
+        /// The node's release version, tagged with the highest cluster version that it supports:
         /// [`ClusterVersion::tag`](varve_types::ClusterVersion::tag).
         server_version: String,
         /// Version of the node, tagged with the current cluster version.
         cluster_version: String,
         /// The member's name.
         member_name: String,
-        /// `--max-request-bytes` of the node.
+        /// Maximum size in bytes of a request that the node accepts (`--max-request-bytes`).
         max_request_bytes: u64,
     }
 
@@ -53,7 +53,7 @@ messages! {
 
     /// Asks for the hash of the store.
     HashKvRequest: Copy, Default {
-        /// The revision, or 0 for the newest.
+        /// The revision at which to hash the keys, or 0 for the newest.
         revision: i64,
     }
 
@@ -80,7 +80,7 @@ messages! {
     ] {
         /// The member's id.
         id: u64,
-        /// The name. Empty before the first start.
+        /// The member's name. Empty before its first start.
         name: String,
         /// The URLs for other members.
         peer_urls: Vec<String>,

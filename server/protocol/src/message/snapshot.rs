@@ -27,15 +27,15 @@ messages! {
     SnapshotSinceRequest: Copy, Default {
         /// Initial flow-control credit in bytes, as in [`SnapshotRequest`].
         credit: u32,
-        /// The snapshot to continue.
+        /// The older snapshot that the requested incremental one is based on.
         base: SnapshotBase,
     }
 
     /// Allows a snapshot to send more.
     SnapshotCreditRequest: Copy, Default {
-        /// Request id of the snapshot.
+        /// The id of the request that started the snapshot stream.
         snapshot: u64,
-        /// Additional bytes that may be sent.
+        /// Flow-control credit: additional bytes of the snapshot that the node may send.
         bytes: u32,
     }
 }

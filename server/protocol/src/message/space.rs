@@ -10,11 +10,12 @@ pub struct SpaceRequest<'a> {
     pub prefix: &'a [u8],
     /// The separator of path components.
     pub separator: &'a [u8],
-    /// The number of path components to list.
+    /// How many levels of path components below the prefix to list.
     pub depth: u32,
-    /// Limit of lines in the reply. The node has a limit too, and 0 means that one.
+    /// Maximum number of keys and directories in the reply, capped by the node's own limit. 0 asks for the
+    /// node's limit.
     pub limit: u32,
-    /// Continue after this line, given by its name and whether it is a directory.
+    /// Paging cursor: the name of the previous reply's last entry, and whether it is a directory.
     pub after: Option<(&'a [u8], bool)>,
 }
 
@@ -54,9 +55,9 @@ messages! {
         /// The line is a directory.
         is_directory,
     ] {
-        /// Number of keys.
+        /// Number of keys under this directory, or 1 for a single key.
         keys: u64,
-        /// Size in bytes of the line's keys and their records.
+        /// Size in bytes of this key, or of all keys under this directory, with their stored records.
         bytes: u64,
         /// The key, or the directory including its separator.
         name: Vec<u8>,
@@ -67,7 +68,7 @@ messages! {
         /// There are more lines after the last one.
         more,
     ] {
-        /// The lines in the order of their names.
+        /// The space usage of each listed key or directory, sorted by name.
         lines: Vec<SpaceLine>,
     }
 }

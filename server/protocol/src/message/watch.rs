@@ -25,7 +25,7 @@ messages! {
         /// Bytes of event frames that the node may send before the first
         /// [`WatchCreditRequest`]. 0 turns flow control of this watch off.
         credit: u32,
-        /// First key.
+        /// The watched key, or the start of the watched range.
         key: &'a [u8],
         /// End of the watched range, see [`KeyRange`].
         range_end: &'a [u8],

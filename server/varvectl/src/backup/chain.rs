@@ -12,7 +12,8 @@ use crate::restore::{continues, of_file, open_snapshot, outline};
 /// The files of a chain, in order. It has at least one.
 #[derive(Debug, Clone)]
 pub(super) struct Chain {
-    /// The folder with the chain's files. A copy of several directories may have other chains in it too.
+    /// The folder with the chain's snapshot files. It may hold other chains too, if several backup
+    /// directories were copied into one.
     pub(super) folder: PathBuf,
     pub(super) history: HistoryId,
     pub(super) files: Vec<ChainFile>,

@@ -15,7 +15,8 @@ use crate::time::format_time;
 /// Chains whose states follow from each other. There is at least one.
 pub(super) struct History {
     pub(super) id: HistoryId,
-    /// The chains in the order of their revisions, which no clock and no other host can confuse.
+    /// The backup chains (each a full snapshot and its increments), sorted by revision. That order holds even
+    /// with a wrong clock, or with chains from several hosts.
     pub(super) chains: Vec<Chain>,
 }
 

@@ -52,7 +52,7 @@ impl FromStr for HistoryId {
 /// Names a chain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ChainId {
-    /// The first half of the cluster's id, see [`short_cluster_id`].
+    /// The upper 32 bits of the cluster's id, see [`short_cluster_id`].
     pub(super) cluster: u32,
     pub(super) history: HistoryId,
     pub(super) chain: u32,

@@ -37,15 +37,16 @@ enum Side {
 /// The search for the end of a second, in the files of one chain.
 pub(super) struct Timeline {
     second: i64,
-    /// The file that was added last.
+    /// The backup file that was last added to this timeline.
     previous: Option<ChainFile>,
     /// The timestamp of the last revision of the file that was added last.
     last_time: Option<i64>,
-    /// The last revision that was certainly written by the end of the requested second.
+    /// Lower bound of the revision to restore: the last one certainly written by the end of the target
+    /// second.
     least: Option<i64>,
-    /// The last revision that may have been written by the end of the requested second.
+    /// Upper bound of the revision to restore: the last one possibly written by the end of the target second.
     most: Option<i64>,
-    /// Whether a revision was certainly written after the requested second.
+    /// Whether a revision has been seen that was certainly written after the restore's target time.
     is_over: bool,
 }
 

@@ -12,7 +12,7 @@ use crate::output::{note, say};
 use crate::settings::Settings;
 use crate::tuning::{DEFRAG_POLL_INTERVAL, DEFRAG_STALL_TIMEOUT};
 
-/// Stands for no timeout.
+/// A timeout of one year, used in place of no timeout.
 const FOREVER: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
 /// Defragments one member after the other, as etcd recommends. The output is etcdctl's.

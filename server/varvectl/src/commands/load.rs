@@ -9,11 +9,11 @@ use varve_etcd_api::own::{LoadResponse, MemberLoad};
 
 use crate::failure::{Outcome, bail, failed};
 
-/// The request for the load.
+/// HTTP method and path of the request for the members' load statistics.
 pub(super) const REQUEST: (Method, &str) = (Method::POST, "/v3/varve/load");
-/// The kinds of requests that write.
+/// The request kinds in the load statistics that count as writes.
 pub(super) const WRITES: &[&str] = &["put", "delete_range", "txn"];
-/// The kinds of requests that read.
+/// The request kinds in the load statistics that count as reads.
 pub(super) const READS: &[&str] = &["range", "serializable_range"];
 
 /// Returns a member's name.

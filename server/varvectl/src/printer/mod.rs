@@ -38,7 +38,7 @@ pub(crate) enum Format {
 pub(crate) struct Health {
     pub(crate) endpoint: String,
     pub(crate) took: String,
-    /// Empty if the endpoint is healthy.
+    /// Why the health check failed, or empty if the endpoint is healthy.
     pub(crate) error: String,
 }
 
@@ -51,11 +51,12 @@ pub(crate) struct SnapshotStatus {
     #[serde(rename = "totalKey")]
     pub(crate) total_keys: u64,
     pub(crate) total_size: u64,
-    /// The storage version, shown only if the program runs under one of etcd's names. It is empty for a file
-    /// of etcd 3.5.
+    /// The storage version, shown only if the program was invoked as `etcdctl` or `etcdutl`. It is empty for
+    /// a file of etcd 3.5.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) version: Option<String>,
-    /// The revision that an incremental snapshot continues. `total_keys` then counts changes.
+    /// The base revision of an incremental snapshot, whose key total counts changes. `None` for a full
+    /// snapshot.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) since: Option<i64>,
 }
@@ -89,9 +90,11 @@ pub(crate) enum MemberChange {
 pub(crate) struct Printer {
     pub(crate) format: Format,
     pub(crate) hex: bool,
-    /// With [`Format::Json`]: the same messages are written in protobuf.
+    /// Whether replies are printed as protobuf (`--write-out=protobuf`). The format is then [`Format::Json`],
+    /// which has the same messages.
     pub(crate) is_protobuf: bool,
-    /// The program has a name of etcd's, and prints the fields of etcd 3.6.
+    /// Whether the program was invoked as `etcdctl` or `etcdutl`. It then prints the same fields as those
+    /// tools do in etcd 3.6.
     pub(crate) is_etcdctl: bool,
 }
 

@@ -18,7 +18,7 @@ use crate::failure::{Outcome, bail, failed};
 use crate::output::note;
 use crate::restore::{RestoreOptions, restore};
 
-/// Added to the revision, as `snapshot restore` does.
+/// Amount that `backup` adds to the store's revision in the copy, as `snapshot restore` does by default.
 const BUMP: i64 = 1_000_000_000;
 
 pub(super) async fn run(args: &BackupArgs, session: &V2Session) -> Outcome {

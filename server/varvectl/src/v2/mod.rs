@@ -24,7 +24,7 @@ use crate::commands::quorum;
 use crate::failure::Outcome;
 use crate::settings::variable;
 
-/// Commands that have another form in the newer API.
+/// Command names that both the v2 and the v3 API have. They mean v3 unless v2 is selected.
 const IN_BOTH: [&str; 7] = ["get", "watch", "member", "auth", "user", "role", "help"];
 
 /// Returns whether the command line belongs to this API.

@@ -26,7 +26,7 @@ pub(super) enum V2Format {
 pub(super) struct V2Session {
     pub(super) global: Global,
     pub(super) output: V2Format,
-    /// For `https` endpoints. `None` trusts the system's authorities.
+    /// The TLS connector for `https` endpoints. `None` trusts the system's certificate authorities.
     pub(super) tls: Option<Arc<Connector>>,
 }
 

@@ -27,11 +27,11 @@ pub(super) async fn auth(command: &AuthCommand, session: &V2Session) -> Outcome 
 struct AuthEntries<'s> {
     session: &'s V2Session,
     client: V2Client,
-    /// `users` or `roles`.
+    /// The collection's name in URL paths and JSON replies: `users` or `roles`.
     list: &'static str,
-    /// `user` or `role`: the field with the name.
+    /// The JSON field that holds an entry's name: `user` or `role`.
     field: &'static str,
-    /// `User` or `Role`.
+    /// The word for an entry in printed messages: `User` or `Role`.
     title: &'static str,
 }
 

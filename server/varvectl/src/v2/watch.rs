@@ -14,7 +14,7 @@ use crate::output::{note, say};
 struct Changes<'a> {
     client: V2Client,
     key: &'a str,
-    /// Index of the first change to report. 0 stands for the next one.
+    /// The v2 store index from which to wait for a change, or 0 to wait for the first one from now on.
     next: u64,
     recursive: bool,
 }

@@ -10,11 +10,11 @@ use crate::settings::Settings;
 use crate::tuning::BACKUP_SILENCE_TIMEOUT;
 
 pub(super) struct Members {
-    /// Each endpoint, with a client of its own. The first one is asked.
+    /// Each endpoint, with a client of its own. Requests go to the first one in the list.
     clients: Vec<(String, Client)>,
-    /// Whether the first endpoint has answered since it became the first.
+    /// Whether the endpoint in use has answered since the backup process switched to it.
     is_connected: bool,
-    /// The last snapshot from the first endpoint. The next snapshot reuses its connection.
+    /// The last completed snapshot stream from the endpoint in use. The next snapshot reuses its connection.
     finished: Option<Snapshot>,
 }
 

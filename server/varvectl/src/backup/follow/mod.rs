@@ -84,17 +84,19 @@ struct Follower<'a> {
     clock: SteadyClock,
     members: Members,
     reporter: Reporter,
-    /// The end of the chain that a restore takes.
+    /// The last file of the current backup chain (a full snapshot and its increments), which a restore would
+    /// use.
     current: Option<ChainEnd>,
-    /// Whether the current chain gets further files.
+    /// Whether incremental snapshots can still be added to the current backup chain. If not, a full snapshot
+    /// must follow.
     is_continued: bool,
-    /// The end of the chain whose full snapshot is on its way.
+    /// The last file of the next backup chain, while that chain's full snapshot is still being downloaded.
     coming: Option<ChainEnd>,
-    /// The time of the newest full snapshot.
+    /// The timestamp of the newest full snapshot in Unix seconds, or 0 if there is none.
     full_time: i64,
     /// When writing a file last failed.
     write_failed_at: Option<Instant>,
-    /// The cluster of the last round.
+    /// The upper 32 bits of the cluster id in the last status reply from a member.
     cluster: u32,
 }
 

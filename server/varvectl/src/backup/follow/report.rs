@@ -12,15 +12,16 @@ use crate::tuning::{BACKUP_METRICS_INTERVAL, BACKUP_REPORT_INTERVAL};
 
 pub(super) struct Reporter {
     metrics_file: Option<PathBuf>,
-    /// The newest file that a restore can take.
+    /// The newest backup file that can be restored, if any.
     durable: Option<ChainFile>,
     /// When the newest restorable file was saved, or when the backup process started.
     pub(super) saved_at: Instant,
-    /// The number of histories in the directory.
+    /// Number of separate lineages of backups in the directory. A new one begins when the cluster is
+    /// restored, loses its data or is replaced.
     pub(super) histories: usize,
-    /// The timestamp in seconds at which the retention last removed all that was due, or 0.
+    /// When the removal of expired backups last completed, in Unix seconds, or 0 if it has not.
     pub(super) cleaned_at: i64,
-    /// When the last report was made, and whether it told of a setback.
+    /// When the last status report was printed, and whether it reported a failure.
     reported: Option<(Instant, bool)>,
     measured_at: Option<Instant>,
 }

@@ -17,11 +17,13 @@ use crate::failure::Outcome;
 /// How long chains are kept. All times are seconds.
 #[derive(Clone, Copy)]
 pub(super) struct Retention {
-    /// The age in seconds above which a chain may be removed. 0 keeps all.
+    /// The age in seconds above which a full snapshot and its increments may be removed. 0 keeps all.
     pub(super) age: i64,
-    /// Maximum seconds that a gap between two files adds to the age of a chain.
+    /// Maximum seconds that a gap between two backup files adds to the age of older backups, so that a wrong
+    /// clock cannot expire them all.
     pub(super) longest_pause: i64,
-    /// Seconds since the last file that add to the age of each chain, by the monotonic clock.
+    /// Seconds since the last backup file was saved, by the monotonic clock. They add to the age of every
+    /// backup.
     pub(super) idle: i64,
 }
 
@@ -82,9 +84,9 @@ impl Retention {
 
 /// The result of a run of the retention.
 pub(super) struct Removal {
-    /// The first failure.
+    /// The first error in removing expired or unfinished backups, or `Ok` if there was none.
     pub(super) outcome: Outcome,
-    /// Whether the newest chain was verified, and cannot be restored.
+    /// Whether the newest backup chain failed verification. False if it was not checked.
     pub(super) is_newest_damaged: bool,
 }
 

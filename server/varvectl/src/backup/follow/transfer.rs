@@ -53,7 +53,7 @@ impl ChainEnd {
 pub(super) struct Transfer {
     snapshot: Snapshot,
     first: Vec<u8>,
-    /// The state that the snapshot leads to.
+    /// The applied index, revision and state hash of this snapshot: the base of the next incremental one.
     pub(super) base: SnapshotBase,
 }
 

@@ -16,7 +16,7 @@ use crate::settings::Settings;
 /// When puts start.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PutPace {
-    /// Number of puts.
+    /// Maximum number of puts that the load test sends.
     pub(super) puts: u64,
     /// Time between the starts of two puts. Late puts start at once.
     pub(super) interval: Duration,

@@ -18,7 +18,8 @@ use super::target::InspectTarget;
 use super::{Out, TargetArgs};
 use crate::failure::{Outcome, bail, exit_unless, failed};
 
-/// Record types of an embedded database's log.
+/// The placeholder cluster ids that mark a log as that of an embedded database, not of a node. The second is
+/// that of a `Kv`, which has no revisions.
 const EMBEDDED: [u64; 2] = [
     u64::from_le_bytes(*b"varve-db"),
     u64::from_le_bytes(*b"varve-kv"),

@@ -11,7 +11,8 @@ use super::target::InspectTarget;
 use super::{Out, PageArgs, TargetArgs, TreeArgs, json_bytes};
 use crate::failure::{Outcome, bail_args, exit_unless, failed};
 
-/// Names of the trees in a node's store. A `Kv` has its keys in tree 0 and its named tables in tree 7.
+/// Names of the trees in a node's store, indexed by tree number. An embedded `Kv` database instead has its
+/// keys in tree 0 and its named tables in tree 7.
 const TREES: [&str; 7] = ["meta", "latest", "dead", "log", "leases", "leased", "times"];
 /// How many bytes of a value are shown.
 const SHOWN_BYTES: usize = 32;

@@ -20,7 +20,7 @@ pub(super) struct InspectTarget {
     path: PathBuf,
     /// A process has the directory open, so its files may change during the inspection.
     pub(super) is_in_use: bool,
-    /// Prevents a node from starting on the directory.
+    /// The file lock that prevents a node from starting on the directory during the inspection.
     _lock: Option<File>,
 }
 

@@ -36,7 +36,8 @@ pub(super) struct Marker {
     /// The source revision that the destination has reached. `None` if there is no marker yet, and 0 before
     /// the first copy is complete.
     pub(super) reached: Option<i64>,
-    /// The marker's revision at the destination. It changes when another mirror writes.
+    /// The mod revision of the progress marker key at the destination, or 0 if it is missing. Each
+    /// transaction compares it, to detect another mirror's writes.
     mod_revision: i64,
 }
 
@@ -102,7 +103,8 @@ impl Marker {
 pub(super) struct MirrorBatch {
     changes: Vec<KeyUpdate>,
     bytes: usize,
-    /// Maximum number of changes in a transaction. The marker needs one more operation.
+    /// Maximum number of key changes in a transaction. One more operation is reserved for the key that
+    /// records the mirror's progress.
     max_changes: usize,
 }
 

@@ -180,15 +180,16 @@ impl From<ClientError> for Stop {
 struct Mirror {
     source: Client,
     destination: Client,
-    /// Prefix at the source.
+    /// The prefix of the mirrored keys in the source cluster.
     from: Vec<u8>,
-    /// Prefix at the destination.
+    /// The prefix that replaces the source's key prefix in the destination cluster.
     to: Vec<u8>,
     max_ops: usize,
     /// Number of changes written so far.
     written: u64,
     counts: tokio::time::Interval,
-    /// Both clusters have answered, and the marker is set.
+    /// Whether both clusters have answered and the destination has its progress marker key. Before that, a
+    /// failed request ends the command.
     has_started: bool,
 }
 

@@ -22,9 +22,9 @@ use crate::go_format::size;
 use crate::settings::Settings;
 use crate::tuning::{TOP_CHANGES_TIMEOUT, TOP_INTERVAL_MIN};
 
-/// How many updates a line of throughput shows.
+/// Number of samples in a throughput sparkline of `top`, one for each refresh.
 const SPARKS: usize = 40;
-/// How many directories and how many changes are listed.
+/// Maximum number of rows in `top`'s tables of largest key directories and of recent changes.
 const LISTED: usize = 8;
 
 switches! {

@@ -16,7 +16,7 @@ const CELL_WIDTH: usize = 56;
 pub(super) struct Screen {
     /// Each line, and whether it is a heading.
     lines: Vec<(bool, String)>,
-    /// How many lines the terminal shows of the last update.
+    /// Number of lines that the last refresh printed. On a terminal, the next refresh erases them.
     drawn: usize,
 }
 
