@@ -47,13 +47,15 @@ impl Drop for Running {
 pub(crate) struct PartArgs {
     #[command(flatten)]
     disk: ProfileArgs,
-    /// The part of the measurement that this process makes.
+    /// The task that this child process runs: one case of an engine benchmark, or `load` or `work` for
+    /// `big`.
     #[arg(long, alias = "trial", hide = true, requires = "store")]
     part: Option<String>,
-    /// The folder of the store. The result goes beside it.
+    /// The folder of the store that this child process measures. It writes its result to a JSON file beside
+    /// the folder.
     #[arg(long, hide = true)]
     store: Option<PathBuf>,
-    /// The cgroup to join.
+    /// The cgroup that this child process joins to limit its memory.
     #[arg(long, hide = true)]
     group: Option<PathBuf>,
 }

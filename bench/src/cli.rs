@@ -169,7 +169,8 @@ pub(crate) enum BenchCommand {
     Torture(varve_torture::TortureArgs),
 }
 
-/// The commands by the question that they answer, for `--help`.
+/// The sections of `--help`: each has a question as its heading, and the names of the subcommands that
+/// answer it.
 const QUESTIONS: [(&str, &str); 6] = [
     ("How fast is it?", "report load compare compare-builds"),
     ("Does it carry my workload?", "kubernetes watch leases"),

@@ -62,7 +62,7 @@ pub(crate) struct SpawnArgs {
     /// Whether [`Cluster::set_sync_time`] works. The members then run on slow disks.
     #[arg(skip)]
     pub(crate) can_slow_disks: bool,
-    /// A library that each node loads first.
+    /// A shared library to load into each node with `LD_PRELOAD`.
     #[arg(skip)]
     pub(crate) preload: Option<PathBuf>,
     /// Limit the memory of each node, with its page cache. Needs root.
@@ -121,7 +121,8 @@ pub(crate) struct Cluster {
     certificates: Option<Certificates>,
     /// The cgroup that limits each node's memory. Empty without a limit.
     cgroups: Vec<Cgroup>,
-    /// The control of each node's slow disk. Empty if the disks are not controlled.
+    /// The handles that change the sync latency of each node's simulated disk. Empty if the disks are not
+    /// controlled.
     disks: Vec<DiskControl>,
     /// The proxies between the members. They exist only to add a round-trip time, or to cut links.
     proxies: Option<Proxies>,

@@ -4,7 +4,8 @@ use clap::ArgMatches;
 use clap::parser::ValueSource;
 use itertools::Itertools;
 
-/// Flags, the argument that they depend on, and its values that give them an effect.
+/// The rules for warnings about flags without effect. Each entry has some flags, the argument that they
+/// depend on, and the values of that argument with which they take effect.
 const NEEDS: &[(&str, &str, &str)] = &[
     ("read-ratio", "op", "mixed"),
     ("range-limit", "op", "range ycsb-e mixgraph"),
@@ -23,7 +24,8 @@ const NEEDS: &[(&str, &str, &str)] = &[
     ("cache-mib", "engines", "redb fjall sqlite rocksdb blobdb"),
 ];
 
-/// Commands, and the flags that they have only because they share a set of flags with others.
+/// Pairs of subcommands and the flags that they accept but ignore, because they share an argument struct
+/// with other subcommands. Such a flag causes a warning.
 const MEANINGLESS: &[(&str, &str)] = &[
     ("growth upkeep", "sweep read-ratio range-limit"),
     ("engines big replay", "rtt"),

@@ -2,9 +2,10 @@
 
 use std::time::Instant;
 
-/// Other programs disturb a measurement if they use more cores than this.
+/// The CPU usage of other programs, in cores, above which a measurement counts as disturbed.
 pub(crate) const BUSY_CORES: f64 = 0.15;
-/// Linux counts CPU time in hundredths of a second on all common machines.
+/// Nanoseconds per clock tick of the CPU times in `/proc`. Linux uses 100 ticks a second on all common
+/// machines.
 pub(crate) const NANOS_PER_TICK: u64 = 10_000_000;
 
 // Columns of `/proc/PID/stat`, counted from the end of the program's name.

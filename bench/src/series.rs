@@ -19,7 +19,7 @@ use crate::workload::counts::Counts;
 use crate::workload::shape::LoadShape;
 use crate::{figures, sweep};
 
-/// The first rate of `--sweep`, if there is no `--rate`.
+/// The initial request rate of `--sweep` in operations per second, if there is no `--rate`.
 const FIRST_RATE: f64 = 1_000.0;
 
 /// An operation and its load.

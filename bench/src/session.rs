@@ -23,8 +23,9 @@ use crate::workload::counts::Counts;
 use crate::workload::ledger::Ledger;
 use crate::workload::shape::{LoadShape, Spread};
 
-/// Number of rounds that let a store settle between two phases. etcd 3.4 drops the buffer of a burst of
-/// writes at the second commit after it.
+/// Number of pauses that let a store settle between two load phases. For etcd, a lease is granted and
+/// revoked before each, because 3.4 drops the buffer of a burst of writes only at the second commit after
+/// it.
 const SETTLE_ROUNDS: usize = 3;
 
 /// One cluster under load.
@@ -33,7 +34,7 @@ pub(crate) struct LoadSession {
     /// The name of the system in results.
     pub(crate) name: &'static str,
     members: Vec<String>,
-    /// The members that get the load.
+    /// The endpoints of the members to which the load is sent.
     loaded: Vec<String>,
     memory: Memory,
     baseline: Baseline,

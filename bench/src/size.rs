@@ -12,9 +12,10 @@ use varve_harness::{Error, Result};
 pub(crate) struct Size {
     /// The sum of the files' lengths, in bytes.
     pub(crate) length: u64,
-    /// The allocated blocks, as `du` counts them.
+    /// The bytes of disk space allocated to the files, as `du` counts them.
     pub(crate) allocated: u64,
-    /// The allocated blocks of Varve's log. The other engines have no separate log.
+    /// The bytes of disk space allocated to Varve's write-ahead log. The other engines' logs are not
+    /// counted separately.
     pub(crate) log: u64,
 }
 

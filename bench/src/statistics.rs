@@ -12,7 +12,8 @@ const STUDENT_999: [f64; 30] = [
 /// Minimum relative difference that counts as a change. Smaller differences have no consequence, and a
 /// new link order can cause them.
 const SMALLEST: f64 = 0.01;
-/// Outlier threshold for a round's distance from the median, as a multiple of the median distance.
+/// Outlier threshold for a measurement's distance from the median, as a multiple of the median absolute
+/// deviation (or of 1 %, if that is more).
 const OUTLIER: f64 = 8.0;
 
 /// How the second value of each pair relates to the first.
@@ -24,7 +25,7 @@ pub(crate) struct Ratio {
     pub(crate) low: f64,
     /// The upper bound of the 99.9 % confidence interval of the mean.
     pub(crate) high: f64,
-    /// The pair that differs most from the others, if it differs by far.
+    /// The index of the pair of measurements whose ratio is farthest from the median, if it is an outlier.
     pub(crate) outlier: Option<usize>,
 }
 

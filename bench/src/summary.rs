@@ -17,7 +17,8 @@ use crate::workload::shape::{LoadShape, Spread};
 use crate::workload::timeline::{Class, Timeline};
 use crate::workload::value::ValueSize;
 
-/// The rate that etcd's documentation promises: the least that a run should reach.
+/// The minimum throughput that a run should reach, in operations per second. It is the rate that etcd's
+/// documentation promises.
 pub(crate) const FLOOR_OPS_PER_SEC: f64 = 10_000.0;
 
 /// One measured phase. The field names are those of the JSON.
@@ -30,7 +31,7 @@ pub(crate) struct Run {
     pub(crate) clients: usize,
     pub(crate) value_size: ValueSize,
     pub(crate) keys: u32,
-    /// The requested rate, or 0 for none.
+    /// The requested operations per second, or 0 for a closed-loop load without a rate limit.
     pub(crate) rate: f64,
     pub(crate) seconds: f64,
     pub(crate) ops: u64,
@@ -48,7 +49,7 @@ pub(crate) struct Run {
     /// Whether the system answered at the requested rate.
     pub(crate) keeps_up: bool,
     operations: Vec<OpReport>,
-    /// The members that had clients, if the load was spread over a cluster.
+    /// The results of each member that had clients, if the load was spread over a cluster.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     members: Vec<MemberReport>,
 }
@@ -128,7 +129,7 @@ pub(crate) fn micros(latency: &Histogram<u64>, quantile: f64) -> f64 {
 /// Returns the 95 % margin of the sum of rates in percent, judging from the tenths of the run. It does
 /// not cover what stays the same for the whole run, such as the machine's speed that day.
 fn margin_percent<'a>(timelines: impl IntoIterator<Item = &'a Vec<IntervalReport>>) -> f64 {
-    /// Quantile of Student's t distribution for nine degrees of freedom.
+    /// The two-sided 95 % quantile of Student's t distribution for nine degrees of freedom.
     const STUDENT_95: f64 = 2.262;
     let mut sums = [0.0; 10];
     for timeline in timelines {

@@ -6,7 +6,7 @@ use crate::plot::{Axis, Plot};
 pub struct Table {
     /// The cells of each row. The first row is the header.
     pub(crate) rows: Vec<Vec<String>>,
-    /// The number of columns that name a row. The others hold figures.
+    /// The number of leading columns that hold a row's labels. The others hold figures.
     left: usize,
 }
 

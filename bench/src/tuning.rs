@@ -27,12 +27,12 @@ pub(crate) const NODE_STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a node that stops is polled for its exit.
 pub(crate) const NODE_STOP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How long an interrupted step of `report` may take to stop its nodes.
+/// How long a benchmark process that `report` started may take to stop its nodes after an interrupt.
 pub(crate) const STEP_STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 const _: () = assert!(NODE_STOP_TIMEOUT.as_nanos() < STEP_STOP_TIMEOUT.as_nanos());
 
-/// How often a child process that runs a part of a measurement is polled for its exit.
+/// How often a child process of the benchmark is polled for its exit.
 pub(crate) const CHILD_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 // The load generator
@@ -48,7 +48,8 @@ pub(crate) const RETRY_BACKOFF: Duration = Duration::from_millis(20);
 
 const _: () = assert!(RETRY_BACKOFF.as_nanos() < CONNECT_TIMEOUT.as_nanos());
 
-/// A phase that visits each key fails after this time without an answer.
+/// How long a load phase without a time limit, such as writing every key once, may get no answer before it
+/// fails.
 pub(crate) const FILL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How often a thread of the generator publishes its counts and checks for the end of its phase.
@@ -74,21 +75,22 @@ pub(crate) const MIN_PRINTED_STALL: Duration = Duration::from_millis(500);
 
 // The phases of a session
 
-/// The time between two rounds that let a store settle. It is longer than etcd's commit interval of
-/// 100 ms.
+/// The length of each pause that lets a store settle between two load phases. It is longer than etcd's
+/// commit interval of 100 ms.
 pub(crate) const SETTLE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How long a member may take to tell its status. A member of a running cluster may be down.
 pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Upper bound of the duration of a job that runs beside a load. No job reaches it.
+/// The nominal duration of a load that runs until a concurrent job, such as a backup, ends. No job takes so
+/// long. It is also the maximum of `outages --duration`.
 pub(crate) const MAX_JOB_TIME: Duration = Duration::from_secs(24 * 3600);
 
-/// How long a load may take for the operations that were due during a job.
+/// How long a fixed-rate load may take to clear the backlog that built up during a job such as a backup.
 pub(crate) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How often the answers are counted while a load catches up on the operations that were due during a
-/// job.
+/// How often the answers are counted while a fixed-rate load clears the backlog from a job such as a
+/// backup.
 pub(crate) const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 // `compare-builds`, `growth`, `engines` and `big`
@@ -99,8 +101,8 @@ pub(crate) const BUILD_SLICE: Duration = Duration::from_millis(250);
 /// The time between two samples of the heap size.
 pub(crate) const HEAP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Maximum duration of the measurement of gets at one store size. They have no checkpoints that it must
-/// span.
+/// Maximum time for which `growth` measures gets at one store size. It can be short, because a measurement
+/// of reads need not span checkpoints.
 pub(crate) const MAX_GET_TIME: Duration = Duration::from_secs(3);
 
 /// How often an engine is asked whether its background maintenance has ended.
@@ -109,23 +111,26 @@ pub(crate) const ENGINE_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The time of each mix of `engines --op`, unless a flag sets it.
 pub(crate) const MIX_TIME: Duration = Duration::from_secs(10);
 
-/// Minimum time between two samples of a step. Each sample lists the store's files.
+/// Minimum time between two samples of an engine benchmark's time series. Each sample lists the store's
+/// files.
 pub(crate) const MIN_SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
-/// Maximum time between two samples of a step.
+/// Maximum time between two samples of an engine benchmark's time series.
 pub(crate) const MAX_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often a replay asks whether the engine wants a checkpoint of its own, as a node does.
 pub(crate) const REPLAY_CHECKPOINT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The time for each measurement of the disk's own reads.
+/// Duration of each measurement of the disk's raw random-read rate, without an engine.
 pub(crate) const DISK_READ_TIME: Duration = Duration::from_secs(5);
 
 // `interference` and `upkeep`
 
-/// The steady load goes on for this long after a job, for work that follows the answer.
+/// How long `interference` continues its load after a job such as a compaction returns, to cover the job's
+/// background work.
 pub(crate) const LOAD_AFTER_JOB: Duration = Duration::from_secs(2);
 
-/// The p99 beside a job covers at least this time, so that it has enough operations.
+/// Minimum time window over which `interference` takes the latency percentiles during a job, so that a
+/// short job still has enough samples.
 pub(crate) const MIN_JOB_SPAN: Duration = Duration::from_secs(1);
 
 /// How long to wait for a store to begin to return space on its own.
@@ -160,17 +165,18 @@ pub(crate) const LATE_AFTER: Duration = Duration::from_secs(1);
 
 const _: () = assert!(LATE_AFTER.as_nanos() < FAILOVER_CALL_TIMEOUT.as_nanos());
 
-/// The backoff after a connection that never took calls, and after the end of a watch.
+/// The backoff before a client reconnects after a connection that never became usable, or reopens a watch
+/// that ended.
 pub(crate) const RECONNECT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// The time of the load before a fault.
+/// How long `failover` runs its load before it injects a fault.
 pub(crate) const LOAD_BEFORE_FAULT: Duration = Duration::from_millis(750);
 
-/// The load goes on for at least this long after a kill, so that the curves of all stores in its plot
-/// are equally long.
+/// Minimum time for which `failover` continues its load after it kills the leader, so that the plotted
+/// curves of all stores are equally long.
 pub(crate) const MIN_LOAD_AFTER_KILL: Duration = Duration::from_millis(1500);
 
-/// The load goes on for this long after a new leader was found.
+/// How long `failover` continues its load after it has found a new leader.
 pub(crate) const LOAD_AFTER_ELECTION: Duration = Duration::from_millis(500);
 
 /// How long the other members may take to replace the leader after a fault.
@@ -182,31 +188,34 @@ pub(crate) const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The time of each sync of a slow disk: 20 writes a second.
 pub(crate) const SLOW_SYNC_TIME: Duration = Duration::from_millis(50);
 
-/// Length of the last part of the load, whose puts give the latency that is reported for a slow disk.
+/// Length of the time window, at the end of the slow-disk scenario of `failover`, over which put latency is
+/// reported.
 pub(crate) const SLOW_DISK_SPAN: Duration = Duration::from_secs(1);
 
 /// How long the link between the leader and a follower is cut.
 pub(crate) const CUT_TIME: Duration = Duration::from_secs(8);
 
-/// An event is missed if it has not come this long after the repair of the link.
+/// How long to wait for outstanding watch events after a cut link is repaired, before they count as missed.
 pub(crate) const MISSED_EVENT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a member reaches nobody. Its clients reconnect several times meanwhile.
+/// How long `failover` partitions one member from all others. Its clients reconnect several times
+/// meanwhile.
 pub(crate) const ISOLATION_TIME: Duration = Duration::from_secs(6);
 
-/// The round-trip time between distant members.
+/// The simulated round-trip time between members in the wide-area scenario of `failover`.
 pub(crate) const DISTANT_RTT: Duration = Duration::from_millis(20);
 
-/// The time between two gets of the steady load at a distant member: 500 a second.
+/// The time between two gets of the fixed-rate load in the wide-area scenario of `failover`: 500 a second.
 pub(crate) const DISTANT_GET_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Duration of the steady load of gets at each distant member.
+/// Duration of the fixed-rate load of gets at each member in the wide-area scenario of `failover`.
 pub(crate) const DISTANT_GET_TIME: Duration = Duration::from_secs(1);
 
 // `outages`
 
-/// The lengths of the faults of links. They lie on both sides of each timeout of a member with default
-/// flags: 0.3 s, an election at 1 to 1.4 s, isolation at 1.5 s, and 2, 3, 4, 5 and 7 s.
+/// The durations from which `outages` chooses for a network fault. They lie on both sides of each timeout
+/// of a member with default flags: 0.3 s, an election at 1 to 1.4 s, isolation at 1.5 s, and 2, 3, 4, 5 and
+/// 7 s.
 pub(crate) const FAULT_LENGTHS: [Duration; 10] = [
     Duration::from_millis(200),
     Duration::from_millis(600),
@@ -220,14 +229,16 @@ pub(crate) const FAULT_LENGTHS: [Duration; 10] = [
     Duration::from_millis(8000),
 ];
 
-/// How long a link holds its data before a reset. Both times are too short for an election.
+/// The possible times for which `outages` stalls a link between members before it resets the link's
+/// connections. Both are too short for an election.
 pub(crate) const RESET_HOLDS: [Duration; 2] = [Duration::from_millis(200), HOLD_BEFORE_RESTART];
 
-/// How long a link holds its data before the reset that precedes a restart of the leader. Each writer
-/// with a short deadline gives up a put meanwhile.
+/// How long the fault `reset-restart` stalls a link between members before it resets the link's
+/// connections. Each writer with a short deadline times out on a put meanwhile.
 pub(crate) const HOLD_BEFORE_RESTART: Duration = Duration::from_millis(600);
 
-/// The times from a reset to the stop of the leader. They end before a member gives up a request.
+/// The possible delays between the connection reset and the leader's stop in the fault `reset-restart`.
+/// They end before a member times out a request.
 pub(crate) const RESTART_DELAYS: [Duration; 2] =
     [Duration::from_secs(2), Duration::from_millis(3500)];
 
@@ -235,20 +246,23 @@ pub(crate) const RESTART_DELAYS: [Duration; 2] =
 /// time that its backlog needs.
 pub(crate) const NARROW_CATCH_UP_LIMIT: Duration = Duration::from_secs(40);
 
-/// The time between two large puts while a link is throttled. They need a little more than its rate.
+/// The minimum time between two large puts that saturate a throttled link. They need a little more than its
+/// bandwidth.
 pub(crate) const BALLAST_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The time without a fault after the cluster and its watches have recovered.
+/// How long `outages` waits before the next fault, once the cluster and its watches have recovered.
 pub(crate) const CALM_TIME: Duration = Duration::from_secs(3);
 
 /// How long a watch may take for a new event once all members are healthy. It covers the backoff with
 /// which Go's client reconnects to a member that was down.
 pub(crate) const WATCH_RECOVERY_TIMEOUT: Duration = Duration::from_secs(45);
 
-/// The time between two puts of the quiet key while a watch has not recovered.
+/// The time between two puts of an otherwise idle key, which test whether its watches have recovered from a
+/// fault.
 pub(crate) const QUIET_PUT_INTERVAL: Duration = Duration::from_millis(300);
 
-/// How often the members are asked for their role, and a client that waits checks for its turn.
+/// The polling and retry interval of `outages`, such as for the members' roles, for the end of a fault, and
+/// for restarting an `etcdctl` that has exited.
 pub(crate) const OUTAGE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The deadline of the calls that prepare a fault or a client, and of compactions.
@@ -257,40 +271,44 @@ pub(crate) const OUTAGE_CHORE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time between two compactions to the newest revision.
 pub(crate) const OUTAGE_COMPACTION_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The time between two puts of the busy key, whether or not the earlier ones are answered. It bounds
-/// the error of the longest pause.
+/// The time between two puts of the key that `outages` writes continuously, whether or not earlier puts are
+/// answered. It bounds the error of the longest measured write stall.
 pub(crate) const BUSY_PUT_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Threshold above which a time without an acknowledged put of the busy key counts as a pause.
+/// Threshold above which `outages` counts a gap between acknowledgements of its continuous puts as a write
+/// stall.
 pub(crate) const MIN_COUNTED_PAUSE: Duration = Duration::from_secs(1);
 
 /// The deadline of each call of a writer that reads its own writes.
 pub(crate) const SHORT_DEADLINE: Duration = Duration::from_millis(400);
 
-/// The time for which a writer with short deadlines rests before each put.
+/// How long each read-your-writes client of `outages` sleeps before a put.
 pub(crate) const SHORT_WRITER_REST: Duration = Duration::from_millis(100);
 
 const _: () = assert!(
     SHORT_DEADLINE.as_nanos() + SHORT_WRITER_REST.as_nanos() < HOLD_BEFORE_RESTART.as_nanos()
 );
 
-/// The deadline of a probe, as the kubelet has it by default, and the time between two probes.
+/// The timeout of a health probe of a member, and the time between two probes. It is the kubelet's default
+/// timeout.
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The TTL of the leases that are renewed through the faults.
 pub(crate) const SHORT_LEASE_TTL: Duration = Duration::from_secs(5);
 
-/// The time from one renewal of a short lease to the next. It is also their deadline, if the holder may
-/// go to another member.
+/// The time between two keep-alives of a lease in `outages`. It is also the keep-alive's timeout for a
+/// client that can fail over to another member.
 pub(crate) const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The deadline of a renewal whose holder has only one member. It outlasts each fault of a link.
+/// The timeout of a lease keep-alive for a client that stays with one member. It outlasts each network
+/// fault.
 pub(crate) const BOUND_RENEWAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The TTL of the session of a lock, which is etcd's default for sessions. No fault lasts so long.
 pub(crate) const LOCK_SESSION_TTL: Duration = Duration::from_secs(60);
 
-/// The head start of the lock's holder and of the first candidate.
+/// How long the second contender for a lock or an election waits before it starts, so that the first
+/// `etcdctl` client wins.
 pub(crate) const HOLDER_HEAD_START: Duration = Duration::from_millis(500);
 
 // `leases`
@@ -302,7 +320,7 @@ pub(crate) const LEASE_ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The backoff after a keep-alive that failed during a change of leader.
 pub(crate) const KEEP_ALIVE_BACKOFF: Duration = Duration::from_millis(10);
 
-/// The measurement of puts begins this long before the first lease ends.
+/// How long before the first lease expires the measurement of puts begins.
 pub(crate) const PUTS_BEFORE_EXPIRY: Duration = Duration::from_millis(500);
 
 /// Maximum duration of the measurement of puts while leases expire.
@@ -352,8 +370,8 @@ pub(crate) const FINAL_HEALTH_TIMEOUT: Duration = Duration::from_secs(10);
 /// restarts more often than the scrub's interval.
 pub(crate) const SOAK_RESTART_INTERVAL: Duration = Duration::from_secs(6 * 60 * 60);
 
-/// The time, on the members' accelerated clock, in which the scrub must complete a pass, or find a
-/// flipped bit. The bit may lie just behind the pass that runs.
+/// The time, on the members' accelerated clock, in which the scrub must complete a pass, or find a flipped
+/// bit. It allows for a flip in data that the current pass has just checked.
 pub(crate) const SOAK_SCRUB_DEADLINE: Duration = Duration::from_secs(2 * 24 * 60 * 60);
 
 /// The real time by which a job in a soak may exceed its deadline. Only a member's clock is accelerated,
@@ -366,5 +384,6 @@ pub(crate) const SOAK_BACKUP_AGE_MAX: Duration = Duration::from_secs(30);
 /// The real time between two counts of a member's threads, and between two polls of a starting member.
 pub(crate) const SOAK_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Maximum threads of a member in a soak, on a machine with up to 16 cores.
+/// The thread count of a member above which a soak test fails. The limit does not scale with the core
+/// count, so a healthy member may exceed it on more than 16 cores.
 pub(crate) const SOAK_THREADS_MAX: usize = 100;

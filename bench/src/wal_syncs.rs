@@ -22,11 +22,11 @@ pub(crate) struct LogActivity {
 /// Counters of one member's log, from its `/metrics`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, serde::Serialize)]
 pub(crate) struct LogCounters {
-    /// Syncs. etcd and Varve have the same name for this counter.
+    /// The number of syncs of the write-ahead log, from a metric that etcd and Varve both export.
     syncs: f64,
-    /// Group commits. etcd does not count them.
+    /// The number of group commits to the write-ahead log. `None` for etcd, which does not count them.
     batches: Option<f64>,
-    /// Bytes of the group commits.
+    /// The bytes that group commits wrote to the write-ahead log, if the member reports them.
     bytes: Option<f64>,
 }
 

@@ -13,7 +13,7 @@ pub enum Error {
     /// An operation on a file, a process or a thread failed.
     #[error("{action} {}: {source}", path.display())]
     Io {
-        /// A verb, such as "create".
+        /// The operation that failed, as a verb for the error message, such as "create".
         action: &'static str,
         /// The file, or the name of the process or thread.
         path: PathBuf,
@@ -25,7 +25,7 @@ pub enum Error {
     Failed {
         /// The endpoint of the server, or the name of the engine.
         subject: String,
-        /// The failure.
+        /// A description of the failure, for the error message.
         what: String,
     },
     /// The user pressed Ctrl-C, or the process got SIGTERM.

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::profile::Profile;
 
-/// The build and the command line of this process.
+/// The build and the command line of this process, as JSON. Result files record them as their provenance.
 static ORIGIN: OnceLock<Value> = OnceLock::new();
 
 /// Sets the description of this build and its command line, which every result file then has as its
@@ -36,9 +36,10 @@ pub struct Machine {
     pub memory_gib: f64,
     /// Kernel release.
     pub kernel: String,
-    /// Type of the file system under the nodes' data, or "not ours" for a running cluster.
+    /// Type of the file system under the nodes' data, or "not ours" if this program did not start the
+    /// cluster.
     pub file_system: String,
-    /// The network and the disks that the members got.
+    /// The simulated network latency and disk speed with which the members ran.
     #[serde(skip_serializing_if = "Profile::is_native")]
     pub profile: Profile,
 }
@@ -96,7 +97,7 @@ pub fn proc_bytes(path: &str, name: &str) -> Option<u64> {
 /// Returns the bytes that the device under `path` has written so far, for all processes. Returns `None`
 /// for file systems without a device of their own, such as tmpfs, btrfs and overlays.
 pub fn device_bytes_written(path: &Path) -> Option<u64> {
-    /// Linux counts sectors of this size on every device.
+    /// Bytes per sector in Linux's disk statistics. It is the same for every device.
     const SECTOR_BYTES: u64 = 512;
     Some(device_counter(path, 6)? * SECTOR_BYTES)
 }

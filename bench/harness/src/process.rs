@@ -24,19 +24,19 @@ const LAST_PORT: u16 = 32_000;
 /// The flags that etcd and Varve have in common. Addresses are `host:port`, or URLs.
 #[derive(Debug, Clone, Copy)]
 pub struct NodeFlags<'a> {
-    /// `--name`
+    /// The member's name in the cluster (`--name`).
     pub name: &'a str,
-    /// `--data-dir`
+    /// The directory in which the node stores its data (`--data-dir`).
     pub data_dir: &'a Path,
-    /// The address for clients.
+    /// The address at which the node listens for clients.
     pub client: &'a str,
     /// The address at which the node listens for other members.
     pub peer: &'a str,
     /// The address at which other members reach the node: differs from `peer` behind a proxy.
     pub advertised_peer: &'a str,
-    /// `--initial-cluster`: `name=url` of each member, separated by commas.
+    /// The cluster's initial members, as `name=url` pairs separated by commas (`--initial-cluster`).
     pub initial_cluster: &'a str,
-    /// `--initial-cluster-state`: `new` or `existing`.
+    /// Whether the node bootstraps a `new` cluster or joins an `existing` one (`--initial-cluster-state`).
     pub initial_cluster_state: &'a str,
 }
 

@@ -10,7 +10,7 @@ use serde::{Serialize, Serializer};
 use crate::duration::parse_duration;
 use crate::tuning::MAX_DELAY;
 
-/// The units of a rate, in lower case, and their bytes.
+/// The unit suffixes that `--disk-rate` accepts, in lower case, each with its size in bytes.
 const UNITS: [(&str, u64); 7] = [
     ("b", 1),
     ("kb", 1_000),
@@ -24,16 +24,17 @@ const UNITS: [(&str, u64); 7] = [
 /// Delays and limits on top of those of this machine. The default adds none.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Profile {
-    /// The added time of a round trip between two members.
+    /// The latency that is added to each round trip between two members.
     pub rtt: Duration,
-    /// The added time of each sync.
+    /// The latency that is added to each disk sync.
     pub sync_time: Duration,
-    /// The bytes that each member's disk writes in a second.
+    /// The write bandwidth of each member's disk in bytes per second, or `None` for no limit.
     pub disk_rate: Option<NonZeroU64>,
 }
 
 impl Profile {
-    /// Members in several zones of one region, on network volumes.
+    /// The profile of a typical cloud deployment: members in several zones of one region, on network
+    /// volumes.
     pub const CLOUD: Self = Self {
         rtt: Duration::from_millis(1),
         sync_time: Duration::from_millis(2),
@@ -100,8 +101,8 @@ fn megabytes(bytes: NonZeroU64) -> f64 {
 /// The flags of every command that starts members or storage engines.
 #[derive(Debug, Clone, Copy, Default, Args)]
 pub struct ProfileArgs {
-    /// Short for --rtt 1ms --sync-time 2ms --disk-rate 125MB/s. Each of these flags overrides its
-    /// part.
+    /// Short for --rtt 1ms --sync-time 2ms --disk-rate 125MB/s. Each of these flags overrides its preset
+    /// value.
     #[arg(long)]
     cloud: bool,
     /// Add this time to each round trip between members: 1ms, 500us, or 0.

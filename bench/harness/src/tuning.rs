@@ -17,8 +17,8 @@ pub(crate) const PROXY_RETRY_BACKOFF: Duration = Duration::from_millis(5);
 
 const _: () = assert!(PROXY_RETRY_BACKOFF.as_nanos() < PROXY_CONNECT_TIMEOUT.as_nanos());
 
-/// The bytes that one connection sends over a throttled link before the next one has its turn. At 16
-/// Mbit/s, a turn takes 8 ms.
+/// Maximum bytes that one connection sends over a throttled link before another connection may send. At 16
+/// Mbit/s, they take 8 ms.
 pub(crate) const NARROW_TURN_BYTES: usize = 16 << 10;
 
 /// Burst allowance of a throttled link: after an idle time, it sends the bytes of this period at once. So

@@ -19,7 +19,7 @@ use varve_engine::disk::sim::Rng;
 
 use super::Keeps;
 
-/// A disk writes a sector entirely or not at all.
+/// The sector size in bytes. A simulated power loss keeps or loses a write to one sector atomically.
 const SECTOR_BYTES: u64 = 512;
 /// Maximum bytes of undo data (the content before unsynced changes) for one file. Above it the oldest
 /// changes count as durable, as if the kernel had written them back by itself.
@@ -39,7 +39,7 @@ pub(super) struct FileContent {
 struct Past {
     pending: VecDeque<ContentChange>,
     former_bytes: u64,
-    /// The number of the next change.
+    /// The sequence number for the next change to the file's content.
     next: u64,
 }
 
@@ -305,9 +305,11 @@ fn subtract(pieces: &mut Vec<(u64, Vec<u8>)>, range: &Range<u64>) {
 /// The progress of undoing changes, the newest first.
 #[derive(Default)]
 struct Undone {
-    /// Sectors that keep a newer version. Older changes no longer touch them.
+    /// The numbers of the sectors in which a newer write survives the power loss. Undoing an older write
+    /// skips them.
     settled: HashSet<u64>,
-    /// Ranges of newer block changes that are kept. Older writes no longer touch them.
+    /// The byte ranges of the newer truncations and punched holes that survive the power loss. Undoing an
+    /// older write skips them.
     reshaped: Vec<Range<u64>>,
     bytes: u64,
 }

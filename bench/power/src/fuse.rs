@@ -34,7 +34,7 @@ impl Writer {
         }
     }
 }
-/// The largest write request.
+/// Maximum bytes of data in one FUSE write request.
 const MAX_WRITE_BYTES: u32 = 1 << 20;
 
 /// Mounts an image. The returned session ends when the mount is removed.

@@ -54,7 +54,7 @@ pub(crate) struct GrowthArgs {
 /// The results of one system at one size. The field names are those of the JSON.
 #[derive(Serialize)]
 struct Point {
-    /// The engine of Varve, or the name of a peer.
+    /// The name of the measured store: one of Varve's engines, or another system such as etcd.
     store: String,
     puts: Run,
     gets: Run,

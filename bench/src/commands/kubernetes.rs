@@ -23,7 +23,8 @@ use crate::workload::choice::OpMix;
 use crate::workload::shape::LoadShape;
 use crate::workload::value::MIN_VALUE_SIZE;
 
-/// The flags of the load on objects. An API server has 61 connections, one for each type of resource.
+/// The load generator's flags for reads and writes of Kubernetes objects. An API server has 61 connections,
+/// one for each type of resource.
 const OBJECTS: &str = "--clients 1000 --conns 61";
 const LISTS: &str = "--keys 10000 --clients 8 --conns 8";
 const WATCHES: &str = "watch --watchers 100 --conns 61 --rate 5000";

@@ -26,7 +26,8 @@ const FILES: [(&str, &str); 5] = template!(
     "tests/conformance.rs"
 );
 const C_TEMPLATE: &str = include_str!("../../../engine/c/template.c");
-/// The versions of all packages.
+/// The content of the workspace's `Cargo.lock`. A generated engine crate gets a copy, so that it uses the
+/// same dependency versions.
 const LOCK: &str = include_str!("../../../Cargo.lock");
 /// The repository that this program was built from.
 const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");

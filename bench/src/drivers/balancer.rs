@@ -30,7 +30,7 @@ pub(crate) struct Balancer {
     pub(crate) repeats_refused: bool,
     endpoints: Vec<String>,
     ready: watch::Sender<ReadyConnections>,
-    /// The endpoint whose turn is next.
+    /// The index of the next endpoint in round-robin order.
     next: Cell<usize>,
     /// The tasks that drive the connections. Dropping them closes the connections.
     tasks: JoinSet<()>,

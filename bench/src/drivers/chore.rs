@@ -6,7 +6,7 @@ use varve_types::KeyValue;
 #[derive(Debug, Default)]
 pub(crate) struct ChorePage {
     pub(crate) kvs: Vec<KeyValue>,
-    /// Whether there are more keys than the limit.
+    /// Whether the range has more keys than the request's limit let it return.
     pub(crate) more: bool,
     /// The store's revision.
     pub(crate) revision: i64,

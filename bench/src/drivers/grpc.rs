@@ -17,7 +17,7 @@ use crate::workload::operation::LoadOp;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const HEAD_BYTES: usize = 9;
-/// The longest frame that every server takes.
+/// Maximum payload of an HTTP/2 frame, in bytes. It is the protocol's default, which every server accepts.
 const FRAME_BYTES: usize = 16 << 10;
 /// HTTP/2's initial flow-control window, in bytes.
 const FIRST_WINDOW: i64 = 65_535;
@@ -44,25 +44,27 @@ const STREAM_WINDOW: u16 = 4;
 /// The state of one connection.
 pub(crate) struct Grpc {
     authority: String,
-    /// The values in the server's table of header fields, the oldest first.
+    /// The header values that this client has added to the server's HPACK dynamic table, the oldest first.
     fields: Vec<String>,
     decoder: Decoder<'static>,
-    /// The calls that have begun, by stream: the slot, and the answer so far.
+    /// The calls in flight, by HTTP/2 stream id: the index of the simulated client, and the response bytes
+    /// received so far.
     calls: HashMap<u32, (usize, Vec<u8>)>,
     last_stream: u32,
-    /// The calls that have not begun: slot, path and message.
+    /// The calls that wait for a stream: the index of the simulated client, the method's path and the
+    /// request message.
     waiting: VecDeque<(usize, &'static str, Bytes)>,
-    /// The rest of the last call's message.
+    /// The request bytes of the newest call that are not yet sent, because of flow control.
     unsent: Bytes,
-    /// The bytes that the stream of the last call may send.
+    /// The remaining HTTP/2 send window of the newest stream, in bytes.
     stream_window: i64,
-    /// The bytes that a new stream may send.
+    /// The HTTP/2 send window with which each new stream starts, in bytes.
     initial_window: i64,
-    /// The bytes that the connection may send.
+    /// The remaining HTTP/2 send window of the whole connection, in bytes.
     connection_window: i64,
     /// The limit of concurrent calls. There is one at a time until the server has sent its settings.
     max_calls: Option<usize>,
-    /// The bytes of answers since the server last got credit.
+    /// The response bytes received since the last `WINDOW_UPDATE` was sent to the server.
     received: u32,
     is_closing: bool,
 }

@@ -16,7 +16,7 @@ use super::pipe::{Codec, PipeMessage, line, number};
 use super::wire::{Answers, UNSUPPORTED};
 use crate::workload::operation::{LoadOp, OpKind, OpReply};
 
-/// The stream of the bucket `bench`, and the start of its subjects.
+/// The name of the JetStream stream that backs the key-value bucket `bench`.
 const STREAM: &str = "KV_bench";
 const SUBJECT: &str = "$KV.bench.";
 const NOT_FOUND: u32 = 404;
@@ -59,7 +59,7 @@ fn configure(command: &mut Command, site: &PeerSite<'_>) -> std::io::Result<()> 
 
 #[derive(Debug, Default)]
 struct Nats {
-    /// The prefix of the reply subjects. A slot's subject has the slot's number appended.
+    /// The prefix of the NATS reply subjects. Each simulated client appends its index.
     inbox: String,
     /// The number of replicas, if this connection creates the bucket.
     copies: Option<usize>,

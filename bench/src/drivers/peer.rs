@@ -16,12 +16,13 @@ pub(crate) struct PeerSystem {
     /// Describes the settings that make the system sync each write.
     pub(super) settings: &'static str,
     pub(super) has_quorum: bool,
-    /// The warm-up time. If it is set, the system gets all keys and then load for this time before any
-    /// measurement.
+    /// The warm-up time, if the system needs one. Before any measurement, all keys are then written and
+    /// load runs for this long.
     pub(crate) warmup: Option<Duration>,
     /// Writes the configuration of a node, and adds its arguments.
     pub(crate) configure: fn(&mut Command, &PeerSite<'_>) -> std::io::Result<()>,
-    /// Returns the codec of a connection. The first ones, which set a cluster up, get its size.
+    /// Creates the protocol codec for a new connection. The argument is the number of nodes if the
+    /// connection sets up the cluster, else `None`.
     pub(super) codec: fn(Option<usize>) -> Box<dyn Codec>,
 }
 

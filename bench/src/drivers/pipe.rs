@@ -13,7 +13,7 @@ use varve_client::tls::Stream;
 use super::wire::{Answers, Wire};
 use crate::workload::operation::LoadOp;
 
-/// Space for one read.
+/// Bytes of free space that the receive buffer reserves before each socket read.
 const READ_BYTES: usize = 256 * 1024;
 
 /// A protocol.

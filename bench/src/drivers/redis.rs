@@ -31,7 +31,7 @@ fn configure(command: &mut Command, site: &PeerSite<'_>) -> std::io::Result<()> 
 
 #[derive(Debug, Default)]
 struct Redis {
-    /// The slots that wait for an answer.
+    /// The indexes of the simulated clients that wait for a reply, in the order of their requests.
     waiting: VecDeque<usize>,
 }
 

@@ -31,7 +31,8 @@ pub(crate) type SharedScript = Arc<Mutex<dyn Script>>;
 pub(super) struct ScriptWire<'a> {
     pub(super) link: &'a mut VarveLink,
     pub(super) script: &'a SharedScript,
-    /// The number of each slot's request.
+    /// For each simulated client, the tag that `Script::send` returned for its request. The script gets it
+    /// back with the answer.
     pub(super) numbers: Vec<i64>,
 }
 

@@ -20,7 +20,7 @@ use crate::tuning::DIAL_TIMEOUT;
 use crate::workload::operation::{LoadOp, OpKind, OpReply, RangeEntry};
 use crate::workload::value::KEYS_END;
 
-/// The request id of requests outside a load.
+/// The request id for administrative requests, which are not part of the measured load.
 const ADMIN_ID: u64 = 1;
 
 pub(crate) struct VarveLink {
@@ -236,7 +236,7 @@ fn opened<'a>(frame: &Frame<'a>) -> Result<(ResponseHeader, Reader<'a>), String>
 
 /// Passes the notices in a frame on. Events are not copied, as [`WatchResponse`] would.
 pub(super) fn notices(frame: &Frame<'_>, take: &mut impl FnMut(Notice<'_>)) -> Result<(), String> {
-    /// The first byte of events after the header.
+    /// The tag byte, right after the response header, that marks a watch response as carrying events.
     const EVENTS: u8 = 1;
     let (_, mut reader) = opened(frame)?;
     let watcher = frame.header.request_id as usize;

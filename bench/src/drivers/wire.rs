@@ -9,7 +9,8 @@ use crate::workload::operation::{LoadOp, OpKind, OpReply, RangeEntry};
 use crate::workload::pace::OpPace;
 use crate::workload::slots::{ClientSlot, Worker};
 
-/// The error of a protocol that has no such request, or for which the generator does not build it.
+/// The error message for an operation that a protocol lacks, or that the load generator does not implement
+/// for it.
 pub(super) const UNSUPPORTED: &str = "the generator cannot send this operation over this protocol";
 
 /// A connection that can have many requests under way.
@@ -65,9 +66,10 @@ pub(super) async fn drive(
 /// The slots of a connection that can send.
 #[derive(Default)]
 struct Ready {
-    /// The client slots without an operation.
+    /// The indexes of the simulated clients that have no operation in flight.
     free: Vec<usize>,
-    /// The client slots that have read a key and must now write it.
+    /// The indexes of the simulated clients that have done the read of a read-modify-write and must now
+    /// send the write.
     halfway: Vec<usize>,
     /// Whether no more operations start.
     is_over: bool,

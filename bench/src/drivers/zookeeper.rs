@@ -23,7 +23,7 @@ const CREATE_WITH_STAT: i32 = 15;
 const NO_NODE: i32 = -101;
 const NODE_EXISTS: i32 = -110;
 
-/// The request id of requests whose answers are ignored. Those of slots are smaller.
+/// The request id of requests whose answers are ignored. The ids of the load's operations are smaller.
 const IGNORED: i32 = i32::MAX;
 const SESSION_MILLIS: i32 = 60_000;
 const ALL_PERMISSIONS: i32 = 31;

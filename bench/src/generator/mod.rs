@@ -39,9 +39,9 @@ use progress::Total;
 /// Shared by the threads of a phase.
 #[derive(Debug, Default)]
 pub(crate) struct Control {
-    /// Ends the phase early.
+    /// Whether the load generator's threads were asked to end the current phase early.
     stop: AtomicBool,
-    /// The start of the load on all threads.
+    /// The time at which the load began, shared by all threads.
     pub(crate) start: OnceLock<Instant>,
     /// Successful operations, for the progress display.
     done: AtomicU64,
@@ -100,7 +100,7 @@ pub(crate) struct LoadPhase {
 #[derive(Debug, Default)]
 pub(crate) struct Memory {
     pub(crate) ledger: Ledger,
-    /// The next sequence number.
+    /// The next unused sequence number for written values. It carries over from one load phase to the next.
     pub(crate) sequence: u64,
 }
 

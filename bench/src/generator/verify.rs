@@ -21,14 +21,14 @@ use crate::tuning::VERIFY_PAGE_TIMEOUT;
 use crate::workload::ledger::{KeyRecord, Ledger};
 use crate::workload::value::{self, ValueSize};
 
-/// Approximate size of one answer.
+/// Target size in bytes of each range response while all keys are read back for verification.
 const PAGE_BYTES: usize = 512 * 1024;
 const EXAMPLES: usize = 16;
 
 /// The state of the store before the run.
 #[derive(Debug, Default)]
 pub(crate) struct Baseline {
-    /// The existing keys in order, with their versions.
+    /// The number and version of each key that existed before the load, sorted by key number.
     versions: Vec<(u32, i64)>,
     revision: i64,
 }
@@ -74,7 +74,7 @@ pub(crate) struct Verification {
     pub(crate) lost: u64,
     /// Keys with a wrong value or version.
     pub(crate) mismatched: u64,
-    /// The first problems in words.
+    /// Descriptions of the first problems that the verification found.
     pub(crate) examples: Vec<String>,
 }
 
@@ -134,7 +134,7 @@ struct Checker<'a> {
     is_only_writer: bool,
     ledger: &'a Ledger,
     baseline: &'a Baseline,
-    /// The first key that was not checked yet.
+    /// The number of the first key that is not checked yet.
     next: usize,
     verdict: &'a mut Verification,
 }

@@ -18,7 +18,7 @@ const WIDTHS: [u16; 95] = [
     667, 611, 278, 278, 278, 469, 556, 333, 556, 556, 500, 556, 556, 278, 556, 556, 222, 222, 500,
     222, 833, 556, 556, 556, 556, 333, 500, 278, 556, 500, 722, 500, 500, 500, 334, 260, 334, 584,
 ];
-/// The places of Liberation Sans in Debian, Fedora and Arch, below `/usr/share/fonts`.
+/// The folders of the font Liberation Sans in Debian, Fedora and Arch, below `/usr/share/fonts`.
 const FONT_FOLDERS: [&str; 4] = [
     "truetype/liberation",
     "liberation-sans",

@@ -149,10 +149,12 @@ pub(crate) struct Workload {
     distribution: Distribution,
     ranks: Ranks,
     key_ranges: KeyRanges,
-    /// The popular keys are below this number. Some of them may not exist yet.
+    /// The size of the key space onto which zipfian ranks are hashed. It is twice the initial key count if
+    /// the mix inserts, so some of these keys may not exist yet.
     scattered_keys: u64,
     mix: OpMix,
-    /// The next key to insert. Those of other threads are between this thread's.
+    /// The number of the next key that this thread inserts. The threads' numbers are interleaved, so that
+    /// they never collide.
     new_key: u32,
     new_key_step: u32,
 }

@@ -10,7 +10,7 @@ use super::timeline::Timeline;
 /// Maximum number of distinct error messages, and of examples of violations, that are kept.
 const EXAMPLES: usize = 16;
 
-/// The error of operations that were outstanding at the end.
+/// The error message for operations that were still unanswered at the end of the run.
 pub(crate) const UNANSWERED: &str = "no answer before the end of the run";
 
 /// An operation that has its answer.
@@ -44,7 +44,8 @@ pub(crate) struct Counts {
     pub(crate) timeline: Timeline,
     /// The counts of each endpoint, up to the last that had a connection.
     pub(crate) members: Vec<MemberCounts>,
-    /// All successful answers, including warm-up and end.
+    /// The number of all successful answers, including those during the warm-up and after the measured
+    /// time.
     pub(crate) completed: u64,
     /// Refused, lost and unanswered operations.
     pub(crate) errors: u64,
@@ -54,7 +55,7 @@ pub(crate) struct Counts {
     pub(crate) longest_pause: Duration,
     /// The number of errors by message.
     pub(crate) messages: BTreeMap<String, u64>,
-    /// The first violations.
+    /// Descriptions of the first wrong answers.
     pub(crate) examples: Vec<String>,
     /// Every operation, if the phase is traced.
     pub(crate) trace: Option<Vec<Sample>>,

@@ -15,9 +15,10 @@ use crate::workload::value;
 /// The puts at one rate, and their events.
 pub(crate) struct Tally {
     pub(crate) puts: u64,
-    /// The events, with the latency from the due time of the put.
+    /// The counts and latencies of the received watch events. Latency runs from the time at which the put
+    /// was due.
     pub(crate) events: Counts,
-    /// Latencies of the last event of each put.
+    /// For each put, the latency until its event had reached the last of its watchers.
     pub(crate) last: Histogram<u64>,
     /// The arrival of the newest event.
     pub(crate) newest: Instant,
@@ -39,7 +40,7 @@ impl Tally {
 struct WatcherTally {
     /// The revision of the watcher's newest event.
     revision: i64,
-    /// Events that came in order.
+    /// The number of events that the watcher has received in revision order.
     events: usize,
 }
 

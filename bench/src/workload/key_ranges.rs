@@ -7,7 +7,8 @@
 use crate::random::{Random, fraction, hash};
 
 const RANGES: u32 = 30;
-/// The range of rank `x`, from 1, has the weight `a e^(b x) + c e^(d x)`. These are `(a, b)` and `(c, d)`.
+/// The coefficients `(a, b)` and `(c, d)` of mixgraph's model of key-range popularity. The range of rank
+/// `x`, from 1, has the weight `a e^(b x) + c e^(d x)`.
 const RANGE_TERMS: [(f64, f64); 2] = [(14.18, -2.917), (0.0164, -0.08082)];
 /// The parameters `(a, b)` of the keys' power law. The keys up to rank `x` of a range get the share `a
 /// x^b` of its operations.
@@ -20,7 +21,7 @@ const RANGE_STRIDE: u64 = 13;
 #[derive(Debug, Clone)]
 pub(super) struct KeyRanges {
     keys: u64,
-    /// For each rank, the weight of the ranges up to it.
+    /// The cumulative weights of the key ranges in order of popularity, for a weighted random choice.
     sums: Vec<f64>,
 }
 

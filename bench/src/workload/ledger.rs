@@ -12,11 +12,11 @@ use super::choice::KnownKeys;
 pub(crate) struct KeyRecord {
     /// The newest revision that was acknowledged or read.
     pub(crate) known_revision: i64,
-    /// The sequence number of the write at `known_revision`.
+    /// The load generator's sequence number of the newest write of this key that was acknowledged or read.
     pub(crate) known_sequence: u64,
-    /// Puts sent.
+    /// The number of puts of this key that were sent.
     pub(crate) issued: u32,
-    /// Puts acknowledged.
+    /// The number of puts of this key that were acknowledged.
     pub(crate) acknowledged: u32,
 }
 
@@ -24,7 +24,7 @@ pub(crate) struct KeyRecord {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Ledger {
     records: Vec<KeyRecord>,
-    /// The number of `--keys`.
+    /// The number of keys that the workload starts with, before any inserts (`--keys`).
     initial_keys: u32,
     /// The newest known revision of any key.
     newest_revision: i64,

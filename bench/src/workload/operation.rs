@@ -43,7 +43,7 @@ pub(crate) enum OpReply<'a> {
     RangeEnd {
         /// The store's revision in the answer.
         revision: i64,
-        /// Whether there are more keys than the limit.
+        /// Whether the range has more keys than the request's limit let it return.
         more: bool,
     },
     /// A script has checked the answer. The text says what is wrong with it.
@@ -60,5 +60,5 @@ pub(crate) struct RangeEntry<'a> {
     pub(crate) value: &'a [u8],
 }
 
-/// The revision in the answers of a system that has none.
+/// The placeholder revision in answers from a system that has no revisions, such as Redis.
 pub(crate) const NO_REVISION: i64 = i64::MIN;

@@ -10,7 +10,7 @@ use super::value;
 /// The part of an answer that has not arrived yet.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Rest {
-    /// The lowest number that the next key may have.
+    /// The lowest key number that the next entry of the range response may have.
     next: u32,
     /// The number of entries that may still arrive before the range's limit is reached.
     entries: u32,

@@ -49,8 +49,8 @@ pub(crate) struct LoadShape {
     /// Connections that the clients share evenly.
     #[arg(long, default_value_t = 100, value_parser = some::<usize>)]
     pub(crate) conns: usize,
-    /// Bytes of each value, or a range such as 100-10000. In this one, sizes up to 1000 are as
-    /// frequent as those above.
+    /// Bytes of each value, or a range such as 100-10000. Sizes in a range are log-uniform: here, those up
+    /// to 1000 are as frequent as those above.
     #[arg(long, value_name = "BYTES", default_value = "256")]
     pub(crate) value_size: ValueSize,
     /// The protocol of the measured operations.
@@ -65,7 +65,7 @@ pub(crate) struct LoadShape {
     /// Most keys in the answer to a range.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) range_limit: u32,
-    /// Time for each operation: 10s, 1m30s, 500ms, or seconds.
+    /// How long to measure each kind of operation: 10s, 1m30s, 500ms, or seconds.
     #[arg(long, default_value = "10s", value_parser = some_time)]
     pub(crate) duration: Duration,
     /// Time of load before each measurement.

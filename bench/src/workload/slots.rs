@@ -22,7 +22,7 @@ use crate::random::Random;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ClientSlot {
     pub(crate) kind: OpKind,
-    /// The position of the slot's member among the endpoints.
+    /// The index of the endpoint to which this simulated client sends its requests.
     pub(crate) member: usize,
     class: Class,
     key: u32,
@@ -30,10 +30,10 @@ pub(crate) struct ClientSlot {
     /// The newest revision that was known at the start of a linearizable read: of the key, or of any
     /// key for a range. An older answer is stale.
     floor: i64,
-    /// The rest of the answer to a range.
+    /// The state for validating the remaining entries of the range response that this client is receiving.
     rest: Rest,
     pub(crate) issued_at: Instant,
-    /// Whether the operation is not complete.
+    /// Whether this simulated client has an unfinished operation.
     is_busy: bool,
     /// Whether a write of the same key follows the outstanding read.
     then_writes: bool,

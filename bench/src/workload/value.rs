@@ -15,9 +15,9 @@ use crate::random::{fraction, hash};
 /// Minimum bytes of a value: its sequence number and its tag.
 pub(crate) const MIN_VALUE_SIZE: usize = 16;
 
-/// The start of every key.
+/// The prefix of every key that the load generator uses.
 pub(crate) const KEY_PREFIX: &[u8] = b"bench/";
-/// The end of the range of all keys.
+/// The exclusive end of the key range that contains all of the load generator's keys.
 pub(crate) const KEYS_END: &[u8] = b"bench0";
 const KEY_DIGITS: usize = 13;
 

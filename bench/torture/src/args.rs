@@ -45,7 +45,7 @@ pub struct TortureArgs {
     /// An extra argument for each node. Repeatable.
     #[arg(long, value_name = "ARG", allow_hyphen_values = true)]
     pub(crate) varve_arg: Vec<String>,
-    /// The storage engines of the members in turn, as --engine of the node takes them:
+    /// The storage engines, assigned to the members round-robin, as --engine of the node takes them:
     /// btree,./rocksdb.so,./mine.so [default: that of the node].
     #[arg(long, value_name = "ENGINE", value_delimiter = ',')]
     pub(crate) engines: Vec<String>,

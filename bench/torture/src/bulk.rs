@@ -13,10 +13,10 @@ use crate::clients::perform;
 use crate::record::RunRecord;
 use crate::tuning::BULK_ROUND_INTERVAL;
 
-/// Number of keys above which a range counts as large. A node first only announces the deletion of a
-/// large range, and writes most of it out afterwards.
+/// Number of keys above which a range read or deletion counts as large in the coverage report. A node
+/// deletes such a range logically first, and does most of the work for each key afterwards.
 pub(crate) const LARGE: i64 = 4000;
-/// Number of keys in each round of the client that deletes large ranges.
+/// Number of keys that the range-deletion client puts before each of its large deletions.
 const KEYS: usize = 5000;
 
 /// Puts many keys, deletes their range when a fault is near, and reads it at the revision before.

@@ -24,9 +24,11 @@ use crate::tuning::{
     READY_POLL_INTERVAL, READY_TIMEOUT,
 };
 
-/// The members' quota. Half of it holds about half a minute of history: more than a watcher can lag.
+/// The base size of each member's storage quota, in bytes (`--quota-backend-bytes`). Half of it holds about
+/// half a minute of history: more than a watcher can lag.
 const QUOTA_BYTES: u64 = 4 << 20;
-/// The quota is larger by this for each second of the run, because the clients leave keys behind.
+/// Bytes added to the members' storage quota for each second of the run's duration, because the clients
+/// leave keys behind.
 const QUOTA_BYTES_PER_SECOND: u64 = 256;
 
 /// One member.
@@ -37,7 +39,8 @@ pub(crate) struct MemberProcess {
     initial_cluster: String,
     initial_cluster_state: &'static str,
     pub(crate) log: PathBuf,
-    /// The counters of each process that the member had.
+    /// The last values read of the metrics for the coverage report, with one entry for each start of the
+    /// member's process.
     pub(crate) counters: Vec<Counters>,
     child: Option<NodeProcess>,
 }

@@ -11,7 +11,7 @@ use crate::tuning::UNMOUNT_BACKOFF;
 
 /// The size of a small disk in MiB: room for a few log segments and a store.
 const SIZE_MIB: u64 = 768;
-/// Free space that a full disk has left.
+/// Bytes that the disk-full fault leaves free.
 const LEFT_BYTES: u64 = 64 << 10;
 /// The name of the file that fills a disk.
 const BALLAST: &str = "ballast";

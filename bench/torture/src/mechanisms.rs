@@ -24,7 +24,8 @@ enum CountSource {
     Reply(fn(&Step, &Found) -> bool),
 }
 
-/// Each mechanism, and the faults that make sure of it. Without any, every run reaches it.
+/// The code paths of a node that a long run must exercise. Each has a name, the faults that are sure to
+/// trigger it (empty if it needs none), and the source of its count.
 #[rustfmt::skip]
 const MECHANISMS: &[(&str, &[Fault], CountSource)] = &[
     ("new leader seen", &[], Log(": leader is ")),

@@ -42,13 +42,13 @@ pub(crate) struct Progress {
     last_beat: Option<Instant>,
     /// Time during which this program itself was stopped. Such pauses are not the nodes' fault.
     pub(crate) stopped: Duration,
-    /// The latest fault. Pauses count for it until the next one begins.
+    /// The name of the latest fault. Write stalls are attributed to it until the next fault begins.
     current: String,
     /// For each fault by name: how often it happened, and the longest pause of writes.
     pub(crate) faults: BTreeMap<String, (u64, Duration)>,
     /// The number of power losses.
     pub(crate) power_losses: u64,
-    /// The data that the power losses took.
+    /// The totals of unsynced bytes and directory changes that the simulated power losses discarded.
     pub(crate) lost: Lost,
 }
 

@@ -48,13 +48,15 @@ pub(crate) struct RunReport {
     unsynced_bytes_lost: u64,
     unsynced_names_lost: u64,
     operations: BTreeMap<&'static str, Outcomes>,
-    /// How often each mechanism of the nodes ran.
+    /// How often the nodes ran each tracked code path, such as a snapshot install, by name.
     mechanisms: Counters,
-    /// The mechanisms that never ran, although a run of this length must reach them.
+    /// The names of the tracked code paths that no node ran, although a run of this length must exercise
+    /// them.
     never_ran: Vec<&'static str>,
     longest_pause_ms: u64,
     longest_pause_during: String,
-    /// Time during which this program itself was stopped. It does not count as pauses.
+    /// Milliseconds for which the test process itself was suspended. They do not count as write stalls of
+    /// the cluster.
     stopped_ms: u64,
     #[serde(flatten)]
     verdict: RunVerdict,

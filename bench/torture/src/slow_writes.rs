@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// The controller of cgroup v1.
+/// The mount point of the cgroup v1 block I/O controller, which throttles a node's writes.
 const CONTROLLER: &str = "/sys/fs/cgroup/blkio";
 /// The write bandwidth of a throttled node. A group commit of a few KiB then takes longer than a restart
 /// of the node.

@@ -14,8 +14,8 @@ pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// stopped or cut off.
 pub(crate) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The clients get these request timeouts in turn, so that some give up during a fault and others
-/// outlast it.
+/// The request timeouts that are assigned to the clients round-robin, so that some give up during a fault
+/// and others outlast it.
 pub(crate) const CLIENT_TIMEOUTS: [Duration; 3] = [
     Duration::from_millis(1000),
     Duration::from_millis(2500),
@@ -25,18 +25,19 @@ pub(crate) const CLIENT_TIMEOUTS: [Duration; 3] = [
 /// Mean time between two requests of a client.
 pub(crate) const MEAN_REQUEST_INTERVAL: Duration = Duration::from_millis(8);
 
-/// After this time the clients use new keys, because the linearizability search takes long for a
+/// How often the clients switch to new keys, because the linearizability check is slow for a key with a
 /// long history.
 pub(crate) const KEY_ROTATION_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Time between two compactions. History reaches the quota in less.
+/// Time between two compactions that a client requests. It is long enough for the history to reach the
+/// storage quota first.
 pub(crate) const COMPACTION_INTERVAL: Duration = Duration::from_secs(45);
 
 /// The request timeout of the client that deletes large ranges.
 pub(crate) const BULK_REQUEST_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// Time between two rounds of the client that deletes large ranges. The record keeps every event, so more
-/// rounds would need much memory.
+/// The pause after each large range deletion, before its client puts the keys again. The test records every
+/// event, so more deletions would need much memory.
 pub(crate) const BULK_ROUND_INTERVAL: Duration = Duration::from_secs(8);
 
 /// The request timeout of a watcher.
@@ -44,13 +45,15 @@ pub(crate) const WATCH_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 // Faults
 
-/// How long a process with slow writes may take to end. Then its writes get their full speed again.
+/// How long a killed node with throttled disk writes may take to exit before the throttle is lifted. A
+/// process cannot exit inside a sync.
 pub(crate) const KILL_IN_SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The shortest time for which a disk hangs. A node must notice it.
 pub(crate) const MIN_DISK_HANG: Duration = Duration::from_secs(3);
 
-/// The time for which a disk hangs briefly. The name of the fault states it.
+/// How long a member's disk is frozen to simulate a latency spike. The fault's display name repeats this
+/// value.
 pub(crate) const DISK_SPIKE: Duration = Duration::from_millis(500);
 
 /// The request timeout for a transfer of leadership.
@@ -102,16 +105,17 @@ pub(crate) const AGREE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often the members' hashes are compared while waiting for them to agree.
 pub(crate) const AGREE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The timeout of one request for a hash.
+/// The timeout of one request for the hash of a member's store.
 pub(crate) const HASH_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 const _: () = assert!(HASH_REQUEST_TIMEOUT.as_nanos() < AGREE_TIMEOUT.as_nanos());
 
-/// How long the last events may take once every fault is repaired.
+/// How long the watchers may take to receive their remaining events once every fault is repaired.
 pub(crate) const LAST_EVENTS_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How often the positions of the watchers are read while waiting for the last events.
 pub(crate) const LAST_EVENTS_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Minimum length of a run that must exercise every mechanism.
+/// Minimum duration from which a run fails if a tracked code path of the nodes, such as a snapshot install,
+/// never ran. Runs with `--varve-arg` or `--engines` are exempt.
 pub(crate) const LONG_RUN: Duration = Duration::from_secs(300);

@@ -17,10 +17,10 @@ pub(crate) struct RunVerdict {
     #[serde(skip)]
     pub(crate) operations: Vec<Operation>,
     pub(crate) events_watched: u64,
-    /// Every broken promise.
+    /// A description of each violation of the store's guarantees that the run found.
     pub(crate) violations: Vec<String>,
     pub(crate) linearizable: bool,
-    /// Keys whose history was too long for the linearizability search.
+    /// The number of keys whose history was too long for the linearizability check.
     pub(crate) keys_given_up: u64,
     pub(crate) writes_acknowledged: u64,
     pub(crate) writes_lost: u64,

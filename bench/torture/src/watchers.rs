@@ -14,7 +14,7 @@ use crate::cluster::Cluster;
 use crate::record::RunRecord;
 use crate::tuning::{LAST_EVENTS_POLL_INTERVAL, LAST_EVENTS_TIMEOUT, WATCH_REQUEST_TIMEOUT};
 
-/// The revision of the first change.
+/// The revision of the first write to a new store, from which the watchers start.
 const FIRST_REVISION: i64 = 2;
 
 /// The running watchers: one for each member. Its client goes on at another member if needed.

@@ -12,10 +12,12 @@ use std::time::{Duration, Instant};
 
 use crate::wait;
 
-/// Maximum bytes in flight in a delay line: the largest send buffer of Linux by default.
+/// Maximum bytes that the proxy buffers for one direction of a delayed connection. It equals Linux's
+/// default limit for a TCP send buffer.
 const WINDOW_BYTES: usize = 4 << 20;
 const PIECE_BYTES: usize = 256 << 10;
-/// The bytes of memory that each queued piece of data takes in addition to its length.
+/// Bytes of memory overhead that are counted for each chunk in the proxy's delay queue, on top of its
+/// length.
 const OVERHEAD_BYTES: usize = 64;
 
 /// The decision of a link about the bytes that are due.
@@ -73,7 +75,8 @@ fn deliver(
 
 struct DelayLine {
     delay: Duration,
-    /// The bytes under way, and when they arrive. An empty piece is the end of the stream.
+    /// The queue of delayed chunks, each with its delivery time. An empty chunk marks the end of the
+    /// stream.
     pieces: VecDeque<(Instant, Vec<u8>)>,
     held_bytes: usize,
     has_ended: bool,

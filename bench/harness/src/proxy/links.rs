@@ -20,14 +20,15 @@ pub(super) type Link = (usize, usize);
 
 /// A connection through a proxy.
 pub(super) struct ProxiedConnection {
-    /// The caller and the called member. Faults spare a connection of an unknown caller.
+    /// The member that opened the connection and the member that it called. `None` if the caller is
+    /// unknown, in which case no fault affects the connection.
     pub(super) link: Option<Link>,
     /// The socket to the caller.
     pub(super) near: TcpStream,
     /// The socket to the called member.
     pub(super) far: TcpStream,
-    /// The effect of faults on the connection. It changes only under the lock of [`Links`], so that no
-    /// waiting thread misses it.
+    /// Whether the connection is alive, silently drops data, or is closed. It changes only under the lock
+    /// of [`Links`], so that no waiting thread misses the change.
     fate: Mutex<Fate>,
 }
 
@@ -51,7 +52,7 @@ impl ProxiedConnection {
 #[derive(Default)]
 pub(super) struct Links {
     state: Mutex<LinkState>,
-    /// Wakes the threads that hold the data of a cut link.
+    /// Signals a change of the links' state to the proxy threads that are blocked on a cut link.
     changed: Condvar,
 }
 
@@ -66,7 +67,7 @@ struct LinkState {
 
 struct NarrowLink {
     bytes_per_second: u64,
-    /// The end of the last turn that was given to a connection.
+    /// The time until which the throttled link's bandwidth is reserved. Further data queues behind it.
     busy_until: Instant,
 }
 

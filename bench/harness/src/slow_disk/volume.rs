@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 
 use crate::profile::Profile;
 
-/// The largest request of common network volumes.
+/// Maximum bytes of one write request to the simulated volume, as on common network volumes. Larger writes
+/// are split, so that concurrent ones interleave.
 const TURN_BYTES: u64 = 256 << 10;
 
 /// The work that a call still needs.
@@ -24,7 +25,8 @@ pub(super) struct Volume {
     profile: Profile,
     /// The time until which the volume's bandwidth is reserved.
     free_at: Instant,
-    /// The calls, by the time of their next step and their id.
+    /// The remaining work of each delayed system call, keyed by the time at which it can proceed and by its
+    /// id.
     calls: BTreeMap<(Instant, u64), DiskWork>,
 }
 

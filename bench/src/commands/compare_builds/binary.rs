@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use varve_harness::files::target_folder;
 use varve_harness::{Error, Result};
 
-/// Folder for the binaries of commits, below the target folder.
+/// The name of the folder, inside Cargo's target folder, for the binaries that are built from commits.
 const FOLDER: &str = "builds";
 
 /// Returns the binary at the path `build`, or builds that commit. A commit is built once.

@@ -53,7 +53,7 @@ pub(crate) struct BuildsArgs {
     pub(crate) output: OutputArgs,
 }
 
-/// The quantities of an operation. Only the first is better if it is higher.
+/// The names of the metrics on which two builds are compared. Higher is better only for the first.
 const QUANTITIES: [&str; 4] = ["ops/s", "CPU/op", "p50", "p99"];
 
 /// For each operation, the [`QUANTITIES`] of the old and of the new build.

@@ -19,7 +19,7 @@ pub(super) struct Channel {
 
 /// The connection of a channel to one member.
 struct Link {
-    /// The number of the present attempt, which selects the endpoint.
+    /// The number of the current connection attempt, which selects the endpoint to connect to.
     attempt: usize,
     /// The HTTP/2 request sender, or `None` until the link is connected.
     send: Option<SendRequest<Bytes>>,

@@ -28,7 +28,7 @@ use crate::tuning::{CONTROL_PLANE_START_DELAY, LAST_EVENTS_POLL_INTERVAL, MAX_CO
 /// Number of object types that an API server watches, each on its own connection.
 const RESOURCES: usize = 60;
 const PAGE_KEYS: i64 = 10_000;
-/// Writes at a time while the store is filled.
+/// Number of concurrent writes that create the initial objects.
 const FILLERS: usize = 64;
 
 type Outcome<T = ()> = Result<T, String>;

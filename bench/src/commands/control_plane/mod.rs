@@ -30,12 +30,13 @@ use crate::usage::require;
 const LEASE_LIMIT: f64 = 50.0;
 /// Limit of the p99 latency of watch events, in milliseconds.
 const EVENT_LIMIT: f64 = 100.0;
-/// Files have stopped growing if they keep less than this share of the values in the last quarter of a run,
-/// plus [`GROWTH_SLACK_BYTES`].
+/// Maximum growth of the store's files in the last quarter of a run, as a fraction of the value bytes
+/// written in that time. [`GROWTH_SLACK_BYTES`] is allowed on top.
 const MAX_GROWTH_SHARE: f64 = 0.25;
 /// Bytes by which files may grow in addition to `MAX_GROWTH_SHARE`: one segment of a log.
 const GROWTH_SLACK_BYTES: f64 = 70e6;
-/// Ratio of a failing cluster size to a passing one at or below which the search ends.
+/// Precision of the search for the largest Kubernetes cluster that a store sustains. It ends once a failing
+/// size is at most this many times a passing one.
 const PRECISION: f64 = 1.25;
 const SIZES: std::ops::RangeInclusive<i64> = 100..=10_000_000;
 
@@ -50,7 +51,7 @@ pub(crate) struct ControlPlaneArgs {
     /// The systems: NAME, or NAME=PATH of its program.
     #[arg(default_values = ["etcd", "varve-etcd"], value_name = "SYSTEM")]
     pub(crate) systems: Vec<System>,
-    /// Go on from these sizes to the largest one that passes.
+    /// Search for the largest Kubernetes cluster that passes, starting from the sizes of --cluster-nodes.
     #[arg(long, requires = "cluster_nodes")]
     search: bool,
     /// Time between two compactions [default: a quarter of --duration].
@@ -69,9 +70,9 @@ struct Trial {
     lease_p99_ms: f64,
     event_p99_ms: f64,
     list_seconds: f64,
-    /// The processors that all members kept busy.
+    /// The mean CPU usage of all members together, in cores.
     cores: f64,
-    /// The peak memory of one member.
+    /// The peak resident anonymous memory of any one member, in bytes.
     heap_bytes: u64,
     /// The peak of the allocated file bytes per member, averaged over the members.
     file_bytes: u64,

@@ -9,9 +9,11 @@ use crate::random::{Random, hash};
 
 /// Writes in the life of a pod: it is created, updated three times and deleted.
 const POD_WRITES: u32 = 5;
-/// Number of random bytes in each 128 bytes of a value. LZ4 then saves as much as of real objects.
+/// Number of random bytes in each 128 bytes of a value. It gives the LZ4 compression ratio of real
+/// Kubernetes objects.
 const RANDOM_BYTES: usize = 64;
-/// Values are cut from a text of this length.
+/// Size in bytes of the region of a pregenerated text in which the content of a value starts at a random
+/// offset.
 const TEXT_BYTES: usize = 1 << 20;
 
 /// A type of object.
@@ -77,7 +79,7 @@ pub(super) struct Objects {
     turn: usize,
     random: Random,
     text: Vec<u8>,
-    /// The acknowledged writes.
+    /// The count and checksum of the acknowledged writes, for comparison with the watch events.
     pub(super) written: ChangeSum,
 }
 

@@ -22,18 +22,18 @@ use crate::workload::value::ValueSize;
 /// Approximate maximum bytes of the values in a batch.
 pub(super) const MAX_BATCH_BYTES: usize = 4 << 20;
 
-/// The folder of flame graphs without `--plots`.
+/// The folder to which flame graphs are written if `--plots` is not given.
 const PROFILES: &str = "varve-profiles";
 
 /// Options for each measured step.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct StepArgs {
-    /// Run each step until its rate, write amplification and space are level, but at most this long: 10m.
-    /// The figures then leave out its first third.
+    /// Run each workload until its throughput, write amplification and disk usage are steady, but at most
+    /// this long, such as 10m. The figures then leave out its first third.
     #[arg(long, value_name = "DURATION", value_parser = some_time)]
     pub(super) settle: Option<Duration>,
-    /// Write a flame graph of each step into the folder of --plots, or into varve-profiles. Needs perf,
-    /// and slows the steps down.
+    /// Write a flame graph of each workload into the folder of --plots, or into varve-profiles. Needs perf,
+    /// and slows the workloads down.
     #[arg(long)]
     profile: bool,
 }
@@ -120,8 +120,8 @@ pub(crate) struct EnginesArgs {
     /// Number of keys, or several numbers. The keys have 19 bytes each.
     #[arg(long, value_delimiter = ',', default_value = "1000000")]
     pub(crate) keys: Vec<u32>,
-    /// Measure these mixes one after the other on a loaded store, instead of the usual steps. With
-    /// --settle or --distribution the default is put.
+    /// Measure these operation mixes one after the other on a loaded store, instead of the default updates,
+    /// gets, scans and deletes. With --settle or --distribution the default is put.
     #[arg(long, value_enum, value_delimiter = ',', conflicts_with_all = ["rounds", "scans", "rest_seconds", "in_flight"])]
     op: Vec<OpMix>,
     /// The popularity of the keys in a mix [default: that of YCSB or mixgraph, or uniform].
@@ -132,7 +132,8 @@ pub(crate) struct EnginesArgs {
     /// Number of threads that write and read, or several numbers. Each has one batch in flight.
     #[arg(long, value_delimiter = ',', default_value = "1")]
     pub(crate) threads: Vec<usize>,
-    /// Measurements of each row, taken in turns. Six give intervals of more than 95 % confidence.
+    /// Number of measurements of each table row, interleaved with the other rows. Six give intervals of
+    /// more than 95 % confidence.
     #[arg(long, default_value_t = 6, value_parser = value_parser!(u16).range(1..=1000))]
     pub(crate) repeats: u16,
     /// End updates, gets, scans and deletes after this time each, such as 2s. A mix takes 10s by default.
@@ -167,7 +168,7 @@ pub(crate) struct EnginesArgs {
     pub(crate) engines: Vec<String>,
     #[arg(long, hide = true, value_delimiter = ',')]
     pub(crate) only: Vec<String>,
-    /// Also measure the revisioned store on these engines, as `varve-NAME`.
+    /// Also measure Varve's MVCC store on top of these engines, as `varve-NAME`.
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub(crate) engine: Vec<String>,
     #[command(flatten)]
@@ -276,10 +277,11 @@ pub(crate) struct BigArgs {
     /// Memory limit of the process with its page cache, in MiB [default: a quarter of the data].
     #[arg(long, value_name = "MIB")]
     pub(crate) memory_mib: Option<u64>,
-    /// Time for gets and for updates.
+    /// How long to measure random gets, and then random updates.
     #[arg(long, alias = "seconds", default_value = "20s", value_parser = parse_duration)]
     pub(crate) duration: Duration,
-    /// Send every second get to one key in this many, and print how often gets read the disk.
+    /// Make one key in this many a hot key, send half of the gets to hot keys, and print how often gets
+    /// read the disk.
     #[arg(long, value_name = "KEYS", value_parser = value_parser!(u32).range(1..))]
     pub(crate) popular: Option<u32>,
     /// Load sorted keys with the engine's bulk load, which is much faster and fills pages entirely.

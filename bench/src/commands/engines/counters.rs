@@ -9,7 +9,7 @@ use serde::Serialize;
 use varve_harness::machine::{device_bytes_written, device_flushes};
 use varve_harness::{Error, Result};
 
-/// Number of pieces, each with a sync, in the write of known size that checks the disk's counters.
+/// Number of synced writes of known size that check the accuracy of the disk's byte and flush counters.
 const PIECES: u64 = 8;
 const PIECE_BYTES: u64 = 1 << 20;
 

@@ -7,13 +7,14 @@ use crate::workload::value::ValueSize;
 /// Bytes of a key.
 pub const KEY_BYTES: usize = 19;
 
-/// A value starts with its number and its round.
+/// Minimum bytes of a value: the size of its header, which identifies the key and the version of the value.
 pub const MIN_VALUE_SIZE: usize = 16;
 
 /// A key.
 pub type Key = [u8; KEY_BYTES];
 
-/// Values are pieces of a pool of this size.
+/// Size in bytes of the pregenerated data from which the content of each value is sliced, without the
+/// padding at its end.
 const POOL_BYTES: usize = 4 << 20;
 
 /// Returns the key with this number. Different numbers have different keys.

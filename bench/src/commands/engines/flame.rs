@@ -10,7 +10,8 @@ use inferno::collapse::perf::Folder;
 use inferno::flamegraph;
 use varve_harness::{Error, Result};
 
-/// Samples a second on each core. Each copies 16 KiB of a stack, which needs no frame pointers.
+/// The sampling frequency of `perf` on each core, in Hz. Each sample copies 16 KiB of stack, so unwinding
+/// needs no frame pointers.
 const FREQUENCY: &str = "199";
 
 /// Fails, with the remedy, unless `perf` may profile this process.

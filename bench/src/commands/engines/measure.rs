@@ -19,11 +19,12 @@ use crate::noise::Neighbours;
 use crate::random::hash;
 use crate::size::Size;
 
-/// Entries of a scan.
+/// Number of entries that each measured range scan reads.
 pub(super) const SCAN: usize = 100;
-/// Gets for each one that is timed. Reading the clock costs a tenth of a fast get.
+/// Sampling interval for get latency: one get in this many is timed. Reading the clock costs a tenth of a
+/// fast get.
 pub(super) const GETS_PER_SAMPLE: usize = 16;
-/// Scans of the whole store start here, because LMDB allows no empty key.
+/// The start key for a scan of the whole store. It is a zero byte because LMDB allows no empty key.
 const FIRST: &[u8] = b"\0";
 
 /// A trial in progress. Keys, values and orders are the same for all engines.
@@ -32,11 +33,12 @@ pub(super) struct TrialPlan<'a> {
     case: &'a Case,
     folder: &'a Path,
     values: Values,
-    /// The numbers of the keys, in the order of the keys.
+    /// The numbers from which the keys are generated, sorted by the resulting key.
     sorted: Vec<u32>,
-    /// The numbers of the keys, in the order of the current step.
+    /// The numbers from which the keys are generated, in the order in which the current workload accesses
+    /// them.
     order: Vec<u32>,
-    /// For each key number, the round of updates that wrote its value. `None` means deleted.
+    /// For each key number, the update pass that wrote its current value. `None` means deleted.
     rounds: Vec<Option<u16>>,
     outcome: Outcome,
 }

@@ -93,7 +93,8 @@ struct Share<'v> {
 /// The writes of a round.
 #[derive(Default)]
 struct Round {
-    /// The round's writes, each with its key, its version and the end offset of its value in `values`.
+    /// The writes of one batch: the key number, the version, and the end offset of the value in the batch's
+    /// value buffer.
     writes: Vec<(u32, u32, usize)>,
     values: Vec<u8>,
 }

@@ -11,7 +11,8 @@ use crate::noise::BUSY_CORES;
 use crate::size::Size;
 use crate::statistics::{Estimate, median};
 
-/// The repeats drift if the last one differs from the first by more than this factor.
+/// The factor between the throughput of the first and the last repeat (median over all workloads) above
+/// which the results get a warning about drift.
 const DRIFT: f64 = 1.1;
 
 /// An engine under one load: a row of the tables.
@@ -20,9 +21,11 @@ pub(super) struct Case {
     pub(super) row: String,
     /// The number of keys, or 0 to use the keys of a trace.
     pub(super) keys: u32,
-    /// Batches in flight. Without pipelining, each has a thread, and as many threads read.
+    /// Number of concurrent write batches. Without pipelining, it is also the number of writer threads and
+    /// of reader threads.
     pub(super) in_flight: usize,
-    /// Only writes are measured, and one thread makes them if the engine has a pipeline.
+    /// Whether the case measures only pipelined writes. One thread submits all batches if the engine
+    /// supports that.
     pub(super) pipelined: bool,
 }
 
@@ -57,13 +60,14 @@ impl std::fmt::Display for Case {
 /// The speed of one step.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub(super) struct Rate {
-    /// The number of keys, entries, operations or calls that the step handled.
+    /// The number of keys, entries, operations or calls that the measured workload processed.
     pub(super) count: u64,
     pub(super) seconds: f64,
     pub(super) per_second: f64,
-    /// The 50th, 99th and 99.9th percentile and the maximum, for a batch, a get or a scan.
+    /// The p50, p99, p99.9 and maximum latency of a batch, a get or a scan, in microseconds.
     pub(super) latency_us: [f64; 4],
-    /// The rate if the work that the engine has left for later counts too.
+    /// The throughput per second if the time for the engine's deferred work, such as compaction, is
+    /// included.
     pub(super) settled_per_second: Option<f64>,
     /// Write amplification: bytes that the disk wrote per byte of keys and values, including the work
     /// that the engine has deferred.
@@ -77,7 +81,7 @@ pub(super) struct Rate {
 pub(super) struct Outcome {
     pub(super) durability: String,
     pub(super) library: Option<String>,
-    /// The threads that wrote.
+    /// The number of writer threads.
     pub(super) threads: usize,
     pub(super) size_loaded: Option<Size>,
     /// The store's size after a pause of `--rest-seconds`.
@@ -90,7 +94,8 @@ pub(super) struct Outcome {
     pub(super) compaction_seconds: f64,
     /// The cores that other programs used during the trial.
     pub(super) foreign_cores: f64,
-    /// The digest of the answers of a replay.
+    /// A hash of the data that the engine returned in a trace replay, for comparing engines. `None` for
+    /// other benchmarks.
     pub(super) digest: Option<u64>,
     /// The longest delay of a call in a replay at the recorded pace, in milliseconds.
     pub(super) late_ms: Option<f64>,

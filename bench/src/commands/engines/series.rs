@@ -29,11 +29,12 @@ pub(super) struct SeriesPlan<'a> {
     pub(super) cases: Vec<Case>,
     pub(super) baseline: String,
     pub(super) repeats: u16,
-    /// Describes the load.
+    /// A description of the workload's settings, to print with the results.
     pub(super) settings: String,
     /// The settings that all trials of a file of results share.
     pub(super) parameters: Value,
-    /// The space that the largest store may take.
+    /// An estimate of the disk space that the largest store needs, in bytes. Free space is checked against
+    /// it first.
     pub(super) most_bytes: u64,
     pub(super) memory_mib: Option<u32>,
     pub(super) dir: Option<&'a Path>,

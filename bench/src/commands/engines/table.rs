@@ -6,7 +6,7 @@ use crate::size::Size;
 use crate::statistics::Estimate;
 use crate::table::{grouped, print_table};
 
-/// The steps, by their names in the JSON and in the tables.
+/// The workloads of the engine benchmarks, each with its key in the JSON results and its label in tables.
 pub(super) const STEPS: [(&str, &str); 18] = [
     ("load", "load"),
     ("update", "update"),

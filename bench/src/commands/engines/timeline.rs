@@ -16,15 +16,16 @@ use super::counters::DiskCounters;
 use crate::size::Size;
 use crate::tuning::{MAX_SAMPLE_INTERVAL, MIN_SAMPLE_INTERVAL};
 
-/// Target number of samples of a step that uses all its time. The limits of the sample interval can
-/// change it.
+/// Target number of samples in the time series of a workload that runs to its time limit. The bounds on the
+/// sample interval can change it.
 const SAMPLES: u32 = 60;
 /// Minimum number of samples that can show a steady state.
 const MIN_SAMPLES: usize = 30;
-/// The middle and the last third of a steady step differ by at most this factor.
+/// Tolerance of the steady-state test: the maximum factor by which throughput, write amplification and disk
+/// usage may differ between the middle and the last third of a run.
 const LEVEL: f64 = 1.1;
-/// Minimum bytes that the disk must have written before a step counts as steady, as a multiple of the
-/// store's keys and values.
+/// Minimum bytes that must be written before a workload with puts counts as steady, as a multiple of the
+/// size of the store's live keys and values.
 const TURNOVERS: u64 = 3;
 /// Number of consecutive samples at which all conditions of a steady state must hold.
 const CONFIRMATIONS: usize = 5;

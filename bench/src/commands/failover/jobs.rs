@@ -19,7 +19,8 @@ use crate::tuning::{
     SLOW_SYNC_TIME,
 };
 
-/// Number of puts, and of gets, of a single client at each distant member.
+/// Number of sequential puts, and of sequential gets, that measure the latency at each member of a cluster
+/// with long round trips.
 const SINGLE_CALLS: usize = 21;
 
 /// Runs a job on one store. Fails if the store does not start, or cannot be read back.

@@ -28,7 +28,7 @@ pub(crate) struct FailoverArgs {
     /// The stores: varve-etcd or etcd, or NAME=PATH of its program.
     #[arg(default_values = ["varve-etcd"], value_name = "SYSTEM")]
     systems: Vec<System>,
-    /// The jobs [default: all].
+    /// The failure scenarios to run [default: all].
     #[arg(long, value_enum, value_delimiter = ',')]
     jobs: Vec<FailoverJob>,
     /// Runs of kill, pause and lost-host, each on a fresh cluster.

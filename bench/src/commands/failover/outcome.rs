@@ -15,9 +15,10 @@ use crate::table::{Table, grouped};
 use crate::tuning::{FAILOVER_CALL_TIMEOUT, FAILOVER_PUT_INTERVAL};
 use crate::usage::name_of;
 
-/// Maximum problems of a job that are printed. The JSON has all.
+/// Maximum number of wrong answers that are printed for one failover scenario. The JSON has all.
 const PRINTED_PROBLEMS: usize = 5;
-/// Number of consecutive failed puts, one for each member, that leave a gap in a curve.
+/// Minimum number of consecutive failed puts that the latency plot shows as a gap in its curve: one for
+/// each member.
 const OUTAGE_FAILURES: usize = 3;
 /// The distance of the ticks on a plot's axis of time. The plot begins one tick before the fault.
 const TICK_SECONDS: f64 = 0.5;
@@ -53,7 +54,7 @@ pub(super) struct FailoverOutcome {
     pub(super) acknowledged: usize,
     /// The wrong answers, in words.
     pub(super) problems: Vec<String>,
-    /// A record of the leader's loss for each run of a job that takes the leader away.
+    /// A record of each run in which the scenario made the leader fail.
     pub(super) losses: Vec<LeaderLoss>,
 }
 

@@ -20,7 +20,7 @@ use crate::drivers::balancer::Balancer;
 use crate::drivers::etcd::{PUT, RANGE, put_request, range_request};
 use crate::statistics::median;
 
-/// The range of all keys.
+/// The key range that contains every key that the failover benchmark writes.
 pub(super) const KEYS: Range<&[u8]> = b"failover/"..b"failover0";
 const VALUE_BYTES: usize = 256;
 

@@ -19,7 +19,7 @@ use crate::tuning::{
 
 pub(super) struct TimedWatcher<'a> {
     traffic: &'a Traffic,
-    /// The time of each key's event.
+    /// The time at which the watch event for each key arrived.
     arrivals: RefCell<BTreeMap<Vec<u8>, Instant>>,
     /// The revision of the last event.
     revision: Cell<i64>,

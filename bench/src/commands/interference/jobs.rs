@@ -31,8 +31,8 @@ use crate::usage::name_of;
 use crate::workload::choice::OpMix;
 use crate::workload::shape::LoadShape;
 
-/// The flags of the steady load. It has enough clients that a long pause seldom leaves it without a free
-/// one.
+/// The load generator's flags for the fixed-rate load that runs beside each job. It has enough clients that
+/// a long stall seldom leaves it without an idle one.
 const STEADY: &str = "--keys 1000 --clients 6000 --conns 6";
 const LEASE: i64 = 1;
 
@@ -46,7 +46,7 @@ struct JobSite<'a> {
     subject: &'a Subject,
     cluster: Cluster,
     ballast: Ballast,
-    /// The keys that exist.
+    /// The numbers of the preloaded keys that currently exist in the store.
     live: Range<u32>,
     /// The revision of the last deletion, until it is compacted.
     deletion: Option<i64>,

@@ -31,7 +31,7 @@ pub(crate) struct InterferenceArgs {
     /// The stores: varve, varve-etcd or etcd, or NAME=PATH of its program.
     #[arg(default_values = ["varve"], value_name = "SYSTEM")]
     systems: Vec<System>,
-    /// The jobs [default: all].
+    /// The heavy operations, such as a backup or a defrag, to run beside the steady load [default: all].
     #[arg(long, value_enum, value_delimiter = ',')]
     jobs: Vec<BigJob>,
     /// Nodes of each cluster [default: 3 for overload and join, else 1].
@@ -43,7 +43,7 @@ pub(crate) struct InterferenceArgs {
     /// Keys in the store of etcd [default: --keys].
     #[arg(long, value_name = "KEYS", value_parser = keys())]
     etcd_keys: Option<u32>,
-    /// Bytes of each of their values.
+    /// Bytes of each value that the store is filled with.
     #[arg(long, value_name = "BYTES", default_value_t = 1024)]
     #[arg(value_parser = clap::value_parser!(u32).range(MIN_VALUE_SIZE as i64..=1 << 20))]
     value_size: u32,

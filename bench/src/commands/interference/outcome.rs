@@ -13,7 +13,7 @@ use crate::tuning::MIN_JOB_SPAN;
 use crate::usage::name_of;
 use crate::workload::counts::{Counts, Sample};
 
-/// The number of equal parts into which the time is cut for plots.
+/// Number of equal time buckets in the plot of peak latency over a run.
 const MOMENTS: u32 = 350;
 
 /// A big job. They run in this order.
@@ -46,7 +46,7 @@ pub(super) enum BigJob {
 pub(super) struct Done {
     span: Range<Instant>,
     is_finished: bool,
-    /// Whether the job's own answers were right.
+    /// Whether the job itself returned correct results, regardless of the load that ran beside it.
     pub(super) is_right: bool,
     pub(super) figures: Vec<(&'static str, f64)>,
 }
@@ -74,7 +74,7 @@ impl Done {
 pub(super) struct JobOutcome {
     pub(super) job: BigJob,
     store: String,
-    /// The seconds of `timeline` in which the job ran.
+    /// The start and end of the job, in seconds on the time axis of the latency plot.
     span: Range<f64>,
     is_finished: bool,
     without: Latencies,

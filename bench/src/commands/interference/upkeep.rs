@@ -23,10 +23,12 @@ use crate::workload::choice::OpMix;
 use crate::workload::shape::LoadShape;
 
 const BALLAST_VALUE_BYTES: usize = 1024;
-/// Number of requests that delete the ballast, so that none of them is large.
+/// Number of range deletions that remove the filler keys (`--ballast-mib`) before the vacuum, so that none
+/// of them is large.
 const BALLAST_PARTS: u32 = 256;
 
-/// The measurements of puts, in their order.
+/// The names of the phases in which `upkeep` measures puts, in order: before, during and after compaction
+/// and vacuum.
 const STRETCHES: [&str; 5] = [
     "before",
     COMPACTION,

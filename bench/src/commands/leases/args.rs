@@ -22,13 +22,13 @@ pub(crate) enum LeaseKind {
 /// Arguments of `leases`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct LeasesArgs {
-    /// The use of leases to measure.
+    /// The lease workload to measure.
     #[arg(long, value_enum, default_value_t = LeaseKind::Live)]
     pub(crate) kind: LeaseKind,
     /// Nodes of each cluster to measure [default: 1,3 for live leases, else 3].
     #[arg(long, value_delimiter = ',', value_name = "N", value_parser = some::<usize>)]
     pub(crate) nodes: Vec<usize>,
-    /// Live leases.
+    /// Number of leases to grant and keep alive.
     #[arg(long, default_value_t = 1_000_000, value_parser = some::<i64>)]
     pub(crate) leases: i64,
     /// Leases that expire at the same time.
@@ -52,7 +52,7 @@ pub(crate) struct LeasesArgs {
     /// Connections of the load.
     #[arg(long, default_value_t = 20, value_parser = some::<usize>)]
     pub(crate) conns: usize,
-    /// Requests without an answer that a connection may have.
+    /// Maximum requests in flight on each connection.
     #[arg(long, default_value_t = 200, value_parser = some::<usize>)]
     pub(crate) window: usize,
     #[command(flatten)]

@@ -28,7 +28,8 @@ const OBJECT_BYTES: usize = 300;
 const LIMIT_MS: f64 = 100.0;
 /// Minimum share of the requested rate that must be answered for a load to count as sustained.
 const MIN_SHARE: f64 = 0.98;
-/// Attempts between the largest load that was sustained and the smallest that was not.
+/// Maximum number of bisection attempts between the largest load that was sustained and the smallest that
+/// was not.
 const REFINEMENTS: usize = 3;
 const PREFIX: &[u8] = b"/registry/leases/kube-node-lease/";
 
@@ -37,12 +38,13 @@ struct Heartbeats {
     /// The revision of each object. 0 before it is created.
     revisions: Vec<i64>,
     next: usize,
-    /// The objects that are in use.
+    /// The number of simulated Kubernetes nodes that currently send heartbeats. Each updates one object.
     nodes: usize,
     /// The origin of the timestamps in values, which hold their due time in nanoseconds.
     epoch: Instant,
     value: Vec<u8>,
-    /// Updates that came after a later one of the same object.
+    /// The number of heartbeat transactions whose revision check failed, because another update of the
+    /// object came first.
     conflicts: u64,
 }
 

@@ -23,7 +23,7 @@ const SHORT_TTL: i64 = 8;
 #[derive(Default)]
 struct Expiries {
     latest: Duration,
-    /// Leases that ended before their time.
+    /// The number of leases that expired before their TTL had elapsed.
     early: usize,
 }
 

@@ -21,9 +21,10 @@ const NAME: &[u8] = b"varve-bench";
 struct LockQueue {
     /// Leases of clients that neither wait for the lock nor have it.
     idle: Vec<i64>,
-    /// The lock's owner, until its release is sent.
+    /// The response that granted the lock to its current owner, until the unlock request is sent.
     owner: Option<LockResponse>,
-    /// The last owner whose release was sent.
+    /// The lock grant for which the last unlock request was sent. It is kept to retry if the node refuses
+    /// the request.
     releasing: Option<LockResponse>,
     last_token: i64,
 }

@@ -14,7 +14,7 @@ use crate::drivers::script::Script;
 pub(super) const LONG_TTL: i64 = 24 * 3600;
 /// The prefix of the key of an expiring lease. The lease's id follows it.
 pub(super) const EXPIRING: &[u8] = b"expiring/";
-/// Number of keys of [`Puts`].
+/// Number of distinct keys that the put load ([`Puts`]) cycles through.
 const PUT_KEYS: u64 = 10_000;
 
 /// Creates the leases after the one with the id `last`.
@@ -50,7 +50,7 @@ impl Script for Attachments {
 /// Renews leases in turn.
 pub(super) struct KeepAlives {
     pub(super) ids: Cycle<Range<i64>>,
-    /// The times of each request and of its answer, if they are wanted.
+    /// The send time and answer time of each keep-alive, or `None` if they are not recorded.
     pub(super) times: Option<Vec<(Instant, Instant)>>,
 }
 

@@ -26,7 +26,8 @@ use super::scene::{BUSY_KEY, MEMBERS, QUIET_KEY, Scene, member_name};
 use crate::child::{self, Running};
 use crate::tuning::{CONNECT_TIMEOUT, HOLDER_HEAD_START, LOCK_SESSION_TTL, OUTAGE_POLL_INTERVAL};
 
-/// The lines of a process that are kept for the report of its exit. The reason often precedes the last.
+/// Number of final output lines of an `etcdctl` process that are kept for the report of its exit. The cause
+/// is often not in the last line.
 const LAST_LINES: usize = 2;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,7 +61,8 @@ impl Role {
 /// One command of `etcdctl`, through all of its processes.
 pub(super) struct Bystander {
     role: Role,
-    /// The client's only member, or `None` if it has all endpoints.
+    /// The index of the only member that this `etcdctl` client connects to, or `None` if it has all
+    /// endpoints.
     member: Option<usize>,
     pub(super) name: String,
     /// The newest event that the client's current process has printed.

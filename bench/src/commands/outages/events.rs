@@ -9,7 +9,8 @@ use serde::Deserialize;
 struct PrintedResponse {
     #[serde(rename = "Events")]
     events: Option<Vec<PrintedEvent>>,
-    /// Go's logs are JSON too, and lack this field.
+    /// Whether the watch was canceled. The value is unused: requiring the field tells watch responses from
+    /// `etcdctl`'s log lines, which are JSON too.
     #[serde(rename = "Canceled")]
     _is_canceled: bool,
 }

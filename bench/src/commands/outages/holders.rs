@@ -18,7 +18,8 @@ use crate::tuning::{
     BOUND_RENEWAL_TIMEOUT, OUTAGE_POLL_INTERVAL, RENEWAL_INTERVAL, SHORT_LEASE_TTL,
 };
 
-/// The number of lease holders of each kind. Their renewals are spread evenly over the interval.
+/// Number of lease holders that stay with one member, and also of those that fail over. Their keep-alives
+/// are spread evenly over the renewal interval.
 const HOLDERS_OF_A_KIND: u32 = 12;
 
 pub(super) struct Holder {

@@ -12,7 +12,8 @@ use crate::drivers::system::{Program, TargetKind};
 use crate::plot::{Axis, Plot};
 use crate::table::Table;
 
-/// A time is worse than etcd's if it is longer by this factor, and by [`WORSE_SECONDS`].
+/// The factor by which a measured duration must exceed etcd's to count as worse. It must also be more than
+/// [`WORSE_SECONDS`] longer.
 const WORSE_FACTOR: f64 = 1.1;
 const WORSE_SECONDS: f64 = 0.2;
 
@@ -35,7 +36,7 @@ pub(super) enum HarmKind {
     WritesPaused,
 }
 
-/// The rows of the table that count harm.
+/// The kinds of disruption that the result table counts, each with the label of its row.
 const COUNTED_ROWS: [(HarmKind, &str); 11] = [
     (HarmKind::ClientExited, "clients that exited"),
     (HarmKind::KeepAliveExited, "keep-alives that gave up"),
@@ -54,9 +55,9 @@ const COUNTED_ROWS: [(HarmKind, &str); 11] = [
 struct FaultRecord {
     /// The fault's position in the run, counted from 1.
     number: usize,
-    /// The time from the start of the run.
+    /// The time at which the fault began, in seconds since the start of the run.
     second: f64,
-    /// The fault as `--faults` reads it.
+    /// The fault's description, in the syntax of `--faults`.
     fault: String,
     /// The members that had the roles in the fault, such as leader and follower.
     members: String,

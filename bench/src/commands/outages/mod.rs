@@ -63,7 +63,7 @@ pub(crate) struct OutagesArgs {
     /// Compact only before each fault, so that no watch falls behind a compaction during one.
     #[arg(long)]
     calm_compactions: bool,
-    /// The program of etcd's client.
+    /// The etcdctl binary.
     #[arg(long, value_name = "PATH", default_value = "etcdctl")]
     etcdctl: PathBuf,
     #[command(flatten)]

@@ -23,7 +23,7 @@ use crate::tuning::{
 
 /// The rate of each direction of a throttled link: 16 Mbit/s.
 const NARROW_BYTES_PER_SECOND: u64 = 2_000_000;
-/// The size of a value that fills a throttled link.
+/// The size in bytes of each large value that is put to saturate a throttled link.
 const BALLAST_BYTES: usize = 250_000;
 /// The number of values of `BALLAST_BYTES` that a follower misses: 40 MB, or 20 s on a throttled link.
 const BACKLOG_VALUES: u64 = 160;

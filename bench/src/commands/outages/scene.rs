@@ -27,9 +27,9 @@ pub(super) type Reply<T> = std::result::Result<T, String>;
 pub(super) struct Scene<'a> {
     pub(super) journal: &'a Journal,
     pub(super) endpoints: Vec<String>,
-    /// A client of each member.
+    /// One client for each member, which connects only to that member.
     pub(super) members: Vec<Balancer>,
-    /// A client that takes turns among the members.
+    /// A client that spreads its calls round-robin over all members.
     pub(super) anywhere: Balancer,
     /// Whether all members have been healthy since the last fault.
     pub(super) is_calm: Cell<bool>,

@@ -14,7 +14,8 @@ use crate::random::Random;
 use crate::tuning::{CALM_TIME, FAULT_LENGTHS, NARROW_CATCH_UP_LIMIT, RESET_HOLDS, RESTART_DELAYS};
 use crate::usage::{name_of, some_time};
 
-/// One round of faults without `--faults`. A catch-up takes as long as six other faults.
+/// The default sequence of faults, which a run cycles through (`--faults`). A catch-up takes as long as six
+/// other faults.
 pub(super) const DEFAULT_FAULTS: &str =
     "drop,reject,reset,dead,narrow,reset-restart,drop,reject,drop,dead,reset-restart,drop,catch-up";
 

@@ -21,15 +21,16 @@ use self::table::PaperTable;
 use crate::table::print_table;
 use crate::usage::require;
 
-/// The list of all pages, with their questions.
+/// The path, from the repository's root, of the index that lists each experiment's page and the question
+/// that it answers.
 const INDEX: &str = "papers/README.md";
-/// Runs before the commands of a page, so that they measure the code as it is.
+/// The build command that runs before an experiment's commands, so that they measure the current code.
 const BUILD: &str = "cargo build --release -p varve -p varve-etcd -p varvectl -p varve-bench";
 
 /// Arguments of `paper`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct PaperArgs {
-    /// The page, such as `sync-cost` [default: list all pages].
+    /// The experiment's page in papers/, such as `sync-cost` [default: list all pages].
     pub(crate) name: Option<String>,
     /// Put the new figures and their commit into the page.
     #[arg(long, requires = "name")]

@@ -2,7 +2,8 @@
 
 use super::table::{PaperTable, numbers};
 
-/// The sentence that names the commit of a page's figures begins with one of these.
+/// The possible beginnings of the sentence in an experiment's page that names the commit at which its
+/// figures were measured.
 const ORIGINS: [&str; 2] = ["Measured with ", "Recorded with "];
 
 /// A command of a page, with the comment behind it.
@@ -20,7 +21,7 @@ pub(super) struct PageStep {
 pub(super) struct PaperPage {
     text: String,
     pub(super) steps: Vec<PageStep>,
-    /// The tables that have figures. Others only explain.
+    /// The page's Markdown tables that contain measured figures. Purely explanatory tables are left out.
     pub(super) tables: Vec<PaperTable>,
 }
 

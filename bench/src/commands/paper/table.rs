@@ -3,7 +3,7 @@
 /// A table. Its right-aligned columns hold figures, the others name the rows.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct PaperTable {
-    /// The position of the first row in the lines of the text.
+    /// The index of the line that holds the table's first row in the parsed text.
     pub(super) first_line: usize,
     pub(super) header: Vec<String>,
     pub(super) is_figure: Vec<bool>,

@@ -36,10 +36,11 @@ pub(crate) struct ReportArgs {
     /// Measure for four minutes instead of twenty-five, with fewer keys and wider margins.
     #[arg(long)]
     pub(crate) quick: bool,
-    /// Measure each throughput of a node this many times, in turns. Error bars then span the repeats.
+    /// Measure each throughput of a node this many times, in interleaved runs. Error bars then span the
+    /// repeats.
     #[arg(long, alias = "rounds", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..))]
     pub(crate) repeats: u8,
-    /// Keep the steps that an earlier run with the same --output has finished.
+    /// Skip the benchmarks that an earlier run with the same --output has finished, and keep their results.
     #[arg(long)]
     pub(crate) resume: bool,
     /// The page to write. Its plots and results go into the folder NAME-files beside it.

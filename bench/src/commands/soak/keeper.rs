@@ -27,14 +27,15 @@ use crate::tuning::{
     SOAK_SCRUB_DEADLINE, SOAK_THREADS_MAX, SOAK_TRUE_SLACK,
 };
 
-/// The part of a run without restarts.
+/// The period of a soak test in which no member is restarted, as fractions of the test's length.
 const UPTIME: Range<f64> = 0.1..0.55;
 
 /// The result of a soak.
 #[derive(Default)]
 pub(super) struct Findings {
     pub(super) vitals: Vitals,
-    /// The first fault of each kind.
+    /// The description of the first failure of each check, keyed by the check's subject, such as a member's
+    /// thread count.
     pub(super) faults: BTreeMap<String, String>,
     pub(super) restarts: usize,
     pub(super) scrubs: u64,
@@ -60,7 +61,7 @@ pub(super) struct Keeper<'a> {
     length: Duration,
     findings: &'a mut Findings,
     readings: Vec<Readings>,
-    /// The member with a flipped bit that it has not found, and the time of the flip.
+    /// The index of the member whose injected bit flip is still undetected, and the time of the flip.
     damaged: Option<(usize, Duration)>,
 }
 

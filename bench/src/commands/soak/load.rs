@@ -28,7 +28,8 @@ pub(super) const PASSWORD: &str = "soak";
 /// Number of writers. Each updates its own objects in turn.
 const WRITERS: u32 = 200;
 const OBJECTS_OF_A_WRITER: usize = 10;
-/// Number of objects for each one that is a pod. The others are the leases of nodes.
+/// The ratio of all objects to pods: one object in this many is a pod. The others are leases of Kubernetes
+/// nodes.
 const POD_EVERY: usize = 100;
 const POD_BYTES: usize = 4000;
 const NODE_LEASE_BYTES: usize = 200;

@@ -28,8 +28,8 @@ use crate::table::grouped;
 use crate::tuning::SOAK_TRUE_SLACK;
 use crate::usage::{require, some, within};
 
-/// The flags of each member. Raft's timeouts are the longest that a node takes, because a real
-/// millisecond is about a second for it. For the same reason a login must be cheap.
+/// The command-line flags of each member in a soak test. Its accelerated clock makes a real millisecond
+/// about a second, so Raft's timeouts are the longest allowed, and a login must be cheap.
 const FLAGS: [&str; 4] = [
     "--election-timeout=50000",
     "--heartbeat-interval=10000",
@@ -49,10 +49,10 @@ pub(crate) struct SoakArgs {
     /// The number of members.
     #[arg(long, default_value_t = 1, value_parser = some::<usize>)]
     nodes: usize,
-    /// How many times as fast the members' clocks run.
+    /// The factor by which the members' clocks run faster than real time.
     #[arg(long, default_value_t = 800, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     speed: u32,
-    /// The most updates in a second of the members.
+    /// Maximum updates per second, by the members' accelerated clocks.
     #[arg(long, default_value_t = 25, value_parser = some::<u32>)]
     rate: u32,
     #[command(flatten)]

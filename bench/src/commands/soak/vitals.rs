@@ -7,7 +7,8 @@ use crate::plot::{Axis, Plot};
 use crate::statistics::median;
 use crate::table::{Table, grouped};
 
-/// The last third of a series may exceed the first by this factor, and by the slack of its metric.
+/// The factor by which a resource metric's median may grow from the first to the last third of a soak test
+/// without counting as a leak. Each metric has an absolute allowance on top.
 const TOLERANCE: f64 = 1.25;
 
 /// A quantity that must not keep growing.
@@ -46,7 +47,7 @@ impl Vital {
 struct Point {
     day: f64,
     value: f64,
-    /// Whether the sample counts for the verdict.
+    /// Whether the sample is included in the check for unbounded growth.
     is_judged: bool,
 }
 

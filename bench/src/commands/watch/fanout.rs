@@ -38,7 +38,7 @@ pub(crate) struct WatchRun {
     pub(super) keys: usize,
     /// The time until all watches were open.
     pub(super) open_seconds: f64,
-    /// Memory of a node for each of its watchers, with its part of the connection.
+    /// The bytes of memory that a node uses per watcher, including the watcher's share of its connection.
     pub(super) bytes_per_watcher: f64,
     pub(super) rate: f64,
     pub(super) puts: u64,
@@ -60,11 +60,12 @@ pub(crate) struct WatchRun {
 pub(super) struct Fanout<'a> {
     args: &'a WatchLoadArgs,
     links: Vec<Admin>,
-    /// The writer, which also has the state of the watchers.
+    /// The state of the load generator that sends the puts. It also tracks the events that each watcher has
+    /// received.
     worker: RefCell<Worker>,
     cluster: Cluster,
     open_seconds: f64,
-    /// The memory of a node for its watchers.
+    /// The bytes by which opening the watches increased the anonymous memory of the largest node.
     memory: u64,
 }
 

@@ -18,7 +18,7 @@ use crate::table::{Table, grouped};
 use args::WatchLoadArgs;
 use fanout::{Fanout, WatchRun};
 
-/// The goal for the p99 of a delivery to 10,000 watchers.
+/// The target p99 latency from a put to its watch event, chosen for 10,000 watchers.
 const GOAL: Duration = Duration::from_millis(50);
 
 /// Returns the next rate of `--sweep`, unless events were wrong, or late or slow in all tries.

@@ -24,7 +24,8 @@ pub(crate) struct Addresses {
     pub(crate) peer: String,
     /// The address at which other members reach this member.
     pub(crate) advertised_peer: String,
-    /// Words before the command line of the member's process.
+    /// The wrapper command that starts the member in its network namespace (`ip netns exec NAME`). Empty
+    /// without namespaces.
     pub(crate) prefix: Vec<String>,
 }
 

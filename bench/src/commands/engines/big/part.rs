@@ -16,17 +16,18 @@ use crate::noise;
 use crate::random::Random;
 use crate::table::grouped;
 
-/// Number of steps of the load. It prints its rate after each.
+/// Number of equal intervals, by key count, into which the initial load is divided. The rate of each is
+/// printed.
 const STEPS: u32 = 20;
 
 /// The result of the load.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Loaded {
-    /// Keys per second in each step.
+    /// Keys written per second in each successive interval of the initial load.
     rates: Vec<f64>,
     /// Keys per second of the whole load.
     pub(super) per_second: f64,
-    /// The largest heap after a step, in bytes.
+    /// The peak heap size in bytes, sampled at intervals during the initial load.
     pub(super) heap: u64,
 }
 
@@ -39,7 +40,8 @@ pub(super) struct Worked {
     pub(super) count_ms: Option<f64>,
     pub(super) heap_after_open: u64,
     pub(super) gets_per_second: f64,
-    /// Pages that 100 gets read from the disk: of popular keys, and of any.
+    /// Major page faults per 100 gets: first for hot keys, then for uniformly random keys. `None` without
+    /// `--popular`.
     pub(super) disk_reads: Option<[f64; 2]>,
     pub(super) updates_per_second: f64,
     pub(super) heap: u64,

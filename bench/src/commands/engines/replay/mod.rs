@@ -34,7 +34,7 @@ use crate::results::OutputArgs;
 use crate::table::grouped;
 use crate::usage::require;
 
-/// The name of the only step of a replay.
+/// The workload name under which a trace replay appears in results and flame graphs.
 const STEP: &str = "replay";
 
 /// Arguments of `replay`.
@@ -49,14 +49,15 @@ pub(crate) struct ReplayArgs {
     /// Make each call at its recorded time, instead of at full speed.
     #[arg(long, conflicts_with_all = ["keys", "settle"])]
     in_time: bool,
-    /// Fill the store with copies of the trace's keys until it has so many, or several numbers. The trace
-    /// runs on one copy after the other: once on each, or as --settle says.
+    /// Fill the store with copies of the trace's keys until it has this many keys. Accepts several numbers.
+    /// The trace runs on one copy after the other: once on each, or as --settle says.
     #[arg(long, value_delimiter = ',', value_parser = value_parser!(u32).range(1..))]
     keys: Vec<u32>,
     /// With --keys or --settle: make a checkpoint after puts of so many MiB, not the recorded ones.
     #[arg(long, value_name = "MIB", default_value_t = 64, value_parser = value_parser!(u32).range(1..))]
     checkpoint_mib: u32,
-    /// Measurements of each row, taken in turns. Six give intervals of more than 95 % confidence.
+    /// Number of measurements of each table row, interleaved with the other rows. Six give intervals of
+    /// more than 95 % confidence.
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u16).range(1..=1000))]
     repeats: u16,
     /// Limit each engine to this much memory with its page cache. Needs root.

@@ -24,7 +24,7 @@ use crate::random::hash;
 
 /// Number of offsets in the pool of bytes at which a value can begin.
 const VALUE_STARTS: usize = 4 << 20;
-/// The bytes of a batch that fills the store.
+/// Bytes of keys and values at which a batch is committed while the store is filled for a replay.
 const LOAD_BATCH_BYTES: u64 = 4 << 20;
 
 const ALL: Bounds<'static> = (Bound::Unbounded, Bound::Unbounded);
@@ -243,7 +243,8 @@ fn trees() -> impl Iterator<Item = TreeId> {
 #[derive(Default)]
 struct CopyKeys {
     prefix: Vec<u8>,
-    /// The prefix of the next copy.
+    /// The exclusive upper bound of this copy of the trace's keys, which is the key prefix of the next
+    /// copy. Empty if the keys have no prefix.
     end: Vec<u8>,
     buffers: [Vec<u8>; 2],
 }
@@ -297,7 +298,7 @@ struct Caller {
     keys: CopyKeys,
     pool: Vec<u8>,
     digest: u64,
-    /// The bytes of the keys and values that were put since the last publication.
+    /// The bytes of the keys and values that were put since the last batch was committed.
     put_bytes: u64,
 }
 

@@ -9,7 +9,7 @@ use varve_harness::{Error, Result};
 
 use crate::tuning::REPLAY_CHECKPOINT_CHECK_INTERVAL;
 
-/// Number of batches between two steps of a vacuum, as in a node.
+/// Number of write batches between two increments of a running vacuum, as in a node.
 const BATCHES_PER_STEP: u64 = 8;
 
 /// An engine with its maintenance.

@@ -6,7 +6,7 @@ use varve_harness::{Error, Result};
 use crate::commands::engines::data::Key;
 use crate::tuning::ENGINE_POLL_INTERVAL;
 
-/// The durability of an engine that does not sync.
+/// The label that the results show as the durability mode of an engine that does not sync.
 pub(crate) const NOT_DURABLE: &str = "none";
 /// Maximum threads that use a store at a time.
 pub(crate) const MAX_THREADS: u32 = 1024;
@@ -29,7 +29,7 @@ pub struct StoreArgs {
 /// One change of a batch.
 #[derive(Debug, Clone, Copy)]
 pub struct Change<'a> {
-    /// The key.
+    /// The key to put or delete.
     pub key: &'a [u8],
     /// The value to put, or `None` to delete the key.
     pub value: Option<&'a [u8]>,
@@ -38,7 +38,7 @@ pub struct Change<'a> {
 /// Entries in the order of their keys.
 pub type Sorted<'s> = dyn Iterator<Item = (Key, Vec<u8>)> + 's;
 
-/// Entries per batch of a bulk load, for engines without a special one.
+/// Entries per write batch of a bulk load, for engines that have no bulk-load API.
 const BULK_BATCH: usize = 10_000;
 
 /// One state of a store, for reading.

@@ -17,7 +17,7 @@ use super::interface::{
 
 type Env = heed::Env<WithoutTls>;
 
-/// Address space for the map. It takes no memory.
+/// The size of LMDB's memory map in bytes. It takes only address space, not memory.
 const MAP_BYTES: usize = 1 << 38;
 
 /// The durability of commits.

@@ -25,7 +25,8 @@ pub use self::interface::{Change, Reads, Snapshot, Sorted, Store, StoreArgs};
 /// Opens a store in a folder.
 type Opener = fn(&Path, &StoreArgs) -> Result<Box<dyn BenchStore>>;
 
-/// The engines that are measured as their own users would use them, in the order of the table.
+/// The name and open function of each engine that is measured through its native API, in the order of the
+/// result table.
 const ENGINES: &[(&str, Opener)] = &[
     ("btree", |path, args| varve::open_map("btree", path, args)),
     ("memory", |path, args| varve::open_map("memory", path, args)),

@@ -20,9 +20,10 @@ use super::interface::{
 };
 
 pub(super) const NAME: &str = "rocksdb";
-/// RocksDB with key-value separation.
+/// The engine name that selects RocksDB with key-value separation (BlobDB).
 pub(super) const BLOBDB: &str = "blobdb";
-/// RocksDB's options for key-value separation. They separate the same values as the B+tree.
+/// RocksDB's options for key-value separation. The size threshold for values is the same as in Varve's
+/// B+tree.
 pub(super) const BLOB_SETTINGS: &str =
     ";enable_blob_files=true;min_blob_size=65;enable_blob_garbage_collection=true";
 
