@@ -12,7 +12,7 @@ use common::{answers, assert_same, data, export, import, nodes, open, settings};
 use tempfile::tempdir;
 use varve_migrate::{cli, export_view};
 use varve_raft::{stored_auth, stored_members};
-use varve_types::{Access, AlarmKind};
+use varve_types::{Access, AlarmKind, AuthChange};
 
 #[test]
 fn an_imported_snapshot_has_all_answers_leases_and_users() {
@@ -128,7 +128,19 @@ fn an_export_can_be_imported_again() {
     let first = first.view();
     let second = second.view();
     assert_eq!(first.leases().unwrap(), second.leases().unwrap());
-    assert_eq!(stored_auth(&first).unwrap(), stored_auth(&second).unwrap());
+    // Each import has its own random key for tokens.
+    let [first_auth, second_auth] = [&first, &second].map(|view| {
+        let mut auth = stored_auth(view).unwrap();
+        assert!(auth.is_enabled());
+        for change in [
+            AuthChange::Disable,
+            AuthChange::Enable { secret: Vec::new() },
+        ] {
+            auth.change(&change).unwrap();
+        }
+        auth
+    });
+    assert_eq!(first_auth, second_auth);
     assert_eq!(
         stored_members(&first).unwrap(),
         stored_members(&second).unwrap()

@@ -1,4 +1,4 @@
-//! The shapes of the functions that [`methods!`](crate::api::methods) names, so that a frontend calls
+//! The shapes of the functions that [`methods!`](crate::methods) names, so that a frontend calls
 //! all of one kind with one generic function.
 //!
 //! `AsyncFn` cannot promise a future that is `Send`, which a task needs.

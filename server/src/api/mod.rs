@@ -1,7 +1,7 @@
 //! etcd's messages for the methods of [`service`](crate::service). Only messages are converted here.
 //!
 //! A frontend of etcd's API decodes the request into a message of [`varve_etcd_api`], calls the function
-//! that [`methods!`](crate::api::methods) names, and encodes its reply. The function gets the node from the
+//! that [`methods!`](crate::methods) names, and encodes its reply. The function gets the node from the
 //! [`Gate`], which checks the client. One with a stream of replies sends them to an [`Out`]. The frontend
 //! drops it when the client is gone.
 #![allow(
@@ -21,11 +21,11 @@ mod lease;
 mod load;
 mod maintenance;
 mod method;
-mod methods;
 mod out;
 mod range;
 mod snapshot;
 mod space;
+mod table;
 mod watch;
 
 pub use self::answer::{Answer, Reply};

@@ -102,7 +102,10 @@ impl Setting {
         if name == "auth-token" {
             return auth::unit_warning(text);
         }
-        let is_duration = default != "0" && parse_duration(default).is_ok();
+        // A bare retention counts hours or revisions.
+        let is_duration = name != "auto-compaction-retention"
+            && default != "0"
+            && parse_duration(default).is_ok();
         let value = duration(text).ok()?;
         let is_meant = is_in_file && value >= SHORTEST_MEANT_DURATION;
         (is_duration && lacks_unit(text) && !is_meant).then(|| {

@@ -272,7 +272,7 @@ mod tests {
         })
     }
 
-    /// Returns the users joe and root, who were added in this order, and joe with his password.
+    /// Returns the users joe and root, added in this order, and joe with his password.
     fn users() -> (Auth, Caller) {
         let mut auth = Auth::default();
         for name in ["joe", "root"].map(str::to_owned) {

@@ -130,7 +130,7 @@ async fn damage_that_a_compaction_meets_stops_no_node() {
         assert!(puts.iter().all(Result::is_ok));
     }
     assert!(cluster.members[0].signal("TERM").success());
-    let store = &files(&cluster.members[0].files(), ".btree")[0];
+    let store = &files(&cluster.members[0].files(), ".db")[0];
     let content = fs::read(store).unwrap();
     let file = fs::File::options().write(true).open(store).unwrap();
     for (at, _) in (0..).zip(content.windows(4)).filter(|it| it.1 == b"1000") {

@@ -189,7 +189,7 @@ fn a_random_key_replaces_the_hash_of_roots_password_and_ends_its_tokens() {
         );
         assert_eq!(post(&admin, "auth/user/changepw", &body), 200);
     };
-    // A token of admin, who came with revision 2, as earlier releases sign it.
+    // A token of admin, the user of revision 2, as earlier releases sign it.
     let content = [
         &2_u64.to_le_bytes()[..],
         &varve_raft::wall_clock().to_le_bytes(),

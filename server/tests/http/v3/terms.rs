@@ -78,7 +78,7 @@ fn only_calls_that_need_a_leader_fail_without_one() {
     assert!(
         stream
             .body()
-            .starts_with(r#"{"error":{"grpc_code":14,"http_code":503,"#)
+            .starts_with(r#"{"error":{"grpc_code":14,"http_code":503,"code":14,"#)
     );
     assert_eq!(socket.json()["result"]["header"]["revision"], "1");
     assert_eq!(socket.json()["error"]["grpc_code"], 14);

@@ -29,10 +29,10 @@ pub(super) fn line(failure: &Failure) -> Option<Bytes> {
     let status = status(failure.code);
     json::object(Style::Gateway, &mut out, |object| {
         object.object("error", |object| {
-            // etcd 3.6 has only `code` and `message`.
-            object.field("code", &u32::from(failure.code));
             object.field("grpc_code", &u32::from(failure.code));
             object.field("http_code", &u32::from(status.as_u16()));
+            // etcd 3.6 has only `code` and `message`.
+            object.field("code", &u32::from(failure.code));
             object.field("message", &failure.message);
             let reason = status.canonical_reason().unwrap_or_default();
             object.field("http_status", &reason.to_owned());

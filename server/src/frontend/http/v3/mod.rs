@@ -1,6 +1,6 @@
 //! etcd's JSON API over HTTP, as its gateway serves it. The paths below `varve/` are Varve's own.
 //!
-//! [`methods!`](crate::api::methods) maps each path to a function of [`api`]. The types of requests and replies
+//! [`methods!`](crate::methods) maps each path to a function of [`api`]. The types of requests and replies
 //! also describe the API ([`openapi`]).
 
 mod failure;
