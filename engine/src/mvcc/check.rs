@@ -270,7 +270,10 @@ impl Check<'_> {
                 Some((before, _)) if before.main == revision.main => {
                     before.sub.checked_add(1) == Some(revision.sub)
                 }
-                Some((before, _)) => revision == Revision::first_of(before.main + 1),
+                // An import has gaps in its compacted history, until that is removed.
+                Some((before, _)) => {
+                    revision.sub == 0 && revision.main - 1 <= before.main.max(self.state.compacted)
+                }
             };
             rule(follows, "a revision is missing before it")?;
             if revision.main > self.state.compacted {

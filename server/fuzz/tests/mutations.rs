@@ -35,8 +35,9 @@ fn each_target_takes_its_seeds_and_survives_their_mutations() {
     }
 }
 
+/// The files `findings/*.bin` have the name of their target before a dash.
 #[test]
-fn inputs_that_once_failed_do_no_more() {
+fn inputs_that_fuzzing_has_found_pass() {
     let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/findings");
     for file in std::fs::read_dir(folder).unwrap() {
         let file = file.unwrap();

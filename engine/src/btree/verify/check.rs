@@ -10,8 +10,8 @@ use std::fmt::Display;
 use crate::backend::{BackendError, CheckReport, Result, Sums};
 use crate::btree::file::{PageFile, StateView, disk_error};
 use crate::btree::page::{
-    Bitmap, Extent, MAX_DEPTH, META_PAGES, Meta, PAGE_BYTES, PageLink, Place, StoreState, TreePage,
-    extent_of, joined, validate,
+    Bitmap, CHUNK_PAGES, Extent, MAX_DEPTH, META_PAGES, Meta, PAGE_BYTES, PageLink, Place,
+    StoreState, TreePage, extent_of, joined, validate,
 };
 use crate::btree::space::Space;
 use crate::btree::store::TreeStore;
@@ -43,6 +43,13 @@ pub(crate) fn check(store: &TreeStore) -> Result<CheckReport> {
     for page in last.free_map.pages() {
         walk.page(page, last.meta.state.number)?;
         walk.mark(Extent::one(page))?;
+    }
+    let beyond = last.meta.end..last.meta.end.next_multiple_of(CHUNK_PAGES);
+    if let Some(page) = (0..META_PAGES)
+        .chain(beyond)
+        .find(|page| last.free_map.is_used(*page))
+    {
+        return Err(walk.wrong(page, "is marked as used, but is no page for data"));
     }
     walk.segments(store.page_file())?;
     walk.space(&space)?;

@@ -35,7 +35,7 @@ impl StreamUpgrade {
         }
         let mut new = head.to_vec();
         match (kind, &mut self.0) {
-            (KIND_INFO, _) => {
+            (KIND_INFO, _) if begins => {
                 new.extend_from_slice(body);
                 new[BODY_AT] = snapshot::FORMAT;
                 let info = SnapshotInfo::decode(&new[BODY_AT..])?;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use varve_engine::backend::memory::Memory;
 use varve_engine::backend::{Applied, Backend};
-use varve_engine::mvcc::SnapshotInfo;
+use varve_engine::mvcc::{BatchOptions, CompactBudget, SnapshotInfo};
 use varve_raft::{Loaded, Restored};
 use varve_types::KeyRange;
 
@@ -248,10 +248,17 @@ pub fn import_into_memory(database: &Path, files: Option<&Path>) -> Result<(), M
     let nodes = files.map(|it| nodes::read(it, it, voters)).transpose()?;
     let log = tail.as_ref().map(|tail| (tail, voters, checked));
     let backend: Arc<dyn Backend> = Arc::new(Memory::new());
-    let loader = load(&backend, &database, log, nodes.as_ref())?;
-    let report = loader.store.view().check();
-    assert!(report.is_ok(), "{report:?}");
-    Ok(())
+    let mut store = load(&backend, &database, log, nodes.as_ref())?.store;
+    loop {
+        let report = store.check();
+        assert!(report.is_ok(), "{report:?}");
+        if !store.compaction_pending() {
+            return Ok(());
+        }
+        let mut txn = store.begin(BatchOptions::default())?;
+        txn.compact_step(CompactBudget::default())?;
+        txn.publish(APPLIED)?;
+    }
 }
 
 fn members(database: &Database) -> Result<Vec<Member>, MigrateError> {
@@ -280,34 +287,7 @@ fn applied_index(database: &Database) -> Result<u64, MigrateError> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
-    use varve_engine::backend::memory::Memory;
-    use varve_engine::backend::{Applied, Backend};
-    use varve_engine::mvcc::{BatchOptions, CompactBudget};
-
     use super::*;
-
-    /// Loads a database and the log beside it into memory.
-    fn load(database: &Path, wal_dir: &Path) -> Result<(), MigrateError> {
-        let database = Database::open(database)?;
-        members(&database)?;
-        auth::read(&database, true, &mut Vec::new())?;
-        let backend: Arc<dyn Backend> = Arc::new(Memory::new());
-        let mut loader = Loader::new(&backend, &database)?;
-        loader.leases()?;
-        loader.keys()?;
-        let tail = Tail::open(wal_dir, applied_index(&database)?)?;
-        loader.log(&tail, 1, None)?;
-        while loader.store.compaction_pending() {
-            let mut txn = loader.store.begin(BatchOptions::default())?;
-            txn.compact_step(CompactBudget::default())?;
-            txn.publish(Applied::default())?;
-        }
-        // Whatever was accepted is a valid store.
-        loader.store.check()?;
-        Ok(())
-    }
 
     #[test]
     fn the_quota_is_named_if_that_of_etcd_or_the_default_may_be_too_small() {
@@ -354,7 +334,7 @@ mod tests {
             let content = other.map(|other| std::fs::read(data.join(other)).unwrap());
             std::fs::write(whole, content.unwrap_or_default()).unwrap();
             std::fs::write(damaged, &bytes).unwrap();
-            load(&database, dir.path()).unwrap();
+            import_into_memory(&database, Some(dir.path())).unwrap();
             let mut refused = 0;
             for _ in 0..400 {
                 let mut bytes = bytes.clone();
@@ -366,7 +346,7 @@ mod tests {
                     bytes[place] = next(256) as u8;
                 }
                 std::fs::write(damaged, &bytes).unwrap();
-                refused += usize::from(load(&database, dir.path()).is_err());
+                refused += usize::from(import_into_memory(&database, Some(dir.path())).is_err());
             }
             assert!(refused > 40, "{name}: only {refused} of 400 were noticed");
         }
