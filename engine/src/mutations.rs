@@ -104,10 +104,9 @@ pub enum Mutation {
 }
 
 impl Mutation {
-    /// The bugs that the simulation finds, with their names on the command line. The
-    /// models in `btree/tests/models.rs` and the B+tree's crash test find those of the B+tree, and
-    /// `tests/mvcc/agreement.rs` finds `BudgetHalved`. `tests/mvcc/hardships.rs` finds those of large
-    /// kernel pages, damage and full disks.
+    /// The deliberately injected bugs that the simulation must detect, each with its command-line name. Other
+    /// injected bugs are left to the B+tree's model and crash tests, to `tests/mvcc/agreement.rs`
+    /// (`BudgetHalved`), and to `tests/mvcc/hardships.rs` (large kernel pages, corruption, full disks).
     pub const ALL: [(&'static str, Self); 36] = [
         ("ack-before-sync", Self::AckBeforeSync),
         ("vote-not-persisted", Self::VoteNotPersisted),
@@ -147,8 +146,8 @@ impl Mutation {
         ("leases-age-without-quorum", Self::LeasesAgeWithoutQuorum),
     ];
 
-    /// The bugs that only a power loss on real files shows: in `varve-bench torture`, or in the tests of
-    /// `varve-power`.
+    /// The deliberately injected bugs that show only after a power loss on real files, each with its name.
+    /// `varve-bench torture` or the tests of `varve-power` detect them.
     pub const ON_REAL_FILES: [(&'static str, Self); 3] = [
         ("ack-before-sync", Self::AckBeforeSync),
         ("files-not-synced", Self::FilesNotSynced),

@@ -11,13 +11,14 @@ use std::time::Duration;
 /// Bytes of zeroes written ahead of the log's end at a time. A group commit may wait for them: 2 ms
 /// on a volume of 125 MB/s.
 pub(crate) const LOG_ZEROING_STEP_BYTES: u64 = 256 << 10;
-/// Mean size of group commits from which the log stops writing zeroes ahead. For smaller ones, the
-/// file system's journal takes nearly as many bytes as the zeroes, and more time.
+/// Average group commit size in bytes at which the WAL stops zero-filling its file ahead of writes. For
+/// smaller commits, zero-filling is faster than the file system journaling that it avoids, and writes hardly
+/// more.
 pub(crate) const LOG_LONG_GROUP_BYTES: u64 = 32 << 10;
 /// Smoothing of the moving average of group commit sizes: the newest has a weight of 1 divided by this.
 pub(crate) const LOG_GROUP_MEAN_DIVISOR: u64 = 64;
-/// The window for sizing the pool of spare log segments: the log keeps as many as it has needed in
-/// this time. It is longer than the time between two checkpoints, each of which releases several.
+/// The time window for sizing the pool of recycled WAL segments: as many are kept as were needed within it.
+/// It exceeds the checkpoint interval, because each checkpoint releases several segments at once.
 pub(crate) const LOG_BUSY_TIME: Duration = Duration::from_secs(40);
 /// Interval between checks for surplus spare log segments.
 pub(crate) const LOG_SPARE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -32,8 +33,8 @@ pub(crate) const LOG_UNSEALED_SEARCH_BYTES: u64 = 1 << 20;
 /// Maximum number of spare segments that closing the log removes, because each may take tens of
 /// milliseconds. The next open finds the others.
 pub(crate) const LOG_CLOSING_REMOVALS: usize = 4;
-/// Free disk space below which a log with growing segments keeps no spare segments, and any other log
-/// only the configured number. The store may need the space.
+/// Free disk space in bytes below which the WAL deletes recycled segments to leave room for the store. It
+/// keeps `spare_segments` of them if its segments have a fixed size, and otherwise none.
 pub(crate) const LOG_TIGHT_DISK_BYTES: u64 = 256 << 20;
 /// Maximum bytes merged into one group commit. A larger group of records is written alone.
 pub(crate) const GROUP_COMMIT_BYTES: usize = 4 << 20;
@@ -50,27 +51,27 @@ pub(crate) const FULL_DISK_RETRY_INTERVAL: Duration = Duration::from_millis(250)
 /// The time without a job after which the applier counts as idle. Also the time between two checks for
 /// background maintenance.
 pub(crate) const APPLIER_IDLE_TIME: Duration = Duration::from_secs(1);
-/// How long an applier polls for a job that it expects. This covers a client's round trip and a fast sync.
+/// How long the thread that applies log entries busy-waits for expected work before it sleeps. This covers a
+/// client's round trip and a fast sync.
 pub(crate) const APPLIER_POLLING_TIME: Duration = Duration::from_micros(400);
 
 // ---- Checkpoints (`papers/value-log.md`) ----
 
 /// Minimum time between two checkpoints that the storage engine asks for.
 pub(crate) const ENGINE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
-/// Minimum time between two checkpoints that are due to the number of entries.
+/// Minimum time after a checkpoint before the count of applied log entries may trigger the next one.
 pub(crate) const ENTRIES_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
 /// Minimum time from a checkpoint to the next one that only frees pages.
 pub(crate) const FREEING_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(2);
 /// Minimum time before a checkpoint that only frees pages, as a multiple of the last checkpoint's
 /// duration. Such checkpoints then use at most a sixteenth of the disk's time.
 pub(crate) const FREEING_CHECKPOINT_FACTOR: u32 = 16;
-/// Base number of freed pages awaiting a checkpoint that triggers one in a busy store: 64 MiB. Twice the
-/// pages in use are added. For value-log pages alone, the threshold is half of this plus a twelfth of the
-/// pages in use.
+/// Base limit on freed pages that only a checkpoint can make reusable: 64 MiB. A busy store checkpoints when
+/// they exceed `this + 2 * used_pages`, or those of the value log exceed `this / 2 + used_pages / 12`.
 pub(crate) const MAX_WAITING_PAGES: u64 = 16_384;
-/// Number of pages dirtied without a log entry, as by compaction, that triggers a checkpoint if they are at
-/// least half of all new pages: 128 MiB. No log grows with them, so gigabytes could pile up, and writes of
-/// the log would wait when the kernel flushes them.
+/// Number of pages dirtied by unlogged work, such as compaction, that triggers a checkpoint (128 MiB), if
+/// they are at least half of all dirty pages. Otherwise gigabytes could pile up, and stall WAL writes when
+/// the kernel flushes them.
 pub(crate) const MAX_UNLOGGED_PAGES: u64 = 32_768;
 /// Dirty pages trigger a checkpoint once they exceed the memory size divided by this, in a store that
 /// is not all in memory.
@@ -82,7 +83,8 @@ pub(crate) const MIN_DIRTY_BYTES: u64 = 32 << 20;
 pub(crate) const WRITE_BACK_STEP_STRETCHES: u64 = 16;
 /// Maximum pause between two steps of a checkpoint's write-back. A shutdown waits for the pause to end.
 pub(crate) const WRITE_BACK_LONGEST_PAUSE: Duration = Duration::from_millis(50);
-/// The time that a store which is about to be closed still gives to checkpoints.
+/// Grace period for checkpoints once the store begins to shut down. After it, a checkpoint with much left to
+/// write is abandoned.
 pub(crate) const CLOSING_CHECKPOINT_TIMEOUT: Duration = Duration::from_millis(200);
 /// Maximum remaining write-back, in MiB, that a checkpoint still finishes after the timeout for closing the
 /// store has expired.
@@ -90,20 +92,21 @@ pub(crate) const CLOSING_CHECKPOINT_STRETCHES: usize = 32;
 
 // ---- Garbage collection of the value log (`papers/value-log.md`) ----
 
-/// Base threshold of dead bytes for a value-log garbage collection. A share of the live bytes is added, and
-/// the base is 32 times higher for a collection that deletions trigger.
+/// Base threshold of dead bytes in the value log: garbage collection starts above this plus a share of the
+/// live bytes. A collection that deletions trigger uses 32 times this base.
 pub(crate) const GC_MIN_DEAD_BYTES: u64 = 256 << 10;
 /// Bytes of values that a garbage collection pass visits for each byte that is appended. A higher
 /// pace keeps the file smaller, and lets writes wait longer during a pass.
 pub(crate) const GC_PACE: u64 = 12;
-/// Minimum bytes that a step of garbage collection visits before a batch.
+/// Minimum bytes that one step of value-log garbage collection scans. Steps run between write batches.
 pub(crate) const GC_MIN_STEP_BYTES: u64 = 256 << 10;
 /// Maximum bytes that a step of garbage collection visits. The next batch waits for the step.
 pub(crate) const GC_MAX_STEP_BYTES: u64 = 4 << 20;
-/// Margin by which dead values must exceed the bytes in use for an embedded store to vacuum when it closes.
+/// Bytes by which value-log garbage must exceed the size of the live data on disk for an embedded store to
+/// vacuum when it closes.
 pub(crate) const CLOSING_DEAD_BYTES: u64 = 1 << 20;
-/// Number of expected writes per value segment above which reads verify whole segments instead of
-/// pages. A cloud volume limits the number of reads, and hardly their size.
+/// Ratio of upcoming writes to value-log segments above which old values are read and verified by whole
+/// segments instead of pages. Fewer, larger reads are faster on cloud volumes, which mainly limit IOPS.
 pub(crate) const DENSE_WRITES_PER_SEGMENT: u64 = 4;
 /// Number of consecutive full value segments without a checksum trailer above which whole segments
 /// are read ahead. An earlier release has probably written the store.
@@ -117,8 +120,8 @@ pub(crate) const GROWTH_DIVISOR: u64 = 64;
 pub(crate) const MIN_GROWTH_PAGES: u64 = 256;
 /// Maximum growth step of the store's file, unless one allocation needs more: 64 MiB.
 pub(crate) const MAX_GROWTH_PAGES: u64 = 16_384;
-/// Base number of unneeded free pages above which a vacuum is worthwhile: 4 MiB. An eighth of the pages in
-/// use is added.
+/// Base threshold of surplus free pages in the store's file: 4 MiB. A vacuum is worthwhile once they exceed
+/// this plus an eighth of the used pages.
 pub(crate) const VACUUM_MIN_SPARE_PAGES: u64 = 1024;
 /// Free pages that a vacuum leaves for the next batches.
 pub(crate) const VACUUM_SLACK_PAGES: u64 = 256;
@@ -152,15 +155,16 @@ pub(crate) const TRUNCATION_PAUSE_FACTOR: u32 = 2;
 
 // ---- Full disks ----
 
-/// Minimum free space that an embedded store leaves on the disk for its log, which must still take a
-/// deletion. Writes that may use the space reserve leave half of it.
+/// Minimum bytes of free disk space that an embedded store leaves for its WAL, so that a deletion can still
+/// be logged. Writes that make room, such as deletions, need to leave only half of it.
 pub(crate) const MIN_LOG_ROOM_BYTES: u64 = 512 << 10;
-/// An embedded store leaves its own size divided by this free on the disk for its log, on top of the
-/// minimum.
+/// Bytes of an embedded store's file per extra byte of free disk space that it leaves for its WAL. It leaves
+/// 512 KiB plus `file_size / this`, up to 16 MiB.
 pub(crate) const LOG_ROOM_DIVISOR: u64 = 32;
 /// Maximum free space that an embedded store leaves on the disk for its log: four of the largest batches.
 pub(crate) const MAX_LOG_ROOM_BYTES: u64 = 16 << 20;
-/// Maximum number of pages kept free in the file for the batch that finds the disk full: 16 MiB.
+/// Maximum number of pages kept free in the store's file, so that a batch that is already logged can still be
+/// applied when the disk fills up: 16 MiB.
 pub(crate) const RESERVED_BATCH_PAGES: u64 = 4096;
 /// Minimum free disk space for overwriting a file on a copy-on-write file system, which may need new
 /// space for that.
@@ -198,23 +202,26 @@ pub(crate) const MIN_NOTED_ACTIVITY: Duration = Duration::from_millis(5);
 
 // ---- The scrub ----
 
-/// Approximate bytes that the scrub reads between two pauses. The amount grows once a pass has read more
-/// than the store holds.
+/// Approximate bytes that the scrub reads between two pauses. Steps get larger once a pass has read more than
+/// the store's estimated size, so that it ends even under constant writes.
 pub(crate) const SCRUB_STEP_BYTES: u64 = 256 << 10;
 /// Minimum time between two steps of the scrub. It leaves the disk to others even if a pass is late.
 pub(crate) const SCRUB_MIN_STEP_INTERVAL: Duration = Duration::from_millis(5);
 /// Time from opening to the first step of the scrub. A starting node needs the disk for other reads.
 pub(crate) const SCRUB_START_DELAY: Duration = Duration::from_secs(60);
-/// The first step of the scrub waits at most for its interval divided by this: a minute of a day.
+/// The divisor that turns the scrub interval into a cap on the scrub's delay at startup. A daily scrub starts
+/// within a minute.
 pub(crate) const SCRUB_START_DIVISOR: u32 = 24 * 60;
-/// The share of its interval over which a pass of the scrub is spread. The rest is for a store that grows.
+/// The fraction of the scrub interval within which one pass is paced to finish. The remaining time is slack
+/// in case the store grows meanwhile.
 pub(crate) const SCRUB_PASS_SHARE: f64 = 0.8;
 
 // ---- Traces ----
 
 /// Resolution of the timestamps in a trace. A replay cannot sleep more exactly.
 pub(crate) const TRACE_TIME_STEP: Duration = Duration::from_micros(100);
-/// Extra capacity of a trace's buffer, for the last call, which may pass the limit. No call is as long.
+/// Bytes that a trace's buffer has beyond the trace's size limit, so that the last recorded engine call fits
+/// without a reallocation. It exceeds the size of any recorded call.
 pub(crate) const TRACE_SLACK_BYTES: usize = 1 << 20;
 
 const _: () = {

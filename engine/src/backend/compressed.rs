@@ -56,7 +56,8 @@ const HEADED: u8 = 130;
 
 /// The tree that is never compressed. Its values may begin with any byte.
 const PLAIN_TREE: TreeId = TreeId(0);
-/// The tree with the marker key, which says that the store may have compressed values.
+/// The tree (keyspace) in which a marker key is stored once compression has been enabled. A store without
+/// that key has no compressed values.
 const MARK_TREE: TreeId = TreeId(MAX_TREES as u8 - 1);
 const MARK: &[u8] = b"compressed values";
 

@@ -33,8 +33,8 @@ const LOG: &str = "store.sqlite-wal";
 /// visits them.
 const LARGEST_CHUNK: usize = 64;
 
-/// Number of passive SQLite checkpoints that run concurrently with the writer, so that little of the
-/// log is left for the one that blocks the writer.
+/// Number of non-blocking (`PASSIVE`) SQLite checkpoints to run before writes are blocked for a final one.
+/// They leave it little of SQLite's WAL to copy.
 const PASSES: usize = 3;
 /// The pause between a checkpoint's attempts to empty SQLite's WAL while readers still use it.
 const MOMENT: Duration = Duration::from_millis(1);

@@ -203,7 +203,7 @@ pub enum VacuumExtent {
 pub struct Stats {
     /// Size of the store's files.
     pub file_bytes: u64,
-    /// Bytes of the files that are in use.
+    /// Bytes of the store's files that hold data, as opposed to free space within them.
     pub used_bytes: u64,
     /// Number of snapshots that readers hold.
     pub readers: u64,

@@ -41,7 +41,8 @@ pub(crate) struct TreeStore {
     reads_values: AtomicBool,
     /// The time at which the store was told that it is about to be closed.
     hurried: OnceLock<Instant>,
-    /// The caller's lock on the file.
+    /// A guard for the file lock that keeps other processes out of the store. It is held only to keep the
+    /// lock alive.
     pub(crate) file_lock: Option<Arc<dyn Debug + Send + Sync>>,
 }
 

@@ -47,7 +47,7 @@ pub(super) trait BatchStore: Send + 'static {
     /// The answer to the writer of a batch.
     type Output: Send + 'static;
 
-    /// Whether the log has all changes of the store, or only some.
+    /// Whether every change of this store goes through the WAL, or some become durable only by a checkpoint.
     const LOGGED: btree::LogCoverage;
 
     /// Returns the storage engine.

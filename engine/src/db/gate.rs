@@ -30,9 +30,11 @@ const SPARE_GROUP_BYTES: usize = 1 << 20;
 /// vacuum gives up.
 const MAX_STEPS_WITHOUT_ROOM: u32 = 3;
 
-/// The log and the batches in flight may each take the disk's free space divided by this.
+/// The divisor that turns free disk space into a backpressure limit in bytes. The limit applies separately to
+/// the WAL's length and to the write batches that are not applied yet.
 const FREE_DIVISOR: u64 = 16;
-/// Minimum share of the disk for the log, and for the batches in flight, however little space is free.
+/// Floor in bytes for the backpressure limit that shrinks with free disk space. The limit applies separately
+/// to the WAL's length and to the write batches that are not applied yet.
 const MIN_ROOM_BYTES: u64 = 256 << 10;
 
 /// The limits at which writers wait.

@@ -15,10 +15,12 @@ use super::error::{DbError, Result};
 use super::unapplied::UnappliedKeys;
 use crate::wal::Lsn;
 
-/// Minimum number of attempts to apply a batch on a full disk, counted since maintenance last freed space.
+/// Minimum number of times that crash recovery tries to replay a batch on a full disk. The count restarts
+/// whenever maintenance frees space.
 const MIN_ATTEMPTS: u64 = 8;
-/// Bytes of store file per extra attempt to replay a batch on a full disk. Each attempt lets the garbage
-/// collection scan several times that, and it may free nothing until it has scanned everything.
+/// Bytes of store size for which crash recovery gets one more retry of a batch on a full disk. Garbage
+/// collection scans a few times this much per retry, and may free nothing until it has scanned the whole
+/// store.
 const BYTES_PER_ATTEMPT: u64 = 1 << 20;
 
 pub(super) struct SecondPass<'s, S> {

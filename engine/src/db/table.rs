@@ -15,14 +15,14 @@ use super::error::{DbError, Result};
 use super::keys::Keys;
 use crate::backend::{BackendError, Direction, Read, TreeId, Visitor, first_key, successor};
 
-/// The tree of the unnamed table.
+/// The tree (keyspace) that holds the default table: all keys that are written without a table name.
 pub(super) const UNNAMED: TreeId = TreeId(0);
-/// The tree of the named tables. Values may begin with any byte only here and in tree 0: see
-/// [`crate::backend::compressed`].
+/// The tree (keyspace) that all named tables share. It is one of the two trees in which
+/// [`crate::backend::compressed`] lets a value begin with any byte.
 pub(super) const NAMED: TreeId = TreeId(7);
 
-/// Maximum length of a table name, in bytes. Keys begin with that length, so the limit keeps them below the
-/// compression layer's marker key in the tree [`NAMED`].
+/// Maximum length of a table name, in bytes. Each stored key starts with its table name's length, and must
+/// sort before a key that the compression layer keeps in the same tree.
 pub(super) const MAX_NAME_BYTES: u8 = 64;
 
 /// Maximum number of keys that an iterator reads at a time.

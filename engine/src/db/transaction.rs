@@ -32,8 +32,8 @@ use crate::backend::{self, Batch, Bounds, Direction, Read, TreeId, Visitor};
 pub struct Transaction<'k> {
     kv: &'k Kv,
     batch: RefCell<Box<dyn Batch + 'k>>,
-    /// The transaction's changes as a WAL record, or the error once they are too large for one. It then
-    /// commits by a checkpoint.
+    /// The transaction's changes as a WAL record, or an error once they exceed a record's size limit. Such a
+    /// transaction bypasses the WAL, and is made durable by a checkpoint.
     record: RefCell<Result<WriteBatch>>,
     /// The transaction's exclusive right to write. The last field, because it must be released last.
     _turn: Turn<'k>,

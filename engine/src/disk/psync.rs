@@ -135,7 +135,7 @@ pub(super) struct SystemFile {
     direct: Option<fs::File>,
     /// Whether the kernel has refused a direct write for its alignment.
     refuses_direct: AtomicBool,
-    /// Whether `file` is locked, as logs are.
+    /// Whether this handle has taken a file lock. Only WAL segments are locked.
     is_locked: bool,
     /// The file opened again for direct reads, at the first such read. `None` if the file
     /// system does not support it.

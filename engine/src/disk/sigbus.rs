@@ -47,8 +47,7 @@ const TAKEN: usize = 1;
 #[derive(Debug)]
 pub(super) struct Guard {
     slot: usize,
-    /// The mapped file, open for as long as the handler may use it. `None` if too many files
-    /// were open.
+    /// A handle that keeps the mapped file open for the SIGBUS handler. `None` if too many files were open.
     _file: Option<fs::File>,
 }
 
@@ -139,7 +138,7 @@ extern "C" fn on_sigbus(
     unsafe { libc::_exit(EXIT_STATUS) }
 }
 
-/// Retry interval, in milliseconds, of a store to a mapped page while the disk is full.
+/// Milliseconds that the SIGBUS handler waits before retrying a write to a memory-mapped page on a full disk.
 const SPACE_RETRY_MS: libc::c_int = 100;
 
 /// Whether the byte at `offset` can be read, but not written for lack of space. Waits a moment
@@ -148,7 +147,8 @@ const SPACE_RETRY_MS: libc::c_int = 100;
 /// Writes the byte that is there, because only a write tells the reason. Nothing else stores to
 /// it meanwhile: each page has one writer, which is the thread that waits here.
 fn waited_for_space(file: RawFd, offset: usize, name: &str) -> bool {
-    /// Whether the full disk has been reported since a write last succeeded.
+    /// Whether the SIGBUS handler has already printed its disk-full warning. Cleared when it finds space
+    /// again.
     static IS_FULL: AtomicBool = AtomicBool::new(false);
     let mut byte = 0u8;
     let at = offset as libc::off_t;

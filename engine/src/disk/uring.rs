@@ -28,8 +28,8 @@ use crate::sync::lock;
 /// Size of an io_uring's submission queue. A durable write needs two entries at most.
 const RING_ENTRIES: u32 = 4;
 
-/// Write size in bytes below which `with_short_writes_plain` bypasses io_uring. From about this size on,
-/// io_uring is as fast as a plain system call.
+/// Size in bytes below which durable writes bypass io_uring, if `with_short_writes_plain` enables that. From
+/// about this size on, io_uring is as fast as a plain system call.
 const SHORT_BYTES: usize = 32 << 10;
 
 /// Real files whose group commits go through io_uring.
@@ -115,7 +115,8 @@ impl Disk for UringDisk {
 struct UringFile {
     file: SystemFile,
     ring: Mutex<RingState>,
-    /// Minimum length of a write that uses the ring. Shorter ones use plain system calls.
+    /// Size in bytes below which a durable write (`write_durable`) uses plain system calls instead of
+    /// io_uring.
     plain_bytes: usize,
 }
 

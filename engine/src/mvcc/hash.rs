@@ -14,14 +14,14 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::record::VersionRecord;
 
-/// Length of the fixed fields in the input of a record's hash: main, sub, create, version and lease,
-/// then the hash of the value.
+/// Bytes of fixed-size input to the hash of a key's version: revision, sub-revision, create revision, version
+/// number, lease id, and the hash of the value.
 const FIELDS_BYTES: usize = 8 + 4 + 8 + 8 + 8 + 16;
 /// Longest key that is hashed without an allocation.
 const SHORT_KEY_BYTES: usize = 256 - FIELDS_BYTES;
 
-/// Minimum bytes of key and value for a record to store its hash. The limit must be below the size
-/// from which any engine stores a value apart from its key: see [`Peek`].
+/// Size of key plus value, in bytes, from which an MVCC record stores its own hash, so that an update need
+/// not read the old value. It must be below every engine's threshold for key-value separation ([`Peek`]).
 ///
 /// [`Peek`]: crate::backend::Peek
 const LONG_BYTES: usize = 1024;

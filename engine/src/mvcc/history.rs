@@ -171,7 +171,7 @@ pub(super) fn walk_latest_from(
     Ok(paused_at)
 }
 
-/// Maximum number of tombstones that are read at a time.
+/// Maximum number of tombstones that a range read at an old revision fetches at a time.
 const DEAD_CHUNK: usize = 256;
 
 /// Calls `visit` for the keys of `range` after `after` that were live at the end of main
@@ -262,8 +262,8 @@ struct OldWalk<'r, 'v> {
     direction: Direction,
     budget: &'r mut StepBudget,
     visit: &'r mut VersionVisitor<'v>,
-    /// Set when the walk is over: to the key at which the budget ran out, or to no key if the
-    /// visitor returned `Break`.
+    /// Why this scan of an old revision stopped: `Some(Some(key))` if it reached its work limit at `key`,
+    /// `Some(None)` if the caller's callback ended it. `None` while it runs.
     end: Option<Option<Vec<u8>>>,
 }
 

@@ -65,7 +65,8 @@ pub(super) const STATE: &[u8] = b"mvcc/state";
 pub(super) const PRUNED: &[u8] = b"mvcc/pruned";
 /// The key in the metadata tree that is present while a snapshot is being loaded.
 pub(super) const LOADING: &[u8] = b"mvcc/loading";
-/// Prefix of members' attributes, followed by the id in big-endian.
+/// Prefix of the metadata keys that store each cluster member's name and client URLs. The member id follows,
+/// in big-endian.
 pub(super) const MEMBER: &[u8] = b"member/";
 
 /// Returns `prefix` followed by `number` in big-endian, so that byte order is numeric

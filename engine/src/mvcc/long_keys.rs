@@ -30,8 +30,8 @@ use crate::backend::{
 use crate::forward::forward;
 
 const TRIE: TreeId = TreeId(7);
-/// The first byte of the keys of the trie that stores long keys. In the same tree, 0, 1 and 3 belong to
-/// deferred range deletions.
+/// The prefix byte of the entries of a trie that stores keys too long for the storage engine. The prefixes 0,
+/// 1 and 3 in the same tree are taken by deferred range deletions.
 const TAG: u8 = 2;
 const NODE_BYTES: usize = 9;
 const CHUNK_BYTES: usize = MAX_STORED_KEY_BYTES - NODE_BYTES - 1;

@@ -7,9 +7,9 @@ use super::keys::Revision;
 /// Limits that a node checks before it proposes a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Maximum number of compares, and of operations, in one run of a transaction, nested
-    /// transactions included (`--max-txn-ops`). Across sibling transactions, only those on key ranges
-    /// add up.
+    /// Maximum number of compares, and separately of operations, in a transaction (`--max-txn-ops`). Those on
+    /// key ranges are summed over all nested transactions that can run together, others only along one chain
+    /// of nesting.
     pub max_txn_ops: usize,
 }
 
@@ -25,11 +25,11 @@ impl Default for Limits {
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CommandLimits {
-    /// Maximum number of keys that a transaction's compares may visit, and its ranges too. See
-    /// [`MAX_TXN_KEYS`].
+    /// Maximum number of keys that a transaction's compares may visit. Its range reads have a separate budget
+    /// of the same size. See [`MAX_TXN_KEYS`].
     pub keys: usize,
-    /// Maximum bytes of values that a transaction's compares may read, and its ranges too. See
-    /// [`MAX_TXN_VALUE_BYTES`].
+    /// Maximum bytes of values that a transaction's compares may read. Its range reads have a separate budget
+    /// of the same size. See [`MAX_TXN_VALUE_BYTES`].
     pub value_bytes: usize,
     /// Maximum bytes of keys and values in the reply to one write. See [`MAX_REPLY_BYTES`].
     pub reply_bytes: usize,
@@ -81,7 +81,7 @@ const SHORT_ENTRY_BYTES: usize = 64;
 pub struct CompactBudget {
     /// Maximum number of entries that a step of compaction removes.
     pub entries: usize,
-    /// Bytes after which a step of compaction ends.
+    /// Bytes of history entries that one step of compaction processes before it stops.
     pub bytes: usize,
 }
 
@@ -138,9 +138,9 @@ impl Default for CompactBudget {
 pub struct EventLimits {
     /// Maximum number of watch events that one call replays.
     pub events: usize,
-    /// Maximum bytes of keys and values.
+    /// Bytes of encoded watch events after which one call stops replaying history.
     pub bytes: usize,
-    /// Maximum number of changes to read, matching or not.
+    /// Maximum number of history entries that one call reads, including those outside the watched key range.
     pub scanned: usize,
 }
 
@@ -159,7 +159,8 @@ impl Default for EventLimits {
 pub struct EventsEnd {
     /// The revision to continue from. Every matching event before it was visited.
     pub next: Revision,
-    /// Whether the revision to continue from is past the newest revision of the view.
+    /// Whether the replay of watch events has caught up with the newest revision in the snapshot that it
+    /// reads.
     pub done: bool,
     /// Number of events visited.
     pub events: usize,
@@ -169,9 +170,10 @@ pub struct EventsEnd {
 /// at least one entry, so the range comes to its end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RangeLimits {
-    /// Maximum number of keys or changes to read, in the answer or not.
+    /// Maximum number of keys or history entries that one step of a range read examines, including those that
+    /// it does not return.
     pub scanned: usize,
-    /// Bytes after which a step of a range read ends.
+    /// Bytes of keys and values that one step of a range read examines before it stops.
     pub bytes: usize,
 }
 
@@ -187,7 +189,8 @@ impl Default for RangeLimits {
 /// The end of a range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct RangeEnd {
-    /// Whether the limit or the visitor cut off some keys.
+    /// Whether matching keys were left out, because the request's limit was reached or the caller's callback
+    /// stopped the read.
     pub more: bool,
     /// Number of keys in the range, regardless of the limit and the revision filters.
     pub count: i64,

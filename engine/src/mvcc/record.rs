@@ -28,8 +28,8 @@ const HAS_LEASE: u8 = 2;
 const HAS_ANCHORS: u8 = 4;
 const HAS_HASH: u8 = 8;
 
-/// Log2 of the fan-out of anchors, the skip pointers to older versions. Each level has an anchor 8
-/// times as seldom as the level below.
+/// Log2 of the fan-out of the skip pointers (anchors) to a key's older versions. Level 1 points to every 8th
+/// version, level 2 to every 64th, and so on.
 const ANCHOR_BITS: u32 = 3;
 /// Maximum number of levels of anchors, the skip pointers to older versions. The highest one skips
 /// 8^10 versions.
@@ -50,7 +50,8 @@ pub(super) struct VersionRecord<'a> {
     pub(super) version: i64,
     /// The id of the lease attached to the key, or 0 for none.
     pub(super) lease: i64,
-    /// The hash of the record, if it is stored.
+    /// The cached hash of this version of the key. Only large records store it, so that an update need not
+    /// read their value.
     pub(super) hash: Option<u128>,
     /// The encoded skip pointers to older versions of the key.
     anchors: &'a [u8],
@@ -178,7 +179,7 @@ pub(super) struct LiveFields<'a> {
     pub(super) version: i64,
     pub(super) lease: i64,
     pub(super) value: &'a [u8],
-    /// The hash of the record, if it is to be stored.
+    /// The hash to cache in the new record. `None` for a small record, whose hash is recomputed when needed.
     pub(super) hash: Option<u128>,
 }
 
@@ -277,9 +278,10 @@ pub(super) enum ChangeKind {
 pub(super) struct LogEntry<'a> {
     pub(super) kind: ChangeKind,
     pub(super) action: Action,
-    /// The state hash after the change.
+    /// The hash of all live keys in the store after this change.
     pub(super) hash: u128,
-    /// The bytes of all history up to the change: see [`super::usage`].
+    /// Running total of the logical bytes of MVCC history up to this change, for the storage quota
+    /// ([`super::usage`]).
     pub(super) history: u64,
     pub(super) key: &'a [u8],
     /// The encoded record that the change replaced. Empty if there was none.

@@ -29,7 +29,8 @@ pub(super) struct ReplyBudget {
     pub(super) wanted: bool,
     /// Bytes of keys and values that the transaction's range reads may still add to the reply.
     pub(super) range_bytes: usize,
-    /// Entries and bytes that ranges may still read, in the reply or not.
+    /// Entries and bytes that the transaction's range reads may still scan, including those that they do not
+    /// return.
     pub(super) range_reads: StepBudget,
     /// Bytes of keys and values in the reply.
     pub(super) used: usize,

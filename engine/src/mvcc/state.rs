@@ -27,18 +27,19 @@ pub(super) struct MvccState {
     pub(super) hash: u128,
     /// Sum of the hashes of all leases.
     pub(super) lease_hash: u128,
-    /// Bytes in use.
+    /// The logical size of the store's live data and history in bytes, as the storage quota counts it. It is
+    /// the same on all members, whatever their file sizes.
     pub(super) usage: Usage,
     /// The revision below which history is physically removed. While [`super::compaction`] is at work it
     /// lags the compacted revision. It differs between members.
     pub(super) pruned: Revision,
-    /// The state for timestamping revisions. It differs between members and is not part of the stored
-    /// record.
+    /// Bookkeeping for assigning wall-clock times to revisions. It is local to this member, and not
+    /// serialized with this struct.
     pub(super) dating: Dating,
     /// Whether a large range [`super::deletion`] may still have deferred per-key writes. It differs between
     /// members.
     pub(super) has_pieces: bool,
-    /// The limits on the reads and the reply of one command. They are not part of the stored record.
+    /// The limits on how much one command may read and return. They are not serialized with this struct.
     pub(super) limits: CommandLimits,
 }
 

@@ -99,15 +99,17 @@ pub struct Store {
     scratch: Scratch,
     survey: Survey,
     limits: DeletionLimits,
-    /// Entries and bytes of history added since the last [`Store::tidy`], which size its next run. While a
-    /// range deletion is unfinished, the bytes put count too, so that its cleanup frees space faster than
-    /// puts take it.
+    /// Entries and bytes of history written since background cleanup ([`Store::tidy`]) last ran, which set
+    /// its next work budget. While a range deletion is unfinished, bytes of puts count too, so that cleanup
+    /// outpaces them.
     added: CompactBudget,
-    /// The oldest revision that a reader needs.
+    /// The oldest revision that a read in progress still needs. History from there on stays on disk even if
+    /// it is compacted.
     needed: i64,
     /// Number of history entries that compaction has removed since the store was opened.
     removed: u64,
-    /// Whether the last batch ended without being published.
+    /// Whether the last write batch was begun but not committed. The next batch then renews the store's read
+    /// snapshot, because an old one keeps space from being freed.
     is_unpublished: bool,
 }
 
@@ -325,7 +327,8 @@ pub struct WriteTxn<'s> {
     is_unpublished: &'s mut bool,
     /// The timestamp to record for the revisions that have none yet, in seconds since 1970.
     time: Option<i64>,
-    /// Whether the timestamp comes from the leader's clock.
+    /// Whether the time recorded for new revisions comes from the Raft leader's clock instead of this
+    /// member's.
     is_leaders_time: bool,
     dated: i64,
     max_reply_bytes: usize,

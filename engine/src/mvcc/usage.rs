@@ -21,8 +21,8 @@ use super::error::Result;
 use super::record::{ChangeKind, LogEntry, VersionRecord};
 use crate::backend::Read;
 
-/// Space that an entry of a tree takes besides its key and value. With this number, the count is
-/// close to the size of the pages in use on the B+tree.
+/// Bytes of overhead that the storage quota charges per entry, on top of its key and value. It brings the
+/// store's logical size close to the B+tree's real disk usage.
 const ENTRY_BYTES: u64 = 40;
 /// Length of a lease's id.
 const LEASE_ID_BYTES: usize = 8;
@@ -30,9 +30,9 @@ const LEASE_ID_BYTES: usize = 8;
 /// The counters of a store. They are equal on all members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Usage {
-    /// Bytes of live keys and leases.
+    /// Logical bytes of the live keys, their newest values and the leases, as the storage quota counts them.
     pub(super) live: u64,
-    /// Bytes of all history since the first revision.
+    /// Logical bytes of all MVCC history ever written, including history that has since been compacted.
     pub(super) history: u64,
     /// Bytes of history that have been compacted since the first revision.
     pub(super) compacted: u64,

@@ -164,11 +164,11 @@ fn check_op_counts(txn: &TxnRequest<'_>, most: usize) -> Result<()> {
 /// The most compares and the most operations that a transaction runs.
 #[derive(Default, Clone, Copy)]
 struct Work {
-    /// Numbers of compares and of operations in the transaction and one chain of nested ones, as etcd
-    /// counts.
+    /// Maximum counts of `[compares, operations]` along any one chain of nested transactions, including the
+    /// outermost. This is how etcd counts them.
     on_one_path: [usize; 2],
-    /// Numbers of compares and of operations on key ranges, at any depth. Nesting must not multiply
-    /// scans of the store.
+    /// Counts of the `[compares, operations]` that cover a key range, summed over nested transactions. They
+    /// are limited so that nesting cannot multiply scans of the store.
     over_ranges: [usize; 2],
 }
 

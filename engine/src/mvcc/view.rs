@@ -22,7 +22,8 @@ use super::state::MvccState;
 use super::{LATEST, META, long_keys, txn};
 use crate::backend::{Applied, Direction, Read, Snapshot};
 
-/// Approximate cost of counting one long key, in reads of ordinary keys.
+/// Approximate cost of counting one key that exceeds the storage engine's key length limit, as a multiple of
+/// the cost of reading an ordinary key.
 const LONG_KEY_COST: usize = 10;
 
 /// Number and size of live keys.

@@ -127,13 +127,13 @@ pub(super) struct BatchWriter<'b> {
     pub(super) added: CompactBudget,
     /// Leases that the batch has created or ended.
     pub(super) leases: Vec<LeaseChange>,
-    /// The quota: maximum bytes in use after a write that adds data.
+    /// The storage quota: maximum logical size of the store, in bytes, after a write that adds data.
     pub(super) max_bytes: u64,
     /// The cluster version, which selects the rules for commands.
     pub(super) version: ClusterVersion,
-    /// Whether ranges in transactions follow etcd's rules. See
-    /// [`View::read_txn_as_etcd`](super::View::read_txn_as_etcd). An embedded store keeps the older
-    /// rule, because its log has no version.
+    /// Whether range reads in a transaction fail, as in etcd, on a negative revision or a reply that would be
+    /// truncated ([`View::read_txn_as_etcd`](super::View::read_txn_as_etcd)). False in an embedded store,
+    /// whose log has no version to mark a change of rules.
     pub(super) as_etcd: bool,
     /// Bytes of the keys and values that the batch has put.
     pub(super) put_bytes: u64,

@@ -39,7 +39,8 @@ pub struct Position {
 #[derive(Debug)]
 pub struct Checkpointer {
     policy: CheckpointPolicy,
-    /// The bytes logged after which a checkpoint is due, whatever it costs.
+    /// Hard limit on the WAL bytes written since the last checkpoint. Reaching it triggers a checkpoint,
+    /// however many pages that must write.
     max_log_bytes: u64,
     pace: CheckpointPace,
     /// The applied index and the end of the log at the last checkpoint.

@@ -15,8 +15,9 @@ use crate::tuning::{
 /// Decides how much a step truncates, and when the next one follows.
 #[derive(Debug, Default)]
 pub struct Truncator {
-    /// The log position at the previous truncation call, and the bytes that it was to cut off. `None`
-    /// unless a file is being shrunk.
+    /// The log position and the step size in bytes at the last step of shrinking a file, or `None` if no file
+    /// is being shrunk. The next step doubles if the position is unchanged, which means that the store is
+    /// idle.
     last: Option<(Position, u64)>,
 }
 

@@ -21,7 +21,8 @@ use crate::tuning::TRACE_SLACK_BYTES;
 pub struct TraceOptions {
     /// The trace's file, which must be missing or empty.
     pub path: PathBuf,
-    /// Memory limit in bytes at which the trace ends. The entries at its start may take half of that.
+    /// Bytes of memory for the trace; recording stops when they are used up. The initial listing of the
+    /// store's existing entries may take up to half.
     pub max_bytes: usize,
     /// Whether the recorded keys keep only their lengths, their order and their common prefixes.
     pub hides_keys: bool,

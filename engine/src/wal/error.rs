@@ -62,7 +62,7 @@ pub enum WalError {
     /// Recovery cannot open this log.
     #[error("log: {}: {message}", path.display())]
     Unrecoverable {
-        /// The recovery case that describes the problem.
+        /// The kind of problem that crash recovery found in the WAL.
         case: Case,
         /// The file of the segment, or the directory.
         path: PathBuf,

@@ -27,7 +27,8 @@ pub const MAX_PAYLOAD_BYTES: usize = (32 << 20) + (8 << 10);
 /// Maximum bytes of a group of WAL records that are written together, with headers and padding.
 pub const MAX_GROUP_BYTES: usize = 36 << 20;
 
-/// Maximum payload of a record in bytes in WAL format 1. A group commit may have up to twice as much there.
+/// Maximum payload of a record in WAL format version 1, in bytes. That format limits a group commit to twice
+/// this size.
 pub const FIRST_MAX_PAYLOAD_BYTES: usize = 4 << 20;
 
 /// The record type of a durability marker, which proves that all records before it were durable.
@@ -209,7 +210,8 @@ pub struct WholeGroup {
     pub bytes: usize,
     /// The kind of the group's last record.
     pub last_kind: u8,
-    /// The checksum of the group's last record, which the next group repeats.
+    /// The checksum of the group's last record. The next record stores it in its header, which chains the
+    /// records.
     pub last_crc: u32,
 }
 

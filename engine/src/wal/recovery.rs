@@ -44,8 +44,8 @@ use crate::tuning::LOG_UNSEALED_SEARCH_BYTES;
 pub struct Recovered {
     /// How the log ended: `New`, `CleanEnd`, `StaleRecords`, `TornTail` or `TornGroup`.
     pub case: Case,
-    /// Whether a prepared next segment was found ([`Case::HalfPreparedSegment`]). This is
-    /// usual.
+    /// Whether recovery found a preallocated, still unused next segment ([`Case::HalfPreparedSegment`]). This
+    /// is normal, and no sign of damage.
     pub half_prepared: bool,
     /// The first position in the log.
     pub start_lsn: Lsn,

@@ -34,7 +34,7 @@ pub struct LogScrubStep {
     /// The damage or the read error, if there was one. The pass continues with the next
     /// segment.
     pub damage: Option<WalError>,
-    /// The position of the damage.
+    /// The log position of the corruption or read error, if this scrub step found one.
     pub lsn: Lsn,
 }
 

@@ -98,8 +98,8 @@ pub(super) struct Segment {
     pub(super) file: Arc<dyn File>,
     /// The size of the file.
     pub(super) file_bytes: u64,
-    /// Length in bytes of the file when it was recycled, which needs no zeroing ahead. 0 if it is not known
-    /// to be recycled.
+    /// Bytes at the start of a recycled segment file that its earlier use has already written, so that they
+    /// need no zero-filling. 0 if the file is not known to be recycled.
     pub(super) written_bytes: u64,
 }
 

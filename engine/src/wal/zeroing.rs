@@ -15,7 +15,8 @@ use crate::tuning::{LOG_GROUP_MEAN_DIVISOR, LOG_LONG_GROUP_BYTES, LOG_ZEROING_ST
 pub(super) struct Zeroing {
     /// The moving average of the bytes per group commit, multiplied by [`LOG_GROUP_MEAN_DIVISOR`].
     recent_bytes: u64,
-    /// The number of the segment that last got zeroes, and the offset of their end.
+    /// How far the WAL has been zero-filled ahead of its writes: a segment number, and a byte offset in that
+    /// segment.
     zeroed: (u64, u64),
 }
 

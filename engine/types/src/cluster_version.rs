@@ -15,7 +15,8 @@ use std::fmt;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClusterVersion(pub u8);
 
-/// The name prefix of an auth role that caps the cluster version. The highest allowed version follows it.
+/// The name prefix of an auth role that caps the cluster version. The rest of the role's name is the highest
+/// allowed version.
 ///
 /// A role is the one record that every release replicates, backs up and reserves for root without looking
 /// at it. So the cap works on a cluster that knows nothing of versions yet.
@@ -34,8 +35,9 @@ impl ClusterVersion {
     pub const THIRD: Self = Self(3);
     /// The first version whose log has the time of each write.
     pub const FOURTH: Self = Self(4);
-    /// The first version whose members answer on a connection for as long as its bytes arrive, and get the
-    /// deadlines of leases back after a restart.
+    /// Cluster version 5: lease deadlines survive restarts, auth tokens are always signed with a random key,
+    /// and each member checks their revocation. Members also send keepalives while receiving long messages,
+    /// so that dead peer connections are detected sooner.
     pub const FIFTH: Self = Self(5);
     /// The highest version that this release can follow.
     pub const NEWEST: Self = Self::FIFTH;

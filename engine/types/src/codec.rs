@@ -12,7 +12,8 @@ pub struct DecodeError {
     pub what: &'static str,
     /// Offset of the field in the input.
     pub offset: usize,
-    /// The API error to answer with, if there is one.
+    /// The specific error to return to the client, if the API defines one for an invalid value of the field
+    /// that failed to decode.
     pub api: Option<ApiError>,
 }
 

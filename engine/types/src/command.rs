@@ -26,8 +26,9 @@ pub mod opcode {
     /// The opcode that raises the cluster version to the number in its body. It occurs only in the Raft
     /// log, and only the replication layer reads it.
     pub const CLUSTER_VERSION: u8 = 10;
-    /// The opcode that replaces the token-signing key, such as one that is the hash of a password, by the
-    /// random key in its body. It occurs only in the Raft log, and only the replication layer reads it.
+    /// The opcode that replaces the key for signing auth tokens, for example a weak one derived from a
+    /// password. Its body is the new random key. It occurs only in the Raft log, and only the replication
+    /// layer reads it.
     pub const TOKEN_KEY: u8 = 11;
     pub const LEASE_GRANT: u8 = 48;
     pub const LEASE_REVOKE: u8 = 49;

@@ -52,11 +52,12 @@ pub use response::{
 pub use text::counted;
 pub use view::{EventRef, KeyValueRef};
 
-/// Longest key that an embedded store accepts, and a node before cluster version 3, in bytes.
+/// Maximum key length in bytes in an embedded store, and in a cluster below cluster version 3.
 pub const MAX_KEY_BYTES: usize = 1920;
 /// Longest key that a node accepts from cluster version 3 on (16 KiB), with any storage engine.
 pub const MAX_LONG_KEY_BYTES: usize = 16 << 10;
-/// Longest key that every storage engine can hold: a user key behind the id of its lease.
+/// Key length in bytes that every storage engine must support: a user key, plus the 8-byte lease id that
+/// prefixes it in the lease-to-key index.
 pub const MAX_STORED_KEY_BYTES: usize = MAX_KEY_BYTES + 8;
 /// Default of `--max-request-bytes`: the longest request that a node accepts, in bytes
 /// (1.5 MiB).
@@ -65,12 +66,12 @@ pub const DEFAULT_MAX_REQUEST_BYTES: usize = 1_572_864;
 /// larger previous values. They must all decide alike, so this is not a setting, and changing it
 /// requires a new version of the log.
 pub const MAX_REPLY_BYTES: usize = 64 << 20;
-/// Maximum number of keys that the compares of one transaction may visit, and its ranges too. If
-/// compares need more, the transaction is refused. Members must all decide alike, so this is not a
-/// setting, and changing it requires a new version of the log. If ranges need more, they end early
-/// and set `more`. The count of such a range is only a lower bound if it reads an old revision.
+/// Maximum number of keys that a transaction's compares may visit, and separately its range reads. Beyond it,
+/// compares fail the transaction, and range reads stop early and set `more` (at an old revision, their count
+/// is then a lower bound). All members must agree on it, so changing it requires a new log version.
 pub const MAX_TXN_KEYS: usize = 1_000_000;
-/// Maximum bytes of values that the compares of one transaction may read, and its ranges too (256 MiB).
+/// Maximum bytes of values that a transaction's compares may read (256 MiB). Its range reads have a separate
+/// budget of the same size.
 pub const MAX_TXN_VALUE_BYTES: usize = 256 << 20;
 /// Default limit on the compares, and on the operations, in one transaction (`--max-txn-ops`).
 pub const DEFAULT_MAX_TXN_OPS: usize = 128;

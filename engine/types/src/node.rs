@@ -38,12 +38,12 @@ pub struct NodePut {
     /// Whether the key counts as newly created even if it exists: its create revision becomes that of this
     /// put.
     pub is_new: bool,
-    /// Replace the last [`IN_ORDER_DIGITS`] bytes of the key, which must be zeros, by the
-    /// revision of this put. A slash may follow them.
+    /// Whether the key is numbered automatically: this put's revision replaces a placeholder of
+    /// [`IN_ORDER_DIGITS`] zeros at the end of the key, or before its trailing slash.
     pub in_order: bool,
-    /// Seconds after which the key is deleted, or 0. The put creates the lease that it names. The
-    /// lease ends with its last key. If the key ends with a slash, the keys below it are deleted
-    /// too.
+    /// The key's time to live in seconds, or 0 for none. The put creates a lease for it, with the request's
+    /// lease id, which ends with its last key. When a directory (a key that ends with a slash) expires, so do
+    /// the keys below it.
     pub ttl: i64,
 }
 

@@ -63,7 +63,8 @@ pub struct EventRef<'a> {
     pub kv: KeyValueRef<'a>,
     /// The key before the event, if requested and not compacted.
     pub prev_kv: Option<KeyValueRef<'a>>,
-    /// Why the key changed. It is not part of the encoding.
+    /// The action that etcd's v2 API reports for this event, such as an expiry. It is not serialized with the
+    /// event.
     pub action: Action,
 }
 

@@ -118,13 +118,14 @@ pub trait View: Send + Sync + 'static {
 /// A [`Database`] as a storage engine.
 pub struct Wrapped<D: Database> {
     newest: Mutex<Arc<State<D>>>,
-    /// The last log entry that the last checkpoint covers, and the snapshot that it made durable.
+    /// The last log entry in the last checkpoint, and the version of the store that it made durable. A
+    /// checkpoint skips its sync while that version is still the newest.
     durable: Mutex<(Applied, Weak<State<D>>)>,
     /// The lock that serializes checkpoints.
     checkpoint: Mutex<()>,
     /// The single-writer lock, held while a write batch is open.
     writer: Mutex<()>,
-    /// The error of the first failed sync.
+    /// The first fatal error, such as a failed sync. Once it is set, all writes and checkpoints fail.
     poison: Poison,
     held: HeldCount,
     store: Arc<OpenDatabase<D>>,

@@ -41,7 +41,7 @@ pub(in crate::backend) struct Checkpoint {
     pub(in crate::backend) applied: Applied,
     /// Length of the engine's data file at the checkpoint. 0 if the engine has several files.
     pub(in crate::backend) data_bytes: u64,
-    /// Data that the engine needs to return to the checkpoint.
+    /// Engine-specific data for restoring this checkpoint after a crash, such as LMDB's meta pages.
     pub(in crate::backend) payload: Vec<u8>,
 }
 

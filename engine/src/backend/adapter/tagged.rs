@@ -12,10 +12,10 @@ use varve_types::fields::Field;
 
 use crate::backend::{Applied, BackendError, Bounds, MAX_TREES, Result, TreeId, is_empty};
 
-/// The key of the stored [`Applied`], encoded by [`encode_applied`].
+/// The reserved key that stores the term and index of the last applied log entry ([`encode_applied`]).
 pub(in crate::backend) const APPLIED: &[u8] = &[0];
 
-/// Length of the tag: the key prefix that names the tree.
+/// Length in bytes of the prefix that says which tree (keyspace) a stored key belongs to.
 pub(in crate::backend) const TAG_BYTES: usize = 1;
 
 /// Maximum length in bytes of a key, with its tree-id prefix, that is built without a heap allocation.
@@ -120,9 +120,10 @@ pub(in crate::backend) fn untagged(key: &[u8]) -> &[u8] {
 #[derive(Default)]
 pub(in crate::backend) struct KeyCheck {
     previous: Vec<u8>,
-    /// Number of keys so far, including the engine's own.
+    /// Number of keys checked so far, including the internal key that stores the last applied log position.
     pub(in crate::backend) keys: u64,
-    /// Number of entries of trees so far.
+    /// Number of data keys checked so far, without the internal key that stores the last applied log
+    /// position.
     pub(in crate::backend) entries: u64,
 }
 

@@ -20,7 +20,8 @@ use crate::backend::{self, Backend, BackendError};
 const ENGINE: &str = "VARVE_CONFORMANCE_ENGINE";
 /// The environment variable that tells the child process the store's path.
 const STORE: &str = "VARVE_CONFORMANCE_STORE";
-/// The environment variable with the child's job: the log index that must have survived, or [`FAIL_SYNCS`].
+/// The environment variable that tells the crash test's child process its task. It holds the log index that
+/// must have survived the last crash, or [`FAIL_SYNCS`] to test failing syncs.
 const JOB: &str = "VARVE_CONFORMANCE_JOB";
 const FAIL_SYNCS: &str = "fail syncs";
 

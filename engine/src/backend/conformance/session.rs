@@ -27,7 +27,8 @@ pub struct Session<'s> {
     /// The expected contents of the store as of the last checkpoint.
     durable: Model,
     kept: Vec<(Arc<dyn Snapshot>, Model)>,
-    /// Called after each publish and checkpoint.
+    /// A callback that gets the store's expected committed and durable contents after each commit and
+    /// checkpoint.
     observer: Option<Observer<'s>>,
 }
 

@@ -30,9 +30,8 @@ const LMDB_LOCK: &str = "lock.mdb";
 /// Number of meta pages at the start of the data file.
 pub(super) const META_PAGES: u64 = 2;
 
-/// Address space for the map, which also limits the size of the store. It takes no
-/// memory. If the system grants less (`ulimit -v`), half of it is tried, and so on down
-/// to the minimum.
+/// Bytes of address space (not memory) for LMDB's memory map, which also limit the store's size. If the
+/// system refuses that much (`ulimit -v`), the request is halved repeatedly, down to 1 GiB.
 const MAP_BYTES: usize = 1 << 40;
 const MIN_MAP_BYTES: usize = 1 << 30;
 

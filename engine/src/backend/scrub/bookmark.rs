@@ -17,7 +17,8 @@ pub const BOOKMARK_FILE: &str = "scrub";
 
 const VERSION: u32 = 1;
 
-/// Maximum bytes read from the bookmark file. The scrub position in it contains two keys.
+/// Maximum bytes read from the file that saves a scrub's progress across restarts. The saved cursor can
+/// contain two keys, which must fit.
 const MAX_BYTES: usize = 16 << 10;
 
 /// The progress of a scrub.

@@ -54,9 +54,9 @@ pub struct ScrubStep {
 /// Progress of scrubbing, for metrics.
 #[derive(Debug, Default)]
 pub struct ScrubStats {
-    /// Complete passes over store and log since the start.
+    /// Number of complete scrub passes over store and WAL since the store was opened.
     pub passes: AtomicU64,
-    /// Bytes read since the start.
+    /// Total bytes that all scrub passes have read since the store was opened.
     pub read_bytes: AtomicU64,
     /// Bytes read by the current pass.
     pub pass_bytes: AtomicU64,

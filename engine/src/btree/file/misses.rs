@@ -6,8 +6,8 @@ use std::cell::Cell;
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// Number of consecutive page-cache hits, after a miss, until readers again assume that the store is in
-/// memory and check only rarely.
+/// Number of page-cache residency checks that must hit in a row after a miss. Readers then assume again that
+/// the store is in memory, and check only rarely.
 const WARY_LOOKS: u32 = 8192;
 
 /// Remembers that pages were missing.

@@ -65,15 +65,15 @@ pub(crate) struct PageFile {
     /// The lock that serializes changes of the file's length. It also keeps the superseded memory mappings
     /// alive, because readers may point into them.
     length: Mutex<Vec<Arc<Map>>>,
-    /// Superseded memory mappings whose pages still count a second time as resident memory. The next
-    /// checkpoint unmaps those pages, because the writer would wait some 100 ms for each GiB.
+    /// Old memory mappings that were replaced as the file grew, and still inflate the process's RSS. The next
+    /// checkpoint unmaps their pages, because that would stall the writer for some 100 ms per GiB.
     outgrown: Mutex<Vec<Arc<Map>>>,
     /// One bit per page outside the value log, set if the page has been verified or was written since the
     /// store was opened.
     verified: PageBits,
     pub(super) checks: ValueChecks,
-    /// The sequence number of the last batch in the store when it was opened. No page of that version has a
-    /// higher one.
+    /// Sequence number of the last committed batch when the store was opened. A page that predates the open
+    /// but carries a higher number is corrupt.
     opened: u64,
     /// The disk that the file shares with a growing WAL, for which it must leave free space. `None` if it
     /// need not leave any.
@@ -83,7 +83,8 @@ pub(crate) struct PageFile {
     /// Indexes of the 16-page groups in which a large page-cache folio was split since the last checkpoint,
     /// so that each is split only once.
     split_groups: Mutex<FxHashSet<u64>>,
-    /// Pages that were found damaged after their first use.
+    /// Numbers of the pages that were found corrupt after their first use. Reading one fails until it is
+    /// rewritten.
     condemned: Mutex<BTreeSet<u64>>,
     /// Damaged pages found so far.
     damage: DamageLog,

@@ -19,8 +19,8 @@ use crate::btree::value_log::Updates;
 use crate::mutations::{Mutation, is_on};
 use crate::sync::{Arc, ArcSwap, AtomicU64, Mutex, MutexGuard, fence};
 
-/// Maximum number of later batches whose in-place updates a snapshot keeps undo records for. Its pages then
-/// become immutable, which bounds the memory and the work of a long-lived reader.
+/// Maximum number of later write batches that may update a snapshot's pages in place; further ones must copy
+/// them. A reader has to undo those updates, so this bounds its memory and work.
 const MAX_LATER_BATCHES: usize = 16;
 
 /// A pinned state. Its pages are not reused.
@@ -67,7 +67,7 @@ impl PublishedState {
 
 #[derive(Debug)]
 struct Pinnable {
-    /// The published states that readers may have pinned, oldest first.
+    /// The committed versions of the store that readers may still hold as snapshots, oldest first.
     states: Vec<Pin>,
     /// Sequence number of the newest version of the store whose pages must no longer be updated in place.
     sealed: u64,

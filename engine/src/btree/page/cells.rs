@@ -8,7 +8,8 @@ use super::header::{BODY_BYTES, SLOT_BYTES, TreePage};
 use super::slotted::{KeyParts, NewCell, common_prefix, joined, truncate};
 use super::validate::validate;
 
-/// Maximum number of cells to redistribute: those of two leaves, and a new cell.
+/// Maximum number of cells (entries) that a page split or rebalance handles: two full leaves, plus the cell
+/// being inserted.
 const MAX_CELLS: usize = 2 * (BODY_BYTES / (SLOT_BYTES + 2)) + 2;
 
 /// A sequence of cells.
@@ -16,7 +17,7 @@ pub(crate) struct Cells<'c> {
     first: &'c TreePage,
     /// The right-hand page if the cells come from two siblings, and how many of its first cells to skip.
     second: Option<(&'c TreePage, usize)>,
-    /// The index of the new cell.
+    /// The position of the cell being inserted, among all cells that are redistributed.
     at: usize,
     new: &'c NewCell<'c>,
     count: usize,

@@ -32,15 +32,15 @@ pub const PAGE_BYTES: usize = 4096;
 pub const HEADER_BYTES: usize = 32;
 /// Bytes of a slot: key head u32, cell offset u16, key suffix length u16.
 pub const SLOT_BYTES: usize = 8;
-/// Bytes of a page for prefix, slots and cells.
+/// Bytes of a page after its header. They hold the common key prefix, the slot array and the cells.
 pub const BODY_BYTES: usize = PAGE_BYTES - HEADER_BYTES;
-/// The longest key. Splitting in two needs a branch to hold three separators of this length,
-/// and a leaf two keys.
+/// Maximum key length in bytes. For page splits to work, a branch page must fit three keys of this length,
+/// and a leaf two.
 pub const MAX_KEY_BYTES: usize = 1928;
 /// The longest value. Its length must fit 32 bits.
 pub const MAX_VALUE_BYTES: usize = 1 << 30;
-/// Maximum bytes of key and payload in one cell. So no cell takes more than half of a page, which
-/// splitting in two needs.
+/// Maximum bytes of key and payload in one cell of a page. It keeps a cell within half a page, so that an
+/// overfull page can always be split in two.
 pub const MAX_INLINE_ENTRY_BYTES: usize = BODY_BYTES / 2 - SLOT_BYTES - CELL_LENGTH_BYTES;
 /// Bytes of the length field at the start of a cell.
 const CELL_LENGTH_BYTES: usize = 2;

@@ -47,7 +47,7 @@ pub(crate) struct Meta {
     pub(crate) directory: u64,
     /// Page number at which the table of value-log segments begins.
     pub(crate) segments: u64,
-    /// Whether an earlier release wrote the meta page. The first checkpoint upgrades the file.
+    /// Whether this meta page has the older file format 2. The first checkpoint upgrades the file.
     pub(crate) is_version_2: bool,
 }
 

@@ -46,7 +46,8 @@ pub(crate) struct Space {
     free: FreePages,
     segments: Segments,
     gc: Option<GarbageCollection>,
-    /// Number of segments that the open batch has taken from the garbage collection's reserve.
+    /// Number of value-log segments that the current write batch has allocated from the free space reserved
+    /// for garbage collection.
     taken_by_gc: u64,
     /// Whether a value-log garbage collection could not start for lack of space. Writes then trigger no new
     /// attempt until the next checkpoint.
@@ -70,8 +71,8 @@ pub(crate) struct Space {
     /// Whether the last attempt to grow the file found the disk full. Cleared when an ordinary write gets a
     /// new value-log segment.
     lacks_room: bool,
-    /// Whether the last check of free space found only the reserve for deletions and compactions. It keeps
-    /// the warning from being repeated.
+    /// Whether the store was so full at the last check that it had room only for deletions and compactions. A
+    /// warning is logged only when this becomes true.
     is_on_reserve: bool,
     /// The most pages that a batch of log entries has allocated since the open.
     largest_batch_pages: u64,
@@ -86,12 +87,13 @@ pub(crate) struct NewPages {
     /// One bit per [`STRETCH_PAGES`] pages of the file, set if the next checkpoint must write any of them
     /// back.
     pub(crate) stretches: Vec<u64>,
-    /// Number of new pages. Single pages and segments that were freed again do not count, because
-    /// they are reused first.
+    /// Number of pages allocated since the last checkpoint began. Single pages and value-log segments that
+    /// were freed again do not count, because they are reused first.
     pub(crate) count: u64,
     /// The sequence number of the first batch that created any of the new pages.
     first_birth: Option<u64>,
-    /// How many pages a vacuum has moved.
+    /// Number of pages that vacuum and garbage collection have allocated for relocated data since the last
+    /// checkpoint began.
     moved: u64,
     /// Number of new pages from batches without a log entry, such as the steps of a compaction.
     unlogged: u64,

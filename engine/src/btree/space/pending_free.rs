@@ -21,8 +21,8 @@ use crate::sync::AtomicU64;
 /// The states whose pages may still be needed.
 #[derive(Debug, Clone)]
 pub(crate) struct Horizon {
-    /// Sequence numbers of the pinned snapshots, in ascending order. Must be read before that of the last
-    /// durable checkpoint, to avoid a race with a checkpoint.
+    /// Sequence numbers of the snapshots that readers hold, in ascending order. Collect them before reading
+    /// the last durable checkpoint's sequence number, to avoid a race with a checkpoint.
     pub(crate) pins: Vec<u64>,
     /// Sequence number of the last batch in the last durable checkpoint. Must be read after the pinned
     /// snapshots, to avoid a race with a checkpoint.

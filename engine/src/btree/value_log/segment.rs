@@ -16,9 +16,11 @@ use crate::btree::page::{
     SEGMENT_CAPACITY, SEGMENT_PAGES, ValuePlace, extent_of,
 };
 
-/// Minimum length of a full value segment. In a shorter one, any value still fits.
+/// Bytes of values at which a value-log segment counts as full. Below this, it still has room for the longest
+/// value that the value log accepts.
 const MIN_FULL_BYTES: u16 = (SEGMENT_CAPACITY - MAX_SEGMENT_VALUE_BYTES) as u16;
-/// Maximum bytes of values in a segment that leave room for the largest trailer.
+/// Maximum bytes of values in a value-log segment that still leave room for its trailer of per-page
+/// checksums.
 const MAX_BYTES_WITH_TRAILER: usize = SEGMENT_BYTES as usize - Trailer::MAX_BYTES;
 
 /// An entry of the table. All fields are 0 if these pages are no segment.

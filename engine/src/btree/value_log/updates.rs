@@ -17,7 +17,8 @@ pub(crate) struct Update {
     slot: u16,
     pub(crate) old: ValuePlace,
     pub(crate) new: ValuePlace,
-    /// The index of the update before it in the same leaf.
+    /// Index of the previous in-place update of the same leaf in the batch's list of updates, if there is
+    /// one.
     earlier: Option<u32>,
 }
 

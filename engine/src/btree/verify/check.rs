@@ -79,7 +79,7 @@ struct Checker<'v> {
     seen: Bitmap,
     end: u64,
     segments: &'v Segments,
-    /// The bytes in each segment that leaves refer to.
+    /// For each value-log segment, the bytes of live values that the check has found so far.
     live: Vec<usize>,
     report: CheckReport,
 }

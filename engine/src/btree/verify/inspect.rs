@@ -69,7 +69,7 @@ pub struct PageHeader {
     pub count: usize,
     /// Offset of the lowest cell.
     pub heap: usize,
-    /// Bytes of removed cells.
+    /// Bytes within the page that deleted cells still occupy.
     pub garbage: usize,
     /// The common prefix of all keys. Empty if the page is damaged.
     pub prefix: Vec<u8>,

@@ -25,7 +25,7 @@ use crate::btree::store::{NAME, TreeStore};
 use crate::btree::value_log::Updates;
 use crate::mutations::{Mutation, is_on};
 
-/// Pages allocated from the store's free space at a time.
+/// Number of free pages that a write batch takes from the allocator at a time, to refill its private pool.
 const POOL_PAGES: usize = 32;
 /// Bytes of values that a batch may store inline in leaves when the disk is too full for the value log:
 /// enough for a small deletion, and for the state record that each MVCC batch writes.

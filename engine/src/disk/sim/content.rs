@@ -19,7 +19,8 @@ pub(super) struct SimContent {
     /// The file's content as the simulation last recorded it. Writes through a memory mapping may be
     /// missing.
     bytes: Bytes,
-    /// The current bytes, in memory shared with programs, if the file is mapped.
+    /// The memory that backs all mappings of the simulated file, if it is mapped. It then holds the file's
+    /// current content.
     region: Option<Arc<Region>>,
 }
 

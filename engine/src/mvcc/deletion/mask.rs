@@ -72,9 +72,9 @@ fn backend_error(error: MvccError) -> BackendError {
     }
 }
 
-/// The first byte of the virtual keys in the tree [`PIECES`] that look up a record whose deletion is
-/// deferred. A revision and a user key follow. No stored key begins with it: 0 and 1 belong to range
-/// tombstones, and 2 to long keys.
+/// The first byte of a virtual key, never stored, that looks up a record which a range tombstone covers but
+/// which is not removed yet. A revision and the user key follow. In the same tree ([`PIECES`]), 0 and 1 begin
+/// range tombstones, and 2 long keys.
 const UNSWEPT: u8 = 3;
 
 /// Returns the last record of `key`, if a piece deletes it after `target`. The same record is in
@@ -184,7 +184,7 @@ struct MaskedScan<'s> {
     stored: &'s dyn Read,
     tree: TreeId,
     direction: Direction,
-    /// Whether the visitor needs whole values.
+    /// Whether the scan must read complete values. If false, the first bytes of each value are enough.
     is_whole: bool,
 }
 

@@ -55,11 +55,12 @@ pub(super) use survey::KEYS_READ;
 pub(super) use survey::{Recount, Survey};
 pub(super) use sweep::Remains;
 
-/// Maximum number of adjacent chunks of a large deletion that share one range tombstone (`Piece`) on a full
-/// disk. It then takes less than the engine's space reserve has for its keys, however long they are.
+/// Maximum number of adjacent chunks of a large range deletion that are merged into one range tombstone on a
+/// full disk. Merging makes the tombstones fit into the space reserved for deletions, even with long keys.
 const JOINED_PIECES: u32 = 32;
 
-/// Headroom in bytes that the deferrable writes of a deletion leave for commands and for compaction.
+/// Bytes of storage that a range deletion leaves free for other commands and for compaction. It postpones its
+/// per-key writes rather than use them.
 const SPARE_BYTES: usize = 512 << 10;
 /// Maximum bytes of keys and records that a deletion moves to the history without first reserving disk
 /// space.

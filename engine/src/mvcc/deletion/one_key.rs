@@ -19,9 +19,9 @@ pub(super) struct Deletion<'a> {
     pub(super) replaced: VersionRecord<'a>,
     pub(super) revision: Revision,
     pub(super) action: Action,
-    /// The state hash after the deletion.
+    /// The hash of all live keys in the store after this deletion.
     pub(super) hash: u128,
-    /// The bytes in use after the deletion.
+    /// The store's logical size in bytes after this deletion, as the storage quota counts it.
     pub(super) usage: Usage,
 }
 

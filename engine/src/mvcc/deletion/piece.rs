@@ -17,9 +17,9 @@ use crate::mvcc::keys::Revision;
 use crate::mvcc::usage::Usage;
 use crate::varint;
 
-/// The tree of the range tombstones (`Piece`) of large deletions whose per-key writes are deferred. It
-/// differs between members, and no snapshot has it. It also holds the long keys, and the marker key of
-/// [`crate::backend::compressed`].
+/// The tree that holds the range tombstones (`Piece`) of large deletions until their keys are removed one by
+/// one. It is local to each member and not sent in snapshots. Keys too long for the storage engine, and a
+/// flag of [`crate::backend::compressed`], are stored here too.
 pub(super) const PIECES: TreeId = TreeId(7);
 
 /// The order in which pieces are searched. It is the first byte of their keys in [`PIECES`].

@@ -114,11 +114,12 @@ impl BatchWriter<'_> {
 /// The writes that replace a part of a piece.
 struct Rows<'p> {
     piece: &'p Piece,
-    /// The key range whose deferred deletion these writes carry out: its first key and its exclusive end.
+    /// The part of a range tombstone whose keys are now removed one by one: its first key and its exclusive
+    /// end.
     part: (&'p [u8], &'p [u8]),
-    /// The range tombstone that remains for the deleted keys below those that these writes remove.
+    /// The left remainder of a range tombstone that is split: it covers the keys before those now removed.
     before: Piece,
-    /// The range tombstone that remains for the deleted keys above those that these writes remove.
+    /// The right remainder of a range tombstone that is split: it covers the keys after those now removed.
     after: Piece,
     tombstones: Vec<(Vec<u8>, Vec<u8>)>,
     changes: Vec<(LogKey, Vec<u8>)>,

@@ -22,7 +22,7 @@ pub struct EventBatch {
 struct PackedEvent {
     kind: EventKind,
     action: Action,
-    /// The number of the change in its revision.
+    /// The event's sub-revision: its index among the changes of one transaction, from 0.
     sub: u32,
     start: usize,
     key_end: usize,

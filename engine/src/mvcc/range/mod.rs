@@ -122,9 +122,9 @@ pub struct RangeCursor {
     phase: RangePhase,
     /// The last key that was read.
     after: Option<Vec<u8>>,
-    /// Number of keys that the limit still allows.
+    /// Number of keys that may still be returned before the request's `limit` is reached.
     left: usize,
-    /// Whether the limit cut off some keys.
+    /// Whether matching keys were left out because the request's `limit` was reached.
     more: bool,
     /// Number of live keys that were read.
     seen: i64,

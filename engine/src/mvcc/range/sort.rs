@@ -11,11 +11,12 @@ use varve_types::{ApiError, KeyValue, KeyValueRef, RangeRequest, SortOrder, Sort
 
 use super::max_keys;
 
-/// Maximum bytes that a sort may hold.
+/// Maximum bytes of memory for sorting the results of one range request. A request that needs more is
+/// refused.
 pub(super) const MAX_SORT_BYTES: usize = 256 << 20;
 
-/// Memory that a key takes in addition to its bytes: the struct, and what the allocator adds
-/// to the two buffers. It decides replies, so it is the same on every machine.
+/// Bytes of struct and allocator overhead charged per key-value pair against the memory limit for sorting. It
+/// is a fixed number, so that all members refuse the same requests.
 const OVERHEAD_BYTES: usize = 112;
 const _: () = assert!(size_of::<KeyValue>() + 32 <= OVERHEAD_BYTES);
 

@@ -181,9 +181,9 @@ pub enum SnapshotFact<'a> {
     },
     /// A record of the store or of a layer above it.
     Record {
-        /// The record's name.
+        /// The key of this entry of the store's metadata tree.
         name: &'a [u8],
-        /// The record's value.
+        /// The encoded value of this entry of the store's metadata tree.
         value: &'a [u8],
     },
 }

@@ -217,7 +217,8 @@ pub struct IncrementSink {
     store: Store,
     older: SnapshotInfo,
     check: SnapshotCheck,
-    /// The number of changes in the store's last revision, if this sink wrote them.
+    /// Number of changes loaded so far for the latest revision, or 0 before any is loaded. A further change
+    /// of that revision must have this sub-revision, which detects gaps even across chunks.
     changes: u32,
     until: Option<i64>,
 }

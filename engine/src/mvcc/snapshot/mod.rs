@@ -270,7 +270,8 @@ pub struct SnapshotSink {
     backend: Arc<dyn Backend>,
     check: SnapshotCheck,
     upgrade: StreamUpgrade,
-    /// The caller's name for the snapshot.
+    /// An opaque id that the caller gave the snapshot. It is saved with the load's progress, and returned
+    /// when the load is resumed after a restart.
     label: Vec<u8>,
 }
 

@@ -40,12 +40,13 @@ const STEP_TALLIES: usize = 64;
 /// Bytes of live data after which one background call stops precomputing hashes and sizes for an upcoming
 /// large deletion.
 const STEP_BYTES: u64 = 4 << 20;
-/// Capacity of the queue of ranges to read ahead of their deletion. Further announced ranges are ignored.
+/// Maximum number of upcoming range deletions queued to have their hash and size precomputed. Further ones
+/// are not queued.
 const MAX_ANNOUNCED: usize = 128;
 
 #[cfg(test)]
 thread_local! {
-    /// Number of keys that were read for tallies.
+    /// Number of keys that this thread has read to compute the hash and size of ranges to delete. For tests.
     pub(in crate::mvcc) static KEYS_READ: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
 }
 
@@ -112,8 +113,8 @@ pub(super) struct Tally {
     pub(super) first: Vec<u8>,
     pub(super) until: Vec<u8>,
     pub(super) share: Share,
-    /// Whether a key in this range may have a lease that a put created for that key alone, and that must
-    /// end with it.
+    /// Whether this range may contain a key with its own implicit lease, which the key's put created.
+    /// Deleting such a key must also end its lease.
     pub(super) has_own_lease: bool,
 }
 
@@ -158,7 +159,8 @@ pub(in crate::mvcc) struct Survey {
     /// The key ranges of upcoming deletions whose hash and size are still to be computed: first key, and
     /// exclusive end if any.
     announced: VecDeque<(Vec<u8>, Option<Vec<u8>>)>,
-    /// Hash and size of each key range that has been read, keyed by the range's exclusive end.
+    /// The hash and size precomputed for each key range of an upcoming deletion, keyed by the range's
+    /// exclusive end.
     tallies: BTreeMap<Vec<u8>, Tally>,
     last_step: Option<Instant>,
 }
