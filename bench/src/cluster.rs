@@ -53,13 +53,13 @@ pub(crate) struct SpawnArgs {
     /// Keep the nodes' data and logs, and print their folder.
     #[arg(long)]
     pub(crate) keep: bool,
-    /// Whether clients and members need certificates.
+    /// Whether client and peer connections use TLS, with certificates that are generated for the cluster.
     #[arg(skip)]
     pub(crate) has_tls: bool,
     /// Whether [`Cluster::proxies`] can break links. The members then talk through proxies.
     #[arg(skip)]
     pub(crate) can_cut_links: bool,
-    /// Whether [`Cluster::set_sync_time`] works. The members then run on slow disks.
+    /// Whether the members run on simulated disks whose sync latency [`Cluster::set_sync_time`] can change.
     #[arg(skip)]
     pub(crate) can_slow_disks: bool,
     /// A shared library to load into each node with `LD_PRELOAD`.

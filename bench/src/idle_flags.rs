@@ -4,8 +4,8 @@ use clap::ArgMatches;
 use clap::parser::ValueSource;
 use itertools::Itertools;
 
-/// The rules for warnings about flags without effect. Each entry has some flags, the argument that they
-/// depend on, and the values of that argument with which they take effect.
+/// Rules for warning about flags without effect, as `(flags, argument, values)`. The flags take effect only
+/// if the argument has one of the values, as `--read-ratio` needs `--op mixed`.
 const NEEDS: &[(&str, &str, &str)] = &[
     ("read-ratio", "op", "mixed"),
     ("range-limit", "op", "range ycsb-e mixgraph"),

@@ -28,14 +28,14 @@ pub(crate) struct Runner {
     pub(crate) spawn: SpawnArgs,
     /// The content of the JSON file of results. A command may add fields.
     pub(crate) document: Value,
-    /// Whether all answers were right, and all goals reached.
+    /// Whether the benchmark has passed so far: no correctness violation and no missed goal.
     pub(crate) is_right: bool,
     pub(crate) plots: Option<PathBuf>,
     file: ResultFile,
     /// Measures the CPU time of other programs. `None` for a running cluster, whose nodes would count as
     /// other programs.
     neighbours: Option<Neighbours>,
-    /// Whether the runner has started a cluster of one node.
+    /// Whether the runner has started a single-node cluster. Used to warn that `--rtt` has no effect on one.
     has_run_alone: Cell<bool>,
     pub(crate) warnings: Vec<String>,
 }

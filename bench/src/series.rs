@@ -45,8 +45,8 @@ pub(crate) fn compared(ops: &[OpMix], shape: &LoadShape, latency: bool) -> Vec<L
 pub(crate) struct Series {
     pub(crate) runs: Vec<Run>,
     pub(crate) logs: Vec<LogActivity>,
-    /// Whether the series is compared with others, so that the names of its plots need the system and the
-    /// clients.
+    /// Whether these measurements are part of a comparison of systems. If so, plot names include the system
+    /// and the client count.
     is_compared: bool,
 }
 

@@ -40,7 +40,8 @@ pub(crate) struct LoadSession {
     baseline: Baseline,
     is_filled: bool,
     is_only_writer: bool,
-    /// Wrong answers in all phases.
+    /// The number of incorrect responses, such as stale or damaged values, in all load phases of this
+    /// session.
     violations: u64,
 }
 

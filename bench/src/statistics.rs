@@ -9,8 +9,8 @@ const STUDENT_999: [f64; 30] = [
     4.140, 4.073, 4.015, 3.965, 3.922, 3.883, 3.850, 3.819, 3.792, 3.768, 3.745, 3.725, 3.707,
     3.690, 3.674, 3.659, 3.646,
 ];
-/// Minimum relative difference that counts as a change. Smaller differences have no consequence, and a
-/// new link order can cause them.
+/// Minimum relative difference between two builds' results that is reported as a change. A smaller one does
+/// not matter, and the linker's code layout alone can cause it.
 const SMALLEST: f64 = 0.01;
 /// Outlier threshold for a measurement's distance from the median, as a multiple of the median absolute
 /// deviation (or of 1 %, if that is more).

@@ -42,7 +42,7 @@ pub(crate) struct Run {
     pub(crate) errors: u64,
     /// The CPU time of all nodes for one operation, if this program started them.
     pub(crate) cpu_us_per_op: Option<f64>,
-    /// The 95 % margin of error of the rate, in percent: see [`margin_percent`].
+    /// The 95 % margin of error of the measured throughput, in percent: see [`margin_percent`].
     pub(crate) margin_percent: f64,
     /// Latency percentiles: pairs of a quantile and its latency in microseconds.
     pub(crate) percentiles_us: Vec<(f64, f64)>,
@@ -110,7 +110,7 @@ struct OpReport {
 /// One interval. It has no latencies if it has no answer.
 #[derive(Debug, Clone, Serialize)]
 struct IntervalReport {
-    /// The end of the interval, in seconds.
+    /// The end of this interval of the time series, in seconds since the measurement began.
     second: f64,
     ops_per_sec: f64,
     p50_us: Option<f64>,
@@ -174,7 +174,7 @@ impl OpReport {
     }
 }
 
-/// The quantiles in [`Run::percentiles_us`].
+/// The quantiles at which the results of a run report latency ([`Run::percentiles_us`]).
 const SHARES: [f64; 10] = [0.1, 0.25, 0.5, 0.75, 0.9, 0.95, 0.99, 0.999, 0.9999, 1.0];
 
 impl Run {

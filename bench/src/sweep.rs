@@ -1,11 +1,12 @@
 //! Rising rates, until a system falls behind.
 
-/// Minimum share of the requested rate that a system must answer to keep up. A load's latency at this
-/// quantile must also be within `LATE_MICROS`.
+/// Minimum ratio of achieved to requested throughput for a system to count as keeping up with a load. It is
+/// also the fraction of operations that must finish within `LATE_MICROS`.
 pub(crate) const KEEPS_UP: f64 = 0.9;
-/// Latency threshold, in microseconds, above which a system has fallen behind.
+/// Latency, in microseconds, above which a system counts as not keeping up with the requested rate of a load.
 pub(crate) const LATE_MICROS: f64 = 1e6;
-/// Number of tries before a rate counts as failed. Any machine has a hiccup now and then.
+/// Number of consecutive failed measurements at one request rate that end a `--sweep`. A single one may be
+/// noise.
 const TRIES: usize = 3;
 
 /// Returns the next rate after these rates, each with whether the system kept up. Without a factor

@@ -40,7 +40,7 @@ pub(crate) const CHILD_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long one attempt to connect to Varve may take.
 pub(crate) const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long to try to connect before the run fails.
+/// How long a benchmark client keeps trying to connect to a server before the run fails.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The backoff after a lost connection or a refused operation.
@@ -55,7 +55,7 @@ pub(crate) const FILL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often a thread of the generator publishes its counts and checks for the end of its phase.
 pub(crate) const WORKER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long a phase that is stopped early waits for its last answers.
+/// How long the load generator waits for outstanding answers after it was told to stop early.
 pub(crate) const STOPPED_PHASE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a member may take for one answer while all keys are read back.
@@ -82,8 +82,8 @@ pub(crate) const SETTLE_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a member may take to tell its status. A member of a running cluster may be down.
 pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The nominal duration of a load that runs until a concurrent job, such as a backup, ends. No job takes so
-/// long. It is also the maximum of `outages --duration`.
+/// A duration that stands for "unlimited" in a load that is stopped when a concurrent job, such as a backup,
+/// ends. It is also the maximum of `outages --duration`.
 pub(crate) const MAX_JOB_TIME: Duration = Duration::from_secs(24 * 3600);
 
 /// How long a fixed-rate load may take to clear the backlog that built up during a job such as a backup.
@@ -133,7 +133,8 @@ pub(crate) const LOAD_AFTER_JOB: Duration = Duration::from_secs(2);
 /// short job still has enough samples.
 pub(crate) const MIN_JOB_SPAN: Duration = Duration::from_secs(1);
 
-/// How long to wait for a store to begin to return space on its own.
+/// How long `interference` waits after a compaction for the store to start freeing disk space without a
+/// defrag.
 pub(crate) const SHRINK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How often a store's size is read while waiting for it to shrink.
@@ -154,13 +155,13 @@ pub(crate) const VACUUM_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 // `failover`
 
-/// The time between two puts of a client, whether or not the earlier ones are answered.
+/// The time between two puts of a client in the `failover` benchmark, even if earlier ones are unanswered.
 pub(crate) const FAILOVER_PUT_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The deadline of each call of `failover`.
 pub(crate) const FAILOVER_CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Latency threshold above which a call or an event counts as late.
+/// Latency above which the `failover` benchmark counts a request or a watch event as disrupted by the fault.
 pub(crate) const LATE_AFTER: Duration = Duration::from_secs(1);
 
 const _: () = assert!(LATE_AFTER.as_nanos() < FAILOVER_CALL_TIMEOUT.as_nanos());
@@ -192,7 +193,7 @@ pub(crate) const SLOW_SYNC_TIME: Duration = Duration::from_millis(50);
 /// reported.
 pub(crate) const SLOW_DISK_SPAN: Duration = Duration::from_secs(1);
 
-/// How long the link between the leader and a follower is cut.
+/// How long the `failover` benchmark cuts the network link between the leader and one follower.
 pub(crate) const CUT_TIME: Duration = Duration::from_secs(8);
 
 /// How long to wait for outstanding watch events after a cut link is repaired, before they count as missed.
@@ -237,8 +238,8 @@ pub(crate) const RESET_HOLDS: [Duration; 2] = [Duration::from_millis(200), HOLD_
 /// connections. Each writer with a short deadline times out on a put meanwhile.
 pub(crate) const HOLD_BEFORE_RESTART: Duration = Duration::from_millis(600);
 
-/// The possible delays between the connection reset and the leader's stop in the fault `reset-restart`.
-/// They end before a member times out a request.
+/// The possible delays with which the fault `reset-restart` stops the leader after it has reset connections
+/// between members. Both are shorter than a member's request timeout.
 pub(crate) const RESTART_DELAYS: [Duration; 2] =
     [Duration::from_secs(2), Duration::from_millis(3500)];
 
@@ -265,10 +266,10 @@ pub(crate) const QUIET_PUT_INTERVAL: Duration = Duration::from_millis(300);
 /// for restarting an `etcdctl` that has exited.
 pub(crate) const OUTAGE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The deadline of the calls that prepare a fault or a client, and of compactions.
+/// The timeout of the unmeasured requests of the `outages` benchmark, such as setup writes and compactions.
 pub(crate) const OUTAGE_CHORE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The time between two compactions to the newest revision.
+/// How often the `outages` benchmark compacts the store's history up to the newest revision.
 pub(crate) const OUTAGE_COMPACTION_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The time between two puts of the key that `outages` writes continuously, whether or not earlier puts are
@@ -313,8 +314,8 @@ pub(crate) const HOLDER_HEAD_START: Duration = Duration::from_millis(500);
 
 // `leases`
 
-/// Timeout of `leases` for the last answers of a load, for the retries of a keep-alive, and for the event
-/// of an expiry.
+/// How long the `leases` benchmark waits for outstanding answers after a load, for a retried keep-alive to
+/// succeed, or for an expired lease's delete event.
 pub(crate) const LEASE_ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The backoff after a keep-alive that failed during a change of leader.
@@ -326,10 +327,10 @@ pub(crate) const PUTS_BEFORE_EXPIRY: Duration = Duration::from_millis(500);
 /// Maximum duration of the measurement of puts while leases expire.
 pub(crate) const MAX_PUTS_DURING_EXPIRY: Duration = Duration::from_secs(3);
 
-/// The warm-up of each load of heartbeats.
+/// How long the simulated Kubernetes nodes send heartbeats before each measurement begins.
 pub(crate) const HEARTBEAT_WARMUP: Duration = Duration::from_secs(2);
 
-/// The time between the creation of new objects and their first heartbeats.
+/// The pause between creating the keys of new simulated Kubernetes nodes and starting their heartbeats.
 pub(crate) const HEARTBEAT_SETTLE_TIME: Duration = Duration::from_secs(1);
 
 /// Warm-up of the lock benchmark: the time until all clients are in the lock's queue.
@@ -351,14 +352,16 @@ pub(crate) const GRPC_CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The backoff before a call tries the next member.
 pub(crate) const GRPC_RETRY_BACKOFF: Duration = Duration::from_millis(5);
 
-/// Maximum lag of a write or an event in the control-plane load. Beyond it, the run ends early.
+/// Maximum time by which a write or its watch event may fall behind schedule in the simulated Kubernetes
+/// load. Beyond it, the trial fails at once.
 pub(crate) const MAX_CONTROL_PLANE_LAG: Duration = Duration::from_secs(5);
 
 /// The time between filling the store and the load. Meanwhile the watches connect, and the stores
 /// finish their writes.
 pub(crate) const CONTROL_PLANE_START_DELAY: Duration = Duration::from_secs(5);
 
-/// How often the events are compared with the writes at the end of a run.
+/// How often the Kubernetes load checks, at its end, whether the watchers have received an event for every
+/// write.
 pub(crate) const LAST_EVENTS_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How long the members may take to be healthy at the end of a run.
@@ -366,8 +369,8 @@ pub(crate) const FINAL_HEALTH_TIMEOUT: Duration = Duration::from_secs(10);
 
 // `soak`
 
-/// The time between two restarts in a soak, on the members' accelerated clock. Each of three members
-/// restarts more often than the scrub's interval.
+/// The time between two member restarts in a soak test, on the members' accelerated clock. With three
+/// members, each restarts before its background scrub can finish a pass.
 pub(crate) const SOAK_RESTART_INTERVAL: Duration = Duration::from_secs(6 * 60 * 60);
 
 /// The time, on the members' accelerated clock, in which the scrub must complete a pass, or find a flipped

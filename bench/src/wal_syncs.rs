@@ -11,11 +11,12 @@ use crate::table::grouped;
 /// The work of the members' logs during a phase of puts.
 pub(crate) struct LogActivity {
     pub(crate) clients: usize,
-    /// The minimum size of a value, in bytes.
+    /// The size in bytes of the smallest value that the load puts. The write-ahead log must grow by at least
+    /// this much per put.
     pub(crate) least_value_size: usize,
     /// Acknowledged puts, including the warm-up.
     pub(crate) puts: u64,
-    /// The growth of each member's counters, in the order of the endpoints.
+    /// The increase of each member's write-ahead log metrics during the load, in the order of the endpoints.
     pub(crate) members: Vec<LogCounters>,
 }
 

@@ -62,8 +62,8 @@ pub struct Config {
     pub heartbeat_interval: Duration,
     /// The time without a heartbeat after which a follower may stand for election.
     pub election_timeout: Duration,
-    /// This member's priority for leadership. Of members that serve the cluster equally well, the one with
-    /// the highest priority leads.
+    /// This member's priority for leadership. Among members that are equally healthy, connected and fast,
+    /// leadership moves to the one with the highest number.
     pub leader_priority: i32,
     /// Maximum entries before the last checkpoint that the log retains for followers that lag. A leader may
     /// retain more for the receiver of a snapshot.
@@ -102,11 +102,11 @@ pub struct Config {
     /// If set, the start removes all other members, and this one continues as a cluster of one. The
     /// callback runs first, and aborts the start with an error if another member still answers.
     pub force_new_cluster: Option<CheckOthers>,
-    /// A callback for the first start after a restore from a backup. It aborts the start with an error if
-    /// another member has already run with this one.
+    /// A callback that queries the other members at the first start after a restore. It aborts the start if
+    /// they have already run with this member, whose state the restore would then have rolled back.
     pub check_restored: Option<CheckRestored>,
-    /// By how much a restore raises the revision. The history before it is then compacted. With
-    /// 0 the revision and the history stay.
+    /// The number of revisions that a restore adds to the backup's revision. All older history is then
+    /// compacted. 0 keeps the backup's revision and history.
     pub restore_bump: i64,
     /// Whether to verify the whole store before using it.
     pub initial_corrupt_check: bool,

@@ -33,7 +33,8 @@ pub(crate) struct ReplicaStatus {
     pub(crate) leader: u64,
     pub(crate) is_leader: bool,
     pub(crate) is_learner: bool,
-    /// Whether this is the only member, so that every acknowledged write is applied here.
+    /// Whether this member leads a single-member cluster and has applied every acknowledged write.
+    /// Linearizable reads then need no ReadIndex request.
     pub(crate) decides_alone: bool,
     pub(crate) is_removed: bool,
     /// The id of a peer that claims, without confirmation, that this member was removed, or 0.
@@ -68,7 +69,7 @@ pub(crate) struct ReplicaStatus {
     pub(crate) had_outage: bool,
     /// Whether so many voters refuse connections that the rest cannot form a quorum.
     pub(crate) is_quorum_down: bool,
-    /// Ticks since a log write completed, while writes are in flight.
+    /// Ticks for which log writes have been pending without any completing. 0 if none is pending.
     pub(crate) log_waits_ticks: u64,
     pub(crate) is_disk_stuck: bool,
     pub(crate) is_store_stuck: bool,

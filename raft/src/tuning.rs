@@ -7,7 +7,8 @@ use std::time::Duration;
 
 // Time, and the turns of the core
 
-/// Ticks in a heartbeat interval. With several, members seldom stand for election at the same tick.
+/// Ticks of Raft's logical clock per heartbeat interval. Finer ticks make it rarer that two members start an
+/// election at the same time.
 pub(crate) const TICKS_PER_HEARTBEAT: u32 = 10;
 
 /// The shortest tick, whatever the heartbeat interval.
@@ -34,9 +35,9 @@ pub(crate) const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 // Elections and replication
 
-/// Minimum width in ticks of each voter's slot in the range of election timeouts. If the slots would be
-/// narrower, all voters draw from the whole range. Half a slot must exceed the skew between the ticks of
-/// two members.
+/// Minimum ticks per voter for staggered election timeouts, in which each voter draws from its own slice of
+/// the timeout range. With fewer, all draw from the whole range. Half a slice must exceed the members' tick
+/// skew.
 pub(crate) const MIN_ELECTION_SLOT_TICKS: u64 = 4;
 
 /// Extra delay, in election timeouts, before a member whose store is stuck stands for election.
@@ -55,8 +56,9 @@ pub(crate) const MAX_APPEND_WINDOW_MIB: usize = 8;
 
 const _: () = assert!(MAX_APPEND_WINDOW_MIB <= MAX_APPENDS_IN_FLIGHT);
 
-/// Half-life of the count of acknowledged bytes that sets a follower's window of appends. A heartbeat
-/// waits about twice as long behind a full window. With longer round trips the window does not grow.
+/// Half-life, in microseconds, of the decaying sum of acknowledged bytes that sizes the leader's send window
+/// to a follower. A full window delays a heartbeat by about two half-lives. The window does not grow on links
+/// with longer round trips.
 pub(crate) const APPEND_WINDOW_HALF_LIFE_MICROS: u64 = 250_000;
 
 /// Maximum bytes of other members' messages that may wait for the Raft event loop. Further ones are
@@ -127,8 +129,8 @@ pub(crate) const MUCH_SLOWER: Slowness = Slowness {
     ticks: 2,
 };
 
-/// Threshold by which a member's log writes must be slower than the leader's for its higher priority to
-/// be ignored. It would soon give the leadership back.
+/// Margin by which a higher-priority member's log write latency must exceed the leader's for the leader not
+/// to transfer leadership to it. So slow a member would soon transfer it back.
 pub(crate) const SLOWER: Slowness = Slowness {
     factor: 2,
     micros: 10_000,
@@ -212,9 +214,8 @@ pub(crate) const ENTRY_TARGET_BYTES: usize = 1 << 20;
 /// all of them in memory at once.
 pub(crate) const ENTRY_REPLY_BYTES: usize = varve_types::MAX_REPLY_BYTES;
 
-/// Lower bound of the limit on proposals in one log entry. The limit is otherwise half of the waiting
-/// proposals, so that one half is applied while the other is logged. With all of them in one entry, the log
-/// and the applier would wait for each other.
+/// Number of waiting proposals up to which all may share one log entry. With more, an entry takes this many
+/// or half of them, whichever is larger, so that one half is applied while the other is logged.
 pub(crate) const MIN_ENTRY_PROPOSALS: usize = 16;
 
 // The log
@@ -235,8 +236,8 @@ pub(crate) const MAX_MESSAGES_PER_LOG_WRITE: usize = 1024;
 /// recovery does not take damage for a torn write ([`Wal::sync_mark`](varve_engine::wal::Wal::sync_mark)).
 pub(crate) const LOG_IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Divides the size of a log segment to give the minimum bytes of log that a summary file must save startup
-/// from reading: 8 MiB by default. For less, no summary is written.
+/// The log's summary file, an index that speeds up startup, is written only if it covers at least the log
+/// segment size divided by this number: 8 MiB by default.
 pub(crate) const SUMMARY_SEGMENT_DIVISOR: u64 = 8;
 
 /// Maximum completed reads of log entries from disk that raft-rs has not picked up yet.
@@ -374,8 +375,8 @@ pub(crate) const SINGLE_MEMBER_CATCHUP_DIVISOR: u64 = 16;
 /// The number of most recent state hash comparisons for which the leader still accepts answers.
 pub(crate) const MAX_COMPARISON_ROUNDS: usize = 16;
 
-/// Number of consecutive state comparisons without a majority after which the alarm CORRUPT is raised
-/// without naming a member. Members that are slow or away may decide it earlier.
+/// Number of consecutive state hash comparisons without an agreeing majority after which the CORRUPT alarm is
+/// raised without naming a member. The wait lets slow or absent members break the tie.
 pub(crate) const UNDECIDED_ROUNDS_BEFORE_ALARM: u32 = 10;
 
 /// Minimum time, in election timeouts, before the CORRUPT alarm is proposed again for the same member.
@@ -393,8 +394,8 @@ pub(crate) const COMPACTION_READER_TIMEOUT: Duration = Duration::from_secs(1);
 /// It covers the time until that member notices its isolation, and the client's reconnection.
 pub(crate) const WATCH_RESUME_PERIOD: Duration = Duration::from_secs(5);
 
-/// Bytes of stored history up to which readers may pin compacted revisions, unless the storage quota is
-/// larger and sets the limit. Without a limit, a slow reader could fill the disk.
+/// Maximum bytes of MVCC history that is retained for readers of compacted revisions, so that a slow reader
+/// cannot fill the disk. A larger storage quota replaces this limit.
 pub(crate) const MIN_READER_HISTORY_BYTES: u64 = 64 << 20;
 
 /// Maximum bytes of an obsolete B+tree store file that is deleted at once. A larger one is truncated

@@ -37,8 +37,8 @@ pub(crate) const CHANGE: u8 = 2;
 pub(crate) const REFUSAL: u8 = 3;
 pub(crate) const STATE: u8 = 4;
 pub(crate) const STATE_ANSWER: u8 = 5;
-/// First byte of a probe, a message without content. A member that has removed the sender refuses it like
-/// any other.
+/// The only byte of the peer message by which a member finds out whether it was removed from the cluster. A
+/// peer that has removed the sender refuses it, like any other message.
 pub(crate) const PROBE: u8 = 6;
 pub(crate) const DURABLE: u8 = 7;
 pub(crate) const REPORT: u8 = 8;

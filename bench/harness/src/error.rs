@@ -15,7 +15,7 @@ pub enum Error {
     Io {
         /// The operation that failed, as a verb for the error message, such as "create".
         action: &'static str,
-        /// The file, or the name of the process or thread.
+        /// The path of the file, or the name of the process or thread, on which the operation failed.
         path: PathBuf,
         /// The system's error.
         source: io::Error,

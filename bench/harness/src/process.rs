@@ -16,8 +16,8 @@ use crate::tuning::EXIT_POLL_INTERVAL;
 
 /// Lines of a failed node's log that go into an error message.
 const LOG_TAIL_LINES: usize = 15;
-/// The start of the range of ports for nodes. The range lies above the default ports of etcd and Varve,
-/// below the ports that the kernel gives to outgoing connections.
+/// The lowest TCP port that the harness assigns to a node. Its ports lie above the defaults of etcd and
+/// Varve, and below the kernel's ephemeral ports.
 const FIRST_PORT: u16 = 26_790;
 const LAST_PORT: u16 = 32_000;
 
@@ -32,7 +32,7 @@ pub struct NodeFlags<'a> {
     pub client: &'a str,
     /// The address at which the node listens for other members.
     pub peer: &'a str,
-    /// The address at which other members reach the node: differs from `peer` behind a proxy.
+    /// The address at which other members reach the node: that of its proxy if it has one, else its own.
     pub advertised_peer: &'a str,
     /// The cluster's initial members, as `name=url` pairs separated by commas (`--initial-cluster`).
     pub initial_cluster: &'a str,

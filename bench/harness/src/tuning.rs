@@ -12,7 +12,7 @@ pub(crate) const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// accepts nor refuses.
 pub(crate) const PROXY_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The time between two attempts to reach a member that is not running.
+/// The time between two attempts of a proxy to connect to its member while that member is unreachable.
 pub(crate) const PROXY_RETRY_BACKOFF: Duration = Duration::from_millis(5);
 
 const _: () = assert!(PROXY_RETRY_BACKOFF.as_nanos() < PROXY_CONNECT_TIMEOUT.as_nanos());

@@ -46,12 +46,12 @@ struct Past {
 #[derive(Debug)]
 struct ContentChange {
     number: u64,
-    /// The bytes before the change, with their offsets.
+    /// Undo data for a simulated power loss: the bytes that this change overwrote or removed, by file offset.
     former: Vec<(u64, Vec<u8>)>,
     /// The length before the change, if it changed.
     former_length: Option<u64>,
-    /// The range in which a truncation or a hole removed blocks. A power loss undoes such a
-    /// change entirely or not at all, and in order with changes of the length.
+    /// The byte range that this change truncated or punched out, or `None` for other changes. A power loss
+    /// undoes such a change atomically, and in order with changes of the file's length.
     reshaped: Option<Range<u64>>,
 }
 

@@ -57,7 +57,8 @@ pub(super) struct Names {
     current: Tree,
     durable: Tree,
     pending: Vec<NameChange>,
-    /// Permissions of directories. Those of files are in the backing files.
+    /// The permission bits of each directory, by inode. A regular file keeps them in its backing file on
+    /// disk.
     modes: BTreeMap<u64, u32>,
     /// The number of the kernel's references to each inode.
     references: BTreeMap<u64, u64>,

@@ -62,7 +62,7 @@ struct Point {
     written_per_byte: Option<f64>,
     /// Crash recovery: the time from the start after `kill -9` to the first linearizable read.
     restart_seconds: Option<f64>,
-    /// The most anonymous memory of a node, from the first key to the last put.
+    /// The peak anonymous memory of any one node, in bytes, while the store was filled and measured.
     peak_heap_bytes: u64,
     is_right: bool,
 }

@@ -26,7 +26,8 @@ use crate::tuning::{CONNECT_TIMEOUT, FAILOVER_CALL_TIMEOUT, RECONNECT_BACKOFF};
 type ReadyConnections = Vec<Option<SendRequest<Bytes>>>;
 
 pub(crate) struct Balancer {
-    /// Whether the balancer retries a call that a GOAWAY has refused.
+    /// Whether the balancer retries a call that the server refused with an HTTP/2 GOAWAY, instead of failing
+    /// it.
     pub(crate) repeats_refused: bool,
     endpoints: Vec<String>,
     ready: watch::Sender<ReadyConnections>,

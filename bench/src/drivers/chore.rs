@@ -41,7 +41,7 @@ pub(crate) enum Chore<'a> {
     AddLearner(&'a str),
 }
 
-/// A linearizable read whose answer has only the revision.
+/// A request for the store's current revision: a linearizable read of a key that does not exist.
 pub(crate) const REVISION: Chore<'_> = Chore::Range(b"revision", b"", 1);
 
 /// The time to live of a granted lease, in seconds. It is longer than any measurement.

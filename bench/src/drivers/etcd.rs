@@ -36,7 +36,8 @@ pub(crate) const LEASE_KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 pub(crate) const HEALTH_CHECK: &str = "/grpc.health.v1.Health/Check";
 const MEMBER_ADD: &str = "/etcdserverpb.Cluster/MemberAdd";
 const WINDOW: u32 = 16 << 20;
-/// The limit of concurrent calls until the server's settings arrive. No server announces this odd number.
+/// A sentinel for the HTTP/2 limit of concurrent streams. No server announces this number, so any other value
+/// shows that the server's SETTINGS frame has arrived.
 const STREAMS_BEFORE_SETTINGS: usize = 1_000_003;
 
 /// The message in the answer to a call.
@@ -84,7 +85,8 @@ pub(crate) struct EtcdLink {
     send: SendRequest<Bytes>,
     connection: Http2,
     authority: String,
-    /// The one stream of all watches, and the bytes of an incomplete message.
+    /// The gRPC stream that all watches of this connection share, once it is open: its sender, its receiver,
+    /// and a buffer for a partly received message.
     watches: Option<(SendStream<Bytes>, RecvStream, BytesMut)>,
 }
 

@@ -62,7 +62,8 @@ pub(crate) struct Grpc {
     initial_window: i64,
     /// The remaining HTTP/2 send window of the whole connection, in bytes.
     connection_window: i64,
-    /// The limit of concurrent calls. There is one at a time until the server has sent its settings.
+    /// The server's limit of concurrent HTTP/2 streams. `None` until its SETTINGS frame arrives, which allows
+    /// one call at a time.
     max_calls: Option<usize>,
     /// The response bytes received since the last `WINDOW_UPDATE` was sent to the server.
     received: u32,

@@ -16,8 +16,8 @@ pub(crate) struct PeerSystem {
     /// Describes the settings that make the system sync each write.
     pub(super) settings: &'static str,
     pub(super) has_quorum: bool,
-    /// The warm-up time, if the system needs one. Before any measurement, all keys are then written and
-    /// load runs for this long.
+    /// How long unmeasured load runs to warm up this system, after all keys were written once. `None` if it
+    /// needs no warm-up.
     pub(crate) warmup: Option<Duration>,
     /// Writes the configuration of a node, and adds its arguments.
     pub(crate) configure: fn(&mut Command, &PeerSite<'_>) -> std::io::Result<()>,

@@ -38,7 +38,7 @@ pub(crate) trait Codec {
 /// A message that was read.
 pub(crate) struct PipeMessage {
     pub(crate) length: usize,
-    /// Whether the message answers a request, and is no notice of the server.
+    /// Whether the message completes a request. False for others, such as HTTP/2 control frames.
     pub(crate) is_answer: bool,
 }
 

@@ -71,7 +71,7 @@ struct Ready {
     /// The indexes of the simulated clients that have done the read of a read-modify-write and must now
     /// send the write.
     halfway: Vec<usize>,
-    /// Whether no more operations start.
+    /// Whether the load has no more operations to start on this connection. Those in flight still complete.
     is_over: bool,
 }
 
@@ -110,12 +110,13 @@ impl Ready {
 
 /// Takes the answers that arrive together.
 pub(crate) struct Answers<'a> {
-    /// The arrival timestamp that these answers share, taken at its first use.
+    /// The arrival time of this batch of answers, cached so that the clock is read once. `None` until it is
+    /// needed.
     arrived: Option<Instant>,
     slots: &'a mut [ClientSlot],
     worker: &'a RefCell<Worker>,
     ready: &'a mut Ready,
-    /// Whether the server refused an operation.
+    /// Whether any answer in this batch was an error. The connection then backs off before it sends more.
     refused: bool,
 }
 

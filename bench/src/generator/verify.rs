@@ -134,7 +134,8 @@ struct Checker<'a> {
     is_only_writer: bool,
     ledger: &'a Ledger,
     baseline: &'a Baseline,
-    /// The number of the first key that is not checked yet.
+    /// The number of the next key that the read-back expects. All keys with lower numbers are already
+    /// checked.
     next: usize,
     verdict: &'a mut Verification,
 }

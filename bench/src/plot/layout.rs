@@ -17,7 +17,7 @@ const FRAME_HEIGHT: f64 = 120.0;
 const BAR_HEIGHT: f64 = 11.0;
 /// Maximum points of a curve that all get a marker. A longer curve has one only at some of them.
 const MAX_MARKERS: usize = 24;
-/// Left alignment. An alignment is the share of a text's width that lies before its anchor.
+/// Left alignment of a text, expressed as the fraction of its width that lies left of its x coordinate.
 const START: f64 = 0.0;
 const MIDDLE: f64 = 0.5;
 const END: f64 = 1.0;

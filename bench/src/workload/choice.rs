@@ -87,7 +87,7 @@ impl Distribution {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct OpChoice {
     pub(crate) kind: OpKind,
-    /// Whether a write of the same key follows the read.
+    /// Whether the operation is a read-modify-write: a read followed by a write of the same key.
     pub(crate) then_writes: bool,
 }
 

@@ -25,24 +25,28 @@ pub(crate) struct Sample {
 /// The answers of one member.
 #[derive(Debug)]
 pub(crate) struct MemberCounts {
-    /// Latencies in nanoseconds of the answers in the measured time.
+    /// Latencies, in nanoseconds, of this member's answers between the end of the warm-up and the end of the
+    /// measurement.
     pub(crate) latency: Histogram<u64>,
     /// Refused and lost operations.
     pub(crate) errors: u64,
-    /// Whether the member led before and after the phase. `None` if that is unknown.
+    /// Whether the member was the Raft leader, as `[before the load, after the load]`. `None` if that is
+    /// unknown.
     pub(crate) leads: Option<[bool; 2]>,
 }
 
 /// Counters of one worker, or of several after [`Counts::merge`].
 #[derive(Debug)]
 pub(crate) struct Counts {
-    /// Latencies in nanoseconds of the answers in the measured time.
+    /// Latencies, in nanoseconds, of the answers between the end of the warm-up and the end of the
+    /// measurement.
     pub(crate) latency: Histogram<u64>,
     /// Successful answers in the measured time.
     pub(crate) measured: u64,
     /// The latencies of the measured answers over time.
     pub(crate) timeline: Timeline,
-    /// The counts of each endpoint, up to the last that had a connection.
+    /// The latencies and errors of each member, by endpoint index. Unused endpoints at the end have no
+    /// element.
     pub(crate) members: Vec<MemberCounts>,
     /// The number of all successful answers, including those during the warm-up and after the measured
     /// time.
@@ -51,13 +55,13 @@ pub(crate) struct Counts {
     pub(crate) errors: u64,
     /// Wrong answers: damaged, stale or missing values.
     pub(crate) violations: u64,
-    /// The longest part of the measured time without a successful answer.
+    /// The longest stall during the measurement, that is, the longest time without a successful answer.
     pub(crate) longest_pause: Duration,
     /// The number of errors by message.
     pub(crate) messages: BTreeMap<String, u64>,
     /// Descriptions of the first wrong answers.
     pub(crate) examples: Vec<String>,
-    /// Every operation, if the phase is traced.
+    /// A timing sample for each single operation, or `None` if this load collects only aggregates.
     pub(crate) trace: Option<Vec<Sample>>,
 }
 

@@ -10,7 +10,8 @@ use super::choice::KnownKeys;
 /// The ledger's entry for one key.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct KeyRecord {
-    /// The newest revision that was acknowledged or read.
+    /// The highest revision of this key that a put's answer or a read has shown. A later linearizable read
+    /// must not return an older one.
     pub(crate) known_revision: i64,
     /// The load generator's sequence number of the newest write of this key that was acknowledged or read.
     pub(crate) known_sequence: u64,

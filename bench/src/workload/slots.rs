@@ -27,8 +27,8 @@ pub(crate) struct ClientSlot {
     class: Class,
     key: u32,
     sequence: u64,
-    /// The newest revision that was known at the start of a linearizable read: of the key, or of any
-    /// key for a range. An older answer is stale.
+    /// The lowest revision that this client's pending read may return without being stale. It is the key's
+    /// newest known revision when the read began: that of any key for a range, and 0 for a serializable read.
     floor: i64,
     /// The state for validating the remaining entries of the range response that this client is receiving.
     rest: Rest,
@@ -86,7 +86,8 @@ pub(crate) struct Worker {
     plan: OpPlan,
     random: Random,
     value_size: ValueSize,
-    /// The next sequence number of a write. It is above all used ones.
+    /// The sequence number for this thread's next write. It is embedded in the value, so that reads can be
+    /// verified.
     pub(crate) sequence: u64,
     sequence_step: u64,
     recorder: Option<Recorder>,

@@ -12,7 +12,7 @@ use serde::{Serialize, Serializer};
 
 use crate::random::{fraction, hash};
 
-/// Minimum bytes of a value: its sequence number and its tag.
+/// Minimum bytes of a generated value: room for the sequence number and checksum by which reads are verified.
 pub(crate) const MIN_VALUE_SIZE: usize = 16;
 
 /// The prefix of every key that the load generator uses.

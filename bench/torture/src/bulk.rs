@@ -13,8 +13,8 @@ use crate::clients::perform;
 use crate::record::RunRecord;
 use crate::tuning::BULK_ROUND_INTERVAL;
 
-/// Number of keys above which a range read or deletion counts as large in the coverage report. A node
-/// deletes such a range logically first, and does most of the work for each key afterwards.
+/// Number of keys above which a range read or deletion counts as large in the coverage report. A node has a
+/// separate code path for large deletions, which defers most of the per-key work.
 pub(crate) const LARGE: i64 = 4000;
 /// Number of keys that the range-deletion client puts before each of its large deletions.
 const KEYS: usize = 5000;

@@ -28,7 +28,8 @@ use crate::tuning::{
 const PREFIX: &str = "t/";
 /// Keys in use at a time. There are few, so that operations collide.
 const KEYS: u64 = 48;
-/// Revisions that a compaction leaves: more than a watcher can lag.
+/// Number of newest revisions that a client's compaction request keeps, so that lagging watchers lose no
+/// events.
 const KEPT_REVISIONS: i64 = 2_000;
 
 /// The running clients.

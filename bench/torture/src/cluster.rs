@@ -24,8 +24,8 @@ use crate::tuning::{
     READY_POLL_INTERVAL, READY_TIMEOUT,
 };
 
-/// The base size of each member's storage quota, in bytes (`--quota-backend-bytes`). Half of it holds about
-/// half a minute of history: more than a watcher can lag.
+/// Each member's storage quota in bytes (`--quota-backend-bytes`), before an allowance for the run's duration
+/// is added. Half of it holds about 30 s of history, which is enough for lagging watchers.
 const QUOTA_BYTES: u64 = 4 << 20;
 /// Bytes added to the members' storage quota for each second of the run's duration, because the clients
 /// leave keys behind.
@@ -39,8 +39,8 @@ pub(crate) struct MemberProcess {
     initial_cluster: String,
     initial_cluster_state: &'static str,
     pub(crate) log: PathBuf,
-    /// The last values read of the metrics for the coverage report, with one entry for each start of the
-    /// member's process.
+    /// The member's code path counters for the coverage report, as last scraped from `/metrics`. A restart
+    /// resets them, so each start of the process has its own element.
     pub(crate) counters: Vec<Counters>,
     child: Option<NodeProcess>,
 }

@@ -9,7 +9,8 @@ use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use crate::shell;
 use crate::tuning::UNMOUNT_BACKOFF;
 
-/// The size of a small disk in MiB: room for a few log segments and a store.
+/// The size in MiB of each member's loop-mounted file system, which the disk-full fault fills. It has room
+/// for a few log segments and a store.
 const SIZE_MIB: u64 = 768;
 /// Bytes that the disk-full fault leaves free.
 const LEFT_BYTES: u64 = 64 << 10;

@@ -16,7 +16,8 @@ pub(crate) struct RunRecord {
     history: Mutex<OpHistory>,
     pub(crate) ledger: Mutex<Ledger>,
     pub(crate) progress: Mutex<Progress>,
-    /// Wakes its waiters just before each fault.
+    /// Signals that a fault is about to be injected, so that a client can start a large range deletion just
+    /// before.
     pub(crate) fault_is_near: Notify,
 }
 
@@ -40,7 +41,8 @@ impl OpHistory {
 pub(crate) struct Progress {
     last_write: Option<Instant>,
     last_beat: Option<Instant>,
-    /// Time during which this program itself was stopped. Such pauses are not the nodes' fault.
+    /// Total time for which the test process itself was suspended. It does not count as a write stall of the
+    /// cluster.
     pub(crate) stopped: Duration,
     /// The name of the latest fault. Write stalls are attributed to it until the next fault begins.
     current: String,

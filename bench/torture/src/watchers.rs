@@ -19,7 +19,7 @@ const FIRST_REVISION: i64 = 2;
 
 /// The running watchers: one for each member. Its client goes on at another member if needed.
 pub(crate) struct Watchers {
-    /// The task of each watcher. A task ends only with a problem.
+    /// The task of each watcher. A task ends only if its watcher fails, and returns the error message.
     tasks: JoinSet<String>,
     /// The next revision that each watcher expects.
     next: Arc<Vec<AtomicI64>>,

@@ -33,8 +33,8 @@ pub(crate) struct Proposal {
 pub(crate) struct Waiter {
     /// The term in which the member last sent the proposal.
     term: Term,
-    /// The index of the last snapshot that the member installed, or 0. The member cannot tell whether the
-    /// entries up to there contain the proposal.
+    /// The index of the last snapshot that the proposing member installed while it waited, or 0. It cannot
+    /// tell whether its proposal is among the entries that the snapshot covers.
     snapshot: Index,
 }
 

@@ -32,7 +32,8 @@ pub(crate) struct Member {
     pub(crate) durable: Index,
     /// Whether the member is the leader of its term.
     pub(crate) leads: bool,
-    /// The member's commit index as a leader, or 0 until it has committed an entry of its term.
+    /// The member's commit index while it leads. 0 on a follower, and until a leader's first commit in its
+    /// term.
     pub(crate) commit: Index,
     /// Whether the member is a voter before the change of the membership.
     pub(crate) votes_before: bool,
@@ -43,12 +44,14 @@ pub(crate) struct Member {
     /// The member's retry state for the client's proposal, if it has sent it and may send it again.
     pub(crate) waiter: Option<Waiter>,
 
-    /// The last entry of each term that the member has synced in that term.
+    /// For each term, the highest log index that the member has synced and acknowledged to that term's
+    /// leader. Only entries created in that term count.
     pub(crate) acknowledged: PerTerm<Index>,
     /// For each term, the highest index that its leader has announced to the member as durable in the
     /// leader's log.
     pub(crate) announced: PerTerm<Index>,
-    /// For each term, the lowest read index at which the member's last read in that term is not stale.
+    /// For each term, the highest index applied on any member when this member began its last read in that
+    /// term. A lower read index makes that read stale.
     pub(crate) must_see: PerTerm<Index>,
 }
 
@@ -72,7 +75,7 @@ pub(crate) struct State {
     pub(crate) sent: PerTerm<Log>,
     /// The last term that has had a leader.
     pub(crate) last_term: Term,
-    /// The number of writes so far.
+    /// The number of client writes that leaders have appended so far. `Scenario::writes` limits it.
     pub(crate) writes: u8,
     pub(crate) proposal: Proposal,
     pub(crate) history: History,

@@ -40,8 +40,8 @@ pub struct Auth {
 pub struct User {
     /// The hash of the password, or empty if the user has none.
     pub password: String,
-    /// The auth revision at which the user's password was set. For root, it also rises whenever the tokens
-    /// of all users are invalidated.
+    /// The auth revision at which the user's password was set. Logins from before it are invalid. Root's
+    /// value is also raised to invalidate the tokens of all users.
     pub since: u64,
     /// The names of the user's roles.
     pub roles: BTreeSet<String>,

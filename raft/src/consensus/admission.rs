@@ -51,7 +51,8 @@ pub(super) struct Admission {
     /// The schedule of fair queueing: `(virtual finish time of the next proposal, client id)` for each
     /// client that has a queue. The lowest is admitted next.
     turns: BTreeSet<(u64, u64)>,
-    /// The virtual time of fair queueing, in weighted bytes: the finish time of the last admitted proposal.
+    /// The virtual clock of weighted fair queueing among clients, in weighted bytes. It advances to the
+    /// virtual finish time of each admitted proposal.
     turn: u64,
     count: usize,
     bytes: usize,

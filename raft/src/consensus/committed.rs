@@ -23,8 +23,8 @@ struct HandedBatch {
 /// The jobs of one replica's applier.
 #[derive(Default)]
 pub(super) struct CommittedEntries {
-    /// Committed entries that are not handed to the applier yet. The commit of a membership change must
-    /// be durable first: see [`LogWrites`](super::log_writes::LogWrites), invariant 3.
+    /// Committed entries that are not yet passed on to be applied. They wait here while the commit index of a
+    /// membership change is not durable: see [`LogWrites`](super::log_writes::LogWrites), invariant 3.
     unsettled: Vec<Entry>,
     jobs: Vec<ApplyJob>,
     applying: VecDeque<HandedBatch>,
@@ -32,8 +32,8 @@ pub(super) struct CommittedEntries {
     applying_entries: usize,
     /// The bytes in memory of the entries that were handed to the applier and are not applied yet.
     applying_bytes: usize,
-    /// Maximum bytes of entries in memory at the applier. Beyond it, the applier gets only their log
-    /// positions.
+    /// Maximum bytes of committed entries that may wait in memory to be applied. Further entries are queued
+    /// by log position, and read back from disk.
     max_bytes: usize,
     /// Index of the last entry that was handed to the applier.
     handed: u64,

@@ -21,8 +21,8 @@ use crate::wire;
 /// Tells the followers of commits, or finds them as a follower.
 #[derive(Default)]
 pub(super) struct EarlyCommit {
-    /// The last commit index that this leader has broadcast, or that its followers can infer from its
-    /// announced durable index.
+    /// The highest commit index that this leader need not broadcast again. Each follower was either sent it,
+    /// or can infer it from how far the leader has reported its log durable.
     told: u64,
     /// The newest durable index that another member has announced as the leader, with its term. It excludes
     /// this member's own announcements, which it must not use after stepping down.

@@ -23,8 +23,9 @@ pub(super) struct Flow {
     recent_bytes: u64,
     /// The time of the follower's last acknowledgement, in units of `APPEND_WINDOW_HALF_LIFE_MICROS`.
     period: u64,
-    /// The tick since which the follower answers heartbeats while unacknowledged appends pause its
-    /// replication. `Some(0)` after the transport has dropped messages, so that they are resent at once.
+    /// The tick at which the follower first answered a heartbeat while its replication was paused by
+    /// unacknowledged appends, or `None`. It times their retransmission. `Some(0)` resends at once, as after
+    /// dropped messages.
     blocked_since: Option<u64>,
 }
 

@@ -36,12 +36,14 @@ pub(super) struct DiskWork {
 /// The progress of a member's log and store.
 #[derive(Debug, Default)]
 pub(super) struct Health {
-    /// The last tick at which no log write was in flight, or at which one completed.
+    /// The last tick at which the write-ahead log completed a write or was idle. Used to detect a stuck disk.
     log_since: u64,
     is_log_stuck: bool,
-    /// How often the log was stuck.
+    /// The number of times that the disk got stuck: log writes were pending, and none completed within the
+    /// timeout.
     stalls: u64,
-    /// The last tick at which no entry was at the applier, or at which it applied one.
+    /// The last tick at which a committed entry was applied, or none was waiting. Used to detect a stuck
+    /// store.
     store_since: u64,
     is_store_full: bool,
     is_store_stuck: bool,

@@ -171,7 +171,7 @@ pub(crate) struct TurnOutput {
     pub(crate) writes: Vec<LogWrite>,
     pub(crate) messages: Vec<(u64, Vec<Bytes>)>,
     pub(crate) apply: Vec<ApplyJob>,
-    /// Readers to serve from the newest published state.
+    /// Linearizable reads whose read index has been applied, so that they can now be served from the store.
     pub(crate) reads: Vec<Responder<ReadView>>,
     /// The snapshot transfers to start: the receiver's member id, and Raft's snapshot message.
     pub(crate) snapshots: Vec<(u64, Message)>,

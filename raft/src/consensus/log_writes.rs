@@ -32,7 +32,8 @@ pub(super) struct PendingWrite {
     entries: Vec<(u64, u64, u64)>,
     /// Whether the write's entries belong to an append that overwrote entries of the log.
     replaces: bool,
-    /// The newest [`raft::Ready`] that is durable with this write.
+    /// The number of the newest [`raft::Ready`] to report to raft-rs as persisted once this log write is
+    /// durable.
     pub(super) ready: Option<u64>,
     hard_state: Option<HardState>,
     messages: Vec<Message>,

@@ -24,7 +24,8 @@ use crate::tuning::QUICK_ELECTION_TENTHS;
 /// A member's part in the newest quick election.
 #[derive(Default)]
 pub(super) struct QuickElection {
-    /// The term of the leader that is down, or of a candidate that has failed.
+    /// The Raft term in which this member skipped the election timeout, because a leader or a candidate had
+    /// failed. The quick election ends when the term changes.
     term: u64,
     /// The tick at which the quick election is given up, and only the normal election timeouts apply.
     until: u64,

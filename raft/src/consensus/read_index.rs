@@ -35,7 +35,8 @@ struct ReadRound {
     /// The sequence number of the first ReadIndex request for this batch of reads. The answer to it or to
     /// any later request serves the batch.
     number: u64,
-    /// The tick of the last request to the leader, or `None` if a request is due.
+    /// The tick at which a ReadIndex request for this batch of reads was last sent. `None` if one must be
+    /// sent now.
     asked: Option<u64>,
     readers: Readers,
 }
@@ -50,8 +51,8 @@ pub(crate) struct ReadIndex {
     /// Linearizable reads that wait for the next ReadIndex request to be sent.
     queued: Readers,
     rounds: VecDeque<ReadRound>,
-    /// The number of ReadIndex round trips that may still begin in this tick while [`MIN_READ_ROUNDS`] or
-    /// more are in flight.
+    /// The remaining budget of this tick's rate limit on ReadIndex requests. A request is exempt while fewer
+    /// than [`MIN_READ_ROUNDS`] are in flight.
     spare_rounds: usize,
     /// Batches of reads that wait for their read index to be applied, each with that index.
     indexed: VecDeque<(u64, Readers)>,
@@ -60,7 +61,7 @@ pub(crate) struct ReadIndex {
     retry_ticks: u64,
     /// The number of readers that were refused or timed out.
     pub(crate) failed: u64,
-    /// The number of requests to the leader that had no answer in time.
+    /// The number of ReadIndex requests that the leader did not answer within the retry interval.
     pub(crate) slow: u64,
 }
 

@@ -61,8 +61,8 @@ pub(crate) struct AppliedChange {
     pub(crate) index: u64,
     pub(crate) origin: u64,
     pub(crate) number: u64,
-    /// The configuration changes for raft-rs, in order, each with its member. None if the change was
-    /// refused.
+    /// The up to two steps, in order, that apply this membership change to raft-rs: change type and member
+    /// id. Both are `None` if the change was refused.
     pub(crate) conf: [Option<(ConfChangeType, u64)>; 2],
 }
 

@@ -72,10 +72,10 @@ pub(crate) struct Replica {
     /// Callers to notify once this member begins to refuse requests because it is stalled, isolated or
     /// removed.
     await_refusal: Vec<Responder<ApiError>>,
-    /// The tick before which refused messages are not logged.
+    /// The earliest tick for the next warning about an ignored peer message. It rate-limits these warnings.
     pub(super) quiet_until: u64,
-    /// Whether this leader is the only member and has caught up, so that every acknowledged write is
-    /// applied here.
+    /// Whether this member leads a single-member cluster and has applied every acknowledged write.
+    /// Linearizable reads then need no ReadIndex request.
     pub(super) decides_alone: bool,
     leader: u64,
     /// The Raft term in which this member observed the last leader change.

@@ -31,8 +31,9 @@ use crate::wire;
 pub(crate) struct StateHash {
     pub(crate) revision: i64,
     pub(crate) hash: u128,
-    /// The hashes of leases, users and roles, combined with the bytes in use. Only members at the
-    /// same entry can compare it, because the store has no history of it.
+    /// The XOR of the hash of the leases, the hash of users and roles, and the logical data size that counts
+    /// against the quota. These have no MVCC history, so members can compare it only at the same applied
+    /// index.
     pub(crate) unversioned: u128,
 }
 
@@ -111,7 +112,8 @@ enum RoundVerdict {
 /// The comparisons of one leader.
 #[derive(Default)]
 pub(super) struct StateComparison {
-    /// Ticks between two comparisons, or 0 for no comparisons.
+    /// Ticks between two of the leader's checks that all members have the same state hash. 0 turns the checks
+    /// off.
     interval_ticks: u64,
     /// This member's applied index, with the hash of its state at that index.
     newest: StateMark,

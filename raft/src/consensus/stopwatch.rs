@@ -18,7 +18,7 @@ pub(crate) struct Stopwatch {
     /// For each uncommitted entry of this member: the sequence number of its first proposal, and its send
     /// time.
     sent: VecDeque<(u64, Instant)>,
-    /// Log writes that are in flight, and when they were submitted.
+    /// The ticket number and submission time of each log write in flight, oldest first.
     writing: VecDeque<(u64, Instant)>,
     /// End time and duration of recent log writes, kept as a sliding-window maximum: each took longer than
     /// all later ones.

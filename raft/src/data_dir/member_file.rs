@@ -54,11 +54,11 @@ pub(crate) struct Owner {
     /// The format version that the member file had when it was read.
     pub(crate) format: u32,
     pub(crate) identity: Identity,
-    /// The membership of the cluster when this member joined. The log starts with it, even if the first
-    /// start crashed before it created the log.
+    /// The cluster's membership when this member joined it, or `None` for a founding member. It is saved so
+    /// that the log can still be initialised after a crash during the first start.
     pub(crate) joined: Option<Membership>,
-    /// The first members of a cluster that this member founded. The log starts with them, even if the
-    /// first start crashed before it created the log and the flags no longer name them.
+    /// The cluster's initial membership, if this member was a founder. It is saved so that the log can still
+    /// be initialised after a crash during the first start, even if the command line has changed.
     pub(crate) founded: Option<Membership>,
     /// The id of the damaged member that this member replaced, if any.
     pub(crate) healed: Option<u64>,

@@ -15,7 +15,7 @@ use crate::membership::Membership;
 
 /// The files of a stopped member.
 pub(crate) struct StoppedMember {
-    /// The store as its last checkpoint left it.
+    /// The member's key-value store as of its last checkpoint. Later log entries are not applied to it.
     pub(crate) store: Store,
     pub(crate) membership: Arc<Membership>,
     pub(crate) replayed: Replayed,

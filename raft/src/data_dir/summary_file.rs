@@ -24,7 +24,8 @@ pub(crate) struct SummaryFile {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     owner: Identity,
-    /// Minimum bytes of log that a summary must save startup from reading. For less, it is not written.
+    /// Minimum bytes of write-ahead log that the summary file, an index that speeds up startup, must cover to
+    /// be written.
     least_bytes: u64,
 }
 

@@ -28,7 +28,7 @@ const FORMAT_WITH_TIME: u8 = 3;
 pub(crate) const TIME_BYTES: usize = 8;
 /// Bytes of a log entry's header, which precedes its proposals, without the optional timestamp.
 pub(crate) const HEADER_BYTES: usize = 21;
-/// Bytes of a proposal before its commands.
+/// Size in bytes of the header that precedes the commands of each proposal in a log entry.
 pub(crate) const PROPOSAL_HEADER_BYTES: usize = 8;
 
 /// The header of an entry.

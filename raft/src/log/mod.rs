@@ -90,8 +90,8 @@ pub(crate) struct RaftLog {
     cache_limit: usize,
     /// The index of the last entry that was passed to the applier.
     handed: u64,
-    /// The index of the newest entry that changes the membership, or 0. It can be out of date: see
-    /// [`RaftLog::newest_change`].
+    /// The index of the last appended membership change, or 0. Another leader's entry may have overwritten it
+    /// since: see [`RaftLog::newest_change`].
     newest_change: u64,
     /// The state that raft-rs starts with.
     initial: RaftState,
@@ -100,7 +100,8 @@ pub(crate) struct RaftLog {
     /// The highest index at which reading the log from disk has failed, or 0. A follower that needs that
     /// entry gets a snapshot.
     unreadable: u64,
-    /// Describes the snapshot that a follower would get now.
+    /// The snapshot metadata, as of the last applied entry, that raft-rs gets for a follower that needs a
+    /// snapshot. It holds no data.
     snapshot: Snapshot,
 }
 

@@ -36,9 +36,9 @@ const FLAG_RESET: u8 = 1;
 /// The beginning of the log, and the store that fits it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Marker {
-    /// Index of the last entry before the log begins.
+    /// The index up to which the Raft log is truncated. The first retained entry has the next index.
     pub(crate) index: u64,
-    /// Term of the last entry before the log begins.
+    /// The term of the entry just before the first one that the Raft log retains.
     pub(crate) term: u64,
     /// The number in the name of the store file that holds the effect of all entries up to the marker's
     /// index.
@@ -46,7 +46,7 @@ pub(crate) struct Marker {
     /// Whether the marker discards all earlier entry records, even those above its index. Set for a new
     /// store: from a snapshot, a backup or the first start.
     pub(crate) reset: bool,
-    /// The membership at `index` or later.
+    /// The cluster's membership, as of the index up to which this marker truncates the log, or newer.
     pub(crate) membership: Membership,
 }
 

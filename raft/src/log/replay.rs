@@ -30,8 +30,8 @@ pub(crate) struct Replay {
     /// The saved summary of the checkpointed entries, which replay skips. It is held until the first record
     /// read shows whether it matches the log.
     summary: Option<LogSummary>,
-    /// The index after which the adopted log summary begins, or 0. Replay ignores log compaction markers
-    /// with a lower index as outdated.
+    /// The index up to which the log was truncated according to its summary file, or 0 if none is used.
+    /// Replay ignores compaction markers with a lower index as outdated.
     summarized_from: u64,
 }
 

@@ -31,8 +31,8 @@ const HEAD: &[u8; 12] = b"VARVESUM\x01\0\0\0";
 /// The state of a log up to one of its entries.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct LogSummary {
-    /// Raft's durable term, vote and commit index when the summary was made. Newer ones occur in the log
-    /// only after the last summarized entry.
+    /// Raft's durable term, vote and commit index when the summary was made. The log records that the summary
+    /// lets startup skip contain no newer ones.
     pub(super) hard_state: HardState,
     pub(super) newest_change: u64,
     pub(super) marker: Marker,

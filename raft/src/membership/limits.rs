@@ -10,7 +10,8 @@ use crate::membership::MAX_REMOVED;
 
 /// Maximum number of members of a cluster.
 pub(crate) const MAX_MEMBERS: usize = 64;
-/// Number of active alarms from which on a further alarm for an unknown member is ignored.
+/// Limit on active alarms. Once it is reached, new alarms for unknown member ids are refused, but others are
+/// not.
 pub(crate) const MAX_ALARMS: usize = 100;
 /// Maximum bytes of a member's name.
 pub const MAX_NAME_BYTES: usize = 256;
@@ -21,8 +22,8 @@ pub const MAX_URL_BYTES: usize = 2048;
 /// `MAX_URL_BYTES`.
 const URL_OVERHEAD: usize = 4;
 
-/// Upper bound of the encoded bytes of a member, or of the log's marker record, besides names, URLs and
-/// ids.
+/// Upper bound, in bytes, of the fixed-size fields of one encoded member, or of a log marker record. Used to
+/// assert that the largest membership fits in one log record.
 const REST_BYTES: usize = 64;
 
 const _: () = {

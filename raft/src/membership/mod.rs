@@ -69,10 +69,11 @@ pub struct Membership {
     removed: Vec<u64>,
     alarms: BTreeSet<Alarm>,
     quota: Option<Quota>,
-    /// Whether the quota has raised the alarm NOSPACE. If so, the quota also clears it.
+    /// Whether the NOSPACE alarm was raised automatically because the storage quota was used up. Such an
+    /// alarm also clears automatically once there is room.
     is_full: bool,
-    /// Whether history is compacted early to stay within the storage quota. It holds the flag
-    /// [`Quota::GIVES_WAY`], which is cleared from the stored quota's byte count.
+    /// Whether MVCC history is compacted early to stay within the storage quota, so that only live data can
+    /// exhaust it. A quota with the flag [`Quota::GIVES_WAY`] sets it.
     gives_way: bool,
     version: ClusterVersion,
 }

@@ -31,7 +31,8 @@ pub(crate) struct AppliedMember {
     /// Whether compaction and vacuum are disabled because they found the store damaged. Installing a
     /// snapshot enables them again.
     is_maintenance_off: bool,
-    /// Callers that wait to propose a large range deletion until the store has read its keys in advance.
+    /// Callers waiting for the store to pre-read the keys of a large range deletion. They propose the
+    /// deletion afterwards.
     surveys: Vec<Responder<()>>,
     /// Callers waiting for physical compaction.
     compactions: Vec<Responder<()>>,

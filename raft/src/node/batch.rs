@@ -68,7 +68,8 @@ pub(super) struct ApplyBatch<'a> {
     /// The new users and roles, if an entry changed them.
     pub(super) changed_auth: Option<Auth>,
     pub(super) answers: &'a mut Vec<ProposalReplies>,
-    /// The term of the current entry.
+    /// The Raft term of the log entry that is being applied. A lease expiry decided in another term is
+    /// rejected.
     pub(super) term: u64,
     /// The number of commands applied.
     pub(super) commands: u64,

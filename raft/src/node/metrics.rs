@@ -97,8 +97,8 @@ pub struct Metrics {
     pub state_checks: AtomicU64,
     /// Answers to the state comparisons that this member started as leader.
     pub state_answers: AtomicU64,
-    /// Replies to this leader's state hash comparisons after which the hashes received so far did not all
-    /// agree.
+    /// How often this member, as the leader, received a peer's state hash and found that the members' hashes
+    /// disagreed. One comparison can count once for each reply.
     pub state_mismatches: AtomicU64,
     /// ReadIndex requests to the leader.
     pub read_rounds: AtomicU64,
@@ -110,7 +110,8 @@ pub struct Metrics {
     pub proposals_repeated: AtomicU64,
     /// How often this member saw the leader's process go down, and skipped the election timeout.
     pub quick_elections: AtomicU64,
-    /// How often this member offered leadership to a better one.
+    /// Leadership transfers that this member started because another was healthier, faster or of higher
+    /// priority.
     pub hand_overs: AtomicU64,
     /// Whether this member refuses requests because it has lost touch with its cluster.
     pub is_isolated: AtomicBool,
@@ -122,7 +123,7 @@ pub struct Metrics {
     pub late_heartbeats: AtomicU64,
     /// Learners that got their vote while this member led.
     pub promotions: AtomicU64,
-    /// Milliseconds since a log write completed, while writes are in flight.
+    /// Milliseconds for which log writes have been pending without any completing. 0 if none is pending.
     pub log_waits_ms: AtomicU64,
     /// Whether the disk counts as stuck because no log write has completed in time.
     pub is_disk_stuck: AtomicBool,

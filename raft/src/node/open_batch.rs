@@ -42,7 +42,7 @@ pub(super) struct OpenBatch<'a> {
 pub(super) struct PublishedBatch {
     /// The store's new state, events and leases.
     pub(super) store: Published,
-    /// Index and term of the last entry that is applied after this batch.
+    /// Index and term of the last applied log entry, including the entries of this batch.
     pub(super) last: Applied,
     /// The number of log entries at the front of the applier's queue that the batch covers.
     pub(super) entries: usize,

@@ -11,7 +11,8 @@ use crate::tuning::{POLLING_PROPOSAL_GAP, POLLING_PROPOSALS};
 /// The newest proposals that one client has sent in quick turns.
 #[derive(Debug, Default)]
 pub(crate) struct Polling {
-    /// The client and the time of the last proposal.
+    /// The client id, if any, and the arrival time of the last proposal. Used to detect one client that
+    /// writes back to back, for which busy polling pays.
     last: Option<(Option<u64>, Instant)>,
     in_a_row: u32,
 }

@@ -78,7 +78,8 @@ pub(crate) struct AppliedBatch {
     pub(crate) index: u64,
     /// The new membership, if the batch changed it.
     pub(crate) membership: Option<Arc<Membership>>,
-    /// Whether the batch changed users or roles, including a special role that pins the cluster version.
+    /// Whether the batch changed users or roles. A pin of the cluster version counts too, since it is stored
+    /// as a role.
     pub(crate) has_new_auth: bool,
     /// The membership changes, in order.
     pub(crate) changes: Vec<AppliedChange>,

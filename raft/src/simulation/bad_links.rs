@@ -29,10 +29,11 @@ const LONG_WRITE_BYTES: usize = 150_000;
 /// The time that a throttled link needs to transmit a write of `LONG_WRITE_BYTES`.
 pub(super) const LONG_WRITE_US: Micros = LONG_WRITE_BYTES as u64 * SECOND / NARROW_BYTES_PER_SECOND;
 
-/// The size of a write that exceeds a member's admission window.
+/// The size in bytes of the test write that is sent just before a simulated connection reset. It exceeds the
+/// bytes that admission control lets a member have in flight.
 const WINDOW_WRITE_BYTES: usize = 50_000;
 
-/// The time in which a connection delivers nothing before its reset.
+/// How long the simulated connection-reset fault stalls a connection between members before it resets it.
 const STALL_US: Micros = 400_000;
 
 /// A later step of a fault.

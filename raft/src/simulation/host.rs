@@ -64,8 +64,8 @@ pub(super) struct Host {
     pub(super) disk_stuck_until: Micros,
     /// The time until which the member's applier does not run.
     pub(super) store_stuck_until: Micros,
-    /// The time at which the out-of-space fault of [`Host::fill_store`] ends. Set only in runs that stall
-    /// one store at a time.
+    /// The simulated time at which the member's store gets disk space again after [`Host::fill_store`]. Only
+    /// the faults in `stuck_disks.rs` set it.
     pub(super) store_full_until: Micros,
     /// The time until which the member is exempt from availability checks, because the profile `Failovers`
     /// has injected a failure.
@@ -74,9 +74,9 @@ pub(super) struct Host {
     pub(super) has_disk_fault: bool,
     /// Whether the disk returned errors or was full at any time since the member started.
     pub(super) had_disk_fault: bool,
-    /// Whether the machine loses its page cache when the process ends. This is needed after a
-    /// failed sync of a mapped file: the simulated disk finds the written bytes of a map by
-    /// comparison, so it would miss the same bytes written again.
+    /// Whether the host must drop its page cache when the member's process ends. Set for a failed sync of a
+    /// mapped file: the simulated disk detects mmap writes by comparing bytes, so it would miss an identical
+    /// rewrite.
     must_reboot: bool,
     /// Whether bits of the member's files were flipped.
     pub(super) has_bit_rot: bool,

@@ -29,7 +29,8 @@ pub(super) struct Invariants {
     /// Committed entries by index: the entry's term, and the term in which a member first knew
     /// that it is committed.
     committed: BTreeMap<u64, (u64, u64)>,
-    /// The commit index that was checked last, by member and incarnation.
+    /// The index up to which each member's committed entries have been checked, by member id and process
+    /// start count.
     seen_commit: BTreeMap<(u64, u64), u64>,
     /// The log index of each applied entry with proposals, by its proposer's id and sequence number.
     proposed: BTreeMap<(u64, u64), u64>,

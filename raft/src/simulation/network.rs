@@ -15,7 +15,7 @@ use varve_engine::disk::sim::Rng;
 use super::plan::RunPlan;
 use super::schedule::{Micros, SECOND};
 
-/// The longest time between two bursts of a connection that has stalled.
+/// Maximum gap between the bursts in which a simulated connection delivers its backlog after a stall.
 const BURST_GAP_US: Micros = 2_000;
 
 /// Sender and receiver.
@@ -29,7 +29,8 @@ struct SimConnection {
     broken: u64,
     /// Factor by which messages are slower than usual.
     factor: u64,
-    /// The time until which the connection stalls, or delivers messages that a stall has delayed.
+    /// The simulated time until which a stall postpones arriving messages. Each postponed message extends it
+    /// a little, which keeps them in order.
     stalled_until: Micros,
     /// The connection's bandwidth in bytes per second, while it is throttled.
     rate: Option<u64>,

@@ -121,7 +121,8 @@ pub(super) struct SimNode {
     pub(super) watch_position: i64,
     pub(super) waits: DiskWaits,
     pub(super) reader: Option<OpenRead>,
-    /// The revision that the open read pins, or `i64::MAX` if there is none.
+    /// The revision that a simulated long-running read protects from compaction, or `i64::MAX` if no read is
+    /// open.
     pub(super) held: Arc<AtomicI64>,
     pub(super) is_defragmenting: bool,
     pub(super) defragmented: Inbox<Result<(), ApiError>>,
@@ -400,7 +401,7 @@ pub(super) struct SimTransfer {
     pub(super) from_life: u64,
     pub(super) to: u64,
     pub(super) to_life: u64,
-    /// Sender and receiver. `None` after the transfer ended.
+    /// The sending and the receiving side of this snapshot transfer. `None` once it has ended.
     ends: Option<(Box<dyn SnapshotStream>, SnapshotReceiver)>,
 }
 

@@ -26,12 +26,11 @@ const MAX_MEMBERS: usize = 6;
 
 /// One in this many seeds changes users and roles during its run.
 const AUTH_SEEDS: u64 = 7;
-/// The modulus by which a seed selects how the cluster version rises. Of this many seeds, one keeps the
-/// first version, two pin and raise it at random, and the rest raise it at once. Some profiles override
-/// this.
+/// The seed modulo this number selects how a simulation upgrades the cluster version. One remainder never
+/// upgrades, two pin and raise it at random, and the rest upgrade at once. Some fault profiles override this.
 const VERSION_SEEDS: u64 = 9;
-/// The modulus by which a seed selects storage quotas. Of this many seeds, one has plain quotas, one mostly
-/// quotas that compact history early, and the rest none.
+/// The seed modulo this number selects a simulation's storage quotas. Remainder 0 gives quotas that only
+/// refuse writes, 1 mostly quotas that compact history early, and the rest no quota.
 const QUOTA_SEEDS: u64 = 5;
 /// The storage quotas, in bytes, from which each member draws one. They are small enough for clients to
 /// reach between two compactions.

@@ -36,7 +36,8 @@ pub(super) struct Promise {
     until: Micros,
     /// The number of the lease's keep-alives that have no answer yet.
     pub(super) open: u32,
-    /// The latest time at which a keep-alive may have taken effect, provided that none is unanswered.
+    /// The time of the last answer to the lease's grant or to a keep-alive. Unless a keep-alive is pending,
+    /// the lease's TTL was not reset after this time.
     renewed: Micros,
     /// Whether the lease's holder asked to revoke it.
     pub(super) is_revoked: bool,
@@ -53,7 +54,8 @@ pub(super) struct Promises {
     last_token: i64,
     /// The time since which one leader has served without a gap.
     serves_since: Micros,
-    /// The ordinal, among the run's terms, of the term in which a write was last answered.
+    /// The number of Raft terms that had had a leader when a write was last answered. A rise reveals a leader
+    /// change.
     term: u64,
     /// The time at which the serving leader last answered a write.
     served: Micros,

@@ -76,7 +76,8 @@ pub(super) struct World {
     pub(super) faults: BTreeMap<&'static str, u64>,
     /// Coverage counts: how often each tracked code path or event occurred, by name.
     pub(super) counts: BTreeMap<&'static str, u64>,
-    /// Whether the leader is paused when it next sends heartbeats for a read.
+    /// Whether a fault is armed that pauses the leader's process when it next sends heartbeats for a
+    /// ReadIndex request.
     pub(super) is_pause_due: bool,
     pub(super) is_healing: bool,
     /// Whether the run is ending, so that clients begin no new operations.

@@ -43,7 +43,8 @@ pub(crate) struct LoadedStore {
     pub(crate) membership: Membership,
     pub(crate) store_number: u64,
     pub(crate) store: Store,
-    /// Blocks other transfers until the store is in use or dropped.
+    /// The exclusive right to receive a snapshot. It keeps other transfers out until this store is installed
+    /// or dropped.
     pub(crate) _permit: Permit,
 }
 
@@ -242,7 +243,8 @@ pub(crate) struct IncomingSnapshot {
     loading: Arc<Loading>,
     /// The store that is being loaded. `None` after the transfer has ended.
     partial: Option<PartialStore>,
-    /// Blocks other transfers. Dropped last, so that the next transfer finds the partial store.
+    /// The exclusive right to receive a snapshot. It is released last, so that the next transfer finds the
+    /// partly loaded store and can resume.
     permit: Option<Permit>,
     /// The number of chunks that an interrupted transfer had already loaded when this one resumed it, or 0.
     resumed_at: u64,

@@ -30,7 +30,8 @@ use crate::error::RaftError;
 use crate::log::record::Marker;
 use crate::membership::{Membership, identity};
 
-/// The key that a restore writes and deletes to create the last two revisions of a revision bump.
+/// A dummy key that a restore puts and deletes when it raises the store's revision (`Config::restore_bump`).
+/// These two writes create the last two revisions.
 const BUMP_KEY: &[u8] = b"\0varve/restored";
 
 /// The result of a restore.
@@ -51,7 +52,7 @@ pub struct Restored {
 pub struct Loaded {
     /// The loaded store's metadata: its last applied entry, revisions and hash.
     pub snapshot: SnapshotInfo,
-    /// Users and roles, unless the loaded store has them already.
+    /// Users and roles to write into the restored store. `None` keeps those that the store already has.
     pub auth: Option<Auth>,
     /// The alarms that are active when the new cluster starts.
     pub alarms: Vec<Alarm>,

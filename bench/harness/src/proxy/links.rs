@@ -59,7 +59,7 @@ pub(super) struct Links {
 #[derive(Default)]
 struct LinkState {
     cuts: BTreeSet<Link>,
-    /// The links that reject connections, each in both directions.
+    /// The pairs of members between which the proxies reject connections. Each pair is listed in both orders.
     rejecting: BTreeSet<Link>,
     narrow: BTreeMap<Link, NarrowLink>,
     connections: Vec<Weak<ProxiedConnection>>,

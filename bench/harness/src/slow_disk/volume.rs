@@ -23,7 +23,8 @@ pub(super) struct DiskWork {
 
 pub(super) struct Volume {
     profile: Profile,
-    /// The time until which the volume's bandwidth is reserved.
+    /// The time at which the simulated volume finishes the writes scheduled so far. The next one waits until
+    /// then.
     free_at: Instant,
     /// The remaining work of each delayed system call, keyed by the time at which it can proceed and by its
     /// id.

@@ -76,14 +76,14 @@ pub(super) struct ApiServers {
     model: ClusterSize,
     endpoints: Vec<String>,
     objects: [RefCell<Objects>; 3],
-    /// The watched resources, by server, then by type. The first types are those of [`ObjectKind`], and
-    /// the others never change.
+    /// The connection and watch state of each simulated API server for each Kubernetes resource type, as
+    /// `[server][type]`. Only the first types, those of [`ObjectKind`], get writes.
     resources: Vec<Vec<Resource>>,
     /// The newest revision that a write has made.
     revision: Cell<i64>,
-    /// When the writes begin.
+    /// The start of the measured load. Each write is scheduled at an offset from this time.
     pub(super) start: Instant,
-    /// Latencies of lease updates, in microseconds.
+    /// Latencies of the updates of Kubernetes Lease objects (node heartbeats), in microseconds.
     pub(super) leases: RefCell<Histogram<u64>>,
     pub(super) events: RefCell<Histogram<u64>>,
     pub(super) longest_list: Cell<Duration>,

@@ -26,14 +26,16 @@ use crate::table::Table;
 use crate::tuning::FINAL_HEALTH_TIMEOUT;
 use crate::usage::require;
 
-/// Limit of the p99 latency of lease updates, in milliseconds.
+/// The p99 latency of updates of Kubernetes Lease objects, in milliseconds, at which a trial fails as too
+/// slow.
 const LEASE_LIMIT: f64 = 50.0;
-/// Limit of the p99 latency of watch events, in milliseconds.
+/// The p99 latency from a write to its watch event, in milliseconds, at which a trial fails as too slow.
 const EVENT_LIMIT: f64 = 100.0;
 /// Maximum growth of the store's files in the last quarter of a run, as a fraction of the value bytes
 /// written in that time. [`GROWTH_SLACK_BYTES`] is allowed on top.
 const MAX_GROWTH_SHARE: f64 = 0.25;
-/// Bytes by which files may grow in addition to `MAX_GROWTH_SHARE`: one segment of a log.
+/// Extra bytes that the check for unbounded growth of a store's files tolerates, so that one new log segment
+/// does not fail a trial.
 const GROWTH_SLACK_BYTES: f64 = 70e6;
 /// Precision of the search for the largest Kubernetes cluster that a store sustains. It ends once a failing
 /// size is at most this many times a passing one.

@@ -12,8 +12,8 @@ const POD_WRITES: u32 = 5;
 /// Number of random bytes in each 128 bytes of a value. It gives the LZ4 compression ratio of real
 /// Kubernetes objects.
 const RANDOM_BYTES: usize = 64;
-/// Size in bytes of the region of a pregenerated text in which the content of a value starts at a random
-/// offset.
+/// Size in bytes of the pregenerated data from which object values are sliced at random offsets. The buffer
+/// is one value longer, so that every slice fits.
 const TEXT_BYTES: usize = 1 << 20;
 
 /// A type of object.
@@ -43,8 +43,8 @@ struct ObjectSlot {
     revision: i64,
     writes: u32,
     is_busy: bool,
-    /// The time at which the slot's last deletion was due. Other writes carry their due time in their
-    /// value.
+    /// The scheduled time of this object's last deletion, since the start of the load. It is kept to measure
+    /// the watch event's latency, because a deletion has no value to carry a timestamp.
     deleted: Duration,
 }
 

@@ -19,7 +19,8 @@ use crate::workload::choice::OpMix;
 use crate::workload::shape::Distribution;
 use crate::workload::value::ValueSize;
 
-/// Approximate maximum bytes of the values in a batch.
+/// Approximate maximum bytes of one write batch. A larger product of `--batch` and `--value-size` is
+/// rejected.
 pub(super) const MAX_BATCH_BYTES: usize = 4 << 20;
 
 /// The folder to which flame graphs are written if `--plots` is not given.

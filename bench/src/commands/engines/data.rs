@@ -13,8 +13,8 @@ pub const MIN_VALUE_SIZE: usize = 16;
 /// A key.
 pub type Key = [u8; KEY_BYTES];
 
-/// Size in bytes of the pregenerated data from which the content of each value is sliced, without the
-/// padding at its end.
+/// Size in bytes of the pregenerated data from which values are sliced at random offsets. The buffer is about
+/// one value longer, so that every slice fits.
 const POOL_BYTES: usize = 4 << 20;
 
 /// Returns the key with this number. Different numbers have different keys.

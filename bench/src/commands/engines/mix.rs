@@ -82,10 +82,12 @@ pub(super) fn measure(args: &EnginesArgs, case: &Case, folder: &Path) -> Result<
 /// The keys of one thread, which it numbers from 0.
 struct Share<'v> {
     values: &'v Values,
-    /// The number of the thread's first key among all keys.
+    /// The start of the range of key numbers that this benchmark thread owns. Keys are generated from these
+    /// numbers.
     first: u32,
     initial_keys: u32,
-    /// For each key, the number of the write that set its value. 0 is the initial load.
+    /// The expected version of each of this thread's keys, for verifying reads. It is the sequence number of
+    /// the key's last write, or 0 for the initial load.
     versions: Vec<u32>,
     writes: u32,
 }

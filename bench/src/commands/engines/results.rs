@@ -89,7 +89,7 @@ pub(super) struct Outcome {
     pub(super) size_updated: Option<Size>,
     pub(super) size_compacted: Option<Size>,
     pub(super) size_bulk: Option<Size>,
-    /// The name of the compaction method.
+    /// The name of the engine's operation that was run to reclaim disk space, or `None` if none was run.
     pub(super) compaction: Option<String>,
     pub(super) compaction_seconds: f64,
     /// The cores that other programs used during the trial.
@@ -97,9 +97,11 @@ pub(super) struct Outcome {
     /// A hash of the data that the engine returned in a trace replay, for comparing engines. `None` for
     /// other benchmarks.
     pub(super) digest: Option<u64>,
-    /// The longest delay of a call in a replay at the recorded pace, in milliseconds.
+    /// The maximum milliseconds by which a trace replay fell behind the recorded times. `None` without
+    /// `--in-time`.
     pub(super) late_ms: Option<f64>,
-    /// The time series of each mix or replay.
+    /// The time series of throughput, disk writes and disk usage of each operation mix or trace replay, by
+    /// its name.
     #[serde(default)]
     pub(super) timelines: BTreeMap<String, Timeline>,
     #[serde(flatten)]

@@ -67,7 +67,7 @@ impl Progress {
 pub(super) struct Sample {
     pub(super) seconds: f64,
     pub(super) operations: u64,
-    /// Bytes of the keys and values that were put.
+    /// Total bytes of the keys and values that the workload has put from its start until this sample.
     put_bytes: u64,
     /// Bytes that the disk has written, if it counts them.
     written_bytes: Option<u64>,

@@ -17,8 +17,8 @@ use crate::usage::name_of;
 
 /// Maximum number of wrong answers that are printed for one failover scenario. The JSON has all.
 const PRINTED_PROBLEMS: usize = 5;
-/// Minimum number of consecutive failed puts that the latency plot shows as a gap in its curve: one for
-/// each member.
+/// Number of consecutive failed puts that the latency plot shows as an outage, by a gap in its curve. It
+/// equals the number of members, so that one dead member alone causes no gap.
 const OUTAGE_FAILURES: usize = 3;
 /// The distance of the ticks on a plot's axis of time. The plot begins one tick before the fault.
 const TICK_SECONDS: f64 = 0.5;
@@ -48,11 +48,12 @@ pub(super) enum FailoverJob {
 pub(super) struct FailoverOutcome {
     pub(super) job: FailoverJob,
     store: &'static str,
-    /// The names of the rows and their values. Infinity is `never` in the table, and null in the JSON.
+    /// The scenario's measurements, each with its label in the result table. An infinite duration is shown as
+    /// `never`, and is null in the JSON.
     figures: Vec<(String, f64)>,
     /// The acknowledged puts of all runs. Each was read back.
     pub(super) acknowledged: usize,
-    /// The wrong answers, in words.
+    /// A description of each correctness violation that the scenario found, such as a lost acknowledged put.
     pub(super) problems: Vec<String>,
     /// A record of each run in which the scenario made the leader fail.
     pub(super) losses: Vec<LeaderLoss>,

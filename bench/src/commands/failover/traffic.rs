@@ -27,7 +27,7 @@ const VALUE_BYTES: usize = 256;
 /// A call that has ended.
 #[derive(Debug, Clone)]
 pub(super) struct TimedCall {
-    /// The index of the call's endpoint, or `None` if no connection took it.
+    /// The index of the member to which the call was sent, or `None` if no connection became ready in time.
     pub(super) member: Option<usize>,
     pub(super) began: Instant,
     pub(super) ended: Instant,
@@ -50,7 +50,7 @@ pub(super) struct Traffic {
     issued: Cell<u64>,
     /// The keys of the acknowledged puts, with the times of their answers.
     pub(super) acknowledged: RefCell<BTreeMap<Vec<u8>, Instant>>,
-    /// The wrong answers so far, in words.
+    /// A description of each correctness violation that the clients have observed so far.
     pub(super) problems: RefCell<Vec<String>>,
 }
 

@@ -21,7 +21,7 @@ pub(super) struct TimedWatcher<'a> {
     traffic: &'a Traffic,
     /// The time at which the watch event for each key arrived.
     arrivals: RefCell<BTreeMap<Vec<u8>, Instant>>,
-    /// The revision of the last event.
+    /// The revision of the last event that the watcher received. A reopened watch resumes after it.
     revision: Cell<i64>,
 }
 

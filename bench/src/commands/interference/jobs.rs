@@ -48,7 +48,8 @@ struct JobSite<'a> {
     ballast: Ballast,
     /// The numbers of the preloaded keys that currently exist in the store.
     live: Range<u32>,
-    /// The revision of the last deletion, until it is compacted.
+    /// The revision of the last range deletion of preloaded keys, up to which the next compaction goes.
+    /// `None` if no deletion awaits compaction.
     deletion: Option<i64>,
 }
 

@@ -21,10 +21,11 @@ use crate::table::grouped;
 use crate::tuning::{HEARTBEAT_SETTLE_TIME, HEARTBEAT_WARMUP};
 use crate::workload::counts::latency_histogram;
 
-/// Seconds between two heartbeats, in which a Kubernetes node rewrites its object.
+/// Seconds between two heartbeats of a simulated Kubernetes node. Each heartbeat updates that node's key.
 const PERIOD_SECONDS: f64 = 10.0;
 const OBJECT_BYTES: usize = 300;
-/// Limit of the p99 latency, in milliseconds, below which a cluster sustains a load.
+/// The p99 latency, in milliseconds, that heartbeat writes and their watch events must stay below for a load
+/// to count as sustained.
 const LIMIT_MS: f64 = 100.0;
 /// Minimum share of the requested rate that must be answered for a load to count as sustained.
 const MIN_SHARE: f64 = 0.98;
@@ -35,7 +36,8 @@ const PREFIX: &[u8] = b"/registry/leases/kube-node-lease/";
 
 /// Rewrites the objects in turn, each on the condition that nobody else has changed it.
 struct Heartbeats {
-    /// The revision of each object. 0 before it is created.
+    /// The mod revision of each simulated Kubernetes node's key, or 0 before its creation. The node's next
+    /// heartbeat is a compare-and-swap on it.
     revisions: Vec<i64>,
     next: usize,
     /// The number of simulated Kubernetes nodes that currently send heartbeats. Each updates one object.

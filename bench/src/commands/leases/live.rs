@@ -16,7 +16,7 @@ use crate::tuning::{
     KEEP_ALIVE_BACKOFF, LEASE_ANSWER_TIMEOUT, MAX_PUTS_DURING_EXPIRY, PUTS_BEFORE_EXPIRY,
 };
 
-/// The time to live, in seconds, of leases that end together.
+/// The time to live, in seconds, of the leases that the benchmark lets expire all at once.
 const SHORT_TTL: i64 = 8;
 
 /// How much later than their time leases ended.

@@ -32,9 +32,9 @@ pub(super) struct LeaseTrial<'a> {
     pub(super) args: &'a LeasesArgs,
     pub(super) cluster: Cluster,
     pub(super) client: Client,
-    /// Wrong answers, and leases that ended early.
+    /// The number of correctness violations so far: wrong answers, and leases that expired before their TTL.
     pub(super) violations: Cell<u64>,
-    /// Pairs of a label and a figure, in the order of the table.
+    /// The trial's rows for the result table, in order: a label and a formatted measurement.
     pub(super) lines: Vec<(&'static str, String)>,
     pub(super) json: Value,
 }

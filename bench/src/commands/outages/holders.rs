@@ -18,14 +18,14 @@ use crate::tuning::{
     BOUND_RENEWAL_TIMEOUT, OUTAGE_POLL_INTERVAL, RENEWAL_INTERVAL, SHORT_LEASE_TTL,
 };
 
-/// Number of lease holders that stay with one member, and also of those that fail over. Their keep-alives
-/// are spread evenly over the renewal interval.
+/// Number of lease-holding clients in each of two groups: one stays with a fixed member, the other fails
+/// over. Their keep-alives are staggered evenly in time.
 const HOLDERS_OF_A_KIND: u32 = 12;
 
 pub(super) struct Holder {
     number: u32,
-    /// Whether the lease holder stays at its member and waits long for each answer. Otherwise it has a
-    /// short deadline, and goes to the next member after a failure.
+    /// Whether this client sends all lease keep-alives to one member, with a long timeout. If false, it uses
+    /// a short timeout and fails over to the next member.
     is_bound: bool,
 }
 

@@ -59,7 +59,7 @@ struct FaultRecord {
     second: f64,
     /// The fault's description, in the syntax of `--faults`.
     fault: String,
-    /// The members that had the roles in the fault, such as leader and follower.
+    /// Text for the report that names the links that the fault affected, and the leader at that time.
     members: String,
 }
 
@@ -71,7 +71,7 @@ struct HarmRecord {
     client: String,
     /// The last output of the client, or its error.
     detail: String,
-    /// The number of the last fault that had begun, or 0.
+    /// The number of faults that had begun before this disruption of a client. It identifies the latest one.
     after_fault: usize,
 }
 

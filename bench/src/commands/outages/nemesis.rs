@@ -25,7 +25,8 @@ use crate::tuning::{
 const NARROW_BYTES_PER_SECOND: u64 = 2_000_000;
 /// The size in bytes of each large value that is put to saturate a throttled link.
 const BALLAST_BYTES: usize = 250_000;
-/// The number of values of `BALLAST_BYTES` that a follower misses: 40 MB, or 20 s on a throttled link.
+/// The number of large values that are put to give a stopped follower a backlog: 40 MB, or 20 s on a
+/// throttled link. The load that saturates a link cycles through as many keys.
 const BACKLOG_VALUES: u64 = 160;
 
 /// The two members of a link.

@@ -16,9 +16,9 @@ use crate::tuning::{OUTAGE_CHORE_TIMEOUT, OUTAGE_POLL_INTERVAL};
 
 pub(super) const MEMBERS: [usize; 3] = [0, 1, 2];
 
-/// The key that changes many times a second.
+/// The key that `outages` writes many times a second, to detect write stalls and lost writes.
 pub(super) const BUSY_KEY: &str = "busy";
-/// The key that changes only after each fault.
+/// The key that `outages` writes only after each fault, to check that idle watches still get events.
 pub(super) const QUIET_KEY: &str = "quiet";
 
 /// The answer to a call, or its error in words.
@@ -31,9 +31,10 @@ pub(super) struct Scene<'a> {
     pub(super) members: Vec<Balancer>,
     /// A client that spreads its calls round-robin over all members.
     pub(super) anywhere: Balancer,
-    /// Whether all members have been healthy since the last fault.
+    /// Whether the run is between two faults: the last one has ended, and all members have recovered.
     pub(super) is_calm: Cell<bool>,
-    /// The member that the present fault has stopped, even if it has started it again.
+    /// The index of the member that the current fault has stopped, if any. It stays set after the restart, so
+    /// that health probes treat the downtime as planned.
     pub(super) stopped: Cell<Option<usize>>,
 }
 

@@ -91,7 +91,8 @@ impl SteadyWriter {
 #[derive(Default)]
 struct OwnWrites {
     last_value: u64,
-    /// The number of times that the writer has gone on to the next key.
+    /// How often this client has switched to its next key. Modulo the number of its keys, it selects the key
+    /// to put.
     moves: u64,
     /// The last acknowledged value of each key.
     acknowledged: BTreeMap<u64, u64>,

@@ -39,7 +39,7 @@ pub(super) struct Findings {
     pub(super) faults: BTreeMap<String, String>,
     pub(super) restarts: usize,
     pub(super) scrubs: u64,
-    /// For each flipped bit, the days until it was found.
+    /// For each injected bit flip, the time until the member detected it, in days of its accelerated clock.
     pub(super) days_to_find: Vec<f64>,
 }
 

@@ -38,7 +38,8 @@ const EVENT_INTERVAL: Duration = Duration::from_secs(60);
 const LOGIN_INTERVAL: Duration = Duration::from_secs(10 * 60);
 const LOCKS_AT_A_TIME: usize = 300;
 
-/// The number of values that are written once and never read. The one in the middle is [`canary`].
+/// The number of values that a soak test writes once and never reads. One of them, [`canary`], gets the bit
+/// flips that the background scrub must detect.
 const COLD_VALUES: u64 = 101;
 
 /// Returns bytes that do not compress.

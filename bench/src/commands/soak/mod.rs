@@ -28,8 +28,8 @@ use crate::table::grouped;
 use crate::tuning::SOAK_TRUE_SLACK;
 use crate::usage::{require, some, within};
 
-/// The command-line flags of each member in a soak test. Its accelerated clock makes a real millisecond
-/// about a second, so Raft's timeouts are the longest allowed, and a login must be cheap.
+/// The command-line flags of each member in a soak test. Its clock runs about 1,000 times too fast, so they
+/// set the longest allowed Raft timeouts and the cheapest password hashing.
 const FLAGS: [&str; 4] = [
     "--election-timeout=50000",
     "--heartbeat-interval=10000",

@@ -47,7 +47,7 @@ impl Vital {
 struct Point {
     day: f64,
     value: f64,
-    /// Whether the sample is included in the check for unbounded growth.
+    /// Whether this sample of a member's resource usage counts in the soak test's check for leaks.
     is_judged: bool,
 }
 

@@ -25,7 +25,8 @@ use crate::workload::value::key_bytes;
 
 /// Maximum puts that the writer has in flight.
 const MAX_UNANSWERED: usize = 1_000;
-/// Events per reading of the clock, which costs as much as receiving an event.
+/// Number of received watch events that share one arrival timestamp. Reading the clock costs as much as
+/// receiving an event.
 const EVENTS_PER_TIME: usize = 16;
 
 type Outcome<T> = std::result::Result<T, String>;

@@ -45,9 +45,10 @@ pub(super) struct Leadership {
     offers: BTreeMap<u64, u64>,
     /// The tick of this member's last attempt to transfer leadership, in any term.
     last_offer: Option<u64>,
-    /// The last tick at which this member had a leader.
+    /// The last tick at which this member knew a leader, itself or another. `None` until its first leader.
     led_at: Option<u64>,
-    /// The last tick at which this member or another one may have been refusing its clients.
+    /// The last tick at which this member or another voter seemed isolated, stalled or stopped. For a while
+    /// after it, clients are expected to fail over and resume their watches.
     outage_at: Option<u64>,
     /// The number of leadership transfers that this member has started to a better leader.
     pub(super) hand_overs: u64,

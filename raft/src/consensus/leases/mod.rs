@@ -74,8 +74,8 @@ struct Question {
     number: u64,
     purpose: Purpose,
     ids: Vec<i64>,
-    /// The log index that the leader must have applied before it answers, because the client may know of
-    /// leases that were created up to there.
+    /// The log index that the leader must have applied before it answers this lease request. Otherwise it
+    /// could miss a lease that the client already knows.
     index: u64,
 }
 
@@ -104,8 +104,8 @@ struct KeepAliveRound {
     renewed: Vec<i64>,
     noted_by: HashSet<u64>,
     sent_at: u64,
-    /// The answers that are held back until a quorum has noted the keep-alives: member, request number
-    /// and lease times.
+    /// The leader's replies that wait until a quorum has recorded this batch of lease keep-alives. Each has
+    /// the requesting member's id, its request number, and the leases' remaining times.
     answers: Vec<(u64, u64, Vec<LeaseTime>)>,
 }
 
@@ -118,13 +118,14 @@ pub(super) struct Lessor {
     /// Requests that wait for the leader's answer, by number, with the tick at which each is
     /// refused.
     waiting: BTreeMap<u64, (u64, LeaseRequest)>,
-    /// The number of the first request that was not sent to the leader yet.
+    /// The sequence number from which waiting lease requests must still be sent to the leader. 0 resends all.
     unsent: u64,
     next_number: u64,
-    /// The last log index when this process started. Leases from entries up to it have an unknown age.
+    /// The last log index when this process started. A lease granted by an entry up to it is being replayed,
+    /// so its remaining time is unknown.
     old_until: u64,
-    /// The leader's commit index at its first commit in its term, which covers all earlier terms. `None`
-    /// before that, and on a follower.
+    /// The log index that a new leader must apply before it serves leases, so that it has those of all
+    /// earlier terms. `None` on a follower, and until the leader's first commit in its term.
     inherited: Option<u64>,
     questions: Vec<Question>,
     round: Option<KeepAliveRound>,

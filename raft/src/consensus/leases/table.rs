@@ -28,8 +28,8 @@ pub(super) struct Lease {
 pub(super) struct TickUnits {
     /// Microseconds in a tick.
     pub(super) tick_micros: u64,
-    /// Safety margin, in ticks, that is added to lease deadlines. After a pause, a member handles messages
-    /// before its clock has caught up.
+    /// Safety margin, in ticks, that is added to lease deadlines so that no lease expires early. After a
+    /// process pause, a member handles messages before its tick count has caught up.
     pub(super) delay: u64,
 }
 

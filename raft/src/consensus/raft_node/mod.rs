@@ -40,8 +40,8 @@ pub(crate) struct Settings {
     /// Ticks without a completed log write after which the disk counts as stuck.
     pub(crate) disk_limit_ticks: u64,
     pub(crate) max_pending_bytes: usize,
-    /// Maximum bytes of entries in memory at the applier. Beyond it, the applier gets only their log
-    /// positions.
+    /// Maximum bytes of committed entries that may wait in memory to be applied. Further entries are queued
+    /// by log position, and read back from disk.
     pub(crate) max_apply_bytes: usize,
     pub(crate) catchup_entries: u64,
     pub(crate) catchup_bytes: u64,
@@ -83,7 +83,8 @@ pub(crate) struct RaftNode {
     /// The members as of the last applied entry.
     pub(crate) membership: Arc<Membership>,
     pub(crate) tick: u64,
-    /// The wall clock at the last tick or poll, in seconds since 1970. 0 if there is none.
+    /// The last reading of the wall clock, in seconds since 1970, or 0 if unknown. A leader timestamps new
+    /// log entries with it.
     pub(crate) time: i64,
     /// The highest term that is accepted in a message. It is recomputed in each heartbeat interval, and
     /// limits how fast a faulty peer can raise the term.

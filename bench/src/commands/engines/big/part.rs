@@ -47,7 +47,7 @@ pub(super) struct Worked {
     pub(super) heap: u64,
 }
 
-/// Gets between two readings of the clock and of the page faults.
+/// Number of gets that the read benchmark does in a row before it samples the page fault counter again.
 const ROUND_GETS: u64 = 32;
 
 /// Returns how many page faults of this process have read the disk.

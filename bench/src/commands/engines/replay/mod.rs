@@ -82,11 +82,11 @@ pub(crate) struct ReplayArgs {
 struct Extent {
     calls: u64,
     batches: u64,
-    /// The number of entries that the trace stores or puts.
+    /// The number of key-value pairs in the trace: the store's initial content plus all recorded puts.
     entries: u64,
-    /// The bytes of the keys and values that the trace stores or puts.
+    /// The total bytes of keys and values in the trace: the store's initial content plus all recorded puts.
     bytes: u64,
-    /// The length of the longest value that the trace needs.
+    /// The length in bytes of the longest value in the trace's initial content and puts.
     longest: usize,
     time: Duration,
 }

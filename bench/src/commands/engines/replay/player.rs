@@ -22,7 +22,8 @@ use crate::commands::engines::workers::Latencies;
 use crate::commands::engines::wrong_answer;
 use crate::random::hash;
 
-/// Number of offsets in the pool of bytes at which a value can begin.
+/// Size in bytes of the pregenerated data from which a trace replay slices its values at random offsets. The
+/// buffer is one value longer, so that every slice fits.
 const VALUE_STARTS: usize = 4 << 20;
 /// Bytes of keys and values at which a batch is committed while the store is filled for a replay.
 const LOAD_BATCH_BYTES: u64 = 4 << 20;
