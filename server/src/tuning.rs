@@ -18,7 +18,8 @@ pub(crate) const FULL_DISK_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between attempts to publish this member's name and URLs.
 pub(crate) const PUBLISH_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Interval at which a damaged member checks whether the others can go on without it.
+/// Interval at which a member with corrupt data checks whether the others have a quorum without it, so that
+/// it can go offline for repair.
 pub(crate) const LEAVE_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Interval between checks whether a node with `--force-new-cluster` has become the only member.
@@ -38,11 +39,11 @@ pub(crate) const SYSTEMD_READY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between the attempts of a starting member to reach a leader.
 pub(crate) const READY_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long a request waits for the first contact with a leader. Clients wait 5 s for a reply, and
-/// shall see why there is none.
+/// How long a request waits for a newly started member to catch up with a leader. It is below the usual
+/// client timeout of 5 s, so that clients receive an error with the reason.
 pub(crate) const FIRST_LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long a stopping member waits until its clients have learned of it.
+/// How long a stopping member waits for its clients to leave after it has told them to use other members.
 pub(crate) const SEND_AWAY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a stopping member lets requests that are already on the network arrive and be refused.
@@ -69,8 +70,8 @@ pub(crate) const PEER_DNS_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval between DNS lookups of a peer's host name that does not resolve yet.
 pub(crate) const PEER_DNS_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long the members' answers may contradict the flags of a joining node. A member may lag behind the one
-/// that confirmed the last membership change.
+/// How long a joining node retries while the member lists of its peers contradict its flags. A peer may not
+/// have applied the latest membership change yet.
 pub(crate) const JOIN_MISMATCH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Interval at which a new member polls the other members.
@@ -101,7 +102,8 @@ pub(crate) const SCALE_DOWN_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Interval at which a member without a leader asks the others whether it was removed.
 pub(crate) const REMOVAL_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Age of the data directory below which a node discards its own writes to rejoin its former cluster.
+/// Maximum age of a new data directory whose writes may be discarded automatically. It applies when a node
+/// lost its data, bootstrapped a new cluster, and then finds its former cluster.
 pub(crate) const YOUNG_DATA_DIR_AGE: Duration = Duration::from_secs(60);
 
 /// How long a node that is about to rejoin its former cluster waits for that cluster to elect a leader.
@@ -122,11 +124,12 @@ pub(crate) const HEAL_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// the same length is added.
 pub(crate) const LEAVE_DELAY: Duration = Duration::from_millis(500);
 
-/// How long a voter's promise to stay is valid, which lets a damaged member leave to heal. By then the
-/// damaged member has stopped or given up.
+/// How long a voter is bound by its promise to stay online, which preserves the quorum while a member with
+/// corrupt data leaves for repair. By then that member has stopped or given up.
 pub(crate) const STAY_PROMISE_TTL: Duration = Duration::from_secs(20);
 
-/// Timeout for a damaged member to collect the other voters' promises to stay. It relies on none for longer.
+/// Timeout for a member with corrupt data to get a quorum of voters to promise to stay online during its
+/// repair. It is shorter than such a promise lasts.
 pub(crate) const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Timeout for fetching the member list from another member.
@@ -138,19 +141,20 @@ pub(crate) const MEMBER_LIST_CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for a request to another member to change the membership. It exceeds that member's own timeout.
 pub(crate) const MEMBER_CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Timeout for fetching another member's load or its tokens in use. A late answer is useless.
+/// Timeout for small HTTP queries to another member, such as for its load statistics, features or recently
+/// used auth tokens. A late answer is useless.
 pub(crate) const MEMBER_LOAD_TIMEOUT: Duration = Duration::from_secs(1);
 
 // Background maintenance.
 
-/// Initial backoff between the rounds in which the members agree on the cluster's version and settings. It is
-/// reset by each change of the leader, of the members or of the hold on the cluster version.
+/// Initial backoff between attempts to negotiate the cluster version and cluster-wide settings. The backoff
+/// is reset when the leader, the membership or the operator's cap on the cluster version changes.
 pub(crate) const AGREEMENT_BACKOFF_MIN: Duration = Duration::from_millis(50);
 /// Maximum backoff between the rounds in which the members agree on the cluster's version and settings.
 pub(crate) const AGREEMENT_BACKOFF_MAX: Duration = Duration::from_secs(5);
 
-/// Minimum interval between warnings about the agreement on cluster settings, and between those about
-/// automatic compaction.
+/// Minimum interval between warnings from each of these background tasks: quota monitoring, automatic
+/// compaction, and negotiation of cluster-wide settings.
 pub(crate) const MAINTENANCE_WARNING_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Maximum interval between two automatic compactions.
@@ -159,9 +163,9 @@ pub(crate) const AUTO_COMPACTION_INTERVAL_MAX: Duration = Duration::from_secs(30
 /// Interval at which automatic compaction compares the number of revisions with its limit.
 pub(crate) const REVISION_COUNT_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Margin that automatic compaction adds to an age before it looks up the revision by timestamp. Revisions
-/// that were replayed after a restart have no timestamp of their own. They may be younger than the revisions
-/// before them by the time between two checkpoints, and some more.
+/// Safety margin added to the retention period when automatic compaction looks up a revision by timestamp.
+/// Revisions replayed after a restart have no timestamp, so they can seem too old by a little over one
+/// checkpoint interval.
 pub(crate) const REVISION_TIME_TOLERANCE: Duration = Duration::from_secs(60);
 
 /// Interval between checks how much of the quota is used.
@@ -176,7 +180,7 @@ pub(crate) const QUOTA_GROWTH_WINDOW: Duration = Duration::from_secs(300);
 /// Interval between two samples of the used quota.
 pub(crate) const QUOTA_SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How long a reader may make no progress before the history that it needs is removed.
+/// How long a stalled watch or range read can delay the removal of the compacted revisions that it needs.
 pub(crate) const HISTORY_READER_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Minimum interval between two scans of all watches and paged reads for the oldest revision in use.
@@ -185,7 +189,7 @@ pub(crate) const HISTORY_READER_POLL_INTERVAL_MIN: Duration = Duration::from_mil
 /// Interval between checks whether a snapshot that a client reads too slowly must be aborted.
 pub(crate) const SLOW_SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The time by which automatic compaction may exceed its interval before it counts as overdue.
+/// Grace period after its regular interval before monitoring reports an automatic compaction as overdue.
 pub(crate) const AUTO_COMPACTION_DELAY: Duration = Duration::from_secs(30 * 60);
 
 /// Delay from startup to the first automatic compaction, unless its interval is shorter. Usually there is a
@@ -229,14 +233,14 @@ pub(crate) const MAX_HTTP_DEADLINE: Duration = Duration::from_hours(100 * 365 * 
 /// How long a client gets to read the end of a WebSocket and to close the connection.
 pub(crate) const WEBSOCKET_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long the streams of a stopping member go on, for the replies that are on their way.
+/// How long a stopping member keeps its client streams open, so that in-flight replies can be delivered.
 pub(crate) const STREAM_DRAIN_PERIOD: Duration = Duration::from_millis(200);
 
-/// Time after a request within which the end of the input counts as a half-close: the client may still want
-/// the reply.
+/// Time after a request within which an EOF from the client counts as a TCP half-close, so that the reply is
+/// still sent. A later EOF counts as a disconnect.
 pub(crate) const HALF_CLOSE_WINDOW: Duration = Duration::from_millis(100);
 
-/// How long an HTTP request may wait if its client has closed its side right after it.
+/// How long an HTTP request keeps running if the client half-closed its connection right after sending it.
 pub(crate) const HTTP_HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long the gateway may take to connect to one endpoint.
@@ -270,7 +274,8 @@ pub(crate) const CONNECTION_STALL_PERIOD: Duration = Duration::from_secs(10);
 /// Timeout of the read of a health check.
 pub(crate) const HEALTH_READ_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a status request waits for a member that catches up.
+/// How long a status request waits for a newly started member to catch up with the leader, before it is
+/// answered anyway.
 pub(crate) const STATUS_CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How long the members' answers about their load are kept.
@@ -293,7 +298,7 @@ pub(crate) const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// has none at two checks.
 pub(crate) const LOCK_LEADER_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Interval at which a stalled member ends all its watches.
+/// Interval at which a stalled member cancels all its watches, so that their clients move to another member.
 pub(crate) const DISMISSAL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Shortest interval between two progress notifications of a watch, as in etcd.
@@ -302,8 +307,8 @@ pub(crate) const WATCH_PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(1
 /// Minimum interval at which the requests of a connection are recorded as a use of its token.
 pub(crate) const TOKEN_USE_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Minimum interval after a full round of queries to the other members about tokens in use. It limits the
-/// rounds that clients cause with expired tokens.
+/// Minimum interval between two polls of the other members for recently used auth tokens. It limits the
+/// traffic that clients can cause by presenting expired tokens.
 pub(crate) const TOKEN_QUERY_INTERVAL_MIN: Duration = Duration::from_millis(250);
 
 /// Minimum interval between the periodic queries to the other members about tokens in use.
@@ -319,8 +324,8 @@ pub(crate) const SHORT_SCAN_KEYS: usize = 256;
 /// Maximum bytes of keys and values of a scan that runs on its socket thread.
 pub(crate) const SHORT_SCAN_BYTES: usize = 256 << 10;
 
-/// Time after an event for which a watch counts as busy. A busy watch gets no progress notification when it
-/// ends.
+/// Time after a watch's last event within which the watch ends without a final progress notification. The
+/// client can resume from that event's revision instead.
 pub(crate) const BUSY_WATCH_PERIOD: Duration = Duration::from_secs(10);
 
 // Connections between members.
@@ -332,32 +337,36 @@ pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const RECONNECT_BACKOFF_MIN: Duration = Duration::from_millis(20);
 pub(crate) const RECONNECT_BACKOFF_MAX: Duration = Duration::from_secs(1);
 
-/// Maximum reconnect backoff while a member's host answers, but its process does not. It is short because a
-/// member that has lost its data directory may learn that only from an incoming connection.
+/// Maximum reconnect backoff while a member's host refuses connections because its process is down. It is
+/// short because a member that restarts without its data may learn of its cluster only from an incoming
+/// connection.
 pub(crate) const PROCESS_DOWN_BACKOFF_MAX: Duration = Duration::from_millis(100);
 
-/// Period after a connection has broken in which each refused attempt tells the replica that the member is
-/// down. Late messages of the dead process can undo the first report. The period is limited because a
-/// firewall's refusals go on for ever.
+/// Time after losing a peer connection during which each refused reconnect reports the peer as down to Raft.
+/// Reports repeat because late messages from the dead process can undo one, and stop because a firewall may
+/// refuse forever.
 pub(crate) const PROCESS_DOWN_NEWS_PERIOD: Duration = Duration::from_millis(500);
 
-/// Interval between two pings on a connection for messages.
+/// Interval between liveness pings on a connection that carries Raft messages to another member.
 pub(crate) const PEER_PING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Timeout for any answer after a ping to another member. When it expires, the connection for Raft messages
 /// is replaced.
 pub(crate) const PEER_ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Minimum timeout of a ping, as a number of election timeouts.
+/// Lower bound of the timeout for a ping to another member, as a multiple of the Raft election timeout.
 pub(crate) const PEER_ANSWER_ELECTION_TIMEOUTS: u32 = 3;
 
-/// The timeout of a ping to a member of 0.2.0 or earlier, which answers only after all earlier bytes.
+/// Ping timeout for a member that runs release 0.2.0 or earlier. It is long because such a member stays
+/// silent until it has received all data queued ahead of the ping.
 pub(crate) const OLD_PEER_ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Time after which a member that receives bytes but no ping answers the sender anyway.
+/// Interval at which a member sends unsolicited ping replies while it receives data from a peer. They keep
+/// the peer from timing out when its ping is queued behind a large message.
 pub(crate) const PEER_RECEIPT_INTERVAL: Duration = Duration::from_millis(1500);
 
-/// Minimum interval between two reports to the replica that a long frame is arriving.
+/// Minimum interval at which the local Raft replica is told that a peer is alive, while a large frame from
+/// that peer is still arriving.
 pub(crate) const PEER_ARRIVAL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Timeout for TCP acknowledgements of sent bytes, after which a peer's host counts as dead.
@@ -377,7 +386,8 @@ pub(crate) const OFFER_LIFETIME: Duration = Duration::from_secs(20);
 /// node. The regular connection to that member logs the reason.
 pub(crate) const OFFER_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Burst size of the snapshot rate limit: after an idle time, the bytes of this period may be sent at once.
+/// Burst allowance of the snapshot rate limiter, as a duration: an idle sender saves up at most this much
+/// time's worth of bytes.
 pub(crate) const SNAPSHOT_BURST_PERIOD: Duration = Duration::from_millis(100);
 
 /// How long the sender of a snapshot may be silent.
@@ -397,7 +407,8 @@ pub(crate) const SNAPSHOT_FAILURE_DELAY: Duration = Duration::from_millis(500);
 /// the first byte again, and may well fill the receiver's disk again.
 pub(crate) const SNAPSHOT_REFUSAL_BACKOFF: u32 = 10;
 
-/// The longest delay after a refused snapshot. The sender holds a view of its store meanwhile.
+/// Maximum backoff before a snapshot is sent again to a member that refused it. It is capped because the
+/// sender pins a read view of its store while it waits.
 pub(crate) const SNAPSHOT_REFUSAL_DELAY_MAX: Duration = Duration::from_secs(120);
 
 /// Timeout for sending one snapshot chunk to a member, and for its acknowledgement that a chunk is loaded.

@@ -78,8 +78,8 @@ struct ClientCore {
     /// When the endpoints are next refreshed from the member list, in milliseconds since the client's
     /// creation.
     sync_due: AtomicU64,
-    /// Whether calls give up after the dial timeout, see [`Client::expecting_a_node`]. The first connection
-    /// clears it.
+    /// Whether calls fail after the dial timeout, not the command timeout, while no node is reachable.
+    /// [`Client::expecting_a_node`] sets it, and the first connection clears it.
     expects_a_node: AtomicBool,
 }
 

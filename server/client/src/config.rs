@@ -20,8 +20,8 @@ pub struct ClientConfig {
     pub keepalive_time: Duration,
     /// Close the connection if the server does not answer a ping within this time.
     pub keepalive_timeout: Duration,
-    /// Replace the endpoints by those of the members at this interval, as [`crate::Client::sync`]
-    /// does. Zero keeps the given ones.
+    /// Interval at which the client refreshes its endpoints from the cluster's member list, as
+    /// [`crate::Client::sync`] does. Zero turns the refresh off.
     pub sync_interval: Duration,
     /// Longest request in bytes.
     pub max_request_bytes: usize,

@@ -162,7 +162,8 @@ struct ConnectionState {
     ended: Option<String>,
     /// Whether the client has credentials, and so authenticates this connection.
     logs_in: bool,
-    /// The login has expired.
+    /// Whether the server has reported that this connection's login expired, so that new calls must not use
+    /// it.
     is_logged_out: bool,
 }
 

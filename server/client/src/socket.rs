@@ -15,7 +15,8 @@ use tokio::net::UnixStream;
 /// The parts of a `unix://` or `unixs://` URL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct UnixUrl<'a> {
-    /// The socket's file: everything behind the scheme, with a port if there is one.
+    /// The path of the Unix socket: all of the URL after its scheme. A trailing `:port` is part of the file
+    /// name.
     pub path: &'a str,
     /// Whether the URL asks for TLS, with the scheme `unixs`.
     pub is_tls: bool,

@@ -50,7 +50,7 @@ pub struct V2Response {
     #[serde(default)]
     pub node: V2Node,
     pub prev_node: Option<V2Node>,
-    /// The store's index when the node answered.
+    /// The v2 store's change counter at the time of the reply (header `X-Etcd-Index`), or 0 if it is missing.
     #[serde(skip)]
     pub index: u64,
 }

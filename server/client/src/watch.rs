@@ -37,14 +37,15 @@ pub struct Watch {
     range_end: Vec<u8>,
     request: WatchRequest<'static>,
     stream: Option<WatchStream>,
-    /// A node has confirmed the watch.
+    /// Whether any node has acknowledged the creation of this watch.
     open: bool,
     over: bool,
     last_header: ResponseHeader,
-    /// An update that arrived while [`Watch::opened`] waited.
+    /// An update that arrived while [`Watch::opened`] waited for the watch to be created. The application
+    /// gets it first.
     early: Option<WatchUpdate>,
-    /// Endpoints that refused the watch as Raft learners since a node last confirmed it. The watch fails once
-    /// all endpoints have.
+    /// Endpoints that refused this watch because they are Raft learners, cleared when a node accepts it. The
+    /// watch fails once all endpoints have refused.
     learners: BTreeSet<String>,
 }
 
@@ -53,7 +54,7 @@ struct WatchStream {
     replies: ReplyStream,
     /// Whether the node has confirmed this stream.
     is_open: bool,
-    /// Events of an incomplete revision.
+    /// Events that are held back until the remaining frames of their revision arrive.
     pending: Vec<Event>,
     /// Bytes that were received and not yet returned to the node as flow-control credit.
     taken: u32,

@@ -35,7 +35,8 @@ pub(crate) struct AnyAuthority<S> {
     stream: S,
     /// Bytes read from the socket and not yet passed to the HTTP/2 server.
     input: BytesMut,
-    /// Number of upcoming input bytes that may pass to the HTTP/2 server without further inspection.
+    /// Number of upcoming input bytes that go straight to the HTTP/2 server, because they need no further
+    /// check for an `:authority` header to rewrite.
     passing: usize,
 }
 

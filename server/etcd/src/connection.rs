@@ -37,9 +37,8 @@ const MAX_CANCELED: usize = 10_000;
 const CALL_WINDOW_BYTES: u32 = 256 << 10;
 /// HTTP/2 flow-control window of a connection: the bytes that a client may send ahead on all calls together.
 const CONNECTION_WINDOW_BYTES: u32 = 1 << 20;
-/// Budget in bytes for the overhead of a connection's small, unread HTTP/2 `DATA` frames: enough for a
-/// flow-control window full of keep-alives. `h2` charges up to 256 bytes for each, and closes the connection
-/// beyond the budget.
+/// Memory budget in bytes for a connection's small, unread HTTP/2 `DATA` frames, beyond which `h2` closes it.
+/// At up to 256 bytes of overhead per frame, it fits a flow-control window full of lease keep-alives.
 const SHORT_FRAME_BYTES: usize = 16 << 20;
 /// Maximum size in bytes of a gRPC call's metadata (its HTTP/2 header list).
 const METADATA_BYTES: u32 = 16 << 10;

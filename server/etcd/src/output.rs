@@ -12,7 +12,8 @@ use varve::memory::Stall;
 /// Threshold in bytes at which buffered output is written without waiting for [`SocketWriter::poll_send`].
 const GATHERED_BYTES: usize = 64 << 10;
 
-/// Initial capacity of the output buffer in bytes: enough for the replies to a usual batch.
+/// Initial capacity in bytes of a gRPC connection's output buffer. It fits the replies to a typical batch of
+/// requests.
 const FIRST_BYTES: usize = 8 << 10;
 
 /// The writing half of a socket. It ignores flushes: its owner calls [`SocketWriter::poll_send`].

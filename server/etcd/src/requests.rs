@@ -26,8 +26,8 @@ use crate::tuning::MESSAGE_STALL_TIMEOUT;
 const SLACK_BYTES: usize = 512 << 10;
 /// Estimated memory in bytes of a call, without its request.
 pub(crate) const CALL_BYTES: usize = 8 << 10;
-/// Memory charged to a call for its request, as a multiple of the message's length. The batch that a write
-/// joins holds one more copy.
+/// Memory charged to a gRPC call, as a multiple of the length of its longest request message. It excludes the
+/// copy in a write batch.
 const COPIES: usize = 2;
 /// Number of leading bytes of a request that [`CallReceiver::peek_hash`] hashes to recognise a retry. They
 /// fit into any first frame.

@@ -8,12 +8,12 @@ pub(crate) const MESSAGE_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a client gets to close the connection after the node has.
 pub(crate) const CONNECTION_LINGER_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How long a stalled or isolated member delays the HTTP/2 `SETTINGS` of a new connection, so that the client
-/// uses another member if it has one. It must fit into the 1 s timeout of a Kubernetes probe.
+/// How long a stalled or isolated member delays the HTTP/2 handshake (`SETTINGS`) of a new connection, so
+/// that the client prefers another member. It must fit into the 1 s timeout of a Kubernetes probe.
 pub(crate) const SETTINGS_HOLD_PERIOD: Duration = Duration::from_millis(250);
 
-/// Time after a connection's delayed HTTP/2 `SETTINGS` within which the calls that the client queued
-/// meanwhile are expected to arrive.
+/// How long a stalled or isolated member expects a client's queued gRPC calls to take to arrive, once it has
+/// completed the HTTP/2 handshake that it delayed.
 pub(crate) const FIRST_CALLS_PERIOD: Duration = Duration::from_millis(50);
 
 /// Time within which a client that was sent away with GOAWAY is expected to reconnect.

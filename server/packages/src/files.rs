@@ -9,7 +9,7 @@ use crate::release::Release;
 
 /// The systemd unit of the node.
 const UNIT: &str = include_str!("../system/etcd.service");
-/// The systemd unit of `snapshot follow`, which is not enabled.
+/// The systemd unit for continuous backups (`varvectl snapshot follow`). Packages install it disabled.
 const BACKUP_UNIT: &str = include_str!("../system/varve-backup.service");
 /// The content of `etcd.conf`, the settings file that the node's systemd unit reads.
 const SETTINGS: &str = include_str!("../system/etcd.conf");

@@ -18,7 +18,8 @@ use crate::files::{self, PackageEntry};
 use crate::program::{Program, output};
 use crate::release::{Release, VERSION};
 
-/// The image's `/etc/passwd`, with the user of the examples for compose and Kubernetes.
+/// The content of the container image's `/etc/passwd`. It includes the user `etcd`, which the Compose and
+/// Kubernetes examples run as.
 const USERS: &str = "root:x:0:0:root:/root:/bin/sh\n\
                      etcd:x:10001:10001:etcd:/var/lib/etcd:/bin/sh\n\
                      nobody:x:65534:65534:nobody:/:/bin/sh\n";

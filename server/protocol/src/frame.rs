@@ -16,12 +16,12 @@ pub const MAGIC: [u8; 2] = [0xd6, b'V'];
 pub const VERSION: u8 = 1;
 /// Size of a frame header in bytes.
 pub const HEADER_SIZE: usize = 24;
-/// How much the body of a request may exceed `--max-request-bytes`, as in etcd.
+/// Bytes by which the body of a request frame may exceed `--max-request-bytes`, as in etcd.
 pub const REQUEST_OVERHEAD: usize = 512 * 1024;
-/// A server splits a reply into several frames of about this size.
+/// Target size in bytes of the body of a reply frame. A server splits a longer reply into several frames.
 pub const REPLY_CHUNK: usize = 1024 * 1024;
-/// Default limit in bytes for a reply frame that a client accepts. A chunk may exceed [`REPLY_CHUNK`] by one
-/// entry.
+/// Default maximum size in bytes of a reply frame that a client accepts. It is far above the server's target
+/// frame size ([`REPLY_CHUNK`]), which a frame may exceed by one key-value pair or event.
 pub const DEFAULT_REPLY_LIMIT: usize = 256 * 1024 * 1024;
 /// Default size limit in bytes for frames between members.
 pub const DEFAULT_PEER_LIMIT: usize = 64 * 1024 * 1024;

@@ -15,7 +15,8 @@ use crate::service::Service;
 /// Maximum number of encoded chunks of a streamed reply that are queued for the client. The sending method
 /// waits while the queue is full.
 const WAITING_PIECES: usize = 2;
-/// Maximum size in bytes of a message that waits for memory without a timeout.
+/// Size in bytes up to which a streamed reply message waits indefinitely for room in the memory budget. For a
+/// larger one, the wait times out.
 const SHORT_BYTES: usize = 1 << 10;
 
 /// The messages of a client on a stream.

@@ -24,7 +24,7 @@ pub struct RangeReply {
     view: Option<Arc<View>>,
     /// The progress of the range scan: its cursor, and the revision at which it reads.
     position: ReplyProgress,
-    /// The memory reserved for the keys that are collected to be sorted.
+    /// The memory reservation for the keys that a sorted range read buffers before it sends them.
     share: Share,
 }
 

@@ -33,16 +33,17 @@ use crate::service::{Gate, Service, WatchCursor};
 use crate::telemetry::metrics::{CODES, Kind, Kinds, add, subtract};
 use crate::tuning::BUSY_WATCH_PERIOD;
 
-/// Size in bytes at which a watch message takes no further revisions, because many clients refuse more than 4
-/// MiB.
+/// Soft size limit in bytes of a watch response, which is split only between revisions. Many clients refuse
+/// messages above 4 MiB.
 const MESSAGE_BYTES: usize = 1 << 20;
-/// Size in bytes at which a watch message takes no further revisions while memory is scarce. It also applies
-/// to events from before the watch was created.
+/// Soft size limit in bytes of a watch response while memory is scarce, for both live and past events.
+/// Responses are split only between revisions.
 const SCARCE_MESSAGE_BYTES: usize = 32 << 10;
-/// Number of events from before their watch was created that still come in one message. etcd's clients expect
-/// them together.
+/// Number of past events up to which a new watch replays them in one response, even above the usual size
+/// limit. etcd's clients expect them together.
 const HISTORY_EVENTS: usize = 100;
-/// Size in bytes up to which events from before their watch was created still come in one message.
+/// Soft size limit in bytes of a watch response that replays a small number of past events. It is high
+/// because etcd's clients expect them in one response.
 const HISTORY_BYTES: usize = 16 << 20;
 /// Maximum size in bytes of one fragment of a watch response, unless its only event is larger. It equals
 /// etcd's default request size limit.
@@ -50,7 +51,8 @@ const FRAGMENT_BYTES: usize = 1536 << 10;
 /// etcd's reason for refusing a watch whose id is in use.
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
-/// The id in messages that belong to no watch.
+/// The watch id in responses that belong to no single watch: refusals to create one, and progress
+/// notifications for the whole stream.
 const NO_WATCH: i64 = -1;
 
 /// Serves a stream until the client is gone, also after its last request and its last watch.
@@ -340,11 +342,13 @@ struct OpenWatch {
     cursor: WatchCursor,
     /// The store's revision when the watch was created.
     created: i64,
-    /// The revision after which etcd's clients would resume: usually that of the last event that was sent.
+    /// The last revision of this watch that the client knows, usually from the last event sent. etcd's
+    /// clients resume after it when they reconnect.
     told: i64,
     /// When the last event was sent.
     event_at: Option<Instant>,
-    /// Whether the cursor has passed events that the client has not got in a complete message.
+    /// Whether this watch has read events that it has not yet sent in a complete response. If so, it must not
+    /// report its progress when it ends.
     is_inside_message: bool,
     /// Whether the client allows a large watch response to be split into fragments.
     fragments: bool,
@@ -468,9 +472,11 @@ struct Draft {
     count: usize,
     /// The revision of the last event.
     last: Option<i64>,
-    /// Length in bytes of the events before the last revision.
+    /// Length in bytes of this watch response's encoded events, without those of its newest revision. The
+    /// response is truncated to it if that revision is incomplete.
     length_before_last: usize,
-    /// Number of the events before the last revision.
+    /// Number of events in this watch response, without those of its newest revision. It becomes the count if
+    /// that revision is dropped as incomplete.
     count_before_last: usize,
     bytes: usize,
     charge: Charge,

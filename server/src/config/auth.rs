@@ -21,7 +21,8 @@ pub enum AuthToken {
 /// The options of `--auth-token jwt`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JwtOptions {
-    /// The file with the key that verifies tokens. Without one, it follows from the private key.
+    /// The file with the public key that verifies tokens. With `None`, that key is derived from the private
+    /// key.
     pub public_key: Option<PathBuf>,
     /// The file with the key that signs tokens. Without one, others must issue the tokens.
     pub private_key: Option<PathBuf>,

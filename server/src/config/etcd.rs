@@ -23,7 +23,7 @@ const EXPERIMENTAL: &str = "experimental-";
 struct Unused {
     why: &'static str,
     flags: &'static [&'static str],
-    /// Flags that can be given without a value.
+    /// The names of ignored etcd flags that are boolean, and so can be given without a value.
     switches: &'static [&'static str],
 }
 

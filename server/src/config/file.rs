@@ -21,11 +21,12 @@ const SECTIONS: [(&str, &str); 4] = [
     ("discovery-config", "discovery-"),
 ];
 
-/// Words that mark a key of the config file as relevant to security.
+/// Words that mark an unknown key in the config file as security-related. Such a key is an error, not a
+/// warning, because ignoring it might leave a port unprotected.
 const SECURITY_WORDS: [&str; 10] = [
     "auth", "ca", "cert", "cipher", "crl", "secure", "security", "ssl", "tls", "trusted",
 ];
-/// Maximum number of typing errors with which an unknown key still resembles a setting.
+/// Maximum edit distance at which an unknown key in the config file counts as a misspelled setting.
 const TYPOS: usize = 3;
 
 /// Why the text of a config file is invalid.

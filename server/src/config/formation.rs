@@ -10,8 +10,8 @@ const DNS: &str = "dns:///";
 /// `--join`, `--expect` and `--forget-after`.
 #[derive(Debug, Clone, Default)]
 pub struct Formation {
-    /// The host in `dns:///HOST`, with the scheme and the port of the nodes. All nodes are at its
-    /// addresses.
+    /// The DNS name from `--join dns:///HOST`, as a URL with the peer scheme and port. It resolves to the
+    /// addresses of all nodes.
     pub host: Option<Url>,
     /// The peer URLs of all nodes, if `--join` lists them.
     pub urls: Vec<Url>,

@@ -7,7 +7,8 @@ use super::Config;
 /// The keyword in `--host-whitelist` that allows all local host names (see [`LocalNames`]).
 pub(super) const LOCAL: &str = "local";
 
-/// Domains in which nobody can register a name.
+/// DNS domains that are closed to public registration. Host names under them count as `local` in
+/// `--host-whitelist`.
 const PRIVATE_DOMAINS: [&str; 11] = [
     // RFC 6761.
     "localhost",
@@ -38,8 +39,8 @@ pub struct HttpAccess {
     /// `--host-whitelist`: the host names that requests without TLS may be for. `*` or an empty list
     /// stands for all, and `local` for `local_names`.
     pub hosts: Vec<String>,
-    /// The host names that `local` stands for in `--host-whitelist`. No web page of another machine can have
-    /// them.
+    /// The host names that `local` stands for in `--host-whitelist`. A remote web site cannot use them for
+    /// DNS rebinding.
     pub local_names: LocalNames,
 }
 

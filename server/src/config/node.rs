@@ -45,7 +45,8 @@ pub struct Config {
     pub advertise_client_urls: Vec<Url>,
     pub advertise_peer_urls: Vec<Url>,
     pub initial_cluster: InitialCluster,
-    /// This member's name in `initial_cluster`. It differs from `name` if DNS lists the members.
+    /// The name under which the initial member list has this member. It differs from `--name` if that list
+    /// comes from DNS.
     pub listed_name: String,
     pub initial_cluster_state: ClusterState,
     pub initial_cluster_token: String,
@@ -84,7 +85,8 @@ pub struct Config {
     /// The retention policy for automatic compaction of history (`--auto-compaction-mode` and
     /// `--auto-compaction-retention`).
     pub auto_compaction: AutoCompaction,
-    /// Whether history is compacted early, before the quota is used up.
+    /// Whether old revisions are compacted before their retention ends if they take too much of the storage
+    /// quota (`--early-compaction`).
     pub early_compaction: bool,
     pub(crate) called: Called,
     pub(super) compacts_by_period: bool,

@@ -19,7 +19,7 @@ pub struct TlsSettings {
     pub cipher_suites: Vec<String>,
     /// Validity in years of generated self-signed certificates (`--self-signed-cert-validity`).
     pub self_signed_years: u16,
-    /// Whether a connecting member's certificate is accepted without naming a host of its peer URLs
+    /// Whether to skip the check that a connecting member's certificate names a host of its peer URLs
     /// (`--peer-skip-client-san-verification`).
     pub members_name_no_host: bool,
 }

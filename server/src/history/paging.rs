@@ -31,8 +31,8 @@ pub(crate) struct ReplyProgress {
     revision: i64,
     /// The highest key that was sent.
     reached: Vec<u8>,
-    /// When the range scan last made progress. While this is held and recent, the revision stays readable
-    /// despite compaction.
+    /// When this range scan last made progress. Until the scan ends or is idle for too long, its revision
+    /// stays readable despite compaction.
     read_at: Option<Arc<Mutex<Instant>>>,
 }
 
@@ -43,8 +43,8 @@ struct Bookmark {
     start: Vec<u8>,
     /// The highest key that was sent. The next page begins right after it.
     reached: Vec<u8>,
-    /// The page size in keys of this paginated range read. A request with another limit may be from an
-    /// unrelated reader.
+    /// The page size in keys of this paginated range read. It helps to tell this reader's next request from
+    /// those of other readers of the same range.
     limit: i64,
     readers: usize,
     read_at: Instant,

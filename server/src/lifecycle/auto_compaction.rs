@@ -22,8 +22,8 @@ use crate::tuning::{
     MAINTENANCE_WARNING_INTERVAL, REVISION_COUNT_POLL_INTERVAL, REVISION_TIME_TOLERANCE,
 };
 
-/// Number of revisions beyond the retention above which compaction runs before
-/// [`AUTO_COMPACTION_INTERVAL_MAX`] has passed.
+/// Number of revisions in excess of the retention count that triggers automatic compaction without waiting
+/// for its regular interval ([`AUTO_COMPACTION_INTERVAL_MAX`]).
 const MANY_REVISIONS: i64 = 100_000;
 
 /// Compacts the store whenever this member leads and there is enough history.
@@ -125,8 +125,8 @@ async fn compact(node: &Guarded, revision: i64) -> bool {
 enum Policy {
     Period {
         period: Duration,
-        /// Samples of the store's revision with their times, oldest first. The first is older than the
-        /// retention period if any is.
+        /// Samples of (time, store revision), oldest first, from which periodic compaction picks its
+        /// revision. The first sample predates the retention period if any does.
         seen: VecDeque<(Instant, i64)>,
     },
     Count {

@@ -22,7 +22,7 @@ pub struct LostMember {
     pub damaged: Damaged,
     /// The reason why the member's data counts as lost, for logs and errors.
     pub reason: String,
-    /// Peer URLs of other members that `--initial-cluster` need not name.
+    /// Peer URLs of the cluster's other members, which may be missing from `--initial-cluster`.
     pub others: Vec<String>,
 }
 

@@ -28,8 +28,8 @@ use crate::net::tls::Dialer;
 use crate::telemetry::log_limit::WaitLog;
 use crate::tuning::HEAL_RETRY_INTERVAL;
 
-/// Text appended to a damaged member's message if the other voters can never form a quorum, as in a cluster
-/// of two.
+/// Advice appended to the status message of a member with corrupt data, if the other voters are too few to
+/// form a quorum without it, as in a cluster of two.
 const NEVER_A_QUORUM: &str = ", which is impossible without this member. If the other member \
 is intact, it has every acknowledged write: stop it and start it once with --force-new-cluster, \
 so that it continues alone; then add this member again with `varvectl member add`. Otherwise \

@@ -392,7 +392,7 @@ fn mismatch(listed: &InitialCluster, report: &MemberReport) -> String {
 struct Others {
     /// The reports of running members, in the order of `--initial-cluster`.
     running: Vec<MemberReport>,
-    /// Ids of the clusters that members without a data directory will form.
+    /// The cluster ids reported by peers that have no data yet and are about to bootstrap a cluster.
     forming: Vec<u64>,
     /// The reason for each member that gave no report.
     errors: Vec<String>,

@@ -2,12 +2,12 @@
 
 use rustix::process::{Resource, getrlimit, setrlimit};
 
-/// Maximum number of open files of the log while a member receives the store, with segments of
-/// [`USUAL_SEGMENT_MIB`]. Smaller segments need more.
+/// File descriptors reserved for Raft log segments of the usual size ([`USUAL_SEGMENT_MIB`]), which
+/// accumulate while a member receives a snapshot. The reserve is scaled up for smaller segments.
 const LOG_FILES: u64 = 200;
 const USUAL_SEGMENT_MIB: u64 = 64;
-/// File descriptors that are reserved for uses other than the log and client connections. The other ports
-/// need up to 100.
+/// File descriptors reserved for everything but the Raft log and client connections. The peer and metrics
+/// ports need up to 100 of them.
 const OTHER_FILES: u64 = 184;
 
 /// Raises the limit of open files as far as the system allows.

@@ -80,8 +80,8 @@ enum Stage {
 /// A start in progress. A failed one closes its ports before it unlocks the directory.
 struct Start<'c> {
     config: &'c Config,
-    /// The settings with the members that discovery has found. A running member does not need them,
-    /// but one that heals must ask the others.
+    /// A copy of the node's configuration to which discovery adds the member list. An existing member needs
+    /// that list only to contact its peers when it must be rebuilt after corruption.
     listed: Config,
     ports: Ports,
     storage: Storage,

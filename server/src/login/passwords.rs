@@ -22,7 +22,8 @@ const MAX_BYTES: usize = 72;
 const MAX_KNOWN: usize = 10_000;
 /// Maximum bcrypt cost of a hash that a client computed. Verifying at this cost takes some seconds.
 const MAX_FOREIGN_COST: u32 = 16;
-/// Salt and hash that are compared if there is no such user, so that this takes the same time.
+/// A dummy bcrypt salt and hash against which an unknown user's password is verified, so that timing does not
+/// reveal which users exist.
 const NOBODY: &str = "N9qo8uLOickgx2ZMRZoMyeIjZAgcfl7p92ldGxad68LJZdL17lhWy";
 
 type Job = Box<dyn FnOnce() + Send>;

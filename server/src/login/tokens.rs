@@ -37,8 +37,8 @@ pub(crate) struct TokenScope<'a> {
     pub(crate) auth: &'a Auth,
     pub(crate) cluster_id: u64,
     pub(crate) version: ClusterVersion,
-    /// Whether the users and roles that the token is checked against include every change that was
-    /// acknowledged before the token arrived.
+    /// Whether the token is checked against up-to-date users and roles. They are up to date if they include
+    /// every change acknowledged before the token arrived.
     pub(crate) is_confirmed: bool,
 }
 
@@ -54,7 +54,8 @@ struct SimpleToken {
 pub(crate) struct Tokens {
     /// The configuration of JSON Web Tokens. With `None`, the node uses simple tokens.
     jwt: Option<Jwt>,
-    /// The last use of each token. For a JSON Web Token, only its issue counts as a use.
+    /// The table of each auth token's last use, which extends its lifetime. For a JSON Web Token, only the
+    /// time of issue is recorded.
     pub(crate) uses: Uses,
     /// Returns the wall-clock time in seconds since the Unix epoch.
     clock: fn() -> i64,

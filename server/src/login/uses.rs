@@ -23,11 +23,11 @@ use varve_client::boot_clock;
 
 /// Maximum number of tokens whose last use a member remembers.
 const MAX_SEEN: usize = 100_000;
-/// Number of remembered tokens up to which a member adds those that it issues or learns from others. The
-/// remaining capacity is for tokens in use.
+/// Size of a member's table of auth tokens at which it stops adding newly issued tokens and those reported by
+/// peers. This leaves room for tokens that its own clients present.
 const MAX_LEARNED: usize = MAX_SEEN / 2;
-/// The file in the member's directory that stores the last uses of tokens. After its first line and the time
-/// come the lines of [`Uses::list`].
+/// The name of the file in the member's directory that records when each auth token was last used, so that
+/// tokens stay valid across a restart.
 const FILE: &str = "tokens";
 const FIRST_LINE: &str = "varve tokens 1\n";
 /// The beginning of the hash of a token's code.
@@ -39,7 +39,8 @@ pub(crate) struct Uses {
     file: Mutex<PathBuf>,
     /// The expiry time of each token on the boot clock, unless a use extends it.
     ends: Mutex<HashMap<Id, Duration>>,
-    /// Start time of the last round of token queries in which every other member answered or failed.
+    /// The start time of this member's last complete poll of its peers for recently used auth tokens. It is
+    /// locked during a poll, so that only one runs at a time.
     pub(crate) asked: tokio::sync::Mutex<Option<Instant>>,
 }
 

@@ -12,8 +12,8 @@ use varve_client::SrvLookup;
 use crate::config::{Config, Url};
 use crate::net::tls::Dialer;
 
-/// Maximum number of DNS addresses of the host in `--join`. More than a cluster can have members are a
-/// mistake.
+/// Maximum number of addresses that the DNS name in `--join` may resolve to. It equals the maximum cluster
+/// size, so more are an error.
 const MAX_PLACES: usize = 64;
 
 /// An address at which a node may be.

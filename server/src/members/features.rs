@@ -7,8 +7,8 @@ use varve_types::ClusterVersion;
 
 use crate::config::{AutoCompaction, Config};
 
-/// The first line of a member's answer about its features. Releases of cluster version 2 send only this, and
-/// look for it.
+/// The first line of a member's reply to `/features`, which signals support for cluster version 2. Releases
+/// that support no higher version send and recognize only this line.
 const SECOND_VERSION: &str = "early-compaction";
 
 /// The flags by which a leader removes history for all members.

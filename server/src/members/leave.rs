@@ -46,9 +46,11 @@ pub struct Leave {
 
 #[derive(Debug, Default)]
 struct LeaveState {
-    /// Whether this damaged member is asking the other voters to stay up so that it can leave, or has left.
+    /// Whether this member has begun to go offline to repair its corrupt data. While set, it refuses other
+    /// members' requests to stay online for their repair.
     is_leaving: bool,
-    /// The id of the damaged member that this one has promised to stay up for, and the time of the promise.
+    /// The id of a member with corrupt data, and when this member promised to stay online so that a quorum
+    /// remains during that member's repair.
     promised: Option<(u64, Instant)>,
 }
 

@@ -22,7 +22,8 @@ pub(crate) struct Candidate {
     /// The candidate's random id. If the node joins a cluster, this is its id as a member.
     pub(crate) id: u64,
     pub(crate) name: String,
-    /// The id of the node that the candidate has promised to join.
+    /// The id of the node whose new cluster this candidate has promised to join during bootstrap (`--join`),
+    /// if any.
     pub(crate) promised_to: Option<u64>,
     /// Whether the candidate has been a member before, so that there is a cluster already.
     pub(crate) was_member: bool,

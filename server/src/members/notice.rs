@@ -31,7 +31,7 @@ pub struct StandbyNotice {
     pub cluster_id: u64,
     /// The id that the member will have.
     pub member_id: u64,
-    /// Why the member is on standby.
+    /// The reason why the member does not serve clients yet, such as corrupt data that awaits repair.
     pub cause: StandbyCause,
     /// The state that this node reports to other nodes while it forms or joins a cluster with `--join`.
     candidate: Mutex<Option<Candidate>>,

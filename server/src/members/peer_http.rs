@@ -23,8 +23,8 @@ use crate::net::tls::Dialer;
 /// The HTTP header with the highest cluster version that the requesting node supports.
 pub(crate) const FOLLOWS_HEADER: &str = "x-varve-follows";
 
-/// Limit for the body of an answer. A longer body is truncated, because the beginning of a list of
-/// tokens is still useful.
+/// Maximum size in bytes of an HTTP response body from another member. A longer body is truncated, not
+/// rejected, because a partial list of auth tokens is still useful.
 const MAX_BYTES: usize = 2 << 20;
 
 /// Why an HTTP request to a peer port failed.

@@ -18,7 +18,8 @@ pub struct Account {
 }
 
 struct Balance {
-    /// The connection's reservation in the node's client memory budget. It covers the bytes in use.
+    /// The connection's reservation in the node's client memory budget, resized as memory is charged to the
+    /// connection.
     share: Share,
     /// Total bytes of memory that are currently charged to the connection.
     charged: usize,

@@ -40,9 +40,11 @@ const DEFAULT_DIVISOR: usize = 4;
 const ASSUMED_BYTES: usize = 1 << 30;
 /// Divisor of the machine's memory that gives the limit for each of the replica's queues and caches.
 const REPLICA_DIVISOR: usize = 16;
-/// Bytes of the client memory budget per expensive read that may run concurrently, up to `MAX_LONG_READS`.
+/// Divisor in bytes that turns the client memory budget into a concurrency limit for expensive reads: one
+/// read per this many bytes, up to a fixed cap.
 const LONG_READ_BYTES: usize = 256 << 20;
-/// Bytes of the reply memory budget per `/v2` watch that may read its events concurrently.
+/// Divisor in bytes that turns the memory budget for replies into a concurrency limit: one `/v2` watch may
+/// read events per this many bytes.
 const CHANGES_BYTES: usize = 8 << 20;
 /// The error if there is no memory for the reply to a write.
 pub(crate) const NO_ROOM_FOR_REPLY: &str =
@@ -59,9 +61,11 @@ pub struct ClientMemory {
     releases: Releases,
     /// Maximum bytes of keys and values in one reply that is built as a whole.
     pub(crate) reply_bytes: usize,
-    /// A permit for each KiB of the replies of writes that return a few values.
+    /// The semaphore that limits the memory for replies to writes that return only a few values. One permit
+    /// is one KiB.
     pub(crate) small_replies: PermitPool,
-    /// A permit for each KiB of the replies of writes that may return many keys.
+    /// The semaphore that limits the memory for replies to writes that may return many keys. One permit is
+    /// one KiB.
     pub(crate) large_replies: PermitPool,
     /// The semaphore that limits concurrent reads that may take long or build a large reply all at once.
     pub(crate) long_reads: PermitPool,
@@ -69,8 +73,8 @@ pub struct ClientMemory {
     pub(crate) cold_reads: PermitPool,
     /// The semaphore that limits how many `/v2` watches read their events at a time.
     pub(crate) changes: PermitPool,
-    /// The semaphore for memory that long-lived streams hold, with one permit per KiB. It has three quarters
-    /// of the connections' budget, so that some remains for messages.
+    /// The semaphore that limits the memory of long-lived streams, at one KiB per permit. They may hold three
+    /// quarters of the memory budget for connections, which leaves room for requests and replies.
     streams: PermitPool,
 }
 

@@ -41,12 +41,12 @@ const MAX_SNAPSHOTS: usize = 16;
 pub struct PeerPort {
     pub(super) shared: Arc<TransportState>,
     service: Arc<Service>,
-    /// The number of the newest message connection of each member. Only that connection
-    /// may deliver messages, and older ones end.
+    /// The sequence number of each member's newest incoming Raft connection, by member id. Only that
+    /// connection may deliver messages, and older ones close.
     newest: Mutex<HashMap<u64, watch::Sender<u64>>>,
     connections: AtomicU64,
-    /// Limits connections that have not identified themselves as a member's, and HTTP.
-    /// Members need no slot after their hello, so a flood cannot close their connections.
+    /// Admission control for peer port connections that speak HTTP or have not completed the member
+    /// handshake. Members are exempt after their handshake, so a flood cannot evict their connections.
     unidentified: Arc<Admission>,
     snapshots: Semaphore,
 }

@@ -39,7 +39,7 @@ pub(super) fn ping() -> Vec<u8> {
 /// The sender's side.
 #[derive(Default)]
 pub(super) struct Pings {
-    /// When the ping was sent that has no answer yet.
+    /// When the outstanding ping was sent, or `None` if no ping awaits a reply.
     asked: Mutex<Option<Instant>>,
 }
 
@@ -104,7 +104,8 @@ impl Pings {
 
 /// The receiver's side.
 pub(super) struct Receipts {
-    /// When this member last answered the sending peer to show that its bytes arrive.
+    /// When this member last sent a ping reply on this incoming peer connection. It also sends them unasked
+    /// while data arrives, to show that the connection is alive.
     answered: Instant,
     /// When the local Raft replica was last told that a long frame is arriving, and so that the peer is
     /// alive.

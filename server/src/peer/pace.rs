@@ -11,7 +11,8 @@ use crate::tuning::SNAPSHOT_BURST_PERIOD;
 pub(super) struct SendPace {
     /// The rate limit in bytes per second. 0 means no limit.
     bytes_per_second: u64,
-    /// When everything scheduled so far will have been sent.
+    /// The earliest time at which the rate limit lets the next snapshot chunk be sent. `None` before the
+    /// first chunk.
     next: Mutex<Option<Instant>>,
 }
 

@@ -20,7 +20,8 @@ use tokio::runtime::Handle;
 type Wake = Box<dyn FnOnce() + Send>;
 
 thread_local! {
-    /// The deferred wake-ups. `Some` while this thread is in [`Courier::together`].
+    /// Task wake-ups that this thread collects while it answers a batch of requests in [`Courier::together`],
+    /// to deliver them all at once. With `None`, wake-ups run immediately.
     static HELD: RefCell<Option<Vec<Wake>>> = const { RefCell::new(None) };
 }
 
@@ -35,8 +36,8 @@ pub(crate) fn soon(wake: impl FnOnce() + Send + 'static) {
 /// Delivers wakes from the applier to the socket threads.
 pub(crate) struct Courier {
     runtime: Handle,
-    /// Wake-up callbacks that arrived one at a time and wait to run on a socket thread. A byte in a pipe
-    /// signals that thread while there are any.
+    /// Task wake-ups from batches of just one, queued to run on a network I/O thread. That thread is signaled
+    /// through a pipe when the queue becomes non-empty.
     queue: Arc<Mutex<Vec<Wake>>>,
     pipe: PipeWriter,
 }

@@ -22,13 +22,13 @@ pub(crate) struct WatchCursor {
     client: Guarded,
     hub_key: usize,
     pub(crate) range: OwnedRange,
-    /// The key ranges for which the client needs read permission, if it sees only some of the watched keys.
-    /// Empty means the whole watched range.
+    /// The key ranges on which this watch's read permission is checked, if the client is shown only part of
+    /// the watched range. Empty means the whole watched range.
     pub(crate) needed: Vec<OwnedRange>,
     /// The revision of users and roles at the last permission check, or 0. See [`Guarded::recheck`].
     checked: u64,
-    /// How often the member had canceled all its watches when this one began. The watch ends once that count
-    /// rises.
+    /// The value, when this watch began, of a counter that a stalled or stopping member increments to cancel
+    /// all its watches. The watch ends once the counter differs.
     dismissals: u64,
     /// The position of the next event. Every earlier event has been read.
     next: Revision,

@@ -35,7 +35,7 @@ pub struct Gate {
     pending: Mutex<Option<Pending>>,
     /// The request's keys, for the log of slow requests.
     subject: OnceLock<Subject>,
-    /// The times of the stages of the request's proposal.
+    /// When this request's write was sent, committed and applied, for the slow request log.
     stages: OnceLock<Stages>,
     /// Whether the client has canceled the request or its deadline has passed. A frontend sets it before it
     /// drops the request.

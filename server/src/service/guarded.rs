@@ -32,10 +32,10 @@ struct GuardedClient {
     service: Arc<Service>,
     /// The identity of the client. `None` for the node itself.
     caller: Option<Caller>,
-    /// The encoded command that names the sender at the start of each of the client's proposals.
+    /// The client's identity, encoded as a command that is prepended to each of its Raft proposals.
     command: Vec<u8>,
-    /// The legacy encoding of the command that names a proposal's sender. A client with a token uses it until
-    /// the cluster has version 5.
+    /// The client's identity in the legacy encoding, if it logged in with a token. It is prepended to the
+    /// client's Raft proposals while the cluster version is below 5.
     former_command: Option<Vec<u8>>,
     /// The id of the client's connection, for fair scheduling among connections under overload.
     connection: u64,

@@ -19,7 +19,8 @@ use crate::telemetry::metrics::Method;
 /// Estimated memory overhead in bytes of a batch of writes, in addition to its encoded commands.
 const BATCH_BYTES: usize = 2 << 10;
 
-/// Maximum initial capacity of a batch in bytes. Below it, a batch begins as large as the last one.
+/// Maximum bytes that are preallocated for a connection's next write batch, whose size is predicted from the
+/// previous one.
 const MAX_HINT_BYTES: usize = 64 << 10;
 
 /// The outcomes of a batch. Each write takes its own.
@@ -85,12 +86,14 @@ pub struct Session {
 }
 
 struct OpenBatches {
-    /// The user of the last request. The next one is usually the same.
+    /// The service handle for the user of the connection's last request, cached because the next request
+    /// usually has the same user.
     client: Guarded,
     writes: Writes<Arc<SharedBatch>>,
     /// A scratch buffer in which each write is encoded before it joins a batch.
     body: Vec<u8>,
-    /// The future read view of the store that the next batch of linearizable reads waits for.
+    /// The slot through which a batch of linearizable reads receives one shared read view of the store.
+    /// `None` until a read joins the next batch.
     view: Option<Arc<SetOnce<Result<ReadView, ApiError>>>>,
 }
 

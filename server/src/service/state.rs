@@ -38,11 +38,12 @@ pub struct Service {
     pub identity: Identity,
     /// The settings of the HTTP frontend, and the limits of its log lines.
     pub http: HttpSettings,
-    /// The ports with a certificate from a file, and that file.
+    /// The TLS certificate files in use, as (port name, path), for the certificate expiry metric.
     pub(crate) certificates: Vec<(&'static str, PathBuf)>,
-    /// How this member began, and whether it is ready, stalled or stopping.
+    /// The member's lifecycle state: whether it is ready, stalled or stopping, and whether it replaced a
+    /// corrupt member.
     pub lifecycle: Lifecycle,
-    /// The state with which this member finds and asks the others.
+    /// The dialer, discovery and coordination state for requests to other members outside Raft.
     pub cluster: ClusterLinks,
 
     // The path of a request.
@@ -67,7 +68,8 @@ pub struct Service {
     /// Time for which a client may read nothing of a snapshot (`--slow-snapshot-timeout`). After it, the
     /// transfer is aborted if it makes the store grow or delays another snapshot.
     pub(crate) slow_snapshot_timeout: Duration,
-    /// The directory for a snapshot in etcd's format, which is locked while it holds one.
+    /// The directory for the temporary file of a snapshot in etcd's format. The mutex allows one such export
+    /// at a time.
     pub(crate) exports: Arc<tokio::sync::Mutex<PathBuf>>,
     /// The audit log, if there is one.
     pub audit: Option<Arc<AuditLog>>,

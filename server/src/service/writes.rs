@@ -34,8 +34,8 @@ use crate::tuning::CLUSTER_VERSION_POLL_INTERVAL;
 
 /// Size in bytes at which a batch takes no further writes. A write of this size starts a new batch.
 const BATCH_BYTES: usize = 1 << 20;
-/// Assumed maximum length in bytes of a stored value when a write reserves memory for its reply, unless the
-/// request size limit is lower. Longer values count only if they are actually stored.
+/// The size in bytes assumed for a stored value when a write reserves memory for its reply, capped by
+/// `--max-request-bytes`. More is reserved only if the store actually holds a longer value.
 const USUAL_VALUE_BYTES: usize = 4 << 20;
 
 /// The reply to a command.
@@ -59,8 +59,8 @@ pub(crate) struct Writes<W> {
 /// Writes of one client that are proposed together.
 pub(crate) struct ClientBatch<W> {
     client: Guarded,
-    /// The encoded commands, each as `[u32 length][u8 opcode][body]`: the one that names the sender, then the
-    /// writes.
+    /// The payload of the batch's Raft proposal: a command with the client's identity, then the writes. Each
+    /// is encoded as `[u32 length][u8 opcode][body]`.
     pub(crate) commands: Vec<u8>,
     pub(crate) count: usize,
     /// The largest possible size of the keys and values in the replies.
@@ -265,7 +265,7 @@ impl ExtraSteps {
 /// Memory for the replies to a batch.
 pub(crate) struct ReplyReservation {
     _reserved: Permit,
-    /// Memory for the reply bytes beyond the batch's initial reservation.
+    /// Additional memory that is reserved when the replies to a write batch turn out larger than estimated.
     extra: Share,
 }
 

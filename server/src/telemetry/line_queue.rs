@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 
-/// Maximum size of a buffer that is kept for the next lines.
+/// Maximum capacity in bytes that a buffer of log lines retains for reuse after it is written out.
 const KEPT_BYTES: usize = 1 << 20;
 
 /// A bounded queue whose items are lines, or their bytes. Adding a line never waits for the output.

@@ -102,12 +102,12 @@ pub(crate) struct SlowRequest {
     method: Method,
     took: Duration,
     suppressed: u64,
-    /// When its reply was ready to be sent.
+    /// When the reply to this slow request was ready to be sent.
     answered: Instant,
     /// The node's background work during the request.
     during: Vec<Activity>,
     pub(crate) subject: Subject,
-    /// How many other requests arrived with it and took as long.
+    /// Number of other requests in the same batch as this slow request. One log line stands for all of them.
     pub(crate) others: usize,
     pub(crate) request_bytes: usize,
     pub(crate) reply_bytes: usize,

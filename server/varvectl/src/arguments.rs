@@ -40,7 +40,7 @@ switches! {
         /// Maximum number of results
         #[arg(long, default_value = "0", value_parser = parse_int, allow_hyphen_values = true)]
         pub(crate) limit: i64,
-        /// Specify the kv revision
+        /// Read the keys as of this revision; 0 for the newest
         #[arg(long, default_value = "0", value_parser = parse_int, allow_hyphen_values = true)]
         pub(crate) rev: i64,
         /// Read the past: a time such as 2026-12-24T18:00:00Z, or -10m for ten minutes ago
@@ -148,7 +148,7 @@ switches! {
 /// Arguments of `watch`.
 #[derive(Debug, Args)]
 pub(crate) struct WatchArgs {
-    /// Interactive mode
+    /// Read watch commands from standard input
     #[arg(short, long, switch = false)]
     pub(crate) interactive: bool,
     #[command(flatten)]
@@ -218,7 +218,7 @@ pub(crate) struct LockArgs {
 /// Arguments of `elect`.
 #[derive(Debug, Args)]
 pub(crate) struct ElectArgs {
-    /// Observation mode
+    /// Print the election's leaders as they change, instead of campaigning
     #[arg(short, long, switch = false)]
     pub(crate) listen: bool,
     /// The election's name, and the value that others see while this program leads
@@ -381,7 +381,7 @@ pub(crate) struct SnapshotSaveArgs {
 /// Arguments of `snapshot status`.
 #[derive(Debug, Args)]
 pub(crate) struct SnapshotFileArgs {
-    /// For a directory, fail if its newest good state is older, such as 5m
+    /// For a backup directory, fail if its newest restorable state is older than this, such as 5m
     #[arg(long, value_parser = parse_duration)]
     pub(crate) max_age: Option<Duration>,
     /// The snapshot file, or the directory of `follow`
@@ -429,13 +429,14 @@ switches! {
         /// Storage engine of the new data directory, or the path of its shared library
         #[arg(long)]
         pub(crate) engine: Option<String>,
-        /// From a directory, restore the end of this second: 2026-12-24T18:00:00Z, or -10m
+        /// From a backup directory, restore the state as of the end of this second: 2026-12-24T18:00:00Z, or
+        /// -10m
         #[arg(long, value_parser = parse_time, allow_hyphen_values = true, value_name = "TIME")]
         pub(crate) at: Option<i64>,
         /// From a directory, restore this revision
         #[arg(long, value_parser = parse_int, conflicts_with = "at")]
         pub(crate) rev: Option<i64>,
-        /// From a directory with several histories, restore this one
+        /// Id of the backup lineage to restore, if the directory has several (see `snapshot status`)
         #[arg(long, value_name = "ID")]
         pub(crate) history: Option<HistoryId>,
         /// The full snapshot, then the incremental ones, oldest first; or the directory of `follow`, or

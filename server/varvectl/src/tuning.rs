@@ -12,14 +12,14 @@ pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(8);
 /// Probes and retry loops count on it.
 pub(crate) const ETCDCTL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Timeout of the probe that asks an endpoint why a command got no answer. The endpoint waits a second for
-/// the other members.
+/// Timeout of each diagnostic request that checks for a lost quorum after a command has timed out. It allows
+/// for the second that the queried node waits for its peers.
 pub(crate) const QUORUM_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 // Continuous backups.
 
-/// How long before each multiple of `--interval` the backup process polls for changes. A file's state is then
-/// close to the end of the second in its name.
+/// Time by which continuous backup polls for changes ahead of each multiple of `--interval`. A backup file is
+/// named after a whole second, and so holds the state from near the end of that second.
 pub(crate) const BACKUP_ROUND_LEAD: Duration = Duration::from_millis(30);
 
 /// Timeout after which the backup process switches from a silent member to another one.
@@ -37,7 +37,8 @@ pub(crate) const BACKUP_METRICS_INTERVAL: Duration = Duration::from_secs(5);
 /// Seconds after which a backup chain gets a new file even without changes, as a heartbeat.
 pub(crate) const BACKUP_QUIET_SECONDS: i64 = 60;
 
-/// Gap in seconds between two backup files above which the backup process or its member may have been down.
+/// Gap in seconds between two backup files above which it counts as a possible outage of the backup. A
+/// restore to a time inside such a gap may warn that it is inexact.
 pub(crate) const BACKUP_AWAY_SECONDS: i64 = 2;
 
 /// Tolerated clock skew between the leader and the backup process, in seconds.

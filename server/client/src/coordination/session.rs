@@ -138,8 +138,8 @@ fn seconds_of(ttl: i64) -> Duration {
 /// How long a lease lives, as far as the client knows.
 #[derive(Debug)]
 struct Life {
-    /// The time on `clock` at which the lease expires. The channel closes when nobody renews the lease any
-    /// more.
+    /// The expiry time of the session's lease, as a reading of the session's clock. The channel closes when
+    /// the lease is no longer renewed.
     end: watch::Receiver<Duration>,
     clock: fn() -> Duration,
 }

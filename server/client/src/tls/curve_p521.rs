@@ -18,8 +18,8 @@ use tokio_rustls::rustls::{Error, SignatureAlgorithm, SignatureScheme};
 
 const SCHEME: SignatureScheme = SignatureScheme::ECDSA_NISTP521_SHA512;
 
-/// The P-521 signature verifiers, one per hash. In certificates and in TLS 1.2, each curve goes with each
-/// hash.
+/// The ECDSA P-521 signature verifiers, one per hash function. Certificates and TLS 1.2 may combine any curve
+/// with any hash.
 static VERIFIERS: [Verifier; 3] = [
     Verifier {
         hash: &SHA256,

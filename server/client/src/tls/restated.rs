@@ -31,7 +31,8 @@ const BASIC_CONSTRAINTS: &[u8] = b"\x06\x03\x55\x1d\x13";
 pub(super) struct Restated {
     /// The whole re-encoded certificate or revocation list in DER, with the original signature.
     pub(super) der: Vec<u8>,
-    /// The part of `der` that `webpki` treats as the signed data.
+    /// The to-be-signed bytes of the re-encoded certificate or revocation list. When `webpki` asks to verify
+    /// them, the original bytes are verified instead.
     shown: Vec<u8>,
     /// The original bytes that the signature covers.
     signed: Vec<u8>,

@@ -15,7 +15,7 @@ use crate::error::{MigrateError, Result, damaged, io_failed, refuse};
 const MAX_PAGE_BYTES: u64 = 256 << 20;
 /// Limit of a tree's depth. No valid file of any size reaches it.
 const MAX_LEVELS: usize = 40;
-/// Minimum page size in bytes. The other valid sizes are this times a power of two.
+/// Minimum page size in bytes of a bbolt database. Every valid page size is a power of two.
 const MIN_PAGE_BYTES: u64 = 512;
 const PAGE_SIZES: u32 = 12;
 

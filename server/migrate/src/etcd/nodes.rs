@@ -60,7 +60,8 @@ pub(crate) struct NodeStore {
     /// v2 keys.
     #[serde(skip)]
     pub(crate) time: i64,
-    /// Expiration timestamps with their paths. A path may be gone by then, or expire at another time.
+    /// The expiry queue of v2 keys and directories, as (Unix nanoseconds, path). An entry is stale if its
+    /// path has since been deleted or given another TTL.
     #[serde(skip)]
     expirations: BTreeSet<(i64, String)>,
 }

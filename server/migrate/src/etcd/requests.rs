@@ -93,9 +93,9 @@ pub(super) struct NodeRequest {
     /// When the v2 key expires, in Unix nanoseconds, or 0 for never.
     #[prost(int64, tag = "9")]
     pub(super) expiration: i64,
-    /// The v2 request's `Wait` flag, whose value is unused. Declaring it tells a bare v2 request from a
-    /// wrapped one: a method name fails to decode as a request, because its letters give this field a wrong
-    /// type.
+    /// The v2 request's `Wait` flag, declared only so that protobuf checks its wire type. That check makes a
+    /// log entry with a bare v2 request fail to decode as etcd's v3 envelope, which tells the two formats
+    /// apart.
     #[prost(bool, tag = "10")]
     wait: bool,
     #[prost(bool, tag = "12")]

@@ -25,7 +25,7 @@ messages! {
         /// Whether authentication is enabled.
         enabled,
     ] {
-        /// The number of changes of users and roles, plus one.
+        /// The auth revision: a counter that starts at 1 and rises with each change of users or roles.
         revision: u64,
     }
 

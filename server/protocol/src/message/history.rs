@@ -10,8 +10,8 @@ messages! {
         limit: u32,
         /// The revision before which versions are listed, or 0 for no bound.
         before: i64,
-        /// A sub-revision (position of a change within a revision), for paging: changes of revision `before`
-        /// with a lower one are listed too.
+        /// Paging cursor within revision `before`: that revision's changes are listed too if their
+        /// sub-revision (position within the revision) is below this value.
         before_change: u32,
         /// The key whose versions are listed.
         key: &'a [u8],

@@ -14,7 +14,7 @@ messages! {
         /// The node's release version, tagged with the highest cluster version that it supports:
         /// [`ClusterVersion::tag`](varve_types::ClusterVersion::tag).
         server_version: String,
-        /// Version of the node, tagged with the current cluster version.
+        /// The node's release version, tagged with the cluster version (the feature level) now in effect.
         cluster_version: String,
         /// The member's name.
         member_name: String,
@@ -27,9 +27,9 @@ messages! {
         /// The node is a learner.
         is_learner,
     ] {
-        /// Size of the database in bytes.
+        /// Size in bytes of the store's files on disk, including free space.
         db_size: i64,
-        /// Used part of the database in bytes.
+        /// Bytes of the store's files on disk that hold data, which excludes free space.
         db_size_in_use: i64,
         /// Quota of the database in bytes, or 0 for none.
         db_size_quota: i64,
@@ -43,7 +43,7 @@ messages! {
         raft_applied_index: u64,
         /// Version of the node.
         version: String,
-        /// Version of the stored files.
+        /// etcd's `storageVersion` field. The node reports its own release version in it.
         storage_version: String,
         /// The storage engine.
         engine: String,

@@ -15,11 +15,12 @@ messages! {
 
     /// Identifies an older snapshot, by fields of its first chunk.
     SnapshotBase: Copy, Default {
-        /// The older snapshot's applied index.
+        /// The applied Raft index of the snapshot that an incremental snapshot is based on.
         index: u64,
-        /// The older snapshot's revision.
+        /// The store revision of the snapshot that an incremental snapshot is based on.
         revision: i64,
-        /// The older snapshot's state hash.
+        /// The store's hash in the snapshot that an incremental snapshot is based on. The node refuses the
+        /// request if it had another hash at that revision.
         hash: u128,
     }
 

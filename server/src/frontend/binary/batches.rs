@@ -24,8 +24,8 @@ pub(super) struct Batches {
     pub(super) keep_alive_leases: Vec<i64>,
     /// The number of requests of each kind that are neither reads nor writes, for the metrics.
     pub(super) others: Kinds,
-    /// Whether the queue of unconfirmed requests needs a new confirmation that this member's permissions are
-    /// current.
+    /// Whether to start a check that this member has applied every acknowledged change of permissions,
+    /// because requests are queued for one.
     pub(super) must_confirm: bool,
 }
 
@@ -70,7 +70,7 @@ pub(super) fn is_batched(opcode: u8) -> bool {
 pub(super) struct BatchRequests {
     /// Each request, with its line in the audit log.
     pub(super) requests: Vec<(RequestTag, Option<Box<Pending>>)>,
-    /// The keys of the first request, for the log of slow requests.
+    /// The key range of the batch's first request, for the slow request log.
     pub(super) subject: Subject,
     pub(super) load: LimitShare,
 }

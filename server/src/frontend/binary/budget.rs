@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use crate::tuning::POLL_TIME_SLICE;
 
-/// Units of work after which a connection checks the clock for the end of its time slice. Reading one key
-/// costs one unit.
+/// Amount of work, counted in single-key reads, after which a connection reads the clock to see whether its
+/// time slice has ended.
 const LOOK_EVERY: u32 = 16;
 
 /// The remaining budget of one poll.
@@ -24,7 +24,8 @@ pub(super) struct PollBudget {
 impl PollBudget {
     /// Units of work charged to the connection's time slice for reading a single key.
     pub(super) const KEY: u32 = 1;
-    /// Units of work charged for an operation that may scan many keys. They force a check of the clock.
+    /// The cost of a multi-key scan against a connection's time slice, counted in single-key reads. It is
+    /// high enough that the clock is checked after every scan.
     pub(super) const SCAN: u32 = LOOK_EVERY;
 
     /// Starts a budget.

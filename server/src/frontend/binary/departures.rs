@@ -18,7 +18,8 @@ pub(super) struct Departures {
     shared: Arc<Mutex<GivenUp>>,
     /// The number of write batches of this connection so far, which is the sequence number of the latest.
     batches: u64,
-    /// Since when requests are in flight and the socket has no input.
+    /// When the client stopped sending while it had requests in flight, or `None` after new input. An EOF
+    /// long after this time is a disconnect, not a half-close.
     quiet_since: Option<Instant>,
 }
 

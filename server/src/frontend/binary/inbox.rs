@@ -32,8 +32,8 @@ pub(super) enum Delivery {
 /// Everything that was left for a connection.
 #[derive(Default)]
 pub(super) struct Mail {
-    /// Results of asynchronous work for the connection, each with the share of the in-flight limits that it
-    /// releases.
+    /// Results of finished requests for the connection to send. Each comes with the request count and bytes
+    /// to subtract from the connection's in-flight totals.
     pub(super) deliveries: Vec<(LimitShare, Delivery)>,
     /// The ids of the watches that have events to send.
     pub(super) watches: Vec<u64>,

@@ -6,11 +6,11 @@ pub(super) const MAX_IN_FLIGHT: usize = 8_192;
 /// Limit of request bytes in flight per connection.
 pub(super) const MAX_IN_FLIGHT_BYTES: usize = 16 << 20;
 
-/// Limit for the possible size of all write replies in flight on one connection. It fits
-/// one reply of maximal size. One more proposal may exceed it by one reply.
+/// Backpressure threshold in bytes for the worst-case size of the replies to a connection's in-flight writes.
+/// It fits one reply of maximum size, and the last Raft proposal admitted may overshoot it by one reply.
 pub(super) const MAX_IN_FLIGHT_REPLY_BYTES: usize = varve_types::MAX_REPLY_BYTES;
 
-/// Above this size of unsent output, no more reads are answered and no events are sent.
+/// Bytes of unsent output above which a connection stops producing read replies and watch events.
 pub(super) const OUT_HIGH_WATER: usize = 256 << 10;
 
 /// Above this size of unsent output, the socket is not read.
@@ -19,7 +19,8 @@ pub(super) const OUT_READ_LIMIT: usize = 4 << 20;
 /// Capacity of the output buffer that an idle connection keeps.
 pub(super) const OUT_KEPT: usize = 16 << 10;
 
-/// Output and replies up to this size need no memory from the node's budget.
+/// Size in bytes up to which a connection's unsent output or a reply is not charged to the client memory
+/// budget.
 pub(super) const SMALL: usize = 32 << 10;
 
 /// Estimated memory in bytes of the async task that serves one request, for memory accounting.
@@ -31,7 +32,7 @@ pub(super) struct LimitShare {
     pub(super) requests: usize,
     /// The total size in bytes of the requests' bodies.
     pub(super) bytes: usize,
-    /// The possible size of the replies to writes.
+    /// The worst-case total size in bytes of the replies to these in-flight requests, counting only writes.
     pub(super) reply_bytes: usize,
 }
 

@@ -26,11 +26,11 @@ pub(super) struct Tasks {
     /// The request id of the snapshot in progress. There is only one, because its view keeps old pages in
     /// use.
     pub(super) snapshot: Option<u64>,
-    /// The semaphore that a task acquires to deliver a long reply. The connection holds the permit until the
-    /// client has read that reply.
+    /// The semaphore that limits a connection's tasks to one large reply at a time. Its permit is held until
+    /// the client has read that reply.
     pub(super) turn: Arc<Semaphore>,
-    /// The permit of the last long reply, with the bytes that the client has still to read up to the end of
-    /// that reply.
+    /// The permit that blocks further large replies on this connection, with the bytes of output left to send
+    /// up to the end of the current one.
     pub(super) unread: Option<(OwnedSemaphorePermit, usize)>,
 }
 

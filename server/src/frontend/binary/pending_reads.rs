@@ -17,11 +17,12 @@ use crate::telemetry::metrics::{Kind, Kinds};
 /// Reads that share one view.
 #[derive(Default)]
 pub(super) struct Reads {
-    /// Request id, opcode, and the end of the body in `bodies`.
+    /// The batch's read requests, each as (request id, opcode, end offset of its encoded body in `bodies`).
     pub(super) requests: Vec<(u64, u8, usize)>,
     pub(super) bodies: Vec<u8>,
     pub(super) kinds: Kinds,
-    /// Whether the requested values were just read from the disk.
+    /// Whether this read is a retry after its value was loaded from disk in the background, so that it is not
+    /// deferred again.
     pub(super) is_fetched: bool,
     /// When this batch of reads began, and when it got its read view of the store.
     pub(super) times: Option<(Instant, Instant)>,
@@ -31,9 +32,8 @@ pub(super) struct Reads {
     pub(super) reply_bytes: usize,
     /// The position of the request that took longest, and how long.
     pub(super) slowest: (usize, Duration),
-    /// The view, response header and permissions for the replies. Released at the end of a poll, even if
-    /// requests remain. They are answered from a newer view, and a client that does not read keeps no old
-    /// pages in use.
+    /// The read view, response header and permissions with which this batch of reads is answered. They are
+    /// dropped after each poll, so that a slow client pins no old pages; remaining reads get a newer view.
     pub(super) source: Option<(Arc<View>, ResponseHeader, Option<Arc<Auth>>)>,
 }
 

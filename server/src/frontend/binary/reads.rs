@@ -24,7 +24,7 @@ use crate::service::cold::is_cold_get;
 use crate::telemetry::metrics::Method;
 use crate::telemetry::slow_log::Subject;
 
-/// Limit of unfinished ranges per connection. Further reads wait.
+/// Maximum number of partly answered range reads per connection. Further reads wait.
 const MAX_PAUSED: usize = 16;
 
 impl Connection {

@@ -15,7 +15,7 @@ pub(super) struct InputBuffer {
     /// The buffer. Its first `filled` bytes have arrived.
     pub(super) bytes: Vec<u8>,
     pub(super) filled: usize,
-    /// Whether the buffer may contain complete frames that were held back because too much was in flight.
+    /// Whether the buffer may contain complete request frames that backpressure has left unprocessed.
     pub(super) held: bool,
 }
 

@@ -12,7 +12,8 @@ const MIN_BYTES: usize = 64 << 10;
 /// The memory that a connection has taken.
 pub(super) struct Reservation {
     pub(super) share: Share,
-    /// Whether the reserved memory covers everything that the connection holds.
+    /// Whether the client memory budget granted all the memory that the connection held at the last check. If
+    /// not, the connection reads new requests only when it is idle.
     pub(super) is_covered: bool,
     pub(super) stall: StallDetector,
 }

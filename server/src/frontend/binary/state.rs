@@ -28,7 +28,8 @@ use crate::telemetry::slow_log::SlowRequest;
 /// A client connection.
 pub struct Connection {
     pub(super) service: Guarded,
-    /// The token of the last login, and when its use was last noted.
+    /// The auth token of this connection's last login, and when the connection last recorded a use of it to
+    /// keep it from expiring.
     pub(super) token: Option<(String, Instant)>,
     pub(super) stream: Stream,
     pub(super) slot: Slot,
@@ -40,7 +41,8 @@ pub struct Connection {
     /// Batches of writes that cannot be proposed yet. No further input is taken meanwhile.
     pub(super) queued: VecDeque<RunningBatch>,
     pub(super) departures: Departures,
-    /// Requests that wait until this member knows every acknowledged change of permissions.
+    /// Requests whose authorization is deferred until this member has applied every acknowledged change of
+    /// users and roles.
     pub(super) unconfirmed: Vec<Unconfirmed>,
     pub(super) reads: PendingReads,
     pub(super) watches: Option<WatchSet>,

@@ -26,20 +26,20 @@ use crate::tuning::MEMORY_RETRY_INTERVAL;
 
 /// Maximum number of watches per connection. A watch counts once more for each KiB of its key and range end.
 const MAX_WATCHES: usize = 65_536;
-/// Budget in bytes for the unsent watch events of all connections. Each gets an equal share, clamped to
-/// `MIN_ROOM..=OUT_HIGH_WATER`, and always room for one event.
+/// Node-wide budget in bytes for unsent watch events. Divided by the number of open watch streams and clamped
+/// to 4 to 256 KiB, it gives one connection's limit, though one event always fits.
 const MAX_UNSENT_BYTES: usize = 64 << 20;
 const MIN_ROOM: usize = 4 << 10;
 /// Maximum overhead in bytes of an event beyond its keys and values, including the header of its frame.
 const EVENT_FRAMING: usize = 256;
-/// Limit of pending progress requests.
+/// Maximum number of unanswered watch progress requests per connection. Further ones are refused.
 const MAX_PROGRESS: usize = 1024;
 /// etcd's error for a watch id that is in use.
 const DUPLICATE_ID: &str = "etcdserver: mvcc: duplicate watch ID provided on the WatchStream";
 
 struct Watch {
     cursor: WatchCursor,
-    /// The revision of the last event that was sent, or the one before the watch's first.
+    /// The revision of the last event sent to the client. Initially, the watch's start revision minus one.
     told: i64,
     /// The watch's remaining flow-control credit: the bytes of frames that the client still accepts.
     credit: i64,
@@ -57,7 +57,8 @@ pub(super) struct WatchSet {
     /// The number of watches as counted against the connection's limit: one each, plus one per KiB of its
     /// keys.
     weight: usize,
-    /// Progress requests that wait until every watch has caught up.
+    /// The ids of watch progress requests, which are answered once all of the connection's watches have
+    /// caught up.
     progress: Vec<u64>,
     /// The timer for periodic progress notifications. `None` until a watch asks for them.
     notices: Option<Interval>,

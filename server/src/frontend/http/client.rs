@@ -11,7 +11,7 @@ use varve_client::tls::Stream;
 use super::cors::is_own_page;
 use crate::api::{Credentials, Peer};
 
-/// The headers in which etcd's gateway looks for a token. The first one counts.
+/// The HTTP headers that may carry an auth token, in order of precedence, as in etcd's gRPC gateway.
 const HEADERS: [&str; 3] = [
     "grpc-metadata-token",
     "authorization",

@@ -64,8 +64,8 @@ impl Probe {
         name: "livez",
         checks: &[Check::SerializableRead],
     };
-    /// The readiness probe. The disk is checked first. If it hangs, the probe need not wait until a read
-    /// times out.
+    /// The readiness probe. It checks the disk first, so that a hung disk fails it without waiting for a read
+    /// to time out.
     const READY: Self = Self {
         name: "readyz",
         checks: &[

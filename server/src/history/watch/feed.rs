@@ -21,7 +21,8 @@ pub(crate) struct Feed {
     paging: Arc<Paging>,
     audit: Option<Arc<AuditLog>>,
     courier: Courier,
-    /// The compacted revision and the oldest revision in use at the last scan of the readers.
+    /// The cached result of the last scan of all watches and paginated reads: the compacted revision at that
+    /// time, and the oldest revision that any of them needed.
     last_look: (i64, i64),
     next_look: Option<Instant>,
 }

@@ -61,7 +61,8 @@ struct HubWatcher {
     next: i64,
     state: WatcherState,
     subscriber: Arc<dyn Subscriber>,
-    /// The id of the watch for its subscriber.
+    /// The id under which the owning connection or stream knows this watch. It is passed along with each
+    /// wake-up.
     watch: u64,
     /// When [`Hub::oldest_unread`] first found the watcher at its current revision. A watcher that stays
     /// there too long no longer delays the removal of history.

@@ -8,8 +8,8 @@ use varve_types::{EventRef, KeyRange};
 
 use super::ring::Recent;
 
-/// Limit of changes that one read scans, so that a watch of a rare key does not occupy its
-/// worker. A recent batch is scanned to its end.
+/// Maximum number of key changes that a watch scans in one step, so that a watch with few matches does not
+/// monopolize its thread. An in-memory batch of events is always scanned to its end.
 const MAX_SCANNED: usize = 4_000;
 
 /// The source of a watcher's next events.

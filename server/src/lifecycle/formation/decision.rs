@@ -10,7 +10,8 @@ use crate::members::peer_client::{Certainty, MemberReport, PeerAnswer};
 #[derive(Debug, Clone)]
 pub(super) struct Own {
     pub(super) candidate: Candidate,
-    /// The name of the node that this one has promised to join.
+    /// The name of the node whose new cluster this node has promised to join during bootstrap (`--join`).
+    /// Empty before such a promise.
     pub(super) promised_name: String,
     /// This node's peer URLs, sorted.
     pub(super) peer_urls: Vec<String>,

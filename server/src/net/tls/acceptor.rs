@@ -26,7 +26,8 @@ pub(crate) const BUFFER_BYTES: usize = 32 << 10;
 /// The type of the first TLS record of a connection, which is its first byte.
 const HANDSHAKE_RECORD: u8 = 22;
 
-/// Protocols for ALPN that give `h2` only to clients that offer nothing else.
+/// The ALPN protocol list that prefers HTTP/1, so that HTTP/2 is negotiated only with clients that offer
+/// nothing else.
 pub(crate) const HTTP1_FIRST: &[&str] = &["http/1.1", "http/1.0", "h2"];
 
 const PLAIN_TEXT_REPLY: &[u8] = b"HTTP/1.0 400 Bad Request\r\nContent-Type: text/plain\r\n\r\n\

@@ -17,7 +17,8 @@ use crate::config::{Config, Scheme, Url};
 pub(crate) struct Dialer {
     tls: Option<Arc<Connector>>,
     names: AllowedNames,
-    /// The certificates with which members connect need not name their hosts.
+    /// Whether to skip the check that a connecting member's certificate names its host
+    /// (`--peer-skip-client-san-verification`).
     pub(super) members_name_no_host: bool,
     /// The address to connect to, whatever the URL says.
     address: Option<SocketAddr>,

@@ -37,11 +37,12 @@ pub(super) enum Standing {
 /// The keys of a queue at one revision, and the clients of this member that wait for their turn.
 #[derive(Debug, Default)]
 pub(super) struct Order {
-    /// The revision up to which all changes are included.
+    /// The store revision up to which this in-memory copy of a lock or election queue is current.
     revision: i64,
-    /// The revision at which the keys were read. Later changes come as events.
+    /// The revision at which this lock or election queue was loaded from the store. Later changes arrive as
+    /// watch events.
     read_at: i64,
-    /// Create revision of each key.
+    /// The keys in this lock or election queue, each with its create revision, which decides its position.
     keys: HashMap<Arc<[u8]>, i64>,
     /// The keys that queue for a lock or election, ordered by create revision, each with its mod revision.
     turns: BTreeMap<(i64, Arc<[u8]>), i64>,

@@ -14,7 +14,8 @@ use parking_lot::Mutex;
 use crate::members::peer_client;
 use crate::service::Service;
 
-/// Capacity of `SettledWrites`, in revisions. Beyond it, the oldest one is evicted.
+/// Maximum number of granted lock or campaign requests whose write revision a member remembers, so that a
+/// retry need not rewrite its key. The oldest is evicted first.
 const MAX_WRITES: usize = 1 << 16;
 
 /// The revisions of the newest such writes of this member.

@@ -34,10 +34,10 @@ pub(super) struct Ticket {
     pub(super) lease: i64,
     /// Whether the node has granted the lease just for this lock or campaign request.
     owns_lease: bool,
-    /// The key's create revision.
+    /// The create revision of this request's key in a lock or election queue, which decides its position.
     pub(super) created: i64,
-    /// The key's mod revision. A later request of the same client changes it, and then owns the
-    /// key. 0 unless this request has written the key.
+    /// The revision at which this request wrote its key in a lock or election queue, or 0 if it has not. A
+    /// later request of the same client takes the key over by rewriting it.
     changed: i64,
     is_kept: bool,
     gives_up: GivesUp,

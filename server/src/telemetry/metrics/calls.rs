@@ -180,7 +180,8 @@ pub struct MethodCounters {
     pub handled: [AtomicU64; CODES.len()],
     /// Number of stream messages received from clients (index 0) and sent to them (index 1).
     pub messages: [AtomicU64; 2],
-    /// How long the requests took that the cluster answered, except those of the service `KV`.
+    /// Latency histogram of this gRPC method's requests, except those that timed out, were canceled or found
+    /// the cluster unavailable. Methods of the `KV` service are timed elsewhere.
     pub times: Histogram,
     /// Durations of the requests that timed out, were canceled, or found the cluster unavailable, except
     /// those of the service `KV`.

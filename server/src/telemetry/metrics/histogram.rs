@@ -16,8 +16,8 @@ const ETCD_BOUNDS_US: [u64; 14] = [
     2_048_000, 4_096_000, 8_192_000,
 ];
 
-/// The union of `BOUNDS_US` and `ETCD_BOUNDS_US`. A duration is counted once, and each list gets exact
-/// counts.
+/// Upper bounds in microseconds of the buckets in which latencies are recorded. They are the union of Varve's
+/// and etcd's bounds, so that one histogram gives exact counts for both.
 const FINE_BOUNDS_US: [u64; 32] = [
     50, 100, 150, 200, 300, 500, 750, 1_000, 1_500, 2_000, 3_000, 4_000, 5_000, 8_000, 10_000,
     16_000, 20_000, 32_000, 50_000, 64_000, 100_000, 128_000, 250_000, 256_000, 512_000, 1_000_000,

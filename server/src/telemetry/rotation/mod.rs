@@ -40,7 +40,7 @@ pub(crate) struct Rotation {
     /// The permissions of the first file. Each later one has those of the file before it, which its
     /// owner may have changed.
     pub(crate) mode: u32,
-    /// The names and the number of the rotated files.
+    /// The naming scheme (numbered or dated) and the retention of rotated log files.
     pub(crate) older: Older,
 }
 

@@ -41,10 +41,11 @@ pub(super) struct Timeline {
     previous: Option<ChainFile>,
     /// The timestamp of the last revision of the file that was added last.
     last_time: Option<i64>,
-    /// Lower bound of the revision to restore: the last one certainly written by the end of the target
-    /// second.
+    /// Lower bound of the revision for a point-in-time restore: the newest one certainly written by the
+    /// requested time (`--at`).
     least: Option<i64>,
-    /// Upper bound of the revision to restore: the last one possibly written by the end of the target second.
+    /// Upper bound of the revision for a point-in-time restore: the newest one possibly written by the
+    /// requested time (`--at`).
     most: Option<i64>,
     /// Whether a revision has been seen that was certainly written after the restore's target time.
     is_over: bool,

@@ -55,8 +55,8 @@ pub(crate) struct SnapshotStatus {
     /// a file of etcd 3.5.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) version: Option<String>,
-    /// The base revision of an incremental snapshot, whose key total counts changes. `None` for a full
-    /// snapshot.
+    /// The base revision of an incremental snapshot, or `None` for a full one. If set, the status counts
+    /// changes instead of keys.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) since: Option<i64>,
 }
@@ -90,8 +90,8 @@ pub(crate) enum MemberChange {
 pub(crate) struct Printer {
     pub(crate) format: Format,
     pub(crate) hex: bool,
-    /// Whether replies are printed as protobuf (`--write-out=protobuf`). The format is then [`Format::Json`],
-    /// which has the same messages.
+    /// Whether replies are printed as protobuf (`--write-out=protobuf`). This mode builds its messages with
+    /// [`Format::Json`], and only encodes them differently.
     pub(crate) is_protobuf: bool,
     /// Whether the program was invoked as `etcdctl` or `etcdutl`. It then prints the same fields as those
     /// tools do in etcd 3.6.

@@ -172,7 +172,7 @@ pub(super) struct DirectoryArgs {
 
 #[derive(Debug, Args)]
 pub(super) struct MakeArgs {
-    /// Create in-order key under directory KEY
+    /// Create a key with an automatically increasing name under directory KEY
     #[arg(long)]
     pub(super) in_order: bool,
     #[command(flatten)]
@@ -191,10 +191,10 @@ pub(super) struct UpdateArgs {
 
 #[derive(Debug, Args)]
 pub(super) struct SetArgs {
-    /// Previous value
+    /// Set the key only if it currently has this value
     #[arg(long, default_value = "")]
     pub(super) swap_with_value: String,
-    /// Previous index
+    /// Set the key only if it was last modified at this index; 0 for no condition
     #[arg(long, default_value_t = 0)]
     pub(super) swap_with_index: u64,
     #[command(flatten)]
@@ -209,10 +209,10 @@ pub(super) struct RemoveArgs {
     /// Removes the key and all child keys (if it is a directory)
     #[arg(short, long)]
     pub(super) recursive: bool,
-    /// Previous value
+    /// Remove the key only if it currently has this value
     #[arg(long, default_value = "")]
     pub(super) with_value: String,
-    /// Previous index
+    /// Remove the key only if it was last modified at this index; 0 for no condition
     #[arg(long, default_value_t = 0)]
     pub(super) with_index: u64,
     #[arg(value_name = "KEY")]
@@ -224,7 +224,7 @@ pub(super) struct GetArgs {
     /// Returns result in sorted order
     #[arg(long)]
     pub(super) sort: bool,
-    /// Require quorum for get request
+    /// Make the read linearizable; otherwise it may return stale data
     #[arg(short, long)]
     pub(super) quorum: bool,
     #[arg(value_name = "KEY")]
@@ -251,7 +251,7 @@ pub(super) struct V2WatchArgs {
     /// Watch after the given index
     #[arg(long, default_value_t = 0)]
     pub(super) after_index: u64,
-    /// Returns all values for key and child keys
+    /// Also watch all keys below the given one
     #[arg(short, long)]
     pub(super) recursive: bool,
     #[arg(value_name = "KEY")]

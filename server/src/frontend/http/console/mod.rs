@@ -29,7 +29,8 @@ const SCRIPT: &str = concat!(
     include_str!("main.js"),
 );
 
-/// The console's HTML page, with `data-mode` still empty.
+/// The web console's HTML template. Its `data-mode` attribute is set to read-only or read-write when it is
+/// served.
 static PAGE: LazyLock<String> = LazyLock::new(|| {
     let page = include_str!("console.html");
     let page = page.replace("<style></style>", &format!("<style>{STYLE}</style>"));

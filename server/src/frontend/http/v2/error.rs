@@ -45,7 +45,8 @@ pub(super) struct V2Error {
     pub(super) code: Code,
     /// The subject of the error, for example a path.
     pub(super) cause: String,
-    /// The store's index when the request was refused. 0 if the request itself is invalid.
+    /// The store's revision at the time of the error, reported as the v2 `index`. 0 if the request itself is
+    /// invalid.
     pub(super) index: i64,
 }
 

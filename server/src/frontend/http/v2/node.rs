@@ -12,7 +12,7 @@ use varve_types::{ApiError, KeyRange, KeyValueRef};
 
 use super::error::{Code, V2Error};
 
-/// Memory for a node in a listing, beside its path and value.
+/// Estimated memory in bytes of one entry of a `/v2` directory listing, in addition to its path and value.
 const NODE_BYTES: usize = size_of::<TreeNode>() + 160;
 
 /// A node of the tree.
@@ -120,14 +120,15 @@ pub(super) fn missing(view: &View, path: &[u8]) -> Result<V2Error, MvccError> {
 /// Limits for reading a listing.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ListBudget {
-    /// Number of keys that may still be read, listed or not.
+    /// Number of keys that a `/v2` directory listing may still scan, including those that it skips.
     keys: usize,
     /// Bytes of memory that remain for the listed nodes.
     bytes: usize,
 }
 
 impl ListBudget {
-    /// A budget small enough that the listing does not delay other connections.
+    /// The limits for the first attempt at a `/v2` directory listing. They are low enough not to delay other
+    /// connections on the same thread.
     pub(super) const SMALL: Self = Self {
         keys: 5_000,
         bytes: 1 << 20,

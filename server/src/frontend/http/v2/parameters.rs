@@ -13,7 +13,7 @@ use super::wait::Wait;
 pub(super) enum Ask {
     Get {
         is_recursive: bool,
-        /// Answer from this member's own state.
+        /// Whether the read is served from this member's local, possibly stale state (`quorum=false`).
         is_local: bool,
     },
     Wait(Wait),

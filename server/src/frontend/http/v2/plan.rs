@@ -75,7 +75,7 @@ pub(super) struct WritePlan {
     pub(super) named: usize,
     /// The `/v2` key or directory as it was read when the write was planned, if it existed.
     pub(super) old: Option<TreeNode>,
-    /// The key that is put, if one is.
+    /// The store key that this `/v2` write puts. Empty if it puts none.
     pub(super) key: Vec<u8>,
     /// The lease that a put with a time to live creates.
     lease: i64,

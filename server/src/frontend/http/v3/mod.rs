@@ -40,7 +40,7 @@ type Outcome = Result<body::Body, Failure>;
 
 /// The versions of the API that clients may name. All mean the same.
 const PREFIXES: [&str; 3] = ["/v3/", "/v3beta/", "/v3alpha/"];
-/// Path of the description of the API.
+/// The URL path of the OpenAPI document, relative to `/v3/`.
 const DESCRIPTION: &str = "openapi.json";
 /// Estimated memory of a request while it is carried out, as a multiple of its length.
 const COPIES: usize = 3;
@@ -59,7 +59,8 @@ struct RawRequest {
 /// The requests of a call, in JSON.
 struct Input {
     body: Vec<u8>,
-    /// The messages of a WebSocket, for a method with a stream of requests. They replace the body.
+    /// The incoming WebSocket messages, from which a streaming method takes its requests. With `None`, it
+    /// takes them from the HTTP body.
     later: Option<mpsc::Receiver<Received>>,
 }
 

@@ -24,8 +24,8 @@ use crate::service::Service;
 use crate::telemetry::metrics::{Call, Method};
 use crate::tuning::HALF_CLOSE_WINDOW;
 
-/// Capacity of the queue of WebSocket messages that wait for their method. The node reads ahead to answer
-/// pings, and to notice a client that leaves.
+/// Maximum number of received WebSocket messages that are queued for their handler. Reading ahead lets the
+/// node answer pings and notice a disconnect.
 const WAITING_MESSAGES: usize = 64;
 /// Size in bytes above which an incoming WebSocket message waits until the handler's queue is empty.
 const SHORT_BYTES: usize = 1 << 10;

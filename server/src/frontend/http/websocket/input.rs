@@ -19,8 +19,8 @@ use crate::tuning::HTTP_REQUEST_TIMEOUT;
 
 /// Size in bytes up to which a WebSocket's input buffer is not charged to the memory budget.
 const SMALL_BYTES: usize = 32 << 10;
-/// Maximum bytes of one read from a WebSocket's connection, so that the rest of the input buffer stays
-/// untouched.
+/// Maximum bytes of one read from a WebSocket's connection. The cap keeps the unused part of a large input
+/// buffer from becoming resident memory.
 const READ_BYTES: usize = SMALL_BYTES / 2;
 /// Size in bytes of the frame header of a client's ping or pong.
 const CONTROL_HEAD_BYTES: usize = 6;
@@ -36,7 +36,8 @@ pub(super) struct Metered<R> {
     unfinished: usize,
     /// Limit for the bytes of an incomplete message.
     limit: usize,
-    /// The memory charged for a large buffer, and its permit among the streams that hold memory indefinitely.
+    /// The memory reservation for a WebSocket's input buffer, and its permit from the budget for long-lived
+    /// streams. `None` while the buffer is too small to be charged.
     large: Option<(Charge, Box<dyn Send>)>,
     stall: StallDetector,
     refusal: Option<ApiError>,

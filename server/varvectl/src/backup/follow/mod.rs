@@ -48,13 +48,13 @@ use crate::tuning::{
 /// Arguments of `snapshot follow`.
 #[derive(Debug, Args)]
 pub(crate) struct FollowArgs {
-    /// Time between two files with changes
+    /// Time between two incremental snapshots
     #[arg(long, default_value = "500ms", value_parser = parse_duration)]
     interval: Duration,
     /// Time between two full snapshots
     #[arg(long, default_value = "1h", value_parser = parse_duration)]
     full_interval: Duration,
-    /// Remove chains that ended longer ago; 0 keeps all
+    /// Remove a full snapshot and its increments once the last of them is older than this; 0 keeps all
     #[arg(long, default_value = "24h", value_parser = parse_duration)]
     retention: Duration,
     /// Keep the time of the newest saved state in this file, for Prometheus' node exporter

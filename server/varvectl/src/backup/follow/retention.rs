@@ -19,8 +19,8 @@ use crate::failure::Outcome;
 pub(super) struct Retention {
     /// The age in seconds above which a full snapshot and its increments may be removed. 0 keeps all.
     pub(super) age: i64,
-    /// Maximum seconds that a gap between two backup files adds to the age of older backups, so that a wrong
-    /// clock cannot expire them all.
+    /// Cap in seconds on each gap between consecutive backup files, when the gaps are summed to give a
+    /// backup's age. It keeps a clock jump from expiring all backups.
     pub(super) longest_pause: i64,
     /// Seconds since the last backup file was saved, by the monotonic clock. They add to the age of every
     /// backup.

@@ -38,7 +38,7 @@ struct List<'l> {
     args: &'l WalArgs,
     out: &'l Out,
     shown: u64,
-    /// The first record to show has been found.
+    /// Whether the log listing has reached its start position (`--from`). Earlier records are skipped.
     has_begun: bool,
 }
 

@@ -33,8 +33,8 @@ impl KeyUpdate {
 #[derive(Debug)]
 pub(super) struct Marker {
     key: Vec<u8>,
-    /// The source revision that the destination has reached. `None` if there is no marker yet, and 0 before
-    /// the first copy is complete.
+    /// The source cluster's revision up to which changes have been mirrored. It is 0 during the initial copy,
+    /// and `None` if the destination has no progress marker key yet.
     pub(super) reached: Option<i64>,
     /// The mod revision of the progress marker key at the destination, or 0 if it is missing. Each
     /// transaction compares it, to detect another mirror's writes.
