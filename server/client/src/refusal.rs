@@ -24,7 +24,8 @@ pub(crate) fn is_logged_out(opcode: u8, error: &WireError) -> bool {
     }
 }
 
-/// Returns whether the cluster refuses the client's password, so that another attempt is useless.
+/// Returns whether a login has failed for its password or token, so that another attempt is useless.
 pub(crate) fn is_refused(error: &ClientError) -> bool {
     error.api() == Some(ApiError::AuthFailed)
+        || matches!(error, ClientError::Server(error) if is_expired(error))
 }

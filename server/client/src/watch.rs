@@ -182,7 +182,7 @@ impl Watch {
     }
 
     /// Opens a stream at the first endpoint that accepts it. There is no deadline: a watch
-    /// waits until the cluster is back. Fails if the cluster refuses the client's password.
+    /// waits until the cluster is back. Fails if the cluster refuses the client's password or token.
     async fn open_stream(&self) -> Result<WatchStream, ClientError> {
         let request = Request::Watch(WatchRequest {
             key: &self.key,
