@@ -47,8 +47,8 @@ impl Drop for Running {
 pub(crate) struct PartArgs {
     #[command(flatten)]
     disk: ProfileArgs,
-    /// The task that this child process runs: one case of an engine benchmark, or `load` or `work` for
-    /// `big`.
+    /// The task that this child process runs: one case of an engine benchmark, or the `load` or `work` phase
+    /// of `varve-bench big`.
     #[arg(long, alias = "trial", hide = true, requires = "store")]
     part: Option<String>,
     /// The folder of the store that this child process measures. It writes its result to a JSON file beside

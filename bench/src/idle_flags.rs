@@ -4,8 +4,8 @@ use clap::ArgMatches;
 use clap::parser::ValueSource;
 use itertools::Itertools;
 
-/// Rules for warning about flags without effect, as `(flags, argument, values)`. The flags take effect only
-/// if the argument has one of the values, as `--read-ratio` needs `--op mixed`.
+/// Rules for warning about flags that have no effect, as (dependent flags, controlling argument, values that
+/// enable the flags). For example, `--read-ratio` needs `--op mixed`.
 const NEEDS: &[(&str, &str, &str)] = &[
     ("read-ratio", "op", "mixed"),
     ("range-limit", "op", "range ycsb-e mixgraph"),

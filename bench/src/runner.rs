@@ -24,7 +24,7 @@ use crate::workload::shape::LoadShape;
 const NOISY_PERCENT: f64 = 10.0;
 
 pub(crate) struct Runner {
-    /// The options for the next cluster.
+    /// The options with which the benchmark starts its next cluster.
     pub(crate) spawn: SpawnArgs,
     /// The content of the JSON file of results. A command may add fields.
     pub(crate) document: Value,
@@ -32,8 +32,8 @@ pub(crate) struct Runner {
     pub(crate) is_right: bool,
     pub(crate) plots: Option<PathBuf>,
     file: ResultFile,
-    /// Measures the CPU time of other programs. `None` for a running cluster, whose nodes would count as
-    /// other programs.
+    /// A meter of the CPU time that unrelated processes use during the benchmark. `None` for an externally
+    /// started cluster, whose nodes would count as unrelated.
     neighbours: Option<Neighbours>,
     /// Whether the runner has started a single-node cluster. Used to warn that `--rtt` has no effect on one.
     has_run_alone: Cell<bool>,

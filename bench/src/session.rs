@@ -23,9 +23,8 @@ use crate::workload::counts::Counts;
 use crate::workload::ledger::Ledger;
 use crate::workload::shape::{LoadShape, Spread};
 
-/// Number of pauses that let a store settle between two load phases. For etcd, a lease is granted and
-/// revoked before each, because 3.4 drops the buffer of a burst of writes only at the second commit after
-/// it.
+/// Number of pauses that let a store settle between two load phases. Before each, etcd gets a dummy lease
+/// write, because version 3.4 reads slowly after a burst of writes until two more commits have happened.
 const SETTLE_ROUNDS: usize = 3;
 
 /// One cluster under load.

@@ -19,7 +19,7 @@ const OUTLIER: f64 = 8.0;
 /// How the second value of each pair relates to the first.
 #[derive(Debug, Clone, Copy, Serialize)]
 pub(crate) struct Ratio {
-    /// The geometric mean of the ratios.
+    /// The geometric mean, over all pairs of measurements, of the second value divided by the first.
     pub(crate) mean: f64,
     /// The lower bound of the 99.9 % confidence interval of the mean.
     pub(crate) low: f64,

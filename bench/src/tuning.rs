@@ -13,7 +13,7 @@ pub(crate) const HEALTH_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long crash recovery may take. A slow one is a result, not a failure.
 pub(crate) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// How long a peer system, such as Redis or NATS, may take for the first answer on a connection.
+/// The timeout of one readiness check of a third-party system under test, such as Redis or NATS.
 pub(crate) const PEER_GREETING_TIMEOUT: Duration = Duration::from_secs(3);
 
 const _: () = assert!(PEER_GREETING_TIMEOUT.as_nanos() < HEALTH_TIMEOUT.as_nanos());
@@ -52,7 +52,7 @@ const _: () = assert!(RETRY_BACKOFF.as_nanos() < CONNECT_TIMEOUT.as_nanos());
 /// fails.
 pub(crate) const FILL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How often a thread of the generator publishes its counts and checks for the end of its phase.
+/// How often each load generator thread publishes its operation counts and checks whether to stop.
 pub(crate) const WORKER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long the load generator waits for outstanding answers after it was told to stop early.
@@ -82,15 +82,15 @@ pub(crate) const SETTLE_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a member may take to tell its status. A member of a running cluster may be down.
 pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A duration that stands for "unlimited" in a load that is stopped when a concurrent job, such as a backup,
-/// ends. It is also the maximum of `outages --duration`.
+/// The effectively unlimited duration given to a load that runs until a concurrent job, such as a backup,
+/// ends. It also caps the duration of the `outages` benchmark.
 pub(crate) const MAX_JOB_TIME: Duration = Duration::from_secs(24 * 3600);
 
 /// How long a fixed-rate load may take to clear the backlog that built up during a job such as a backup.
 pub(crate) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How often the answers are counted while a fixed-rate load clears the backlog from a job such as a
-/// backup.
+/// How often a benchmark checks whether the requests that queued up during a job, such as a backup, have been
+/// answered.
 pub(crate) const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 // `compare-builds`, `growth`, `engines` and `big`
@@ -101,14 +101,14 @@ pub(crate) const BUILD_SLICE: Duration = Duration::from_millis(250);
 /// The time between two samples of the heap size.
 pub(crate) const HEAP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Maximum time for which `growth` measures gets at one store size. It can be short, because a measurement
-/// of reads need not span checkpoints.
+/// Maximum time for which the `growth` benchmark measures reads at each store size. It can be short, because
+/// reads need not be averaged over several checkpoints.
 pub(crate) const MAX_GET_TIME: Duration = Duration::from_secs(3);
 
 /// How often an engine is asked whether its background maintenance has ended.
 pub(crate) const ENGINE_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// The time of each mix of `engines --op`, unless a flag sets it.
+/// The default duration for which the `engines` benchmark runs each mix of operations.
 pub(crate) const MIX_TIME: Duration = Duration::from_secs(10);
 
 /// Minimum time between two samples of an engine benchmark's time series. Each sample lists the store's
@@ -117,7 +117,7 @@ pub(crate) const MIN_SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum time between two samples of an engine benchmark's time series.
 pub(crate) const MAX_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often a replay asks whether the engine wants a checkpoint of its own, as a node does.
+/// How often the replay of a recorded engine trace checks whether a checkpoint is due, imitating a real node.
 pub(crate) const REPLAY_CHECKPOINT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Duration of each measurement of the disk's raw random-read rate, without an engine.
@@ -129,8 +129,8 @@ pub(crate) const DISK_READ_TIME: Duration = Duration::from_secs(5);
 /// background work.
 pub(crate) const LOAD_AFTER_JOB: Duration = Duration::from_secs(2);
 
-/// Minimum time window over which `interference` takes the latency percentiles during a job, so that a
-/// short job still has enough samples.
+/// Minimum time window over which the `interference` benchmark takes client latency percentiles from the
+/// start of a heavy operation, such as a compaction, so that a short one still has enough samples.
 pub(crate) const MIN_JOB_SPAN: Duration = Duration::from_secs(1);
 
 /// How long `interference` waits after a compaction for the store to start freeing disk space without a
@@ -158,7 +158,7 @@ pub(crate) const VACUUM_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The time between two puts of a client in the `failover` benchmark, even if earlier ones are unanswered.
 pub(crate) const FAILOVER_PUT_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The deadline of each call of `failover`.
+/// The timeout of each client request in the `failover` benchmark, and of the fixed-rate puts in `outages`.
 pub(crate) const FAILOVER_CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Latency above which the `failover` benchmark counts a request or a watch event as disrupted by the fault.
@@ -214,9 +214,9 @@ pub(crate) const DISTANT_GET_TIME: Duration = Duration::from_secs(1);
 
 // `outages`
 
-/// The durations from which `outages` chooses for a network fault. They lie on both sides of each timeout
-/// of a member with default flags: 0.3 s, an election at 1 to 1.4 s, isolation at 1.5 s, and 2, 3, 4, 5 and
-/// 7 s.
+/// The possible durations of a network fault in the `outages` benchmark. They are chosen to fall below and
+/// above each default timeout of a member: 0.3 s, 1 to 1.4 s (election), 1.5 s (isolation), and 2, 3, 4, 5
+/// and 7 s.
 pub(crate) const FAULT_LENGTHS: [Duration; 10] = [
     Duration::from_millis(200),
     Duration::from_millis(600),
@@ -234,21 +234,21 @@ pub(crate) const FAULT_LENGTHS: [Duration; 10] = [
 /// connections. Both are too short for an election.
 pub(crate) const RESET_HOLDS: [Duration; 2] = [Duration::from_millis(200), HOLD_BEFORE_RESTART];
 
-/// How long the fault `reset-restart` stalls a link between members before it resets the link's
-/// connections. Each writer with a short deadline times out on a put meanwhile.
+/// How long the injected fault `reset-restart` stalls traffic between members before it resets their
+/// connections. It is long enough for a put of each read-your-writes client to time out.
 pub(crate) const HOLD_BEFORE_RESTART: Duration = Duration::from_millis(600);
 
-/// The possible delays with which the fault `reset-restart` stops the leader after it has reset connections
-/// between members. Both are shorter than a member's request timeout.
+/// The possible delays between the two steps of the injected fault `reset-restart`: resetting connections
+/// between members, and stopping the leader. Both delays are shorter than a member's request timeout.
 pub(crate) const RESTART_DELAYS: [Duration; 2] =
     [Duration::from_secs(2), Duration::from_millis(3500)];
 
-/// The longest time for which the links of a follower that catches up stay throttled. It is twice the
-/// time that its backlog needs.
+/// Maximum time for which the `outages` benchmark throttles a lagging follower's network links. It is twice
+/// the time needed to transfer the follower's backlog at that bandwidth.
 pub(crate) const NARROW_CATCH_UP_LIMIT: Duration = Duration::from_secs(40);
 
-/// The minimum time between two large puts that saturate a throttled link. They need a little more than its
-/// bandwidth.
+/// The minimum time between the large puts with which the `outages` benchmark saturates a throttled network
+/// link. At this rate, they slightly exceed the link's bandwidth.
 pub(crate) const BALLAST_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long `outages` waits before the next fault, once the cluster and its watches have recovered.
@@ -272,15 +272,15 @@ pub(crate) const OUTAGE_CHORE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often the `outages` benchmark compacts the store's history up to the newest revision.
 pub(crate) const OUTAGE_COMPACTION_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The time between two puts of the key that `outages` writes continuously, whether or not earlier puts are
-/// answered. It bounds the error of the longest measured write stall.
+/// The interval of the fixed-rate puts with which the `outages` benchmark detects write stalls, and so the
+/// resolution of that measurement. A put does not wait for earlier answers.
 pub(crate) const BUSY_PUT_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Threshold above which `outages` counts a gap between acknowledgements of its continuous puts as a write
 /// stall.
 pub(crate) const MIN_COUNTED_PAUSE: Duration = Duration::from_secs(1);
 
-/// The deadline of each call of a writer that reads its own writes.
+/// The timeout of each put and read by the read-your-writes clients of the `outages` benchmark.
 pub(crate) const SHORT_DEADLINE: Duration = Duration::from_millis(400);
 
 /// How long each read-your-writes client of `outages` sleeps before a put.
@@ -294,7 +294,7 @@ const _: () = assert!(
 /// timeout.
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The TTL of the leases that are renewed through the faults.
+/// The TTL of the leases that clients of the `outages` benchmark try to keep alive while faults are injected.
 pub(crate) const SHORT_LEASE_TTL: Duration = Duration::from_secs(5);
 
 /// The time between two keep-alives of a lease in `outages`. It is also the keep-alive's timeout for a
@@ -321,7 +321,8 @@ pub(crate) const LEASE_ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The backoff after a keep-alive that failed during a change of leader.
 pub(crate) const KEEP_ALIVE_BACKOFF: Duration = Duration::from_millis(10);
 
-/// How long before the first lease expires the measurement of puts begins.
+/// The time from the start of the put measurement to the expiry of the last-renewed lease, in the benchmark
+/// that lets many leases expire together.
 pub(crate) const PUTS_BEFORE_EXPIRY: Duration = Duration::from_millis(500);
 
 /// Maximum duration of the measurement of puts while leases expire.
@@ -356,8 +357,8 @@ pub(crate) const GRPC_RETRY_BACKOFF: Duration = Duration::from_millis(5);
 /// load. Beyond it, the trial fails at once.
 pub(crate) const MAX_CONTROL_PLANE_LAG: Duration = Duration::from_secs(5);
 
-/// The time between filling the store and the load. Meanwhile the watches connect, and the stores
-/// finish their writes.
+/// The pause between populating the store and starting the simulated Kubernetes load. It lets the watches
+/// connect and the store finish its writes.
 pub(crate) const CONTROL_PLANE_START_DELAY: Duration = Duration::from_secs(5);
 
 /// How often the Kubernetes load checks, at its end, whether the watchers have received an event for every
@@ -373,12 +374,12 @@ pub(crate) const FINAL_HEALTH_TIMEOUT: Duration = Duration::from_secs(10);
 /// members, each restarts before its background scrub can finish a pass.
 pub(crate) const SOAK_RESTART_INTERVAL: Duration = Duration::from_secs(6 * 60 * 60);
 
-/// The time, on the members' accelerated clock, in which the scrub must complete a pass, or find a flipped
-/// bit. It allows for a flip in data that the current pass has just checked.
+/// The deadline, on a soak test's sped-up clock, for the background scrub to complete a pass or find an
+/// injected bit flip. It is long enough for a flip that only the next pass can find.
 pub(crate) const SOAK_SCRUB_DEADLINE: Duration = Duration::from_secs(2 * 24 * 60 * 60);
 
-/// The real time by which a job in a soak may exceed its deadline. Only a member's clock is accelerated,
-/// not its disk or processor.
+/// Extra real time that a soak test adds to its deadlines for members. The test speeds up their clocks, but
+/// not their disks or processors.
 pub(crate) const SOAK_TRUE_SLACK: Duration = Duration::from_secs(10);
 
 /// Maximum age of the backup at the end of a soak, in real time.

@@ -11,9 +11,8 @@ use std::time::Duration;
 /// Bytes of zeroes written ahead of the log's end at a time. A group commit may wait for them: 2 ms
 /// on a volume of 125 MB/s.
 pub(crate) const LOG_ZEROING_STEP_BYTES: u64 = 256 << 10;
-/// Average group commit size in bytes at which the WAL stops zero-filling its file ahead of writes. For
-/// smaller commits, zero-filling is faster than the file system journaling that it avoids, and writes hardly
-/// more.
+/// Average group commit size in bytes at which the WAL stops zero-filling its file ahead of writes.
+/// Zero-filling avoids file system journaling, which speeds up smaller commits at little extra I/O.
 pub(crate) const LOG_LONG_GROUP_BYTES: u64 = 32 << 10;
 /// Smoothing of the moving average of group commit sizes: the newest has a weight of 1 divided by this.
 pub(crate) const LOG_GROUP_MEAN_DIVISOR: u64 = 64;
@@ -33,8 +32,8 @@ pub(crate) const LOG_UNSEALED_SEARCH_BYTES: u64 = 1 << 20;
 /// Maximum number of spare segments that closing the log removes, because each may take tens of
 /// milliseconds. The next open finds the others.
 pub(crate) const LOG_CLOSING_REMOVALS: usize = 4;
-/// Free disk space in bytes below which the WAL deletes recycled segments to leave room for the store. It
-/// keeps `spare_segments` of them if its segments have a fixed size, and otherwise none.
+/// Free disk space in bytes below which the WAL deletes its spare segment files to leave room for the store.
+/// A WAL with fixed-size segments still keeps `WalConfig::spare_segments` of them.
 pub(crate) const LOG_TIGHT_DISK_BYTES: u64 = 256 << 20;
 /// Maximum bytes merged into one group commit. A larger group of records is written alone.
 pub(crate) const GROUP_COMMIT_BYTES: usize = 4 << 20;
@@ -66,15 +65,15 @@ pub(crate) const FREEING_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(2);
 /// Minimum time before a checkpoint that only frees pages, as a multiple of the last checkpoint's
 /// duration. Such checkpoints then use at most a sixteenth of the disk's time.
 pub(crate) const FREEING_CHECKPOINT_FACTOR: u32 = 16;
-/// Base limit on freed pages that only a checkpoint can make reusable: 64 MiB. A busy store checkpoints when
-/// they exceed `this + 2 * used_pages`, or those of the value log exceed `this / 2 + used_pages / 12`.
+/// Base limit on freed pages that await a checkpoint to become reusable: 64 MiB. A busy store checkpoints
+/// above `limit + 2 * used_pages` such pages, or above `limit / 2 + used_pages / 12` in the value log.
 pub(crate) const MAX_WAITING_PAGES: u64 = 16_384;
 /// Number of pages dirtied by unlogged work, such as compaction, that triggers a checkpoint (128 MiB), if
 /// they are at least half of all dirty pages. Otherwise gigabytes could pile up, and stall WAL writes when
 /// the kernel flushes them.
 pub(crate) const MAX_UNLOGGED_PAGES: u64 = 32_768;
-/// Dirty pages trigger a checkpoint once they exceed the memory size divided by this, in a store that
-/// is not all in memory.
+/// Divisor of the memory size that gives the dirty bytes above which a checkpoint starts. It applies only
+/// while writes miss the page cache.
 pub(crate) const DIRTY_MEMORY_DIVISOR: u64 = 20;
 /// Minimum dirty bytes before memory pressure triggers a checkpoint.
 pub(crate) const MIN_DIRTY_BYTES: u64 = 32 << 20;
@@ -86,14 +85,14 @@ pub(crate) const WRITE_BACK_LONGEST_PAUSE: Duration = Duration::from_millis(50);
 /// Grace period for checkpoints once the store begins to shut down. After it, a checkpoint with much left to
 /// write is abandoned.
 pub(crate) const CLOSING_CHECKPOINT_TIMEOUT: Duration = Duration::from_millis(200);
-/// Maximum remaining write-back, in MiB, that a checkpoint still finishes after the timeout for closing the
-/// store has expired.
+/// Maximum MiB that a checkpoint may have left to write and still finish once the shutdown timeout has
+/// expired. With more left, it is abandoned.
 pub(crate) const CLOSING_CHECKPOINT_STRETCHES: usize = 32;
 
 // ---- Garbage collection of the value log (`papers/value-log.md`) ----
 
-/// Base threshold of dead bytes in the value log: garbage collection starts above this plus a share of the
-/// live bytes. A collection that deletions trigger uses 32 times this base.
+/// Bytes of garbage that the value log tolerates, on top of a fraction of its live bytes, before garbage
+/// collection starts. The allowance is 32 times larger for collections triggered by deletions.
 pub(crate) const GC_MIN_DEAD_BYTES: u64 = 256 << 10;
 /// Bytes of values that a garbage collection pass visits for each byte that is appended. A higher
 /// pace keeps the file smaller, and lets writes wait longer during a pass.
@@ -102,14 +101,14 @@ pub(crate) const GC_PACE: u64 = 12;
 pub(crate) const GC_MIN_STEP_BYTES: u64 = 256 << 10;
 /// Maximum bytes that a step of garbage collection visits. The next batch waits for the step.
 pub(crate) const GC_MAX_STEP_BYTES: u64 = 4 << 20;
-/// Bytes by which value-log garbage must exceed the size of the live data on disk for an embedded store to
-/// vacuum when it closes.
+/// Margin in bytes for vacuuming an embedded store on close: it is vacuumed if its value-log garbage exceeds
+/// its live data by more than this.
 pub(crate) const CLOSING_DEAD_BYTES: u64 = 1 << 20;
-/// Ratio of upcoming writes to value-log segments above which old values are read and verified by whole
-/// segments instead of pages. Fewer, larger reads are faster on cloud volumes, which mainly limit IOPS.
+/// Number of expected writes per value-log segment above which the values to be overwritten are read and
+/// verified a whole segment at a time. Large reads are faster on cloud volumes, which mainly limit IOPS.
 pub(crate) const DENSE_WRITES_PER_SEGMENT: u64 = 4;
-/// Number of consecutive full value segments without a checksum trailer above which whole segments
-/// are read ahead. An earlier release has probably written the store.
+/// Limit on consecutive full value-log segments found without per-page checksums. Beyond it, the store is
+/// assumed to come from a release that wrote none, and read-ahead fetches whole segments to verify them.
 pub(crate) const MAX_MISSING_TRAILERS: u32 = 4;
 
 // ---- Growth, vacuum and truncation of the file (`papers/free-space.md`) ----
@@ -123,15 +122,15 @@ pub(crate) const MAX_GROWTH_PAGES: u64 = 16_384;
 /// Base threshold of surplus free pages in the store's file: 4 MiB. A vacuum is worthwhile once they exceed
 /// this plus an eighth of the used pages.
 pub(crate) const VACUUM_MIN_SPARE_PAGES: u64 = 1024;
-/// Free pages that a vacuum leaves for the next batches.
+/// Number of free pages that a vacuum leaves in the store's file for upcoming writes.
 pub(crate) const VACUUM_SLACK_PAGES: u64 = 256;
-/// Maximum number of checkpoints that a vacuum waits for to free the end of the file. It moves pages again
-/// after every second one. Pages that are not free by then are pinned by readers.
+/// Maximum number of checkpoints that a vacuum waits for the file's tail to become free, retrying its page
+/// moves after every second checkpoint. Pages still in use after that are pinned by readers.
 pub(crate) const VACUUM_CHECKPOINTS: u32 = 8;
-/// Pages that a vacuum moves before it waits for a checkpoint, unless other writes have dirtied more: 64
-/// MiB. This keeps checkpoints short, and a shutdown waits for them.
+/// Number of pages that a vacuum moves before it pauses for a checkpoint (64 MiB), if they are at least half
+/// of all dirty pages. This keeps checkpoints short, so that they do not delay a shutdown.
 pub(crate) const VACUUM_MAX_MOVED_PAGES: u64 = 16_384;
-/// Bytes of pages and values that a step of a vacuum visits. It moves a quarter of that at most.
+/// Bytes of pages and values that one vacuum step scans. The step relocates at most a quarter as many.
 pub(crate) const VACUUM_STEP_BYTES: u64 = 4 << 20;
 /// Interval between checks whether a vacuum is worthwhile, before any backoff.
 pub(crate) const VACUUM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -147,10 +146,11 @@ pub(crate) const VACUUM_CALLER_POLL_INTERVAL: Duration = Duration::from_millis(2
 /// Bytes that one step truncates from a file while the store is being written. The file system blocks
 /// syncs during a step.
 pub(crate) const TRUNCATION_MIN_STEP_BYTES: u64 = 1 << 20;
-/// Maximum bytes that one step truncates from a file. Steps double up to this size while nothing is
-/// written, and then have no pauses.
+/// Maximum bytes that one step truncates from a file. While the store is idle, the step size doubles up to
+/// this limit, at which steps run without pauses.
 pub(crate) const TRUNCATION_MAX_STEP_BYTES: u64 = 16 << 20;
-/// The pause after a truncation step below the maximum size, as a multiple of the step's duration.
+/// The pause between two steps of shrinking a file, as a multiple of the last step's duration. No pause
+/// follows a step of `TRUNCATION_MAX_STEP_BYTES`.
 pub(crate) const TRUNCATION_PAUSE_FACTOR: u32 = 2;
 
 // ---- Full disks ----
@@ -158,8 +158,8 @@ pub(crate) const TRUNCATION_PAUSE_FACTOR: u32 = 2;
 /// Minimum bytes of free disk space that an embedded store leaves for its WAL, so that a deletion can still
 /// be logged. Writes that make room, such as deletions, need to leave only half of it.
 pub(crate) const MIN_LOG_ROOM_BYTES: u64 = 512 << 10;
-/// Bytes of an embedded store's file per extra byte of free disk space that it leaves for its WAL. It leaves
-/// 512 KiB plus `file_size / this`, up to 16 MiB.
+/// Divisor of an embedded store's file size that gives the disk space to keep free for its WAL: 512 KiB plus
+/// `file_size / divisor`, up to 16 MiB.
 pub(crate) const LOG_ROOM_DIVISOR: u64 = 32;
 /// Maximum free space that an embedded store leaves on the disk for its log: four of the largest batches.
 pub(crate) const MAX_LOG_ROOM_BYTES: u64 = 16 << 20;
@@ -169,14 +169,13 @@ pub(crate) const RESERVED_BATCH_PAGES: u64 = 4096;
 /// Minimum free disk space for overwriting a file on a copy-on-write file system, which may need new
 /// space for that.
 pub(crate) const OVERWRITE_ROOM_BYTES: u64 = 32 << 20;
-/// Minimum disk space that must stay free when a file grows on a copy-on-write file system. So free
-/// pages in a file can still be used after it has stopped growing, to delete entries and to truncate
-/// it.
+/// Bytes of disk space that must stay free when a file grows on a copy-on-write file system. Overwrites need
+/// new space there, and must remain possible so that a full store can delete entries and shrink.
 pub(crate) const GROWTH_ROOM_BYTES: u64 = 2 * OVERWRITE_ROOM_BYTES;
 
 // ---- Loads and backups of embedded stores ----
 
-/// Bytes of entries at which a bulk load or a backup publishes a batch.
+/// Bytes of keys and values at which a bulk load or a backup commits its current write batch.
 pub(crate) const LOAD_BATCH_BYTES: usize = 4 << 20;
 /// The bytes of entries between two checkpoints of a bulk load or a backup. This bounds the memory
 /// for changed pages.
@@ -184,15 +183,16 @@ pub(crate) const LOAD_CHECKPOINT_BYTES: usize = 64 << 20;
 
 // ---- Large deletions ----
 
-/// How long the hashes and sizes precomputed for a large deletion are kept if the deletion does not arrive.
-/// It counts from the last of these computations.
+/// Idle time after which the hashes and sizes precomputed for an expected large range deletion are discarded,
+/// counted from the last precomputation step.
 pub(crate) const SURVEY_TIMEOUT: Duration = Duration::from_secs(60);
 
 // ---- The time of revisions ----
 
 /// Maximum tolerated clock skew between two leaders. A greater step back means that one clock is wrong.
 pub(crate) const CLOCK_SKEW_SECONDS: i64 = 2;
-/// Maximum time before a leader's clock that has jumped back is trusted for timestamps again.
+/// Maximum seconds for which new revisions get no timestamp after the leader's clock has jumped back. After
+/// that, the clock is trusted again.
 pub(crate) const CLOCK_TRUST_SECONDS: i64 = 600;
 
 // ---- The log of slow requests ----
@@ -207,10 +207,11 @@ pub(crate) const MIN_NOTED_ACTIVITY: Duration = Duration::from_millis(5);
 pub(crate) const SCRUB_STEP_BYTES: u64 = 256 << 10;
 /// Minimum time between two steps of the scrub. It leaves the disk to others even if a pass is late.
 pub(crate) const SCRUB_MIN_STEP_INTERVAL: Duration = Duration::from_millis(5);
-/// Time from opening to the first step of the scrub. A starting node needs the disk for other reads.
+/// Maximum delay between opening the store and starting the background checksum scrub. The delay leaves the
+/// disk to the other reads of a starting node.
 pub(crate) const SCRUB_START_DELAY: Duration = Duration::from_secs(60);
-/// The divisor that turns the scrub interval into a cap on the scrub's delay at startup. A daily scrub starts
-/// within a minute.
+/// Ratio of the scrub interval to the scrub's delay at startup: one minute of delay per day of interval.
+/// `SCRUB_START_DELAY` caps the result.
 pub(crate) const SCRUB_START_DIVISOR: u32 = 24 * 60;
 /// The fraction of the scrub interval within which one pass is paced to finish. The remaining time is slack
 /// in case the store grows meanwhile.

@@ -102,8 +102,9 @@ pub struct Config {
     /// If set, the start removes all other members, and this one continues as a cluster of one. The
     /// callback runs first, and aborts the start with an error if another member still answers.
     pub force_new_cluster: Option<CheckOthers>,
-    /// A callback that queries the other members at the first start after a restore. It aborts the start if
-    /// they have already run with this member, whose state the restore would then have rolled back.
+    /// A check that runs at the first start after a restore from backup. It aborts the start if another
+    /// member has already run with this one, because the restore would then have rolled back this member's
+    /// Raft state.
     pub check_restored: Option<CheckRestored>,
     /// The number of revisions that a restore adds to the backup's revision. All older history is then
     /// compacted. 0 keeps the backup's revision and history.

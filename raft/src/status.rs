@@ -41,10 +41,11 @@ pub(crate) struct ReplicaStatus {
     pub(crate) doubted_remover: u64,
     /// Whether the CORRUPT alarm names this member.
     pub(crate) is_corrupt: bool,
-    /// Whether the CORRUPT alarm names this member, and its state also differed in the last comparison.
+    /// Whether this member must be rebuilt from its peers: the CORRUPT alarm names it, and its state hash
+    /// also differed in the last comparison.
     pub(crate) must_heal: bool,
     pub(crate) state_checks: u64,
-    /// Answers to the state comparisons that this member started as leader.
+    /// Number of replies received to the state hash comparisons that this member started as leader.
     pub(crate) state_answers: u64,
     pub(crate) state_mismatches: u64,
     pub(crate) last_index: u64,

@@ -35,9 +35,9 @@ pub(crate) const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 // Elections and replication
 
-/// Minimum ticks per voter for staggered election timeouts, in which each voter draws from its own slice of
-/// the timeout range. With fewer, all draw from the whole range. Half a slice must exceed the members' tick
-/// skew.
+/// Minimum width, in ticks, of each voter's own slice of the election timeout range; half a slice must exceed
+/// the members' tick skew. If the slices would be narrower, all voters draw their timeouts from the whole
+/// range.
 pub(crate) const MIN_ELECTION_SLOT_TICKS: u64 = 4;
 
 /// Extra delay, in election timeouts, before a member whose store is stuck stands for election.
@@ -67,8 +67,9 @@ pub(crate) const MAX_QUEUED_PEER_BYTES: usize = 256 << 20;
 
 // Who leads. These times are in tenths of an election timeout.
 
-/// Duration of the election that begins at once when the leader's process ends, in tenths of an election
-/// timeout. During it, a candidate withdraws for a better one to avoid a split vote.
+/// Length of the fast election phase after the leader's process dies, in tenths of an election timeout. All
+/// followers campaign at once, so in this phase a candidate yields to one with a longer log or, on a tie, an
+/// earlier rank, to avoid a split vote.
 pub(crate) const QUICK_ELECTION_TENTHS: u64 = 5;
 
 /// Interval between two health reports of a voter, in tenths of an election timeout.
@@ -92,8 +93,9 @@ pub(crate) struct HandOverPace {
     pub(crate) rest: u64,
 }
 
-/// Delay and cooldown of a leadership transfer by a leader with damaged files. Without the cooldown,
-/// damaged members would pass leadership around below cluster version 4, which has no health reports.
+/// Delay and cooldown of a leadership transfer away from a leader with damaged files. The cooldown keeps
+/// damaged members from passing leadership back and forth if they cannot see each other's health (cluster
+/// versions below 4).
 pub(crate) const DAMAGE_PACE: HandOverPace = HandOverPace { wait: 0, rest: 50 };
 
 /// Delay and cooldown of a leadership transfer because the leader cannot reach a follower. The delay is
@@ -121,16 +123,16 @@ pub(crate) struct Slowness {
     pub(crate) ticks: u64,
 }
 
-/// Threshold by which a leader's log writes must be slower than another member's for a leadership transfer.
-/// The jitter of busy CPUs and cloud volumes stays below it.
+/// Margin of log write latency by which the leader counts as much slower than another member, and transfers
+/// leadership. The jitter of busy CPUs and cloud volumes stays below it.
 pub(crate) const MUCH_SLOWER: Slowness = Slowness {
     factor: 3,
     micros: 20_000,
     ticks: 2,
 };
 
-/// Margin by which a higher-priority member's log write latency must exceed the leader's for the leader not
-/// to transfer leadership to it. So slow a member would soon transfer it back.
+/// Margin of log write latency by which a member counts as slower than the leader. Such a member is not made
+/// leader for its higher priority, because it would soon transfer leadership back.
 pub(crate) const SLOWER: Slowness = Slowness {
     factor: 2,
     micros: 10_000,
@@ -149,8 +151,8 @@ pub(crate) const MIN_ISOLATION_UNIT_MICROS: u64 = 1_000_000;
 /// either, so clients lose nothing by waiting.
 pub(crate) const ISOLATION_ELECTION_TENTHS: u64 = 15;
 
-/// Time for which a peer must report that it does not hear this member before the isolation check counts it
-/// as unreachable, in tenths of an election timeout or of 1 s, whichever is longer.
+/// Timeout for a one-way link failure: a peer that reports for this long that it cannot hear this member
+/// counts as unreachable. The unit is a tenth of the election timeout, but at least 100 ms.
 pub(crate) const DEAF_ELECTION_TENTHS: u64 = 2 * REPORT_ELECTION_TENTHS;
 
 /// Time without a leader after which a member refuses its clients, in tenths of an election timeout or of
@@ -179,8 +181,8 @@ pub(crate) const MAX_DELAYED_REFUSALS: usize = 100_000;
 /// starve beside many busy clients.
 pub(crate) const MAX_TURN_BYTES: usize = 16 << 10;
 
-/// Bytes that a client may have queued, not counting one command, and still get priority in admission
-/// control. Long queues of other clients raise the threshold up to fourfold.
+/// Queue size in bytes up to which a client counts as light and gets priority in admission control; its next
+/// command is not counted. The threshold rises up to fourfold when the clients' average queue is long.
 pub(crate) const LIGHT_CLIENT_BYTES: usize = 64 << 10;
 
 /// Factor by which fair queueing multiplies the bytes of a heavy client, one with a long queue. An equal
@@ -193,9 +195,9 @@ pub(crate) const COMMAND_OVERHEAD_BYTES: usize = 128;
 
 // Backpressure, and the size of entries
 
-/// Divides `Config::max_pending_bytes` to give the backlog of unwritten and unapplied entries at which
-/// backpressure begins: 32 MiB by default. That is four times the admission windows of all members, so only
-/// a member that falls behind the quorum reaches it.
+/// Divides `Config::max_pending_bytes` to give the bytes of unwritten and unapplied entries at which
+/// backpressure begins: 32 MiB by default. That is four times the cluster's limit on proposals in flight, so
+/// only a member that lags behind the quorum reaches it.
 pub(crate) const BACKLOG_DIVISOR: usize = 2;
 
 const _: () = assert!(WINDOW_DIVISOR >= 4 * BACKLOG_DIVISOR);
@@ -214,8 +216,8 @@ pub(crate) const ENTRY_TARGET_BYTES: usize = 1 << 20;
 /// all of them in memory at once.
 pub(crate) const ENTRY_REPLY_BYTES: usize = varve_types::MAX_REPLY_BYTES;
 
-/// Number of waiting proposals up to which all may share one log entry. With more, an entry takes this many
-/// or half of them, whichever is larger, so that one half is applied while the other is logged.
+/// Lower bound of the limit on proposals per log entry. The limit is otherwise half of the waiting proposals,
+/// so that one half is applied while the other is logged.
 pub(crate) const MIN_ENTRY_PROPOSALS: usize = 16;
 
 // The log
@@ -257,8 +259,8 @@ pub(crate) const MAX_APPLY_BATCH_ENTRIES: usize = 4096;
 /// until the batch is published. The proposer bounds the replies of a single entry.
 pub(crate) const APPLY_BATCH_REPLY_BYTES: usize = varve_types::MAX_REPLY_BYTES / 2;
 
-/// The number of commands after which the applier ends a batch with proposals of this member's clients.
-/// They get their replies, and can send the next requests, while the next batch is applied.
+/// Number of commands at which the applier ends a batch if clients of this member wait for it. They then get
+/// their replies, and can send new requests, while the next batch is applied.
 pub(crate) const AWAITED_BATCH_COMMANDS: u64 = 64;
 
 /// Minimum time between two warnings about batches that were slow to apply.
@@ -269,7 +271,8 @@ pub(crate) const SLOW_APPLY_LOG_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of back-to-back proposals of one client after which the Raft event loop busy-polls its queue.
 pub(crate) const POLLING_PROPOSALS: u32 = 4;
 
-/// Maximum gap between two proposals of a client that count as consecutive for busy polling.
+/// Maximum time between two proposals of one client for them to count as back to back. A run of such
+/// proposals makes the Raft event loop busy-poll instead of sleeping.
 pub(crate) const POLLING_PROPOSAL_GAP: Duration = Duration::from_micros(700);
 
 /// How long the Raft event loop busy-polls its queue before it sleeps, while a single client writes back to
@@ -289,16 +292,16 @@ pub(crate) const READ_INDEX_RETRY_INTERVAL: Duration = Duration::from_millis(500
 
 const _: () = assert!(READ_INDEX_RETRY_INTERVAL.as_nanos() < BASE_REQUEST_TIMEOUT.as_nanos());
 
-/// Number of ReadIndex requests that may always be in flight, regardless of the rate limit per tick. Reads
-/// for which no request may be sent share the next one.
+/// Number of ReadIndex requests that may be in flight before the per-tick rate limit applies. Reads that the
+/// limit holds back are batched into the next request.
 pub(crate) const MIN_READ_ROUNDS: usize = 2;
 
-/// Maximum ReadIndex requests per tick beyond the `MIN_READ_ROUNDS` that may always be in flight, while
-/// answers take less than a tick. On busy CPUs, more would only make each serve fewer reads.
+/// Rate limit on ReadIndex requests per tick while answers take less than a tick; on busy CPUs, more would
+/// only make each serve fewer reads. A request is exempt while fewer than `MIN_READ_ROUNDS` are in flight.
 pub(crate) const QUICK_READ_ROUNDS_PER_TICK: usize = 4;
 
-/// Maximum ReadIndex requests per tick beyond the `MIN_READ_ROUNDS` that may always be in flight, while
-/// answers take longer than a tick.
+/// Rate limit on ReadIndex requests per tick while answers take longer than a tick. A request is exempt while
+/// fewer than `MIN_READ_ROUNDS` are in flight.
 pub(crate) const READ_ROUNDS_PER_TICK: usize = 16;
 
 /// Maximum ReadIndex rounds in flight.
@@ -358,16 +361,17 @@ pub(crate) const PARTIAL_STORE_TIMEOUT: Duration = Duration::from_secs(600);
 // The receiver keeps its part for as long as the sender can resume.
 const _: () = assert!(SNAPSHOT_RESUME_TIMEOUT.as_nanos() <= PARTIAL_STORE_TIMEOUT.as_nanos());
 
-/// How long the log is kept for the receiver of a snapshot, in election timeouts. The time counts from
-/// the end of the transfer, and from the receiver's last progress.
+/// How long the leader retains the log entries that a snapshot's receiver needs to catch up, in election
+/// timeouts. The timer starts when the transfer ends, and restarts whenever the receiver makes progress.
 pub(crate) const LOG_HOLD_ELECTION_TIMEOUTS: u64 = 120;
 
 /// Multiplies `Config::snapshot_catchup_bytes` to give the maximum bytes of log that a leader retains for
 /// the receiver of a snapshot.
 pub(crate) const TRANSFER_CATCHUP_FACTOR: u64 = 16;
 
-/// Divides `Config::snapshot_catchup_bytes` to give the bytes of log retained in a cluster of one, since a
-/// new member gets a snapshot anyway. They let crash recovery fall back to the previous checkpoint.
+/// Divisor that reduces the retained log (`Config::snapshot_catchup_bytes`) in a single-member cluster, where
+/// a new member gets a snapshot anyway. Some log is still kept, so that crash recovery can fall back to the
+/// previous checkpoint.
 pub(crate) const SINGLE_MEMBER_CATCHUP_DIVISOR: u64 = 16;
 
 // Comparison of the members' states
@@ -394,8 +398,8 @@ pub(crate) const COMPACTION_READER_TIMEOUT: Duration = Duration::from_secs(1);
 /// It covers the time until that member notices its isolation, and the client's reconnection.
 pub(crate) const WATCH_RESUME_PERIOD: Duration = Duration::from_secs(5);
 
-/// Maximum bytes of MVCC history that is retained for readers of compacted revisions, so that a slow reader
-/// cannot fill the disk. A larger storage quota replaces this limit.
+/// Lower bound, in bytes, of the budget for compacted MVCC history that is retained for active readers. The
+/// budget is the larger of this and the storage quota, and keeps a slow reader from filling the disk.
 pub(crate) const MIN_READER_HISTORY_BYTES: u64 = 64 << 20;
 
 /// Maximum bytes of an obsolete B+tree store file that is deleted at once. A larger one is truncated
@@ -404,8 +408,8 @@ pub(crate) const SMALL_STORE_BYTES: u64 = 16 << 20;
 
 // Deadlines of background jobs. A job that misses one goes on, and the metrics show it as overdue.
 
-/// The time by which a checkpoint or a comparison of states may exceed its interval before the metrics
-/// show it as overdue.
+/// Time by which a periodic checkpoint or state hash comparison may be late before the metrics show it as
+/// overdue.
 pub(crate) const PERIODIC_JOB_DELAY: Duration = Duration::from_secs(10 * 60);
 
 /// Time after which the metrics show the removal of compacted history as overdue.

@@ -46,7 +46,8 @@ pub(crate) const FIRST_LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a stopping member waits for its clients to leave after it has told them to use other members.
 pub(crate) const SEND_AWAY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a stopping member lets requests that are already on the network arrive and be refused.
+/// Grace period in which a stopping member keeps reading requests, so that those already in transit get an
+/// explicit refusal.
 pub(crate) const STOP_REFUSAL_PERIOD: Duration = Duration::from_millis(50);
 
 /// Time that a stopping node waits so that finished replies can be sent to their clients.
@@ -81,14 +82,16 @@ pub(crate) const JOIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// members may start at once.
 pub(crate) const JOIN_FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Interval between log lines about what a new member waits for.
+/// Interval between log lines that explain why a new member has not joined its cluster yet.
 pub(crate) const JOIN_LOG_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Increment of the linear backoff between the polling rounds of a node with `--join`.
+/// Increment of the linear backoff with which a new node polls its `--join` addresses to form or join a
+/// cluster.
 pub(crate) const FORMATION_BACKOFF_STEP: Duration = Duration::from_millis(50);
 pub(crate) const FORMATION_BACKOFF_MAX: Duration = Duration::from_secs(1);
 
-/// How long DNS may take for a node that asks to join. Other nodes wait meanwhile.
+/// Timeout of the DNS lookups that validate a node's request to join the cluster. No other node can join
+/// through this member meanwhile.
 pub(crate) const JOIN_DNS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Minimum interval at which the leader looks for members that DNS no longer lists.
@@ -113,11 +116,11 @@ pub(crate) const FORMER_CLUSTER_LEADER_TIMEOUT: Duration = Duration::from_secs(1
 /// cluster that it belonged to before losing its data.
 pub(crate) const FORMER_CLUSTER_APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Interval between checks whether this node has applied its Raft log, while a connecting member that may be
-/// from its former cluster waits.
+/// Interval between checks whether this node has applied its Raft log. Only then can it tell whether a
+/// connecting peer is from a cluster that it belonged to before losing its data.
 pub(crate) const FORMER_CLUSTER_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Interval between the attempts of a damaged member to be replaced.
+/// Interval at which a member with corrupt data retries its request to rejoin the cluster under a new id.
 pub(crate) const HEAL_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Delay before a member with corrupt data tries to leave the cluster to be rebuilt. Random jitter of up to
@@ -138,7 +141,8 @@ pub(crate) const MEMBER_LIST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout of the linearizable read that confirms the list of members.
 pub(crate) const MEMBER_LIST_CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Timeout for a request to another member to change the membership. It exceeds that member's own timeout.
+/// Timeout for a request to another member to change the membership. It exceeds that member's own request
+/// timeout only if the election timeout is under 5 s.
 pub(crate) const MEMBER_CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Timeout for small HTTP queries to another member, such as for its load statistics, features or recently
@@ -171,7 +175,8 @@ pub(crate) const REVISION_TIME_TOLERANCE: Duration = Duration::from_secs(60);
 /// Interval between checks how much of the quota is used.
 pub(crate) const QUOTA_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Time without a quota-triggered compaction after which the next one is logged again.
+/// Minimum time since the previous quota-triggered compaction for a new one to be logged. A series of them is
+/// thus logged only once.
 pub(crate) const EARLY_COMPACTION_QUIET_PERIOD: Duration = Duration::from_secs(24 * 3600);
 
 /// Time over which the growth of the used quota is measured.
@@ -207,8 +212,8 @@ pub(crate) const PREFACE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a client may take for the handshake of TLS.
 pub(crate) const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long input is discarded after a refused TLS handshake or the last reply of a node on standby, so that
-/// the client can read the reason.
+/// How long a socket is drained before it is closed, so that the client can read why it was refused. It
+/// applies after a failed TLS handshake, and on a node that does not serve clients yet.
 pub(crate) const TLS_LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long input is discarded after an error, so that the client can read the error before the
@@ -223,8 +228,8 @@ pub(crate) const POLL_TIME_SLICE: Duration = Duration::from_millis(1);
 /// connection is closed after the same time.
 pub(crate) const HTTP_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Timeout for the head of an HTTP request on the client port, and so for an idle connection there. Many
-/// programs reuse a connection every 10, 30 or 60 seconds, and it must not end just then.
+/// Idle timeout of an HTTP connection on the client port, which also limits the wait for request headers. It
+/// avoids 10, 30 and 60 seconds, the intervals at which many programs reuse a connection.
 pub(crate) const HTTP_CLIENT_IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 
 /// Cap on a request's `Grpc-Timeout`, so that adding it to the clock cannot overflow.
@@ -251,18 +256,19 @@ pub(crate) const GATEWAY_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
 // Client memory and admission control.
 
-/// Timeout for a request to pass admission control for reply memory or expensive reads. It is as long as a
-/// client usually waits for a reply.
+/// How long a request may wait for reply memory or for a permit to run an expensive read. It matches the
+/// usual client timeout.
 pub(crate) const PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Timeout for reserving memory for the next chunk of a streamed reply. The reply fails when it expires.
 pub(crate) const REPLY_MEMORY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Backoff of a task that waits for memory, after a release that freed too little for it. Watches of the
-/// binary protocol also retry at this interval.
+/// Interval between attempts to reserve memory from the exhausted client memory budget. It keeps thousands of
+/// waiting watches from retrying at every small release.
 pub(crate) const MEMORY_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How long a client of HTTP or gRPC may read nothing while memory is scarce.
+/// How long an HTTP or gRPC client may leave its replies unread while memory is scarce, before it is
+/// disconnected.
 pub(crate) const OUTPUT_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Period over which the progress of a client of the binary protocol is measured. While memory is scarce, a
@@ -271,14 +277,14 @@ pub(crate) const CONNECTION_STALL_PERIOD: Duration = Duration::from_secs(10);
 
 // Requests.
 
-/// Timeout of the read of a health check.
+/// Timeout of the store read that a health check performs.
 pub(crate) const HEALTH_READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a status request waits for a newly started member to catch up with the leader, before it is
 /// answered anyway.
 pub(crate) const STATUS_CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How long the members' answers about their load are kept.
+/// How long the load statistics fetched from other members are cached.
 pub(crate) const LOAD_CACHE_TTL: Duration = Duration::from_millis(500);
 
 /// Interval between checks whether the cluster version has risen.
@@ -304,28 +310,31 @@ pub(crate) const DISMISSAL_INTERVAL: Duration = Duration::from_secs(1);
 /// Shortest interval between two progress notifications of a watch, as in etcd.
 pub(crate) const WATCH_PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
-/// Minimum interval at which the requests of a connection are recorded as a use of its token.
+/// Minimum interval at which an active connection refreshes the last-use time of its auth token, so that the
+/// token is still valid at a reconnect.
 pub(crate) const TOKEN_USE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Minimum interval between two polls of the other members for recently used auth tokens. It limits the
 /// traffic that clients can cause by presenting expired tokens.
 pub(crate) const TOKEN_QUERY_INTERVAL_MIN: Duration = Duration::from_millis(250);
 
-/// Minimum interval between the periodic queries to the other members about tokens in use.
+/// Minimum interval between the periodic polls of the other members for recently used auth tokens.
 pub(crate) const TOKEN_SHARE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
-/// Maximum number of threads for work that blocks, beside the socket threads. Further work waits for one of
-/// them.
+/// Maximum number of threads in the pool for blocking work, which is separate from the network threads.
+/// Further work is queued.
 pub(crate) const MAX_BLOCKING_THREADS: usize = 64;
 
-/// Maximum number of keys of a scan that runs on its socket thread. The keys must be in memory.
+/// Maximum number of keys in a range scan that runs inline on a network thread, instead of on the blocking
+/// pool. The keys must be in memory.
 pub(crate) const SHORT_SCAN_KEYS: usize = 256;
 
-/// Maximum bytes of keys and values of a scan that runs on its socket thread.
+/// Maximum bytes of keys and values in a range scan that runs inline on a network thread, instead of on the
+/// blocking pool.
 pub(crate) const SHORT_SCAN_BYTES: usize = 256 << 10;
 
-/// Time after a watch's last event within which the watch ends without a final progress notification. The
-/// client can resume from that event's revision instead.
+/// How long a watch counts as busy after an event. When the server ends a busy watch, it omits the final
+/// progress notification, because the client can resume from that event.
 pub(crate) const BUSY_WATCH_PERIOD: Duration = Duration::from_secs(10);
 
 // Connections between members.
@@ -342,9 +351,9 @@ pub(crate) const RECONNECT_BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// connection.
 pub(crate) const PROCESS_DOWN_BACKOFF_MAX: Duration = Duration::from_millis(100);
 
-/// Time after losing a peer connection during which each refused reconnect reports the peer as down to Raft.
-/// Reports repeat because late messages from the dead process can undo one, and stop because a firewall may
-/// refuse forever.
+/// Time after losing a peer connection during which each refused reconnect tells Raft that the peer is down.
+/// One report could be undone by a late message, and endless ones would be wrong if a firewall causes the
+/// refusals.
 pub(crate) const PROCESS_DOWN_NEWS_PERIOD: Duration = Duration::from_millis(500);
 
 /// Interval between liveness pings on a connection that carries Raft messages to another member.
@@ -400,11 +409,11 @@ pub(crate) const SNAPSHOT_BUSY_TIMEOUT: Duration = Duration::from_secs(15);
 /// Interval between checks whether another snapshot is still being loaded.
 pub(crate) const SNAPSHOT_BUSY_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Delay before a failed snapshot is reported, and so before the next attempt.
+/// Minimum delay before a failed snapshot transfer is reported to Raft, which then retries it.
 pub(crate) const SNAPSHOT_FAILURE_DELAY: Duration = Duration::from_millis(500);
 
-/// Backoff after a refused snapshot, as a multiple of the time that its transfer took. The next one starts at
-/// the first byte again, and may well fill the receiver's disk again.
+/// Backoff after a member refuses a snapshot, as a multiple of the transfer's duration. A retry resends the
+/// whole snapshot, and may fill the receiver's disk again.
 pub(crate) const SNAPSHOT_REFUSAL_BACKOFF: u32 = 10;
 
 /// Maximum backoff before a snapshot is sent again to a member that refused it. It is capped because the
@@ -438,8 +447,8 @@ pub(crate) const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for flushing the audit log when the node stops.
 pub(crate) const AUDIT_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Threshold below which a duration given without a unit gets a warning, wherever it is set. It is probably
-/// meant as seconds, and not as nanoseconds.
+/// Threshold below which a duration setting without a unit causes a warning. Such a number is read as
+/// nanoseconds, but was probably meant as seconds.
 pub(crate) const SHORTEST_MEANT_DURATION: Duration = Duration::from_millis(10);
 
 // Relations.

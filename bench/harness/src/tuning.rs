@@ -21,10 +21,10 @@ const _: () = assert!(PROXY_RETRY_BACKOFF.as_nanos() < PROXY_CONNECT_TIMEOUT.as_
 /// Mbit/s, they take 8 ms.
 pub(crate) const NARROW_TURN_BYTES: usize = 16 << 10;
 
-/// Burst allowance of a throttled link: after an idle time, it sends the bytes of this period at once. So
-/// it keeps its rate on a busy machine, whose threads wake up late.
+/// Burst allowance of a throttled link, as the time's worth of bytes that it may send at once after idling.
+/// It keeps the rate accurate when threads wake up late.
 pub(crate) const NARROW_BURST_PERIOD: Duration = Duration::from_millis(50);
 
-/// The limit of `--rtt` and `--sync-time`. No cluster elects a leader with a longer round trip or
-/// sync.
+/// Maximum simulated network round trip (`--rtt`) or disk sync time (`--sync-time`). No cluster elects a
+/// leader with a longer one.
 pub(crate) const MAX_DELAY: Duration = Duration::from_secs(10);

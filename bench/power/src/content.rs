@@ -48,7 +48,7 @@ struct ContentChange {
     number: u64,
     /// Undo data for a simulated power loss: the bytes that this change overwrote or removed, by file offset.
     former: Vec<(u64, Vec<u8>)>,
-    /// The length before the change, if it changed.
+    /// The file's length in bytes before this change, or `None` if the length stayed the same.
     former_length: Option<u64>,
     /// The byte range that this change truncated or punched out, or `None` for other changes. A power loss
     /// undoes such a change atomically, and in order with changes of the file's length.

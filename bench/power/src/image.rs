@@ -86,7 +86,8 @@ pub(super) struct Image {
     folder: PathBuf,
     names: Mutex<Names>,
     files: Mutex<BTreeMap<u64, Arc<FileContent>>>,
-    /// The simulated power supply. Lock order: names, files, the content of a file, power.
+    /// The simulated power supply, which decides whether syncs succeed. Its lock is taken last: after
+    /// [`Self::names`], [`Self::files`] and the lock of a [`FileContent`], in that order.
     power: Power,
 }
 

@@ -27,17 +27,18 @@ use crate::workload::value::KEY_SIZE;
 #[command(mut_arg("keys", |keys| keys.long("one-size").hide(true)))]
 #[command(mut_arg("duration", |duration| duration.default_value("20s")))]
 pub(crate) struct GrowthArgs {
-    /// The systems: NAME, or NAME=PATH of its program.
+    /// The systems to measure, such as varve or etcd. Give each as NAME, or as NAME=PATH to choose its
+    /// executable.
     #[arg(default_values = ["varve"], value_name = "SYSTEM")]
     systems: Vec<System>,
-    /// Numbers of keys.
+    /// The store sizes to measure, as numbers of keys.
     #[arg(long = "keys", alias = "sizes", value_delimiter = ',')]
     #[arg(default_value = "100000,1000000,4000000", value_parser = some::<u32>)]
     sizes: Vec<u32>,
-    /// Nodes of each cluster.
+    /// Number of nodes in each measured cluster.
     #[arg(long, default_value_t = 1)]
     nodes: usize,
-    /// Storage engines of Varve. The node must be built with them.
+    /// The storage engines to measure Varve with. They must be compiled into the server.
     #[arg(long, value_delimiter = ',', default_value = "btree")]
     engines: Vec<String>,
     /// The name of this run in the table, such as its flags or its disk.

@@ -16,9 +16,10 @@ const OUTPUTS: [&str; 2] = ["--json", "--plots"];
 /// Arguments of `repeat`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct RepeatArgs {
-    /// A file that --json wrote. Its command may name programs to start, as a script does.
+    /// The --json result file of the run to repeat. Its recorded command can start other programs, so use
+    /// only files that you trust.
     file: PathBuf,
-    /// Only print the command and the differences.
+    /// Print the recorded command and any differences in build or machine, without running it.
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]

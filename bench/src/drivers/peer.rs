@@ -10,16 +10,17 @@ use super::pipe::Codec;
 #[derive(Debug)]
 pub(crate) struct PeerSystem {
     pub(super) name: &'static str,
-    /// The names of the system's program, the usual one first.
+    /// The possible file names of the compared system's server executable, the usual one first.
     pub(super) programs: &'static [&'static str],
     pub(super) version_argument: &'static str,
-    /// Describes the settings that make the system sync each write.
+    /// A description, for the benchmark report, of the settings that make the compared system sync each
+    /// write.
     pub(super) settings: &'static str,
     pub(super) has_quorum: bool,
     /// How long unmeasured load runs to warm up this system, after all keys were written once. `None` if it
     /// needs no warm-up.
     pub(crate) warmup: Option<Duration>,
-    /// Writes the configuration of a node, and adds its arguments.
+    /// Writes a node's configuration files, and adds its arguments to the command that starts it.
     pub(crate) configure: fn(&mut Command, &PeerSite<'_>) -> std::io::Result<()>,
     /// Creates the protocol codec for a new connection. The argument is the number of nodes if the
     /// connection sets up the cluster, else `None`.

@@ -26,7 +26,8 @@ const FONT_FOLDERS: [&str; 4] = [
     "liberation",
 ];
 
-/// The font as a stream of a PDF, if it is installed. Publishers ask for embedded fonts.
+/// The plot font, encoded as a PDF stream object, or `None` if it is not installed. Publishers require
+/// embedded fonts.
 static FONT: LazyLock<Option<Vec<u8>>> = LazyLock::new(|| {
     let read = |it| std::fs::read(format!("/usr/share/fonts/{it}/LiberationSans-Regular.ttf")).ok();
     let font = FONT_FOLDERS.into_iter().find_map(read)?;

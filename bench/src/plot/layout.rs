@@ -15,7 +15,8 @@ const LABEL: f64 = 8.0;
 const CAPTION: f64 = 7.0;
 const FRAME_HEIGHT: f64 = 120.0;
 const BAR_HEIGHT: f64 = 11.0;
-/// Maximum points of a curve that all get a marker. A longer curve has one only at some of them.
+/// Maximum number of points in a curve that is drawn with a marker on every point. A longer curve gets
+/// markers only at intervals.
 const MAX_MARKERS: usize = 24;
 /// Left alignment of a text, expressed as the fraction of its width that lies left of its x coordinate.
 const START: f64 = 0.0;

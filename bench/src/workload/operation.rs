@@ -5,7 +5,7 @@
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OpKind {
     Put {
-        /// Whether the key may not exist yet.
+        /// Whether the put may create its key (an insert), instead of updating a key that is known to exist.
         is_new: bool,
     },
     Get {

@@ -77,7 +77,7 @@ pub(crate) struct LoadShape {
     /// Threads of the load generator. They share the connections evenly.
     #[arg(long, default_value_t = 1, value_parser = some::<usize>)]
     pub(crate) threads: usize,
-    /// The members that get connections.
+    /// The cluster members that the clients connect to.
     #[arg(long, value_enum, default_value_t = Spread::All)]
     pub(crate) to: Spread,
     /// How long to wait for outstanding operations after the end.
@@ -89,15 +89,15 @@ pub(crate) struct LoadShape {
     /// Do not write every key before the first operation that reads.
     #[arg(long, conflicts_with = "prefill")]
     pub(crate) no_prefill: bool,
-    /// Write every key before the first operation, even if it only writes.
+    /// Write every key once before the load starts, even if the load has no reads.
     #[arg(long)]
     pub(crate) prefill: bool,
     /// Send this many operations a second, on time even if answers are slow. Latency then counts
     /// from the time an operation was due. 0: each client sends after each answer.
     #[arg(long, default_value_t = 0.0)]
     pub(crate) rate: f64,
-    /// Measure at rising rates, each this many times the last, until a tenth of the operations is
-    /// late by a second in three tries at one rate. Starts with --rate, or with 1,000 a second.
+    /// Search for the highest sustainable rate, multiplying the rate by this factor at each step from --rate
+    /// (or 1,000 a second). A rate fails if a tenth of the operations is a second late in three tries.
     #[arg(long, value_name = "FACTOR", value_parser = within(1.01, 100.0))]
     pub(crate) sweep: Option<f64>,
     /// With --sweep: a rate also fails if its 99th percentile is longer than this.

@@ -16,12 +16,12 @@ const MAX_NODES: usize = 9;
 /// Arguments of `torture`.
 #[derive(Debug, Clone, Args)]
 pub struct TortureArgs {
-    /// Decides the order of the faults and the requests of the clients. Without --cloud, --rtt,
-    /// --sync-time and --disk-rate, it also draws their values.
+    /// Random seed for the order of the faults and the clients' requests. Unless --cloud, --rtt, --sync-time
+    /// or --disk-rate is given, it also picks the simulated network and disk speeds.
     #[arg(long, default_value_t = 1)]
     pub(crate) seed: u64,
-    /// How long faults go on: 10s, 1m30s, 500ms, or seconds. From 5m on, a run without
-    /// --varve-arg and --engines also fails if a mechanism of the nodes never ran.
+    /// How long to inject faults: 10s, 1m30s, 500ms, or seconds. A run of 5m or more without --varve-arg and
+    /// --engines also fails if no node ran a required code path, such as a snapshot install.
     #[arg(long, default_value = "1m", value_parser = parse_duration)]
     pub(crate) duration: Duration,
     /// Members of the cluster.

@@ -23,8 +23,8 @@ pub(crate) enum Fault {
 }
 
 impl Fault {
-    /// Every kind, with its name and its weight in the random choice. A rolling restart takes
-    /// long, so the nemesis picks it separately and less often.
+    /// Every kind of fault, with its name and its weight in the random choice. A rolling restart takes long,
+    /// so it is picked separately and less often.
     const KINDS: [(Self, &'static str, usize); 17] = [
         (Self::Kill, "kill -9", 3),
         (Self::KillAll, "kill -9 of all", 1),

@@ -10,7 +10,8 @@ use varve_harness::slow_disk::SlowDisk;
 
 use crate::args::TortureArgs;
 
-/// The round-trip times, in milliseconds, that a run chooses from if it is slower than the cloud profile.
+/// The round-trip times between members, in milliseconds, from which a run that simulates a slow network
+/// picks one.
 const RTT_MILLIS: [u64; 3] = [2, 5, 10];
 const SYNC_MILLIS: [u64; 3] = [2, 5, 10];
 const MEGABYTES_PER_SECOND: [u64; 3] = [30, 60, 125];

@@ -49,7 +49,7 @@ pub(crate) const WATCH_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// process cannot exit inside a sync.
 pub(crate) const KILL_IN_SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The shortest time for which a disk hangs. A node must notice it.
+/// Minimum duration of an injected disk hang, long enough for the node to detect it.
 pub(crate) const MIN_DISK_HANG: Duration = Duration::from_secs(3);
 
 /// How long a member's disk is frozen to simulate a latency spike. The fault's display name repeats this
@@ -82,7 +82,8 @@ pub(crate) const UNMOUNT_BACKOFF: Duration = Duration::from_millis(100);
 /// The interval of this program's own heartbeat, by which it detects that it was suspended.
 pub(crate) const BEAT_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Gap in this program's own heartbeat from which it concludes that it was suspended.
+/// Longest gap between two ticks of the test driver's own timer before the driver assumes that its process
+/// was suspended.
 pub(crate) const MISSED_BEATS_TIMEOUT: Duration = Duration::from_secs(1);
 
 const _: () = assert!(BEAT_INTERVAL.as_nanos() < MISSED_BEATS_TIMEOUT.as_nanos());
@@ -113,9 +114,9 @@ const _: () = assert!(HASH_REQUEST_TIMEOUT.as_nanos() < AGREE_TIMEOUT.as_nanos()
 /// How long the watchers may take to receive their remaining events once every fault is repaired.
 pub(crate) const LAST_EVENTS_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How often the positions of the watchers are read while waiting for the last events.
+/// How often to check, at the end of a run, whether the watchers have received all events.
 pub(crate) const LAST_EVENTS_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Minimum duration from which a run fails if a tracked code path of the nodes, such as a snapshot install,
-/// never ran. Runs with `--varve-arg` or `--engines` are exempt.
+/// Minimum duration of a run for the coverage check, which fails it if a tracked code path, such as a
+/// snapshot install, never ran. Runs with `--varve-arg` or `--engines` are exempt.
 pub(crate) const LONG_RUN: Duration = Duration::from_secs(300);

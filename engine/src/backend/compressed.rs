@@ -54,7 +54,8 @@ const LZ4: u8 = 128;
 const ESCAPED: u8 = 129;
 const HEADED: u8 = 130;
 
-/// The tree that is never compressed. Its values may begin with any byte.
+/// The tree (keyspace) of the MVCC metadata, which is never compressed. The first byte of its values is
+/// therefore never read as a compression tag.
 const PLAIN_TREE: TreeId = TreeId(0);
 /// The tree (keyspace) in which a marker key is stored once compression has been enabled. A store without
 /// that key has no compressed values.

@@ -34,9 +34,9 @@ impl TreeId {
 /// The last log entry whose effect a state includes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Hash)]
 pub struct Applied {
-    /// Raft term of the entry.
+    /// The Raft term of the last applied log entry.
     pub term: u64,
-    /// Raft index of the entry.
+    /// The Raft index of the last applied log entry.
     pub index: u64,
 }
 
@@ -177,11 +177,11 @@ pub type PeekVisitor<'v> = dyn FnMut(&[u8], Peek<'_>) -> ControlFlow<()> + 'v;
 /// value.
 #[derive(Debug, Clone, Copy)]
 pub struct Keep<'k> {
-    /// The tree that receives the old value.
+    /// The tree (keyspace) in which a put saves the value that it overwrites.
     pub tree: TreeId,
-    /// The key that receives the old value. It must not be the key that is put.
+    /// The key under which a put saves the value that it overwrites. It must differ from the key being put.
     pub key: &'k [u8],
-    /// Bytes to store in front of the old value.
+    /// The prefix that a put prepends to the overwritten value when it saves that value under another key.
     pub head: &'k [u8],
 }
 

@@ -70,7 +70,8 @@ impl CheckpointPace {
 /// time, because the engine has no clock.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Upkeep {
-    /// The time of the last check whether a vacuum is worthwhile, or at which one was last seen running.
+    /// When the need for a vacuum was last checked, or a vacuum was last seen running. The delay until the
+    /// next check counts from this time.
     last_look: Option<Instant>,
     /// File size and bytes of dead values at the start of the running vacuum, to tell afterwards whether it
     /// freed anything.

@@ -13,7 +13,8 @@ pub(crate) enum ScrubPosition {
     Tree {
         tree: u8,
         from: Vec<u8>,
-        /// The tree's last key when the pass reached it. Later keys are left to the next pass.
+        /// The key at which this scrub pass leaves the tree: its largest key when the pass entered it. Larger
+        /// keys are left to the next pass.
         until: Option<Vec<u8>>,
     },
     /// At a page of the free map.

@@ -40,7 +40,8 @@ const PUT_BYTES: usize = 5 + 9 + 4 + 4;
 #[derive(Debug, Default, Clone)]
 pub struct WriteBatch {
     bytes: Vec<u8>,
-    /// The commands for named tables. Only a transaction has any.
+    /// The encoded writes to named tables, as opposed to the default table. Empty unless the batch belongs to
+    /// a transaction.
     tables: Vec<u8>,
     count: usize,
     adds: bool,

@@ -62,8 +62,8 @@ struct Flow<T> {
     /// The queues to the store's threads. `None` if the store is read-only or being closed.
     queues: Option<Queues<T>>,
     in_flight_bytes: usize,
-    /// Bytes of the disk's free space that the log and the batches in flight may each take: see
-    /// [`FREE_DIVISOR`].
+    /// The backpressure limit in bytes that is derived from free disk space ([`FREE_DIVISOR`]). It applies
+    /// separately to the WAL's length and to the write batches that are not applied yet.
     room_bytes: u64,
     spare_groups: Vec<Group>,
     /// The lsn of the last batch in the last checkpoint.

@@ -33,7 +33,7 @@ pub struct Options {
     /// The time in which the scrub reads and verifies store and log once ([`backend::scrub`]).
     /// Zero turns it off.
     pub scrub_interval: Duration,
-    /// The limits of a transaction.
+    /// The limit on the number of compares and operations in a transaction.
     pub limits: Limits,
 }
 

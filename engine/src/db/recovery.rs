@@ -128,9 +128,10 @@ fn check_kind(disk: &dyn Disk, wal_dir: &Path, identity: Identity) -> Result<()>
 /// Applies the batches of the log that the store does not have yet.
 struct Replay<S: BatchStore> {
     store: S,
-    /// The lsn of the last batch that the store had at the open, or 0.
+    /// The LSN of the last batch that the store had applied before recovery, or 0. Replay starts after it.
     applied: Lsn,
-    /// Whether the log contains the last batch that the store had applied at the open.
+    /// Whether the log scan has reached the store's last applied batch, after which replay starts. True from
+    /// the start if the store has applied none.
     is_found: bool,
     /// The concatenated payloads of the log records that wait to be replayed.
     bytes: Vec<u8>,

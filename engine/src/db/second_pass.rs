@@ -18,9 +18,9 @@ use crate::wal::Lsn;
 /// Minimum number of times that crash recovery tries to replay a batch on a full disk. The count restarts
 /// whenever maintenance frees space.
 const MIN_ATTEMPTS: u64 = 8;
-/// Bytes of store size for which crash recovery gets one more retry of a batch on a full disk. Garbage
-/// collection scans a few times this much per retry, and may free nothing until it has scanned the whole
-/// store.
+/// Divisor that turns the store's size in bytes into extra attempts for crash recovery to replay a batch on a
+/// full disk. Each attempt garbage-collects a few times this many bytes, and freeing any space may take a
+/// full pass.
 const BYTES_PER_ATTEMPT: u64 = 1 << 20;
 
 pub(super) struct SecondPass<'s, S> {

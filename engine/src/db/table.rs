@@ -17,12 +17,12 @@ use crate::backend::{BackendError, Direction, Read, TreeId, Visitor, first_key, 
 
 /// The tree (keyspace) that holds the default table: all keys that are written without a table name.
 pub(super) const UNNAMED: TreeId = TreeId(0);
-/// The tree (keyspace) that all named tables share. It is one of the two trees in which
-/// [`crate::backend::compressed`] lets a value begin with any byte.
+/// The tree (keyspace) that all named tables share. Tree 7 is used because, like tree 0, it can hold
+/// arbitrary values without [`crate::backend::compressed`] mistaking them for compressed ones.
 pub(super) const NAMED: TreeId = TreeId(7);
 
-/// Maximum length of a table name, in bytes. Each stored key starts with its table name's length, and must
-/// sort before a key that the compression layer keeps in the same tree.
+/// Maximum length of a table name, in bytes. The length is the first byte of each stored key, so the limit
+/// keeps all keys sorted before the marker key that records the use of compression.
 pub(super) const MAX_NAME_BYTES: u8 = 64;
 
 /// Maximum number of keys that an iterator reads at a time.

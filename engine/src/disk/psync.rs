@@ -142,7 +142,8 @@ pub(super) struct SystemFile {
     direct_reads: OnceLock<Option<fs::File>>,
     /// Whether syncing a part of the file also syncs its metadata and the disk's cache.
     syncs_ranges: AtomicBool,
-    /// Whether each overwrite of the file may need new space.
+    /// Whether the file is on a copy-on-write file system (Btrfs), where even an overwrite may need free
+    /// space.
     copies_on_write: bool,
 }
 

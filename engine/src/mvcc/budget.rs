@@ -8,7 +8,7 @@ use super::options::{CompactBudget, RangeLimits};
 use super::state::MvccState;
 use crate::mutations::{Mutation, is_on};
 
-/// Number of scanned entries that one lookup of a key's old version counts as in a range read's work budget.
+/// The cost of looking up a key's old version, in scanned entries, as charged to a range read's work budget.
 const LOOKUP_ENTRIES: usize = 8;
 
 /// The entries and bytes that a step may still read.

@@ -25,7 +25,7 @@ pub struct MvccReport {
     pub live: u64,
     /// Deleted keys that are not compacted yet.
     pub dead: u64,
-    /// Changes in the history.
+    /// Number of key changes in the MVCC history.
     pub changes: u64,
 }
 

@@ -270,7 +270,8 @@ struct OldWalk<'r, 'v> {
 /// Deleted keys in order.
 struct DeadChunk {
     keys: Vec<Vec<u8>>,
-    /// The last key that was read, if there may be more deleted keys after it.
+    /// The key after which the scan for deleted keys must resume, or `None` if it reached the end of the
+    /// range.
     until: Option<Vec<u8>>,
 }
 

@@ -7,9 +7,9 @@ use super::keys::Revision;
 /// Limits that a node checks before it proposes a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Maximum number of compares, and separately of operations, in a transaction (`--max-txn-ops`). Those on
-    /// key ranges are summed over all nested transactions that can run together, others only along one chain
-    /// of nesting.
+    /// Maximum number of compares, and separately of operations, in a transaction (`--max-txn-ops`). It
+    /// limits both each chain of nested transactions and the total of range compares or operations that can
+    /// run.
     pub max_txn_ops: usize,
 }
 
@@ -52,7 +52,8 @@ pub struct BatchOptions {
     pub collect_events: bool,
     /// Maximum bytes of collected events. Above it they are dropped, and watchers read them from the store.
     pub max_event_bytes: usize,
-    /// Bytes of keys and values in the reply at which a range inside a transaction stops and sets `more`.
+    /// Maximum bytes of keys and values in a transaction's reply. A range read that reaches it is cut short,
+    /// and sets `more` in its response.
     pub max_reply_bytes: usize,
     /// The time by this member's clock, in seconds since 1970. Without it, the time of the
     /// new revisions is not stored.
@@ -72,8 +73,8 @@ impl Default for BatchOptions {
 
 /// Maximum number of entries that one step of compaction removes.
 const MAX_STEP_ENTRIES: usize = 1 << 16;
-/// Approximate bytes of a history entry with a short key and value. It converts bytes written into entries
-/// for compaction to remove.
+/// Assumed size in bytes of a small history entry. Newly written bytes are divided by it to estimate how many
+/// old entries compaction must remove to keep up.
 const SHORT_ENTRY_BYTES: usize = 64;
 
 /// How much history one step of compaction may read.
@@ -157,12 +158,12 @@ impl Default for EventLimits {
 /// The end of a replay of events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EventsEnd {
-    /// The revision to continue from. Every matching event before it was visited.
+    /// The revision at which the replay of watch events resumes. All earlier matching events were replayed.
     pub next: Revision,
     /// Whether the replay of watch events has caught up with the newest revision in the snapshot that it
     /// reads.
     pub done: bool,
-    /// Number of events visited.
+    /// Number of watch events that the call replayed.
     pub events: usize,
 }
 

@@ -42,7 +42,7 @@ pub(super) struct VersionRecord<'a> {
     pub(super) live: bool,
     /// The revision at which this version was written.
     pub(super) modified: Revision,
-    /// Number of versions of the key up to and including this one.
+    /// The position of this version in the key's history, counted from 1 and including tombstones.
     pub(super) depth: u64,
     /// Main revision of the put that created the key. 0 in a tombstone.
     pub(super) create: i64,

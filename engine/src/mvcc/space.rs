@@ -23,7 +23,8 @@ pub struct SpaceQuery<'a> {
     /// The delimiter that splits keys into path components, such as `/`. If it is empty, there are no
     /// directories.
     pub separator: &'a [u8],
-    /// Number of directory levels. 0 means 1.
+    /// Number of directory levels below the queried prefix that the space usage report lists. 0 is treated as
+    /// 1.
     pub depth: usize,
     /// The pagination cursor: the name of the last key or directory reported, and whether it is a
     /// directory.
@@ -35,9 +36,9 @@ pub struct SpaceQuery<'a> {
 pub struct SpaceLine {
     /// The key, or the directory with the separator that ends it.
     pub name: Vec<u8>,
-    /// Whether the line describes a directory.
+    /// Whether this row of the space usage report covers a directory (a key prefix) instead of a single key.
     pub is_directory: bool,
-    /// Number and size of the keys that the line covers.
+    /// The count and total bytes of the live keys that this row of the space usage report covers.
     pub sums: LiveSums,
 }
 

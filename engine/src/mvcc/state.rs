@@ -19,7 +19,8 @@ const STATE_BYTES: usize = 1 + 8 + 8 + 16 + 16 + 3 * 8;
 /// Revisions, hashes and size of the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct MvccState {
-    /// Main revision of the last change. A new store is at 1, as in etcd.
+    /// The store's current revision, that is, the revision of its last change. A new store is at 1, as in
+    /// etcd.
     pub(super) revision: i64,
     /// Revision of the last compaction; -1 before the first.
     pub(super) compacted: i64,
@@ -36,8 +37,8 @@ pub(super) struct MvccState {
     /// Bookkeeping for assigning wall-clock times to revisions. It is local to this member, and not
     /// serialized with this struct.
     pub(super) dating: Dating,
-    /// Whether a large range [`super::deletion`] may still have deferred per-key writes. It differs between
-    /// members.
+    /// Whether a large range [`super::deletion`] may be unfinished: logically done, but with per-key writes
+    /// left to background work. It can differ between members.
     pub(super) has_pieces: bool,
     /// The limits on how much one command may read and return. They are not serialized with this struct.
     pub(super) limits: CommandLimits,

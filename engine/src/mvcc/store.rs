@@ -44,8 +44,8 @@ pub enum CommandResponse {
     LeaseGrant(LeaseGrantResponse),
     /// The response to the end of leases.
     LeaseEnd {
-        /// Whether keys are left, because there are too many for one command. The command has
-        /// to be repeated.
+        /// Whether an ended lease still has keys, because there were too many to delete in one command. If
+        /// so, the command must be repeated.
         more: bool,
     },
     /// The response to a request about alarms. The layer above keeps the alarms.
@@ -99,9 +99,9 @@ pub struct Store {
     scratch: Scratch,
     survey: Survey,
     limits: DeletionLimits,
-    /// Entries and bytes of history written since background cleanup ([`Store::tidy`]) last ran, which set
-    /// its next work budget. While a range deletion is unfinished, bytes of puts count too, so that cleanup
-    /// outpaces them.
+    /// The entries and bytes of history written since the last cleanup step ([`Store::tidy`]), used to size
+    /// the next step. During a deferred range deletion, the bytes of puts count too, so that cleanup outpaces
+    /// them.
     added: CompactBudget,
     /// The oldest revision that a read in progress still needs. History from there on stays on disk even if
     /// it is compacted.
@@ -325,7 +325,8 @@ pub struct WriteTxn<'s> {
     needed: i64,
     removed: &'s mut u64,
     is_unpublished: &'s mut bool,
-    /// The timestamp to record for the revisions that have none yet, in seconds since 1970.
+    /// The wall-clock time to record for the revisions that this transaction creates, in seconds since 1970.
+    /// With `None`, no time is recorded.
     time: Option<i64>,
     /// Whether the time recorded for new revisions comes from the Raft leader's clock instead of this
     /// member's.

@@ -34,7 +34,7 @@ pub(super) struct Scratch {
 
 /// The version of a key that a put replaces.
 struct OldVersion<'b> {
-    /// The record, or only its first bytes if the value is not needed.
+    /// The encoded record of the key's previous version, or only its first bytes if the value is not needed.
     found: Peek<'b>,
     /// Whether the engine stores the value apart from the key.
     is_separated: bool,
@@ -131,9 +131,9 @@ pub(super) struct BatchWriter<'b> {
     pub(super) max_bytes: u64,
     /// The cluster version, which selects the rules for commands.
     pub(super) version: ClusterVersion,
-    /// Whether range reads in a transaction fail, as in etcd, on a negative revision or a reply that would be
-    /// truncated ([`View::read_txn_as_etcd`](super::View::read_txn_as_etcd)). False in an embedded store,
-    /// whose log has no version to mark a change of rules.
+    /// Whether a transaction's range reads follow etcd and fail on a negative revision or a reply that would
+    /// be truncated ([`View::read_txn_as_etcd`](super::View::read_txn_as_etcd)). False in an embedded store,
+    /// because its log cannot record when such a rule changed.
     pub(super) as_etcd: bool,
     /// Bytes of the keys and values that the batch has put.
     pub(super) put_bytes: u64,

@@ -65,7 +65,8 @@ pub struct Applier<M: Machine> {
     jobs: VecDeque<M::Job>,
     batches: u32,
     last_job: Option<Instant>,
-    /// The time of the next attempt, while the disk is full.
+    /// When to retry applying log entries after the disk was found full. `None` if the last attempt
+    /// succeeded.
     retry_at: Option<Instant>,
 }
 

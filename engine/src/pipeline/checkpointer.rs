@@ -10,8 +10,8 @@ use crate::backend::{Backend, CheckpointPace, CheckpointReason};
 use crate::tuning::{ENGINE_CHECKPOINT_INTERVAL, ENTRIES_CHECKPOINT_INTERVAL};
 use crate::wal::Lsn;
 
-/// The deprecated `take_restart_point` returns true each time the log has grown by
-/// [`CheckpointPolicy::log_bytes`] divided by this.
+/// Number of restart points (recovery positions between checkpoints) per [`CheckpointPolicy::log_bytes`] of
+/// log. Only the deprecated `take_restart_point` uses it.
 const RESTART_POINT_DIVISOR: u64 = 8;
 
 /// The limits since the last checkpoint. When one is reached, the next checkpoint is due,
@@ -45,8 +45,8 @@ pub struct Checkpointer {
     pace: CheckpointPace,
     /// The applied index and the end of the log at the last checkpoint.
     covered: Position,
-    /// The end of the log at the last checkpoint, or when the deprecated `take_restart_point` last returned
-    /// true.
+    /// The log position of the last checkpoint or restart point. Only the deprecated `take_restart_point`
+    /// reads it, to measure the log's growth.
     marked: Lsn,
 }
 

@@ -15,9 +15,8 @@ use crate::tuning::{
 /// Decides how much a step truncates, and when the next one follows.
 #[derive(Debug, Default)]
 pub struct Truncator {
-    /// The log position and the step size in bytes at the last step of shrinking a file, or `None` if no file
-    /// is being shrunk. The next step doubles if the position is unchanged, which means that the store is
-    /// idle.
+    /// The log position and step size in bytes of the previous file truncation step, or `None` if no file is
+    /// being shrunk. The step size doubles while the log is idle.
     last: Option<(Position, u64)>,
 }
 

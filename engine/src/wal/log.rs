@@ -24,8 +24,8 @@ use crate::activity::Activity;
 use crate::disk::{AlignedBuf, BLOCK_BYTES, Disk, DiskError};
 use crate::mutations::{Mutation, is_on};
 
-/// The log reports low space if the next segment cannot be prepared, and the current one has less
-/// left than the segment size divided by this.
+/// Divisor of the segment size that gives the low-space threshold. The log reports low space if the current
+/// segment has fewer bytes left and the next one cannot be allocated.
 const RESERVED_DIVISOR: u64 = 4;
 
 /// The position of a committed group.
@@ -55,7 +55,8 @@ pub struct Wal {
     last_kind: u8,
     /// The error that stopped the log.
     poison: Option<String>,
-    /// Whether the last write found no space, although the segment had room for it.
+    /// Whether the last write failed because the disk was full, even though it fitted into the current
+    /// segment.
     is_full: bool,
     /// A reusable buffer for the log's internal records: durability markers and end-of-segment records.
     own: Group,

@@ -57,7 +57,7 @@ pub struct Header {
     pub length: u32,
     /// The record type: 1 to `MAX_KIND` for callers' records, higher for the log's internal ones.
     pub kind: u8,
-    /// Bit 0: last record of its group.
+    /// The record's flag bits. Only bit 0 is defined: it marks the last record of a group commit.
     pub flags: u8,
     /// The position of the record.
     pub lsn: Lsn,

@@ -51,11 +51,11 @@ pub struct Recovered {
     pub start_lsn: Lsn,
     /// The position of the next record.
     pub end_lsn: Lsn,
-    /// Bytes of a torn last group that were removed.
+    /// Bytes that recovery cut from the end of the log because the last group commit was only partly written.
     pub truncated_bytes: u64,
     /// Number of log records that recovery passed to the caller for replay.
     pub records: u64,
-    /// Number of segments, without the prepared next one.
+    /// Number of segment files in the recovered log, not counting a preallocated one that is still unused.
     pub segments: u64,
 }
 
@@ -271,7 +271,7 @@ struct LogWalk<'s> {
     lsn: Lsn,
     /// The log position at which replay starts. Earlier records are not passed to the caller.
     first: Lsn,
-    /// The position of the last intact group.
+    /// The log position at which the last intact group commit read so far begins.
     last_group: Lsn,
     /// The checksum of the last record, unless none was read yet.
     prev_crc: Option<u32>,

@@ -13,8 +13,8 @@ type Result<T> = std::result::Result<T, DiskError>;
 /// Bytes read at a time. Opening a log reads whole segments, which are usually not in the page
 /// cache, and large reads are faster.
 const WINDOW_BYTES: usize = 4 << 20;
-/// Bytes of a log segment read at a time for a short search, and for the scrub, which runs beside
-/// other work.
+/// Read size in bytes for short searches in a log segment, and for the background checksum scrub, which
+/// shares the disk with other work.
 const SHORT_WINDOW_BYTES: usize = 256 << 10;
 
 /// A part of a segment in memory.
@@ -225,8 +225,8 @@ pub(super) fn find_any_record(
 pub(super) struct Leftover {
     /// Whether the bytes after the end of the log are all zero.
     pub(super) zero: bool,
-    /// The LSN range of the blocks after the end of the log that seem to hold a record header with the
-    /// right LSN: the remains of a torn write.
+    /// The LSN range of the remains of a torn write: blocks past the end of the log that appear to hold
+    /// record headers. `None` if there are none.
     pub(super) records: Option<(Lsn, Lsn)>,
 }
 

@@ -47,7 +47,7 @@ pub struct SegmentHeader {
     pub number: u64,
     /// The position of the segment's first record.
     pub base_lsn: Lsn,
-    /// The owner of the log.
+    /// The cluster id and member id of the node that owns the WAL.
     pub identity: Identity,
     /// The checksum of the last record in the segment before.
     pub prev_crc: u32,

@@ -40,12 +40,13 @@ impl Histogram {
 /// Counters of a log, for metrics.
 #[derive(Debug, Default)]
 pub struct WalStats {
-    /// Number of durable writes: one per group commit, and those of rotations.
+    /// Number of synced writes to the log, counting group commits and the writes that switch to a new
+    /// segment.
     pub syncs: AtomicU64,
     /// Time to write and sync a group, in microseconds.
     pub sync_us: Histogram,
-    /// 1 while there is no room for the next segment and the current one is nearly full.
-    /// Callers should only finish what they have begun.
+    /// 1 while the log is low on disk space: its last write found the disk full, or its segment is nearly
+    /// full and no new one fits. Callers should then start no new work.
     pub low_space: AtomicU64,
     /// 1 while a group is being written and synced. If it stays 1 while `syncs` does not
     /// change, the disk hangs.
@@ -60,7 +61,7 @@ pub struct WalStats {
     pub batch_groups: Histogram,
     /// Number of times that the log has switched to a new segment.
     pub rotations: AtomicU64,
-    /// Number of segments, without spares and the prepared next one.
+    /// Number of log segments in use, excluding spare files and the preallocated next segment.
     pub segments: AtomicU64,
     /// The end of the log. Everything before it is durable.
     pub end_lsn: AtomicU64,

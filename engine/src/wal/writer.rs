@@ -89,9 +89,10 @@ pub struct LogWriter<T = u64> {
     /// The request that woke the writer and is not processed yet.
     received: Option<LogRequest<T>>,
     complete: Complete<T>,
-    /// Groups that were taken off the queue, but not written yet.
+    /// The submitted record batches, each with its caller's tag, that the writer has dequeued but not yet
+    /// written.
     waiting: VecDeque<(T, Group)>,
-    /// The buffer in which several groups are merged for one commit.
+    /// The buffer in which several callers' record batches are merged for one group commit.
     merged: Group,
     /// The callers' record batches in the current group commit, each with its tag and its byte offset in
     /// the merged buffer.

@@ -135,17 +135,17 @@ variants! {
 pub struct Caller {
     /// The name of the authenticated user. Empty for an anonymous client.
     pub name: String,
-    /// The auth revision at which the password that the client used was set, or 0 for a client certificate.
-    /// A session ends when the password changes. See also [`Caller::BY_TOKEN`].
+    /// The auth revision at which the client's login password was set, so that a password change ends the
+    /// session. It is 0 for a client certificate; for a token, see [`Caller::BY_TOKEN`].
     pub since: u64,
 }
 
 message!(Caller { since, name });
 
 impl Caller {
-    /// The flag in `Caller::since` for a client that authenticated with a token. The other bits then hold
-    /// the last auth revision that invalidated the user's tokens, as a new root password also does. It
-    /// appears in the log from cluster version 5 on.
+    /// The bit in `Caller::since` that marks a client authenticated by token, in the Raft log from cluster
+    /// version 5 on. The other bits hold the auth revision at which the user's tokens were last revoked, for
+    /// example by a change of the root password.
     pub const BY_TOKEN: u64 = 1 << 63;
 }
 
@@ -173,7 +173,7 @@ pub enum Need<'a> {
 /// Checks one need.
 pub type Check<'c> = dyn FnMut(Need<'_>) -> Result<(), ApiError> + 'c;
 
-/// All keys. No key is empty.
+/// The range that covers every key. It can start at `\0` because keys are never empty.
 const ALL_KEYS: KeyRange<'_> = KeyRange::From(b"\0");
 
 impl RangeRequest<'_> {

@@ -31,7 +31,7 @@ impl ClusterVersion {
     /// Cluster version 2, the last whose releases do not announce their cluster version in the peer
     /// handshake.
     pub const SECOND: Self = Self(2);
-    /// The first version with long keys and large requests.
+    /// Cluster version 3, the first that allows keys of 16 KiB and requests of 32 MiB.
     pub const THIRD: Self = Self(3);
     /// The first version whose log has the time of each write.
     pub const FOURTH: Self = Self(4);
@@ -39,7 +39,7 @@ impl ClusterVersion {
     /// and each member checks their revocation. Members also send keepalives while receiving long messages,
     /// so that dead peer connections are detected sooner.
     pub const FIFTH: Self = Self(5);
-    /// The highest version that this release can follow.
+    /// The highest cluster version that this release supports.
     pub const NEWEST: Self = Self::FIFTH;
 
     /// Returns the name of the role that keeps a cluster from rising above this version.

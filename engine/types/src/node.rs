@@ -41,9 +41,9 @@ pub struct NodePut {
     /// Whether the key is numbered automatically: this put's revision replaces a placeholder of
     /// [`IN_ORDER_DIGITS`] zeros at the end of the key, or before its trailing slash.
     pub in_order: bool,
-    /// The key's time to live in seconds, or 0 for none. The put creates a lease for it, with the request's
-    /// lease id, which ends with its last key. When a directory (a key that ends with a slash) expires, so do
-    /// the keys below it.
+    /// The key's time to live in seconds, or 0 for none; an expiring directory (a key with a trailing slash)
+    /// takes its children with it. The put creates a lease under the request's lease id, and that lease ends
+    /// when its last key is gone.
     pub ttl: i64,
 }
 

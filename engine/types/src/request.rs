@@ -122,9 +122,9 @@ pub struct PutRequest<'a> {
     pub lease: i64,
     /// Return the key as it was before.
     pub prev_kv: bool,
-    /// Keep the current value.
+    /// Whether to keep the key's current value and ignore the one in this request.
     pub ignore_value: bool,
-    /// Keep the current lease.
+    /// Whether to keep the key's current lease and ignore the one in this request.
     pub ignore_lease: bool,
     /// The additional options of a put through the `/v2` API.
     pub node: NodePut,
@@ -181,7 +181,7 @@ pub struct DeleteRangeRequest<'a> {
     pub range_end: &'a [u8],
     /// Return the deleted keys.
     pub prev_kv: bool,
-    /// The action that events of the `/v2` API report.
+    /// The action that watchers of etcd's v2 API see for this deletion.
     pub action: Action,
 }
 
@@ -255,7 +255,8 @@ messages! {
     Compare<'a>: Copy {
         /// The comparison operator, such as equal or less.
         result: CompareResult,
-        /// The field, and the value to compare it with.
+        /// The attribute of the key to compare, such as its version or value, with the operand to compare it
+        /// against.
         target: CompareTarget<'a>,
         /// The key, or the first key of a range. The relation must hold for all keys of the
         /// range.

@@ -7,8 +7,8 @@ use crate::members::Membership;
 pub struct Scenario {
     /// The cluster's members, and the membership change that a leader may propose.
     pub membership: Membership,
-    /// The number of terms that have a leader, at most 4. Each leader appends an entry at once.
-    /// A log holds at most 8 entries.
+    /// Maximum number of leader terms that the model checker explores, up to 4. Each new leader appends one
+    /// entry, which counts towards the model's limit of 8 entries per log.
     pub terms: u8,
     /// Maximum number of client writes in all terms together. A new leader's first entry does not count.
     pub writes: u8,

@@ -41,7 +41,8 @@ pub(crate) struct Member {
     pub(crate) votes_after: bool,
     /// Whether the member has applied the change of the membership, and so uses the new voters.
     pub(crate) has_applied_change: bool,
-    /// The member's retry state for the client's proposal, if it has sent it and may send it again.
+    /// The state that this member needs to resend the modeled client proposal. `None` if it has not sent the
+    /// proposal, or must not retry it.
     pub(crate) waiter: Option<Waiter>,
 
     /// For each term, the highest log index that the member has synced and acknowledged to that term's
@@ -50,8 +51,8 @@ pub(crate) struct Member {
     /// For each term, the highest index that its leader has announced to the member as durable in the
     /// leader's log.
     pub(crate) announced: PerTerm<Index>,
-    /// For each term, the highest index applied on any member when this member began its last read in that
-    /// term. A lower read index makes that read stale.
+    /// For each term, the lowest read index at which this member's latest read is not stale. It is the
+    /// highest index that any member had applied when the read began.
     pub(crate) must_see: PerTerm<Index>,
 }
 

@@ -16,8 +16,8 @@ use varve_raft::simulation::{DEFAULT_STEPS, Options, Profile, Report, run};
 /// Time between two progress lines.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Minimum number of seeds, each of at least [`LONG_RUN_STEPS`] steps, for the coverage check: such a run
-/// fails if a tracked code path never ran.
+/// Minimum number of seeds from which the simulator fails if a tracked code path never ran. The check also
+/// requires at least [`LONG_RUN_STEPS`] steps per seed.
 const LONG_RUN_SEEDS: u64 = 1_000;
 const LONG_RUN_STEPS: u64 = 10_000;
 
@@ -101,7 +101,7 @@ fn main() -> ExitCode {
 struct Totals {
     seeds: u64,
     sums: Report,
-    /// The time from the start to the last line of progress.
+    /// When the last progress line was printed, as the time since the simulator started.
     reported: Duration,
     /// The lowest seed that failed, and what it violated.
     failed: Option<(u64, String)>,

@@ -23,8 +23,9 @@ struct HandedBatch {
 /// The jobs of one replica's applier.
 #[derive(Default)]
 pub(super) struct CommittedEntries {
-    /// Committed entries that are not yet passed on to be applied. They wait here while the commit index of a
-    /// membership change is not durable: see [`LogWrites`](super::log_writes::LogWrites), invariant 3.
+    /// Committed entries that are not yet handed to the applier. They are held back while a membership change
+    /// is committed but that commit index is not yet on disk, because a power loss could make this member
+    /// forget it.
     unsettled: Vec<Entry>,
     jobs: Vec<ApplyJob>,
     applying: VecDeque<HandedBatch>,

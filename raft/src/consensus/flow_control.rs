@@ -23,9 +23,9 @@ pub(super) struct Flow {
     recent_bytes: u64,
     /// The time of the follower's last acknowledgement, in units of `APPEND_WINDOW_HALF_LIFE_MICROS`.
     period: u64,
-    /// The tick at which the follower first answered a heartbeat while its replication was paused by
-    /// unacknowledged appends, or `None`. It times their retransmission. `Some(0)` resends at once, as after
-    /// dropped messages.
+    /// The start tick of the timer for resending unacknowledged appends to a follower, or `None` if it is
+    /// stopped. A heartbeat reply starts it; `Some(0)` counts as expired, and is set after messages were
+    /// dropped.
     blocked_since: Option<u64>,
 }
 

@@ -30,7 +30,7 @@ pub(super) struct PendingWrite {
     /// For each entry in this log write: its index, its term, and the byte offset of its record in the
     /// write.
     entries: Vec<(u64, u64, u64)>,
-    /// Whether the write's entries belong to an append that overwrote entries of the log.
+    /// Whether this write is part of a Raft append that overwrites conflicting entries at the end of the log.
     replaces: bool,
     /// The number of the newest [`raft::Ready`] to report to raft-rs as persisted once this log write is
     /// durable.

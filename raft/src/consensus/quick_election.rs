@@ -29,7 +29,8 @@ pub(super) struct QuickElection {
     term: u64,
     /// The tick at which the quick election is given up, and only the normal election timeouts apply.
     until: u64,
-    /// Whether this member was fit to lead when the election began.
+    /// Whether this member could be a candidate when the election began: it was a voter and had no reason to
+    /// refuse leadership.
     is_fit: bool,
     /// Whether this member is about to ask for pre-votes.
     pub(super) is_due: bool,

@@ -51,8 +51,8 @@ pub(crate) struct ReadIndex {
     /// Linearizable reads that wait for the next ReadIndex request to be sent.
     queued: Readers,
     rounds: VecDeque<ReadRound>,
-    /// The remaining budget of this tick's rate limit on ReadIndex requests. A request is exempt while fewer
-    /// than [`MIN_READ_ROUNDS`] are in flight.
+    /// Number of further ReadIndex requests that the rate limit allows in this tick. Requests sent while
+    /// fewer than [`MIN_READ_ROUNDS`] are in flight do not count.
     spare_rounds: usize,
     /// Batches of reads that wait for their read index to be applied, each with that index.
     indexed: VecDeque<(u64, Readers)>,

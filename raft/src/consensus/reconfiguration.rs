@@ -29,7 +29,8 @@ struct WaitingChange {
     change: Change,
     /// The tick at which the request for the membership change times out.
     deadline: u64,
-    /// Whether a leader was lost while the change waited.
+    /// Whether the cluster lost its leader while this membership change was pending. A timeout is then
+    /// reported as a leader failure.
     leader_lost: bool,
     responder: Responder<Arc<Membership>>,
 }
@@ -82,7 +83,8 @@ pub(crate) struct Reconfiguration {
     /// The tick at which the present leader was elected.
     leader_since: u64,
     promotions: Promotions,
-    /// Index of the newest entry or snapshot whose voters raft-rs knows.
+    /// The log index of the last membership change or snapshot that was applied to raft-rs's configuration.
+    /// Changes up to this index are skipped.
     conf_index: u64,
     is_removed: bool,
 }

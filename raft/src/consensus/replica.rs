@@ -63,9 +63,9 @@ pub(crate) struct Replica {
     /// Whether this member has lost touch with its cluster, as of the last tick.
     pub(super) is_isolated: bool,
     transfers: Transfers,
-    /// Members that say that this one was removed.
+    /// The ids of the peers that have reported that this member was removed from the cluster.
     pub(super) removers: BTreeSet<u64>,
-    /// The highest commit index that another member has sent as a leader since this one started.
+    /// The highest commit index received from any leader since this member started.
     pub(super) leaders_commit: u64,
     /// ReadIndex requests of other members that are deferred until this leader has committed in its term.
     pub(super) held_reads: Vec<Message>,

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::responder::Stages;
 
-/// Maximum number of entries, and of log writes, whose timestamps are kept.
+/// Maximum length of each queue of timestamps that is kept to measure commit and log write latencies.
 const MAX_KEPT: usize = 1024;
 
 /// Takes the times of one replica.

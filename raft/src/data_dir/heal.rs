@@ -39,7 +39,8 @@ use crate::membership::identity;
 use crate::paths::{HEALING_FILE, LEASE_FILE, REMOVED, SET_ASIDE};
 
 const FIRST_LINE: &str = "varve healing 1";
-/// Maximum number of directories in which damaged files are set aside.
+/// Maximum number of quarantine directories, each with the corrupt files from one automatic repair. At this
+/// limit the member refuses further repairs, because its disk is probably faulty.
 const MAX_SET_ASIDE: usize = 3;
 
 /// A replacement in progress. The content of the healing file.

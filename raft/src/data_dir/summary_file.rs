@@ -24,8 +24,7 @@ pub(crate) struct SummaryFile {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     owner: Identity,
-    /// Minimum bytes of write-ahead log that the summary file, an index that speeds up startup, must cover to
-    /// be written.
+    /// Minimum bytes of WAL that startup must be able to skip for the summary file to be worth writing.
     least_bytes: u64,
 }
 

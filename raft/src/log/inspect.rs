@@ -17,7 +17,8 @@ pub struct RecordSummary {
     pub term: u64,
     /// A human-readable description of the contents that are specific to the record's type.
     pub detail: String,
-    /// The number of the store file that a marker record refers to. `None` for other records.
+    /// The number in the name of the store file on which the log builds, if this record is a marker that
+    /// names one.
     pub store: Option<u64>,
 }
 

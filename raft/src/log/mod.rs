@@ -51,7 +51,7 @@ const ENTRY_OVERHEAD: usize = 64;
 pub(crate) struct EntrySlot {
     /// The entry's term.
     pub(crate) term: u64,
-    /// Position of the entry's record. 0 until the record is durable.
+    /// The position of this Raft entry's record in the WAL, or 0 until the record is durable.
     pub(crate) lsn: Lsn,
     /// Bytes of the entry's data.
     pub(crate) bytes: u32,

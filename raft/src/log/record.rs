@@ -43,8 +43,8 @@ pub(crate) struct Marker {
     /// The number in the name of the store file that holds the effect of all entries up to the marker's
     /// index.
     pub(crate) store: u64,
-    /// Whether the marker discards all earlier entry records, even those above its index. Set for a new
-    /// store: from a snapshot, a backup or the first start.
+    /// Whether this record discards all entries written before it, instead of only those up to its index. Set
+    /// at the first start, and when a snapshot or a backup replaces the store.
     pub(crate) reset: bool,
     /// The cluster's membership, as of the index up to which this marker truncates the log, or newer.
     pub(crate) membership: Membership,

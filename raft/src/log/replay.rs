@@ -30,8 +30,8 @@ pub(crate) struct Replay {
     /// The saved summary of the checkpointed entries, which replay skips. It is held until the first record
     /// read shows whether it matches the log.
     summary: Option<LogSummary>,
-    /// The index up to which the log was truncated according to its summary file, or 0 if none is used.
-    /// Replay ignores compaction markers with a lower index as outdated.
+    /// The index up to which the Raft log was compacted according to its summary file (a startup cache), or 0
+    /// if none is used. Replay ignores compaction records with a lower index as outdated.
     summarized_from: u64,
 }
 

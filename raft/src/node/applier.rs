@@ -37,7 +37,7 @@ pub(crate) struct AppliedMember {
     /// Callers waiting for physical compaction.
     compactions: Vec<Responder<()>>,
     recent_history: RecentHistory,
-    /// The time since which only open readers delay the removal of compacted history, if they do.
+    /// The time since which physical compaction has been waiting only for open readers. `None` if it is not.
     kept_since: Option<Instant>,
     /// Callers waiting for the vacuum in progress.
     vacuum: Vec<Responder<()>>,

@@ -50,9 +50,9 @@ pub(super) fn commands_in_memory(entry: &ToApply) -> impl Iterator<Item = (u8, &
 
 /// The replies to one proposal of a batch.
 pub(super) struct ProposalReplies {
-    /// The position of the entry in the batch.
+    /// Index, within the apply batch, of the log entry that holds the proposal.
     pub(super) entry: usize,
-    /// The position of the proposal in the entry.
+    /// Index of the proposal among those that share its log entry.
     pub(super) proposal: usize,
     pub(super) replies: Vec<Reply>,
 }

@@ -56,7 +56,8 @@ pub(crate) struct Core {
     /// [`Replica::deferrable_ticks`].
     deferred_ticks: u32,
     pub(crate) polling: Polling,
-    /// Snapshots whose transfer broke, by member, with the tick at which they expire.
+    /// Outgoing snapshots that are kept so that an interrupted transfer can resume, by recipient id, each
+    /// with its expiry tick.
     offers: HashMap<u64, (Arc<Offer>, u64)>,
     last_snapshot_id: u64,
     snapshot_chunk_bytes: usize,

@@ -55,10 +55,10 @@ impl Histogram {
 pub struct Metrics {
     /// Proposals of this member that wait for their answer.
     pub proposals_pending: AtomicU64,
-    /// Deprecated, and always 0.
+    /// A deprecated counter of log entries that were applied speculatively, before their commit. Always 0.
     #[deprecated(note = "entries are applied only after their commit")]
     pub prepared_entries: AtomicU64,
-    /// Deprecated, and always 0.
+    /// A deprecated counter of speculatively applied log entries whose results were discarded. Always 0.
     #[deprecated(note = "entries are applied only after their commit")]
     pub prepared_entries_dropped: AtomicU64,
     /// Linearizable reads that wait for their answer.
@@ -93,9 +93,11 @@ pub struct Metrics {
     pub has_leader: AtomicBool,
     /// Whether this member leads.
     pub is_leader: AtomicBool,
-    /// State comparisons that this member started as leader.
+    /// Number of consistency checks, which compare the members' state hashes, that this member started as
+    /// leader.
     pub state_checks: AtomicU64,
-    /// Answers to the state comparisons that this member started as leader.
+    /// Number of replies to the consistency checks (state hash comparisons) that this member started as
+    /// leader.
     pub state_answers: AtomicU64,
     /// How often this member, as the leader, received a peer's state hash and found that the members' hashes
     /// disagreed. One comparison can count once for each reply.
@@ -104,7 +106,8 @@ pub struct Metrics {
     pub read_rounds: AtomicU64,
     /// ReadIndex requests of followers that this leader answered without a round of heartbeats.
     pub quick_reads: AtomicU64,
-    /// How often this follower found entries committed before the leader said so.
+    /// How often this follower inferred that entries were committed, without waiting for the leader's commit
+    /// index.
     pub early_commits: AtomicU64,
     /// Proposals of this member that were lost with a leader, and were sent to the next.
     pub proposals_repeated: AtomicU64,

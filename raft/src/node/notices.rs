@@ -11,7 +11,7 @@ use crate::node::metrics::Metrics;
 #[derive(Default)]
 pub(super) struct Notices {
     lines: Vec<(Level, String)>,
-    /// The times to live of the granted leases.
+    /// The time to live, in seconds, of each newly granted lease that is not yet counted in the metrics.
     granted: Vec<u64>,
     revoked: u64,
     expired: u64,

@@ -40,7 +40,7 @@ pub(super) struct OpenBatch<'a> {
 
 /// A batch that readers see, but whose clients have no replies yet.
 pub(super) struct PublishedBatch {
-    /// The store's new state, events and leases.
+    /// The result of applying the batch: a read view of the store, the watch events and the lease changes.
     pub(super) store: Published,
     /// Index and term of the last applied log entry, including the entries of this batch.
     pub(super) last: Applied,

@@ -56,8 +56,8 @@ pub(crate) struct Shared {
     wake_core: WakeCore,
     /// Whether the Raft event loop has work that waits for entries to be applied.
     awaits_applier: AtomicBool,
-    /// Whether the newest proposal came from a [lone client](super::polling) that writes back to back, so
-    /// that busy polling pays. The applier clears it.
+    /// Whether the recent proposals came back to back from a single client. If so, the apply thread clears
+    /// the flag and [polls](super::polling) its queue before it sleeps, to save a wake-up.
     pub(crate) has_lone_client: AtomicBool,
     pub(crate) observers: Observers,
     /// The store in use. The applier replaces it when it installs a snapshot.

@@ -40,7 +40,7 @@ pub(crate) struct StateMachine {
     /// The membership as published to each `NodeHandle`.
     newest_members: Arc<ArcSwap<Membership>>,
     auth: Arc<Auth>,
-    /// The users and roles by which connections check their requests.
+    /// The current users and roles, shared with client connections so that they can authorize requests.
     newest_auth: Arc<ArcSwap<Auth>>,
     reader: WalReader,
     watchers: Box<dyn Watchers>,
@@ -51,16 +51,16 @@ pub(crate) struct StateMachine {
     /// When the compaction in progress began.
     compacting_since: Option<Instant>,
     clock: Option<WallClock>,
-    /// The last log index when the process started. An earlier process may have applied the entries up to
-    /// it, at an unknown time.
+    /// The index of the last log entry at startup. Entries up to it may be replays of old writes, so they are
+    /// not timestamped with the current time.
     replayed: u64,
     /// Replies to send once the batch is published. Kept to reuse the memory.
     answers: Vec<ProposalReplies>,
     /// A pending state comparison: the leader's id, and its applied index and state hash. It waits until
     /// this member has applied that index.
     to_compare: Option<(u64, StateMark)>,
-    /// This member's id, used to report the outcome of membership changes that it requested and no caller
-    /// awaits. 0 turns that off.
+    /// This member's id, or 0 if unset. It identifies the membership changes that this member proposed, so
+    /// that their outcome is reported even if no caller is waiting.
     pub(crate) member_id: u64,
     /// Threshold above which a batch is logged as slow:
     /// [`Config::slow_apply`](crate::Config::slow_apply).
@@ -78,8 +78,8 @@ pub(crate) struct AppliedBatch {
     pub(crate) index: u64,
     /// The new membership, if the batch changed it.
     pub(crate) membership: Option<Arc<Membership>>,
-    /// Whether the batch changed users or roles. A pin of the cluster version counts too, since it is stored
-    /// as a role.
+    /// Whether the batch changed users or roles. Pinning the cluster version counts too, because that setting
+    /// is stored as a role.
     pub(crate) has_new_auth: bool,
     /// The membership changes, in order.
     pub(crate) changes: Vec<AppliedChange>,
@@ -87,7 +87,8 @@ pub(crate) struct AppliedBatch {
     pub(crate) leases: AppliedLeases,
     /// The revision and hashes of the store after the batch.
     pub(crate) state: StateHash,
-    /// Callers to answer after the new membership is published.
+    /// The pending replies to the batch's membership change requests, to send once the new membership is
+    /// visible.
     pub(crate) answers: Vec<ChangeAnswer>,
 }
 

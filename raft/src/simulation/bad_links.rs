@@ -51,7 +51,8 @@ pub(super) enum LinkStep {
 pub(super) struct BadLinks {
     /// The earliest time at which the next fault may begin.
     pub(super) calm_at: Micros,
-    /// One item for each successful test write after a connection reset.
+    /// Acknowledgements of the probe writes that check that a member still serves writes after a simulated
+    /// connection reset.
     written: Inbox<()>,
 }
 

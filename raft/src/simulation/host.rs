@@ -45,14 +45,14 @@ pub(super) struct Host {
     /// The storage engines that the host has opened, without their compression wrapper, so that checks can
     /// read the stored bytes.
     opened: Inbox<Weak<dyn Backend>>,
-    /// The host's wall clock.
+    /// The host's simulated wall clock, in seconds.
     clock: Arc<AtomicI64>,
     seed: u64,
     /// How often the member's process has been started on this host.
     pub(super) lives: u64,
     pub(super) node: Option<SimNode>,
     pub(super) condition: Condition,
-    /// Length of a tick by the host's clock, which may be wrong.
+    /// Length of a Raft tick on this host in simulated microseconds, including the host's clock drift.
     pub(super) tick_us: Micros,
     /// The time until which the member's process is paused.
     pub(super) paused_until: Micros,
@@ -74,9 +74,9 @@ pub(super) struct Host {
     pub(super) has_disk_fault: bool,
     /// Whether the disk returned errors or was full at any time since the member started.
     pub(super) had_disk_fault: bool,
-    /// Whether the host must drop its page cache when the member's process ends. Set for a failed sync of a
-    /// mapped file: the simulated disk detects mmap writes by comparing bytes, so it would miss an identical
-    /// rewrite.
+    /// Whether the host must reboot, dropping its page cache, when the member's process ends. It is set when
+    /// the sync of a memory-mapped file is made to fail, because the simulated disk would not notice the same
+    /// bytes being written again.
     must_reboot: bool,
     /// Whether bits of the member's files were flipped.
     pub(super) has_bit_rot: bool,
@@ -301,7 +301,7 @@ pub(super) fn drifted(plan: &RunPlan, rng: &mut Rng) -> Micros {
     plan.tick_us * percent / 100
 }
 
-/// The first byte of a compressed value in an engine.
+/// The tag byte that starts a stored value if it is LZ4-compressed.
 const LZ4: u8 = 128;
 
 /// The error number for a failed read or write on Linux.

@@ -21,14 +21,14 @@ const ANY: Profiles = &[
 #[rustfmt::skip]
 const PEERS: Profiles =
     &[Everything, Membership, Disks, Network, BitRot, Fair, SlowDisks, StuckDisks, FullStores, Pauses, Failovers, BadLinks];
-/// The profiles in which leaders change and followers lag.
+/// The simulation's fault profiles that cause leader changes and lagging followers.
 const OUTAGES: Profiles = &[Everything, Membership, Disks, Network, BitRot, StuckDisks];
 
 /// Reads a number from a member's metrics or state.
 type Gauge = fn(&SimNode) -> u64;
 
-/// Code paths whose coverage is detected by a rise of a member's gauge: name, fault profiles that must
-/// reach it, and gauge. A gauge that falls instead is inverted with `!`.
+/// The simulation's coverage checks that watch a metric: a code path's name, the fault profiles that must
+/// reach it, and a function whose value rises when it runs. Falling metrics are inverted with `!`.
 #[rustfmt::skip]
 const GAUGED: &[(&str, Profiles, Gauge)] = &[
     ("snapshots installed", OUTAGES, SimNode::installed),
@@ -65,7 +65,8 @@ const GAUGED: &[(&str, Profiles, Gauge)] = &[
     ("vacuum", ANY, |node| node.machine().backend().vacuums().into()),
 ];
 
-/// Code paths whose coverage the simulation counts explicitly: name, and fault profiles that must reach it.
+/// The simulation's coverage checks that use its own event counters: an event's name, and the fault profiles
+/// that must trigger it.
 const COUNTED: &[(&str, Profiles)] = &[
     ("terms led", ANY),
     ("leadership moved", &[Membership]),

@@ -75,7 +75,7 @@ impl Transport for Outbox {
 #[derive(Default)]
 pub(super) struct OpenRead {
     pub(super) revision: i64,
-    /// Snapshots that the member had installed when the read began.
+    /// Number of snapshots that the member had installed when the read began.
     pub(super) installed: u64,
     pub(super) cursor: RangeCursor,
     pub(super) found: Vec<(Vec<u8>, Version)>,
@@ -102,7 +102,8 @@ pub(super) struct DiskWaits {
 
 pub(super) struct SimNode {
     pub(super) id: u64,
-    /// The incarnation: the number of this start. Events of an earlier incarnation are ignored.
+    /// Number of times that the member has been started, including this start. Simulator events of an earlier
+    /// start are ignored.
     pub(super) life: u64,
     parts: Parts,
     pub(super) handle: NodeHandle,

@@ -29,8 +29,8 @@ const AUTH_SEEDS: u64 = 7;
 /// The seed modulo this number selects how a simulation upgrades the cluster version. One remainder never
 /// upgrades, two pin and raise it at random, and the rest upgrade at once. Some fault profiles override this.
 const VERSION_SEEDS: u64 = 9;
-/// The seed modulo this number selects a simulation's storage quotas. Remainder 0 gives quotas that only
-/// refuse writes, 1 mostly quotas that compact history early, and the rest no quota.
+/// The modulus that maps a simulation's seed to its storage quotas. With remainder 0 a full store refuses
+/// writes, with 1 most members compact history early to make room, and otherwise there is no quota.
 const QUOTA_SEEDS: u64 = 5;
 /// The storage quotas, in bytes, from which each member draws one. They are small enough for clients to
 /// reach between two compactions.

@@ -30,7 +30,8 @@ const FLOOD_US: Micros = 1_000;
 /// The steady clients.
 #[derive(Default)]
 pub(super) struct Progress {
-    /// The time at which each member last completed a write of the liveness check, or was first checked.
+    /// The time of each member's last successful liveness probe write, by member id. Until one succeeds, it
+    /// is the time of the member's first check.
     served: BTreeMap<u64, Micros>,
     /// Unprocessed answers to the liveness check's writes: member id, send time, and the error if there was
     /// one.

@@ -12,7 +12,8 @@ const SERVES_EVERY_US: Micros = SECOND;
 /// The longest that a lease may outlive its time to live if nothing fails.
 pub(super) const LATE_US: Micros = SECOND;
 
-/// Minimum time from sending a keep-alive to the lease's expiry for the keep-alive to count as in time.
+/// Safety margin in microseconds: a keep-alive that is sent at least this long before its lease may expire is
+/// expected to extend the lease.
 const IN_TIME_US: Micros = 300_000;
 
 /// The key prefix under which simulated clients queue for a distributed lock. The rest of a key is the
@@ -31,8 +32,8 @@ pub(super) fn owns_key(key: &[u8]) -> bool {
 #[derive(Debug, Default)]
 pub(super) struct Promise {
     ttl_us: Micros,
-    /// The time before which the lease must not expire, because its holder was told so or sent a keep-alive
-    /// in time.
+    /// The earliest simulated time at which the lease may expire, given the TTLs confirmed to its holder and
+    /// the keep-alives sent early enough.
     until: Micros,
     /// The number of the lease's keep-alives that have no answer yet.
     pub(super) open: u32,
@@ -52,12 +53,13 @@ pub(super) struct Promises {
     /// The create revisions of the keys that queue for the distributed lock. The lowest one owns the lock.
     queue: BTreeSet<i64>,
     last_token: i64,
-    /// The time since which one leader has served without a gap.
+    /// The simulated time since which writes have been answered without a leader change or a long pause. The
+    /// check for overdue leases counts a TTL from this time at the earliest.
     serves_since: Micros,
-    /// The number of Raft terms that had had a leader when a write was last answered. A rise reveals a leader
-    /// change.
+    /// The run's count of elected leaders (one per Raft term) as of the last answered write. A rise reveals a
+    /// leader change.
     term: u64,
-    /// The time at which the serving leader last answered a write.
+    /// The simulated time at which a client last got the answer to a write.
     served: Micros,
     pub(super) counts: BTreeMap<&'static str, u64>,
 }

@@ -31,8 +31,8 @@ use super::world::World;
 use crate::consensus::leases::LeaseTime;
 use crate::responder::{ReadView, Responder};
 
-/// Mean time between two actions of a lease holder, each a keep-alive and its next request. The shortest
-/// lease has room for several keep-alives.
+/// Mean interval in microseconds at which a simulated client renews its lease and sends its next request.
+/// Several intervals fit into the shortest time to live.
 const TURN_US: Micros = 200_000;
 
 /// The longest that a lease may outlive its time to live if faults lose requests and expiry proposals.
@@ -55,7 +55,7 @@ enum ClientPhase {
 struct SimSession {
     /// The id of the session's lease, or 0 if it has none.
     lease: i64,
-    /// The member that gets the session's keep-alives, until one fails.
+    /// The id of the member to which the session sends its keep-alives, until a keep-alive fails.
     member: u64,
     phase: ClientPhase,
     /// Whether the session waits for the answer to a request other than a keep-alive.

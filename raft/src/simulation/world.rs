@@ -53,7 +53,8 @@ pub(super) struct World {
     pub(super) gone: BTreeSet<u64>,
     pub(super) next_member: i64,
     pub(super) network: Network,
-    /// The newest messages between members: sender and bytes.
+    /// Recent encoded messages between members, each with its sender's id. Fault injection derives invalid
+    /// messages from them.
     pub(super) overheard: VecDeque<(u64, Bytes)>,
     pub(super) streams: BTreeMap<u64, SimTransfer>,
     pub(super) next_stream: u64,
@@ -61,7 +62,8 @@ pub(super) struct World {
     /// The index of the client that issued each operation, by operation number.
     pub(super) client_of: Vec<usize>,
     pub(super) operations: Vec<Operation>,
-    /// The writes of each connection in their order, by member, incarnation and connection.
+    /// The operation numbers of each connection's writes in the order sent, to check that they apply in that
+    /// order. The key is the member id, its process start count and the connection id.
     pub(super) pipelines: BTreeMap<(u64, u64, u64), Vec<usize>>,
     pub(super) answers: Answers,
     pub(super) outcomes: Outcomes,

@@ -38,7 +38,7 @@ const MAX_INDEX: u64 = u64::MAX / 2;
 
 /// A complete and durable store from another member. It is not in use yet.
 pub(crate) struct LoadedStore {
-    /// Raft's message, with the metadata of the snapshot.
+    /// The Raft message that announced the received snapshot, with the snapshot's metadata.
     pub(crate) message: Message,
     pub(crate) membership: Membership,
     pub(crate) store_number: u64,

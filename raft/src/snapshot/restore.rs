@@ -146,8 +146,8 @@ pub fn restore_with<E: From<RaftError>>(
     Ok(finish(config, membership, backend, loaded)?)
 }
 
-/// The number in the file name of a restored store. It differs from `FIRST_STORE`, because startup would
-/// create that file if it were missing, instead of failing.
+/// The generation number in a restored store's file name. It differs from a new member's, so that startup
+/// fails if the file is missing instead of creating an empty store.
 const STORE: u64 = FIRST_STORE + 1;
 
 fn create_store(config: &Config) -> Result<Arc<dyn Backend>, RaftError> {

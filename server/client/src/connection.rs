@@ -34,8 +34,8 @@ const MAX_QUEUED_BYTES: usize = 8 * 1024 * 1024;
 const TLS_ALERT: [u8; 2] = [0x15, 0x03];
 /// Buffer space in bytes for one read from the socket.
 const READ_BYTES: usize = 64 * 1024;
-/// The error text for a call whose sender was dropped without a result, which happens only when the runtime
-/// stops.
+/// The error text for a call whose reply channel closed without a result, which happens only when the async
+/// runtime stops.
 const SHUTDOWN: &str = "the client is shutting down";
 
 /// Why a call has no reply.

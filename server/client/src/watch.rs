@@ -52,7 +52,7 @@ pub struct Watch {
 #[derive(Debug)]
 struct WatchStream {
     replies: ReplyStream,
-    /// Whether the node has confirmed this stream.
+    /// Whether the node has acknowledged the creation of the watch on this stream.
     is_open: bool,
     /// Events that are held back until the remaining frames of their revision arrive.
     pending: Vec<Event>,

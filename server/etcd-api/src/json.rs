@@ -27,8 +27,8 @@ use crate::{Body, Field};
 pub(crate) const MAX_ELEMENTS: usize = 50_000;
 /// Maximum length in bytes of an input text that an error message quotes.
 const QUOTED_BYTES: usize = 100;
-/// Base64 length in bytes from which a value grows the output buffer by about its own size. Doubling the
-/// buffer could take twice the memory.
+/// Length in bytes of a base64 value from which the JSON output buffer reserves only about the space needed.
+/// The usual doubling could take twice the memory.
 const LONG_VALUE: usize = 128 << 10;
 
 /// How JSON is written.

@@ -21,11 +21,11 @@ const MAX_FRAME_BYTES: usize = 16 << 10;
 const HEADERS: u8 = 1;
 /// The `PADDED` flag of an HTTP/2 `HEADERS` frame.
 const PADDED: u8 = 0x08;
-/// Bytes that the `PADDED` flag puts before the header fields.
+/// Size in bytes of the pad length field in an HTTP/2 `HEADERS` frame with the `PADDED` flag.
 const PADDED_BYTES: usize = 1;
 /// The `PRIORITY` flag of an HTTP/2 `HEADERS` frame.
 const PRIORITY: u8 = 0x20;
-/// Bytes that the `PRIORITY` flag puts before the header fields.
+/// Size in bytes of the priority fields in an HTTP/2 `HEADERS` frame with the `PRIORITY` flag.
 const PRIORITY_BYTES: usize = 5;
 /// The index of `:authority` in HPACK's static table.
 const AUTHORITY: usize = 1;

@@ -38,7 +38,8 @@ fn needs_leader(headers: &HeaderMap) -> bool {
 /// The things that a client says about a call.
 pub(crate) struct CallMetadata<'l> {
     pub(crate) credentials: Credentials,
-    /// The user in the client's certificate. `None` also for a request from a web page that is not trusted.
+    /// The user name in the client's TLS certificate, if any. It is `None` for a browser request from an
+    /// untrusted origin.
     pub(crate) user: Option<&'l str>,
     pub(crate) needs_leader: bool,
 }
@@ -65,7 +66,7 @@ fn is_recent(version: &HeaderValue) -> bool {
 /// The facts that decide how one of etcd's clients reacts to an error.
 #[derive(Clone, Copy, Default)]
 struct Caller {
-    /// Whether the call is a stream that only its client ends, see [`Route::is_endless`].
+    /// Whether the call is an open-ended stream, such as a watch or lease keep-alive ([`Route::is_endless`]).
     is_stream: bool,
     is_login: bool,
     is_recent: bool,

@@ -21,16 +21,16 @@ use crate::context::CallContext;
 use crate::replies::{PREFIX_BYTES, gone};
 use crate::tuning::MESSAGE_STALL_TIMEOUT;
 
-/// Bytes by which a message may exceed `--max-request-bytes`, so that the method refuses it with etcd's
-/// error.
+/// Bytes by which the gRPC message size limit exceeds `--max-request-bytes`. A slightly oversized request
+/// thus reaches its handler and gets etcd's error, not gRPC's.
 const SLACK_BYTES: usize = 512 << 10;
 /// Estimated memory in bytes of a call, without its request.
 pub(crate) const CALL_BYTES: usize = 8 << 10;
-/// Memory charged to a gRPC call, as a multiple of the length of its longest request message. It excludes the
-/// copy in a write batch.
+/// The factor by which the length of a gRPC call's longest request is multiplied to estimate the call's
+/// memory use. A write's copy in the Raft proposal is not included.
 const COPIES: usize = 2;
-/// Number of leading bytes of a request that [`CallReceiver::peek_hash`] hashes to recognise a retry. They
-/// fit into any first frame.
+/// Maximum number of leading bytes of a request that [`CallReceiver::peek_hash`] hashes to recognise a retry.
+/// It is small, so that the request's first HTTP/2 `DATA` frame suffices.
 const HASHED_BYTES: usize = 1 << 10;
 
 /// The receiving half of a call.

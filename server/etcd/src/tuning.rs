@@ -12,8 +12,8 @@ pub(crate) const CONNECTION_LINGER_TIMEOUT: Duration = Duration::from_millis(500
 /// that the client prefers another member. It must fit into the 1 s timeout of a Kubernetes probe.
 pub(crate) const SETTINGS_HOLD_PERIOD: Duration = Duration::from_millis(250);
 
-/// How long a stalled or isolated member expects a client's queued gRPC calls to take to arrive, once it has
-/// completed the HTTP/2 handshake that it delayed.
+/// Time allowed for a client's already queued gRPC calls to arrive at a stalled or isolated member. It
+/// applies after a delayed HTTP/2 handshake, and before the client is redirected with GOAWAY.
 pub(crate) const FIRST_CALLS_PERIOD: Duration = Duration::from_millis(50);
 
 /// Time within which a client that was sent away with GOAWAY is expected to reconnect.

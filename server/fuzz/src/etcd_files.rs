@@ -5,7 +5,8 @@ use varve_migrate::EtcdSnapshotStatus;
 
 use crate::{folder, in_repository, write};
 
-/// The files of a stopped etcd with a log that is ahead of its database, and of one with keys of the v2 API.
+/// The names of two fixtures with etcd's data files. The first has a log that is ahead of its database, and
+/// the second has keys of the v2 API.
 const MEMBERS: [&str; 2] = ["etcd-3.4.23.crashed", "etcd-3.4.23.v2"];
 const CHECKSUM_RECORD: i64 = 4;
 

@@ -31,11 +31,11 @@ use varve_raft::fuzz as replica;
 /// A parser with its checks.
 #[derive(Debug)]
 pub struct Target {
-    /// Its name for `.ci/fuzz`.
+    /// The name by which the script `.ci/fuzz` selects this fuzz target.
     pub name: &'static str,
     /// Parses an input. Returns whether it is valid, and panics if a check fails.
     pub run: fn(&[u8]) -> bool,
-    /// Returns valid inputs.
+    /// Returns the valid inputs that seed the fuzzer's corpus.
     pub seeds: fn() -> Vec<Vec<u8>>,
 }
 
@@ -43,7 +43,7 @@ const fn target(name: &'static str, run: fn(&[u8]) -> bool, seeds: fn() -> Vec<V
     Target { name, run, seeds }
 }
 
-/// All targets. Those that read before a login come first.
+/// All fuzz targets. Those that parse unauthenticated input come first.
 pub const TARGETS: &[Target] = &[
     target("hpack", network::hpack, network::hpack_seeds),
     target("x509", network::x509, network::x509_seeds),

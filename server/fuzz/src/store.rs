@@ -18,7 +18,8 @@ const KEYS: u8 = 40;
 const RECORD_HEADER_BYTES: usize = 32;
 const RECORD_CHECKSUM: std::ops::Range<usize> = 28..RECORD_HEADER_BYTES;
 
-/// The file of a store with a full segment, its trailer, a tail and dead values.
+/// The bytes of a valid B+tree store file, copies of which the fuzzer corrupts. Its value log has a full
+/// segment with a trailer, a partly filled segment, and overwritten values.
 static FILE: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let disk = SimDisk::new();
     let store = open(&disk).expect("a new store");
@@ -33,7 +34,7 @@ static FILE: LazyLock<Vec<u8>> = LazyLock::new(|| {
     bytes
 });
 
-/// The pages of that file that have content.
+/// The numbers of the pages that are not all zeros in the fuzzer's sample store file (`FILE`).
 static PAGES: LazyLock<Vec<usize>> = LazyLock::new(|| {
     let pages = FILE.chunks(PAGE_BYTES).enumerate();
     let used = pages.filter(|(_, page)| page.iter().any(|byte| *byte != 0));

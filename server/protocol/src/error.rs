@@ -162,7 +162,7 @@ impl ErrorCode {
 pub struct WireError {
     /// The kind of error.
     pub code: ErrorCode,
-    /// The text. Errors that etcd has too use etcd's text.
+    /// The human-readable error message. It matches etcd's wording if etcd has the same error.
     pub message: String,
     /// A number that depends on the code: the compacted revision for `Compacted`,
     /// otherwise 0.

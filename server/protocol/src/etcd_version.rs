@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use crate::StatusResponse;
 
-/// The version of etcd whose API and commands Varve has: the default of [`EtcdVersion`].
+/// The etcd release whose API and commands Varve implements, and the default of [`EtcdVersion`].
 pub const ETCD_VERSION: &str = "3.6.14";
 
 /// A version of etcd from 3.4.0 on. Clients of earlier ones use other paths and requests.

@@ -6,7 +6,8 @@ use super::Failure;
 use crate::service::Service;
 use crate::tuning::STREAM_DRAIN_PERIOD;
 
-/// Number of election timeouts without a leader after which a stream ends, as in etcd.
+/// Number of consecutive election timeouts without a leader after which client streams that require a leader
+/// are closed, as in etcd.
 const MAX_LEADERLESS_ELECTIONS: u32 = 3;
 
 /// Fails if this member knows no leader.

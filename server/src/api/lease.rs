@@ -12,9 +12,9 @@ use super::answer::{command_reply, reply};
 use super::{Answer, Failure, Out, Requests};
 use crate::service::Gate;
 
-/// Maximum number of leases for which the list is sorted by remaining time to live.
+/// Maximum number of leases for which a lease list reply is sorted by remaining time to live.
 const MAX_SORTED: usize = 1000;
-/// Maximum number of leases of a stream that are renewed together.
+/// Maximum number of waiting keep-alive requests of one stream that are handled as one batch.
 pub const MAX_RENEWED: usize = 256;
 
 pub async fn grant_lease(gate: &Gate, grant: LeaseGrantRequest) -> Answer<LeaseGrantResponse> {

@@ -24,7 +24,8 @@ pub struct JwtOptions {
     /// The file with the public key that verifies tokens. With `None`, that key is derived from the private
     /// key.
     pub public_key: Option<PathBuf>,
-    /// The file with the key that signs tokens. Without one, others must issue the tokens.
+    /// The file with the private key that signs tokens. With `None`, this node can verify tokens but not
+    /// issue them.
     pub private_key: Option<PathBuf>,
     /// The algorithm, such as `RS256`.
     pub method: String,

@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Whether this program is `varve-etcd`.
+/// Whether this process serves etcd's gRPC API, as the `varve-etcd` binary does and `varve` does not.
 pub(crate) static SERVES_GRPC: AtomicBool = AtomicBool::new(false);
 
 /// The program that a user believes to run. Packages install a link `etcd`.

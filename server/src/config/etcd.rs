@@ -120,7 +120,8 @@ pub(super) fn warnings(given: &[&str]) -> Vec<String> {
     lines.collect()
 }
 
-/// The feature gate of etcd that maps to a setting of Varve.
+/// The name of etcd's feature gate that turns on the corruption check at startup. Varve maps it to its own
+/// check.
 const CORRUPT_CHECK: &str = "InitialCorruptCheck";
 const ALL_ALPHA: &str = "AllAlpha";
 /// etcd's feature gates that map to no setting. Each is either always on or has no counterpart.

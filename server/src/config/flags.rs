@@ -12,7 +12,7 @@ pub(super) struct Flags {
     pub(super) help: bool,
     /// The path of the config file (`--config-file`).
     pub(super) config_file: Option<String>,
-    /// Settings in the order of the arguments.
+    /// The name and value of each configuration flag, in command-line order.
     pub(super) settings: Vec<(&'static str, String)>,
 }
 

@@ -66,7 +66,8 @@ impl HttpAccess {
 /// them, whatever its name server answers.
 #[derive(Debug, Clone, Default)]
 pub struct LocalNames {
-    /// Names of this machine and of the node.
+    /// Host names that count as local: the machine's own, and those in the URLs that the node advertises or
+    /// forms its cluster from.
     hosts: Vec<String>,
     /// Domains whose subdomains all count as local.
     domains: Vec<String>,

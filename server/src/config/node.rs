@@ -45,8 +45,7 @@ pub struct Config {
     pub advertise_client_urls: Vec<Url>,
     pub advertise_peer_urls: Vec<Url>,
     pub initial_cluster: InitialCluster,
-    /// The name under which the initial member list has this member. It differs from `--name` if that list
-    /// comes from DNS.
+    /// This member's name in the initial member list. It differs from `--name` if the list comes from DNS.
     pub listed_name: String,
     pub initial_cluster_state: ClusterState,
     pub initial_cluster_token: String,

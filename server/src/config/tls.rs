@@ -39,11 +39,10 @@ pub struct PortTls {
     pub client_cert_auth: bool,
     /// Whether the node uses a self-signed certificate if no certificate file is set (`--auto-tls`).
     pub auto_tls: bool,
-    /// The common names of which a client's certificate must have one, unless the list is empty
-    /// (`--client-cert-allowed-cn`).
+    /// The allowlist of common names for client certificates (`--client-cert-allowed-cn`). Empty allows any.
     pub allowed_names: Vec<String>,
-    /// The hosts of which a client's certificate must name one, unless the list is empty
-    /// (`--client-cert-allowed-hostname`).
+    /// The allowlist of hosts for client certificates (`--client-cert-allowed-hostname`). A certificate must
+    /// name one of them, unless the list is empty.
     pub allowed_hosts: Vec<String>,
 }
 

@@ -3,7 +3,8 @@
 
 use rustix::process::{Resource, getrlimit};
 
-/// Bytes of address space for which the allocator gets one arena. Each arena reserves 64 MiB.
+/// Bytes of the process's address space limit per glibc malloc arena; the limit divided by this caps the
+/// number of arenas. Each arena reserves 64 MiB.
 const BYTES_PER_ARENA: u64 = 1 << 30;
 
 /// Keeps glibc from reserving a limited address space for an arena per thread. Must be called before

@@ -212,7 +212,7 @@ async fn wait_until_replaced(
 struct PeerSurvey {
     /// Running members of the same cluster.
     running: Vec<MemberReport>,
-    /// URLs of members that are damaged too.
+    /// The peer URLs of the other members that report damaged data of their own.
     damaged: Vec<String>,
     /// URLs of members that do not answer.
     silent: Vec<String>,

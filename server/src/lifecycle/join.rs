@@ -390,11 +390,11 @@ fn mismatch(listed: &InitialCluster, report: &MemberReport) -> String {
 /// The answers of the other members in `--initial-cluster`.
 #[derive(Default)]
 struct Others {
-    /// The reports of running members, in the order of `--initial-cluster`.
+    /// Each running member's view of the cluster, in the order of `--initial-cluster`.
     running: Vec<MemberReport>,
     /// The cluster ids reported by peers that have no data yet and are about to bootstrap a cluster.
     forming: Vec<u64>,
-    /// The reason for each member that gave no report.
+    /// One error message for each peer URL that could not be queried or whose member is not running yet.
     errors: Vec<String>,
 }
 

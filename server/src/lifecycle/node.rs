@@ -30,7 +30,8 @@ pub struct RunningNode {
     pub(super) _peer_thread: RuntimeThread,
     /// The handle of the data directory, held to keep it locked while the node runs.
     pub(super) data_dir: Option<DataDir>,
-    /// When this start created the member, if it did.
+    /// The time at which the node finished starting as a newly created member. `None` if the member already
+    /// existed.
     pub(crate) created: Option<Instant>,
 }
 

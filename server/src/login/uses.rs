@@ -23,8 +23,8 @@ use varve_client::boot_clock;
 
 /// Maximum number of tokens whose last use a member remembers.
 const MAX_SEEN: usize = 100_000;
-/// Size of a member's table of auth tokens at which it stops adding newly issued tokens and those reported by
-/// peers. This leaves room for tokens that its own clients present.
+/// Number of tracked auth tokens at which a member stops recording newly issued tokens and those reported by
+/// peers. The rest of its table is reserved for tokens that its own clients use.
 const MAX_LEARNED: usize = MAX_SEEN / 2;
 /// The name of the file in the member's directory that records when each auth token was last used, so that
 /// tokens stay valid across a restart.
@@ -37,7 +37,7 @@ type Id = [u8; 16];
 pub(crate) struct Uses {
     pub(crate) ttl: Duration,
     file: Mutex<PathBuf>,
-    /// The expiry time of each token on the boot clock, unless a use extends it.
+    /// The expiry of each auth token, as time since the machine booted. Each use of a token postpones it.
     ends: Mutex<HashMap<Id, Duration>>,
     /// The start time of this member's last complete poll of its peers for recently used auth tokens. It is
     /// locked during a poll, so that only one runs at a time.

@@ -19,7 +19,8 @@ const MAX_PLACES: usize = 64;
 /// An address at which a node may be.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct JoinTarget {
-    /// The target node's URL. With a host in DNS, all nodes have the same one.
+    /// The peer URL of a node to contact for joining. Nodes that were found under one DNS name share this
+    /// URL.
     pub(crate) url: String,
     /// The target node's socket address, if it was found through DNS.
     pub(crate) address: Option<SocketAddr>,

@@ -22,7 +22,7 @@ const MAX_ASKED: usize = 4;
 /// The cluster that knows this node as a member, although the node knows nothing of it.
 #[derive(Debug, Clone)]
 pub(crate) struct FormerCluster {
-    /// The ids under which the former cluster knows this node.
+    /// This node's member id and cluster id from before it lost its data.
     pub(crate) member: Damaged,
     /// The peer URLs of the former cluster's other members.
     pub(crate) others: Vec<String>,

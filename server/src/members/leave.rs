@@ -49,8 +49,8 @@ struct LeaveState {
     /// Whether this member has begun to go offline to repair its corrupt data. While set, it refuses other
     /// members' requests to stay online for their repair.
     is_leaving: bool,
-    /// The id of a member with corrupt data, and when this member promised to stay online so that a quorum
-    /// remains during that member's repair.
+    /// This member's last promise to stay online, preserving quorum, while a peer repairs its corrupt data:
+    /// the peer's id and the time of the promise.
     promised: Option<(u64, Instant)>,
 }
 

@@ -29,7 +29,7 @@ pub struct StandbyNotice {
     pub name: String,
     /// The cluster's id.
     pub cluster_id: u64,
-    /// The id that the member will have.
+    /// The member id under which this node will join its cluster, or 0 if it is not known yet.
     pub member_id: u64,
     /// The reason why the member does not serve clients yet, such as corrupt data that awaits repair.
     pub cause: StandbyCause,

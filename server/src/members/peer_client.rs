@@ -32,8 +32,8 @@ impl MemberReport {
     }
 }
 
-/// The HTTP header with which a member reports that its data is corrupt. Members built from commit 8597b81
-/// use it to choose a successor.
+/// The HTTP header with which a member reports that its data is corrupt. It is sent for older builds (commit
+/// 8597b81), which read it when they choose the next leader.
 pub(crate) const DAMAGED_HEADER: &str = "x-varve-damaged";
 
 /// How reliable a member's list of members is.

@@ -38,13 +38,14 @@ const STEP_BYTES: usize = 64 << 10;
 const DEFAULT_DIVISOR: usize = 4;
 /// The machine's assumed memory size in bytes, if the real size cannot be determined.
 const ASSUMED_BYTES: usize = 1 << 30;
-/// Divisor of the machine's memory that gives the limit for each of the replica's queues and caches.
+/// The share of the machine's memory (one part in this many) that each queue or cache of the Raft layer may
+/// use.
 const REPLICA_DIVISOR: usize = 16;
-/// Divisor in bytes that turns the client memory budget into a concurrency limit for expensive reads: one
-/// read per this many bytes, up to a fixed cap.
+/// Bytes of the client memory budget needed for each expensive read, such as a large range scan. The budget
+/// divided by this is the number that may run at once, up to a fixed cap.
 const LONG_READ_BYTES: usize = 256 << 20;
-/// Divisor in bytes that turns the memory budget for replies into a concurrency limit: one `/v2` watch may
-/// read events per this many bytes.
+/// Bytes of the reply memory budget needed for each `/v2` watch that is reading events. The budget divided by
+/// this is the number of watches that may read at once.
 const CHANGES_BYTES: usize = 8 << 20;
 /// The error if there is no memory for the reply to a write.
 pub(crate) const NO_ROOM_FOR_REPLY: &str =
@@ -59,7 +60,7 @@ pub struct ClientMemory {
     limit: usize,
     used: AtomicUsize,
     releases: Releases,
-    /// Maximum bytes of keys and values in one reply that is built as a whole.
+    /// Maximum bytes of keys and values in a reply that is built in memory instead of being streamed.
     pub(crate) reply_bytes: usize,
     /// The semaphore that limits the memory for replies to writes that return only a few values. One permit
     /// is one KiB.
@@ -69,7 +70,7 @@ pub struct ClientMemory {
     pub(crate) large_replies: PermitPool,
     /// The semaphore that limits concurrent reads that may take long or build a large reply all at once.
     pub(crate) long_reads: PermitPool,
-    /// Permits for gets that wait for the disk.
+    /// The semaphore that limits concurrent single-key reads that must fetch their value from the disk.
     pub(crate) cold_reads: PermitPool,
     /// The semaphore that limits how many `/v2` watches read their events at a time.
     pub(crate) changes: PermitPool,

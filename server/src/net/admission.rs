@@ -30,7 +30,8 @@ pub struct Admission {
 struct OpenConnections {
     count: usize,
     last_number: u64,
-    /// The tasks of unidentified connections, oldest first. `None` until the task has started.
+    /// Abort handles of the connections that have not yet identified themselves, in order of arrival, so that
+    /// the oldest can be closed at the connection limit. `None` until the connection's task is spawned.
     unidentified: BTreeMap<u64, Option<AbortHandle>>,
 }
 

@@ -28,7 +28,7 @@ const READ_BYTES: usize = 64 << 10;
 /// Maximum size in bytes of a peer's handshake message. A peer that has not identified itself cannot make
 /// this node buffer more.
 const HELLO_LIMIT: usize = 4 << 10;
-/// A member's peer URLs always fit into a hello.
+/// Compile-time check that a member's peer URLs always fit into its handshake message.
 const _: () = assert!(MAX_URL_BYTES + 1024 <= HELLO_LIMIT);
 
 /// Why a connection between two members failed.

@@ -34,7 +34,7 @@ struct Queue {
     /// Messages were dropped since the member was last reported as unreachable.
     dropped: bool,
     closed: bool,
-    /// The member's URLs have changed.
+    /// Whether the peer's URLs have changed, so that the sending task must reconnect.
     moved: bool,
 }
 

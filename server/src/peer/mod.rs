@@ -50,7 +50,7 @@ use pace::SendPace;
 pub use accept::PeerPort;
 pub use thread::{CoreThread, RuntimeThread};
 
-/// Limit of connecting members that are not in the membership yet.
+/// Maximum number of unknown peers (connecting, but not yet in the membership) whose URLs are remembered.
 const MAX_NEWCOMERS: usize = 64;
 
 /// The state that the parts of the transport share.

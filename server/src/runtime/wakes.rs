@@ -36,8 +36,8 @@ pub(crate) fn soon(wake: impl FnOnce() + Send + 'static) {
 /// Delivers wakes from the applier to the socket threads.
 pub(crate) struct Courier {
     runtime: Handle,
-    /// Task wake-ups from batches of just one, queued to run on a network I/O thread. That thread is signaled
-    /// through a pipe when the queue becomes non-empty.
+    /// Task wake-ups that wait to run on a network I/O thread, which is signaled through a pipe. Only single
+    /// wake-ups are queued here; several from one batch get a task of their own.
     queue: Arc<Mutex<Vec<Wake>>>,
     pipe: PipeWriter,
 }

@@ -22,13 +22,13 @@ pub(crate) struct WatchCursor {
     client: Guarded,
     hub_key: usize,
     pub(crate) range: OwnedRange,
-    /// The key ranges on which this watch's read permission is checked, if the client is shown only part of
-    /// the watched range. Empty means the whole watched range.
+    /// The key ranges that the client needs permission to read; empty means the whole watched range. A v2
+    /// watch sets them because it subscribes to more keys than it reports.
     pub(crate) needed: Vec<OwnedRange>,
     /// The revision of users and roles at the last permission check, or 0. See [`Guarded::recheck`].
     checked: u64,
-    /// The value, when this watch began, of a counter that a stalled or stopping member increments to cancel
-    /// all its watches. The watch ends once the counter differs.
+    /// The number of times that this member had cancelled all its watches, on a stall or shutdown, when this
+    /// watch began. The watch ends once that count changes.
     dismissals: u64,
     /// The position of the next event. Every earlier event has been read.
     next: Revision,

@@ -14,7 +14,8 @@ use super::{Answer, Guarded};
 
 /// Maximum number of versions in one history reply.
 const MAX_VERSIONS: usize = 1000;
-/// Maximum bytes of values in one history reply. A reply has at least one version.
+/// Threshold for the bytes of values in one reply with a key's history. No version is added once it is
+/// reached, so the last value may exceed it.
 const MAX_BYTES: usize = 1 << 20;
 
 fn history(view: &View, request: &HistoryRequest<'_>) -> Result<HistoryResponse, MvccError> {

@@ -57,18 +57,18 @@ pub struct HttpSettings {
 pub struct Lifecycle {
     /// Set once this member has caught up with a leader.
     pub(crate) ready: SetOnce<()>,
-    /// Turns true when clients should go to other members.
+    /// Turns true when this member is about to stop serving, so that connections send their clients to other
+    /// members.
     pub(crate) leaving: watch::Sender<bool>,
     /// Set when the node stops: it refuses new requests.
     pub draining: AtomicBool,
-    /// How often this member has ended all its watches, because it was stalled.
+    /// Records how often and when this member canceled all its watches because it was stalled.
     pub(crate) dismissals: Dismissals,
     /// The cluster that this node belonged to before it lost its data. Set once a member of it has connected.
     pub(crate) former_cluster: SetOnce<FormerCluster>,
     /// The id of the damaged member that this one replaced.
     pub healed_from: Option<u64>,
-    /// The number of quarantined copies of corrupt data that automatic repairs had left in the data directory
-    /// at startup.
+    /// Number of directories with corrupt files that earlier automatic repairs set aside, counted at startup.
     pub damaged_sets: usize,
     pub(super) former_fields: FormerFields,
 }
@@ -79,9 +79,10 @@ pub struct ClusterLinks {
     pub(crate) dialer: Dialer,
     /// Finds the nodes that `--join` lists.
     pub(crate) directory: Option<Arc<Directory>>,
-    /// Coordinates which member with corrupt data may leave the cluster to be rebuilt.
+    /// Decides with the other voters when this member may go offline to rebuild corrupt data, so that a
+    /// quorum remains.
     pub leave: Leave,
-    /// How busy the members are.
+    /// A cache of the members' load reports.
     pub(crate) loads: Loads,
     /// This member's quota and compaction settings, which apply to the whole cluster when it leads.
     pub(crate) wishes: Wishes,

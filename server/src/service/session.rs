@@ -30,7 +30,7 @@ type Outcomes = Mutex<Vec<Option<Result<WriteOutcome, WireError>>>>;
 #[derive(Default)]
 struct SharedBatch {
     results: SetOnce<Result<Outcomes, ApiError>>,
-    /// The positions of the writes whose callers have left.
+    /// The indexes, within this batch, of the writes whose callers have stopped waiting for the result.
     abandoned: Mutex<Vec<usize>>,
 }
 

@@ -23,8 +23,8 @@ use crate::tuning::SLOW_SNAPSHOT_POLL_INTERVAL;
 /// Size in bytes of one chunk of a snapshot that is streamed to a client. Its last entry may exceed it.
 const CHUNK_BYTES: usize = 256 << 10;
 const MIN_BYTES_PER_SECOND: u64 = 1 << 20;
-/// Minimum growth in bytes of the store's file before a slow snapshot is aborted for pinning old pages. The
-/// file must also have doubled.
+/// Bytes by which the store's file may always grow while a snapshot download keeps old pages from being
+/// reused. The download is aborted if the file grows by more and has also doubled.
 const MIN_GROWTH: u64 = 256 << 20;
 /// Length in bytes of the SHA-256 at the end of a snapshot in etcd's format. It is sent as a separate chunk.
 const CHECKSUM_BYTES: u64 = 32;

@@ -36,18 +36,19 @@ pub struct RequestLimits {
 pub struct Service {
     /// Which member this is, and how it was built and started.
     pub identity: Identity,
-    /// The settings of the HTTP frontend, and the limits of its log lines.
+    /// The HTTP frontend's settings, and the rate limiters for its warnings.
     pub http: HttpSettings,
     /// The TLS certificate files in use, as (port name, path), for the certificate expiry metric.
     pub(crate) certificates: Vec<(&'static str, PathBuf)>,
     /// The member's lifecycle state: whether it is ready, stalled or stopping, and whether it replaced a
     /// corrupt member.
     pub lifecycle: Lifecycle,
-    /// The dialer, discovery and coordination state for requests to other members outside Raft.
+    /// State for talking to other members outside Raft: connecting, discovery, load reports and the
+    /// coordination of repairs.
     pub cluster: ClusterLinks,
 
     // The path of a request.
-    /// The replica's handle.
+    /// The handle for requests to the local Raft node.
     pub node: NodeHandle,
     /// The open watches.
     pub hub: Arc<Hub>,
@@ -55,9 +56,9 @@ pub struct Service {
     pub login: Arc<Login>,
     /// The locks and elections for which clients wait.
     pub queues: Queues,
-    /// Old revisions that clients read page by page.
+    /// Tracks paginated range reads, so that their revisions stay readable after a compaction.
     pub paging: Arc<Paging>,
-    /// The memory that connections share.
+    /// The memory budget that all client connections share.
     pub memory: Arc<ClientMemory>,
     /// Counters for `/metrics`.
     pub metrics: Arc<Metrics>,

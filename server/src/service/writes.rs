@@ -42,7 +42,7 @@ const USUAL_VALUE_BYTES: usize = 4 << 20;
 pub(crate) struct WriteOutcome {
     pub(crate) header: ResponseHeader,
     pub(crate) response: CommandResponse,
-    /// Memory for the reply until it is encoded.
+    /// The share of the client memory budget that is held for the reply until it is encoded.
     pub(crate) reservation: Option<Arc<ReplyReservation>>,
     pub(crate) stages: Option<Stages>,
 }

@@ -10,9 +10,9 @@ const KEPT_BYTES: usize = 1 << 20;
 /// A bounded queue whose items are lines, or their bytes. Adding a line never waits for the output.
 pub(crate) struct LineQueue<T> {
     lines: Mutex<QueuedLines<T>>,
-    /// Maximum number of items that wait.
+    /// Maximum number of log lines that may wait to be written.
     capacity: usize,
-    /// Wakes the thread that writes.
+    /// Wakes the background thread that writes out the queued log lines.
     work: Condvar,
     /// Wakes the callers of `flush`.
     idle: Condvar,

@@ -79,9 +79,11 @@ pub(crate) fn hex_escaped(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("\\x{byte:02x}")).collect()
 }
 
-/// The characters that have a short escape, in the order of `ESCAPES`.
+/// The characters that Go's quoted strings write as a backslash and one character, such as `\n`. The order
+/// matches `ESCAPES`.
 const ESCAPED: &str = "\"\\\x07\x08\x0c\n\r\t\x0b";
-/// The letters that stand for the characters of `ESCAPED` after a backslash.
+/// The characters that follow the backslash in Go's short string escapes, such as `n` for a newline. The
+/// order matches `ESCAPED`.
 const ESCAPES: &str = "\"\\abfnrtv";
 
 /// Formats bytes like Go's `%q`.

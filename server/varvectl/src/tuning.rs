@@ -18,8 +18,8 @@ pub(crate) const QUORUM_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 // Continuous backups.
 
-/// Time by which continuous backup polls for changes ahead of each multiple of `--interval`. A backup file is
-/// named after a whole second, and so holds the state from near the end of that second.
+/// How long before each multiple of the backup interval a continuous backup polls for changes. Backup files
+/// are named after whole seconds, so this captures the state near the end of the named second.
 pub(crate) const BACKUP_ROUND_LEAD: Duration = Duration::from_millis(30);
 
 /// Timeout after which the backup process switches from a silent member to another one.
@@ -55,7 +55,8 @@ pub(crate) const BACKUP_CLOCK_TRUST_TIME: Duration = Duration::from_secs(60);
 /// Time by which new certificates are backdated, to tolerate clock skew.
 pub(crate) const CERTIFICATE_CLOCK_SKEW: Duration = Duration::from_secs(60 * 60);
 
-/// How long `check` may take to delete its keys, with the background maintenance after that.
+/// Timeout of each cleanup request after `varvectl check`: deleting its test keys, compacting and
+/// defragmenting.
 pub(crate) const CHECK_CLEANUP_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// How long `compaction --physical` waits without `--command-timeout`. Removing gigabytes takes minutes.
@@ -70,13 +71,13 @@ pub(crate) const DEFRAG_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time to live of the lease of `elect`: the leadership ends this long after the last keep-alive.
 pub(crate) const ELECTION_TTL: Duration = Duration::from_secs(60);
 
-/// After the lock is lost, the command has this long to end before it is killed.
+/// How long the child process of `varvectl lock` gets to exit after the lock is lost, before it is killed.
 pub(crate) const LOST_LOCK_KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Interval at which `make-mirror` prints the number of mirrored changes, as in etcdctl.
 pub(crate) const MIRROR_REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Initial backoff after a failure of a mirror.
+/// Initial backoff before `varvectl make-mirror` retries after a failure.
 pub(crate) const MIRROR_BACKOFF_MIN: Duration = Duration::from_millis(250);
 pub(crate) const MIRROR_BACKOFF_MAX: Duration = Duration::from_secs(15);
 

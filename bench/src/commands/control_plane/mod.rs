@@ -45,12 +45,12 @@ const SIZES: std::ops::RangeInclusive<i64> = 100..=10_000_000;
 /// The arguments of `kubernetes` for a whole cluster.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ControlPlaneArgs {
-    /// Run the whole load of so many nodes of Kubernetes at once, with TLS. With one member, a node
-    /// has one pod, and there is one API server. With several, it has 30, and there are three.
+    /// Simulate the full load of Kubernetes clusters with these node counts, over TLS. A one-member store
+    /// gets 1 pod per node and 1 API server; a larger one gets 30 pods per node and 3 API servers.
     #[arg(long, value_name = "N", value_delimiter = ',', conflicts_with_all = ["keys", "value_size"])]
     #[arg(value_parser = clap::value_parser!(u32).range(SIZES))]
     pub(crate) cluster_nodes: Vec<u32>,
-    /// The systems: NAME, or NAME=PATH of its program.
+    /// The stores to benchmark (etcd or varve-etcd), each as NAME, or as NAME=PATH to choose its executable.
     #[arg(default_values = ["etcd", "varve-etcd"], value_name = "SYSTEM")]
     pub(crate) systems: Vec<System>,
     /// Search for the largest Kubernetes cluster that passes, starting from the sizes of --cluster-nodes.
@@ -59,7 +59,7 @@ pub(crate) struct ControlPlaneArgs {
     /// Time between two compactions [default: a quarter of --duration].
     #[arg(long, value_parser = parse_duration, requires = "cluster_nodes")]
     compact_every: Option<Duration>,
-    /// Kill a follower after half of the time, and start it again after a twelfth more.
+    /// Kill a follower halfway through each trial, and restart it after a twelfth of --duration.
     #[arg(long, requires = "cluster_nodes")]
     kill_member: bool,
 }
@@ -76,7 +76,7 @@ struct Trial {
     cores: f64,
     /// The peak resident anonymous memory of any one member, in bytes.
     heap_bytes: u64,
-    /// The peak of the allocated file bytes per member, averaged over the members.
+    /// The peak disk usage of the whole cluster in bytes, divided by the number of members.
     file_bytes: u64,
     /// The reason why the trial failed, if it did.
     failure: Option<String>,

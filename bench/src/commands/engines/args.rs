@@ -80,10 +80,12 @@ impl StepArgs {
 /// Options for the data, the same for every engine.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct DataArgs {
-    /// Bytes of each value. With --op also a range such as 100-10000, from which each write draws anew.
+    /// Size of each value in bytes. Operation mixes (--op) also accept a range such as 100-10000, for a
+    /// random size per write.
     #[arg(long, value_name = "BYTES", default_value = "256")]
     pub(crate) value_size: ValueSize,
-    /// Keys written per batch. With --op, the operations whose writes share a batch.
+    /// Number of operations per committed batch. In a mixed workload, reads count toward it as well as
+    /// writes.
     #[arg(long, default_value_t = 1000, value_parser = some::<usize>)]
     pub(crate) batch: usize,
     /// Use text values that compress to about a third, instead of random bytes.
@@ -118,36 +120,38 @@ impl DataArgs {
 /// Arguments of `engines`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct EnginesArgs {
-    /// Number of keys, or several numbers. The keys have 19 bytes each.
+    /// The store sizes to measure, as numbers of keys. Each key has 19 bytes.
     #[arg(long, value_delimiter = ',', default_value = "1000000")]
     pub(crate) keys: Vec<u32>,
     /// Measure these operation mixes one after the other on a loaded store, instead of the default updates,
     /// gets, scans and deletes. With --settle or --distribution the default is put.
     #[arg(long, value_enum, value_delimiter = ',', conflicts_with_all = ["rounds", "scans", "rest_seconds", "in_flight"])]
     op: Vec<OpMix>,
-    /// The popularity of the keys in a mix [default: that of YCSB or mixgraph, or uniform].
+    /// The distribution from which an operation mix picks its keys [default: that of YCSB or mixgraph, or
+    /// uniform].
     #[arg(long, value_enum)]
     pub(crate) distribution: Option<Distribution>,
     #[command(flatten)]
     pub(crate) step: StepArgs,
-    /// Number of threads that write and read, or several numbers. Each has one batch in flight.
+    /// The numbers of worker threads to measure with. Each thread has one batch in flight.
     #[arg(long, value_delimiter = ',', default_value = "1")]
     pub(crate) threads: Vec<usize>,
     /// Number of measurements of each table row, interleaved with the other rows. Six give intervals of
     /// more than 95 % confidence.
     #[arg(long, default_value_t = 6, value_parser = value_parser!(u16).range(1..=1000))]
     pub(crate) repeats: u16,
-    /// End updates, gets, scans and deletes after this time each, such as 2s. A mix takes 10s by default.
+    /// Time limit for each workload after the initial load, such as 2s [default: 10s for an operation mix,
+    /// else none].
     #[arg(long = "duration", alias = "step-time", conflicts_with = "settle", value_name = "DURATION", value_parser = parse_duration)]
     pub(crate) step_time: Option<Duration>,
     /// Fill the store with the engine's bulk load only, which is much faster for large sizes.
     #[arg(long)]
     pub(crate) bulk: bool,
-    /// Limit each engine to this much memory with its page cache, and its own cache to a quarter of
-    /// that. Needs root.
+    /// Memory limit for each engine in MiB, including the OS page cache. The engine's own cache gets a
+    /// quarter of it. Needs root.
     #[arg(long, value_name = "MIB", value_parser = value_parser!(u32).range(16..))]
     pub(crate) memory_mib: Option<u32>,
-    /// The engine that ratios refer to [default: the first].
+    /// The engine against which the others' results are shown as ratios [default: the first].
     #[arg(long, value_name = "NAME")]
     pub(crate) baseline: Option<String>,
     /// Number of times that every key is updated, each time in another random order.
@@ -156,12 +160,11 @@ pub(crate) struct EnginesArgs {
     /// Number of scans, of 100 entries each.
     #[arg(long, default_value_t = 100_000)]
     pub(crate) scans: u32,
-    /// Memory to touch before each step that writes, in MiB, but at most half of what is available.
-    /// A virtual machine may have returned free pages to its host, and would otherwise get them
-    /// back at the cost of the engine.
+    /// MiB of memory to pre-fault before each write workload, capped at half of the available memory. In a
+    /// virtual machine, this keeps the cost of getting pages back from the host out of the measurement.
     #[arg(long, default_value_t = 3072)]
     pub(crate) touch_mib: usize,
-    /// Pause after the load, before the size is taken a second time, in seconds.
+    /// Seconds for which the store idles after the initial load, before its size on disk is measured again.
     #[arg(long, default_value_t = 5)]
     pub(crate) rest_seconds: u64,
     /// The engines to measure, or paths of shared libraries [default: all that are built in].
@@ -176,7 +179,8 @@ pub(crate) struct EnginesArgs {
     pub(crate) data: DataArgs,
     #[command(flatten)]
     pub(crate) output: OutputArgs,
-    /// Keep the trials in the file of --json, and make only those that are missing.
+    /// Resume an interrupted run: keep the results in its JSON output file (--json), and run only the missing
+    /// trials.
     #[arg(long, requires = "json")]
     pub(crate) resume: bool,
     #[command(flatten)]
@@ -270,7 +274,7 @@ pub(crate) struct BigArgs {
     /// Number of keys.
     #[arg(long, default_value_t = 20_000_000)]
     pub(crate) keys: u32,
-    /// The engine to measure, named as in the table of `engines`.
+    /// The storage engine to measure, by the name that the `engines` subcommand prints.
     #[arg(default_value = "btree")]
     engine: String,
     #[arg(long, hide = true, conflicts_with = "engine")]

@@ -24,8 +24,8 @@ pub(super) struct Case {
     /// Number of concurrent write batches. Without pipelining, it is also the number of writer threads and
     /// of reader threads.
     pub(super) in_flight: usize,
-    /// Whether the case measures only pipelined writes. One thread submits all batches if the engine
-    /// supports that.
+    /// Whether this benchmark case measures only writes, with batches submitted before earlier ones complete.
+    /// One thread submits them all if the engine supports that; otherwise each batch in flight has a thread.
     pub(super) pipelined: bool,
 }
 
@@ -92,7 +92,7 @@ pub(super) struct Outcome {
     /// The name of the engine's operation that was run to reclaim disk space, or `None` if none was run.
     pub(super) compaction: Option<String>,
     pub(super) compaction_seconds: f64,
-    /// The cores that other programs used during the trial.
+    /// The average number of CPU cores that other programs kept busy during the trial.
     pub(super) foreign_cores: f64,
     /// A hash of the data that the engine returned in a trace replay, for comparing engines. `None` for
     /// other benchmarks.

@@ -19,7 +19,7 @@ use crate::tuning::{MAX_SAMPLE_INTERVAL, MIN_SAMPLE_INTERVAL};
 /// Target number of samples in the time series of a workload that runs to its time limit. The bounds on the
 /// sample interval can change it.
 const SAMPLES: u32 = 60;
-/// Minimum number of samples that can show a steady state.
+/// Minimum number of time-series samples before a workload can be judged to be in a steady state.
 const MIN_SAMPLES: usize = 30;
 /// Tolerance of the steady-state test: the maximum factor by which throughput, write amplification and disk
 /// usage may differ between the middle and the last third of a run.
@@ -69,7 +69,7 @@ pub(super) struct Sample {
     pub(super) operations: u64,
     /// Total bytes of the keys and values that the workload has put from its start until this sample.
     put_bytes: u64,
-    /// Bytes that the disk has written, if it counts them.
+    /// Total bytes written to the block device since the workload began, or `None` if it has no such counter.
     written_bytes: Option<u64>,
     /// Allocated bytes of the store at this moment, with its log.
     pub(super) space_bytes: u64,

@@ -31,7 +31,7 @@ pub(crate) struct FailoverArgs {
     /// The failure scenarios to run [default: all].
     #[arg(long, value_enum, value_delimiter = ',')]
     jobs: Vec<FailoverJob>,
-    /// Runs of kill, pause and lost-host, each on a fresh cluster.
+    /// Number of runs of the `kill`, `pause` and `lost-host` scenarios, each on a fresh cluster.
     #[arg(long, default_value_t = 3, value_parser = some::<usize>)]
     repeats: usize,
     #[command(flatten)]

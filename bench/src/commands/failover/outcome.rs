@@ -20,7 +20,8 @@ const PRINTED_PROBLEMS: usize = 5;
 /// Number of consecutive failed puts that the latency plot shows as an outage, by a gap in its curve. It
 /// equals the number of members, so that one dead member alone causes no gap.
 const OUTAGE_FAILURES: usize = 3;
-/// The distance of the ticks on a plot's axis of time. The plot begins one tick before the fault.
+/// Seconds between two tick marks on the latency plot's time axis. The plot begins this long before the
+/// fault.
 const TICK_SECONDS: f64 = 0.5;
 
 /// A fault, or the distance between members. They run in this order.

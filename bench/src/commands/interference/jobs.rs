@@ -31,8 +31,8 @@ use crate::usage::name_of;
 use crate::workload::choice::OpMix;
 use crate::workload::shape::LoadShape;
 
-/// The load generator's flags for the fixed-rate load that runs beside each job. It has enough clients that
-/// a long stall seldom leaves it without an idle one.
+/// The load generator's flags for the fixed-rate load that runs during each heavy operation under test. The
+/// many clients let it keep sending through most long stalls.
 const STEADY: &str = "--keys 1000 --clients 6000 --conns 6";
 const LEASE: i64 = 1;
 

@@ -28,7 +28,7 @@ use crate::workload::value::MIN_VALUE_SIZE;
 /// Arguments of `interference`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct InterferenceArgs {
-    /// The stores: varve, varve-etcd or etcd, or NAME=PATH of its program.
+    /// The systems to benchmark: varve, varve-etcd or etcd. NAME=PATH also selects the executable.
     #[arg(default_values = ["varve"], value_name = "SYSTEM")]
     systems: Vec<System>,
     /// The heavy operations, such as a backup or a defrag, to run beside the steady load [default: all].
@@ -50,13 +50,13 @@ pub(crate) struct InterferenceArgs {
     /// Operations a second of the steady load. Half are puts, half linearizable gets.
     #[arg(long, default_value_t = 2000, value_parser = clap::value_parser!(u32).range(10..=100_000))]
     rate: u32,
-    /// Clients of the overload. They share 300 connections.
+    /// Number of clients that flood the cluster in the overload job. They share 300 connections.
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(300..))]
     clients: u32,
-    /// Time of the steady load before each job.
+    /// How long the steady load runs alone before each heavy operation.
     #[arg(long, default_value = "3s", value_parser = some_time)]
     before: Duration,
-    /// Time of the overload, and of the writes before `kill -9`.
+    /// How long the overload job floods the cluster, and how long the crash job writes before `kill -9`.
     #[arg(long, default_value = "12s", value_parser = some_time)]
     duration: Duration,
     /// Time after which a backup, defrag, stop or join counts as unfinished.

@@ -42,7 +42,8 @@ struct Heartbeats {
     next: usize,
     /// The number of simulated Kubernetes nodes that currently send heartbeats. Each updates one object.
     nodes: usize,
-    /// The origin of the timestamps in values, which hold their due time in nanoseconds.
+    /// The reference time for heartbeat timestamps. Each heartbeat's value holds its scheduled send time, in
+    /// nanoseconds since this instant.
     epoch: Instant,
     value: Vec<u8>,
     /// The number of heartbeat transactions whose revision check failed, because another update of the

@@ -71,7 +71,8 @@ struct HarmRecord {
     client: String,
     /// The last output of the client, or its error.
     detail: String,
-    /// The number of faults that had begun before this disruption of a client. It identifies the latest one.
+    /// The number, counted from 1, of the last fault injected before this client disruption. 0 if there was
+    /// none.
     after_fault: usize,
 }
 

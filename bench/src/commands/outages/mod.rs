@@ -45,10 +45,11 @@ use crate::usage::{require, some_time};
 /// Arguments of `outages`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct OutagesArgs {
-    /// The stores: varve-etcd or etcd, or NAME=PATH of its program.
+    /// The stores to measure: varve-etcd or etcd. Write NAME=PATH to choose a store's binary.
     #[arg(default_values = ["varve-etcd"], value_name = "SYSTEM")]
     systems: Vec<System>,
-    /// The time of the faults and the calm between them, for each store. Recoveries add to it.
+    /// Total length of the fault schedule for each store, including the pauses between faults. Time spent
+    /// waiting for recovery comes on top.
     #[arg(long, default_value = "20m", value_parser = some_time)]
     duration: Duration,
     /// Chooses the targets and the lengths of the faults.

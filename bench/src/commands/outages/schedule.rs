@@ -14,8 +14,8 @@ use crate::random::Random;
 use crate::tuning::{CALM_TIME, FAULT_LENGTHS, NARROW_CATCH_UP_LIMIT, RESET_HOLDS, RESTART_DELAYS};
 use crate::usage::{name_of, some_time};
 
-/// The default sequence of faults, which a run cycles through (`--faults`). A catch-up takes as long as six
-/// other faults.
+/// The default list of fault kinds that the `outages` benchmark injects in rotation. The kind `catch-up`
+/// appears only once, because it takes as long as six other faults.
 pub(super) const DEFAULT_FAULTS: &str =
     "drop,reject,reset,dead,narrow,reset-restart,drop,reject,drop,dead,reset-restart,drop,catch-up";
 
@@ -108,7 +108,8 @@ pub(super) struct PlannedFault {
     pub(super) kind: FaultKind,
     pub(super) target: FaultTarget,
     pub(super) length: Duration,
-    /// The offset from the leader's index to that of the follower that the fault affects: 1 or 2.
+    /// The follower that the fault affects, as its distance from the leader in the circular member list: 1 or
+    /// 2.
     pub(super) follower_step: usize,
 }
 

@@ -20,8 +20,8 @@ use crate::tuning::{
     VERIFY_PAGE_TIMEOUT,
 };
 
-/// Number of keys that each read-your-writes client cycles through. It reuses a key after about as many
-/// faults.
+/// Number of keys that each read-your-writes client cycles through. It moves to the next key about once per
+/// injected fault.
 const KEYS_OF_A_WRITER: u64 = 16;
 
 /// Puts the busy key at all members in turn, and measures the pauses between the answers.

@@ -32,7 +32,7 @@ const BUILD: &str = "cargo build --release -p varve -p varve-etcd -p varvectl -p
 pub(crate) struct PaperArgs {
     /// The experiment's page in papers/, such as `sync-cost` [default: list all pages].
     pub(crate) name: Option<String>,
-    /// Put the new figures and their commit into the page.
+    /// Update the experiment's page in papers/ with the new results and the measured Git commit.
     #[arg(long, requires = "name")]
     pub(crate) write: bool,
 }

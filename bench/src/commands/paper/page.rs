@@ -2,17 +2,18 @@
 
 use super::table::{PaperTable, numbers};
 
-/// The possible beginnings of the sentence in an experiment's page that names the commit at which its
-/// figures were measured.
+/// The phrases with which a benchmark report in `papers/` introduces the Git commit that was measured.
 const ORIGINS: [&str; 2] = ["Measured with ", "Recorded with "];
 
 /// A command of a page, with the comment behind it.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct PageStep {
     pub(super) command: String,
-    /// The command's approximate duration in minutes, if its comment begins with one.
+    /// The approximate run time in minutes of a shell command in a benchmark report, if the command's
+    /// trailing comment states one.
     pub(super) minutes: Option<f64>,
-    /// The command's requirements, such as `as root`: its comment without the duration.
+    /// The prerequisites of a shell command in a benchmark report, such as `as root`, taken from the
+    /// command's trailing comment.
     pub(super) needs: String,
 }
 

@@ -9,8 +9,8 @@ use varve_harness::{Error, Result};
 
 use super::load::canary;
 
-/// The byte range of a known stored value (the canary) that is searched for in a member's files to flip a bit
-/// in it. It is short, because a page boundary or a header may split a longer one.
+/// The byte range of a known test value that serves as the search pattern for finding and corrupting that
+/// value in a member's files. It is short, because a page boundary or a header may split a longer one.
 const MARK: std::ops::Range<usize> = 1000..1032;
 
 /// Flips a bit in each copy of the canary in the store of a stopped member.

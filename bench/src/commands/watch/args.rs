@@ -39,14 +39,14 @@ pub(crate) struct WatchLoadArgs {
     /// Puts a second. Latency counts from the time a put was due.
     #[arg(long, default_value_t = 10.0, value_parser = within(1e-3, 1e6))]
     pub(crate) rate: f64,
-    /// Measure at rising rates, each this many times the last, until events are late by a second or
-    /// arrive more slowly than they are written.
+    /// Repeat the measurement, multiplying the put rate by this factor each time, until events are a second
+    /// late or arrive more slowly than they are written.
     #[arg(long, value_name = "FACTOR", value_parser = within(1.01, 100.0))]
     pub(crate) sweep: Option<f64>,
-    /// Time of puts at each rate: 10s, 1m30s, 500ms, or seconds.
+    /// How long to send puts at each rate: 10s, 1m30s, 500ms, or seconds.
     #[arg(long, default_value = "10s", value_parser = some_time)]
     pub(crate) duration: Duration,
-    /// After the last put, events are missing if none arrives for this time.
+    /// How long to wait for a further event after the last put, before the rest count as missing.
     #[arg(long, default_value = "10s", value_parser = parse_duration)]
     pub(crate) patience: Duration,
     #[command(flatten)]

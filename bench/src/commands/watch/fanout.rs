@@ -52,7 +52,7 @@ pub(crate) struct WatchRun {
     /// Median latency in microseconds from the due time of a put to the last watcher's event.
     pub(super) last_p50_us: f64,
     pub(super) last_p99_us: f64,
-    /// CPU time of all nodes for each event.
+    /// CPU time in microseconds per delivered watch event, summed over all nodes.
     pub(super) cpu_us_per_event: f64,
     pub(crate) violations: u64,
 }

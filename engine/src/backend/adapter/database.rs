@@ -118,8 +118,8 @@ pub trait View: Send + Sync + 'static {
 /// A [`Database`] as a storage engine.
 pub struct Wrapped<D: Database> {
     newest: Mutex<Arc<State<D>>>,
-    /// The last log entry in the last checkpoint, and the version of the store that it made durable. A
-    /// checkpoint skips its sync while that version is still the newest.
+    /// The applied log position and the store's state as of the last checkpoint. The next checkpoint skips
+    /// its sync if that state is still current.
     durable: Mutex<(Applied, Weak<State<D>>)>,
     /// The lock that serializes checkpoints.
     checkpoint: Mutex<()>,

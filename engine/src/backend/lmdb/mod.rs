@@ -55,7 +55,7 @@ const MAX_TAGGED_KEY: usize = 1982;
 pub struct Lmdb {
     store: Arc<LmdbStore>,
     published: Mutex<Arc<LmdbSnapshot>>,
-    /// The state of the last checkpoint. Its read transaction protects its pages.
+    /// A snapshot of the last checkpoint. Its open read transaction keeps LMDB from reusing those pages.
     durable: Mutex<Arc<LmdbSnapshot>>,
     /// The single-writer lock, held while a write batch is open.
     writer: Mutex<()>,

@@ -60,7 +60,7 @@ pub(super) struct LmdbSnapshot {
     pub(super) applied: Applied,
     /// A copy of LMDB's two meta pages as of this snapshot.
     pub(super) metas: Vec<u8>,
-    /// Length of the data file when this state was published.
+    /// Size in bytes of LMDB's data file when this snapshot was created.
     pub(super) data_bytes: u64,
     pub(super) last_page: u64,
     pub(super) store: Arc<LmdbStore>,

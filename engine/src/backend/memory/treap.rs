@@ -30,7 +30,7 @@ struct TreapNode {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Treap {
     root: Link,
-    /// State of the generator of priorities.
+    /// State of the random number generator that assigns priorities to the treap's nodes.
     seed: u64,
 }
 

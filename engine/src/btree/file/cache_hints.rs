@@ -9,8 +9,8 @@ use super::view::StateView;
 use crate::btree::page::{PAGE_BYTES, Place, TreePage};
 
 const LINE_BYTES: usize = 64;
-/// Number of cache lines to prefetch for a page's header and 140 slots. A binary search would wait
-/// for them one after another.
+/// Number of CPU cache lines to prefetch at the start of a page, covering its header and 140 entries of its
+/// slot array. A binary search would otherwise miss them one by one.
 pub(crate) const SLOT_LINES: usize = 18;
 /// Number of cache lines in a page.
 pub(crate) const PAGE_LINES: usize = PAGE_BYTES / LINE_BYTES;

@@ -47,7 +47,7 @@ use crate::tuning::{LOG_ROOM_DIVISOR, MAX_LOG_ROOM_BYTES, MIN_LOG_ROOM_BYTES};
 const MIN_MAP_BYTES: usize = 4 << 20;
 /// Maximum size of a store's mapping, and so of its file: the address space of a process.
 const MAX_MAP_BYTES: usize = 1 << 47;
-/// Granularity of the file's length, in pages: 64 KiB, the largest page of a kernel.
+/// Granularity of the file's length, in pages: 64 KiB, the largest OS page size.
 pub(crate) const LENGTH_UNIT_PAGES: u64 = 16;
 
 /// The mapped file.
@@ -65,8 +65,8 @@ pub(crate) struct PageFile {
     /// The lock that serializes changes of the file's length. It also keeps the superseded memory mappings
     /// alive, because readers may point into them.
     length: Mutex<Vec<Arc<Map>>>,
-    /// Old memory mappings that were replaced as the file grew, and still inflate the process's RSS. The next
-    /// checkpoint unmaps their pages, because that would stall the writer for some 100 ms per GiB.
+    /// Memory mappings that were replaced as the file grew, and still count toward the process's RSS.
+    /// Releasing their pages takes some 100 ms per GiB, so the next checkpoint does it instead of the writer.
     outgrown: Mutex<Vec<Arc<Map>>>,
     /// One bit per page outside the value log, set if the page has been verified or was written since the
     /// store was opened.
@@ -80,8 +80,8 @@ pub(crate) struct PageFile {
     pub(crate) shared_disk: Option<Arc<dyn Disk>>,
     /// The table of value-log segments as it was when the store was opened.
     pub(crate) opened_segments: Arc<[Segment]>,
-    /// Indexes of the 16-page groups in which a large page-cache folio was split since the last checkpoint,
-    /// so that each is split only once.
+    /// The 16-page regions of the file (page number / 16) for which the kernel was asked to split its large
+    /// page-cache folio since the last checkpoint. This avoids asking twice.
     split_groups: Mutex<FxHashSet<u64>>,
     /// Numbers of the pages that were found corrupt after their first use. Reading one fails until it is
     /// rewritten.
@@ -110,9 +110,9 @@ impl FileCut<'_> {
 /// the pages of its free map.
 #[derive(Debug, Default)]
 pub(crate) struct BatchToken {
-    /// The sequence number of the batch, which is stamped on the pages created with this token.
+    /// The sequence number of the write batch, which is stamped on each page that it creates.
     birth: u64,
-    /// The page after the last one created with this token.
+    /// The number of the most recently created page plus one, to detect sequential page allocation.
     next_page: u64,
     pub(crate) updates: Updates,
     pub(crate) appender: Appender,

@@ -26,7 +26,8 @@ use crate::btree::write::{BatchPages, TreeWriter, bulk, check_length, prefetch};
 use crate::mutations::{Mutation, is_on};
 use crate::tuning::VACUUM_STEP_BYTES;
 
-/// Maximum bytes of key and value that [`Batch::put_near`] keeps in a leaf.
+/// Maximum combined bytes of key and value for which [`Batch::put_near`] forces the value inline into the
+/// leaf. Larger entries are stored as by a normal put.
 const MAX_NEAR_BYTES: usize = 512;
 
 #[derive(Debug)]

@@ -37,8 +37,8 @@ const NEW_PAGES: u64 = 64;
 /// Options for opening a store.
 #[derive(Debug, Clone, Copy)]
 pub struct Options {
-    /// The size in bytes up to which the file can grow, or twice its size at the open if that is
-    /// more. The store takes address space only as its file grows.
+    /// Maximum size in bytes of the memory-mapped store file, raised on opening to at least twice the file's
+    /// size. Address space is taken only as the file grows.
     pub map_bytes: usize,
 }
 

@@ -30,7 +30,8 @@ use std::sync::atomic::{AtomicU8, AtomicU32, Ordering};
 pub const PAGE_BYTES: usize = 4096;
 /// Bytes of the header of every page.
 pub const HEADER_BYTES: usize = 32;
-/// Bytes of a slot: key head u32, cell offset u16, key suffix length u16.
+/// Size in bytes of an entry in a page's slot array. It holds the first four bytes of the key after the
+/// page's common prefix (`u32`), the cell's offset (`u16`), and the key's length without that prefix (`u16`).
 pub const SLOT_BYTES: usize = 8;
 /// Bytes of a page after its header. They hold the common key prefix, the slot array and the cells.
 pub const BODY_BYTES: usize = PAGE_BYTES - HEADER_BYTES;

@@ -23,11 +23,12 @@ use crate::backend::Sums;
 
 /// Maximum length in bytes of a value that an ordinary put stores inline in its leaf.
 pub(crate) const MAX_SHORT_BYTES: usize = 64;
-/// Minimum length of a value whose first [`COPIED_BYTES`] are also copied into its leaf.
+/// Minimum length in bytes of an out-of-line value whose first [`COPIED_BYTES`] bytes are also copied into
+/// its leaf.
 const LONG_BYTES: usize = 1024;
 pub(crate) const COPIED_BYTES: usize = 64;
 pub(crate) const POSITION_BYTES: usize = 8;
-/// Length of a reference to an overflow run, without the value's inline prefix.
+/// Size in bytes of a leaf's reference to a value's overflow pages, without the value's inline prefix.
 pub(crate) const OVERFLOW_REF_BYTES: usize = 22;
 
 const _: () = assert!(MAX_KEY_BYTES + OVERFLOW_REF_BYTES + COPIED_BYTES <= MAX_INLINE_ENTRY_BYTES);

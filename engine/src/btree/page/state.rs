@@ -14,7 +14,7 @@ pub(crate) struct Root {
 /// The whole store at one moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct StoreState {
-    /// Number of batches published so far.
+    /// The sequence number of this version of the store: the number of write batches committed so far.
     pub(crate) number: u64,
     /// The last log entry that is applied.
     pub(crate) applied: Applied,

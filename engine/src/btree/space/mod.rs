@@ -32,7 +32,7 @@ pub(super) use self::pending_free::Horizon;
 /// The pages that a batch hands to [`Space::publish`].
 #[derive(Debug, Default)]
 pub(crate) struct Leftovers {
-    /// Pages of earlier states that the batch replaced or removed.
+    /// Pages of earlier versions of the store that this write batch replaced or removed.
     pub(crate) freed: Vec<Freed>,
     /// Pages that the batch allocated and does not need.
     pub(crate) unused: Vec<Extent>,
@@ -87,8 +87,8 @@ pub(crate) struct NewPages {
     /// One bit per [`STRETCH_PAGES`] pages of the file, set if the next checkpoint must write any of them
     /// back.
     pub(crate) stretches: Vec<u64>,
-    /// Number of pages allocated since the last checkpoint began. Single pages and value-log segments that
-    /// were freed again do not count, because they are reused first.
+    /// Number of new pages that the next checkpoint must write. Single pages and value-log segments are
+    /// subtracted if they are freed again before it, because later allocations reuse them first.
     pub(crate) count: u64,
     /// The sequence number of the first batch that created any of the new pages.
     first_birth: Option<u64>,

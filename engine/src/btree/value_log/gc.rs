@@ -48,7 +48,8 @@ impl Occasion {
 #[derive(Debug, Clone)]
 pub(crate) struct GarbageCollection {
     pub(crate) pass: VacuumPass,
-    /// Number of segment-sized groups of pages that are still reserved for this garbage collection.
+    /// The free space still reserved for the live values that this garbage collection moves, in units of one
+    /// value log segment.
     pub(crate) groups: u64,
     /// Bytes of values that the garbage collection has yet to visit to keep pace with writes.
     debt: u64,

@@ -86,8 +86,8 @@ pub(crate) struct Segments {
     /// when the store was opened.
     births: Vec<u64>,
     tail: Option<usize>,
-    /// The running checksums of the segment that values are appended to. The first batch after the
-    /// open computes them.
+    /// The running per-page checksums of the value-log segment being appended to. After the store is opened,
+    /// the first write batch computes them.
     pub(crate) tail_trailer: Option<Trailer>,
     pub(crate) count: u64,
     pub(crate) live_bytes: u64,

@@ -65,9 +65,10 @@ pub struct PageHeader {
     pub kind: Option<&'static str>,
     /// Height above the leaves.
     pub level: u8,
-    /// Number of slots.
+    /// Number of entries in the page: key-value pairs in a leaf, children in a branch.
     pub count: usize,
-    /// Offset of the lowest cell.
+    /// Byte offset in the page at which the cells (the stored entries) begin. They grow down from the page's
+    /// end.
     pub heap: usize,
     /// Bytes within the page that deleted cells still occupy.
     pub garbage: usize,
@@ -97,7 +98,7 @@ pub enum Payload {
         page: u64,
         /// Number of out-of-line bytes.
         length: u32,
-        /// The bytes of the value that precede its out-of-line part.
+        /// The leading bytes of the value, which are stored in the leaf. The out-of-line bytes follow them.
         before: Vec<u8>,
     },
     /// A child of a branch.
@@ -116,12 +117,13 @@ pub enum Payload {
 pub struct PageView {
     /// The decoded header of the page.
     pub header: PageHeader,
-    /// The first fault of the page, if it has one.
+    /// A description of the first integrity error found in the page, if any.
     pub fault: Option<String>,
     /// Whether the last checkpoint's free map has the page in use. `None` if the map cannot be
     /// read.
     pub is_used: Option<bool>,
-    /// Keys and their content. Empty if the page is damaged.
+    /// The page's entries: each key with its value or child pointer. Empty unless the page is an intact leaf
+    /// or branch.
     pub slots: Vec<(Vec<u8>, Payload)>,
 }
 
@@ -138,7 +140,7 @@ pub struct TreeView {
     pub branches: u64,
     /// Number of values outside the leaves.
     pub runs: u64,
-    /// Pages filled by the values outside the leaves.
+    /// Number of pages that the tree's out-of-line values take up, in overflow pages and value-log segments.
     pub run_pages: u64,
     /// Bytes in use in all leaves, without headers.
     pub leaf_bytes: u64,
@@ -454,9 +456,9 @@ struct TreeWalk<'i> {
     inspector: &'i Inspector,
     /// One bit per visited page. A page that is referred to twice is visited once.
     seen: Bitmap,
-    /// The value segments that are not verified yet.
+    /// The value-log segments by index. An element becomes `None` once the walk has checked that segment.
     segments: Vec<Option<Segment>>,
-    /// Total bytes that the tree has in value segments.
+    /// Total bytes of the values visited so far that are stored in value-log segments instead of leaves.
     segment_bytes: u64,
     view: TreeView,
 }

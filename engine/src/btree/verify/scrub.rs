@@ -32,7 +32,7 @@ use crate::btree::store::{LastCheckpoint, TreeStore};
 use crate::btree::value_log::Segment;
 use crate::disk::AlignedBuf;
 
-/// Pages of a long value read at a time.
+/// Maximum number of a value's overflow pages that the scrubber reads at a time.
 const RUN_PART_PAGES: u64 = 64;
 
 const CHANGED_IN_MEMORY: &str =

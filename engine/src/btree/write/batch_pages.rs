@@ -35,14 +35,14 @@ const MAX_INLINED_BYTES: usize = 8 << 10;
 pub(crate) struct BatchPages<'b> {
     store: &'b TreeStore,
     token: BatchToken,
-    /// Allocated pages that are not in use. The next one to use is the last.
+    /// A stack of the page numbers that this write batch has allocated but not used yet.
     pool: Vec<u64>,
     leftovers: Leftovers,
-    /// Whether this batch or a recent one needed pages that were not in memory. Only then is it
-    /// worth asking the kernel which pages are.
+    /// Whether this write batch or a recent one missed the page cache. If not, the system calls that check
+    /// whether a page is in memory are skipped.
     is_cold: bool,
-    /// The batch sequence number up to which pages were immutable when this batch began. Such pages must be
-    /// copied instead of updated in place.
+    /// Sequence number of the newest batch whose pages were immutable when this batch began. Pages written by
+    /// that batch or earlier ones must be copied instead of updated in place.
     sealed: u64,
     /// Sequence number of the last batch in the last durable checkpoint. Pages written up to that batch
     /// have checksums.

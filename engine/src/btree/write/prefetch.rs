@@ -10,7 +10,8 @@ use crate::btree::file::{PAGE_LINES, SLOT_LINES, StateView, prefetch_cells};
 use crate::btree::page::{Extent, Place, Root, TreePage, Value};
 use crate::btree::read::read_place;
 
-/// Keys looked up at the same time: about as many as a core has line fill buffers.
+/// Number of B+tree lookups that prefetching interleaves: about as many cache misses as a core can have
+/// outstanding.
 const LANES: usize = 16;
 
 /// Prefetches the cache lines that puts of `keys` will read. Ignores damaged pages, because the operation itself will

@@ -72,9 +72,9 @@ fn backend_error(error: MvccError) -> BackendError {
     }
 }
 
-/// The first byte of a virtual key, never stored, that looks up a record which a range tombstone covers but
-/// which is not removed yet. A revision and the user key follow. In the same tree ([`PIECES`]), 0 and 1 begin
-/// range tombstones, and 2 long keys.
+/// The tag byte of a lookup key (tag, revision, user key) that fetches a range-deleted record before its
+/// physical removal. Such keys are never stored, but share the [`PIECES`] tree with tags 0 and 1 (range
+/// tombstones) and 2 (long keys).
 const UNSWEPT: u8 = 3;
 
 /// Returns the last record of `key`, if a piece deletes it after `target`. The same record is in

@@ -65,8 +65,8 @@ const SPARE_BYTES: usize = 512 << 10;
 /// Maximum bytes of keys and records that a deletion moves to the history without first reserving disk
 /// space.
 const FEW_BYTES: usize = 16 << 10;
-/// Minimum length in bytes of a deleted record that moves to the history tree by reference instead of being
-/// copied, if the engine can.
+/// Size in bytes from which a deleted key's record is moved into the MVCC history by reference instead of
+/// being copied, if the storage engine supports that.
 const MIN_MOVED_BYTES: usize = 1024;
 
 impl BatchWriter<'_> {

@@ -17,9 +17,9 @@ use crate::mvcc::keys::Revision;
 use crate::mvcc::usage::Usage;
 use crate::varint;
 
-/// The tree that holds the range tombstones (`Piece`) of large deletions until their keys are removed one by
-/// one. It is local to each member and not sent in snapshots. Keys too long for the storage engine, and a
-/// flag of [`crate::backend::compressed`], are stored here too.
+/// The tree that holds the range tombstones of large deletions until their keys are physically removed; the
+/// tombstones are local to each member and not sent in snapshots. It also stores keys too long for the
+/// storage engine, and the marker that compression has been enabled.
 pub(super) const PIECES: TreeId = TreeId(7);
 
 /// The order in which pieces are searched. It is the first byte of their keys in [`PIECES`].

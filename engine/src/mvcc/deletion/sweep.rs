@@ -114,12 +114,14 @@ impl BatchWriter<'_> {
 /// The writes that replace a part of a piece.
 struct Rows<'p> {
     piece: &'p Piece,
-    /// The part of a range tombstone whose keys are now removed one by one: its first key and its exclusive
-    /// end.
+    /// The subrange of a range tombstone to turn into deletions of single keys, as (first key, exclusive
+    /// end).
     part: (&'p [u8], &'p [u8]),
-    /// The left remainder of a range tombstone that is split: it covers the keys before those now removed.
+    /// The part of the range tombstone that remains to the left of the subrange whose keys are deleted
+    /// individually.
     before: Piece,
-    /// The right remainder of a range tombstone that is split: it covers the keys after those now removed.
+    /// The part of the range tombstone that remains to the right of the subrange whose keys are deleted
+    /// individually.
     after: Piece,
     tombstones: Vec<(Vec<u8>, Vec<u8>)>,
     changes: Vec<(LogKey, Vec<u8>)>,

@@ -196,8 +196,8 @@ impl LiveEvents {
 pub(in crate::mvcc) struct EventCollector {
     max_bytes: usize,
     batch: EventBatch,
-    /// First and last revision of the batch's events, once the collector has dropped them. Watchers then
-    /// read them from the store.
+    /// The first and last revision of a write batch whose events are not kept in memory, so that watchers
+    /// must read them from the store. `None` until events are discarded.
     over: Option<(i64, i64)>,
 }
 

@@ -21,8 +21,8 @@ use crate::mvcc::keys::Revision;
 use crate::mvcc::record::{ChangeKind, LogEntry, VersionRecord};
 use crate::mvcc::{DEAD, LATEST, LOG};
 
-/// The tombstone count that a transaction assumes when it chooses the cheaper way to count keys at an old
-/// revision. The real count differs between members.
+/// A fixed estimate of the tombstones in a key range, used by transactions to choose the cheaper way to count
+/// keys at an old revision. All members must choose alike, and their real counts differ.
 const ASSUMED_TOMBSTONES: u64 = 4096;
 
 /// The progress of a count.

@@ -54,7 +54,7 @@ pub enum SnapshotFileError {
     Cut {
         /// File offset of the header, length field or chunk that is truncated.
         offset: u64,
-        /// Number of bytes that the reader needed next.
+        /// Number of bytes that the reader tried to read when it found the snapshot file truncated.
         needed: u64,
         /// Number of bytes that were left in the file.
         left: u64,
@@ -174,9 +174,10 @@ impl<W: Write> SnapshotFileWriter<W> {
 pub enum SnapshotFact<'a> {
     /// The time of some revisions. These facts come in the order of their revisions.
     Time {
-        /// The first revision with this timestamp. It applies until the next `Time` fact.
+        /// The first of a run of revisions that share one timestamp. The run ends where the snapshot's next
+        /// `Time` item begins.
         revision: i64,
-        /// Seconds since 1970, if they are known.
+        /// The time at which a run of revisions was written, in seconds since 1970. `None` if unknown.
         time: Option<i64>,
     },
     /// A record of the store or of a layer above it.

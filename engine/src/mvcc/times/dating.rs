@@ -16,7 +16,8 @@ use crate::tuning::{CLOCK_SKEW_SECONDS, CLOCK_TRUST_SECONDS};
 /// The state of a store's marks, in memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(in crate::mvcc) struct Dating {
-    /// The newest stored timestamp, in seconds since 1970. Not positive if it marks an unknown time.
+    /// The newest timestamp stored for a revision, in seconds since 1970, or 0 if there is none. It is
+    /// negated if later revisions have an unknown time.
     newest: i64,
     /// The leader's time when its clock was first found far behind the newest stored timestamp.
     behind_since: Option<i64>,

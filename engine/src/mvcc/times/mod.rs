@@ -30,7 +30,8 @@ pub(super) use self::dating::{Dating, copy_mark, date};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct TimeMark {
     pub(super) revision: i64,
-    /// Seconds since 1970. Not positive if the time is unknown.
+    /// The time at which the revision was written, in Unix seconds. If that is unknown, the previous known
+    /// time negated, or 0.
     pub(super) time: i64,
 }
 

@@ -105,9 +105,10 @@ struct Rehearsal<'r, 'a> {
     read: &'r dyn Read,
     state: &'r MvccState,
     reads: StepBudget,
-    /// Bytes that the reply may still take.
+    /// Bytes left of the size limit for the transaction's reply.
     room: usize,
-    /// The transaction's puts that the dry run has passed so far.
+    /// The puts encountered so far in this dry run of the transaction. They affect the size of later range
+    /// reads.
     puts: Vec<PutRequest<'a>>,
     deletions: Vec<KeyRange<'a>>,
 }

@@ -24,7 +24,8 @@ use crate::mvcc::error::Result;
 use crate::mvcc::keys::{LOADING, LOG_KEY_BYTES, STATE};
 use crate::mvcc::{LATEST, LOG, META};
 
-/// First byte of the state record while it holds the progress of an upgrade. No format has this number.
+/// The value that replaces the format version in the store's state record while a format upgrade is
+/// unfinished. No real format has this number.
 const IN_PROGRESS: u8 = 0;
 
 /// Bytes of history entries that a format upgrade rewrites in one batch.

@@ -41,8 +41,8 @@ pub(super) struct Report {
 }
 
 impl Report {
-    /// The health report assumed for a member that sends none, as below cluster version 4. Such a member is
-    /// preferred only to a leader that is damaged, leaving or stalled.
+    /// The health report assumed for a member that sends none, as before cluster version 4. Leadership is
+    /// transferred to such a member only if the leader is damaged, leaving or stalled.
     pub(super) const UNKNOWN: Self = Self {
         condition: Condition::Works,
         links: 0,

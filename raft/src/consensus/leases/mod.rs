@@ -115,8 +115,8 @@ pub(super) struct Lessor {
     table: LeaseTable,
     /// The clock for all lease deadlines. It pauses while keep-alives cannot get through.
     clock: LeaseClock,
-    /// Requests that wait for the leader's answer, by number, with the tick at which each is
-    /// refused.
+    /// The lease requests that await the leader's answer, keyed by sequence number, each with the tick at
+    /// which it times out.
     waiting: BTreeMap<u64, (u64, LeaseRequest)>,
     /// The sequence number from which waiting lease requests must still be sent to the leader. 0 resends all.
     unsent: u64,

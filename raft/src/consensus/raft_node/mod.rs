@@ -101,7 +101,8 @@ pub(crate) struct RaftNode {
     unreachable: BTreeSet<u64>,
     /// The unreachable members whose host has refused a connection.
     down: BTreeSet<u64>,
-    /// The newest announcement of its durable index that this member has sent as a leader.
+    /// The last log index that this member, as leader, told its followers was durable on its own disk, with
+    /// the term. Followers use it to infer commits early.
     pub(super) announcement: Announcement,
     /// The tick until which this member tries to give up leadership, because it stops or is being removed.
     aside_until: u64,

@@ -35,7 +35,7 @@ pub struct TlsFiles {
     pub cert: Option<PathBuf>,
     /// The certificate's key: PKCS #8, PKCS #1 or SEC 1.
     pub key: Option<PathBuf>,
-    /// The authorities that sign the other sides' certificates.
+    /// The file of CA certificates against which the remote side's certificate is verified.
     pub ca: Option<PathBuf>,
     /// Lists of revoked certificates, in PEM, or one list in DER.
     pub crl: Option<PathBuf>,
@@ -188,9 +188,9 @@ pub struct ReloadCell<T> {
 }
 
 struct Seen {
-    /// The files' metadata, taken before they were last read.
+    /// The metadata of each TLS file just before it was last loaded, to detect changes.
     stamps: Vec<Option<Stamp>>,
-    /// Why the files could not be used when they were last read.
+    /// The error message of the last attempt to load the TLS files, if it failed.
     failure: Option<String>,
     checked: Instant,
 }

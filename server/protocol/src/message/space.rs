@@ -6,7 +6,7 @@ use varve_types::{DecodeError, Reader, flags, put_bytes};
 /// Asks for the number of keys and bytes under a prefix, by path component.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct SpaceRequest<'a> {
-    /// The common prefix of the keys.
+    /// The key prefix for which space usage is reported.
     pub prefix: &'a [u8],
     /// The separator of path components.
     pub separator: &'a [u8],

@@ -16,7 +16,7 @@ pub(super) struct Batches {
     pub(super) writes: Writes<BatchRequests>,
     /// Reads that must see every write that was acknowledged before.
     pub(super) linearizable: Reads,
-    /// Reads from the newest local state.
+    /// Serializable reads, which are served from this member's possibly stale state.
     pub(super) local: Reads,
     /// The request id of each keep-alive.
     pub(super) keep_alive_requests: Vec<u64>,
@@ -24,8 +24,8 @@ pub(super) struct Batches {
     pub(super) keep_alive_leases: Vec<i64>,
     /// The number of requests of each kind that are neither reads nor writes, for the metrics.
     pub(super) others: Kinds,
-    /// Whether to start a check that this member has applied every acknowledged change of permissions,
-    /// because requests are queued for one.
+    /// Whether the connection must start checking that this member's users and roles are up to date. It is
+    /// set when requests are queued until they can be authorized.
     pub(super) must_confirm: bool,
 }
 
@@ -50,7 +50,8 @@ impl Batches {
 pub(super) struct Unconfirmed {
     pub(super) header: FrameHeader,
     pub(super) body: Vec<u8>,
-    /// The request's audit log record, which is written only if the request ends before it is executed.
+    /// The audit log record of a request that awaits authorization. It is written only if the request ends
+    /// without being executed.
     pub(super) pending: Option<Pending>,
     pub(super) load: LimitShare,
 }
@@ -68,7 +69,7 @@ pub(super) fn is_batched(opcode: u8) -> bool {
 /// The requests of a batch.
 #[derive(Default)]
 pub(super) struct BatchRequests {
-    /// Each request, with its line in the audit log.
+    /// The tag that identifies each request in the batch, with its unwritten audit log record, if any.
     pub(super) requests: Vec<(RequestTag, Option<Box<Pending>>)>,
     /// The key range of the batch's first request, for the slow request log.
     pub(super) subject: Subject,

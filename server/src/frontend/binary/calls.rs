@@ -14,8 +14,8 @@ const UNKNOWN: u8 = 2;
 /// The requests that are not counted yet.
 #[derive(Default)]
 pub(super) struct Calls {
-    /// The opcode and the number of the latest consecutive requests with the same opcode. They are added to
-    /// the metrics in one step.
+    /// The current run of requests with the same opcode, as (opcode, count). A run is added to the metrics in
+    /// one step.
     requests: (u8, u64),
     /// The connection's watch stream (index 0) and lease keep-alive stream (index 1) in the gRPC metrics.
     /// Each counts as open from the first such request on.

@@ -20,7 +20,8 @@ use super::tag::RequestTag;
 use crate::telemetry::metrics::add;
 use crate::tuning::CONNECTION_LINGER_TIMEOUT;
 
-/// Maximum bytes of input that are discarded after an error.
+/// Maximum bytes that a connection reads and discards after a fatal error, while it waits for the client to
+/// close.
 const LINGER_BYTES: usize = 4 << 20;
 
 impl Connection {

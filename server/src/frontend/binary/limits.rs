@@ -30,9 +30,10 @@ pub(super) const TASK_BYTES: usize = 2 << 10;
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct LimitShare {
     pub(super) requests: usize,
-    /// The total size in bytes of the requests' bodies.
+    /// Bytes of in-flight request bodies, as counted against the connection's limit.
     pub(super) bytes: usize,
-    /// The worst-case total size in bytes of the replies to these in-flight requests, counting only writes.
+    /// The worst-case size in bytes of the replies to in-flight writes, as counted against the connection's
+    /// limit.
     pub(super) reply_bytes: usize,
 }
 

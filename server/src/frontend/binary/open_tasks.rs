@@ -23,14 +23,14 @@ pub(super) struct Tasks {
     /// The request id of the login in progress. There is only one, because the last login decides the
     /// client's user.
     pub(super) login: Option<u64>,
-    /// The request id of the snapshot in progress. There is only one, because its view keeps old pages in
-    /// use.
+    /// The request id of the snapshot being streamed to the client. A connection may have only one, because a
+    /// snapshot keeps old pages from being freed.
     pub(super) snapshot: Option<u64>,
     /// The semaphore that limits a connection's tasks to one large reply at a time. Its permit is held until
     /// the client has read that reply.
     pub(super) turn: Arc<Semaphore>,
-    /// The permit that blocks further large replies on this connection, with the bytes of output left to send
-    /// up to the end of the current one.
+    /// The permit of the large reply being sent, and the bytes that the socket must still accept to finish
+    /// it. Holding the permit makes the connection's next large reply wait.
     pub(super) unread: Option<(OwnedSemaphorePermit, usize)>,
 }
 

@@ -30,7 +30,7 @@ pub(super) struct Reads {
     pub(super) done: usize,
     /// The size in bytes of the replies to the answered requests.
     pub(super) reply_bytes: usize,
-    /// The position of the request that took longest, and how long.
+    /// The index and duration of the slowest request in this batch of reads.
     pub(super) slowest: (usize, Duration),
     /// The read view, response header and permissions with which this batch of reads is answered. They are
     /// dropped after each poll, so that a slow client pins no old pages; remaining reads get a newer view.

@@ -5,8 +5,8 @@ use varve_protocol::Decoder;
 /// Initial size of the input buffer.
 pub(super) const FIRST_SIZE: usize = 4 << 10;
 
-/// Size up to which the input buffer grows with the traffic. Only one request that is
-/// larger makes it grow further.
+/// Size in bytes up to which a connection's input buffer grows under load. It grows further only to fit a
+/// single larger request.
 pub(super) const USUAL_SIZE: usize = 16 << 10;
 
 /// The bytes that a client has sent.

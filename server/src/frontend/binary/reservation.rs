@@ -12,8 +12,8 @@ const MIN_BYTES: usize = 64 << 10;
 /// The memory that a connection has taken.
 pub(super) struct Reservation {
     pub(super) share: Share,
-    /// Whether the client memory budget granted all the memory that the connection held at the last check. If
-    /// not, the connection reads new requests only when it is idle.
+    /// Whether this connection's memory use fitted into the node's client memory budget at the last check. If
+    /// not, it reads new requests only after all earlier ones are answered.
     pub(super) is_covered: bool,
     pub(super) stall: StallDetector,
 }

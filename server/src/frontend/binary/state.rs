@@ -28,8 +28,8 @@ use crate::telemetry::slow_log::SlowRequest;
 /// A client connection.
 pub struct Connection {
     pub(super) service: Guarded,
-    /// The auth token of this connection's last login, and when the connection last recorded a use of it to
-    /// keep it from expiring.
+    /// The auth token of this connection's last login, and when its expiry was last extended. It is kept
+    /// alive because the client needs it to reconnect.
     pub(super) token: Option<(String, Instant)>,
     pub(super) stream: Stream,
     pub(super) slot: Slot,

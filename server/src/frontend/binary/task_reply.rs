@@ -14,7 +14,8 @@ pub(super) struct TaskReply {
     /// Whether this is the final reply to a long-running request, such as a lock, a login or a snapshot.
     pub(super) has_waited: bool,
     pub(super) turn: Option<OwnedSemaphorePermit>,
-    /// The user of a login, and its token.
+    /// The result of a successful login: a service handle that acts as the authenticated user, and the auth
+    /// token. The connection uses both from then on.
     pub(super) login: Option<(Guarded, String)>,
 }
 

@@ -30,9 +30,9 @@ use crate::tuning::{PREFACE_POLL_INTERVAL, WARNING_INTERVAL};
 
 /// Number of unanswered probes before the connection of a silent client is closed.
 const KEEPALIVE_PROBES: u32 = 6;
-/// Minimum time that Linux accepts for TCP keepalive probes.
+/// The smallest TCP keepalive idle time or probe interval that Linux accepts.
 const TCP_PROBE_TIME_MIN: Duration = Duration::from_secs(1);
-/// Maximum time that Linux accepts for TCP keepalive probes.
+/// The largest TCP keepalive idle time or probe interval that Linux accepts.
 const TCP_PROBE_TIME_MAX: Duration = Duration::from_secs(32_767);
 
 /// The first bytes of HTTP/2. No method of HTTP/1 begins with them.

@@ -29,7 +29,8 @@ struct ClientInput {
     ahead: Option<u8>,
     /// Whether the current request is canceled if its client disconnects.
     is_observed: bool,
-    /// Since when the input has been silent during the current request.
+    /// The time since which the client has sent no bytes during the current request. `None` until a read of
+    /// its socket would block.
     quiet_since: Option<Instant>,
 }
 

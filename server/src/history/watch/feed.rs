@@ -21,8 +21,8 @@ pub(crate) struct Feed {
     paging: Arc<Paging>,
     audit: Option<Arc<AuditLog>>,
     courier: Courier,
-    /// The cached result of the last scan of all watches and paginated reads: the compacted revision at that
-    /// time, and the oldest revision that any of them needed.
+    /// A cached pair: the store's compacted revision, and the oldest revision that any watch or paginated
+    /// read still needed at that time. It saves scanning all of them for every check.
     last_look: (i64, i64),
     next_look: Option<Instant>,
 }

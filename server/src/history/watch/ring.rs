@@ -19,8 +19,8 @@ const SORTED_FROM: usize = 32;
 #[derive(Debug)]
 pub(crate) struct Recent {
     events: Arc<EventBatch>,
-    /// Positions of the events, sorted by key. Created when the first watch of a single
-    /// key asks, because many such watches read a batch for one event each.
+    /// Indexes of this batch's events, sorted by key, so that each single-key watch need not scan the whole
+    /// batch. Built on first use.
     by_key: OnceLock<Vec<u32>>,
 }
 

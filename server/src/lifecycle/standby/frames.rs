@@ -15,7 +15,8 @@ use varve_types::ResponseHeader;
 use crate::VERSION;
 use crate::members::StandbyNotice;
 
-/// Longest request that is read. Longer ones would be refused anyway.
+/// Request size limit in bytes while the node is on standby, unable to serve. It need not match the
+/// configured limit, because larger requests would be refused anyway.
 const REQUEST_BYTES: usize = 2 << 20;
 
 /// Answers a client until it disconnects.

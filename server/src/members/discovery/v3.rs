@@ -11,7 +11,8 @@ use crate::config::Discovery;
 pub(super) struct V3Registry {
     client: Client,
     size_key: String,
-    /// Prefix of the members' keys.
+    /// The key prefix under which members register in the discovery service:
+    /// `/_etcd/registry/TOKEN/members/`.
     members: String,
 }
 

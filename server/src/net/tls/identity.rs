@@ -36,7 +36,8 @@ fn is_for_host(certificate: &[u8], host: &str) -> bool {
 #[derive(Debug, Clone)]
 pub(crate) struct MemberCertificate {
     der: Arc<[u8]>,
-    /// Whether the certificate is accepted for every host.
+    /// Whether the check that the certificate names the peer's host is skipped
+    /// (`--peer-skip-client-san-verification`).
     is_for_all: bool,
 }
 

@@ -11,7 +11,8 @@ use crate::runtime::task::boxed;
 use crate::service::{Guarded, LocalWatch, Service, too_long};
 use crate::tuning::LOCK_RETRY_INTERVAL;
 
-/// Maximum number of keys under the name of a lock. A member keeps them in memory while its clients wait.
+/// Maximum number of keys in a lock's queue, that is, with the prefix `<lock name>/`. A member keeps them in
+/// memory while its clients wait.
 const MAX_KEYS: i64 = 1_000_000;
 
 /// Returns the queue `name`, which the first client opens. Fails if the member has too many

@@ -18,8 +18,8 @@ use super::order::{Order, Standing, Turn};
 use super::settled::SettledWrites;
 use crate::service::Service;
 
-/// Maximum number of a member's clients that enter lock or election queues at the same time. Each proposes up
-/// to two writes, which go on if the client leaves.
+/// Maximum number of lock or election requests that a member adds to wait queues concurrently. Each proposes
+/// up to two Raft writes, which continue even if the client disconnects.
 const MAX_ENTERING: usize = 4096;
 
 /// The queues of a member, by name. Each exists while somebody uses it.

@@ -14,8 +14,8 @@ use parking_lot::Mutex;
 use crate::members::peer_client;
 use crate::service::Service;
 
-/// Maximum number of granted lock or campaign requests whose write revision a member remembers, so that a
-/// retry need not rewrite its key. The oldest is evicted first.
+/// Capacity of the cache of revisions written by granted lock and election requests; the oldest is evicted
+/// first. The cache saves a retried request from rewriting its key.
 const MAX_WRITES: usize = 1 << 16;
 
 /// The revisions of the newest such writes of this member.

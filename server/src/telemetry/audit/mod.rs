@@ -29,7 +29,8 @@ use crate::telemetry::log_limit::LogLimit;
 use crate::telemetry::rotation::{Older, RotatingFile, Rotation, start_writer};
 use crate::tuning::{AUDIT_FLUSH_TIMEOUT, WARNING_INTERVAL};
 
-/// Capacity of the queue of lines that wait for the file. Further lines are dropped.
+/// Capacity in bytes of the queue of lines that wait to be written to the audit log. Further lines are
+/// dropped.
 const QUEUED_BYTES: usize = 16 << 20;
 
 /// The settings of the audit log.
@@ -48,7 +49,7 @@ pub struct AuditOptions {
 /// The sender of a request.
 #[derive(Debug, Clone, Default)]
 pub struct Origin {
-    /// The user. Empty if the client did not say who it is.
+    /// The name of the user that sent the request. Empty for an anonymous client.
     pub user: String,
     /// The common name of the client's certificate.
     pub certificate: String,
@@ -66,7 +67,7 @@ pub struct AuditLog {
 struct AuditState {
     path: PathBuf,
     queue: LineQueue<u8>,
-    /// The number of lines that are missing in the file.
+    /// Number of audit log lines that were dropped instead of written.
     dropped: AtomicU64,
     log_limit: LogLimit,
 }

@@ -13,7 +13,7 @@ use super::{LogOptions, Output, json};
 use crate::telemetry::line_queue::LineQueue;
 use crate::telemetry::rotation::{RotatingFile, start_writer};
 
-/// Lines that may wait for an output. Further ones are dropped.
+/// Maximum number of log lines queued for writing to a log destination. Further lines are dropped.
 const QUEUED_LINES: usize = 4096;
 
 /// The queue of an output.

@@ -9,7 +9,7 @@ use varve_types::{AuthChange, Reader};
 
 use super::{Histogram, Kind, Metrics, add};
 
-/// The codes of gRPC, in the order of their numbers.
+/// The names of the gRPC status codes, indexed by code.
 pub const CODES: [&str; 17] = [
     "OK",
     "Canceled",
@@ -176,7 +176,7 @@ impl Method {
 pub struct MethodCounters {
     /// Requests that have begun.
     pub started: AtomicU64,
-    /// Requests that have ended, by code.
+    /// Number of finished requests, indexed by gRPC status code.
     pub handled: [AtomicU64; CODES.len()],
     /// Number of stream messages received from clients (index 0) and sent to them (index 1).
     pub messages: [AtomicU64; 2],

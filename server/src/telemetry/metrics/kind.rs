@@ -16,7 +16,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// All kinds, in the order of their numbers.
+    /// All kinds of requests that the metrics distinguish, in the order of their discriminants.
     pub const ALL: [Self; 8] = [
         Self::Put,
         Self::Range,

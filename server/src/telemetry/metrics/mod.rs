@@ -41,9 +41,9 @@ pub struct Metrics {
     pub failed: AtomicU64,
     /// Batches of writes proposed by connections.
     pub proposals: AtomicU64,
-    /// Writes in the batches that connections have proposed.
+    /// Total number of client writes that this member has proposed to Raft. Each write in a batch counts.
     pub proposed_commands: AtomicU64,
-    /// Batches of linearizable reads from connections.
+    /// Total number of batches of linearizable client reads. Reads that arrive together form one batch.
     pub read_batches: AtomicU64,
     /// The total number of bytes received from clients.
     pub received_bytes: AtomicU64,
@@ -63,7 +63,7 @@ pub struct Metrics {
     /// Number of open watch streams.
     pub watch_streams: AtomicU64,
     pub slow_watchers: AtomicU64,
-    /// Total number of events sent by this member.
+    /// Total number of watch events that this member has sent to clients.
     pub events_sent: AtomicU64,
     /// Reads of the store for watches that were behind.
     pub watch_store_reads: AtomicU64,

@@ -21,7 +21,7 @@ pub enum NodeRequest {
 }
 
 impl NodeRequest {
-    /// All kinds with their names, in etcd's order.
+    /// Every kind of `/v2` key request with its name in the statistics, in etcd's order.
     pub const ALL: [(Self, &'static str); 7] = [
         (Self::Get, "gets"),
         (Self::Set, "sets"),

@@ -21,7 +21,7 @@ pub struct Peer {
     pub send_failures: AtomicU64,
     /// Connections from the peer that failed.
     pub receive_failures: AtomicU64,
-    /// Open connections for messages, in both directions.
+    /// Number of open connections that carry Raft messages to or from the peer.
     pub connections: AtomicU64,
     /// Connections to the peer that were lost.
     pub disconnects: AtomicU64,

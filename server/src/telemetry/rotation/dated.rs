@@ -24,7 +24,7 @@ pub(crate) struct Dated {
     pub(crate) max_files: usize,
     /// Number of days for which rotated files are kept. 0 means forever.
     pub(crate) max_days: u32,
-    /// Names have the local time instead of UTC.
+    /// Whether the timestamps in the names of rotated log files use local time instead of UTC.
     pub(crate) local_time: bool,
     /// Whether rotated files are compressed.
     pub(crate) compress: bool,

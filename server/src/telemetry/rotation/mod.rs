@@ -37,8 +37,8 @@ pub(crate) fn start_writer<T>(
 pub(crate) struct Rotation {
     /// The size in bytes at which a file is rotated.
     pub(crate) file_bytes: u64,
-    /// The permissions of the first file. Each later one has those of the file before it, which its
-    /// owner may have changed.
+    /// The Unix permissions with which the log file is first created. After a rotation, the new file inherits
+    /// the old one's, which the operator may have changed.
     pub(crate) mode: u32,
     /// The naming scheme (numbered or dated) and the retention of rotated log files.
     pub(crate) older: Older,

@@ -77,7 +77,8 @@ impl ChainId {
 /// A file of a chain, as its name describes it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ChainFile {
-    /// The id of the file's chain. `None` for files of release 0.1.0, which wrote none.
+    /// The id of the backup chain (a full snapshot and its increments) that the file belongs to. `None` for
+    /// files of release 0.1.0, which wrote no id.
     pub(super) id: Option<ChainId>,
     /// The file's position in its chain. 0 is the full snapshot.
     pub(super) number: u32,

@@ -39,7 +39,7 @@ pub(super) struct Timeline {
     second: i64,
     /// The backup file that was last added to this timeline.
     previous: Option<ChainFile>,
-    /// The timestamp of the last revision of the file that was added last.
+    /// The time, in Unix seconds, of the newest revision in the backup files read so far, if known.
     last_time: Option<i64>,
     /// Lower bound of the revision for a point-in-time restore: the newest one certainly written by the
     /// requested time (`--at`).

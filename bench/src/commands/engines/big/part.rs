@@ -36,7 +36,7 @@ pub(super) struct Loaded {
 pub(super) struct Worked {
     pub(super) open_ms: f64,
     pub(super) first_get_ms: f64,
-    /// Time to count all keys, if the engine can do so without reading them.
+    /// Milliseconds that counting all keys took. `None` if the engine cannot count them without reading them.
     pub(super) count_ms: Option<f64>,
     pub(super) heap_after_open: u64,
     pub(super) gets_per_second: f64,

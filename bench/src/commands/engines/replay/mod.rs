@@ -49,15 +49,16 @@ pub(crate) struct ReplayArgs {
     /// Make each call at its recorded time, instead of at full speed.
     #[arg(long, conflicts_with_all = ["keys", "settle"])]
     in_time: bool,
-    /// Fill the store with copies of the trace's keys until it has this many keys. Accepts several numbers.
-    /// The trace runs on one copy after the other: once on each, or as --settle says.
+    /// Store sizes to measure, in keys, reached by copying the trace's keys under different prefixes. The
+    /// trace is replayed once on each copy, or with --settle until the results are steady.
     #[arg(long, value_delimiter = ',', value_parser = value_parser!(u32).range(1..))]
     keys: Vec<u32>,
-    /// With --keys or --settle: make a checkpoint after puts of so many MiB, not the recorded ones.
+    /// MiB of puts between two checkpoints. It replaces the trace's recorded checkpoints when the trace is
+    /// replayed repeatedly (--keys or --settle).
     #[arg(long, value_name = "MIB", default_value_t = 64, value_parser = value_parser!(u32).range(1..))]
     checkpoint_mib: u32,
-    /// Number of measurements of each table row, interleaved with the other rows. Six give intervals of
-    /// more than 95 % confidence.
+    /// Number of trials of each case, interleaved with the other cases. Six trials give confidence intervals
+    /// at a level above 95 %.
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u16).range(1..=1000))]
     repeats: u16,
     /// Limit each engine to this much memory with its page cache. Needs root.
@@ -70,7 +71,7 @@ pub(crate) struct ReplayArgs {
     step: StepArgs,
     #[command(flatten)]
     output: OutputArgs,
-    /// Keep the trials in the file of --json, and make only those that are missing.
+    /// Resume an interrupted run: keep the results in the --json file, and run only the missing trials.
     #[arg(long, requires = "json")]
     resume: bool,
     #[command(flatten)]

@@ -244,8 +244,8 @@ fn trees() -> impl Iterator<Item = TreeId> {
 #[derive(Default)]
 struct CopyKeys {
     prefix: Vec<u8>,
-    /// The exclusive upper bound of this copy of the trace's keys, which is the key prefix of the next
-    /// copy. Empty if the keys have no prefix.
+    /// The exclusive upper bound of the keys under the current prefix, when a trace is replayed under several
+    /// key prefixes. Empty if no prefix is used.
     end: Vec<u8>,
     buffers: [Vec<u8>; 2],
 }

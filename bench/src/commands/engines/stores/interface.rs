@@ -14,8 +14,8 @@ pub(crate) const MAX_THREADS: u32 = 1024;
 /// Settings of the engines.
 #[derive(Debug, Clone, Args)]
 pub struct StoreArgs {
-    /// Batches in flight at a time. `engines` measures this in rows of their own, in which engines
-    /// without a pipeline get as many writing threads; 1 leaves these rows out.
+    /// Number of concurrent write batches when writes are pipelined. The `engines` command uses this many
+    /// writer threads for an engine that cannot pipeline, and skips its pipelined trials if this is 1.
     #[arg(long, default_value_t = 16)]
     pub in_flight: usize,
     /// Cache of redb, fjall, SQLite and RocksDB, in MiB. Varve and LMDB read from the page cache.

@@ -37,8 +37,8 @@ use crate::tuning::SURVEY_TIMEOUT;
 /// Maximum number of key ranges whose hash and size one background call precomputes for an upcoming large
 /// deletion.
 const STEP_TALLIES: usize = 64;
-/// Bytes of live data after which one background call stops precomputing hashes and sizes for an upcoming
-/// large deletion.
+/// The work limit, in bytes of live data, of one background step that precomputes the hash and size of a
+/// range about to be deleted. The step ends once it has covered at least this much.
 const STEP_BYTES: u64 = 4 << 20;
 /// Maximum number of upcoming range deletions queued to have their hash and size precomputed. Further ones
 /// are not queued.
@@ -55,9 +55,11 @@ thread_local! {
 pub(super) struct Share {
     pub(super) keys: u32,
     hash: u128,
-    /// Bytes of live data that deleting these keys frees, as the quota counts them.
+    /// Bytes by which the store's live data shrinks when a set of keys is deleted, in the storage quota's
+    /// accounting.
     live: u64,
-    /// Bytes of MVCC history that deleting these keys adds, as the quota counts them.
+    /// Bytes by which the store's MVCC history grows when a set of keys is deleted, in the storage quota's
+    /// accounting.
     history: u64,
 }
 
@@ -113,8 +115,8 @@ pub(super) struct Tally {
     pub(super) first: Vec<u8>,
     pub(super) until: Vec<u8>,
     pub(super) share: Share,
-    /// Whether this range may contain a key with its own implicit lease, which the key's put created.
-    /// Deleting such a key must also end its lease.
+    /// Whether the key range may contain a key whose put created a lease just for that key. Deleting such a
+    /// key must also end the lease.
     pub(super) has_own_lease: bool,
 }
 

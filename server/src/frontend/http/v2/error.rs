@@ -43,7 +43,7 @@ impl Code {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct V2Error {
     pub(super) code: Code,
-    /// The subject of the error, for example a path.
+    /// The `cause` field of a v2 error reply, for example the path of the key that was not found.
     pub(super) cause: String,
     /// The store's revision at the time of the error, reported as the v2 `index`. 0 if the request itself is
     /// invalid.

@@ -34,7 +34,7 @@ pub(super) struct V2Write {
     pub(super) is_recursive: bool,
     /// Seconds to live.
     pub(super) ttl: Option<u64>,
-    /// Change only the time to live, and tell no watcher.
+    /// Whether this `/v2` write only resets the time to live, without notifying watchers (`refresh`).
     pub(super) is_refresh: bool,
     /// The value that the key must have for the write to succeed (`prevValue`). Empty means no condition.
     pub(super) prev_value: Vec<u8>,
@@ -77,7 +77,7 @@ pub(super) struct WritePlan {
     pub(super) old: Option<TreeNode>,
     /// The store key that this `/v2` write puts. Empty if it puts none.
     pub(super) key: Vec<u8>,
-    /// The lease that a put with a time to live creates.
+    /// The id of the lease to create and attach to the key if this `/v2` write has a time to live.
     lease: i64,
 }
 

@@ -18,8 +18,8 @@ use super::node::TreeNode;
 use super::plan::{V2Write, WriteKind, WritePlan};
 use crate::service::{Guarded, random_id};
 
-/// Maximum number of attempts to plan a write. Each new attempt means that another write changed whether the
-/// node or its directory exists.
+/// Maximum number of attempts at a v2 API write. It is retried if a concurrent write has created or deleted
+/// the key or its directory.
 const ATTEMPTS: usize = 20;
 
 /// The outcome of a write.

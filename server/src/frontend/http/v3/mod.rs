@@ -38,7 +38,7 @@ use crate::telemetry::metrics::{Call, Metrics, add};
 /// The body of a successful reply, or the error to answer with.
 type Outcome = Result<body::Body, Failure>;
 
-/// The versions of the API that clients may name. All mean the same.
+/// The URL path prefixes of the v3 HTTP API. All of them serve the same methods.
 const PREFIXES: [&str; 3] = ["/v3/", "/v3beta/", "/v3alpha/"];
 /// The URL path of the OpenAPI document, relative to `/v3/`.
 const DESCRIPTION: &str = "openapi.json";
@@ -83,7 +83,7 @@ struct Caller<'c> {
 /// Maps each path of the table to the method of [`RawRequest`] that is named like its kind.
 macro_rules! routes {
     ($($_service:literal { $($_method:ident $kind:ident $path:literal $f:ident $_opcodes:tt)+ })+; $($own:literal $g:ident)+) => {
-        /// All paths, without the version in front.
+        /// The URL paths of all methods of the v3 HTTP API, without a version prefix such as `/v3/`.
         const PATHS: &[&str] = &[$($($path,)+)+ $($own,)+];
 
         /// Answers a request to one of them.

@@ -16,7 +16,7 @@ use crate::frontend::http::response::{PLAIN, Reply, reply, with_header, without_
 
 const VERSION: &str = "13";
 const KEY_BYTES: usize = 16;
-/// The protocol appends this to the client's key before it is hashed.
+/// The GUID that RFC 6455 appends to `Sec-WebSocket-Key` before hashing it into `Sec-WebSocket-Accept`.
 const KEY_SUFFIX: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 
 /// The work that takes a connection over when HTTP has ended. A request that asks for another

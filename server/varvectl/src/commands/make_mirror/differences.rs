@@ -68,7 +68,7 @@ struct Pages {
     next: Vec<u8>,
     page: VecDeque<KeyValue>,
     limit: i64,
-    /// All pages are read at the revision of the first one.
+    /// Whether every page of the range read uses the first page's revision, instead of the newest revision.
     is_pinned: bool,
     revision: i64,
 }
