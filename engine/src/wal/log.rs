@@ -178,7 +178,7 @@ impl Wal {
         Ok((wal, recovered))
     }
 
-    /// Gives the newest segment and all later ones format 3, so that earlier releases refuse the log
+    /// Gives the newest segment and all later ones format 4, so that earlier releases refuse the log
     /// before they change anything. Call it after each open. A group that is too large for format 1 raises
     /// it to 2. Returns whether the format was lower.
     ///

@@ -28,7 +28,9 @@ pub(super) const VERSION: u32 = 1;
 /// The first WAL format version that allows record payloads above 4 MiB.
 pub(super) const LONG_RECORDS_VERSION: u32 = 2;
 /// The highest version that this program reads: see [`Wal::raise_format`](super::Wal::raise_format).
-pub(super) const NEWEST_VERSION: u32 = 3;
+pub(super) const NEWEST_VERSION: u32 = 4;
+// An earlier release takes a cluster version that it does not know for damage. So each needs a format of its own.
+const _: () = assert!(NEWEST_VERSION + 1 >= varve_types::ClusterVersion::NEWEST.0 as u32);
 
 const MAGIC: [u8; 8] = *b"VARVEWAL";
 

@@ -101,7 +101,7 @@ pub(crate) fn open(config: &Config, wal_config: WalConfig) -> Result<Started, Ra
     owner::compare_flags(config, &bootstrap, &membership, identity)?;
     // In this order: with the member file of format 1, only the log keeps earlier releases out.
     if wal.raise_format()? && owner.has_begun {
-        tracing::info!("upgraded the log to format 3: earlier releases refuse this directory");
+        tracing::info!("upgraded the log to format 4: earlier releases refuse this directory");
     }
     let recorded = (owner.format, owner.has_begun, &owner.engine, &owner.wal_dir);
     if recorded != (member_file::FORMAT, true, &engine, &log_dir) {

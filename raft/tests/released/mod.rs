@@ -155,7 +155,7 @@ fn data_directories_and_snapshots_of_earlier_releases_open_whole() {
             assert!(member.starts_with("varve 1\n"), "{member}");
             assert_eq!(
                 log_format(&path(name)),
-                3,
+                4,
                 "earlier releases must refuse it"
             );
         }
@@ -164,7 +164,7 @@ fn data_directories_and_snapshots_of_earlier_releases_open_whole() {
         let length = file.len() as u64;
         let open = || SnapshotFileReader::new(Cursor::new(&file), length).unwrap();
         let restored = restore(&config(&path("restored")), &mut open()).unwrap();
-        assert_eq!(log_format(&path("restored")), 3);
+        assert_eq!(log_format(&path("restored")), 4);
         assert_eq!(open().outline().unwrap().info(), Some(restored.snapshot));
         let (node, view) = release.open(&path("restored"), release.snapshot);
         compare(&view);
@@ -173,22 +173,24 @@ fn data_directories_and_snapshots_of_earlier_releases_open_whole() {
     }
 }
 
-/// It has upgraded the directory of the release before, up to cluster version 3.
+/// Each has upgraded the directory of the release before, up to its own cluster version.
 #[test]
-fn the_directory_of_8597b81_opens_whole_and_gets_the_next_format() {
-    let release = Release {
-        commit: "8597b81",
-        ..RELEASES[2]
-    };
-    let folder = tempfile::tempdir().unwrap();
-    Archive::new(release.file("killed.tar"))
-        .unpack(&folder)
-        .unwrap();
-    assert_eq!(log_format(folder.path()), 2);
-    let (node, _) = release.open(folder.path(), release.killed);
-    assert_eq!(node.handle().members().cluster_version().0, 3);
-    node.shutdown().unwrap();
-    assert_eq!(log_format(folder.path()), 3);
+fn the_directories_of_later_releases_open_whole_and_get_the_newest_format() {
+    for (commit, format, version) in [("8597b81", 2, 3), ("5494b14", 3, 4)] {
+        let release = Release {
+            commit,
+            ..RELEASES[2]
+        };
+        let folder = tempfile::tempdir().unwrap();
+        Archive::new(release.file("killed.tar"))
+            .unpack(&folder)
+            .unwrap();
+        assert_eq!(log_format(folder.path()), format);
+        let (node, _) = release.open(folder.path(), release.killed);
+        assert_eq!(node.handle().members().cluster_version().0, version);
+        node.shutdown().unwrap();
+        assert_eq!(log_format(folder.path()), 4);
+    }
 }
 
 /// Each step is durable when it returns, so a process that is killed leaves one of these states.
