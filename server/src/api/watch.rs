@@ -227,8 +227,8 @@ impl WatchCall<'_> {
             _ => self.revision(),
         };
         let open = OpenWatch {
-            // Without a start, etcd's clients would resume at the revision of `created`, and get its event.
-            told: cursor.revision() - i64::from(create.start_revision == 0),
+            // Without a start, etcd's gRPC clients would resume at the revision of `created`, and get its event.
+            told: cursor.revision() - i64::from(create.start_revision == 0 && gate.is_grpc),
             event_at: None,
             is_inside_message: false,
             cursor,

@@ -42,6 +42,8 @@ pub struct Gate {
     pub gives_up: GivesUp,
     /// Whether the client wants its watch stream to end once the member has no leader. A frontend sets it.
     pub needs_leader: bool,
+    /// Whether the request is a call of gRPC, which is the frontend that has sessions.
+    pub(crate) is_grpc: bool,
 }
 
 impl Gate {
@@ -55,6 +57,7 @@ impl Gate {
             stages: OnceLock::new(),
             gives_up: GivesUp::default(),
             needs_leader: false,
+            is_grpc: false,
         }
     }
 

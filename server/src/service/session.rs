@@ -124,6 +124,7 @@ impl Session {
         if !gate.service.is(&last) {
             self.open.lock().client = gate.service.clone();
         }
+        gate.is_grpc = true;
         gate.session = runs_here.then(|| Arc::clone(self));
         Ok(gate)
     }
