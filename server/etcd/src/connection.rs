@@ -28,7 +28,7 @@ use crate::output::SocketWriter;
 use crate::requests::CALL_BYTES;
 use crate::tuning::{CONNECTION_LINGER_TIMEOUT, SETTINGS_HOLD_PERIOD};
 use crate::write_table::WriteTable;
-use crate::{call, own_wakes, pages};
+use crate::{call, pages};
 
 /// Maximum number of streams per connection that were reset before the node accepted them.
 /// Clients cancel many calls at once when a deadline passes.
@@ -129,7 +129,7 @@ async fn run(mut client: Http2Client) -> Result<(), Box<dyn Error>> {
             }
         }
     });
-    own_wakes::absorbed(turns).await?;
+    turns.await?;
     // Input at a closed socket resets the connection, and the last replies would be lost.
     drop((calls, table, connection));
     if is_open {

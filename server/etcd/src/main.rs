@@ -10,7 +10,6 @@ mod connection;
 mod context;
 mod methods;
 mod output;
-mod own_wakes;
 mod pages;
 mod replies;
 mod requests;
