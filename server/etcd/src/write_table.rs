@@ -15,7 +15,7 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
 use prost::Message;
 use tokio::time::Instant;
-use varve::api::{self, Credentials, Failure, Gate, TwoStepWrite};
+use varve::api::{self, Failure, Gate, TwoStepWrite};
 use varve::memory::Charge;
 use varve::metrics::{Call, Method};
 use varve::service::BatchedWrite;
@@ -73,16 +73,13 @@ impl BegunWrite {
         };
         let lacks_leader = metadata.needs_leader && api::require_leader(&link.service).is_err();
         // Under pressure, a canceled call must return its memory at once.
-        if metadata.credentials != Credentials::None
-            || lacks_leader
-            || link.service.memory.is_scarce()
-        {
+        if lacks_leader || link.service.memory.is_scarce() {
             return None;
         }
         let gate = link
             .session
-            .gate((route.method(), true), Credentials::None, metadata.user);
-        begin(gate.now_or_never()?.ok()?, incoming)
+            .gate_at_once(&metadata.credentials, metadata.user)?;
+        begin(gate, incoming)
     }
 
     fn begin<W: TwoStepWrite<Response: Message>>(

@@ -173,22 +173,30 @@ impl Service {
         is_known.then_some(caller)
     }
 
+    /// Returns the user of a token that is valid in this member's state.
+    pub(super) fn known_user_of(&self, token: &str) -> Option<Caller> {
+        let auth = self.node.enabled_auth()?;
+        self.login
+            .tokens
+            .open(self.token_scope(&auth, false), token)
+            .ok()
+    }
+
     /// Returns the user that a token names.
     pub(super) async fn user_of(&self, token: &str) -> Result<Caller, WireError> {
         let tokens = &self.login.tokens;
-        let open =
-            |is_confirmed| tokens.open(self.token_scope(&self.node.auth(), is_confirmed), token);
-        if let Ok(caller) = open(false) {
+        if let Some(caller) = self.known_user_of(token) {
             return Ok(caller);
         }
         // This member may lag behind the one that issued the token.
         self.confirm_rights().await?;
-        let has_ended = || matches!(open(true), Err(TokenRefusal::Ended(_)));
+        let open = || tokens.open(self.token_scope(&self.node.auth(), true), token);
+        let has_ended = || matches!(open(), Err(TokenRefusal::Ended(_)));
         if has_ended() {
             // Another member may have seen it later, or have issued it by a clock that is behind.
             self.learn_uses(|| !has_ended()).await;
         }
-        Ok(open(true).map_err(|refusal| tokens.refuse(refusal))?)
+        Ok(open().map_err(|refusal| tokens.refuse(refusal))?)
     }
 
     /// Lets a valid token live on.

@@ -13,6 +13,7 @@ use varve_raft::ReadView;
 use varve_types::{ApiError, Command};
 
 use super::{ClientBatch, Credentials, Gate, Guarded, Peer, Service, WriteOutcome, Writes};
+use crate::login::caller_without_password;
 use crate::memory::Account;
 use crate::telemetry::metrics::Method;
 
@@ -120,13 +121,34 @@ impl Session {
         user: Option<&str>,
     ) -> Result<Gate, WireError> {
         let last = self.open.lock().client.clone();
-        let mut gate = Gate::open(&last, method, credentials, user).await?;
-        if !gate.service.is(&last) {
+        let gate = Gate::open(&last, method, credentials, user).await?;
+        Ok(self.adopt(&last, gate, runs_here))
+    }
+
+    /// Returns the gate for a write that runs in the connection's task. Returns `None` if the client cannot be
+    /// identified without a wait. Then [`Session::gate`] decides.
+    pub fn gate_at_once(
+        self: &Arc<Self>,
+        credentials: &Credentials,
+        user: Option<&str>,
+    ) -> Option<Gate> {
+        let last = self.open.lock().client.clone();
+        let caller = match credentials {
+            Credentials::None => caller_without_password(user),
+            Credentials::Token(token) if last.is_ready() => last.known_user_of(token)?,
+            _ => return None,
+        };
+        Some(self.adopt(&last, Gate::new(last.for_user(caller)), true))
+    }
+
+    /// Ties a gate to this session, whose `last` client it replaces.
+    fn adopt(self: &Arc<Self>, last: &Guarded, mut gate: Gate, runs_here: bool) -> Gate {
+        if !gate.service.is(last) {
             self.open.lock().client = gate.service.clone();
         }
         gate.is_grpc = true;
         gate.session = runs_here.then(|| Arc::clone(self));
-        Ok(gate)
+        gate
     }
 
     /// Adds a write to the open batch.
