@@ -432,6 +432,17 @@ impl PageFile {
     /// Verifies a page before its first use. `run` says that it must start a run.
     #[cold]
     pub(super) fn verify(&self, number: u64, run: bool) -> Result<()> {
+        let kind = self.checked(number, run)?.kind();
+        if matches!(kind, Some(Kind::Bitmap | Kind::Directory)) {
+            // Such a page has no slots, and readers of a tree trust those of a verified page.
+            return Err(self.damaged(number, PageDamage::WrongKind { kind }));
+        }
+        self.set_verified(number);
+        Ok(())
+    }
+
+    /// Returns a page that was in the file at the open. Fails if it is damaged.
+    pub(super) fn checked(&self, number: u64, run: bool) -> Result<&TreePage> {
         self.check_condemned(number)?;
         let page = self.check(number, run);
         let page = page.map_err(|what| self.damaged(number, what))?;
@@ -443,8 +454,7 @@ impl PageFile {
             );
             return Err(self.damaged(number, what));
         }
-        self.set_verified(number);
-        Ok(())
+        Ok(page)
     }
 
     pub(super) fn check_condemned(&self, number: u64) -> Result<()> {

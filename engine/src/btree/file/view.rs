@@ -69,7 +69,15 @@ impl<'v> StateView<'v> {
         }
     }
 
-    /// Returns a page of a tree or of the free map. Fails if it is damaged.
+    /// Returns a page of a tree or of the free map. Fails if it is damaged. It may check the page at each call.
+    pub(crate) fn any_page(&self, number: u64) -> Result<&'v TreePage> {
+        if self.page_file.is_verified(number) {
+            return self.page(number);
+        }
+        self.page_file.checked(number, false)
+    }
+
+    /// Returns a page of a tree. Fails if it is damaged.
     #[inline]
     pub(crate) fn page(&self, number: u64) -> Result<&'v TreePage> {
         if !self.page_file.is_verified(number) {

@@ -42,7 +42,7 @@ pub(crate) struct FreeMap {
 impl FreeMap {
     /// Reads the free map of a checkpoint. A new store has none.
     pub(crate) fn load(view: StateView<'_>, meta: &Meta) -> Result<Self> {
-        let read = |number| view.page(number).cloned();
+        let read = |number| view.any_page(number).cloned();
         let wrong = |number, what: &str| view.damaged(number, what);
         let (directory, bitmaps) =
             read_chain(meta.directory, meta.end.div_ceil(CHUNK_PAGES), read, wrong)?;
@@ -50,7 +50,7 @@ impl FreeMap {
         bitmaps.iter().for_each(|number| view.will_need(*number, 1));
         let mut chunks = Vec::new();
         for number in bitmaps {
-            let bitmap = view.page(number)?;
+            let bitmap = view.any_page(number)?;
             if bitmap.kind() != Some(Kind::Bitmap) {
                 return Err(view.damaged(number, "is not a bitmap page"));
             }

@@ -125,7 +125,7 @@ impl<'v> Checker<'v> {
 
     /// Returns a page. Fails if its number, birth or checksum is wrong.
     fn page(&mut self, number: u64, parent_birth: u64) -> Result<&'v TreePage> {
-        let page = self.view.page(number)?;
+        let page = self.view.any_page(number)?;
         self.report.pages += 1;
         self.identity(page, number, parent_birth)?;
         if page.birth() <= self.durable && page.stored_checksum() != page.checksum() {
