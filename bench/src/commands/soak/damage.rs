@@ -1,4 +1,4 @@
-//! A flipped bit in a value that only the scrub reads.
+//! A flipped bit in a value that no client reads.
 
 use std::fs::{self, File};
 use std::io;

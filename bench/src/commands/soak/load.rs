@@ -54,7 +54,7 @@ fn cold_value(number: u64) -> Vec<u8> {
     noise(u64::MAX - number, POD_BYTES)
 }
 
-/// Returns a stored value that only the scrub reads.
+/// Returns a stored value that no client reads.
 pub(super) fn canary() -> Vec<u8> {
     cold_value(COLD_VALUES / 2)
 }
