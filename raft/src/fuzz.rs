@@ -106,7 +106,8 @@ pub fn records() -> Vec<Vec<u8>> {
     let mut users = Vec::new();
     auth.encode(&mut users);
     let put = Command::Put(PutRequest::new(b"key", b"value"));
-    let (mut body, mut commands) = (Vec::new(), Vec::new());
+    let mut body = Vec::new();
+    let mut commands = Vec::new();
     put.encode_body(&mut body);
     push_command(&mut commands, put.opcode(), &body);
     let entry = entry::encode(2, 1, [(&commands[..], 1)].into_iter(), commands.len());

@@ -211,7 +211,8 @@ fn the_encoding_comes_back() {
 fn each_end_of_all_tokens_spares_the_passwords_of_others() {
     let endings: [fn(&mut Auth); 3] = [
         |auth| {
-            let (name, password) = (text("root"), text("hash"));
+            let name = text("root");
+            let password = text("hash");
             auth.change(&AuthChange::ChangePassword { name, password })
                 .unwrap();
             let revision = auth.revision();

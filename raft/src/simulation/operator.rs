@@ -209,8 +209,10 @@ impl World {
             return;
         };
         let root = || ROOT.to_owned();
-        let (name, password) = (root(), "hash".to_owned());
-        let (user, role) = (root(), root());
+        let name = root();
+        let password = "hash".to_owned();
+        let user = root();
+        let role = root();
         let secret = b"hash".to_vec();
         for change in [
             AuthChange::AddUser { name, password },

@@ -61,7 +61,8 @@ fn trust(crl: std::path::PathBuf) -> Option<Trust> {
 /// Returns the subject, the issuer and the key of a certificate.
 fn names_and_key(der: &[u8]) -> Option<[Vec<u8>; 3]> {
     let (_, parsed) = X509Certificate::from_der(der).ok()?;
-    let (subject, issuer) = (parsed.subject().as_raw(), parsed.issuer().as_raw());
+    let subject = parsed.subject().as_raw();
+    let issuer = parsed.issuer().as_raw();
     Some([subject, issuer, parsed.public_key().raw].map(<[u8]>::to_vec))
 }
 

@@ -301,7 +301,8 @@ mod tests {
         let name = "role".to_owned();
         at_login.change(&AuthChange::AddRole { name }).unwrap();
         let mut after = at_login.clone();
-        let (name, password) = ("root".to_owned(), String::new());
+        let name = "root".to_owned();
+        let password = String::new();
         after
             .change(&AuthChange::ChangePassword { name, password })
             .unwrap();

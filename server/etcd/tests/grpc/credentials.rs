@@ -66,14 +66,16 @@ impl Ending {
 
     /// Returns the changes, and the user's password after them.
     fn changes(self, user: &str) -> (Vec<AuthChange>, &'static str) {
-        let (name, password) = (user.to_owned(), "second".to_owned());
+        let name = user.to_owned();
+        let password = "second".to_owned();
         match self {
             Self::NewPassword => (
                 vec![AuthChange::ChangePassword { name, password }],
                 "second",
             ),
             Self::NewPasswordOfRoot => {
-                let (name, password) = ("root".to_owned(), "first".to_owned());
+                let name = "root".to_owned();
+                let password = "first".to_owned();
                 (vec![AuthChange::ChangePassword { name, password }], "first")
             }
             Self::DisabledAndEnabled => (vec![AuthChange::Disable, enable()], "first"),
@@ -103,8 +105,10 @@ fn enable() -> AuthChange {
 }
 
 fn new_user(name: &str, role: &str) -> Vec<AuthChange> {
-    let (user, role) = (name.to_owned(), role.to_owned());
-    let (name, password) = (user.clone(), "first".to_owned());
+    let user = name.to_owned();
+    let role = role.to_owned();
+    let name = user.clone();
+    let password = "first".to_owned();
     vec![
         AuthChange::AddUser { name, password },
         AuthChange::GrantRole { user, role },
@@ -150,7 +154,8 @@ impl Table {
             member.extra.push(format!("--listen-client-urls={urls}"));
         }
         let network = Network::of(cluster).await;
-        let (name, role) = ("shop".to_owned(), "shop".to_owned());
+        let name = "shop".to_owned();
+        let role = "shop".to_owned();
         let permission = Permission {
             access: Access::ReadWrite,
             key: b"/".to_vec(),
@@ -182,7 +187,8 @@ impl Table {
 
     /// Ends the credentials of a new user behind the back of a follower, and tries them there and at the leader.
     async fn check(&mut self, ending: Ending, state: Behind) {
-        let (leader, behind) = (self.network.leader, self.network.followers[0]);
+        let leader = self.network.leader;
+        let behind = self.network.followers[0];
         let root = as_root(self.network.member(leader).endpoint());
         let user = format!("{ending:?}{state:?}");
         change(&root, new_user(&user, "shop")).await;
