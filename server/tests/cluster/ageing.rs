@@ -2,14 +2,18 @@
 
 use std::fs;
 use std::os::unix::fs::FileExt;
+use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::time::sleep;
 use varve_client::{Lock, Session};
+use varve_engine::btree::inspect::{Inspector, Payload};
+use varve_engine::btree::page::PAGE_BYTES;
+use varve_engine::disk::frozen::FrozenDisk;
 use varve_types::{CompactionRequest, PutRequest};
 
-use crate::common::damage::files;
+use crate::common::damage::{files, flip};
 use crate::common::fill::insist;
 use crate::common::{Cluster, get, put, wait_for_version};
 
@@ -120,6 +124,22 @@ async fn a_follower_gets_a_snapshot_instead_of_a_damaged_entry() {
     assert_eq!(get(&client, "early").await.as_deref(), Some(MARK));
 }
 
+/// Damages the leaves of the undo log that name `key`. A search of the file would also find it in the
+/// unused bytes of other pages.
+fn damage_history_of(store: &Path, key: &[u8]) {
+    let inspector = Inspector::open(&FrozenDisk::new(), store).unwrap();
+    let names_key = |(_, payload): &(_, Payload)| match payload {
+        Payload::Inline(change) => change.windows(key.len()).any(|it| it == key),
+        _ => false,
+    };
+    for page in 2..inspector.pages() {
+        let slots = inspector.page(page).map(|it| it.slots).unwrap_or_default();
+        if slots.iter().any(names_key) {
+            flip(store, (page + 1) * PAGE_BYTES as u64 - 1, 1);
+        }
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn damage_that_a_compaction_meets_stops_no_node() {
     let mut cluster = Cluster::start(1, &["--scrub-interval=0"]);
@@ -130,12 +150,7 @@ async fn damage_that_a_compaction_meets_stops_no_node() {
         assert!(puts.iter().all(Result::is_ok));
     }
     assert!(cluster.members[0].signal("TERM").success());
-    let store = &files(&cluster.members[0].files(), ".db")[0];
-    let content = fs::read(store).unwrap();
-    let file = fs::File::options().write(true).open(store).unwrap();
-    for (at, _) in (0..).zip(content.windows(4)).filter(|it| it.1 == b"1000") {
-        file.write_all_at(b"#", at).unwrap();
-    }
+    damage_history_of(&files(&cluster.members[0].files(), ".db")[0], b"key/1000");
 
     cluster.spawn(0);
     let client = cluster.client();
