@@ -25,8 +25,7 @@ const RAFT_LAYERS: &str = "lib bin tests fuzz simulation node consensus snapshot
     config transport responder status error membership auth paths tuning";
 
 /// The modules of the B+tree, from the top down.
-const BTREE_LAYERS: &str =
-    "mod tests verify operations write store scrub_position space read file value_log page";
+const BTREE_LAYERS: &str = "mod tests verify operations write store scrub_position space read file value_log thresholds page";
 
 /// The modules of `varve-bench`: the commands, their frame, the load, and then small parts.
 const BENCH_LAYERS: &str = "main lib cli idle_flags commands

@@ -5,18 +5,22 @@
  *     cc -O2 -shared -fPIC rocksdb.c -o blobdb.so -lrocksdb -DBLOBDB
  *
  * Varve's log makes a write durable, so RocksDB's own is off. A sync flushes the memtable. Each write
- * is in one memtable, so a crash returns to the state after some write. */
+ * is in one memtable, so a crash returns to the state after some write.
+ *
+ * Its settings are `cache_mib`, `options_file` with an OPTIONS file in place of SETTINGS, and all of
+ * RocksDB's own options, such as `write_buffer_size=128M`. */
 #include <errno.h>
 #include <limits.h>
 #include <rocksdb/c.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <unistd.h>
 
 #include "varve_engine.h"
 
 #ifdef BLOBDB
 #define NAME "blobdb"
-#define BLOB_SETTINGS ";enable_blob_files=true;min_blob_size=65;enable_blob_garbage_collection=true"
+#define BLOB_SETTINGS "enable_blob_files=true;min_blob_size=65;enable_blob_garbage_collection=true"
 #else
 #define NAME "rocksdb"
 #define BLOB_SETTINGS ""
@@ -25,10 +29,20 @@
 /* Those that "Setup Options and Basic Tuning" in RocksDB's wiki recommends, without compression.
  * Each sync adds lines to LOG and a record to MANIFEST, so both get a limit. */
 static const char SETTINGS[] =
-    "create_if_missing=true;compression=kNoCompression;max_background_jobs=6;"
+    "compression=kNoCompression;max_background_jobs=6;"
     "bytes_per_sync=1048576;level_compaction_dynamic_level_bytes=true;"
     "max_log_file_size=4194304;keep_log_file_num=4;max_manifest_file_size=4194304;"
-    "block_based_table_factory={block_cache=1G;filter_policy=bloomfilter:10:false}" BLOB_SETTINGS;
+    "block_based_table_factory={filter_policy=bloomfilter:10:false}";
+
+/* These override an OPTIONS file, which may name the folders of another database. */
+static const char OWN_FOLDER[] = "create_if_missing=true;error_if_exists=false;wal_dir=;db_log_dir=";
+
+#define CACHE_MIB "1024"
+
+/* The options of the database, and those of its only column family. */
+typedef struct {
+    rocksdb_options_t *of_db, *of_family;
+} all_options;
 
 typedef struct {
     const rocksdb_snapshot_t *snapshot;
@@ -41,23 +55,138 @@ static int outcome(char *message, varve_error *error) {
     if (!message) return 0;
     snprintf(error->text, sizeof error->text, "%s", message);
     int code = EIO;
+    if (strstr(message, "Invalid argument")) code = EINVAL;
     if (strstr(message, "Corruption")) code = EBADMSG;
     if (strstr(message, "No space left")) code = ENOSPC;
     rocksdb_free(message);
     return code;
 }
 
-static int open_database(const char *folder, void **db, varve_error *error) {
+static int refuse(const char *name, const char *value, const char *why, varve_error *error) {
+    snprintf(error->text, sizeof error->text, "invalid setting %s=%s: %s", name, value, why);
+    return EINVAL;
+}
+
+static const char *value_of(const char *name, const varve_setting *settings, size_t count) {
+    for (size_t at = 0; at < count; at++) {
+        if (strcmp(settings[at].name, name) == 0) return settings[at].value;
+    }
+    return NULL;
+}
+
+/* Applies a string of options, unless an earlier step has left a message. */
+static void apply(all_options options, const char *text, char **message) {
+    if (!*message) rocksdb_get_options_from_string(options.of_db, text, options.of_db, message);
+    if (!*message) rocksdb_get_options_from_string(options.of_family, text, options.of_family, message);
+}
+
+/* Copies a text file without its byte order mark. Returns 0 or an errno. */
+static int copy_text(const char *from, const char *to) {
+    enum { MAX_BYTES = 4 << 20 };
+    FILE *file = fopen(from, "r");
+    if (!file) return errno;
+    char *text = calloc(MAX_BYTES, 1);
+    size_t length = text ? fread(text, 1, MAX_BYTES, file) : 0;
+    int code = !text || ferror(file) ? errno : length == MAX_BYTES ? EFBIG : 0;
+    fclose(file);
+    if (code == 0) {
+        size_t mark = memcmp(text, "\xef\xbb\xbf", 3) == 0 ? 3 : 0;
+        file = fopen(to, "w");
+        if (!file || fwrite(text + mark, 1, length - mark, file) < length - mark) code = errno;
+        if (file && fclose(file) != 0) code = errno;
+    }
+    free(text);
+    return code;
+}
+
+/* Reads an OPTIONS file. RocksDB finds one only by such a name, so it reads a copy in `folder`. */
+static int read_options(const char *file, const char *folder, rocksdb_cache_t *cache,
+                        all_options *options, varve_error *error) {
+    char copy[PATH_MAX];
+    if (snprintf(copy, sizeof copy, "%s/OPTIONS-1", folder) >= (int)sizeof copy) return ENAMETOOLONG;
+    int code = copy_text(file, copy);
+    if (code != 0) return refuse("options_file", file, strerror(code), error);
+    char *message = NULL, **names;
+    size_t count;
+    rocksdb_options_t *of_db, **of_families;
+    rocksdb_env_t *env = rocksdb_create_default_env();
+    rocksdb_load_latest_options(folder, env, false, cache, &of_db, &count, &names, &of_families, &message);
+    rocksdb_env_destroy(env);
+    unlink(copy);
+    if (message) {
+        code = refuse("options_file", file, message, error);
+        rocksdb_free(message);
+        return code;
+    }
+    *options = (all_options){rocksdb_options_create_copy(of_db), rocksdb_options_create_copy(*of_families)};
+    rocksdb_load_latest_options_destroy(of_db, names, of_families, count);
+    return 0;
+}
+
+static all_options default_options(rocksdb_cache_t *cache, size_t cache_bytes, char **message) {
+    all_options options = {rocksdb_options_create(), rocksdb_options_create()};
+    rocksdb_block_based_table_options_t *tables = rocksdb_block_based_options_create();
+    rocksdb_block_based_options_set_block_cache(tables, cache);
+    rocksdb_options_set_block_based_table_factory(options.of_family, tables);
+    rocksdb_block_based_options_destroy(tables);
+    /* A small cache means little memory, into which two memtables must fit as well. */
+    size_t memtable = cache_bytes / 3 < 4 << 20 ? 4 << 20 : cache_bytes / 3;
+    if (memtable < 64 << 20) rocksdb_options_set_write_buffer_size(options.of_family, memtable);
+    apply(options, SETTINGS, message);
+    return options;
+}
+
+static void apply_settings(all_options options, const varve_setting *settings, size_t count, char **message) {
+    for (size_t at = 0; at < count; at++) {
+        varve_setting it = settings[at];
+        if (strcmp(it.name, "cache_mib") == 0 || strcmp(it.name, "options_file") == 0) continue;
+        char text[strlen(it.name) + strlen(it.value) + 2];
+        snprintf(text, sizeof text, "%s=%s", it.name, it.value);
+        apply(options, text, message);
+    }
+}
+
+static rocksdb_t *open_family(all_options options, const char *path, char **message) {
+    const char *name = "default";
+    const rocksdb_options_t *of_family = options.of_family;
+    rocksdb_column_family_handle_t *family;
+    rocksdb_t *db = rocksdb_open_column_families(options.of_db, path, 1, &name, &of_family, &family, message);
+    if (db) rocksdb_column_family_handle_destroy(family);
+    return db;
+}
+
+static int open_with_settings(const char *folder, const varve_setting *settings, size_t count,
+                              void **db, varve_error *error) {
     /* RocksDB has a file LOCK too, so it gets a folder of its own. */
     char path[PATH_MAX];
     if (snprintf(path, sizeof path, "%s/db", folder) >= (int)sizeof path) return ENAMETOOLONG;
-    char *message = NULL;
-    rocksdb_options_t *defaults = rocksdb_options_create(), *options = rocksdb_options_create();
-    rocksdb_get_options_from_string(defaults, SETTINGS, options, &message);
-    if (!message) *db = rocksdb_open(options, path, &message);
-    rocksdb_options_destroy(options);
-    rocksdb_options_destroy(defaults);
-    return outcome(message, error);
+    const char *size = value_of("cache_mib", settings, count);
+    char *end, *message = NULL;
+    size_t mib = strtoull(size ? size : CACHE_MIB, &end, 10);
+    if (*end || end == size || mib > 1 << 30) return refuse("cache_mib", size, "give a number", error);
+
+    rocksdb_cache_t *cache = rocksdb_cache_create_lru(mib << 20);
+    const char *file = value_of("options_file", settings, count);
+    all_options options = {NULL, NULL};
+    int code = 0;
+    if (file) code = read_options(file, folder, cache, &options, error);
+    else options = default_options(cache, mib << 20, &message);
+    if (code == 0) {
+        rocksdb_options_set_blob_cache(options.of_family, cache);
+        apply(options, OWN_FOLDER, &message);
+        apply(options, BLOB_SETTINGS, &message);
+        apply_settings(options, settings, count, &message);
+        if (!message) *db = open_family(options, path, &message);
+        rocksdb_options_destroy(options.of_db);
+        rocksdb_options_destroy(options.of_family);
+        code = outcome(message, error);
+    }
+    rocksdb_cache_destroy(cache);
+    return code;
+}
+
+static int open_database(const char *folder, void **db, varve_error *error) {
+    return open_with_settings(folder, NULL, 0, db, error);
 }
 
 static void close_database(void *db) { rocksdb_close(db); }
@@ -159,4 +288,5 @@ const varve_engine_methods varve_engine = {
     .get = get,
     .scan = scan,
     .scrub_view = take_scrub_view,
+    .open_with_settings = open_with_settings,
 };

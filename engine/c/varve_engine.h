@@ -53,6 +53,11 @@ typedef struct {
     char text[512]; /* Empty at first. */
 } varve_error;
 
+typedef struct {
+    const char *name;
+    const char *value;
+} varve_setting;
+
 /* Takes an entry, and returns whether it wants the next one. It may call `get` and `scan` itself. */
 typedef bool varve_visit(void *context, varve_bytes key, varve_bytes value);
 
@@ -103,6 +108,13 @@ typedef struct {
     /* Optional, may be NULL, since version 2: like `view`, but reads of this view fill no cache.
      * The scrub scans all of it once a day, so that the engine verifies its files. */
     int (*scrub_view)(void *db, void **view, varve_error *error);
+
+    /* Optional, may be NULL, since version 2: takes the place of `open` if settings follow the path,
+     * as in `--engine ./mine.so:a=1:b=2`. No name repeats. It refuses an unknown name or a wrong value
+     * with EINVAL and a text. It must accept `cache_mib`, the size of its cache if it has one, because
+     * the benchmarks give that to all engines. */
+    int (*open_with_settings)(const char *folder, const varve_setting *settings, size_t count,
+                              void **db, varve_error *error);
 } varve_engine_methods;
 
 __attribute__((visibility("default"))) extern const varve_engine_methods varve_engine;

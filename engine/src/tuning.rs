@@ -94,6 +94,9 @@ pub(crate) const CLOSING_CHECKPOINT_STRETCHES: usize = 32;
 /// Bytes of garbage that the value log tolerates, on top of a fraction of its live bytes, before garbage
 /// collection starts. The allowance is 32 times larger for collections triggered by deletions.
 pub(crate) const GC_MIN_DEAD_BYTES: u64 = 256 << 10;
+/// Dead bytes of the value log, in percent of its live bytes, above which writes start a garbage collection.
+/// A pass frees a third of them.
+pub(crate) const GC_DEAD_PERCENT: u64 = 38;
 /// Bytes of values that a garbage collection pass visits for each byte that is appended. A higher
 /// pace keeps the file smaller, and lets writes wait longer during a pass.
 pub(crate) const GC_PACE: u64 = 12;

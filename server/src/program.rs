@@ -191,7 +191,7 @@ async fn serve(config: &Config) -> Result<Option<SignalKind>, NodeError> {
         env!("CARGO_PKG_VERSION"),
         config.name,
         config.data_dir.display(),
-        config.engine.name()
+        config.engine.with_settings()
     );
     tracing::info!("{}", Called::kind());
     // Installed before the start, which may wait for other members. Process 1 of a

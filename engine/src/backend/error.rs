@@ -104,6 +104,14 @@ pub enum BackendError {
         /// A description of the problem and how to fix it, for the error message.
         what: String,
     },
+    /// The engine does not know a setting, or refuses its value.
+    #[error("invalid setting {setting}: {what}")]
+    Setting {
+        /// The refused setting, as `name=value`.
+        setting: String,
+        /// Advice on how to correct the setting, for the error message.
+        what: String,
+    },
     /// The engine is read-only since a write or sync failed.
     #[error("the store stopped taking writes after an earlier error: {0}")]
     Latched(String),

@@ -43,6 +43,7 @@ pub(crate) mod names;
 pub mod redb;
 pub mod registry;
 pub mod scrub;
+mod settings;
 #[cfg(feature = "sqlite")]
 pub mod sqlite;
 mod traits;
@@ -55,9 +56,10 @@ pub use error::{BackendError, Result};
 pub use lookahead::Lookahead;
 pub use registry::{
     Options, default_name, has_library, load_library, named, names, open, open_store,
-    open_uncompressed, register, register_database,
+    open_uncompressed, register, register_database, register_with_settings, takes_setting,
 };
 pub use scrub::{Damage, DamageLog, ScrubStats, ScrubStep, Scrubber};
+pub use settings::Settings;
 pub use traits::{Backend, Batch, Read, Snapshot};
 pub(crate) use traits::{first_key, put_with_copy};
 pub(crate) use types::{ALL_KEYS, PackedEntries, break_if, successor};

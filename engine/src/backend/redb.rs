@@ -19,7 +19,9 @@ use std::path::Path;
 
 use ::redb::{Durability, ReadOnlyTable, ReadableDatabase, ReadableTableMetadata, TableDefinition};
 
-use super::{BackendError, Bounds, Changes, Database, Direction, Fallible, View, Visitor, Wrapped};
+use super::{
+    BackendError, Bounds, Changes, Database, Direction, Fallible, Settings, View, Visitor, Wrapped,
+};
 
 /// The name by which users select this storage engine (`--engine`).
 pub const NAME: &str = Redb::NAME;
@@ -30,8 +32,8 @@ pub const MAX_KEY_BYTES: usize = Wrapped::<Redb>::MAX_KEY_BYTES;
 const DATA: &str = "store.redb";
 const TABLE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("varve");
 
-/// Size of the page cache.
-const CACHE_BYTES: usize = 256 << 20;
+/// Default size of redb's page cache.
+const CACHE_BYTES: u64 = 256 << 20;
 
 /// A database of redb.
 pub struct Redb(::redb::Database);
@@ -51,11 +53,17 @@ fn fault(error: impl Into<::redb::Error>) -> Box<dyn Error + Send + Sync> {
 impl Database for Redb {
     const NAME: &'static str = super::names::REDB;
     const MAX_KEY_BYTES: usize = (1 << 20) + 1;
+    const SETTINGS: &'static [&'static str] = &[Settings::CACHE_MIB];
     type View = ReadOnlyTable<&'static [u8], &'static [u8]>;
 
     fn open(folder: &Path) -> Fallible<Self> {
+        Self::open_with_settings(folder, &Settings::default())
+    }
+
+    fn open_with_settings(folder: &Path, settings: &Settings) -> Fallible<Self> {
+        let cache_bytes = settings.cache_bytes()?.unwrap_or(CACHE_BYTES);
         let mut builder = ::redb::Database::builder();
-        builder.set_cache_size(CACHE_BYTES);
+        builder.set_cache_size(cache_bytes as usize);
         let database = builder.create(folder.join(DATA)).map_err(fault)?;
         let transaction = database.begin_write().map_err(fault)?;
         transaction.open_table(TABLE).map_err(fault)?;

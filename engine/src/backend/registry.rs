@@ -1,23 +1,86 @@
 //! The engines of this program, by name.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use super::compressed::{self, Compression};
 use super::library::{self, Library};
 use super::memory::{self, Memory};
-use super::{Backend, BackendError, Database, Result, Wrapped};
+use super::{Backend, BackendError, Database, Result, Settings, Wrapped};
 use crate::btree::{self, Btree};
 use crate::disk::Disk;
+use crate::sync::lock;
 
 pub use super::names::names;
 
 /// Opens a store at a path.
 pub type Opener = fn(&Path) -> Result<Arc<dyn Backend>>;
 
-/// The functions that open the storage engines registered by other crates, by engine name.
-static REGISTERED: RwLock<BTreeMap<&str, Opener>> = RwLock::new(BTreeMap::new());
+type SettingsOpener = dyn Fn(&Path, &Settings) -> Result<Arc<dyn Backend>> + Send + Sync;
+
+/// An engine that does its own I/O.
+#[derive(Clone)]
+struct Entry {
+    /// The names of the engine's settings, or `None` if the engine checks them when it opens.
+    settings: Option<&'static [&'static str]>,
+    open: Arc<SettingsOpener>,
+}
+
+impl Entry {
+    fn new(
+        settings: Option<&'static [&'static str]>,
+        open: impl Fn(&Path, &Settings) -> Result<Arc<dyn Backend>> + Send + Sync + 'static,
+    ) -> Self {
+        let open = Arc::new(open);
+        Self { settings, open }
+    }
+
+    fn of<D: Database>() -> Self {
+        Self::new(Some(D::SETTINGS), |path, settings| {
+            let open = |folder: &Path| D::open_with_settings(folder, settings);
+            Ok(Arc::new(Wrapped::open_with(D::NAME, path, open)?))
+        })
+    }
+
+    /// Returns any engine but the B+tree. Fails with `UnknownEngine`.
+    fn named(name: &str) -> Result<Self> {
+        Ok(match name {
+            memory::NAME => Self::new(Some(&[]), |_, _| Ok(Arc::new(Memory::new()))),
+            #[cfg(feature = "lmdb")]
+            super::lmdb::NAME => Self::new(Some(super::lmdb::SETTINGS), |path, settings| {
+                Ok(Arc::new(super::lmdb::Lmdb::open_with_settings(
+                    path, settings,
+                )?))
+            }),
+            #[cfg(feature = "redb")]
+            super::redb::NAME => Self::of::<super::redb::Redb>(),
+            #[cfg(feature = "fjall")]
+            super::fjall::NAME => Self::of::<super::fjall::Fjall>(),
+            #[cfg(feature = "sqlite")]
+            super::sqlite::NAME => Self::of::<super::sqlite::Sqlite>(),
+            _ => {
+                let engines = REGISTERED.read().unwrap_or_else(PoisonError::into_inner);
+                let entry = engines.get(name).cloned();
+                let entry = entry.or_else(|| loaded(name).map(Self::of_library));
+                entry.ok_or_else(|| BackendError::UnknownEngine { name: name.into() })?
+            }
+        })
+    }
+
+    fn of_library(library: Library) -> Self {
+        let settings = (!library.takes_settings()).then_some(&[][..]);
+        Self::new(settings, move |path, settings| library.open(path, settings))
+    }
+
+    fn check(&self, name: &str, settings: &Settings) -> Result<()> {
+        self.settings
+            .map_or(Ok(()), |known| settings.check_names(name, known))
+    }
+}
+
+/// The storage engines registered by other crates, by engine name.
+static REGISTERED: RwLock<BTreeMap<&str, Entry>> = RwLock::new(BTreeMap::new());
 
 /// The storage engines loaded from shared libraries, by engine name.
 static LOADED: RwLock<BTreeMap<&str, Library>> = RwLock::new(BTreeMap::new());
@@ -29,22 +92,31 @@ static LOADED: RwLock<BTreeMap<&str, Library>> = RwLock::new(BTreeMap::new());
 ///
 /// If the name has more than 16 bytes, or belongs to an engine of this crate.
 pub fn register(name: &'static str, open: Opener) {
+    add(name, Entry::new(Some(&[]), move |path, _| open(path)));
+}
+
+/// Adds an engine that takes the [`Settings`] named in `settings`, as [`register`] does.
+pub fn register_with_settings(
+    name: &'static str,
+    settings: &'static [&'static str],
+    open: fn(&Path, &Settings) -> Result<Arc<dyn Backend>>,
+) {
+    add(name, Entry::new(Some(settings), open));
+}
+
+fn add(name: &'static str, entry: Entry) {
     assert!(
         super::names::is_available(name),
         "no valid name of a new engine: {name}"
     );
     let mut engines = REGISTERED.write().unwrap_or_else(PoisonError::into_inner);
-    engines.insert(name, open);
+    engines.insert(name, entry);
     super::names::add(name);
 }
 
 /// Adds a [`Database`] of another crate to this program, as [`register`] does.
 pub fn register_database<D: Database>() {
-    register(D::NAME, open_database::<D>);
-}
-
-fn open_database<D: Database>(path: &Path) -> Result<Arc<dyn Backend>> {
-    Ok(Arc::new(Wrapped::<D>::open(path)?))
+    add(D::NAME, Entry::of::<D>());
 }
 
 /// Loads the engine in a shared library, and returns its name, by which it opens from now on.
@@ -79,21 +151,42 @@ pub fn default_name() -> &'static str {
     names()[0]
 }
 
-/// Returns the name of the engine `name`. If that has a `/` or ends with `.so`, it is the path of a
-/// shared library, which this [loads](load_library) and so runs.
+/// Returns the name by which the engine `name` opens, followed by its [`Settings`] if it has any. If the
+/// engine has a `/` or ends with `.so`, it is the path of a shared library, which this
+/// [loads](load_library) and so runs.
 ///
 /// # Errors
 ///
-/// `UnknownEngine`, which lists the engines, or `Library`.
+/// `UnknownEngine`, which lists the engines, `Library`, or `Setting`. Other engines than the B+tree check
+/// the values of their settings only when they open.
 pub fn named(name: &str) -> Result<&'static str> {
+    let (mut name, settings) = Settings::split(name);
     if library::is_path(name) {
-        return load_library(Path::new(name));
+        name = load_library(Path::new(name))?;
     }
-    let known = names().into_iter().find(|known| *known == name);
-    let known = known.or_else(|| Some(loaded(name)?.name));
-    known.ok_or_else(|| BackendError::UnknownEngine {
-        name: name.to_owned(),
-    })
+    match name {
+        btree::NAME => btree::Thresholds::of(&settings).map(drop)?,
+        _ => Entry::named(name)?.check(name, &settings)?,
+    }
+    Ok(interned(format!("{name}{settings}")))
+}
+
+fn interned(text: String) -> &'static str {
+    static TEXTS: Mutex<BTreeSet<&str>> = Mutex::new(BTreeSet::new());
+    let mut texts = lock(&TEXTS);
+    let known = texts.get(&*text).copied();
+    let text = known.unwrap_or_else(|| text.leak());
+    texts.insert(text);
+    text
+}
+
+/// Returns whether the engine `name` may know a setting. A library that has settings may know any.
+pub fn takes_setting(name: &str, setting: &str) -> bool {
+    let known = match Settings::split(name).0 {
+        btree::NAME => Some(btree::Thresholds::NAMES),
+        name => Entry::named(name).map_or(Some(&[][..]), |entry| entry.settings),
+    };
+    known.is_none_or(|known| known.contains(&setting))
 }
 
 fn loaded(name: &str) -> Option<Library> {
@@ -122,16 +215,17 @@ pub fn open(
     dir: &Path,
     options: &Options,
 ) -> Result<Arc<dyn Backend>> {
-    open_store(name, disk, &dir.join(format!("tree.{name}")), options)
+    let (engine, _) = Settings::split(name);
+    open_store(name, disk, &dir.join(format!("tree.{engine}")), options)
 }
 
 /// Opens the engine `name` with its store at `path`, or creates the store. Depending on
 /// the engine, `path` is a file or a directory. Only the B+tree uses `disk`: the engines
-/// from other crates do their own I/O.
+/// from other crates do their own I/O. [`Settings`] may follow the name.
 ///
 /// # Errors
 ///
-/// `UnknownEngine`, and the errors of the engine.
+/// `UnknownEngine`, `Setting`, and the errors of the engine.
 pub fn open_store(
     name: &str,
     disk: &dyn Disk,
@@ -155,30 +249,17 @@ pub fn open_uncompressed(
     path: &Path,
     options: &Options,
 ) -> Result<Arc<dyn Backend>> {
-    Ok(match name {
-        btree::NAME => Arc::new(Btree::open(disk, path, options.btree)?),
-        memory::NAME => Arc::new(Memory::new()),
-        #[cfg(feature = "lmdb")]
-        super::lmdb::NAME => Arc::new(super::lmdb::Lmdb::open(path)?),
-        #[cfg(feature = "redb")]
-        super::redb::NAME => open_database::<super::redb::Redb>(path)?,
-        #[cfg(feature = "fjall")]
-        super::fjall::NAME => open_database::<super::fjall::Fjall>(path)?,
-        #[cfg(feature = "sqlite")]
-        super::sqlite::NAME => open_database::<super::sqlite::Sqlite>(path)?,
-        _ => open_registered(name, path)?,
-    })
-}
-
-fn open_registered(name: &str, path: &Path) -> Result<Arc<dyn Backend>> {
-    let engines = REGISTERED.read().unwrap_or_else(PoisonError::into_inner);
-    let open = engines.get(name).copied();
-    drop(engines);
-    match (open, loaded(name)) {
-        (Some(open), _) => open(path),
-        (None, Some(library)) => library.open(path),
-        (None, None) => Err(BackendError::UnknownEngine {
-            name: name.to_owned(),
-        }),
+    let (name, settings) = Settings::split(name);
+    if name == btree::NAME {
+        let thresholds = btree::Thresholds::of(&settings)?;
+        return Ok(Arc::new(Btree::open_tuned(
+            disk,
+            path,
+            options.btree,
+            thresholds,
+        )?));
     }
+    let entry = Entry::named(name)?;
+    entry.check(name, &settings)?;
+    (entry.open)(path, &settings)
 }

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use rusqlite::{Connection, ErrorCode, OptionalExtension, params_from_iter};
 
-use super::{Bounds, Changes, Database, Direction, Fallible, View, Visitor, Wrapped};
+use super::{Bounds, Changes, Database, Direction, Fallible, Settings, View, Visitor, Wrapped};
 use crate::sync::lock;
 
 /// The name by which users select this storage engine (`--engine`).
@@ -28,6 +28,9 @@ pub const MAX_KEY_BYTES: usize = Wrapped::<Sqlite>::MAX_KEY_BYTES;
 
 const DATA: &str = "store.sqlite";
 const LOG: &str = "store.sqlite-wal";
+
+/// Default size of the page cache of the writing connection, as in SQLite.
+const CACHE_BYTES: u64 = 2000 << 10;
 
 /// Maximum number of entries that a scan copies at a time. It does not hold the connection while it
 /// visits them.
@@ -80,9 +83,15 @@ fn move_log(connection: &Connection, mode: &str) -> Fallible<bool> {
 impl Database for Sqlite {
     const NAME: &'static str = super::names::SQLITE;
     const MAX_KEY_BYTES: usize = 1 << 20;
+    const SETTINGS: &'static [&'static str] = &[Settings::CACHE_MIB];
     type View = SqliteView;
 
     fn open(folder: &Path) -> Fallible<Self> {
+        Self::open_with_settings(folder, &Settings::default())
+    }
+
+    fn open_with_settings(folder: &Path, settings: &Settings) -> Fallible<Self> {
+        let cache_bytes = settings.cache_bytes()?.unwrap_or(CACHE_BYTES);
         let connection = Connection::open(folder.join(DATA)).map_err(fault)?;
         // `sync` moves the log instead of each thousandth page.
         let setup = "PRAGMA journal_mode = wal; PRAGMA synchronous = normal;
@@ -90,6 +99,8 @@ impl Database for Sqlite {
                      CREATE TABLE IF NOT EXISTS entries
                      (key BLOB PRIMARY KEY, value BLOB NOT NULL) WITHOUT ROWID";
         connection.execute_batch(setup).map_err(fault)?;
+        let cache = format!("PRAGMA cache_size = -{}", cache_bytes >> 10);
+        connection.execute_batch(&cache).map_err(fault)?;
         Ok(Self {
             folder: folder.to_owned(),
             writer: Mutex::new(connection),

@@ -29,6 +29,7 @@
 //! | `read` | finds keys, scans ranges and counts them |
 //! | `file` | maps the file, and pins the states that readers see |
 //! | `value_log` | appends values, and plans their garbage collection |
+//! | `thresholds` | reads the settings |
 //! | [`page`] | defines the bytes |
 //!
 //! `engine/FORMAT.md` describes every byte.
@@ -42,6 +43,7 @@ mod space;
 mod store;
 #[cfg(test)]
 mod tests;
+mod thresholds;
 mod value_log;
 mod verify;
 mod write;
@@ -64,6 +66,7 @@ use crate::tuning::{DENSE_WRITES_PER_SEGMENT, DIRTY_MEMORY_DIVISOR, MIN_DIRTY_BY
 pub(crate) use self::operations::LogCoverage;
 pub use self::operations::Options;
 pub use self::store::NAME;
+pub(crate) use self::thresholds::Thresholds;
 #[doc(hidden)]
 pub use self::verify::fuzz;
 pub use self::verify::inspect;
@@ -93,7 +96,16 @@ impl Btree {
     /// If one meta page is damaged, the store may be that of the checkpoint before. The caller must
     /// check that its log reaches back to [`Backend::durable`].
     pub fn open(disk: &dyn Disk, path: &Path, options: Options) -> Result<Self> {
-        open(disk, path, options, LogCoverage::Complete).map(Self::new)
+        Self::open_tuned(disk, path, options, Thresholds::default())
+    }
+
+    pub(crate) fn open_tuned(
+        disk: &dyn Disk,
+        path: &Path,
+        options: Options,
+        thresholds: Thresholds,
+    ) -> Result<Self> {
+        open(disk, path, options, thresholds, LogCoverage::Complete).map(Self::new)
     }
 
     /// Opens the store of an embedded database. Keeps `lock` until the store and the last of its
@@ -102,10 +114,11 @@ impl Btree {
         disk: &Arc<dyn Disk>,
         path: &Path,
         options: Options,
+        thresholds: Thresholds,
         coverage: LogCoverage,
         lock: Arc<dyn std::fmt::Debug + Send + Sync>,
     ) -> Result<Self> {
-        let mut store = open(&**disk, path, options, coverage)?;
+        let mut store = open(&**disk, path, options, thresholds, coverage)?;
         store.share_disk_with_log(Arc::clone(disk));
         store.file_lock = Some(lock);
         Ok(Self::new(store))

@@ -22,6 +22,8 @@ use crate::tuning::CLOSING_CHECKPOINT_TIMEOUT;
 #[derive(Debug)]
 pub(crate) struct TreeStore {
     page_file: PageFile,
+    /// A copy of `Thresholds::inline_bytes`, which needs no lock.
+    pub(crate) inline_bytes: usize,
     readers: PublishedStates,
     writer: Mutex<()>,
     last_checkpoint: Mutex<LastCheckpoint>,
@@ -58,6 +60,7 @@ impl TreeStore {
         let state = last_checkpoint.meta.state;
         Self {
             page_file,
+            inline_bytes: space.thresholds.inline_bytes,
             readers: PublishedStates::new(state),
             writer: Mutex::new(()),
             last_checkpoint: Mutex::new(last_checkpoint),

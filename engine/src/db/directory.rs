@@ -80,11 +80,19 @@ impl Directory {
     ) -> Result<Arc<dyn Backend>> {
         let disk = &*self.disk;
         let name = backend::named(&options.engine)?;
-        if name == btree::NAME {
+        let (engine, settings) = backend::Settings::split(name);
+        if engine == btree::NAME {
+            let thresholds = btree::Thresholds::of(&settings)?;
             let path = self.path.join("tree.btree");
             let lock = self.lock.clone();
-            let tree =
-                Btree::open_embedded(&self.disk, &path, options.backend.btree, coverage, lock)?;
+            let tree = Btree::open_embedded(
+                &self.disk,
+                &path,
+                options.backend.btree,
+                thresholds,
+                coverage,
+                lock,
+            )?;
             let tree = compressed::wrap(Arc::new(tree), options.backend.compression);
             return Ok(tree?);
         }

@@ -10,8 +10,8 @@ use crate::wal::WalConfig;
 /// The options of a [`super::Db`] or a [`super::Kv`].
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// The storage engine, one of [`backend::names`]. `memory` keeps its data only in the log,
-    /// which therefore grows without end, and is replayed completely at each open.
+    /// The storage engine, one of [`backend::names`], and perhaps its [`backend::Settings`]. `memory` keeps
+    /// its data only in the log, which therefore grows without end, and is replayed completely at each open.
     pub engine: String,
     /// The options of the storage engine.
     pub backend: backend::Options,

@@ -5,3 +5,4 @@ mod examples;
 mod flawed_engines;
 mod libraries;
 mod outside_engines;
+mod settings;

@@ -12,7 +12,7 @@ pub enum ClusterState {
     Existing,
 }
 
-/// `--engine`: a storage engine of this build.
+/// `--engine`: a storage engine of this build, with its settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Engine(&'static str);
 
@@ -25,6 +25,11 @@ impl Engine {
 
     /// Returns the name of the engine.
     pub fn name(self) -> &'static str {
+        backend::Settings::split(self.0).0
+    }
+
+    /// Returns the name of the engine, followed by its settings.
+    pub(crate) fn with_settings(self) -> &'static str {
         self.0
     }
 }

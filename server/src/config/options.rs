@@ -430,7 +430,8 @@ settings! {
         "Interval between comparisons of the members' state hashes. 0s to disable.";
     Storage "engine" = "{engine}" => engine: Engine::named,
         "Storage engine. This build has: {engines}.\n\
-         A path such as ./mine.so loads an engine from a shared library.";
+         A path such as ./mine.so loads an engine from a shared library.\n\
+         Settings follow the name or the path, as in btree:gc_pace=3:inline_bytes=256.";
     Storage "engine-trace" = "" => engine_trace.path: verbatim,
         "New file for a trace of the engine's calls, without values, for `varve-bench replay`.\n\
          It is written when the trace reaches its limit, or when the node stops.";

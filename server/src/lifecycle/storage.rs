@@ -64,8 +64,12 @@ impl Storage {
     ) -> StoreOpener {
         let disk = Arc::clone(&self.disk);
         Arc::new(move |path| {
-            let mut store =
-                backend::open_uncompressed(engine.name(), &*disk, path, &Options::default())?;
+            let mut store = backend::open_uncompressed(
+                engine.with_settings(),
+                &*disk,
+                path,
+                &Options::default(),
+            )?;
             if let Some(trace) = &trace {
                 store = RECORDER.record(store, trace);
             }

@@ -25,7 +25,7 @@ use crate::backend::error::Poison;
 use crate::backend::held::HeldCount;
 use crate::backend::{
     ALL_KEYS, Applied, Backend, BackendError, Batch, Bounds, CheckReport, Direction, Read, Result,
-    Snapshot, Stats, TreeId, Visitor, break_if,
+    Settings, Snapshot, Stats, TreeId, Visitor, break_if,
 };
 use crate::sync::lock;
 
@@ -43,6 +43,8 @@ pub trait Database: Send + Sync + Sized + 'static {
     /// [`MAX_STORED_KEY_BYTES`](varve_types::MAX_STORED_KEY_BYTES) plus one byte for the tree id that
     /// prefixes each key.
     const MAX_KEY_BYTES: usize;
+    /// The names of the settings that [`Database::open_with_settings`] takes. All others are refused.
+    const SETTINGS: &'static [&'static str] = &[];
     /// A state of the database.
     type View: View;
 
@@ -51,6 +53,14 @@ pub trait Database: Send + Sync + Sized + 'static {
     /// # Errors
     /// Any, if the files cannot be used. The store then does not open.
     fn open(folder: &Path) -> Fallible<Self>;
+
+    /// Opens the database like [`Database::open`], with the settings that follow its name in `--engine`.
+    ///
+    /// # Errors
+    /// Any, also for a wrong value of a setting.
+    fn open_with_settings(folder: &Path, _settings: &Settings) -> Fallible<Self> {
+        Self::open(folder)
+    }
 
     /// Returns the state after the last [`Database::write`].
     ///

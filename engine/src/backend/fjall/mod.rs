@@ -18,7 +18,9 @@ use std::path::Path;
 
 use ::fjall::{Keyspace, KeyspaceCreateOptions, PersistMode, Readable};
 
-use super::{BackendError, Bounds, Changes, Database, Direction, Fallible, View, Visitor, Wrapped};
+use super::{
+    BackendError, Bounds, Changes, Database, Direction, Fallible, Settings, View, Visitor, Wrapped,
+};
 
 /// The name by which users select this storage engine (`--engine`).
 pub const NAME: &str = Fjall::NAME;
@@ -29,7 +31,7 @@ pub const MAX_KEY_BYTES: usize = Wrapped::<Fjall>::MAX_KEY_BYTES;
 const DATA: &str = "data";
 const KEYSPACE: &str = "varve";
 
-/// Size of the block cache.
+/// Default size of fjall's block cache.
 const CACHE_BYTES: u64 = 256 << 20;
 
 /// A database of fjall.
@@ -67,12 +69,18 @@ fn fault(error: ::fjall::Error) -> Box<dyn Error + Send + Sync> {
 impl Database for Fjall {
     const NAME: &'static str = super::names::FJALL;
     const MAX_KEY_BYTES: usize = u16::MAX as usize;
+    const SETTINGS: &'static [&'static str] = &[Settings::CACHE_MIB];
     type View = FjallView;
 
     fn open(folder: &Path) -> Fallible<Self> {
+        Self::open_with_settings(folder, &Settings::default())
+    }
+
+    fn open_with_settings(folder: &Path, settings: &Settings) -> Fallible<Self> {
+        let cache_bytes = settings.cache_bytes()?.unwrap_or(CACHE_BYTES);
         let data = folder.join(DATA);
         let cut = journal::repair(&data, folder)?;
-        let database = ::fjall::Database::builder(&data).cache_size(CACHE_BYTES);
+        let database = ::fjall::Database::builder(&data).cache_size(cache_bytes);
         let database = database.open().map_err(fault)?;
         let keyspace = database.keyspace(KEYSPACE, KeyspaceCreateOptions::default);
         Ok(Self {

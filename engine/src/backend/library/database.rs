@@ -14,8 +14,12 @@ use std::path::Path;
 use std::ptr::null_mut;
 
 use super::Library;
-use super::header::{Bytes, Change, ErrorText, Handle, MAX_KEY_BYTES, Methods, TakeView, Visit};
-use crate::backend::{Bounds, Changes, Database, Direction, Fallible, View, Visitor, successor};
+use super::header::{
+    Bytes, Change, ErrorText, Handle, MAX_KEY_BYTES, Methods, Setting, TakeView, Visit,
+};
+use crate::backend::{
+    Bounds, Changes, Database, Direction, Fallible, Settings, View, Visitor, successor,
+};
 
 /// An upper bound for all keys, because each begins with the number of its tree.
 const AFTER_ALL_KEYS: &[u8] = &[0xff];
@@ -64,19 +68,41 @@ fn checked(call: impl FnOnce(*mut ErrorText) -> c_int) -> io::Result<()> {
 }
 
 impl LibraryDatabase {
-    pub(super) fn open_with(library: Library, folder: &Path) -> Fallible<Self> {
-        let Library {
-            methods,
-            scrub_view,
-            ..
-        } = library;
+    pub(super) fn open_with(
+        library: Library,
+        folder: &Path,
+        settings: &Settings,
+    ) -> Fallible<Self> {
+        let Library { methods, added, .. } = library;
         let folder = CString::new(folder.as_os_str().as_bytes())?;
+        let texts = settings
+            .iter()
+            .flat_map(<[&str; 2]>::from)
+            .map(CString::new);
+        let texts = texts.collect::<Result<Vec<_>, _>>()?;
+        let settings = texts.chunks(2).map(|pair| Setting {
+            name: pair[0].as_ptr(),
+            value: pair[1].as_ptr(),
+        });
+        let settings: Vec<_> = settings.collect();
         let mut db = null_mut();
-        // SAFETY: see the head of this file.
-        checked(|error| unsafe { required(methods.open)(folder.as_ptr(), &raw mut db, error) })?;
+        let with_settings = added.open_with_settings.filter(|_| !settings.is_empty());
+        // SAFETY: the texts outlive the call.
+        checked(|error| unsafe {
+            match with_settings {
+                Some(open) => open(
+                    folder.as_ptr(),
+                    settings.as_ptr(),
+                    settings.len(),
+                    &raw mut db,
+                    error,
+                ),
+                None => required(methods.open)(folder.as_ptr(), &raw mut db, error),
+            }
+        })?;
         Ok(Self {
             methods,
-            scrub_view,
+            scrub_view: added.scrub_view,
             db,
         })
     }

@@ -32,11 +32,19 @@ pub(super) struct Change {
     pub(super) is_removal: bool,
 }
 
+#[repr(C)]
+pub(super) struct Setting {
+    pub(super) name: *const c_char,
+    pub(super) value: *const c_char,
+}
+
 pub(super) type ErrorText = [u8; 512];
 pub(super) type Visit = unsafe extern "C" fn(Handle, Bytes, Bytes) -> bool;
 
 type Failure = *mut ErrorText;
 pub(super) type TakeView = unsafe extern "C" fn(Handle, *mut Handle, Failure) -> c_int;
+type OpenWithSettings =
+    unsafe extern "C" fn(*const c_char, *const Setting, usize, *mut Handle, Failure) -> c_int;
 type Get = unsafe extern "C" fn(Handle, Handle, Bytes, Visit, Handle, Failure) -> c_int;
 type Scan =
     unsafe extern "C" fn(Handle, Handle, Bytes, Bytes, bool, Visit, Handle, Failure) -> c_int;
@@ -62,7 +70,15 @@ pub(super) struct Methods {
 #[repr(C)]
 pub(super) struct MethodsOfVersion2 {
     first: Methods,
+    pub(super) added: AddedMethods,
+}
+
+/// The optional fields that version 1 lacks.
+#[repr(C)]
+#[derive(Clone, Copy, Default)]
+pub(super) struct AddedMethods {
     pub(super) scrub_view: Option<TakeView>,
+    pub(super) open_with_settings: Option<OpenWithSettings>,
 }
 
 // SAFETY: the fields are constant, and the header lets any thread call the functions.

@@ -13,14 +13,15 @@ use std::path::Path;
 use std::sync::Arc;
 
 use self::database::LibraryDatabase;
-use self::header::{Methods, MethodsOfVersion2, SYMBOL, TakeView, VERSION};
-use super::{Backend, BackendError, Result, Wrapped};
+use self::header::{AddedMethods, Methods, MethodsOfVersion2, SYMBOL, VERSION};
+use super::{Backend, BackendError, Result, Settings, Wrapped};
 
 /// Maximum key length in bytes for a storage engine that is loaded from a shared library.
 pub const MAX_KEY_BYTES: usize = Wrapped::<LibraryDatabase>::MAX_KEY_BYTES;
 
 /// Returns whether the name of an engine is the path of a library.
 pub fn is_path(name: &str) -> bool {
+    let (name, _) = Settings::split(name);
     name.contains('/') || name.ends_with(".so")
 }
 
@@ -45,7 +46,7 @@ enum InterfaceError {
 pub(super) struct Library {
     pub(super) name: &'static str,
     methods: &'static Methods,
-    scrub_view: Option<TakeView>,
+    added: AddedMethods,
 }
 
 impl Library {
@@ -84,10 +85,10 @@ impl Library {
         if !(1..=VERSION).contains(&version) {
             return Err(InterfaceError::Version { version });
         }
-        let scrub_view = match version {
-            1 => None,
+        let added = match version {
+            1 => AddedMethods::default(),
             // SAFETY: the version has this layout.
-            _ => unsafe { (*methods.cast::<MethodsOfVersion2>()).scrub_view },
+            _ => unsafe { (*methods.cast::<MethodsOfVersion2>()).added },
         };
         // SAFETY: all versions begin with these fields.
         let methods = unsafe { &*methods };
@@ -104,7 +105,7 @@ impl Library {
             Some(name) => Ok(Self {
                 name,
                 methods,
-                scrub_view,
+                added,
             }),
             None => Err(InterfaceError::InvalidName { name }),
         }
@@ -115,9 +116,13 @@ impl Library {
         std::ptr::eq(self.methods, other.methods)
     }
 
+    pub(super) fn takes_settings(self) -> bool {
+        self.added.open_with_settings.is_some()
+    }
+
     /// Opens the store in the directory `path`, or creates it.
-    pub(super) fn open(self, path: &Path) -> Result<Arc<dyn Backend>> {
-        let open = |folder: &Path| LibraryDatabase::open_with(self, folder);
+    pub(super) fn open(self, path: &Path, settings: &Settings) -> Result<Arc<dyn Backend>> {
+        let open = |folder: &Path| LibraryDatabase::open_with(self, folder, settings);
         Ok(Arc::new(Wrapped::open_with(self.name, path, open)?))
     }
 }

@@ -34,14 +34,16 @@ use super::adapter::tagged::{
 };
 use super::held::HeldCount;
 use super::{
-    Applied, Backend, Batch, Bounds, CheckReport, Direction, Read, Result, Snapshot, Stats, TreeId,
-    Visitor,
+    Applied, Backend, Batch, Bounds, CheckReport, Direction, Read, Result, Settings, Snapshot,
+    Stats, TreeId, Visitor,
 };
 use crate::backend::error::Poison;
 use crate::sync::lock;
 
 /// The name by which users select this storage engine (`--engine`).
 pub const NAME: &str = super::names::LMDB;
+
+pub(super) const SETTINGS: &[&str] = &["read_ahead"];
 
 /// The longest key. It fits into pages of 4 KiB, the smallest that LMDB uses, so it is
 /// the same on every machine.
@@ -73,11 +75,16 @@ impl Lmdb {
     /// `Locked` if the store is open, `Foreign` if the directory has other files, `Damaged` if the
     /// data file is too short, and the errors of disk and LMDB.
     pub fn open(path: &Path) -> Result<Self> {
+        Self::open_with_settings(path, &Settings::default())
+    }
+
+    pub(super) fn open_with_settings(path: &Path, settings: &Settings) -> Result<Self> {
+        let reads_ahead = settings.switch("read_ahead")?.unwrap_or(true);
         let (dir, checkpoint) = StoreDir::open(NAME, path)?;
         if let Some(checkpoint) = &checkpoint {
             restore(&dir, checkpoint)?;
         }
-        let store = Arc::new(LmdbStore::open(dir)?);
+        let store = Arc::new(LmdbStore::open(dir, reads_ahead)?);
         let state = Arc::new(LmdbSnapshot::newest(&store)?);
         match &checkpoint {
             Some(checkpoint) => store.dir.verify(checkpoint, state.applied)?,

@@ -131,9 +131,9 @@ fn fault(action: &'static str, data: &Path) -> impl Fn(heed::Error) -> BackendEr
 }
 
 impl LmdbStore {
-    pub(super) fn open(dir: StoreDir) -> Result<Self> {
+    pub(super) fn open(dir: StoreDir, reads_ahead: bool) -> Result<Self> {
         let data_path = dir.path().join(DATA);
-        let env = open_env(dir.path(), &data_path)?;
+        let env = open_env(dir.path(), &data_path, reads_ahead)?;
         let opening = || fault("opening", &data_path);
         if env.max_key_size() < MAX_TAGGED_KEY {
             return Err(BackendError::Other {
@@ -181,7 +181,9 @@ impl LmdbStore {
     }
 }
 
-fn open_env(path: &Path, data: &Path) -> Result<Env> {
+fn open_env(path: &Path, data: &Path, reads_ahead: bool) -> Result<Env> {
+    let mut flags = EnvFlags::NO_SYNC;
+    flags.set(EnvFlags::NO_READ_AHEAD, !reads_ahead);
     let mut map_bytes = MAP_BYTES;
     loop {
         let mut options = EnvOpenOptions::new().read_txn_without_tls();
@@ -190,7 +192,7 @@ fn open_env(path: &Path, data: &Path) -> Result<Env> {
         // checkpoint's meta pages repairs this, because their pages are protected. The
         // lock of the directory keeps other processes of Varve off the file, and LMDB's
         // own lock keeps its tools off the pages in use.
-        let opened = unsafe { options.flags(EnvFlags::NO_SYNC).open(path) };
+        let opened = unsafe { options.flags(flags).open(path) };
         match opened {
             Err(heed::Error::Io(error))
                 if error.kind() == io::ErrorKind::OutOfMemory && map_bytes > MIN_MAP_BYTES =>

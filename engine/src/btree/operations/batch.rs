@@ -16,8 +16,8 @@ use crate::backend::{
 };
 use crate::btree::file::Claim;
 use crate::btree::page::{
-    MAX_INLINE_ENTRY_BYTES, MAX_KEY_BYTES, MAX_SHORT_BYTES, MAX_VALUE_BYTES, NewCell, PAGE_BYTES,
-    Root, StoreState, TreePage, Value,
+    MAX_INLINE_ENTRY_BYTES, MAX_KEY_BYTES, MAX_VALUE_BYTES, NewCell, PAGE_BYTES, Root, StoreState,
+    TreePage, Value,
 };
 use crate::btree::read::{self, TreeCursor, sums};
 use crate::btree::store::TreeStore;
@@ -318,7 +318,7 @@ impl Batch for WriteBatch<'_> {
     }
 
     fn keeps_without_copy(&self, length: usize) -> bool {
-        length > MAX_SHORT_BYTES
+        length > self.store.inline_bytes
     }
 
     fn append(&mut self, tree: TreeId, entries: &[Entry<'_>]) -> Result<()> {

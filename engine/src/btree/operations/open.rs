@@ -28,6 +28,7 @@ use crate::btree::file::{BatchToken, PageFile, damaged, disk_error};
 use crate::btree::page::{self, FoundMeta, META_PAGES, Meta, PAGE_BYTES};
 use crate::btree::space::{FreeMap, Space};
 use crate::btree::store::{LastCheckpoint, TreeStore};
+use crate::btree::thresholds::Thresholds;
 use crate::disk::{self, AlignedBuf, Disk, File, OpenMode};
 use crate::mutations::{Mutation, is_on};
 
@@ -63,6 +64,7 @@ pub(crate) fn open(
     disk: &dyn Disk,
     path: &Path,
     options: Options,
+    thresholds: Thresholds,
     coverage: LogCoverage,
 ) -> Result<TreeStore> {
     let file = disk.open(path, OpenMode::Create).map_err(disk_error)?;
@@ -102,13 +104,14 @@ pub(crate) fn open(
     let free_map = &last.free_map;
     page_file.opened_segments = Arc::clone(&free_map.segments);
     // Pages added to the file after the checkpoint are in no bitmap. They are free.
-    let space = Space::new(
+    let mut space = Space::new(
         page_file.end(),
         META_PAGES,
         free_map.live(),
         &free_map.segments,
         |page| free_map.is_used(page),
     );
+    space.thresholds = thresholds;
     let store = TreeStore::new(page_file, space, last);
     if may_replace_other {
         store.last_checkpoint().meta = copy_meta(&store, meta)?;

@@ -21,6 +21,7 @@ use super::file::{Claim, PageFile};
 use super::page::{
     CHUNK_PAGES, CHUNK_WORDS, ChunkWords, Extent, Freed, SEGMENT_PAGES, is_in, set_used,
 };
+use super::thresholds::Thresholds;
 use super::value_log::{Appender, GarbageCollection, Segment, Segments, Trailer};
 use crate::backend::{Result, ValueStats};
 use crate::mutations::{Mutation, is_on};
@@ -41,6 +42,7 @@ pub(crate) struct Leftovers {
 /// The allocator's knowledge of all pages.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Space {
+    pub(crate) thresholds: Thresholds,
     /// Pages in the file.
     end: u64,
     free: FreePages,

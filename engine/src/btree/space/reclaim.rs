@@ -7,8 +7,8 @@ use crate::btree::page::{Extent, SEGMENT_PAGES, extent_of};
 use crate::btree::value_log::{Occasion, VacuumPass};
 use crate::mutations::{Mutation, is_on};
 use crate::tuning::{
-    MAX_UNLOGGED_PAGES, MAX_WAITING_PAGES, VACUUM_CHECKPOINTS, VACUUM_MAX_MOVED_PAGES,
-    VACUUM_MIN_SPARE_PAGES, VACUUM_SLACK_PAGES,
+    MAX_UNLOGGED_PAGES, VACUUM_CHECKPOINTS, VACUUM_MAX_MOVED_PAGES, VACUUM_MIN_SPARE_PAGES,
+    VACUUM_SLACK_PAGES,
 };
 
 /// A running vacuum.
@@ -81,7 +81,10 @@ impl Space {
         }
         let extent = VacuumExtent::Spare { idle };
         let ends_a_gc = idle && self.gc.is_some();
-        let is_gc_due = self.occasion(extent).gain(&self.segments).is_some();
+        let is_gc_due = self
+            .occasion(extent)
+            .gain(&self.segments, &self.thresholds)
+            .is_some();
         ends_a_gc || is_gc_due || self.is_too_scattered() || self.can_shrink_much(idle)
     }
 
@@ -248,10 +251,10 @@ impl Space {
         } else if has_time {
             VACUUM_MIN_SPARE_PAGES + used / 8
         } else {
-            MAX_WAITING_PAGES + 2 * used
+            self.thresholds.waiting_pages + 2 * used
         };
         let waiting_values = self.pending.segment_pages_held_by_checkpoint();
-        let most_waiting_values = MAX_WAITING_PAGES / 2 + used / 12;
+        let most_waiting_values = self.thresholds.waiting_pages / 2 + used / 12;
         waiting > most_waiting || waiting_values > most_waiting_values
     }
 

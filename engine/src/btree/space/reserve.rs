@@ -132,7 +132,7 @@ impl Space {
 
     /// Starts a GC if one is due. If the file cannot grow, it takes fewer victims.
     pub(super) fn start_gc(&mut self, page_file: &PageFile, occasion: Occasion) {
-        let Some(gain) = occasion.gain(&self.segments) else {
+        let Some(gain) = occasion.gain(&self.segments, &self.thresholds) else {
             return;
         };
         self.gc = GarbageCollection::plan(&self.segments, gain, u64::MAX);
@@ -152,7 +152,7 @@ impl Space {
         if claim == Claim::Maintenance {
             self.value_stats.moved_bytes += bytes;
         } else if let Some(gc) = &mut self.gc {
-            gc.charge(bytes);
+            gc.charge(bytes * self.thresholds.gc_pace);
         }
     }
 
@@ -174,7 +174,7 @@ impl Space {
             self.start_gc(page_file, occasion);
         }
         let gc = self.gc.as_mut()?;
-        let bytes = gc.take_debt(self.lacks_room)?;
+        let bytes = gc.take_debt(self.thresholds.gc_step_bytes, self.lacks_room)?;
         Some((gc.pass.clone(), bytes))
     }
 

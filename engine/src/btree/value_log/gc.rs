@@ -13,7 +13,8 @@ use std::sync::Arc;
 use super::pass::VacuumPass;
 use super::segment::Segments;
 use crate::btree::page::SEGMENT_BYTES;
-use crate::tuning::{GC_MAX_STEP_BYTES, GC_MIN_DEAD_BYTES, GC_MIN_STEP_BYTES, GC_PACE};
+use crate::btree::thresholds::Thresholds;
+use crate::tuning::{GC_MIN_DEAD_BYTES, GC_MIN_STEP_BYTES};
 
 /// The occasions for a GC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,13 +31,14 @@ pub(crate) enum Occasion {
 
 impl Occasion {
     /// Returns how many dead bytes a GC should gain now, if one is due.
-    pub(crate) fn gain(self, segments: &Segments) -> Option<u64> {
+    pub(crate) fn gain(self, segments: &Segments, thresholds: &Thresholds) -> Option<u64> {
         let live = segments.live_bytes;
         let dead = segments.dead_bytes;
+        let allowed = live * thresholds.gc_dead_percent / 100;
         let (most, left) = match self {
             // Victims are free only after the pass, so each pass takes few.
-            Self::Writes => (GC_MIN_DEAD_BYTES + live / 8 * 3, live / 4),
-            Self::Deletions => (32 * GC_MIN_DEAD_BYTES + live, live / 2),
+            Self::Writes => (GC_MIN_DEAD_BYTES + allowed, allowed / 3 * 2),
+            Self::Deletions => (32 * GC_MIN_DEAD_BYTES + live.max(allowed), live / 2),
             Self::Pause => (GC_MIN_DEAD_BYTES + live / 4, live / 8),
             Self::Need => (SEGMENT_BYTES + live / 32, live / 64),
         };
@@ -84,18 +86,18 @@ impl GarbageCollection {
         })
     }
 
-    /// Notes that a batch has appended `bytes`.
+    /// Notes that the pass is to visit `bytes` more.
     pub(crate) fn charge(&mut self, bytes: u64) {
-        self.debt += GC_PACE * bytes;
+        self.debt += bytes;
     }
 
     /// Returns the bytes that a step is to visit now, if one is due or `is_urgent`.
-    pub(crate) fn take_debt(&mut self, is_urgent: bool) -> Option<u64> {
+    pub(crate) fn take_debt(&mut self, step_bytes: u64, is_urgent: bool) -> Option<u64> {
         // A step keeps the leaves that it replaces until the next checkpoint, so a full disk needs small ones.
         let most = if is_urgent {
             GC_MIN_STEP_BYTES
         } else {
-            GC_MAX_STEP_BYTES
+            step_bytes
         };
         let bytes = self.debt.clamp(GC_MIN_STEP_BYTES, most);
         (is_urgent || self.debt >= bytes).then(|| {

@@ -394,6 +394,14 @@ impl<'b> BatchPages<'b> {
         self.leftovers.freed.push(Freed { extent, birth });
     }
 
+    /// Returns whether a value belongs into its leaf.
+    #[inline]
+    pub(crate) fn is_short(&self, key: &[u8], value: &[u8]) -> bool {
+        value.len() <= MAX_SHORT_BYTES
+            || value.len() <= self.store.inline_bytes
+                && key.len() + value.len() <= MAX_INLINE_ENTRY_BYTES
+    }
+
     /// Returns the cell of an entry. Stores the value unless it is short, or only the leaf has room.
     #[inline]
     pub(crate) fn cell<'c>(
@@ -403,8 +411,9 @@ impl<'b> BatchPages<'b> {
         buffer: &'c mut PayloadBuffer,
     ) -> Result<NewCell<'c>> {
         let fits_leaf = key.len() + value.len() <= MAX_INLINE_ENTRY_BYTES;
-        if value.len() <= MAX_SHORT_BYTES || fits_leaf && !self.has_room_for(value)? {
-            self.inlined_bytes += value.len() * usize::from(value.len() > MAX_SHORT_BYTES);
+        let is_short = self.is_short(key, value);
+        if is_short || fits_leaf && !self.has_room_for(value)? {
+            self.inlined_bytes += value.len() * usize::from(!is_short);
             return Ok(NewCell {
                 key,
                 payload: value,

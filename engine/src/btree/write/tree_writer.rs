@@ -11,8 +11,8 @@ use super::split::{self, Split};
 use super::{merge, spill};
 use crate::backend::{BackendError, Result, Sums};
 use crate::btree::page::{
-    Child, Delta, Kind, MAX_KEY_BYTES, MAX_SHORT_BYTES, MAX_VALUE_BYTES, NewCell, PathStep, Place,
-    Root, Value, ValuePlace, is_bare, minus,
+    Child, Delta, Kind, MAX_KEY_BYTES, MAX_VALUE_BYTES, NewCell, PathStep, Place, Root, Value,
+    ValuePlace, is_bare, minus,
 };
 use crate::btree::read::{Path, TreeCursor};
 
@@ -51,14 +51,13 @@ impl TreeWriter<'_, '_> {
 
     /// Sets `key` to `value`. Returns the place of the old value, which stays allocated.
     pub(crate) fn replace(&mut self, key: &[u8], value: &[u8]) -> Result<Option<Place>> {
-        let is_bare = is_bare(value) && self.pages.has_room_for(value)?;
+        let is_short = self.pages.is_short(key, value);
+        let is_bare = !is_short && is_bare(value) && self.pages.has_room_for(value)?;
         let old = self.seek(key)?;
         let place = old.and_then(Value::place);
         match old {
             Some(Value::Separated(old)) if is_bare => self.replace_position(old, value)?,
-            Some(Value::Inline(old))
-                if old.len() == value.len() && old.len() <= MAX_SHORT_BYTES =>
-            {
+            Some(Value::Inline(old)) if old.len() == value.len() && is_short => {
                 self.make_path_writable()?;
                 let leaf = self.cursor.path.leaf();
                 let payload = self.pages.page_mut(leaf.page).payload_mut(leaf.index);

@@ -1,0 +1,68 @@
+//! The thresholds that the settings of `--engine` can change. No file records them, so each open may have
+//! other ones.
+
+use super::page::{MAX_INLINE_ENTRY_BYTES, MAX_SHORT_BYTES, PAGE_BYTES};
+use crate::backend::names::BTREE;
+use crate::backend::{Result, Settings};
+use crate::tuning::{
+    GC_DEAD_PERCENT, GC_MAX_STEP_BYTES, GC_MIN_STEP_BYTES, GC_PACE, MAX_WAITING_PAGES,
+};
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Thresholds {
+    /// Maximum length of a value that stays in its leaf, instead of going to the value log.
+    pub(super) inline_bytes: usize,
+    /// This store's [`GC_DEAD_PERCENT`].
+    pub(super) gc_dead_percent: u64,
+    /// This store's [`GC_PACE`].
+    pub(super) gc_pace: u64,
+    /// This store's [`GC_MAX_STEP_BYTES`].
+    pub(super) gc_step_bytes: u64,
+    /// This store's [`MAX_WAITING_PAGES`].
+    pub(super) waiting_pages: u64,
+}
+
+impl Default for Thresholds {
+    fn default() -> Self {
+        Self {
+            inline_bytes: MAX_SHORT_BYTES,
+            gc_dead_percent: GC_DEAD_PERCENT,
+            gc_pace: GC_PACE,
+            gc_step_bytes: GC_MAX_STEP_BYTES,
+            waiting_pages: MAX_WAITING_PAGES,
+        }
+    }
+}
+
+impl Thresholds {
+    pub(crate) const NAMES: &[&str] = &[
+        "inline_bytes",
+        "gc_dead_percent",
+        "gc_pace",
+        "gc_step_kib",
+        "waiting_mib",
+    ];
+
+    /// Fails on an unknown setting, or a value out of range.
+    pub(crate) fn of(settings: &Settings) -> Result<Self> {
+        settings.check_names(BTREE, Self::NAMES)?;
+        let mut thresholds = Self::default();
+        let inline = MAX_SHORT_BYTES as u64..=MAX_INLINE_ENTRY_BYTES as u64;
+        if let Some(bytes) = settings.number("inline_bytes", inline)? {
+            thresholds.inline_bytes = bytes as usize;
+        }
+        if let Some(percent) = settings.number("gc_dead_percent", 1..=1000)? {
+            thresholds.gc_dead_percent = percent;
+        }
+        if let Some(pace) = settings.number("gc_pace", 1..=1000)? {
+            thresholds.gc_pace = pace;
+        }
+        if let Some(kib) = settings.number("gc_step_kib", GC_MIN_STEP_BYTES >> 10..=1 << 20)? {
+            thresholds.gc_step_bytes = kib << 10;
+        }
+        if let Some(mib) = settings.number("waiting_mib", 1..=1 << 20)? {
+            thresholds.waiting_pages = (mib << 20) / PAGE_BYTES as u64;
+        }
+        Ok(thresholds)
+    }
+}

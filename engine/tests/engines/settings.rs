@@ -1,0 +1,65 @@
+//! The settings of the B+tree.
+
+use std::path::Path;
+
+use varve_engine::backend::conformance::{KeyShape, Session, Traits, operations};
+use varve_engine::backend::{self, Applied, Options, TreeId, ValueStats};
+use varve_engine::btree;
+use varve_engine::disk::SimDisk;
+
+const OPTIONS: btree::Options = btree::Options { map_bytes: 1 << 28 };
+
+fn open(name: &str, disk: &SimDisk) -> backend::Result<std::sync::Arc<dyn backend::Backend>> {
+    let options = Options {
+        btree: OPTIONS,
+        ..Options::default()
+    };
+    backend::open(name, disk, Path::new("/"), &options)
+}
+
+#[test]
+fn each_open_of_a_store_may_have_other_settings() {
+    let names = [
+        "btree:inline_bytes=2022",
+        "btree:gc_dead_percent=1:gc_pace=1",
+        "btree:inline_bytes=300",
+    ];
+    let traits = Traits {
+        durable: true,
+        max_key_bytes: btree::page::MAX_KEY_BYTES,
+    };
+    for (seed, shape) in (0..).zip([
+        KeyShape::Short,
+        KeyShape::Path,
+        KeyShape::Mixed { max: 1920 },
+    ]) {
+        let disk = SimDisk::new();
+        let mut names = names.iter().cycle();
+        let mut opener = || open(names.next().unwrap(), &disk);
+        let mut session = Session::new(&mut opener, traits).unwrap();
+        session
+            .run(&operations(seed, 3000, shape, 1000, true))
+            .unwrap();
+    }
+}
+
+#[test]
+fn settings_change_the_work_of_the_value_log() {
+    let after_updates = |name| -> ValueStats {
+        let store = open(name, &SimDisk::new()).unwrap();
+        let mut state = 1;
+        for _ in 0..200 {
+            let mut batch = store.begin().unwrap();
+            for _ in 0..100 {
+                let key = varve_engine::random::next(&mut state) % 5000;
+                batch.put(TreeId(0), &key.to_be_bytes(), &[7; 500]).unwrap();
+            }
+            batch.publish(Applied::default()).unwrap();
+        }
+        store.value_stats()
+    };
+    let usual = after_updates("btree");
+    assert!(after_updates("btree:gc_dead_percent=200").moved_bytes * 2 < usual.moved_bytes);
+    assert!(after_updates("btree:gc_pace=1").moved_bytes < usual.moved_bytes);
+    assert_eq!(after_updates("btree:inline_bytes=500").dead_bytes, 0);
+}
