@@ -9,10 +9,10 @@ use clap::Args;
 use serde_json::Value;
 use varve_harness::files::write_json;
 use varve_harness::profile::ProfileArgs;
-use varve_harness::slow_disk::{SlowDisk, Writes};
+use varve_harness::slow_disk::{DiskModel, Writes};
 use varve_harness::{Error, Result};
 
-use crate::cgroup::Cgroup;
+use crate::cgroup::{self, Cgroup};
 use crate::results;
 use crate::tuning::CHILD_POLL_INTERVAL;
 
@@ -75,7 +75,7 @@ impl PartArgs {
 
     /// Limits the memory that this process takes from now on.
     pub(crate) fn limit_memory(&self) -> Result<()> {
-        self.group.as_deref().map_or(Ok(()), crate::cgroup::join)
+        self.group.as_deref().map_or(Ok(()), cgroup::join)
     }
 }
 
@@ -93,7 +93,9 @@ pub(crate) async fn run_part<T: serde::de::DeserializeOwned>(
     store: &Path,
     cgroup: Option<&Cgroup>,
 ) -> Result<T> {
-    let mut command = this_program()?;
+    let conditions = args.disk().conditions();
+    let reads = cgroup::limit_reads(conditions, store.parent().unwrap_or(store), cgroup)?;
+    let mut command = cgroup::command(reads.as_slice(), this_program()?.get_program().as_ref());
     command.args(std::env::args_os().skip(1));
     command.args(["--part", part]).arg("--store").arg(store);
     if let Some(cgroup) = cgroup {
@@ -101,10 +103,7 @@ pub(crate) async fn run_part<T: serde::de::DeserializeOwned>(
     }
     // Ctrl-C reaches only this process, so that it does not look like a failure of the engine.
     command.process_group(0);
-    let disk = SlowDisk {
-        profile: args.disk().get(),
-        writes: Writes::ByFlags,
-    };
+    let disk = DiskModel::new(conditions, Writes::ByFlags).holding_stream_writes(true);
     let start = || {
         command
             .spawn()

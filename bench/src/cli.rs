@@ -271,7 +271,7 @@ mod tests {
                 "{name}"
             );
             let has_disks = !is_other || name == "torture";
-            for flag in ["cloud", "rtt", "sync-time", "disk-rate"] {
+            for flag in ["cloud", "rtt", "sync-time", "disk-rate", "disk-iops"] {
                 assert_eq!(has(flag), has_disks, "{name} --{flag}");
             }
         }

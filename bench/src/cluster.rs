@@ -1,7 +1,7 @@
 //! A cluster of node processes in a temporary folder, for the time of a measurement.
 
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
+use std::process::Child;
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -14,10 +14,10 @@ use varve_harness::process::{
 };
 use varve_harness::profile::ProfileArgs;
 use varve_harness::proxy::Proxies;
-use varve_harness::slow_disk::{DiskControl, SlowDisk, Writes};
+use varve_harness::slow_disk::{DiskControl, DiskModel, Writes};
 use varve_harness::{Error, Result, http};
 
-use crate::cgroup::Cgroup;
+use crate::cgroup::{self, Cgroup};
 use crate::drivers::peer::PeerSite;
 use crate::drivers::stream::Certificates;
 use crate::drivers::system::{Program, System, TargetKind};
@@ -73,6 +73,11 @@ pub(crate) struct SpawnArgs {
 }
 
 impl SpawnArgs {
+    fn names_engine(&self) -> bool {
+        let is_engine = |flag: &String| flag.split('=').next() == Some("--engine");
+        self.varve_arg.iter().any(is_engine) || std::env::var_os("VARVE_ENGINE").is_some()
+    }
+
     /// Finds the program of a system: behind its name, in a flag, or installed.
     pub(crate) fn find(&self, system: &System) -> Result<Program> {
         let target = system.target;
@@ -119,8 +124,8 @@ pub(crate) struct Cluster {
     ports: Vec<[u16; 3]>,
     nodes: Vec<Child>,
     certificates: Option<Certificates>,
-    /// The cgroup that limits each node's memory. Empty without a limit.
-    cgroups: Vec<Cgroup>,
+    /// For each node, the cgroups that limit its memory and its reads.
+    cgroups: Vec<Vec<Cgroup>>,
     /// The handles that change the sync latency of each node's simulated disk. Empty if the disks are not
     /// controlled.
     disks: Vec<DiskControl>,
@@ -183,9 +188,11 @@ impl Cluster {
     }
 
     fn add_node(&mut self, state: &str) -> Result<()> {
-        if let Some(mib) = self.args.memory_mib {
-            self.cgroups.push(Cgroup::make(u64::from(mib) << 20)?);
-        }
+        let limit = self.args.memory_mib.map(|mib| u64::from(mib) << 20);
+        let memory = limit.map(Cgroup::make).transpose()?;
+        let conditions = self.args.profile.conditions();
+        let reads = cgroup::limit_reads(conditions, self.path(), memory.as_ref())?;
+        self.cgroups.push(memory.into_iter().chain(reads).collect());
         if self.args.can_slow_disks {
             self.disks.push(DiskControl::default());
         }
@@ -200,8 +207,7 @@ impl Cluster {
         let name = &format!("n{}", index + 1);
         let folder = &self.path().join(name);
         let log = self.log(index);
-        let limited = self.cgroups.get(index).map(|it| it.command(binary));
-        let mut command = limited.unwrap_or_else(|| Command::new(binary));
+        let mut command = cgroup::command(&self.cgroups[index], binary);
         command.envs(self.args.preload.iter().map(|it| ("LD_PRELOAD", it)));
         let extra = match target {
             TargetKind::Varve | TargetKind::VarveEtcd => &self.args.varve_arg,
@@ -248,14 +254,17 @@ impl Cluster {
         Ok(node)
     }
 
-    fn disk(&self) -> SlowDisk {
-        let profile = self.args.profile.get();
-        let writes = match self.program.target {
+    fn disk(&self) -> DiskModel {
+        let disk = |writes| DiskModel::new(self.args.profile.conditions(), writes);
+        match self.program.target {
             // etcd writes each page of its store with a call of its own.
-            TargetKind::Etcd => Writes::Cached,
-            _ => Writes::ByFlags,
-        };
-        SlowDisk { profile, writes }
+            TargetKind::Etcd => disk(Writes::Cached),
+            TargetKind::Other(_) => disk(Writes::ByFlags),
+            // Any engine may write in any way. The B+tree is no exception, so that comparisons are fair.
+            TargetKind::Varve | TargetKind::VarveEtcd => {
+                disk(Writes::ByFlags).holding_stream_writes(self.args.names_engine())
+            }
+        }
     }
 
     /// Returns the address at which the other nodes reach a node.
@@ -470,7 +479,7 @@ mod tests {
         let command = SpawnArgs::augment_args(clap::Command::new("test"));
         let matches = command.get_matches_from(["test", "--rtt=40ms", "--sync-time=30ms"]);
         let args = SpawnArgs::from_arg_matches(&matches).unwrap();
-        if let Err(why) = SlowDisk::check(args.profile.get(), &std::env::temp_dir()) {
+        if let Err(why) = DiskModel::check(args.profile.conditions(), &std::env::temp_dir()) {
             return skip::unsupported(&format!("a slow disk is not permitted: {why}"));
         }
         let varve = varve_testing::programs::build(&["varve"], &[]).join("varve");

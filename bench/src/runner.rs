@@ -6,10 +6,11 @@ use std::path::PathBuf;
 
 use futures_util::future::LocalBoxFuture;
 use serde_json::{Value, json};
+use varve_harness::conditions::Conditions;
 use varve_harness::machine::{Machine, commit};
-use varve_harness::slow_disk::SlowDisk;
 use varve_harness::{Error, Result};
 
+use crate::cgroup::checked_conditions;
 use crate::cluster::{Cluster, SpawnArgs};
 use crate::drivers::system::Program;
 use crate::figures;
@@ -37,6 +38,7 @@ pub(crate) struct Runner {
     neighbours: Option<Neighbours>,
     /// Whether the runner has started a single-node cluster. Used to warn that `--rtt` has no effect on one.
     has_run_alone: Cell<bool>,
+    conditions: Conditions,
     pub(crate) warnings: Vec<String>,
 }
 
@@ -47,11 +49,11 @@ impl Runner {
             std::fs::create_dir_all(folder).map_err(Error::io("create", folder))?;
         }
         let data = spawn.map(|it| it.dir.clone().unwrap_or_else(std::env::temp_dir));
-        let profile = spawn.map(|it| it.profile.get()).unwrap_or_default();
-        if let Some(folder) = &data {
-            SlowDisk::check(profile, folder)?;
-        }
-        let machine = Machine::describe(data.as_deref()).with(profile);
+        let conditions = match spawn.zip(data.as_deref()) {
+            Some((spawn, folder)) => checked_conditions(spawn.profile, folder)?,
+            None => Conditions::default(),
+        };
+        let machine = Machine::describe(data.as_deref()).under(conditions);
         println!("{machine}; commit {}", commit());
         Ok(Self {
             spawn: spawn.cloned().unwrap_or_default(),
@@ -61,6 +63,7 @@ impl Runner {
             file: ResultFile::new(to.json.as_deref()),
             neighbours: spawn.map(|_| Neighbours::watch()),
             has_run_alone: Cell::new(false),
+            conditions,
             warnings: Vec::new(),
         })
     }
@@ -141,11 +144,10 @@ impl Runner {
             let busy = format!("the machine was busy: other programs used {cores:.1} cores");
             self.warnings.push(busy);
         }
-        let profile = self.spawn.profile.get();
-        if !profile.is_native() {
-            println!("\nAll figures are with {profile}.");
+        if !self.conditions.is_native() {
+            println!("\nAll figures are with {}.", self.conditions);
         }
-        if self.has_run_alone.get() && !profile.rtt.is_zero() {
+        if self.has_run_alone.get() && !self.conditions.profile.rtt.is_zero() {
             let idle = "--rtt has no effect on a single node: it delays only data between members";
             self.warnings.push(idle.into());
         }

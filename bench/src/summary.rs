@@ -4,7 +4,7 @@ use clap::ValueEnum;
 use hdrhistogram::Histogram;
 use serde::Serialize;
 use serde_json::{Value, json};
-use varve_harness::machine::{Machine, commit};
+use varve_harness::machine::commit;
 
 use crate::generator::verify::Verification;
 use crate::sweep::{KEEPS_UP, LATE_MICROS};
@@ -250,7 +250,11 @@ impl Run {
 }
 
 /// Returns the document that `--json` writes.
-pub(crate) fn document(machine: &Machine, parameters: Value, runs: &[impl Serialize]) -> Value {
+pub(crate) fn document(
+    machine: &impl Serialize,
+    parameters: Value,
+    runs: &[impl Serialize],
+) -> Value {
     json!({
         "machine": machine,
         "commit": commit(),
@@ -454,7 +458,11 @@ mod tests {
             operations: Vec::new(),
             members: Vec::new(),
         };
-        let document = document(&Machine::describe(None), json!({}), &[run]);
+        let document = document(
+            &varve_harness::machine::Machine::describe(None),
+            json!({}),
+            &[run],
+        );
         let mut top: Vec<_> = document.as_object().unwrap().keys().collect();
         top.sort();
         assert_eq!(top, ["commit", "machine", "parameters", "runs"]);

@@ -4,12 +4,13 @@
 //! - [`node`] owns the process of one.
 //! - [`http`] reads their `/health` and `/metrics`.
 //! - [`profile`] has the flags for a slower network and slower disks. [`proxy`] and [`slow_disk`]
-//!   make them.
+//!   make them, and [`conditions`] describes them in results.
 //! - [`machine`] describes the hardware and the commit behind a result.
 //! - [`files`] makes temporary folders and writes results as JSON.
 //! - [`interrupt`] ends a run at Ctrl-C.
 //! - [`duration`] reads durations such as `1m30s` from the command line.
 
+pub mod conditions;
 pub mod duration;
 pub mod error;
 pub mod files;

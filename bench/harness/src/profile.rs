@@ -1,12 +1,13 @@
 //! The network and the disks that members get instead of this machine's, and the flags for them.
 
 use std::fmt::{Display, Formatter};
-use std::num::NonZeroU64;
+use std::num::{NonZeroU32, NonZeroU64};
 use std::time::Duration;
 
 use clap::Args;
 use serde::{Serialize, Serializer};
 
+use crate::conditions::Conditions;
 use crate::duration::parse_duration;
 use crate::tuning::MAX_DELAY;
 
@@ -114,13 +115,26 @@ pub struct ProfileArgs {
     /// Limit the writes of each member or engine to its disk: 125MB/s, 120MiB/s, or 0 for no limit.
     #[arg(long, value_name = "RATE", value_parser = parse_rate)]
     disk_rate: Option<u64>,
+    /// Limit the write operations a second of each member or engine: 3000, or 0 for no limit. As root, its
+    /// reads from the disk get the same limit, and that of --disk-rate.
+    #[arg(long, value_name = "COUNT", value_parser = parse_iops)]
+    disk_iops: Option<u32>,
 }
 
 impl ProfileArgs {
     /// Returns the profile that the flags select, or `None` if there is no such flag.
     pub fn given(&self) -> Option<Profile> {
         let has_delay = self.rtt.or(self.sync_time).is_some();
-        (self.cloud || has_delay || self.disk_rate.is_some()).then(|| self.get())
+        let has_limit = self.disk_rate.is_some() || self.disk_iops.is_some();
+        (self.cloud || has_delay || has_limit).then(|| self.get())
+    }
+
+    /// Returns the profile of [`Self::get`] with the limit of operations.
+    pub fn conditions(&self) -> Conditions {
+        Conditions {
+            disk_iops: self.disk_iops.and_then(NonZeroU32::new),
+            ..self.get().into()
+        }
     }
 
     /// Replaces the round-trip time of the flags.
@@ -154,6 +168,13 @@ fn parse_delay(text: &str) -> Result<Duration, String> {
         return Err(format!("must be at most {MAX_DELAY:?}"));
     }
     Ok(delay)
+}
+
+/// Reads operations a second. Returns 0 for no limit. Cgroup v2 refuses a limit of 1.
+fn parse_iops(text: &str) -> Result<u32, &'static str> {
+    let count = text.trim().parse().ok();
+    let count = count.filter(|count| matches!(count, 0 | 2..=100_000_000));
+    count.ok_or("write a whole number from 2 to 100000000, such as 3000, or 0 for no limit")
 }
 
 /// Reads bytes a second. Returns 0 for no limit.
@@ -225,6 +246,14 @@ mod tests {
         let bad = "|125|MB|125M|125Mb/s|1Gbit/s|125MB/h|-1MB|1,5MB|1B|1e99GB|nanMB|1ms";
         for text in bad.split('|') {
             assert!(parse_rate(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn operations_are_a_whole_number() {
+        assert_eq!(["3000", "0"].map(parse_iops), [Ok(3000), Ok(0)]);
+        for bad in ["", "1", "-5", "3k", "3.000", "4294967295"] {
+            assert!(parse_iops(bad).is_err(), "{bad}");
         }
     }
 

@@ -52,10 +52,10 @@ pub(crate) async fn run(args: &LoadArgs) -> Result<bool> {
             "NAME=PATH starts a program: add --nodes".into(),
         ));
     }
-    let rule =
-        "--cloud, --rtt, --sync-time and --disk-rate cannot act on a running cluster: add --nodes";
+    let rule = "--cloud, --rtt, --sync-time, --disk-rate and --disk-iops cannot act on a running \
+        cluster: add --nodes";
     require(
-        args.nodes.is_some() || args.spawn.profile.get().is_native(),
+        args.nodes.is_some() || args.spawn.profile.conditions().is_native(),
         rule,
     )?;
     let spawn = args.nodes.map(|_| &args.spawn);

@@ -16,8 +16,8 @@ const MAX_NODES: usize = 9;
 /// Arguments of `torture`.
 #[derive(Debug, Clone, Args)]
 pub struct TortureArgs {
-    /// Random seed for the order of the faults and the clients' requests. Unless --cloud, --rtt, --sync-time
-    /// or --disk-rate is given, it also picks the simulated network and disk speeds.
+    /// Random seed for the order of the faults and the clients' requests. Unless --cloud, --rtt, --sync-time,
+    /// --disk-rate or --disk-iops is given, it also picks the simulated network and disk speeds.
     #[arg(long, default_value_t = 1)]
     pub(crate) seed: u64,
     /// How long to inject faults: 10s, 1m30s, 500ms, or seconds. A run of 5m or more without --varve-arg and
@@ -75,11 +75,11 @@ impl TortureArgs {
             let text = "--clients and --duration must not be zero".to_owned();
             return Err(Error::Usage(text));
         }
-        if self.wants_late_writes() && self.profile.get().slows_disks() {
+        if self.wants_late_writes() && self.profile.conditions().slows_disks() {
             let name = Fault::LateWrite.name();
             return Err(Error::Usage(format!(
                 "--fault {name:?} needs io_uring, which a slow disk refuses: add --sync-time 0 \
-                 --disk-rate 0"
+                 --disk-rate 0, and leave out --disk-iops"
             )));
         }
         Ok(())

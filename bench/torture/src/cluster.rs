@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 use varve_client::{Client, ClientConfig};
+use varve_harness::conditions::Conditions;
 use varve_harness::files::temporary_folder;
 use varve_harness::http::{self, Metrics};
 use varve_harness::node::NodeProcess;
 use varve_harness::process::{NodeFlags, Signal, log_tail, send_signal};
-use varve_harness::profile::Profile;
-use varve_harness::slow_disk::{SlowDisk, Writes};
+use varve_harness::slow_disk::{DiskModel, Writes};
 use varve_power::{Lost, PowerDisk};
 
 use crate::args::TortureArgs;
@@ -54,7 +54,7 @@ pub(crate) struct Cluster {
     /// The members' small disks, which a fault can fill. Empty if this machine does not allow them.
     pub(crate) disks: Vec<SmallDisk>,
     pub(crate) network: Network,
-    pub(crate) profile: Profile,
+    pub(crate) conditions: Conditions,
     /// Faults that this machine does not allow, and why.
     pub(crate) unavailable: Vec<(&'static str, String)>,
     binary: PathBuf,
@@ -77,9 +77,10 @@ impl Cluster {
             (false, true) => Ok(()),
         };
         let mut unavailable = Vec::new();
-        let (profile, why) = crate::profile::choose(args, path)?;
+        let (conditions, why) = crate::profile::choose(args, path)?;
         unavailable.extend(why.map(|why| ("slow disks", why)));
-        let (network, places, why) = Network::new(count, profile.rtt, may_use_root).await?;
+        let (network, places, why) =
+            Network::new(count, conditions.profile.rtt, may_use_root).await?;
         unavailable.extend(why.map(|why| ("link down", why)));
         let disks = make_disks(path, count, may_use_root).await;
         let disks = disks.unwrap_or_else(|why| {
@@ -98,7 +99,7 @@ impl Cluster {
             unavailable.push(("power loss, power loss of all", why));
             Vec::new()
         });
-        let late = why_no_late_writes(!power.is_empty(), profile);
+        let late = why_no_late_writes(!power.is_empty(), conditions);
         let late = late.map(|why| ("kill -9 during a slow write", why.to_owned()));
         unavailable.extend(late);
 
@@ -128,10 +129,10 @@ impl Cluster {
             power,
             disks,
             network,
-            profile,
+            conditions,
             unavailable,
             binary: binary.to_owned(),
-            extra_args: extra_args(args, profile),
+            extra_args: extra_args(args, conditions),
             engines: args.engines.clone(),
             folder,
         };
@@ -146,8 +147,8 @@ impl Cluster {
             "varve-bench torture: {} members, {} clients, seed {}, {:?} of faults",
             args.nodes, args.clients, args.seed, args.duration
         );
-        let flags = self.profile.flags().join(" ");
-        println!("profile: {} ({flags})", self.profile);
+        let flags = self.conditions.flags().join(" ");
+        println!("profile: {} ({flags})", self.conditions);
         println!("network: {}", self.network.describe());
         let disks = self.disks.first().map(|_| SmallDisk::describe());
         println!("disks: {}", disks.as_deref().unwrap_or("plain folders"));
@@ -210,14 +211,13 @@ impl Cluster {
         Ok(())
     }
 
-    fn slow_disk(&self) -> SlowDisk {
-        let profile = self.profile;
+    fn slow_disk(&self) -> DiskModel {
         let writes = if self.can_lose_power() {
             Writes::Uncached
         } else {
             Writes::ByFlags
         };
-        SlowDisk { profile, writes }
+        DiskModel::new(self.conditions, writes).holding_stream_writes(!self.engines.is_empty())
     }
 
     /// Starts a member that joins the existing cluster.
@@ -248,7 +248,8 @@ impl Cluster {
 
     /// Returns whether a write can reach the disk after the end of its process on this machine.
     pub(crate) fn can_write_late(&self) -> bool {
-        !self.disks.is_empty() && why_no_late_writes(self.can_lose_power(), self.profile).is_none()
+        !self.disks.is_empty()
+            && why_no_late_writes(self.can_lose_power(), self.conditions).is_none()
     }
 
     /// Slows all writes of a member's process to its disk.
@@ -434,22 +435,22 @@ impl Drop for Cluster {
     }
 }
 
-fn why_no_late_writes(can_lose_power: bool, profile: Profile) -> Option<&'static str> {
-    if can_lose_power || profile.slows_disks() {
+fn why_no_late_writes(can_lose_power: bool, conditions: Conditions) -> Option<&'static str> {
+    if can_lose_power || conditions.slows_disks() {
         return Some("run it without power losses and slow disks, with --fault");
     }
     (!SlowWrites::is_available()).then_some("needs blkio of cgroup v1")
 }
 
 /// Returns the flags that all members share. Those of the user come last, so they count.
-fn extra_args(args: &TortureArgs, profile: Profile) -> Vec<String> {
+fn extra_args(args: &TortureArgs, conditions: Conditions) -> Vec<String> {
     let quota = QUOTA_BYTES + QUOTA_BYTES_PER_SECOND * args.duration.as_secs();
     let quota = format!("--quota-backend-bytes={quota}");
     // Few processes live long enough for a checkpoint by the default.
     let checkpoints = "--snapshot-count=1000".to_owned();
     // Only a write through the ring outlives its process.
     // Among all faults, every other seed tries that, unless a slow disk refuses the ring.
-    let tries_ring = args.fault.is_empty() && args.seed % 2 == 1 && !profile.slows_disks();
+    let tries_ring = args.fault.is_empty() && args.seed % 2 == 1 && !conditions.slows_disks();
     let is_late = args.wants_late_writes() || tries_ring;
     let disk = Vec::from_iter(is_late.then(|| "--disk=uring".to_owned()));
     [&[quota, checkpoints], &disk[..], &args.varve_arg[..]].concat()

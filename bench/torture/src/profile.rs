@@ -5,8 +5,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use varve_engine::disk::sim::Rng;
+use varve_harness::conditions::Conditions;
 use varve_harness::profile::Profile;
-use varve_harness::slow_disk::SlowDisk;
+use varve_harness::slow_disk::DiskModel;
 
 use crate::args::TortureArgs;
 
@@ -21,16 +22,17 @@ const MEGABYTES_PER_SECOND: [u64; 3] = [30, 60, 125];
 pub(crate) fn choose(
     args: &TortureArgs,
     folder: &Path,
-) -> Result<(Profile, Option<String>), String> {
-    let check = |profile| SlowDisk::check(profile, folder).map_err(|error| error.to_string());
-    if let Some(given) = args.profile.given() {
+) -> Result<(Conditions, Option<String>), String> {
+    let check = |it| DiskModel::check(it, folder).map_err(|error| error.to_string());
+    if args.profile.given().is_some() {
+        let given = args.profile.conditions();
         return check(given).map(|()| (given, None));
     }
-    let drawn = draw(args.seed);
-    let only_network = Profile {
-        rtt: drawn.rtt,
+    let drawn = Conditions::from(draw(args.seed));
+    let only_network = Conditions::from(Profile {
+        rtt: drawn.profile.rtt,
         ..Profile::default()
-    };
+    });
     if args.wants_late_writes() {
         return Ok((only_network, None));
     }
@@ -58,7 +60,7 @@ mod tests {
 
     fn chosen(words: &[&str]) -> Profile {
         let chosen = choose(&TortureArgs::of(words), &std::env::temp_dir());
-        chosen.unwrap().0
+        chosen.unwrap().0.profile
     }
 
     #[test]

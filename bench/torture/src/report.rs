@@ -5,6 +5,7 @@ use std::fmt::{Display, Formatter};
 use std::time::Duration;
 
 use serde::Serialize;
+use varve_harness::conditions::Testbed;
 use varve_harness::machine::{Machine, commit};
 use varve_raft::simulation::history::{Operation, Outcome};
 
@@ -35,7 +36,7 @@ struct FaultCount {
 #[derive(Debug, Serialize)]
 pub(crate) struct RunReport {
     commit: String,
-    machine: Machine,
+    machine: Testbed,
     seed: u64,
     seconds: f64,
     members: usize,
@@ -82,7 +83,7 @@ impl RunReport {
         let mechanisms = mechanisms::count(cluster, &progress, &verdict.operations);
         Self {
             commit: commit(),
-            machine: Machine::describe(Some(cluster.path())).with(cluster.profile),
+            machine: Machine::describe(Some(cluster.path())).under(cluster.conditions),
             seed: args.seed,
             seconds: args.duration.as_secs_f64(),
             members: cluster.count(),
@@ -117,7 +118,11 @@ impl RunReport {
 
 impl Display for RunReport {
     fn fmt(&self, out: &mut Formatter<'_>) -> std::fmt::Result {
-        writeln!(out, "\nseed {}, with {}", self.seed, self.machine.profile)?;
+        writeln!(
+            out,
+            "\nseed {}, with {}",
+            self.seed, self.machine.conditions
+        )?;
         writeln!(
             out,
             "\n{:<32} {:>6} {:>24}",

@@ -1,101 +1,255 @@
 //! The system calls that reach a disk, and the work that each asks of it.
 
-use std::fs::{self, File};
+use std::collections::HashMap;
+use std::ops::Range;
 
-use libc::seccomp_notif;
+use libc::{c_long, seccomp_notif};
 
-use super::kernel::{Rule, dirty_bytes};
-use super::volume::DiskWork;
-use super::{SlowDisk, Writes};
+use super::kernel::Rule;
+use super::page_cache::{PageCache, WHOLE_FILE, whole_blocks};
+use super::procfs::{Caller, Inode, OpenFile};
+use super::volume::{DiskWork, Transfer};
+use super::{DiskModel, Writes};
 
-impl SlowDisk {
+/// Maximum bytes that Linux writes in one call.
+const MAX_WRITE_BYTES: u64 = 0x7fff_f000;
+
+const SYNCS: [c_long; 5] = [
+    libc::SYS_fsync,
+    libc::SYS_fdatasync,
+    libc::SYS_msync,
+    libc::SYS_syncfs,
+    libc::SYS_sync,
+];
+/// The writes that programs use only for files.
+const POSITIONED_WRITES: [c_long; 4] = [
+    libc::SYS_pwrite64,
+    libc::SYS_pwritev,
+    libc::SYS_pwritev2,
+    libc::SYS_copy_file_range,
+];
+/// The writes that programs also use for sockets. A filter cannot tell those from files.
+const STREAM_WRITES: [c_long; 4] = [
+    libc::SYS_write,
+    libc::SYS_writev,
+    libc::SYS_sendfile,
+    libc::SYS_splice,
+];
+
+impl DiskModel {
     /// Returns the rules for a member's calls. The filter cannot see the writes of a ring, so it
     /// refuses rings as a kernel without them does.
     pub(super) fn rules(&self) -> Vec<Rule> {
         let mut rules = vec![
-            Rule::Hold(libc::SYS_fsync),
-            Rule::Hold(libc::SYS_fdatasync),
-            Rule::Hold(libc::SYS_msync),
             Rule::Refuse(libc::SYS_io_uring_setup, libc::ENOSYS),
             Rule::Refuse(libc::SYS_io_setup, libc::ENOSYS),
-            Rule::RefuseFlags(libc::SYS_pwritev2, 5, libc::RWF_DSYNC | libc::RWF_SYNC),
         ];
-        if self.profile.disk_rate.is_some() {
+        rules.extend(SYNCS.map(Rule::Hold));
+        if self.conditions.limits_writes() {
             rules.push(Rule::Hold(libc::SYS_sync_file_range));
+            rules.push(Rule::HoldFlags(
+                libc::SYS_fadvise64,
+                3,
+                libc::POSIX_FADV_DONTNEED,
+            ));
+            rules.push(Rule::HoldFlags(libc::SYS_mmap, 3, libc::MAP_SHARED));
         }
-        rules.push(match self.writes {
-            Writes::Cached => Rule::RefuseFlags(libc::SYS_openat, 2, libc::O_DSYNC),
-            Writes::ByFlags | Writes::Uncached => Rule::Hold(libc::SYS_pwrite64),
-        });
+        if self.writes == Writes::Cached {
+            let durable = libc::RWF_DSYNC | libc::RWF_SYNC;
+            rules.push(Rule::RefuseFlags(libc::SYS_pwritev2, 5, durable));
+            rules.push(Rule::RefuseFlags(libc::SYS_openat, 2, libc::O_DSYNC));
+            return rules;
+        }
+        rules.extend(POSITIONED_WRITES.map(Rule::Hold));
+        if self.holds_stream_writes {
+            rules.extend(STREAM_WRITES.map(Rule::Hold));
+        }
         rules
     }
+}
 
-    /// Returns the work of a call that the rules hold.
-    pub(super) fn work(&self, call: &seccomp_notif) -> DiskWork {
-        let [first, second, third, ..] = call.data.args;
-        let dirty = |path: &str, offset, length| {
-            let file = self.profile.disk_rate.and_then(|_| File::open(path).ok());
-            file.map_or(0, |file| dirty_bytes(&file, offset, length).unwrap_or(0))
+/// The arguments of any call that writes from memory.
+struct WriteCall {
+    /// `None` stands for the descriptor's position.
+    offset: Option<u64>,
+    length: u64,
+    /// The `RWF_` flags of `pwritev2`.
+    flags: i32,
+}
+
+impl WriteCall {
+    /// Returns `None` if the caller's list of buffers cannot be read.
+    fn decode(call: &seccomp_notif) -> Option<Self> {
+        let [_, buffers, count, offset, _, flags] = call.data.args;
+        let number = c_long::from(call.data.nr);
+        let length = match number {
+            libc::SYS_write | libc::SYS_pwrite64 => count,
+            _ => Caller(call.pid).vector_bytes(buffers, count)?,
         };
-        let path = format!("/proc/{}/fd/{first}", call.pid);
-        let (bytes, is_sync) = match libc::c_long::from(call.data.nr) {
-            libc::SYS_pwrite64 => {
-                let flags = open_flags(call.pid, first).unwrap_or(0);
-                let is_direct = flags & (libc::O_DSYNC | libc::O_DIRECT) != 0;
-                let is_written = is_direct || self.writes == Writes::Uncached;
-                let bytes = if is_written { third } else { 0 };
-                (bytes, flags & libc::O_DSYNC != 0)
-            }
-            libc::SYS_sync_file_range => (dirty(&path, second, third), false),
-            libc::SYS_msync if third as i32 & libc::MS_SYNC == 0 => (0, false),
-            libc::SYS_msync => {
-                let mapped = mapped_file(call.pid, first);
-                let bytes = mapped.map(|(path, offset)| dirty(&path, offset, second));
-                (bytes.unwrap_or(0), true)
-            }
-            _ => (dirty(&path, 0, 0), true),
-        };
-        DiskWork { bytes, is_sync }
+        let has_offset = POSITIONED_WRITES.contains(&number) && offset as i64 != -1;
+        let has_flags = number == libc::SYS_pwritev2;
+        Some(Self {
+            offset: has_offset.then_some(offset),
+            length: length.min(MAX_WRITE_BYTES),
+            flags: if has_flags { flags as i32 } else { 0 },
+        })
     }
 }
 
-/// Returns the flags with which a thread's file is open.
-fn open_flags(thread: u32, descriptor: u64) -> Option<i32> {
-    let about = fs::read_to_string(format!("/proc/{thread}/fdinfo/{descriptor}")).ok()?;
-    let flags = about.lines().find_map(|line| line.strip_prefix("flags:"))?;
-    i32::from_str_radix(flags.trim(), 8).ok()
+/// Turns the held calls of one member into work for its disk.
+pub(super) struct CallMeter {
+    model: DiskModel,
+    cache: PageCache,
 }
 
-/// Returns the file that a thread has mapped at an address, and the offset in it.
-fn mapped_file(thread: u32, address: u64) -> Option<(String, u64)> {
-    let maps = fs::read_to_string(format!("/proc/{thread}/maps")).ok()?;
-    maps.lines().find_map(|line| place_in(line, address))
-}
+impl CallMeter {
+    pub(super) fn new(model: DiskModel) -> Self {
+        let cache = PageCache::new(model.conditions.disk_iops.is_some());
+        Self { model, cache }
+    }
 
-fn place_in(mapping: &str, address: u64) -> Option<(String, u64)> {
-    let number = |text| u64::from_str_radix(text, 16).ok();
-    let mut columns = mapping.split(' ');
-    let (start, end) = columns.next()?.split_once('-')?;
-    let range = number(start)?..number(end)?;
-    let offset = number(columns.nth(1)?)?;
-    let path = &mapping[mapping.find('/')?..];
-    let place = || (path.to_owned(), offset + address - range.start);
-    range.contains(&address).then(place)
-}
+    /// Returns the work of a call that the rules hold. [`Self::finish`] must follow.
+    pub(super) fn work(&mut self, call: &seccomp_notif) -> DiskWork {
+        let [first, _, third, fourth, fifth, _] = call.data.args;
+        let caller = Caller(call.pid);
+        let work = match c_long::from(call.data.nr) {
+            libc::SYS_msync if third as i32 & libc::MS_SYNC == 0 => None,
+            libc::SYS_sync_file_range if fourth as u32 & libc::SYNC_FILE_RANGE_WRITE == 0 => None,
+            // This advice starts a writeback. RocksDB gives it while it writes a table for ingestion.
+            libc::SYS_fadvise64 if fourth as i32 != libc::POSIX_FADV_DONTNEED => None,
+            libc::SYS_sync_file_range | libc::SYS_fadvise64 => Some(self.write_back(call, false)),
+            number if SYNCS.contains(&number) => Some(self.write_back(call, true)),
+            libc::SYS_mmap => {
+                if third as i32 & libc::PROT_WRITE != 0
+                    && let Some(file) = caller.file(fifth)
+                {
+                    self.cache.note_unseen_writes(&file.inode);
+                }
+                None
+            }
+            libc::SYS_sendfile => caller.file(first).map(|it| self.unseen_write(&it)),
+            libc::SYS_copy_file_range | libc::SYS_splice => {
+                caller.file(third).map(|it| self.unseen_write(&it))
+            }
+            _ => self.write(call),
+        };
+        work.unwrap_or_default()
+    }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+    /// Notes that the wait of a call is over.
+    pub(super) fn finish(&mut self, call: u64) {
+        self.cache.finish(call);
+    }
 
-    #[test]
-    fn an_address_leads_to_its_place_in_a_file() {
-        let mapping = "7f000000-7f004000 rw-s 00002000 fe:00 42      /data/a store";
-        let place = Some(("/data/a store".to_owned(), 0x3000));
-        assert_eq!(place_in(mapping, 0x7f00_1000), place);
-        assert_eq!(place_in(mapping, 0x7f00_4000), None);
-        assert_eq!(
-            place_in("1000-2000 rw-p 00000000 00:00 0 [heap]", 0x1000),
-            None
-        );
+    /// Returns the regular file behind the first argument of a call.
+    fn file(&mut self, call: &seccomp_notif) -> Option<OpenFile> {
+        let file = Caller(call.pid).file(call.data.args[0])?;
+        // A moved position is the only sign of a `write` that is not held.
+        if !self.model.holds_stream_writes && file.position > 0 {
+            self.cache.note_unseen_writes(&file.inode);
+        }
+        Some(file)
+    }
+
+    /// Returns the work of a write of unknown extent. The next writeback pays for its pages.
+    fn unseen_write(&mut self, file: &OpenFile) -> DiskWork {
+        self.cache.note_unseen_writes(&file.inode);
+        DiskWork::new(Transfer::default(), file.flags & libc::O_DSYNC != 0)
+    }
+
+    /// Returns the work of a write, or `None` if it does not reach the disk now.
+    fn write(&mut self, call: &seccomp_notif) -> Option<DiskWork> {
+        let file = self.file(call).filter(OpenFile::is_writable)?;
+        let Some(write) = WriteCall::decode(call) else {
+            return Some(self.unseen_write(&file));
+        };
+        let has = |of_file, of_call| file.flags & of_file != 0 || write.flags & of_call != 0;
+        // On Linux, even `pwrite` appends to a file with `O_APPEND`.
+        let appends = has(libc::O_APPEND, libc::RWF_APPEND);
+        // `O_SYNC` includes the bit of `O_DSYNC`.
+        let is_sync = has(libc::O_DSYNC, libc::RWF_DSYNC | libc::RWF_SYNC);
+        let is_direct = has(libc::O_DIRECT, 0) || self.model.writes == Writes::Uncached;
+        let start = if appends {
+            file.inode.size
+        } else {
+            write.offset.unwrap_or(file.position)
+        };
+        if write.length == 0 || !WHOLE_FILE.contains(&start) {
+            return None;
+        }
+        let bytes = start..start + write.length;
+        if is_sync || is_direct {
+            self.cache.note_write_through(&file.inode, bytes.clone());
+            let sent = if is_direct {
+                bytes
+            } else {
+                whole_blocks(bytes)
+            };
+            return Some(DiskWork::new(
+                Transfer::of_run(sent.end - sent.start),
+                is_sync,
+            ));
+        }
+        if self.model.conditions.limits_writes() {
+            // A concurrent append may come first, and move this one.
+            let end = if appends { WHOLE_FILE.end } else { bytes.end };
+            self.cache.note_write(&file.inode, start..end);
+        }
+        None
+    }
+
+    fn write_back(&mut self, call: &seccomp_notif, is_sync: bool) -> DiskWork {
+        let mut work = DiskWork::new(Transfer::default(), is_sync);
+        if self.model.conditions.limits_writes() {
+            for (inode, bytes) in self.written_back(call) {
+                self.cache.write_back(call.id, &inode, bytes, &mut work);
+            }
+        }
+        work
+    }
+
+    /// Returns the parts of files whose dirty blocks a call writes.
+    fn written_back(&mut self, call: &seccomp_notif) -> Vec<(Inode, Range<u64>)> {
+        let [first, second, third, ..] = call.data.args;
+        let caller = Caller(call.pid);
+        let bytes = match c_long::from(call.data.nr) {
+            libc::SYS_msync => return self.mapped_files(caller, first, second),
+            libc::SYS_sync => return self.all_files(caller, None),
+            libc::SYS_syncfs => {
+                return self.all_files(caller, caller.inode(first).map(|it| it.id.0));
+            }
+            libc::SYS_fsync | libc::SYS_fdatasync => WHOLE_FILE,
+            // `sync_file_range` and `fadvise` take an offset and a length.
+            _ if third == 0 => second..WHOLE_FILE.end,
+            _ => second..second.saturating_add(third),
+        };
+        Vec::from_iter(self.file(call).map(|file| (file.inode, bytes)))
+    }
+
+    fn mapped_files(
+        &mut self,
+        caller: Caller,
+        address: u64,
+        length: u64,
+    ) -> Vec<(Inode, Range<u64>)> {
+        let ranges = caller.mapped_ranges(address, length).into_iter();
+        let files = ranges.filter_map(|range| {
+            let inode = Inode::at(range.path).filter(|it| it.is_regular)?;
+            // `mprotect` may have made it writable.
+            if range.is_writable {
+                self.cache.note_unseen_writes(&inode);
+            }
+            Some((inode, range.bytes))
+        });
+        files.collect()
+    }
+
+    /// Returns the member's files on one device, or on all.
+    fn all_files(&self, caller: Caller, device: Option<u64>) -> Vec<(Inode, Range<u64>)> {
+        let open = caller.writable_files().map(|file| file.inode);
+        let all = open.chain(self.cache.known_files());
+        let chosen = all.filter(|inode| device.is_none_or(|it| it == inode.id.0));
+        let unique: HashMap<_, _> = chosen.map(|inode| (inode.id, inode)).collect();
+        unique.into_values().map(|it| (it, WHOLE_FILE)).collect()
     }
 }

@@ -19,6 +19,8 @@ const SYS_CACHESTAT: c_long = 451;
 pub(super) enum Rule {
     /// The system call waits for [`Listener::resume`].
     Hold(c_long),
+    /// The system call waits if the argument at this position has one of these flags.
+    HoldFlags(c_long, usize, i32),
     /// The system call fails with this error.
     Refuse(c_long, i32),
     /// The system call fails with `EINVAL` if the argument at this position has one of these flags.
@@ -33,16 +35,22 @@ impl Rule {
         let is_call = |call: c_long, skip| step(BPF_JMP | BPF_JEQ, call as u32, skip);
         let fail = |error: i32| step(BPF_RET, libc::SECCOMP_RET_ERRNO | error as u32, 0);
         let hold = step(BPF_RET, libc::SECCOMP_RET_USER_NOTIF, 0);
-        match self {
-            Self::Hold(call) => vec![number, is_call(call, 1), hold],
-            Self::Refuse(call, error) => vec![number, is_call(call, 1), fail(error)],
-            Self::RefuseFlags(call, position, flags) => vec![
+        let if_flags = |call, position: usize, flags: i32, fate| {
+            vec![
                 number,
                 is_call(call, 3),
                 load(offset_of!(seccomp_data, args) + position * size_of::<u64>()),
                 step(BPF_JMP | BPF_JSET, flags as u32, 1),
-                fail(libc::EINVAL),
-            ],
+                fate,
+            ]
+        };
+        match self {
+            Self::Hold(call) => vec![number, is_call(call, 1), hold],
+            Self::HoldFlags(call, position, flags) => if_flags(call, position, flags, hold),
+            Self::Refuse(call, error) => vec![number, is_call(call, 1), fail(error)],
+            Self::RefuseFlags(call, position, flags) => {
+                if_flags(call, position, flags, fail(libc::EINVAL))
+            }
         }
     }
 }

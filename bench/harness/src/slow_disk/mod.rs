@@ -1,14 +1,18 @@
-//! A disk with slow syncs and a limited rate, for any program and any user.
+//! A disk with slow syncs and limits of bytes and operations, for any program and any user.
 //!
 //! A seccomp filter holds each call of the member that reaches its disk. A thread of this process
-//! finds the work of the call (`calls`), waits as long as a network volume would (`volume`),
-//! and then lets the kernel execute it. So the data is not durable during the wait.
+//! finds the work of the call (`calls`, `page_cache`), waits as long as a network volume would
+//! (`volume`), and then lets the kernel execute it. So the data is not durable during the wait.
 //!
 //! The files stay on their own file system. FUSE would need access to `/dev/fuse`, and would change
 //! how a member writes: Varve syncs parts of a file only on ext4 and XFS.
 
+#[cfg(test)]
+mod calibration;
 mod calls;
 mod kernel;
+mod page_cache;
+mod procfs;
 #[cfg(test)]
 mod tests;
 mod volume;
@@ -21,8 +25,10 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use rustix::event::PollFlags;
 
+use self::calls::CallMeter;
 use self::kernel::{Listener, dirty_bytes};
-use self::volume::Volume;
+use self::volume::{DiskWork, Volume};
+use crate::conditions::Conditions;
 use crate::error::{Error, Result};
 use crate::profile::Profile;
 use crate::wait;
@@ -40,7 +46,7 @@ pub enum Writes {
     Uncached,
 }
 
-/// The settings of a member's disk.
+/// The settings of a member's disk. [`DiskModel`] has further ones.
 #[derive(Debug, Clone, Copy)]
 pub struct SlowDisk {
     /// The disk's sync time and write rate.
@@ -49,48 +55,122 @@ pub struct SlowDisk {
     pub writes: Writes,
 }
 
-/// Changes the sync time of a disk while its member runs.
+impl SlowDisk {
+    /// Fails, with the remedy, if this machine cannot give disks in `folder` this profile.
+    pub fn check(profile: Profile, folder: &Path) -> Result<()> {
+        DiskModel::check(profile.into(), folder)
+    }
+
+    /// Calls [`DiskModel::start`] with these settings.
+    pub fn start<T: Send>(self, start: impl FnOnce() -> Result<T> + Send) -> Result<T> {
+        DiskModel::new(self.profile.into(), self.writes).start(start)
+    }
+
+    /// Calls [`DiskModel::start_controlled`] with these settings.
+    pub fn start_controlled<T: Send>(
+        self,
+        control: DiskControl,
+        start: impl FnOnce() -> Result<T> + Send,
+    ) -> Result<T> {
+        DiskModel::new(self.profile.into(), self.writes).start_controlled(control, start)
+    }
+}
+
+/// The work for which a disk has made its member wait.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Charges {
+    /// The written bytes. The count is complete only with a limit of bytes or operations.
+    pub bytes: u64,
+    /// The write operations. The count is complete only with a limit of operations.
+    pub operations: u64,
+    /// The syncs and durable writes.
+    pub syncs: u64,
+}
+
+/// Changes the sync time of a disk while its member runs, and reads its counters.
 #[derive(Debug, Clone, Default)]
-pub struct DiskControl(Arc<Mutex<Option<Duration>>>);
+pub struct DiskControl {
+    sync_time: Arc<Mutex<Option<Duration>>>,
+    charges: Arc<Mutex<Charges>>,
+}
 
 impl DiskControl {
     /// Replaces the sync time of the profile for all later syncs.
     pub fn set_sync_time(&self, time: Duration) {
-        *self.0.lock() = Some(time);
+        *self.sync_time.lock() = Some(time);
+    }
+
+    /// Returns the totals so far.
+    pub fn charges(&self) -> Charges {
+        *self.charges.lock()
+    }
+
+    fn count(&self, work: &DiskWork) {
+        let mut charges = self.charges.lock();
+        charges.bytes += work.transfer.bytes;
+        charges.operations += work.transfer.operations;
+        charges.syncs += u64::from(work.is_sync);
     }
 }
 
-impl SlowDisk {
-    /// Fails, with the remedy, if this machine cannot give disks in `folder` this profile.
-    pub fn check(profile: Profile, folder: &Path) -> Result<()> {
-        let writes = Writes::ByFlags;
-        Self { profile, writes }.start(|| Ok(()))?;
-        if profile.disk_rate.is_none() {
-            return Ok(());
+/// The disk of a member or an engine. It delays writes and syncs, but no reads.
+#[derive(Debug, Clone, Copy)]
+pub struct DiskModel {
+    conditions: Conditions,
+    writes: Writes,
+    holds_stream_writes: bool,
+}
+
+impl DiskModel {
+    /// Returns a disk for a server: it holds no call that may write to a socket.
+    pub fn new(conditions: Conditions, writes: Writes) -> Self {
+        Self {
+            conditions,
+            writes,
+            holds_stream_writes: false,
         }
+    }
+
+    /// Sets whether `write` and `writev` are held like `pwrite`. A program that may use them with `O_DSYNC`
+    /// or `O_DIRECT` needs that. Each such call then takes some microseconds longer, also on a socket.
+    #[must_use]
+    pub fn holding_stream_writes(mut self, holds: bool) -> Self {
+        self.holds_stream_writes = holds;
+        self
+    }
+
+    /// Fails, with the remedy, if this machine cannot give disks in `folder` these conditions.
+    pub fn check(conditions: Conditions, folder: &Path) -> Result<()> {
+        Self::new(conditions, Writes::ByFlags).start(|| Ok(()))?;
+        let flag = match (conditions.profile.disk_rate, conditions.disk_iops) {
+            (Some(_), _) => "--disk-rate",
+            (None, Some(_)) => "--disk-iops",
+            (None, None) => return Ok(()),
+        };
         let mut file = tempfile::tempfile_in(folder).map_err(Error::io("write to", folder))?;
         // A sync of the whole file system may clean the page at any time.
         for _ in 0..3 {
             file.write_all(b"?")
                 .map_err(Error::io("write to", folder))?;
             let dirty = dirty_bytes(&file, 0, 0).map_err(|error| {
-                let need = "--disk-rate needs the call cachestat of Linux 6.5";
-                Error::Usage(format!("{need}: {error}. Add --disk-rate 0"))
+                let need = "needs the call cachestat of Linux 6.5";
+                Error::Usage(format!("{flag} {need}: {error}. Set {flag} 0"))
             });
             if dirty? > 0 {
                 return Ok(());
             }
         }
         Err(Error::Usage(format!(
-            "--disk-rate cannot count the writes to {}, as on tmpfs or an overlay. Name a folder \
-             on a disk with --dir, or add --disk-rate 0",
+            "{flag} cannot count the writes to {}, as on tmpfs or an overlay. Name a folder \
+             on a disk with --dir, or set {flag} 0",
             folder.display()
         )))
     }
 
     /// Runs `start`, and gives the process that it starts a disk of its own with these settings.
     pub fn start<T: Send>(self, start: impl FnOnce() -> Result<T> + Send) -> Result<T> {
-        if !self.profile.slows_disks() {
+        if !self.conditions.slows_disks() {
             return start();
         }
         self.start_controlled(DiskControl::default(), start)
@@ -114,8 +194,8 @@ impl SlowDisk {
             let listener = Listener::install(&self.rules()).map_err(|error| {
                 Error::Usage(format!(
                     "a slow disk needs seccomp's notifications (Linux 5.19): {error}. Run outside \
-                     of the sandbox that forbids them, or set --sync-time and --disk-rate to 0 and \
-                     leave out the job slow-disk"
+                     of the sandbox that forbids them, or set --sync-time, --disk-rate and \
+                     --disk-iops to 0 and leave out the job slow-disk"
                 ))
             });
             let _ = send.send(listener?);
@@ -127,22 +207,26 @@ impl SlowDisk {
 
     /// Holds each call for its time, until no process has the filter any more.
     fn serve(&self, listener: &Listener, control: &DiskControl) {
-        let mut volume = Volume::new(self.profile, Instant::now());
+        let mut volume = Volume::new(self.conditions, Instant::now());
+        let mut meter = CallMeter::new(*self);
         loop {
             let events = wait::input_or(listener, volume.next_step());
             if events.contains(PollFlags::HUP) {
                 return;
             }
             let arrived = Instant::now();
-            if let Some(time) = *control.0.lock() {
+            if let Some(time) = *control.sync_time.lock() {
                 volume.set_sync_time(time);
             }
             if events.contains(PollFlags::IN)
                 && let Some(call) = listener.receive()
             {
-                volume.submit(call.id, self.work(&call), arrived);
+                let work = meter.work(&call);
+                control.count(&work);
+                volume.submit(call.id, work, arrived);
             }
             while let Some(id) = volume.pop_done(Instant::now()) {
+                meter.finish(id);
                 listener.resume(id);
             }
         }

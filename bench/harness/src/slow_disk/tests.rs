@@ -65,13 +65,14 @@ fn each_kind_of_sync_takes_at_least_its_time() {
 #[ignore = "needs seccomp, cachestat and temporary files on a disk"]
 fn each_kind_of_write_keeps_to_the_rate() {
     let write = |path: &Path| File::create(path)?.write_all_at(DATA, 0);
-    for time in [
-        timed(LOW_RATE, Writes::Cached, write_and_sync),
-        timed(LOW_RATE, Writes::ByFlags, write_durably),
-        timed(LOW_RATE, Writes::Uncached, write),
-    ] {
-        assert!(time.is_none_or(|time| time >= Duration::from_millis(100)));
-    }
+    let keeps_to_rate = |writes, work| {
+        // The `syncfs` of another test may clean the pages before their own sync.
+        let mut times = (0..50).map(|_| timed(LOW_RATE, writes, work));
+        times.any(|time| time.is_none_or(|time| time >= Duration::from_millis(100)))
+    };
+    assert!(keeps_to_rate(Writes::Cached, write_and_sync));
+    assert!(keeps_to_rate(Writes::ByFlags, write_durably));
+    assert!(keeps_to_rate(Writes::Uncached, write));
 }
 
 #[test]

@@ -1,28 +1,72 @@
 //! The model of a network volume: decides when each call is done. It has no clock of its own.
 //!
 //! # Invariants
-//! 1. The bytes of all calls together pass at no more than the rate. Idle time earns no credit.
-//! 2. Calls take turns of [`TURN_BYTES`], so a short write does not wait for all of a long one.
+//! 1. All calls together exceed neither the rate nor the limit of operations. Idle time earns no credit.
+//! 2. Calls take turns of one operation, so a short write does not wait for all of a long one.
 //! 3. A sync takes the sync time after its last byte. The sync times of several calls overlap.
+//! 4. A writeback waits for the bytes of earlier writebacks of the same blocks.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::profile::Profile;
+use crate::conditions::Conditions;
 
 /// Maximum bytes of one write request to the simulated volume, as on common network volumes. Larger writes
 /// are split, so that concurrent ones interleave.
-const TURN_BYTES: u64 = 256 << 10;
+const OPERATION_BYTES: u64 = 256 << 10;
+
+/// Data on its way to the disk.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Transfer {
+    pub(super) bytes: u64,
+    pub(super) operations: u64,
+}
+
+impl Transfer {
+    /// Returns the transfer of adjacent bytes.
+    pub(super) fn of_run(bytes: u64) -> Self {
+        let operations = bytes.div_ceil(OPERATION_BYTES);
+        Self { bytes, operations }
+    }
+
+    /// Returns the excess over `other`, with at least the operations that its bytes need.
+    pub(super) fn saturating_sub(self, other: Self) -> Self {
+        let mut rest = Self::of_run(self.bytes.saturating_sub(other.bytes));
+        let operations = self.operations.saturating_sub(other.operations);
+        rest.operations = rest.operations.max(operations);
+        rest
+    }
+}
+
+impl std::ops::AddAssign for Transfer {
+    fn add_assign(&mut self, other: Self) {
+        self.bytes += other.bytes;
+        self.operations += other.operations;
+    }
+}
 
 /// The work that a call still needs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Default)]
 pub(super) struct DiskWork {
-    pub(super) bytes: u64,
+    pub(super) transfer: Transfer,
     pub(super) is_sync: bool,
+    /// The ids of the calls whose transfers must end first.
+    pub(super) behind: Vec<u64>,
+    is_transferred: bool,
+}
+
+impl DiskWork {
+    pub(super) fn new(transfer: Transfer, is_sync: bool) -> Self {
+        Self {
+            transfer,
+            is_sync,
+            ..Self::default()
+        }
+    }
 }
 
 pub(super) struct Volume {
-    profile: Profile,
+    conditions: Conditions,
     /// The time at which the simulated volume finishes the writes scheduled so far. The next one waits until
     /// then.
     free_at: Instant,
@@ -32,9 +76,9 @@ pub(super) struct Volume {
 }
 
 impl Volume {
-    pub(super) fn new(profile: Profile, now: Instant) -> Self {
+    pub(super) fn new(conditions: Conditions, now: Instant) -> Self {
         Self {
-            profile,
+            conditions,
             free_at: now,
             calls: BTreeMap::new(),
         }
@@ -42,7 +86,7 @@ impl Volume {
 
     /// Changes the time of the syncs that have not begun.
     pub(super) fn set_sync_time(&mut self, time: Duration) {
-        self.profile.sync_time = time;
+        self.conditions.profile.sync_time = time;
     }
 
     pub(super) fn submit(&mut self, id: u64, work: DiskWork, now: Instant) {
@@ -68,30 +112,58 @@ impl Volume {
 
     /// Begins the next step of a call and returns its end, or `None` if the call is done.
     fn step(&mut self, work: &mut DiskWork, start: Instant) -> Option<Instant> {
-        if let Some(rate) = self.profile.disk_rate.filter(|_| work.bytes > 0) {
-            let bytes = work.bytes.min(TURN_BYTES);
-            work.bytes -= bytes;
-            let time = Duration::from_nanos((bytes * 1_000_000_000).div_ceil(rate.get()));
-            self.free_at = self.free_at.max(start) + time;
+        if work.transfer.operations > 0 && self.conditions.limits_writes() {
+            let bytes = work.transfer.bytes / work.transfer.operations;
+            work.transfer.bytes -= bytes;
+            work.transfer.operations -= 1;
+            self.free_at = self.free_at.max(start) + self.operation_time(bytes);
             return Some(self.free_at);
         }
-        std::mem::take(&mut work.is_sync).then(|| start + self.profile.sync_time)
+        work.is_transferred = true;
+        let mut others = self.calls.iter();
+        let ahead = others.rfind(|((_, id), it)| !it.is_transferred && work.behind.contains(id));
+        if let Some(((due, _), _)) = ahead {
+            // Look again right after the other call's next step.
+            return Some(*due + Duration::from_nanos(1));
+        }
+        std::mem::take(&mut work.is_sync).then(|| start + self.conditions.profile.sync_time)
+    }
+
+    /// Returns the time of one operation under the stricter limit.
+    fn operation_time(&self, bytes: u64) -> Duration {
+        let nanos = |count: u64, per_second| (count * 1_000_000_000).div_ceil(per_second);
+        let by_rate = self
+            .conditions
+            .profile
+            .disk_rate
+            .map(|it| nanos(bytes, it.get()));
+        let by_count = self
+            .conditions
+            .disk_iops
+            .map(|it| nanos(1, it.get().into()));
+        Duration::from_nanos(by_rate.max(by_count).unwrap_or(0))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::profile::Profile;
 
     /// Submits calls, each with its start in µs, to a cloud's volume. Returns their ends in µs.
     fn ends(calls: &[(u64, u64, bool)]) -> Vec<u128> {
+        let work =
+            |&(start, bytes, is_sync)| (start, DiskWork::new(Transfer::of_run(bytes), is_sync));
+        ends_under(Profile::CLOUD.into(), calls.iter().map(work).collect())
+    }
+
+    fn ends_under(conditions: Conditions, calls: Vec<(u64, DiskWork)>) -> Vec<u128> {
         let zero = Instant::now();
-        let mut volume = Volume::new(Profile::CLOUD, zero);
-        for (id, &(start, bytes, is_sync)) in (0..).zip(calls) {
-            let start = zero + Duration::from_micros(start);
-            volume.submit(id, DiskWork { bytes, is_sync }, start);
-        }
+        let mut volume = Volume::new(conditions, zero);
         let mut ends = vec![0; calls.len()];
+        for (id, (start, work)) in (0..).zip(calls) {
+            volume.submit(id, work, zero + Duration::from_micros(start));
+        }
         while let Some(now) = volume.next_step() {
             if let Some(id) = volume.pop_done(now) {
                 ends[id as usize] = (now - zero).as_micros();
@@ -112,6 +184,25 @@ mod tests {
     }
 
     #[test]
+    fn the_stricter_limit_decides() {
+        let mut conditions = Conditions::from(Profile::CLOUD);
+        conditions.disk_iops = 1000.try_into().ok();
+        for (bytes, operations, end) in [(40_960, 10, 10_000), (2_500_000, 10, 20_000)] {
+            let work = DiskWork::new(Transfer { bytes, operations }, false);
+            assert_eq!(ends_under(conditions, vec![(0, work)]), [end]);
+        }
+    }
+
+    #[test]
+    fn a_second_sync_of_a_file_waits_for_the_bytes_of_the_first() {
+        let first = DiskWork::new(Transfer::of_run(1_250_000), true);
+        let mut second = DiskWork::new(Transfer::default(), true);
+        second.behind.push(0);
+        let calls = vec![(0, first), (1, second)];
+        assert_eq!(ends_under(Profile::CLOUD.into(), calls), [12_000; 2]);
+    }
+
+    #[test]
     fn calls_share_the_rate() {
         let ends = ends(&[(0, 125_000_000, false); 2]);
         assert!(ends[0] > 1_990_000);
@@ -121,6 +212,6 @@ mod tests {
     #[test]
     fn a_short_write_waits_for_one_turn_of_a_long_one() {
         let calls = [(0, 125_000_000, false), (1, 1250, true)];
-        assert_eq!(ends(&calls), [1_000_010, 2097 + 10 + 2000]);
+        assert_eq!(ends(&calls), [1_000_010, 2096 + 10 + 2000]);
     }
 }

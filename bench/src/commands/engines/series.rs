@@ -7,17 +7,17 @@ use std::path::Path;
 
 use itertools::Itertools;
 use serde_json::{Value, json};
+use varve_harness::conditions::Testbed;
 use varve_harness::files::temporary_folder;
 use varve_harness::interrupt::unless_interrupted;
 use varve_harness::machine::{Machine, commit};
-use varve_harness::slow_disk::SlowDisk;
 use varve_harness::{Error, Result};
 
 use super::args::StepArgs;
 use super::counters::Calibration;
 use super::results::{self, Case, Outcome, Row, Trial};
 use super::{charts, need_space, table, wrong_answer};
-use crate::cgroup::Cgroup;
+use crate::cgroup::{Cgroup, checked_conditions};
 use crate::child::{self, PartArgs};
 use crate::origin;
 use crate::results::OutputArgs;
@@ -50,8 +50,7 @@ impl SeriesPlan<'_> {
     pub(super) async fn run(mut self) -> Result<bool> {
         let base = temporary_folder("varve-engines-", self.dir)?;
         need_space(base.path(), self.most_bytes + (4 << 30))?;
-        let disk = self.child.disk().get();
-        SlowDisk::check(disk, base.path())?;
+        let disk = checked_conditions(self.child.disk(), base.path())?;
         if let Some(folder) = &self.output.plots {
             std::fs::create_dir_all(folder).map_err(Error::io("create", folder))?;
         }
@@ -62,7 +61,7 @@ impl SeriesPlan<'_> {
         let mut series = EngineTrials {
             args,
             trials: resumed(args, base.path())?,
-            machine: Machine::describe(Some(base.path())).with(disk),
+            machine: Machine::describe(Some(base.path())).under(disk),
             calibration: Calibration::measure(base.path())?,
         };
         println!("{}; commit {}", series.machine, commit());
@@ -134,7 +133,7 @@ impl SeriesPlan<'_> {
 struct EngineTrials<'a> {
     args: &'a SeriesPlan<'a>,
     trials: Vec<Trial>,
-    machine: Machine,
+    machine: Testbed,
     calibration: Calibration,
 }
 

@@ -14,12 +14,12 @@ use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
 use varve_engine::backend;
+use varve_harness::conditions::{Conditions, Testbed};
 use varve_harness::files::temporary_folder;
 use varve_harness::interrupt::interrupted;
 use varve_harness::machine::{Machine, commit};
 use varve_harness::process::{Signal, ended, log_tail, send_signal, start_logged};
-use varve_harness::profile::{Profile, ProfileArgs};
-use varve_harness::slow_disk::SlowDisk;
+use varve_harness::profile::ProfileArgs;
 use varve_harness::{Error, Result};
 
 use crate::child;
@@ -98,7 +98,7 @@ fn node_engines() -> Vec<&'static str> {
 }
 
 /// Returns the steps of the suite. Peers take part if they are installed and can have the profile.
-fn steps(quick: bool, rounds: u8, profile: Profile) -> Vec<SuiteStep> {
+fn steps(quick: bool, rounds: u8, conditions: Conditions) -> Vec<SuiteStep> {
     let seconds = if quick { 1.5 } else { 10.0 };
     let keys = if quick { 20_000 } else { 100_000 };
     let factor = if quick { 2.0 } else { 1.4 };
@@ -122,8 +122,9 @@ fn steps(quick: bool, rounds: u8, profile: Profile) -> Vec<SuiteStep> {
     let both = "--op put,get --warmup 500ms";
     let time = seconds * 2.0 + 4.0;
     for nodes in [1, 3] {
-        let can_run =
-            |it: TargetKind| it.can_run(nodes) && it.check_rtt(nodes, profile.rtt).is_ok();
+        let can_run = |it: TargetKind| {
+            it.can_run(nodes) && it.check_rtt(nodes, conditions.profile.rtt).is_ok()
+        };
         let takes_part =
             |it: &&TargetKind| nodes == 1 || it.speaks_etcd() || !quick && can_run(**it);
         for system in systems.iter().filter(takes_part) {
@@ -160,9 +161,9 @@ fn steps(quick: bool, rounds: u8, profile: Profile) -> Vec<SuiteStep> {
     steps.extend((1..rounds).flat_map(|_| round.clone()));
     steps.push(interference(quick, is_there(&TargetKind::Etcd)));
     steps.push(storage_engines(quick));
-    if !profile.is_native() {
+    if !conditions.is_native() {
         for step in &mut steps {
-            step.arguments.extend(profile.flags());
+            step.arguments.extend(conditions.flags());
         }
     }
     steps
@@ -237,14 +238,13 @@ fn skip_finished(steps: &mut Vec<SuiteStep>, results: &[Value]) {
 }
 
 /// Describes the machine with the profile of the flags. Fails if it does not allow that profile.
-fn machine(args: &ReportArgs) -> Result<Machine> {
+fn machine(args: &ReportArgs) -> Result<Testbed> {
     let folder = args.dir.clone().unwrap_or_else(std::env::temp_dir);
-    let profile = args.profile.get();
-    SlowDisk::check(profile, &folder)?;
-    if !profile.rtt.is_zero() {
+    let conditions = crate::cgroup::checked_conditions(args.profile, &folder)?;
+    if !conditions.profile.rtt.is_zero() {
         eprintln!("--rtt acts only on three nodes of etcd and Varve; other systems run alone");
     }
-    Ok(Machine::describe(Some(&folder)).with(profile))
+    Ok(Machine::describe(Some(&folder)).under(conditions))
 }
 
 /// Runs the suite and writes the page. Returns whether all steps succeeded.
@@ -269,7 +269,7 @@ pub(crate) async fn run(args: &ReportArgs) -> Result<bool> {
     std::fs::create_dir_all(&files).map_err(Error::io("create", &files))?;
     let mut file = ResultFile::with_advice(Some(&path), "Add --resume to go on");
     let mut copy = ResultFile::new(args.copies.json.as_deref());
-    let mut steps = steps(args.quick, args.repeats, args.profile.get());
+    let mut steps = steps(args.quick, args.repeats, args.profile.conditions());
     let mut results = list(&all["steps"]).to_vec();
     if let Some(mib) = args.memory_mib {
         for step in &mut steps {
@@ -371,6 +371,7 @@ async fn measure(
 #[cfg(test)]
 mod tests {
     use clap::Parser;
+    use varve_harness::profile::Profile;
 
     use super::*;
     use crate::cli::BenchCli;
@@ -380,7 +381,7 @@ mod tests {
         for (quick, profile) in
             itertools::iproduct!([true, false], [Profile::default(), Profile::CLOUD])
         {
-            for step in steps(quick, 1, profile) {
+            for step in steps(quick, 1, profile.into()) {
                 let parsed = BenchCli::try_parse_from(step.command().split(' '));
                 assert!(parsed.is_ok(), "{}", parsed.unwrap_err());
             }

@@ -1,0 +1,149 @@
+//! The files and the memory of a thread whose system call is held, as `/proc` shows them.
+
+use std::fs::{self, File};
+use std::io::Read;
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+
+use rustix::fs::{AtFlags, CWD, FileType, StatxFlags, makedev, statx};
+
+/// The device and the inode of a file.
+pub(super) type FileId = (u64, u64);
+
+/// A file of any type, with a path by which this process reaches it.
+pub(super) struct Inode {
+    pub(super) path: PathBuf,
+    pub(super) id: FileId,
+    /// The time of creation. It tells the file from a deleted one with the same inode number.
+    pub(super) birth: (i64, u32),
+    pub(super) size: u64,
+    pub(super) is_regular: bool,
+}
+
+impl Inode {
+    pub(super) fn at(path: PathBuf) -> Option<Self> {
+        let wanted = StatxFlags::TYPE | StatxFlags::INO | StatxFlags::SIZE | StatxFlags::BTIME;
+        // The flag avoids a request to a FUSE server, which may hang.
+        let about = statx(CWD, &path, AtFlags::STATX_DONT_SYNC, wanted).ok()?;
+        let device = makedev(about.stx_dev_major, about.stx_dev_minor);
+        Some(Self {
+            path,
+            id: (device, about.stx_ino),
+            birth: (about.stx_btime.tv_sec, about.stx_btime.tv_nsec),
+            size: about.stx_size,
+            is_regular: FileType::from_raw_mode(about.stx_mode.into()).is_file(),
+        })
+    }
+}
+
+/// A regular file with the state of one of its descriptors.
+pub(super) struct OpenFile {
+    pub(super) inode: Inode,
+    pub(super) flags: i32,
+    pub(super) position: u64,
+}
+
+impl OpenFile {
+    pub(super) fn is_writable(&self) -> bool {
+        self.flags & libc::O_ACCMODE != libc::O_RDONLY
+    }
+}
+
+/// The part of a file behind some addresses of a shared mapping.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct MappedRange {
+    pub(super) path: PathBuf,
+    pub(super) bytes: std::ops::Range<u64>,
+    pub(super) is_writable: bool,
+}
+
+/// The id of the thread. Its methods find nothing after the thread has been killed.
+#[derive(Clone, Copy)]
+pub(super) struct Caller(pub(super) u32);
+
+impl Caller {
+    pub(super) fn inode(self, descriptor: u64) -> Option<Inode> {
+        Inode::at(format!("/proc/{}/fd/{}", self.0, descriptor as i32).into())
+    }
+
+    /// Returns `None` for a folder, a socket or a pipe.
+    pub(super) fn file(self, descriptor: u64) -> Option<OpenFile> {
+        let inode = self.inode(descriptor).filter(|it| it.is_regular)?;
+        let path = format!("/proc/{}/fdinfo/{}", self.0, descriptor as i32);
+        // The text begins with "pos: N" and "flags: N".
+        let mut text = [0; 64];
+        let length = File::open(path).ok()?.read(&mut text).ok()?;
+        let mut words = str::from_utf8(&text[..length]).ok()?.split_whitespace();
+        Some(OpenFile {
+            inode,
+            position: words.nth(1)?.parse().ok()?,
+            flags: i32::from_str_radix(words.nth(1)?, 8).ok()?,
+        })
+    }
+
+    pub(super) fn writable_files(self) -> impl Iterator<Item = OpenFile> {
+        let entries = fs::read_dir(format!("/proc/{}/fd", self.0));
+        let entries = entries.into_iter().flatten().flatten();
+        entries
+            .filter_map(move |entry| self.file(entry.file_name().to_str()?.parse().ok()?))
+            .filter(OpenFile::is_writable)
+    }
+
+    /// Returns the total length of the `count` buffers that an array of `iovec` describes.
+    pub(super) fn vector_bytes(self, address: u64, count: u64) -> Option<u64> {
+        if count > libc::UIO_MAXIOV as u64 {
+            return None;
+        }
+        let mut array = vec![0; count as usize * size_of::<libc::iovec>()];
+        let memory = File::open(format!("/proc/{}/mem", self.0)).ok()?;
+        memory.read_exact_at(&mut array, address).ok()?;
+        let mut lengths = array.as_chunks().0.iter().skip(1).step_by(2);
+        lengths.try_fold(0u64, |sum, it| {
+            sum.checked_add(usize::from_ne_bytes(*it) as u64)
+        })
+    }
+
+    /// Returns the parts of files behind `length` bytes from `address`. `madvise` can split a mapping
+    /// into several.
+    pub(super) fn mapped_ranges(self, address: u64, length: u64) -> Vec<MappedRange> {
+        let maps = fs::read_to_string(format!("/proc/{}/maps", self.0)).unwrap_or_default();
+        let ranges = maps.lines().filter_map(|it| range_in(it, address, length));
+        ranges.collect()
+    }
+}
+
+fn range_in(mapping: &str, address: u64, length: u64) -> Option<MappedRange> {
+    let number = |text| u64::from_str_radix(text, 16).ok();
+    let mut columns = mapping.split(' ');
+    let (base, limit) = columns.next()?.split_once('-')?;
+    let access = columns.next().filter(|it| it.ends_with('s'))?;
+    let offset = number(columns.next()?)?;
+    let base = number(base)?;
+    let start = address.max(base);
+    let end = address.saturating_add(length).min(number(limit)?);
+    let path = &mapping[mapping.find('/')?..];
+    (start < end).then(|| MappedRange {
+        path: path.into(),
+        bytes: offset + (start - base)..offset + (end - base),
+        is_writable: access.contains('w'),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_lead_to_their_place_in_a_file() {
+        let mapping = "7f000000-7f004000 rw-s 00002000 fe:00 42      /data/a store";
+        let place = MappedRange {
+            path: "/data/a store".into(),
+            bytes: 0x3000..0x6000,
+            is_writable: true,
+        };
+        assert_eq!(range_in(mapping, 0x7f00_1000, 0x9000), Some(place));
+        assert_eq!(range_in(mapping, 0x7f00_4000, 1), None);
+        let heap = "1000-2000 rw-p 00000000 00:00 0 [heap]";
+        assert_eq!(range_in(heap, 0x1000, 1), None);
+    }
+}
