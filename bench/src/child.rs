@@ -58,6 +58,9 @@ pub(crate) struct PartArgs {
     /// The cgroup that this child process joins to limit its memory.
     #[arg(long, hide = true)]
     group: Option<PathBuf>,
+    /// The folder with the input that the parent has prepared for this child process.
+    #[arg(long, hide = true, requires = "part")]
+    pub(crate) prepared: Option<PathBuf>,
 }
 
 impl PartArgs {
@@ -100,6 +103,9 @@ pub(crate) async fn run_part<T: serde::de::DeserializeOwned>(
     command.args(["--part", part]).arg("--store").arg(store);
     if let Some(cgroup) = cgroup {
         command.arg("--group").arg(cgroup.path());
+    }
+    if let Some(folder) = &args.prepared {
+        command.arg("--prepared").arg(folder);
     }
     // Ctrl-C reaches only this process, so that it does not look like a failure of the engine.
     command.process_group(0);

@@ -78,9 +78,10 @@ pub(crate) enum BenchCommand {
         varve-bench engines btree rocksdb ./mine.so --op ycsb-a --settle 10m --plots plots"
     )]
     Engines(EnginesArgs),
-    /// Play the calls that a node has recorded on storage engines, and check their answers.
+    /// Play the trace of a node or a cache on storage engines, and check their answers.
     ///
-    /// `varve --engine-trace FILE` records them. All engines run behind the trait of a node, without a log.
+    /// `varve --engine-trace FILE` records a node's calls. A cache trace is a CSV file in Twitter's format.
+    /// All engines run behind the trait of a node, without a log.
     #[command(
         after_help = "Example: varve-bench replay bench/traces/kubernetes.trace btree rocksdb"
     )]

@@ -1,6 +1,8 @@
-//! `replay`, with traces of the conformance suite and with the one in `bench/traces`.
+//! `replay`, with traces of the conformance suite, the one in `bench/traces`, and cache traces.
 
+use std::io::Write;
 use std::path::Path;
+use std::process::Stdio;
 use std::sync::Arc;
 
 use varve_engine::backend::conformance::{KeyShape, Session, Traits, check_readers, operations};
@@ -10,7 +12,7 @@ use varve_engine::trace::{Recorder, TraceOptions};
 use varve_testing::programs::c_engine;
 
 use crate::in_c::TEMPLATE;
-use crate::{fail, read, succeed};
+use crate::{bench, fail, read, succeed, text};
 
 /// Records the file `trace` in `folder`.
 fn record(folder: &Path, hides_keys: bool, work: impl FnOnce(Arc<dyn Backend>)) {
@@ -114,4 +116,86 @@ fn the_trace_of_kubernetes_plays_unless_it_is_cut() {
     succeed(folder.path(), "replay whole btree --repeats 1");
     std::fs::write(folder.path().join("cut"), &trace[..100]).unwrap();
     assert!(fail(folder.path(), "replay cut").contains("cut: at byte 12: the trace is cut"));
+}
+
+/// Returns 2,000 requests of all kinds over one second.
+fn cache_trace() -> String {
+    let operations = "get gets set add replace cas append prepend delete incr decr";
+    let mut random = varve_bench::random::Random::new(1);
+    let lines = (0..2000)
+        .zip(operations.split(' ').cycle())
+        .map(|(number, operation)| {
+            let [key, size, ttl] = [200, 5, 3].map(|bound| random.below(bound));
+            let time = 1_583_020_800 + number / 1000;
+            format!("{time},user,{key},12,{},1,{operation},{ttl}\n", size * 150)
+        });
+    lines.collect()
+}
+
+#[test]
+fn a_cache_trace_plays_in_each_mode() {
+    let folder = tempfile::tempdir().unwrap();
+    let folder = folder.path();
+    c_engine(folder, "mine", TEMPLATE);
+    std::fs::write(folder.join("trace"), cache_trace()).unwrap();
+    let replay = |flags| {
+        succeed(
+            folder,
+            &format!("replay trace --repeats 1 --json all.json {flags}"),
+        );
+        read(&folder.join("all.json"))["trials"][0]["outcome"]["replay"].take()
+    };
+    assert_eq!(replay("btree ./mine.so --plots plots")["count"], 2000);
+    assert!(folder.join("plots").read_dir().unwrap().count() > 0);
+    assert!(replay("memory --in-time")["seconds"].as_f64() >= Some(1.0));
+    assert!(replay("--keys 500")["count"].as_u64() >= Some(6000));
+    replay("--settle 200ms");
+}
+
+#[test]
+fn a_piped_cache_trace_resumes_only_with_the_same_requests() {
+    let folder = tempfile::tempdir().unwrap();
+    let replay = |repeats, trace: &[u8]| {
+        let line = format!("replay - memory --dir . --json all.json --resume --repeats {repeats}");
+        let (reader, mut writer) = std::io::pipe().unwrap();
+        writer.write_all(trace).unwrap();
+        drop(writer);
+        text(
+            &bench(folder.path(), &line)
+                .stdin(Stdio::from(reader))
+                .output()
+                .unwrap(),
+        )
+    };
+    assert!(replay(1, b"0,a,1,5,1,set,0\n").contains("1/1 memory"));
+    let printed = replay(2, b"# saved again\r\n0, a, 1, 5, 1, SET, 0");
+    assert!(
+        printed.contains("2/2 memory") && !printed.contains("1/2 memory"),
+        "{printed}"
+    );
+    for (trace, error) in [
+        (&b"0,b,1,5,1,set,0\n"[..], "cannot resume"),
+        (b"0,a,1,5,1,set,0\n0,a", "line 2: "),
+        (b"", "has no requests"),
+        (b"\x28\xb5\x2f\xfd", "zstd -dc"),
+        (b"VARVETRC", "cannot come from a pipe"),
+    ] {
+        let printed = replay(2, trace);
+        assert!(printed.contains(error), "{printed}");
+    }
+    assert_eq!(folder.path().read_dir().unwrap().count(), 1);
+}
+
+#[test]
+fn a_cache_trace_finds_wrong_bytes_without_a_second_engine() {
+    let folder = tempfile::tempdir().unwrap();
+    let shifted = "{it->bytes + it->lengths[0] - (it->lengths[1] == 100),";
+    let source = TEMPLATE.replace("{it->bytes + it->lengths[0],", shifted);
+    c_engine(folder.path(), "shifted", &source);
+    for rest in ["", "0,a,1,100,1,get,0\n0,a,1,0,1,delete,0"] {
+        let trace = format!("0,a,1,100,1,set,0\n{rest}");
+        std::fs::write(folder.path().join("trace"), trace).unwrap();
+        let printed = fail(folder.path(), "replay trace shifted.so");
+        assert!(printed.contains("`a` returns other bytes"), "{printed}");
+    }
 }

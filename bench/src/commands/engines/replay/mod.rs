@@ -1,33 +1,40 @@
-//! The command `replay`: plays a node's trace on storage engines.
+//! The command `replay`: plays the trace of a node or of a `cache` on storage engines.
 //!
 //! Each trial loads the trace's first entries into a new store, and then measures its calls. With `--keys`
 //! or `--settle`, the store has copies of the trace's keys, each behind a prefix. The trace then runs on
 //! one copy after the other.
 
+mod cache;
+mod playback;
 mod player;
+mod source;
 mod upkeep;
 
+use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, value_parser};
 use itertools::Itertools;
-use serde_json::json;
-use varve_engine::backend::{self, Backend, Options};
+use serde_json::{Value, json};
+use varve_engine::backend::{self, Backend, Bounds, Options};
 use varve_engine::disk::psync::PsyncDisk;
-use varve_engine::trace::{Call, Trace};
+use varve_engine::trace::{Call, MAX_VALUE_BYTES, Trace};
+use varve_harness::files::temporary_folder;
+use varve_harness::interrupt::unless_interrupted;
 use varve_harness::{Error, Result};
 
-use self::player::{Pace, Player};
+use self::cache::CachePlayer;
+use self::playback::{Playback, Schedule};
+use self::player::Player;
 use self::upkeep::with_upkeep;
 use super::args::StepArgs;
 use super::c_engines;
 use super::flame::profiled;
 use super::results::{Case, Outcome};
 use super::series::SeriesPlan;
-use super::timeline::{Progress, Timeline};
+use super::timeline::Timeline;
 use super::workers::Latencies;
-use super::wrong_answer;
 use crate::child::{self, PartArgs};
 use crate::noise::Neighbours;
 use crate::results::OutputArgs;
@@ -37,10 +44,13 @@ use crate::usage::require;
 /// The workload name under which a trace replay appears in results and flame graphs.
 const STEP: &str = "replay";
 
+const ALL: Bounds<'static> = (Bound::Unbounded, Bound::Unbounded);
+
 /// Arguments of `replay`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ReplayArgs {
-    /// The file that `varve --engine-trace` wrote.
+    /// The file that `varve --engine-trace` wrote, or a CSV file in the format of Twitter's cache traces.
+    /// With `-`, the CSV comes from standard input.
     trace: PathBuf,
     /// The engines: those of `varve --engine`, rocksdb, blobdb, or paths of shared libraries. Ratios refer
     /// to the first.
@@ -53,8 +63,8 @@ pub(crate) struct ReplayArgs {
     /// trace is replayed once on each copy, or with --settle until the results are steady.
     #[arg(long, value_delimiter = ',', value_parser = value_parser!(u32).range(1..))]
     keys: Vec<u32>,
-    /// MiB of puts between two checkpoints. It replaces the trace's recorded checkpoints when the trace is
-    /// replayed repeatedly (--keys or --settle).
+    /// MiB of puts between two checkpoints. A node's trace keeps its recorded checkpoints instead, unless it
+    /// is replayed repeatedly (--keys or --settle).
     #[arg(long, value_name = "MIB", default_value_t = 64, value_parser = value_parser!(u32).range(1..))]
     checkpoint_mib: u32,
     /// Number of trials of each case, interleaved with the other cases. Six trials give confidence intervals
@@ -78,7 +88,19 @@ pub(crate) struct ReplayArgs {
     child: PartArgs,
 }
 
-/// The sizes of a trace.
+/// The facts about a trace of either kind that a series needs.
+struct TraceOverview {
+    /// Its counts, as a part of a sentence.
+    contents: String,
+    /// The fields of the JSON that identify it.
+    parameters: Value,
+    /// An estimate of the entries in a store with one copy.
+    entries: u64,
+    /// An upper bound of the bytes of their keys and values.
+    bytes: u64,
+}
+
+/// The sizes of a node's trace.
 #[derive(Default)]
 struct Extent {
     calls: u64,
@@ -128,43 +150,85 @@ impl Extent {
 
 /// Measures all trials and prints the results.
 pub(crate) async fn run(args: &ReplayArgs) -> Result<bool> {
-    let trace = Trace::read(&args.trace).map_err(|error| Error::Usage(error.to_string()))?;
-    let extent = Extent::of(&trace);
     if let Some((case, store)) = args.child.given() {
         let case = serde_json::from_str(case).map_err(|error| Error::failed("--part", error))?;
-        return child::leave(store, json!(measure(args, &trace, &extent, &case, store)?));
+        return child::leave(store, json!(run_trial(args, &case, store)?));
     }
-    let rule = format!(
-        "{} has no writes: record a node under load",
-        args.trace.display()
-    );
-    require(extent.batches > 0 && extent.entries > 0, &rule)?;
-    drop(trace);
     args.engines
         .iter()
         .try_for_each(|it| c_engines::load(it).map(drop))?;
+    let tapes = temporary_folder("varve-replay-", args.dir.as_deref())?;
+    let mut child = args.child.clone();
+    let trace = match unless_interrupted(prepare_csv(&args.trace, tapes.path())).await? {
+        Some(trace) => {
+            child.prepared = Some(tapes.path().into());
+            trace
+        }
+        None => survey_node_trace(&args.trace)?,
+    };
+    let mut parameters = trace.parameters;
+    parameters["trace"] = json!(args.trace.to_string_lossy());
+    parameters["in_time"] = json!(args.in_time);
+    parameters["checkpoint_mib"] = json!(args.checkpoint_mib);
+    parameters["memory_mib"] = json!(args.memory_mib);
     let most_keys = args.keys.iter().max().map_or(0, |keys| u64::from(*keys));
+    let rule = "the trace leaves no keys to copy: leave out --keys";
+    require(most_keys == 0 || trace.entries > 0, rule)?;
+    let entry_bytes = (trace.bytes / trace.entries.max(1)).min(MAX_VALUE_BYTES as u64);
     let plan = SeriesPlan {
         cases: args.cases(),
         baseline: args.engines[0].clone(),
         repeats: args.repeats,
-        settings: args.settings(&extent),
-        parameters: json!({
-            "trace": args.trace,
-            "calls": extent.calls,
-            "in_time": args.in_time,
-            "checkpoint_mib": args.checkpoint_mib,
-            "memory_mib": args.memory_mib,
-        }),
-        most_bytes: 3 * extent.bytes.max(extent.bytes / extent.entries * most_keys),
+        settings: args.settings(&trace.contents, child.prepared.is_some()),
+        parameters,
+        most_bytes: 3 * trace.bytes.max(entry_bytes * most_keys),
         memory_mib: args.memory_mib,
         dir: args.dir.as_deref(),
         resume: args.resume,
         step: &args.step,
         output: &args.output,
-        child: &args.child,
+        child: &child,
     };
     plan.run().await
+}
+
+/// Writes the tapes of a CSV trace to `folder`. Returns `None` for the trace of a node.
+async fn prepare_csv(trace: &Path, folder: &Path) -> Result<Option<TraceOverview>> {
+    let trace = trace.to_owned();
+    let folder = folder.to_owned();
+    let prepare = move || {
+        let input = source::open_csv(&trace)?;
+        input
+            .map(|it| cache::prepare(&trace, it, &folder))
+            .transpose()
+    };
+    // A pipe may block for ever. After Ctrl-C, the runtime would wait for a thread of its own pool.
+    let (send, receive) = tokio::sync::oneshot::channel();
+    std::thread::spawn(move || send.send(prepare()).is_ok());
+    receive
+        .await
+        .map_err(|error| Error::failed("prepare the trace", error))?
+}
+
+fn read_node_trace(path: &Path) -> Result<Trace> {
+    Trace::read(path).map_err(|error| Error::Usage(error.to_string()))
+}
+
+fn survey_node_trace(path: &Path) -> Result<TraceOverview> {
+    let extent = Extent::of(&read_node_trace(path)?);
+    let rule = format!("{} has no writes: record a node under load", path.display());
+    require(extent.batches > 0 && extent.entries > 0, &rule)?;
+    Ok(TraceOverview {
+        contents: format!(
+            "{} calls in {} batches over {:.0} s",
+            grouped(extent.calls as f64),
+            grouped(extent.batches as f64),
+            extent.time.as_secs_f64()
+        ),
+        parameters: json!({"calls": extent.calls}),
+        entries: extent.entries,
+        bytes: extent.bytes,
+    })
 }
 
 impl ReplayArgs {
@@ -186,43 +250,40 @@ impl ReplayArgs {
         !self.keys.is_empty() || self.step.settle.is_some()
     }
 
-    fn pace(&self) -> Pace {
-        if self.has_copies() {
-            Pace::CheckpointEvery(u64::from(self.checkpoint_mib) << 20)
-        } else if self.in_time {
-            Pace::InTime
-        } else {
-            Pace::FullSpeed
-        }
+    /// Returns the bytes of puts between two checkpoints, or `None` if the recorded ones count.
+    fn checkpoint_bytes(&self, is_csv: bool) -> Option<u64> {
+        (is_csv || self.has_copies()).then_some(u64::from(self.checkpoint_mib) << 20)
     }
 
-    fn settings(&self, extent: &Extent) -> String {
-        let pace = match self.pace() {
-            Pace::InTime => "in time".into(),
-            Pace::FullSpeed => "at full speed".into(),
-            Pace::CheckpointEvery(bytes) => format!(
-                "at full speed on copies of its keys, with a checkpoint every {} MiB",
-                bytes >> 20
-            ),
-        };
-        format!(
-            "The trace {}: {} calls in {} batches over {:.0} s, played {pace}, without a log.",
-            self.trace.file_name().unwrap_or_default().display(),
-            grouped(extent.calls as f64),
-            grouped(extent.batches as f64),
-            extent.time.as_secs_f64()
-        )
+    fn settings(&self, contents: &str, is_csv: bool) -> String {
+        let mut pace = String::from(if self.in_time {
+            "in time"
+        } else {
+            "at full speed"
+        });
+        if self.has_copies() {
+            pace += " on copies of its keys";
+        }
+        if let Some(bytes) = self.checkpoint_bytes(is_csv) {
+            pace += &format!(", with a checkpoint every {} MiB", bytes >> 20);
+        }
+        let name = self.trace.file_name().unwrap_or_default().display();
+        format!("The trace {name}: {contents}, played {pace}, without a log.")
     }
 }
 
+/// A trace as the process of a trial has it.
+enum TrialInput<'a> {
+    Node(Trace),
+    Tapes(&'a Path),
+}
+
 /// Makes one trial on a new store in `folder`. Fails at the first wrong answer.
-fn measure(
-    args: &ReplayArgs,
-    trace: &Trace,
-    extent: &Extent,
-    case: &Case,
-    folder: &Path,
-) -> Result<Outcome> {
+fn run_trial(args: &ReplayArgs, case: &Case, folder: &Path) -> Result<Outcome> {
+    let input = match &args.child.prepared {
+        Some(tapes) => TrialInput::Tapes(tapes),
+        None => TrialInput::Node(read_node_trace(&args.trace)?),
+    };
     let neighbours = Neighbours::watch();
     let engine = c_engines::load_in(&case.row, folder.parent().unwrap_or(folder))?;
     let failed = |error| Error::failed(engine, error);
@@ -230,41 +291,13 @@ fn measure(
     std::fs::create_dir_all(folder).map_err(Error::io("create", folder))?;
     let backend = backend::open(engine, &PsyncDisk::new(), folder, &Options::default());
     let backend: &dyn Backend = &*backend.map_err(failed)?;
-    let mut outcome = with_upkeep(backend, |upkeep| {
-        let mut player = Player::new(trace, upkeep, extent.longest, args.pace());
-        let filled = if args.has_copies() {
-            Some(fill(&mut player, case.keys)?)
-        } else {
-            player.reset(None, &Progress::default())?;
-            None
+    let checkpoint_bytes = args.checkpoint_bytes(args.child.prepared.is_some());
+    let mut outcome = with_upkeep(backend, checkpoint_bytes, |upkeep| {
+        let player: &mut dyn Playback = match &input {
+            TrialInput::Node(trace) => &mut Player::new(trace, upkeep, Extent::of(trace).longest),
+            TrialInput::Tapes(tapes) => &mut CachePlayer::new(tapes, upkeep)?,
         };
-        backend.checkpoint().map_err(failed)?;
-        let mut outcome = Outcome {
-            digest: filled.map(|(_, digest)| digest),
-            ..Outcome::default()
-        };
-        let mut latencies = Latencies::new();
-        let end = args.step.end(player.live_bytes()?, None);
-        let flame_file = args.step.flame_file(&args.output, case, STEP);
-        let timeline = profiled(flame_file.as_deref(), || {
-            Timeline::of(folder, end, |progress| {
-                match filled {
-                    Some((copies, digest)) => {
-                        let passes = args.step.settle.map_or(copies as usize, |_| usize::MAX);
-                        let order = (0..copies).cycle().take(passes);
-                        play_copies(&mut player, order, digest, progress, &mut latencies)?;
-                    }
-                    None => outcome.digest = Some(player.play(progress, &mut latencies)?),
-                }
-                if args.step.settle.is_none() {
-                    backend.checkpoint().map_err(failed)?;
-                }
-                Ok(())
-            })
-        })?;
-        outcome.add(STEP, timeline, &latencies);
-        outcome.late_ms = args.in_time.then(|| player.most_late().as_secs_f64() * 1e3);
-        Ok(outcome)
+        measure(args, player, backend, case, folder)
     })?;
     backend.check().map_err(failed)?;
     outcome.threads = 1;
@@ -272,34 +305,42 @@ fn measure(
     Ok(outcome)
 }
 
-/// Plays the trace on the first copy, and adds further ones until the store has `keys`. Returns the number
-/// of copies, and the digest of the answers.
-fn fill(player: &mut Player<'_, '_>, keys: u32) -> Result<(u32, u64)> {
-    let unmeasured = &Progress::default();
-    player.reset(Some(0), unmeasured)?;
-    let digest = player.play(unmeasured, &mut Latencies::new())?;
-    let entries = player.entries()?;
-    let copies = keys.div_ceil(entries.len().max(1) as u32).max(1);
-    for copy in 1..copies {
-        player.add_copy(copy, &entries)?;
-    }
-    Ok((copies, digest))
-}
-
-fn play_copies(
-    player: &mut Player<'_, '_>,
-    copies: impl Iterator<Item = u32>,
-    digest: u64,
-    progress: &Progress,
-    latencies: &mut Latencies,
-) -> Result<()> {
-    for copy in copies.take_while(|_| !progress.is_over()) {
-        player.reset(Some(copy), progress)?;
-        if player.play(progress, latencies)? != digest && !progress.is_over() {
-            return Err(wrong_answer(format!(
-                "copy {copy} has read other bytes than the first"
-            )));
-        }
-    }
-    Ok(())
+/// Fills the store, and measures the passes of the trace over it.
+fn measure(
+    args: &ReplayArgs,
+    player: &mut dyn Playback,
+    backend: &dyn Backend,
+    case: &Case,
+    folder: &Path,
+) -> Result<Outcome> {
+    let failed = |error| Error::failed(backend.name(), error);
+    let copies = player.fill(args.has_copies().then_some(case.keys))?;
+    backend.checkpoint().map_err(failed)?;
+    let passes = args.step.settle.map_or(copies as usize, |_| usize::MAX);
+    let mut schedule = Schedule::default();
+    let mut latencies = Latencies::new();
+    let end = args.step.end(player.live_bytes()?, None);
+    let flame_file = args.step.flame_file(&args.output, case, STEP);
+    let timeline = profiled(flame_file.as_deref(), || {
+        Timeline::of(folder, end, |progress| {
+            if args.in_time {
+                schedule.start();
+            }
+            let order = (0..copies).cycle().take(passes);
+            for copy in order.take_while(|_| !progress.is_over()) {
+                player.pass(copy, progress, &mut schedule, &mut latencies)?;
+            }
+            if args.step.settle.is_none() {
+                backend.checkpoint().map_err(failed)?;
+            }
+            Ok(())
+        })
+    })?;
+    let mut outcome = Outcome {
+        digest: player.finish()?,
+        late_ms: schedule.most_late().map(|it| it.as_secs_f64() * 1e3),
+        ..Outcome::default()
+    };
+    outcome.add(STEP, timeline, &latencies);
+    Ok(outcome)
 }

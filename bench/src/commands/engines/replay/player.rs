@@ -1,4 +1,4 @@
-//! Makes the calls of a trace, and checks their answers.
+//! Makes the calls of a node's trace, and checks their answers.
 //!
 //! A trace has the lengths and counts of all answers, and each is compared at once. It has no values, so a
 //! put gets random bytes that follow from the number of its call. All keys and values that are read go
@@ -13,99 +13,117 @@ use varve_engine::backend::{
     self, Batch, Bounds, Direction, Keep, MAX_TREES, Read, Snapshot, Sums, TreeId,
 };
 use varve_engine::trace::{BATCH, Call, Trace};
-use varve_harness::{Error, Result};
+use varve_harness::Result;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::ALL;
+use super::playback::{Playback, Schedule, ValuePool};
 use super::upkeep::Maintained;
 use crate::commands::engines::timeline::Progress;
 use crate::commands::engines::workers::Latencies;
 use crate::commands::engines::wrong_answer;
-use crate::random::hash;
 
-/// Size in bytes of the pregenerated data from which a trace replay slices its values at random offsets. The
-/// buffer is one value longer, so that every slice fits.
-const VALUE_STARTS: usize = 4 << 20;
 /// Bytes of keys and values at which a batch is committed while the store is filled for a replay.
 const LOAD_BATCH_BYTES: u64 = 4 << 20;
 
-const ALL: Bounds<'static> = (Bound::Unbounded, Bound::Unbounded);
-
-/// The times of calls and checkpoints.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Pace {
-    InTime,
-    FullSpeed,
-    /// Replays at full speed, with a checkpoint each time the given number of bytes has been put.
-    CheckpointEvery(u64),
-}
-
 /// An entry without its value.
-pub(super) type Stored = (TreeId, Vec<u8>, usize);
+type Stored = (TreeId, Vec<u8>, usize);
 
 pub(super) struct Player<'t, 'b> {
     trace: &'t Trace,
     engine: Maintained<'b>,
-    pace: Pace,
     caller: Caller,
-    /// The bytes of puts since the last checkpoint.
-    unsynced_bytes: u64,
-    most_late: Duration,
+    /// The digest of the first copy's answers, or `None` if the store has no copies.
+    first_digest: Option<u64>,
+}
+
+impl Playback for Player<'_, '_> {
+    /// With `keys`, it plays the trace on the first copy, and copies the result.
+    fn fill(&mut self, keys: Option<u32>) -> Result<u32> {
+        let unmeasured = &Progress::default();
+        self.reset(keys.map(|_| 0), unmeasured)?;
+        let Some(keys) = keys else {
+            return Ok(1);
+        };
+        let digest = self.play(unmeasured, &mut Schedule::default(), &mut Latencies::new())?;
+        self.first_digest = Some(digest);
+        let entries = self.entries()?;
+        let copies = keys.div_ceil(entries.len().max(1) as u32).max(1);
+        for copy in 1..copies {
+            self.add_copy(copy, &entries)?;
+        }
+        Ok(copies)
+    }
+
+    fn live_bytes(&self) -> Result<u64> {
+        let state = self
+            .engine
+            .backend
+            .snapshot()
+            .map_err(self.engine.failed())?;
+        let sums = trees().map(|tree| Ok(state.sums(tree, ALL)?.bytes));
+        sums.sum::<backend::Result<u64>>()
+            .map_err(self.engine.failed())
+    }
+
+    fn pass(
+        &mut self,
+        copy: u32,
+        progress: &Progress,
+        schedule: &mut Schedule,
+        latencies: &mut Latencies,
+    ) -> Result<()> {
+        if self.first_digest.is_some() {
+            self.reset(Some(copy), progress)?;
+        }
+        let digest = self.play(progress, schedule, latencies)?;
+        if self.first_digest.is_some_and(|first| first != digest) && !progress.is_over() {
+            return Err(wrong_answer(format!(
+                "copy {copy} has read other bytes than the first"
+            )));
+        }
+        Ok(())
+    }
+
+    fn finish(&self) -> Result<Option<u64>> {
+        Ok(self.first_digest.or(Some(self.caller.digest)))
+    }
 }
 
 impl<'t, 'b> Player<'t, 'b> {
     /// Returns a player for an empty store. No value of the trace is longer than `longest`.
-    pub(super) fn new(
-        trace: &'t Trace,
-        engine: Maintained<'b>,
-        longest: usize,
-        pace: Pace,
-    ) -> Self {
-        let words = (0..).flat_map(|word| hash(word).to_le_bytes());
+    pub(super) fn new(trace: &'t Trace, engine: Maintained<'b>, longest: usize) -> Self {
         let caller = Caller {
-            pool: words.take(VALUE_STARTS + longest).collect(),
+            pool: ValuePool::new(longest),
             ..Caller::default()
         };
         Self {
             trace,
             engine,
-            pace,
             caller,
-            unsynced_bytes: 0,
-            most_late: Duration::ZERO,
+            first_digest: None,
         }
     }
 
-    pub(super) fn most_late(&self) -> Duration {
-        self.most_late
-    }
-
-    fn failed(&self) -> impl Fn(backend::BackendError) -> Error + use<> {
-        let name = self.engine.backend.name();
-        move |error| Error::failed(name, error)
-    }
-
-    /// Returns the bytes of all keys and values in the store.
-    pub(super) fn live_bytes(&self) -> Result<u64> {
-        let state = self.engine.backend.snapshot().map_err(self.failed())?;
-        let sums = trees().map(|tree| Ok(state.sums(tree, ALL)?.bytes));
-        sums.sum::<backend::Result<u64>>().map_err(self.failed())
-    }
-
     /// Returns the entries of a store with one copy, without its prefix.
-    pub(super) fn entries(&self) -> Result<Vec<Stored>> {
-        let state = self.engine.backend.snapshot().map_err(self.failed())?;
+    fn entries(&self) -> Result<Vec<Stored>> {
+        let state = self
+            .engine
+            .backend
+            .snapshot()
+            .map_err(self.engine.failed())?;
         let mut entries = Vec::new();
         for tree in trees() {
             let listed = state.peek_scan(tree, ALL, Direction::Forward, &mut |key, value| {
                 entries.push((tree, self.caller.keys.plain(key).to_vec(), value.length));
                 ControlFlow::Continue(())
             });
-            listed.map_err(self.failed())?;
+            listed.map_err(self.engine.failed())?;
         }
         Ok(entries)
     }
 
-    pub(super) fn add_copy(&mut self, copy: u32, entries: &[Stored]) -> Result<()> {
+    fn add_copy(&mut self, copy: u32, entries: &[Stored]) -> Result<()> {
         self.caller.keys.select(Some(copy));
         let entries = entries
             .iter()
@@ -114,12 +132,12 @@ impl<'t, 'b> Player<'t, 'b> {
     }
 
     /// Gives a copy, or the whole store, the state at the start of the trace. Later calls go to it.
-    pub(super) fn reset(&mut self, copy: Option<u32>, progress: &Progress) -> Result<()> {
+    fn reset(&mut self, copy: Option<u32>, progress: &Progress) -> Result<()> {
         self.caller.keys.select(copy);
-        let mut batch = self.engine.backend.begin().map_err(self.failed())?;
+        let mut batch = self.engine.backend.begin().map_err(self.engine.failed())?;
         for tree in trees() {
             let deleted = batch.delete_range(tree, self.caller.keys.bounds(ALL));
-            deleted.map_err(self.failed())?;
+            deleted.map_err(self.engine.failed())?;
         }
         self.publish(batch, progress)?;
         let entries = self.trace.calls().map_while(|call| match call {
@@ -135,10 +153,10 @@ impl<'t, 'b> Player<'t, 'b> {
         progress: &Progress,
     ) -> Result<()> {
         let backend = self.engine.backend;
-        let mut batch = backend.begin().map_err(self.failed())?;
+        let mut batch = backend.begin().map_err(self.engine.failed())?;
         for (number, (tree, key, length)) in (1..).zip(entries) {
             // A value in the history has a head, and so may be longer than any put.
-            let length = length.min(self.caller.pool.len() - VALUE_STARTS);
+            let length = length.min(self.caller.pool.longest());
             let put = Call::Put {
                 tree,
                 key,
@@ -147,32 +165,33 @@ impl<'t, 'b> Player<'t, 'b> {
             };
             self.caller
                 .change(&mut *batch, number, put)
-                .map_err(self.failed())?;
+                .map_err(self.engine.failed())?;
             if self.caller.put_bytes >= LOAD_BATCH_BYTES {
                 self.publish(batch, progress)?;
-                batch = backend.begin().map_err(self.failed())?;
+                batch = backend.begin().map_err(self.engine.failed())?;
             }
         }
         self.publish(batch, progress)
     }
 
     fn publish(&mut self, batch: Box<dyn Batch + '_>, progress: &Progress) -> Result<()> {
-        self.engine.publish(batch).map_err(self.failed())?;
         let put_bytes = std::mem::take(&mut self.caller.put_bytes);
+        self.engine
+            .publish(batch, put_bytes)
+            .map_err(self.engine.failed())?;
         progress.add(0, put_bytes);
-        self.unsynced_bytes += put_bytes;
-        if matches!(self.pace, Pace::CheckpointEvery(most) if self.unsynced_bytes >= most) {
-            self.unsynced_bytes = 0;
-            self.engine.begin_checkpoint();
-        }
         Ok(())
     }
 
     /// Makes the calls after the first entries, until their end or that of the step. Returns the digest.
-    pub(super) fn play(&mut self, progress: &Progress, latencies: &mut Latencies) -> Result<u64> {
+    fn play(
+        &mut self,
+        progress: &Progress,
+        schedule: &mut Schedule,
+        latencies: &mut Latencies,
+    ) -> Result<u64> {
         let backend = self.engine.backend;
-        let failed = self.failed();
-        let started = Instant::now();
+        let failed = self.engine.failed();
         let mut snapshots: HashMap<u64, Arc<dyn Snapshot>> = HashMap::new();
         let mut open: Option<(Box<dyn Batch + 'b>, Instant)> = None;
         self.caller.digest = 0;
@@ -182,15 +201,14 @@ impl<'t, 'b> Player<'t, 'b> {
                 (Call::Stored { .. }, _) => continue,
                 (Call::Time(_), _) if progress.is_over() => break,
                 (Call::Time(micros), _) => {
-                    self.await_time(started, Duration::from_micros(micros));
+                    schedule.await_time(Duration::from_micros(micros));
                     continue;
                 }
                 (Call::Snapshot(id), _) => {
                     drop(snapshots.insert(id, backend.snapshot().map_err(&failed)?))
                 }
                 (Call::Release(id), _) => drop(snapshots.remove(&id)),
-                (Call::Checkpoint, _) if matches!(self.pace, Pace::CheckpointEvery(_)) => {}
-                (Call::Checkpoint, _) => self.engine.begin_checkpoint(),
+                (Call::Checkpoint, _) => self.engine.begin_recorded_checkpoint(),
                 (Call::Begin, _) => {
                     open = Some((backend.begin().map_err(&failed)?, Instant::now()))
                 }
@@ -225,14 +243,6 @@ impl<'t, 'b> Player<'t, 'b> {
             progress.add(1, 0);
         }
         Ok(self.caller.digest)
-    }
-
-    fn await_time(&mut self, started: Instant, due: Duration) {
-        if self.pace == Pace::InTime {
-            let now = started.elapsed();
-            self.most_late = self.most_late.max(now.saturating_sub(due));
-            std::thread::sleep(due.saturating_sub(now));
-        }
     }
 }
 
@@ -297,7 +307,7 @@ impl CopyKeys {
 #[derive(Default)]
 struct Caller {
     keys: CopyKeys,
-    pool: Vec<u8>,
+    pool: ValuePool,
     digest: u64,
     /// The bytes of the keys and values that were put since the last batch was committed.
     put_bytes: u64,
@@ -310,7 +320,7 @@ impl Caller {
         number: u64,
         call: Call<'_>,
     ) -> backend::Result<bool> {
-        let value = |length| &self.pool[hash(number) as usize % VALUE_STARTS..][..length];
+        let value = |length| self.pool.get(number, length);
         match call {
             Call::Put {
                 tree,

@@ -18,11 +18,16 @@ pub(super) struct Maintained<'b> {
     checkpoints: SyncSender<()>,
     upkeep: Upkeep,
     applied: Applied,
+    /// The bytes of puts between two checkpoints, or `None` if the trace has its own checkpoints.
+    checkpoint_bytes: Option<u64>,
+    /// The bytes of puts since the last checkpoint.
+    unsynced_bytes: u64,
 }
 
 /// Runs `work` beside the thread of the checkpoints.
 pub(super) fn with_upkeep<'b, T>(
     backend: &'b dyn Backend,
+    checkpoint_bytes: Option<u64>,
     work: impl FnOnce(Maintained<'b>) -> Result<T>,
 ) -> Result<T> {
     let (checkpoints, requests) = sync_channel(0);
@@ -33,6 +38,8 @@ pub(super) fn with_upkeep<'b, T>(
             checkpoints,
             upkeep: Upkeep::default(),
             applied: Applied::default(),
+            checkpoint_bytes,
+            unsynced_bytes: 0,
         });
         let made = thread
             .join()
@@ -58,13 +65,30 @@ fn make_checkpoints(backend: &dyn Backend, requests: &Receiver<()>) -> backend::
 }
 
 impl Maintained<'_> {
+    /// Returns a function for `map_err` that adds the engine's name.
+    pub(super) fn failed(&self) -> impl Fn(backend::BackendError) -> Error + use<> {
+        let name = self.backend.name();
+        move |error| Error::failed(name, error)
+    }
+
+    /// Starts a checkpoint that the trace has, unless checkpoints follow the bytes.
+    pub(super) fn begin_recorded_checkpoint(&self) {
+        if self.checkpoint_bytes.is_none() {
+            self.begin_checkpoint();
+        }
+    }
+
     /// Starts a checkpoint, after the end of the one before.
-    pub(super) fn begin_checkpoint(&self) {
+    fn begin_checkpoint(&self) {
         // If the thread has ended, its error is reported at the end.
         let _ = self.checkpoints.send(());
     }
 
-    pub(super) fn publish(&mut self, batch: Box<dyn Batch + '_>) -> backend::Result<()> {
+    pub(super) fn publish(
+        &mut self,
+        batch: Box<dyn Batch + '_>,
+        put_bytes: u64,
+    ) -> backend::Result<()> {
         self.applied.index += 1;
         batch.publish(self.applied)?;
         if self.applied.index.is_multiple_of(BATCHES_PER_STEP)
@@ -75,6 +99,14 @@ impl Maintained<'_> {
             let mut batch = self.backend.begin()?;
             batch.vacuum_step()?;
             batch.publish(self.applied)?;
+        }
+        self.unsynced_bytes += put_bytes;
+        if self
+            .checkpoint_bytes
+            .is_some_and(|most| self.unsynced_bytes >= most)
+        {
+            self.unsynced_bytes = 0;
+            self.begin_checkpoint();
         }
         Ok(())
     }
