@@ -3,6 +3,7 @@
 mod in_c;
 mod mixes;
 mod replay;
+mod slow_disk;
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
