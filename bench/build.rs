@@ -41,6 +41,18 @@ fn commit() -> String {
     commit
 }
 
+/// Returns the packages of the built-in engines with their versions, separated by commas.
+fn engines() -> String {
+    println!("cargo::rerun-if-changed=../Cargo.lock");
+    let lock = std::fs::read_to_string("../Cargo.lock").unwrap_or_default();
+    let version = |name| {
+        let (_, rest) = lock.split_once(&format!("name = \"{name}\"\nversion = \""))?;
+        Some(format!("{name} {}", rest.split('"').next()?))
+    };
+    let names = ["varve-engine", "heed", "redb", "fjall", "rusqlite"];
+    Vec::from_iter(names.into_iter().filter_map(version)).join(",")
+}
+
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     let variable = |name| std::env::var(name).unwrap_or_default();
@@ -62,4 +74,5 @@ fn main() {
     println!("cargo::rustc-env=VARVE_BUILT_COMMIT={commit}");
     println!("cargo::rustc-env=VARVE_BUILT_WITH={}", build.trim_end());
     println!("cargo::rustc-env=VARVE_BUILT_FEATURES={features}");
+    println!("cargo::rustc-env=VARVE_BUILT_ENGINES={}", engines());
 }

@@ -76,6 +76,11 @@ impl PartArgs {
         disk
     }
 
+    /// Returns whether this process is a part with a limit of memory.
+    pub(crate) fn is_limited(&self) -> bool {
+        self.group.is_some()
+    }
+
     /// Limits the memory that this process takes from now on.
     pub(crate) fn limit_memory(&self) -> Result<()> {
         self.group.as_deref().map_or(Ok(()), cgroup::join)

@@ -1,6 +1,7 @@
 //! The command line.
 
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::parser::ValueSource;
+use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use futures_util::future::LocalBoxFuture;
 use varve_harness::Result;
 
@@ -22,8 +23,10 @@ use crate::commands::paper::{self, PaperArgs};
 use crate::commands::repeat::{self, RepeatArgs};
 use crate::commands::report::{self, ReportArgs};
 use crate::commands::soak::{self, SoakArgs};
+use crate::commands::vary::{self, Variation};
 use crate::commands::watch::args::WatchLoadArgs;
 use crate::commands::{engines, leases, watch};
+use crate::results::OutputArgs;
 use crate::{idle_flags, origin};
 
 /// Measures Varve and etcd under load, and checks every answer.
@@ -185,7 +188,10 @@ const QUESTIONS: [(&str, &str); 6] = [
 ];
 
 fn grouped_help() -> clap::Command {
-    let cli = BenchCli::command();
+    let with_vary = |cli: clap::Command, name| cli.mut_subcommand(name, |it| it.arg(vary::flag()));
+    let cli = vary::COMMANDS
+        .into_iter()
+        .fold(BenchCli::command(), with_vary);
     let mut help = "{about}\n\n{usage-heading} {usage}\n".to_owned();
     for (question, names) in QUESTIONS {
         help += &format!("\n{question}\n");
@@ -197,24 +203,62 @@ fn grouped_help() -> clap::Command {
     cli.help_template(help + "\nOptions:\n{options}{after-help}")
 }
 
-impl BenchCommand {
-    /// Reads the command line, notes it for the results, and warns about flags without an effect.
-    pub(crate) fn of_process() -> Self {
-        let cli = grouped_help();
-        let matches = cli.clone().get_matches();
-        if let Some((name, given)) = matches.subcommand()
-            && let Some(command) = cli.find_subcommand(name)
-        {
-            varve_harness::machine::set_origin(origin::describe(command, given));
-            for warning in idle_flags::warnings(name, given) {
-                eprintln!("warning: {warning}");
-            }
+/// Reads the command line, notes it for the results, warns about flags without an effect, and runs it. Returns
+/// whether all answers were right and all goals reached.
+pub(crate) async fn run() -> Result<bool> {
+    let cli = grouped_help();
+    let matches = cli.clone().get_matches();
+    let (name, given) = matches.subcommand().expect("clap requires one");
+    let subcommand = cli.find_subcommand(name).expect("clap has found it");
+    varve_harness::machine::set_origin(origin::describe(subcommand, given));
+    if let Ok(Some(variation)) = given.try_get_one::<Variation>("vary") {
+        let output = OutputArgs::from_arg_matches(given).unwrap_or_else(|error| error.exit());
+        let experiment = variation.clone().plan(subcommand, output)?;
+        // A wrong value ends the process here, before any run.
+        for line in &experiment.lines {
+            cli.clone().no_binary_name(true).get_matches_from(line);
         }
-        Self::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
+        return Box::pin(experiment.run()).await;
+    }
+    let mut command = BenchCommand::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    for warning in [
+        idle_flags::warnings(name, given),
+        command.adopt_properties(given)?,
+    ]
+    .concat()
+    {
+        eprintln!("warning: {warning}");
+    }
+    command.run().await
+}
+
+impl BenchCommand {
+    /// Lets the properties of a workload stand in for the flags that are not `given`. Returns warnings.
+    fn adopt_properties(&mut self, given: &ArgMatches) -> Result<Vec<String>> {
+        let is_given = &|id: &str| given.value_source(id) == Some(ValueSource::CommandLine);
+        match self {
+            Self::Load(LoadArgs {
+                shape,
+                workload,
+                op,
+                ..
+            })
+            | Self::Compare(CompareArgs {
+                shape,
+                workload,
+                op,
+                ..
+            }) => shape.adopt(workload.properties(), op, is_given),
+            // The parent of a trial has warned.
+            Self::Engines(args) if is_given("part") => {
+                args.adopt_properties(is_given).map(|_| Vec::new())
+            }
+            Self::Engines(args) => args.adopt_properties(is_given),
+            _ => Ok(Vec::new()),
+        }
     }
 
-    /// Returns whether all answers were right and all goals reached.
-    pub(crate) fn run(&self) -> LocalBoxFuture<'_, Result<bool>> {
+    fn run(&self) -> LocalBoxFuture<'_, Result<bool>> {
         match self {
             Self::Load(args) => Box::pin(load::run(args)),
             Self::Compare(args) => Box::pin(compare::run(args)),
@@ -246,7 +290,7 @@ impl BenchCommand {
 mod tests {
     use super::*;
     use crate::drivers::system::System;
-    use crate::workload::choice::OpMix;
+    use crate::workload::description::OpMix;
     use crate::workload::shape::Protocol;
 
     #[test]
@@ -314,7 +358,7 @@ mod tests {
         }
         assert!(old > 40 && lines.len() > old + 20);
         for line in lines {
-            let parsed = BenchCli::command()
+            let parsed = grouped_help()
                 .no_binary_name(true)
                 .try_get_matches_from(&line);
             assert!(parsed.is_ok(), "{line:?}: {}", parsed.unwrap_err());

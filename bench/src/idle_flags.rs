@@ -3,12 +3,13 @@
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 use itertools::Itertools;
+use varve_engine::backend::library;
 
 /// Rules for warning about flags that have no effect, as (dependent flags, controlling argument, values that
 /// enable the flags). For example, `--read-ratio` needs `--op mixed`.
 const NEEDS: &[(&str, &str, &str)] = &[
     ("read-ratio", "op", "mixed"),
-    ("range-limit", "op", "range ycsb-e mixgraph"),
+    ("range-limit", "op", "range ycsb-e mixgraph workload"),
     ("etcd etcd-arg etcd-keys", "systems", "etcd"),
     ("varve", "systems", "varve"),
     ("varve-etcd", "systems", "varve-etcd"),
@@ -21,7 +22,11 @@ const NEEDS: &[(&str, &str, &str)] = &[
     ("clients", "jobs", "overload"),
     ("duration", "jobs", "crash overload"),
     ("repeats", "jobs", "kill pause lost-host"),
-    ("cache-mib", "engines", "redb fjall sqlite rocksdb blobdb"),
+    (
+        "cache-mib",
+        "engines",
+        "redb fjall sqlite rocksdb blobdb library",
+    ),
 ];
 
 /// Pairs of subcommands and the flags that they accept but ignore, because they share an argument struct
@@ -51,12 +56,13 @@ pub(crate) fn warnings(command: &str, matches: &ArgMatches) -> Vec<String> {
     for (flags, argument, needed) in NEEDS {
         let chosen = match *argument {
             "systems" if is_given(&"installed") => None,
+            "op" if is_given(&"workload") || is_given(&"property") => None,
             "systems" => ["target", "system", "systems"].into_iter().find_map(values),
             "engines" if command == "big" => values("row").or(values("engine")),
             "engines" => values("only").or(values("engines")),
             other => values(other),
         };
-        let names = chosen.map(|all| all.filter_map(|it| it.to_str()?.split('=').next()));
+        let names = chosen.map(|all| all.filter_map(|it| kind_of(it.to_str()?, argument)));
         if names.is_some_and(|mut all| !all.any(|name| needed.split(' ').contains(name))) {
             warn(flags, &format!("without {}", needed.replace(' ', " or ")));
         }
@@ -71,4 +77,13 @@ pub(crate) fn warnings(command: &str, matches: &ArgMatches) -> Vec<String> {
         warn(flags, "on a running cluster: add --nodes");
     }
     warnings
+}
+
+/// Returns the value of an argument without its path or settings.
+fn kind_of<'v>(value: &'v str, argument: &str) -> Option<&'v str> {
+    match argument {
+        "engines" if library::is_path(value) => Some("library"),
+        "engines" => value.trim_start_matches("varve-").split(':').next(),
+        _ => value.split('=').next(),
+    }
 }

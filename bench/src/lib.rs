@@ -49,10 +49,9 @@ pub use table::{Table, grouped, print_table};
 /// Runs the command on the command line. The exit code is 1 if it fails, finds a wrong answer, or
 /// misses a goal, and 130 after Ctrl-C.
 pub fn main() -> ExitCode {
-    let command = cli::BenchCommand::of_process();
     let runtime = Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Error::failed("cannot start the runtime", error));
-    match runtime.and_then(|runtime| runtime.block_on(command.run())) {
+    match runtime.and_then(|runtime| runtime.block_on(cli::run())) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {

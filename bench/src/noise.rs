@@ -19,6 +19,12 @@ pub(crate) fn process_stat(pid: u32, columns: &[usize]) -> u64 {
     sum(&format!("/proc/{pid}/stat"), columns)
 }
 
+/// Returns the CPU time of all threads of this process so far.
+pub(crate) fn cpu_seconds() -> f64 {
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
+    time.tv_sec as f64 + time.tv_nsec as f64 / 1e9
+}
+
 fn sum(path: &str, columns: &[usize]) -> u64 {
     let text = std::fs::read_to_string(path).unwrap_or_default();
     // A program's name is in parentheses, and may have spaces.

@@ -14,8 +14,8 @@ use crate::summary::Run;
 use crate::table::grouped;
 use crate::usage::name_of;
 use crate::wal_syncs::{LogActivity, LogCounters};
-use crate::workload::choice::OpMix;
 use crate::workload::counts::Counts;
+use crate::workload::description::OpMix;
 use crate::workload::shape::LoadShape;
 use crate::{figures, sweep};
 
@@ -93,6 +93,13 @@ impl Series {
                 }
                 let (run, counts) = self.once(&mut session, &mut cluster, *op, &shape).await?;
                 runner.keep_run(&run)?;
+                if !run.keeps_up && shape.rate > 0.0 && shape.sweep.is_none() {
+                    runner.warnings.push(format!(
+                        "{target} {} fell behind the rate: operations without an answer count with their \
+                         waiting time until the end, so the true latencies are longer",
+                        run.op
+                    ));
+                }
                 self.runs.push(run);
                 let numbered = shape.sweep.map(|_| format!("{name}-{number}"));
                 save_logs(runner, numbered.as_ref().unwrap_or(&name), &counts)?;
@@ -129,7 +136,7 @@ impl Series {
         op: OpMix,
         shape: &LoadShape,
     ) -> Result<(Run, Counts)> {
-        let has_log = op == OpMix::Put && session.target.speaks_etcd();
+        let has_log = !shape.describe(op).needs_keys() && session.target.speaks_etcd();
         let logged = cluster.as_ref().filter(|_| has_log);
         let members = logged.map(Cluster::endpoints).unwrap_or_default();
         let before = LogCounters::read_all(&members).await?;
@@ -151,6 +158,16 @@ impl Series {
             });
         }
         Ok((run, counts))
+    }
+
+    /// Sums up repeats of the same loads. Leaves out a repeat where it was interrupted.
+    pub(crate) fn median(repeats: &[Self]) -> Self {
+        let count = repeats.first().map_or(0, |first| first.runs.len());
+        let median = |at| Run::median(repeats.iter().filter_map(|it| it.runs.get(at)).collect());
+        Self {
+            runs: (0..count).map(median).collect(),
+            ..Self::default()
+        }
     }
 
     /// Returns whether its logs counted enough syncs.
@@ -179,12 +196,16 @@ pub(crate) fn ratio_interval(ours: &Run, theirs: &Run) -> [f64; 2] {
 }
 
 /// Plots the rates of all systems as bars, with a plot for each operation.
-pub(crate) fn plot_rates(runner: &Runner, mut runs: Vec<&Run>) -> Result<()> {
+pub(crate) fn plot_rates(runner: &Runner, mut runs: Vec<&Run>, repeats: u16) -> Result<()> {
+    let intervals = match repeats {
+        1 => "With 95 % intervals".to_owned(),
+        _ => format!("Medians of {repeats} repeats"),
+    };
     runs.sort_by_key(|run| &run.op);
     for runs in runs.chunk_by(|one, next| one.op == next.op) {
         let op = &runs[0].op;
         let load = figures::settings(&json!(runs[0]));
-        let caption = format!("With 95 % intervals. {load} {}", runner.caption());
+        let caption = format!("{intervals}. {load} {}", runner.caption());
         let mut plot = Plot::bars(op, &caption, Axis::linear("operations per second"));
         for run in runs {
             let rate = Estimate::within(run.ops_per_sec, run.margin_percent);

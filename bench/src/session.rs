@@ -18,9 +18,10 @@ use crate::tuning::{
     CATCH_UP_POLL_INTERVAL, CATCH_UP_TIMEOUT, MAX_JOB_TIME, SETTLE_INTERVAL, STATUS_TIMEOUT,
 };
 use crate::usage::name_of;
-use crate::workload::choice::OpMix;
 use crate::workload::counts::Counts;
+use crate::workload::description::OpMix;
 use crate::workload::ledger::Ledger;
+use crate::workload::properties::Properties;
 use crate::workload::shape::{LoadShape, Spread};
 
 /// Number of pauses that let a store settle between two load phases. Before each, etcd gets a dummy lease
@@ -56,8 +57,9 @@ impl LoadSession {
         let first = members
             .first()
             .ok_or_else(|| Error::Usage("--endpoints must name at least one".into()))?;
+        let space = shape.key_space()?;
         let baseline = if target.speaks_etcd() {
-            Baseline::read(target, first, shape.value_size).await?
+            Baseline::read(target, first, shape.value_size, space).await?
         } else {
             Baseline::default()
         };
@@ -68,9 +70,11 @@ impl LoadSession {
         // Sequence numbers grow from run to run, so that a value of an old run is not mistaken
         // for one of this run.
         let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH);
+        let nanos = since_1970.map_or(1, |since| since.as_nanos() as u64);
         let memory = Memory {
-            ledger: Ledger::new(shape.keys),
-            sequence: since_1970.map_or(1, |since| since.as_nanos() as u64),
+            ledger: Ledger::of(space),
+            sequence: shape.value_size.first_sequence(nanos),
+            phases: 0,
         };
         Ok(Self {
             target,
@@ -111,6 +115,7 @@ impl LoadSession {
             let work = Work::Measure(OpMix::Mixed);
             shape.duration = time;
             shape.rate = 0.0;
+            shape.properties = Properties::default();
             self.phase(work, &shape, "warm-up").await?;
         }
         self.settle().await
@@ -122,7 +127,10 @@ impl LoadSession {
 
     /// Writes every key if the flags, the system or the operation need that.
     pub(crate) async fn prepare(&mut self, op: OpMix, shape: &LoadShape) -> Result<()> {
-        if shape.prefill || self.peer_warmup().is_some() || op.reads() && !shape.no_prefill {
+        if shape.prefill
+            || self.peer_warmup().is_some()
+            || shape.describe(op).needs_keys() && !shape.no_prefill
+        {
             self.fill(shape).boxed_local().await?;
         }
         Ok(())

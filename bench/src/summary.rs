@@ -1,20 +1,20 @@
 //! The summary of a run of the load generator, as tables and as JSON.
 
-use clap::ValueEnum;
 use hdrhistogram::Histogram;
 use serde::Serialize;
 use serde_json::{Value, json};
 use varve_harness::machine::commit;
 
 use crate::generator::verify::Verification;
+use crate::statistics::{Estimate, median};
 use crate::sweep::{KEEPS_UP, LATE_MICROS};
 use crate::table::{Table, grouped};
 use crate::tuning::MIN_PRINTED_STALL;
 use crate::usage::name_of;
-use crate::workload::choice::OpMix;
 use crate::workload::counts::{Counts, MemberCounts, latency_histogram};
+use crate::workload::description::{Class, OpMix};
 use crate::workload::shape::{LoadShape, Spread};
-use crate::workload::timeline::{Class, Timeline};
+use crate::workload::timeline::Timeline;
 use crate::workload::value::ValueSize;
 
 /// The minimum throughput that a run should reach, in operations per second. It is the rate that etcd's
@@ -82,7 +82,7 @@ impl MemberReport {
         Self {
             member,
             role,
-            ops_per_sec: tenths(latency.len() as f64 / seconds),
+            ops_per_sec: tenths(counts.measured as f64 / seconds),
             p50_us: at(0.5),
             p99_us: at(0.99),
             max_us: at(1.0),
@@ -133,8 +133,10 @@ fn margin_percent<'a>(timelines: impl IntoIterator<Item = &'a Vec<IntervalReport
     const STUDENT_95: f64 = 2.262;
     let mut sums = [0.0; 10];
     for timeline in timelines {
-        for (index, moment) in timeline.iter().enumerate() {
-            sums[index * 10 / timeline.len()] += moment.ops_per_sec;
+        // An interval may belong to several tenths.
+        let parts = timeline.iter().flat_map(|moment| [moment.ops_per_sec; 10]);
+        for (index, rate) in parts.enumerate() {
+            sums[index / timeline.len()] += rate;
         }
     }
     let mean = sums.iter().sum::<f64>() / 10.0;
@@ -158,10 +160,12 @@ impl OpReport {
             });
             all += latency;
         }
+        let ops = all.len();
+        source.overdue(class).for_each(|it| all += it);
         Self {
             name: class.name(),
-            ops: all.len(),
-            ops_per_sec: tenths(all.len() as f64 / seconds),
+            ops,
+            ops_per_sec: tenths(ops as f64 / seconds),
             margin_percent: margin_percent([&timeline]),
             mean_us: tenths(all.mean() / 1e3),
             p50_us: micros(&all, 0.5),
@@ -185,7 +189,8 @@ impl Run {
         shape: &LoadShape,
         counts: &Counts,
     ) -> Self {
-        let seconds = shape.duration.as_secs_f64();
+        let time = counts.time.filter(|time| !time.is_zero());
+        let seconds = time.unwrap_or(shape.duration).as_secs_f64();
         let quantile = |quantile| micros(&counts.latency, quantile);
         let ops_per_sec = counts.measured as f64 / seconds;
         let operation = |class| OpReport::new(&counts.timeline, class, seconds);
@@ -222,6 +227,26 @@ impl Run {
         }
     }
 
+    /// Sums up repeats of the same run. Rate, latencies and CPU time are medians, and the errors are a sum.
+    /// The margin covers the interval of the median. All else is from the run with the middle rate.
+    pub(crate) fn median(mut repeats: Vec<&Self>) -> Self {
+        repeats.sort_by(|a, b| a.ops_per_sec.total_cmp(&b.ops_per_sec));
+        let mut middle = repeats[repeats.len() / 2].clone();
+        let of = |figure: fn(&Self) -> f64| median(repeats.iter().copied().map(figure));
+        let rate = Estimate::of(repeats.iter().map(|it| it.ops_per_sec));
+        if let Some(rate) = rate.filter(|_| repeats.len() > 1) {
+            let margin = (rate.high - rate.median).max(rate.median - rate.low);
+            middle.ops_per_sec = rate.median;
+            middle.margin_percent = tenths(100.0 * margin / rate.median);
+        }
+        middle.p50_us = of(|it| it.p50_us);
+        middle.p99_us = of(|it| it.p99_us);
+        middle.p999_us = of(|it| it.p999_us);
+        middle.cpu_us_per_op = Some(of(|it| it.cpu_us_per_op.unwrap_or(0.0)));
+        middle.errors = repeats.iter().map(|it| it.errors).sum();
+        middle
+    }
+
     /// Returns the ends of the 95 % interval of the rate.
     pub(crate) fn rate_interval(&self) -> [f64; 2] {
         let margin = self.margin_percent / 100.0;
@@ -235,7 +260,11 @@ impl Run {
             let percent = self.ops_per_sec / self.rate * 100.0;
             return Some(format!("{percent:.1} % of {} ops/s", grouped(self.rate)));
         }
-        if OpMix::from_str(&self.op, false).is_ok_and(OpMix::has_ranges) {
+        if self
+            .operations
+            .iter()
+            .any(|it| it.name == Class::Scan.name())
+        {
             return None;
         }
         let factor = self.ops_per_sec / FLOOR_OPS_PER_SEC;
@@ -277,6 +306,7 @@ pub(crate) fn parameters(shape: &LoadShape) -> Value {
         "range_limit": shape.range_limit,
         "threads": shape.threads,
         "to": name_of(shape.to),
+        "properties": shape.properties.values(),
         "seed": shape.seed,
         "prefill": !shape.no_prefill,
         "prefill_before_puts": shape.prefill,
@@ -296,15 +326,25 @@ pub(crate) fn print_shape(shape: &LoadShape) {
     };
     let keys = shape.distribution.map(|it| format!(" ({})", name_of(it)));
     let keys = keys.unwrap_or_default();
+    let length = match shape.properties.common().operations {
+        Some(count) => format!("{} operations", grouped(count as f64)),
+        None => format!("{:.1} s", shape.duration.as_secs_f64()),
+    };
     println!(
-        "{} clients on {} connections, {}-byte values, {} keys{keys}, {:.1} s after {:.1} s of warm-up{rate}{compaction}",
+        "{} clients on {} connections, {}-byte values, {} keys{keys}, {length} after {:.1} s of warm-up{rate}{compaction}",
         shape.clients,
         shape.conns,
         shape.value_size,
         grouped(f64::from(shape.keys)),
-        shape.duration.as_secs_f64(),
         shape.warmup.as_secs_f64()
     );
+}
+
+/// Prints the mixes if properties have changed them.
+pub(crate) fn print_mixes(shape: &LoadShape, mixes: &[OpMix]) {
+    for mix in mixes.iter().filter(|_| !shape.properties.is_empty()) {
+        println!("{}", shape.describe(*mix));
+    }
 }
 
 /// Prints a table with one run per line, one with each kind of operation in the runs that have
@@ -421,6 +461,7 @@ mod tests {
         // Another thread has the clients of the second member.
         let mut other = Counts::new();
         other.member(1).latency.record_n(500_000, 200).unwrap();
+        other.member(1).measured = 200;
         counts.merge(other);
         counts.member(1).leads = Some([false, false]);
         let rows = |flags| {

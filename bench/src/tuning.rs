@@ -51,6 +51,10 @@ const _: () = assert!(RETRY_BACKOFF.as_nanos() < CONNECT_TIMEOUT.as_nanos());
 /// How long a load phase without a time limit, such as writing every key once, may get no answer before it
 /// fails.
 pub(crate) const FILL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time limit of a load that ends after `operationcount` operations and has no `maxexecutiontime`.
+pub(crate) const MAX_COUNTED_TIME: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+/// Initial length of the intervals in the time series of a load that ends after a number of operations.
+pub(crate) const COUNTED_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How often each load generator thread publishes its operation counts and checks whether to stop.
 pub(crate) const WORKER_POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -8,6 +8,9 @@ use clap::builder::ValueParser;
 use varve_harness::duration::parse_duration;
 use varve_harness::{Error, Result};
 
+/// Says whether the flag with this id is on the command line.
+pub(crate) type IsGiven<'a> = &'a dyn Fn(&str) -> bool;
+
 /// Fails with the text of a rule unless it holds.
 pub(crate) fn require(holds: bool, rule: &str) -> Result<()> {
     holds.then_some(()).ok_or_else(|| Error::Usage(rule.into()))

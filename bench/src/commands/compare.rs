@@ -10,11 +10,13 @@ use crate::drivers::system::{Program, System, TargetKind};
 use crate::results::OutputArgs;
 use crate::runner::Runner;
 use crate::series::{self, Series};
+use crate::statistics::Estimate;
 use crate::summary;
 use crate::table::{Table, grouped};
 use crate::usage::name_of;
 use crate::wal_syncs::LogActivity;
-use crate::workload::choice::OpMix;
+use crate::workload::description::OpMix;
+use crate::workload::properties::WorkloadArgs;
 use crate::workload::shape::LoadShape;
 
 /// Arguments of `compare`.
@@ -32,11 +34,16 @@ pub(crate) struct CompareArgs {
     /// Operations to measure, one after the other.
     #[arg(long, value_delimiter = ',', default_value = "put,get,sget")]
     pub(crate) op: Vec<OpMix>,
+    /// Number of measurements of each system, on fresh clusters and in turns. The figures are then medians.
+    #[arg(long, default_value_t = 1, conflicts_with = "sweep", value_parser = clap::value_parser!(u16).range(1..=1000))]
+    repeats: u16,
     /// Also measure one client on one connection.
     #[arg(long)]
     pub(crate) latency: bool,
     #[command(flatten)]
     pub(crate) shape: LoadShape,
+    #[command(flatten)]
+    pub(crate) workload: WorkloadArgs,
     #[command(flatten)]
     pub(crate) spawn: SpawnArgs,
     #[command(flatten)]
@@ -57,7 +64,9 @@ impl CompareArgs {
             let rtt = self.spawn.profile.get().rtt;
             system.target.check_rtt(self.nodes, rtt)?;
             let mut ops = self.op.clone();
-            ops.retain(|op| !self.installed || system.target.lacks(*op).is_none());
+            ops.retain(|op| {
+                !self.installed || system.target.lacks(&self.shape.describe(*op)).is_none()
+            });
             system.target.check(&ops, &self.shape).map(|()| ops)
         });
         let ops = ops.collect::<Result<Vec<_>>>()?;
@@ -65,50 +74,91 @@ impl CompareArgs {
     }
 }
 
-/// Measures all systems and prints the ratios. Returns whether all did everything right.
-pub(crate) async fn run(args: &CompareArgs) -> Result<bool> {
-    let sides = args.find()?;
-    let nodes = args.nodes;
-    let mut runner = Runner::of_load(Some(&args.spawn), &args.output, &args.shape, nodes)?;
-    println!("{nodes} node(s) of each system, one after the other:");
-    let mut all = Vec::new();
-    let mut systems = Vec::new();
-    let mut measured = Ok(());
-    for (program, ops) in &sides {
-        let name = program.name;
+/// A system of the comparison.
+struct Side {
+    program: Program,
+    loads: Vec<series::Load>,
+    repeats: Vec<Series>,
+}
+
+/// Prints the systems, and returns those that have any of the operations.
+fn introduce(args: &CompareArgs, found: Vec<(Program, Vec<OpMix>)>) -> Vec<Side> {
+    println!(
+        "{} node(s) of each system, one after the other:",
+        args.nodes
+    );
+    let mut sides = Vec::new();
+    for (program, ops) in found {
         let settings = program.target.settings();
         let binary = program.binary.display();
-        let version = program.version();
-        println!("- {name}: {binary} ({version}); {settings}");
+        println!(
+            "- {}: {binary} ({}); {settings}",
+            program.name,
+            program.version()
+        );
         for op in &args.op {
-            if let Some(feature) = program.target.lacks(*op) {
+            if let Some(feature) = program.target.lacks(&args.shape.describe(*op)) {
                 println!("  without {}: it has no {feature}", name_of(*op));
             }
         }
-        if ops.is_empty() {
-            continue;
-        }
-        let loads = series::compared(ops, &args.shape, args.latency);
-        let mut series = Series::default();
-        measured = unless_interrupted(series.compare(&mut runner, program, nodes, &loads)).await;
-
-        runner.is_right &= series.has_synced();
-        let wal: Value = series.logs.iter().map(LogActivity::json).collect();
-        systems.push(json!({"target": name, "version": version, "settings": settings, "wal": wal}));
-        all.push(series);
-        if measured.is_err() {
-            break;
+        if !ops.is_empty() {
+            let loads = series::compared(&ops, &args.shape, args.latency);
+            sides.push(Side {
+                program,
+                loads,
+                repeats: Vec::new(),
+            });
         }
     }
-    let runs: Vec<_> = all.iter().flat_map(|series| &series.runs).collect();
+    sides
+}
+
+/// Measures each side once in each repeat. A repeat starts with another side than the one before.
+async fn measure(args: &CompareArgs, runner: &mut Runner, sides: &mut [Side]) -> Result<()> {
+    for repeat in 0..usize::from(args.repeats) {
+        for turn in 0..sides.len() {
+            let side = &mut sides[(repeat + turn) % sides.len()];
+            side.repeats.push(Series::default());
+            let series = &mut side.repeats[repeat];
+            series
+                .compare(runner, &side.program, args.nodes, &side.loads)
+                .await?;
+            runner.is_right &= series.has_synced();
+        }
+    }
+    Ok(())
+}
+
+/// Measures all systems and prints the ratios. Returns whether all did everything right.
+pub(crate) async fn run(args: &CompareArgs) -> Result<bool> {
+    let found = args.find()?;
+    let mut runner = Runner::of_load(Some(&args.spawn), &args.output, &args.shape, args.nodes)?;
+    summary::print_mixes(&args.shape, &args.op);
+    let mut sides = introduce(args, found);
+    let measured = unless_interrupted(measure(args, &mut runner, &mut sides)).await;
+    let mut medians: Vec<_> = sides.iter().map(|it| Series::median(&it.repeats)).collect();
+    let runs: Vec<_> = medians.iter().flat_map(|series| &series.runs).collect();
+    if args.repeats > 1 {
+        println!(
+            "\nMedians of {} repeats. Margins and intervals are those between the repeats.",
+            args.repeats
+        );
+        runner.document["medians"] = json!(runs);
+    }
     summary::print_runs(&runs);
     measured?;
     if args.shape.sweep.is_none() {
-        series::plot_rates(&runner, runs)?;
+        series::plot_rates(&runner, runs, args.repeats)?;
     }
-    runner.document["parameters"]["systems"] = json!(systems);
-    let subject = all.pop().unwrap_or_default();
-    runner.document["comparison"] = print_ratios(&subject, &all).into();
+    let systems = sides.iter().map(|Side { program, repeats, .. }| {
+        let wal: Value = repeats.iter().flat_map(|it| &it.logs).map(LogActivity::json).collect();
+        let settings = program.target.settings();
+        json!({"target": program.name, "version": program.version(), "settings": settings, "wal": wal})
+    });
+    runner.document["parameters"]["systems"] = systems.collect();
+    runner.document["parameters"]["repeats"] = json!(args.repeats);
+    let subject = medians.pop().unwrap_or_default();
+    runner.document["comparison"] = print_ratios(&subject, &medians, &sides).into();
     // The documented rate is for many clients.
     for run in subject.runs.iter().filter(|run| run.clients > 1) {
         if let Some(share) = run.against_goal() {
@@ -119,14 +169,25 @@ pub(crate) async fn run(args: &CompareArgs) -> Result<bool> {
 }
 
 /// Prints the ratios of a system's results to those of the others, and returns them for the JSON.
-fn print_ratios(subject: &Series, others: &[Series]) -> Vec<Value> {
+fn print_ratios(subject: &Series, others: &[Series], sides: &[Side]) -> Vec<Value> {
     let figures = "ops/s,ratio,p50 us,p99 us,ratio interval";
     let mut table = Table::new("nodes,op,clients,compared", figures);
     let mut ratios = Vec::new();
-    for [ours, theirs] in others.iter().flat_map(|other| subject.pairs(other)) {
+    let pairs = others.iter().zip(sides).flat_map(|(other, side)| {
+        subject
+            .pairs(other)
+            .enumerate()
+            .map(move |pair| (side, pair))
+    });
+    for (side, (load, [ours, theirs])) in pairs {
         let both = |ours, theirs| format!("{} / {}", grouped(ours), grouped(theirs));
-        let ratio = ours.ops_per_sec / theirs.ops_per_sec;
-        let [low, high] = series::ratio_interval(ours, theirs);
+        let (ratio, [low, high]) = match repeated_ratio(&sides[others.len()], side, load) {
+            Some(ratio) => (ratio.median, [ratio.low, ratio.high]),
+            None => (
+                ours.ops_per_sec / theirs.ops_per_sec,
+                series::ratio_interval(ours, theirs),
+            ),
+        };
         table.cell(ours.nodes).cell(&ours.op);
         table.numbers(&[ours.clients as f64]);
         table.cell(format!("{} / {}", ours.target, theirs.target));
@@ -148,4 +209,13 @@ fn print_ratios(subject: &Series, others: &[Series]) -> Vec<Value> {
     }
     table.print();
     ratios
+}
+
+/// Returns the ratio of the rates in one of the loads that both have, if there are several repeats. Only
+/// runs of the same repeat are compared, so that a slow spell of the machine cancels out.
+fn repeated_ratio(ours: &Side, theirs: &Side, load: usize) -> Option<Estimate> {
+    let repeats = std::iter::zip(&ours.repeats, &theirs.repeats);
+    let pairs = repeats.filter_map(|(ours, theirs)| ours.pairs(theirs).nth(load));
+    let ratio = Estimate::of(pairs.map(|[ours, theirs]| ours.ops_per_sec / theirs.ops_per_sec));
+    ratio.filter(|_| ours.repeats.len() > 1)
 }

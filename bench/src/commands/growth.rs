@@ -17,9 +17,9 @@ use crate::summary::{self, Run};
 use crate::table::{Table, figure};
 use crate::tuning::{HEAP_POLL_INTERVAL, MAX_GET_TIME};
 use crate::usage::some;
-use crate::workload::choice::OpMix;
+use crate::workload::description::OpMix;
+use crate::workload::keys::KEY_SIZE;
 use crate::workload::shape::LoadShape;
-use crate::workload::value::KEY_SIZE;
 
 /// Arguments of `growth`.
 #[derive(Debug, Clone, Args)]

@@ -19,7 +19,7 @@ use crate::runner::Runner;
 use crate::series::{self, Load, Series};
 use crate::table::{Table, grouped};
 use crate::usage::{require, some, some_time};
-use crate::workload::choice::OpMix;
+use crate::workload::description::OpMix;
 use crate::workload::shape::LoadShape;
 use crate::workload::value::MIN_VALUE_SIZE;
 
@@ -118,7 +118,7 @@ pub(crate) async fn run(args: &KubernetesArgs) -> Result<bool> {
             table.rows.push(row(&etcd.op, etcd.clients, "ops/s", rates));
             table.cell(format!("{low:.2}-{high:.2}"));
         }
-        series::plot_rates(&runner, sides.iter().flat_map(|it| &it.runs).collect())?;
+        series::plot_rates(&runner, sides.iter().flat_map(|it| &it.runs).collect(), 1)?;
     }
     for (load, keys) in [("watch, same key", 1), ("watch, own keys", 100)] {
         let part = args.watch(keys);

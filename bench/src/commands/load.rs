@@ -13,7 +13,8 @@ use crate::series::Series;
 use crate::session::LoadSession;
 use crate::summary;
 use crate::usage::require;
-use crate::workload::choice::OpMix;
+use crate::workload::description::OpMix;
+use crate::workload::properties::WorkloadArgs;
 use crate::workload::shape::LoadShape;
 
 /// Arguments of `load`.
@@ -35,6 +36,8 @@ pub(crate) struct LoadArgs {
     nodes: Option<usize>,
     #[command(flatten)]
     pub(crate) shape: LoadShape,
+    #[command(flatten)]
+    pub(crate) workload: WorkloadArgs,
     #[command(flatten)]
     pub(crate) spawn: SpawnArgs,
     #[command(flatten)]
@@ -62,6 +65,7 @@ pub(crate) async fn run(args: &LoadArgs) -> Result<bool> {
     let mut members = args.endpoints.clone();
     let nodes = args.nodes.unwrap_or(members.len());
     let mut runner = Runner::of_load(spawn, &args.output, shape, nodes)?;
+    summary::print_mixes(shape, &args.op);
     runner.document["parameters"]["target"] = json!(system.target.name());
     runner.document["parameters"]["spawned"] = json!(spawn.is_some());
     let mut series = Series::default();

@@ -19,4 +19,5 @@ pub(crate) mod paper;
 pub(crate) mod repeat;
 pub(crate) mod report;
 pub(crate) mod soak;
+pub(crate) mod vary;
 pub(crate) mod watch;

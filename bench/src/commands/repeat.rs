@@ -31,7 +31,7 @@ pub(crate) fn run(args: &RepeatArgs) -> Result<bool> {
     let result = results::read(&args.file)?;
     let origin = &result["origin"];
     let arguments = serde_json::from_value::<Vec<String>>(origin["arguments"].clone());
-    let arguments = without_outputs(arguments.unwrap_or_default());
+    let arguments = without_flags(arguments.unwrap_or_default(), &OUTPUTS);
     if arguments.first().is_none_or(|name| name == "repeat") {
         return Err(Error::Usage(format!(
             "{} names no command: give a file that --json of this version wrote",
@@ -66,13 +66,14 @@ pub(crate) fn run(args: &RepeatArgs) -> Result<bool> {
     Err(Error::io("run", Path::new("this program"))(command.exec()))
 }
 
-fn without_outputs(arguments: Vec<String>) -> Vec<String> {
+/// Returns a command line without `--resume`, and without these flags and their values.
+pub(super) fn without_flags(arguments: Vec<String>, flags: &[&str]) -> Vec<String> {
     let mut arguments = arguments.into_iter();
     let mut kept = Vec::new();
     while let Some(argument) = arguments.next() {
         match argument.split_once('=') {
-            Some((flag, _)) if OUTPUTS.contains(&flag) => {}
-            None if OUTPUTS.contains(&&argument[..]) => drop(arguments.next()),
+            Some((flag, _)) if flags.contains(&flag) => {}
+            None if flags.contains(&&argument[..]) => drop(arguments.next()),
             None if argument == "--resume" => {}
             _ => kept.push(argument),
         }
@@ -91,6 +92,9 @@ mod tests {
     #[test]
     fn a_repetition_overwrites_nothing() {
         let old = words("engines --json a --keys=5 --plots=b --resume --batch 7");
-        assert_eq!(without_outputs(old), words("engines --keys=5 --batch 7"));
+        assert_eq!(
+            without_flags(old, &OUTPUTS),
+            words("engines --keys=5 --batch 7")
+        );
     }
 }

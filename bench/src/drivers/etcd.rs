@@ -10,17 +10,17 @@ use http::{Method, Request, Response, Version};
 use prost::Message;
 use varve_client::tls::Stream as Socket;
 use varve_etcd_api::{
-    CompactionRequest, Compare, CompareField, DeleteRangeRequest, EmptyRequest, EmptyResponse,
-    Enum, LeaseGrantRequest, LeaseIdRequest, MemberAddRequest, PutRequest, PutResponse,
-    RangeRequest, RangeResponse, RequestOp, StatusResponse, TxnRequest, TxnResponse, WatchRequest,
-    WatchResponse,
+    CompactionRequest, Compare, CompareField, DeleteRangeRequest, DeleteRangeResponse,
+    EmptyRequest, EmptyResponse, Enum, LeaseGrantRequest, LeaseIdRequest, MemberAddRequest,
+    PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, StatusResponse, TxnRequest,
+    TxnResponse, WatchRequest, WatchResponse,
 };
 use varve_harness::http::authority;
 
 use super::chore::{Chore, ChorePage, LEASE_SECONDS, Notice};
 use super::wire::Answers;
+use crate::workload::keys::KEYS_END;
 use crate::workload::operation::{LoadOp, OpKind, OpReply, RangeEntry};
-use crate::workload::value::KEYS_END;
 
 pub(crate) const PUT: &str = "/etcdserverpb.KV/Put";
 pub(crate) const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -116,14 +116,7 @@ impl EtcdLink {
                 }
                 (TXN, framed(&txn))
             }
-            Chore::Delete { from, end } => {
-                let delete = DeleteRangeRequest {
-                    key: Bytes::copy_from_slice(from),
-                    range_end: Bytes::copy_from_slice(end),
-                    prev_kv: false,
-                };
-                (DELETE_RANGE, framed(&delete))
-            }
+            Chore::Delete { from, end } => (DELETE_RANGE, delete_request(from, end)),
             Chore::Compact { revision, physical } => {
                 (COMPACT, framed(&CompactionRequest { revision, physical }))
             }
@@ -249,6 +242,7 @@ pub(super) fn call_of(op: &LoadOp<'_>) -> (&'static str, Bytes) {
         OpKind::Get { serializable } => (RANGE, range_request(op.key, b"", 0, serializable)),
         OpKind::Range { limit } => (RANGE, range_request(op.key, KEYS_END, limit.into(), false)),
         OpKind::Update { expected } => (TXN, update_request(op.key, op.value, expected)),
+        OpKind::Delete => (DELETE_RANGE, delete_request(op.key, b"")),
         OpKind::Scripted => unreachable!("scripts speak the binary protocol"),
     }
 }
@@ -290,6 +284,14 @@ pub(crate) fn range_request(key: &[u8], end: &[u8], limit: i64, serializable: bo
         limit,
         serializable,
         ..RangeRequest::default()
+    })
+}
+
+fn delete_request(key: &[u8], end: &[u8]) -> Bytes {
+    framed(&DeleteRangeRequest {
+        key: Bytes::copy_from_slice(key),
+        range_end: Bytes::copy_from_slice(end),
+        prev_kv: false,
     })
 }
 
@@ -434,6 +436,11 @@ pub(super) fn complete(
         let put = PutResponse::decode(message).map_err(malformed)?;
         let revision = put.header.map_or(0, |header| header.revision);
         return answers.take(slot, OpReply::Put(revision));
+    }
+    if kind == OpKind::Delete {
+        let deletion = DeleteRangeResponse::decode(message).map_err(malformed)?;
+        let revision = deletion.header.map_or(0, |header| header.revision);
+        return answers.take(slot, OpReply::of_deletion(deletion.deleted, revision));
     }
     let range = if let OpKind::Update { .. } = kind {
         let mut txn = TxnResponse::decode(message).map_err(malformed)?;

@@ -27,6 +27,7 @@ pub(super) const PEER: PeerSystem = PeerSystem {
     version_argument: "--version",
     settings: "JetStream with sync_interval always, one copy on each node",
     has_quorum: true,
+    has_deletions: false,
     warmup: None,
     configure,
     codec: |copies| {

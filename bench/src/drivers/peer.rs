@@ -17,6 +17,8 @@ pub(crate) struct PeerSystem {
     /// write.
     pub(super) settings: &'static str,
     pub(super) has_quorum: bool,
+    /// Whether the system's codec can delete a key, and put it again.
+    pub(super) has_deletions: bool,
     /// How long unmeasured load runs to warm up this system, after all keys were written once. `None` if it
     /// needs no warm-up.
     pub(crate) warmup: Option<Duration>,

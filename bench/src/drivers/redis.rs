@@ -16,6 +16,7 @@ pub(super) const PEER: PeerSystem = PeerSystem {
     version_argument: "--version",
     settings: "appendonly yes, appendfsync always, save \"\"",
     has_quorum: false,
+    has_deletions: true,
     warmup: None,
     configure,
     codec: |_| Box::<Redis>::default(),
@@ -57,6 +58,7 @@ impl Codec for Redis {
         match op.kind {
             OpKind::Put { .. } => command(out, &[b"SET", op.key, op.value]),
             OpKind::Get { .. } => command(out, &[b"GET", op.key]),
+            OpKind::Delete => command(out, &[b"DEL", op.key]),
             _ => return Err(UNSUPPORTED.to_owned()),
         }
         Ok(())
@@ -74,6 +76,7 @@ impl Codec for Redis {
         let text = String::from_utf8_lossy(&head[1.min(head.len())..]);
         let reply = match head.first() {
             Some(b'+') => OpReply::Put(NO_REVISION),
+            Some(b':') => OpReply::of_deletion(number(&head[1..])?, NO_REVISION),
             Some(b'-') => OpReply::Failed(&text),
             Some(b'$') => match usize::try_from(number(&head[1..])?) {
                 Err(_) => OpReply::Absent,

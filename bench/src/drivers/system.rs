@@ -10,7 +10,7 @@ use varve_harness::{Error, Result};
 use super::peer::PeerSystem;
 use super::{nats, redis, zookeeper};
 use crate::usage::{name_of, require};
-use crate::workload::choice::OpMix;
+use crate::workload::description::{Class, Description, OpMix};
 use crate::workload::shape::{LoadShape, Protocol};
 
 /// A system under test.
@@ -75,22 +75,32 @@ impl TargetKind {
     }
 
     /// Returns the feature that it lacks for an operation, if any.
-    pub(crate) fn lacks(self, op: OpMix) -> Option<&'static str> {
+    pub(crate) fn lacks(self, op: &Description) -> Option<&'static str> {
         match self {
             Self::VarveEtcd | Self::Etcd => None,
-            _ if op == OpMix::Txn => Some("transactions over gRPC"),
+            _ if op.mix == OpMix::Txn => Some("transactions over gRPC"),
             Self::Varve => None,
-            _ => op.has_ranges().then_some("ordered ranges"),
+            Self::Other(peer) if op.has(Class::Delete) && !peer.has_deletions => {
+                Some("deletions in this generator")
+            }
+            _ => op.has(Class::Scan).then_some("ordered ranges"),
         }
     }
 
     /// Refuses a load that cannot run, and operations that the system does not have.
     pub(crate) fn check(self, ops: &[OpMix], shape: &LoadShape) -> Result<()> {
         for op in ops {
-            let is_simple = !op.has_ranges() && *op != OpMix::Txn;
+            let op = shape.describe(*op);
+            op.check().map_err(|why| Error::Usage(why.into()))?;
+            let is_txn = op.mix == OpMix::Txn;
+            require(
+                !(is_txn && op.has(Class::Delete)),
+                "--op txn needs a deleteproportion of 0",
+            )?;
+            let is_simple = !(op.has(Class::Scan) || op.has(Class::Delete) || is_txn);
             let name = self.name();
-            let lacked = self.lacks(*op);
-            let op = name_of(*op);
+            let lacked = self.lacks(&op);
+            let op = name_of(op.mix);
             if let Some(feature) = lacked {
                 let what = format!("{name} has no {feature}: leave out --op {op}");
                 return Err(Error::Usage(what));

@@ -8,17 +8,17 @@ use varve_protocol::{
     WireError, decode_reply, opcode,
 };
 use varve_types::{
-    CompactionRequest, DecodeError, DeleteRangeRequest, KeyValue, LeaseGrantRequest,
-    LeaseRevokeRequest, PutRequest, RangeRequest, RangeResponse, Reader, RequestOp, ResponseHeader,
-    TxnRequest,
+    CompactionRequest, DecodeError, DeleteRangeRequest, DeleteRangeResponse, KeyValue,
+    LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RangeResponse, Reader,
+    RequestOp, ResponseHeader, TxnRequest,
 };
 
 use super::chore::{Chore, ChorePage, LEASE_SECONDS, Notice};
 use super::stream::open;
 use super::wire::{Answers, UNSUPPORTED, Wire};
 use crate::tuning::DIAL_TIMEOUT;
+use crate::workload::keys::KEYS_END;
 use crate::workload::operation::{LoadOp, OpKind, OpReply, RangeEntry};
-use crate::workload::value::KEYS_END;
 
 /// The request id for administrative requests, which are not part of the measured load.
 const ADMIN_ID: u64 = 1;
@@ -131,6 +131,10 @@ impl Wire for VarveLink {
             OpKind::Put { .. } => self.raw.queue_put(id, op.key, op.value),
             OpKind::Get { serializable } => self.raw.queue_get(id, op.key, serializable),
             OpKind::Range { limit } => self.raw.queue(id, &range(op.key, KEYS_END, limit.into())),
+            OpKind::Delete => self.raw.queue(
+                id,
+                &Request::DeleteRange(DeleteRangeRequest::new(op.key, b"")),
+            ),
             _ => return Err(UNSUPPORTED.to_owned()),
         }
         Ok(())
@@ -156,6 +160,8 @@ fn take(frame: &Frame<'_>, answers: &mut Answers<'_>) -> Result<(), String> {
         opcode::PUT => put_reply(frame.body),
         opcode::RANGE if answers.is_range(slot) => return take_range(frame, answers),
         opcode::RANGE => get_reply(frame.body),
+        opcode::DELETE_RANGE => decode_reply::<DeleteRangeResponse>(frame.body)
+            .map(|(header, it)| OpReply::of_deletion(it.deleted, header.revision)),
         other => return Err(format!("a reply with opcode {other}")),
     };
     answers.take(slot, reply.map_err(malformed)?)

@@ -11,8 +11,8 @@ use bytes::{Buf, BufMut};
 use super::peer::{PeerSite, PeerSystem};
 use super::pipe::{Codec, PipeMessage};
 use super::wire::{Answers, UNSUPPORTED};
+use crate::workload::keys::KEY_PREFIX;
 use crate::workload::operation::{LoadOp, OpKind, OpReply};
-use crate::workload::value::KEY_PREFIX;
 
 const CREATE: i32 = 1;
 const GET_DATA: i32 = 4;
@@ -34,6 +34,7 @@ pub(super) const PEER: PeerSystem = PeerSystem {
     version_argument: "version",
     settings: "default settings (forceSync yes), maxClientCnxns 0, 15 s of warm-up for the JVM",
     has_quorum: true,
+    has_deletions: false,
     // It changes only keys that exist, and the JVM compiles its code while it runs.
     warmup: Some(Duration::from_secs(15)),
     configure,

@@ -27,8 +27,9 @@ use crate::drivers::system::TargetKind;
 use crate::tuning::{
     CONNECT_TIMEOUT, FILL_TIMEOUT, RETRY_BACKOFF, STOPPED_PHASE_TIMEOUT, WORKER_POLL_INTERVAL,
 };
-use crate::workload::choice::{KnownKeys, OpMix, Workload};
+use crate::workload::choice::{KnownKeys, Workload, seed_of};
 use crate::workload::counts::Counts;
+use crate::workload::description::{Class, OpMix};
 use crate::workload::ledger::Ledger;
 use crate::workload::operation::OpKind;
 use crate::workload::pace::{OpPace, Schedule, TimeWindow};
@@ -102,6 +103,8 @@ pub(crate) struct Memory {
     pub(crate) ledger: Ledger,
     /// The next unused sequence number for written values. It carries over from one load phase to the next.
     pub(crate) sequence: u64,
+    /// The number of phases so far. Each one draws other keys.
+    pub(crate) phases: u64,
 }
 
 impl LoadPhase {
@@ -141,6 +144,7 @@ impl LoadPhase {
             spawned.map_err(Error::io("start thread", Path::new("load")))?;
             results.push(receive);
         }
+        memory.phases += 1;
         let mut merged: Option<Counts> = None;
         for receive in results {
             let worker = receive.await.map_err(|_| thread_died())??;
@@ -158,8 +162,17 @@ impl LoadPhase {
         match self.work {
             Work::Fill | Work::ReadBack => Total::Operations(ledger.end().into()),
             Work::Script(_, Some(count)) => Total::Operations(count),
-            _ => Total::Time(self.shape.warmup + self.shape.duration),
+            _ => self.operations().map_or(
+                Total::Time(self.shape.warmup + self.shape.duration),
+                Total::Operations,
+            ),
         }
+    }
+
+    /// Returns the number of operations after which a measurement ends, if it has one.
+    fn operations(&self) -> Option<u64> {
+        let operations = self.shape.properties.common().operations;
+        operations.filter(|_| matches!(self.work, Work::Measure(_)))
     }
 
     /// Returns the state of a thread, with its share of the keys.
@@ -170,7 +183,8 @@ impl LoadPhase {
         let threads = shape.threads as u64;
         let edge = |part| (u64::from(ledger.end()) * part / threads) as u32;
         let each = |kind| OpPlan::Each(kind, (edge(own)..edge(own + 1)).rev().collect());
-        let random = |mix| OpPlan::Random(Workload::new(mix, shape, &ledger, thread));
+        let workload = |mix| Workload::new(&shape.describe(mix), &ledger, thread, shape.threads);
+        let random = |mix| OpPlan::Random(workload(mix).into());
         let plan = match self.work {
             Work::Fill => each(OpKind::Put { is_new: true }),
             Work::ReadBack => each(OpKind::Get {
@@ -180,10 +194,14 @@ impl LoadPhase {
             Work::Trace => random(OpMix::Mixed),
             Work::Script(_, count) => OpPlan::Scripted(count.unwrap_or(u64::MAX)),
         };
-        let seed = shape.seed.wrapping_add(own);
+        let seed = seed_of(shape.seed, memory.phases, thread);
         let sequence = memory.sequence + own;
         let mut worker = Worker::new(plan, seed, shape.value_size, sequence, threads, ledger);
         worker.counts.trace = matches!(self.work, Work::Trace).then(Vec::new);
+        worker.is_paced = shape.rate > 0.0;
+        worker.operations_left = self.operations().map(|count| (count + own) / threads);
+        worker.ledger.has_unknown_deletions =
+            threads > 1 && shape.properties.common().has(Class::Delete);
         worker
     }
 
@@ -210,7 +228,10 @@ impl LoadPhase {
         barrier.wait().await;
         let shape = &self.shape;
         let start = *self.control.start.get_or_init(Instant::now);
-        let is_timed = matches!(self.total(&worker.borrow().ledger), Total::Time(_));
+        let is_timed = matches!(
+            self.work,
+            Work::Measure(_) | Work::Trace | Work::Script(_, None)
+        );
         let window = TimeWindow {
             measure_from: start + shape.warmup,
             stop_at: start + shape.warmup + shape.duration,
@@ -271,11 +292,16 @@ impl LoadPhase {
         &self,
         mut number: usize,
         link: LoadLink,
-        mut pace: OpPace,
+        pace: OpPace,
         worker: &RefCell<Worker>,
     ) -> Result<()> {
         let clients = (self.shape.clients - number).div_ceil(self.shape.conns);
-        let mut slots = vec![ClientSlot::idle(); clients];
+        let slots = vec![ClientSlot::idle(); clients];
+        let Clients { slots, pace, .. } = &mut Clients {
+            slots,
+            pace,
+            worker,
+        };
         let mut link = Ok(link);
         loop {
             let member = number % self.endpoints.len();
@@ -283,7 +309,7 @@ impl LoadPhase {
             // A member that never answers gets a row too.
             worker.borrow_mut().counts.member(member);
             let driven = match link {
-                Ok(mut link) => link.drive(&mut slots, &mut pace, worker).await,
+                Ok(mut link) => link.drive(slots, pace, worker).await,
                 Err(why) => Err(why),
             };
             let Err(why) = driven else { return Ok(()) };
@@ -291,7 +317,7 @@ impl LoadPhase {
                 return Err(Error::failed(self.endpoint(number), why));
             }
             let now = Instant::now();
-            worker.borrow_mut().lost(&mut slots, &why, now);
+            worker.borrow_mut().lost(slots, &why, now);
             if worker.borrow().is_over(now) {
                 return Ok(());
             }
@@ -299,6 +325,21 @@ impl LoadPhase {
             tokio::time::sleep(RETRY_BACKOFF).await;
             link = self.connect(number).await;
         }
+    }
+}
+
+/// The clients of a connection. They give up when their task ends, also if it is cancelled.
+struct Clients<'w> {
+    slots: Vec<ClientSlot>,
+    pace: OpPace,
+    worker: &'w RefCell<Worker>,
+}
+
+impl Drop for Clients<'_> {
+    fn drop(&mut self) {
+        self.worker
+            .borrow_mut()
+            .give_up(&self.slots, &self.pace, Instant::now());
     }
 }
 
@@ -315,6 +356,7 @@ async fn supervise(
     phase: &LoadPhase,
 ) -> Result<()> {
     let control = &phase.control;
+    let is_counted = phase.operations().is_some();
     let mut shown_done = 0;
     let mut shown_failed = 0;
     let mut moved_at = Instant::now();
@@ -345,7 +387,7 @@ async fn supervise(
             .fetch_add(failed - shown_failed, Ordering::Relaxed);
         shown_done = done;
         shown_failed = failed;
-        if deadline.is_none() && now.duration_since(moved_at) > FILL_TIMEOUT {
+        if (deadline.is_none() || is_counted) && now.duration_since(moved_at) > FILL_TIMEOUT {
             let worker = worker.borrow();
             let messages = worker.counts.messages.iter();
             let most_frequent = messages.max_by_key(|(_, count)| **count);

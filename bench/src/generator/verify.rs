@@ -2,12 +2,12 @@
 //!
 //! The reads are linearizable, so each member has applied all acknowledged writes. The checks:
 //!
-//! - Every key with a known write exists.
+//! - Every key with a known write exists, unless that may be followed by a deletion, or is one.
 //! - Its mod revision is at least the newest known one. If they are equal, the value is that of
 //!   the known write.
 //! - Every byte of the value is as this program wrote it to this key.
 //! - The key's version grew by at least its acknowledged puts. This also finds lost puts that
-//!   were overwritten later.
+//!   were overwritten later. A deletion resets the version, so its key is exempt.
 //! - The store's revision grew by at least all acknowledged puts.
 //! - If no other program writes to the cluster, neither grew by more than the puts that were
 //!   sent. This finds puts that were applied twice.
@@ -18,7 +18,9 @@ use varve_types::KeyValue;
 use crate::drivers::system::TargetKind;
 use crate::drivers::{Admin, Chore};
 use crate::tuning::VERIFY_PAGE_TIMEOUT;
-use crate::workload::ledger::{KeyRecord, Ledger};
+use crate::workload::choice::KnownKeys;
+use crate::workload::keys::{KEY_PREFIX, KEYS_END, KeySpace};
+use crate::workload::ledger::{DELETION, KeyRecord, Ledger};
 use crate::workload::value::{self, ValueSize};
 
 /// Target size in bytes of each range response while all keys are read back for verification.
@@ -39,20 +41,20 @@ impl Baseline {
         target: TargetKind,
         endpoint: &str,
         value_size: ValueSize,
+        space: KeySpace,
     ) -> Result<Self> {
         let mut versions = Vec::new();
         let revision = scan(target, endpoint, value_size, |kv| {
-            versions.extend(value::key_number(&kv.key).map(|key| (key, kv.version)));
+            versions.extend(space.number(&kv.key).map(|key| (key, kv.version)));
         })
         .await?;
+        versions.sort_unstable();
         Ok(Self { versions, revision })
     }
 
     /// Returns the version of a key, or 0 if it did not exist.
-    fn version(&self, key: usize) -> i64 {
-        let found = self
-            .versions
-            .binary_search_by_key(&key, |(key, _)| *key as usize);
+    fn version(&self, key: u32) -> i64 {
+        let found = self.versions.binary_search_by_key(&key, |(key, _)| *key);
         found.map_or(0, |place| self.versions[place].1)
     }
 }
@@ -108,7 +110,7 @@ pub(crate) async fn verify(
             is_only_writer,
             ledger,
             baseline,
-            next: 0,
+            next: Some(0),
             verdict: &mut verdict,
         };
         let scanned = scan(target, endpoint, value_size, |kv| checker.visit(kv));
@@ -134,29 +136,28 @@ struct Checker<'a> {
     is_only_writer: bool,
     ledger: &'a Ledger,
     baseline: &'a Baseline,
-    /// The number of the next key that the read-back expects. All keys with lower numbers are already
-    /// checked.
-    next: usize,
+    /// The next key that the read-back expects, or `None` after the last. All keys before it are checked.
+    next: Option<u32>,
     verdict: &'a mut Verification,
 }
 
 impl Checker<'_> {
     /// Checks a key of the member, and that those before it are missing rightly.
     fn visit(&mut self, kv: &KeyValue) {
-        let Some(key) = value::key_number(&kv.key).map(|key| key as usize) else {
+        let Some(key) = self.ledger.space().number(&kv.key) else {
             return;
         };
-        let Some(record) = self.ledger.records().get(key) else {
+        let Some(record) = self.ledger.records().get(key as usize) else {
             return;
         };
-        self.absent_until(key);
-        self.next = key + 1;
+        self.absent_until(Some(key));
+        self.next = self.ledger.space().after(key, self.ledger.end());
         self.present(key, kv, record, self.baseline.version(key));
     }
 
     /// Checks the keys after the last one of the member, and its revision.
     fn end(&mut self, revision: i64) {
-        self.absent_until(self.ledger.records().len());
+        self.absent_until(None);
         let (issued, acknowledged) = self.ledger.totals();
         self.revision(revision - self.baseline.revision, acknowledged, issued);
     }
@@ -168,10 +169,15 @@ impl Checker<'_> {
         }
     }
 
-    fn absent_until(&mut self, key: usize) {
-        for key in self.next..key {
-            let record = self.ledger.records()[key];
-            if let known @ 1.. = record.known_revision {
+    fn absent_until(&mut self, last: Option<u32>) {
+        let ledger = self.ledger;
+        for key in ledger.space().between(self.next, last, ledger.end()) {
+            let record = ledger.records()[key as usize];
+            let is_in_doubt = ledger.may_be_deleted(key) && record.issued > record.acknowledged;
+            if let known @ 1.. = record.known_revision
+                && record.known_sequence != DELETION
+                && !is_in_doubt
+            {
                 self.verdict.keys += 1;
                 self.verdict.lost += u64::from(record.acknowledged.max(1));
                 self.note(format!(
@@ -181,14 +187,15 @@ impl Checker<'_> {
         }
     }
 
-    fn present(&mut self, key: usize, kv: &KeyValue, record: &KeyRecord, version_before: i64) {
+    fn present(&mut self, key: u32, kv: &KeyValue, record: &KeyRecord, version_before: i64) {
         if record.issued == 0 && record.known_revision == 0 {
             return; // This run did not touch the key.
         }
         self.verdict.keys += 1;
         let grown = kv.version - version_before;
         let acknowledged = i64::from(record.acknowledged);
-        if kv.mod_revision < record.known_revision || grown < acknowledged {
+        let lacks_puts = grown < acknowledged && !self.ledger.may_be_deleted(key);
+        if kv.mod_revision < record.known_revision || lacks_puts {
             self.verdict.lost += (acknowledged - grown).max(1) as u64;
             self.note(format!(
                 "key {key} is at revision {} after {grown} puts, but {acknowledged} were \
@@ -200,7 +207,7 @@ impl Checker<'_> {
         let at = kv.mod_revision;
         let known = record.known_sequence;
         let sent = record.issued;
-        let what = match value::check(&kv.value, self.value_size, key as u32) {
+        let what = match value::check(&kv.value, self.value_size, key) {
             Err(what) => what,
             Ok(sequence) if at == record.known_revision && sequence != known => {
                 format!("the value of write {sequence} instead of write {known}")
@@ -237,10 +244,10 @@ async fn scan(
     mut visit: impl FnMut(&KeyValue),
 ) -> Result<i64> {
     let limit = (PAGE_BYTES / value_size.most).clamp(1, 1000) as i64;
-    let mut from = value::KEY_PREFIX.to_vec();
+    let mut from = KEY_PREFIX.to_vec();
     let mut admin = Admin::connect(target, endpoint).await?;
     loop {
-        let range = admin.perform(Chore::Range(&from, value::KEYS_END, limit));
+        let range = admin.perform(Chore::Range(&from, KEYS_END, limit));
         let page = tokio::time::timeout(VERIFY_PAGE_TIMEOUT, range).await;
         let page = page.map_err(|_| Error::failed(endpoint, "no answer to a range"))??;
         for kv in &page.kvs {
@@ -261,7 +268,7 @@ mod tests {
         let mut value = Vec::new();
         value::fill(&mut value, 64, 3, sequence);
         KeyValue {
-            key: value::key_bytes(3).to_vec(),
+            key: KeySpace::usual(4).bytes(3),
             version,
             mod_revision,
             value,
@@ -281,7 +288,7 @@ mod tests {
                 versions: vec![(3, 1)],
                 revision: 16,
             },
-            next: 0,
+            next: Some(0),
             verdict: &mut verdict,
         };
         if let Some(kv) = kv {
@@ -304,6 +311,19 @@ mod tests {
 
     fn judge(kv: Option<KeyValue>, is_only_writer: bool) -> (u64, u64) {
         judge_all(kv, is_only_writer, &ledger())
+    }
+
+    #[test]
+    fn a_deleted_key_stays_away_until_its_next_put() {
+        let mut ledger = Ledger::new(4);
+        ledger.deletion_issued(3);
+        ledger.acknowledged(3, 18, DELETION).unwrap();
+        assert_eq!(judge_all(None, false, &ledger), (0, 0));
+        assert_eq!(judge_all(Some(stored(1, 9, 5)), false, &ledger), (1, 0));
+        ledger.issued(3);
+        ledger.acknowledged(3, 19, 6).unwrap();
+        assert_eq!(judge_all(Some(stored(1, 19, 6)), false, &ledger), (0, 0));
+        assert_eq!(judge_all(None, false, &ledger), (2, 0));
     }
 
     #[test]

@@ -1,139 +1,51 @@
-//! The choice of operations and keys.
-//!
-//! The YCSB workloads are those of B. Cooper et al., "Benchmarking Cloud Serving Systems with YCSB"
-//! (SoCC 2010), with the parameters of the files `workloads/workloada` to `workloadf` in
-//! <https://github.com/brianfrankcooper/YCSB>. A record is one value, and new keys come after all
-//! others, as with YCSB's `insertorder=ordered`.
+//! The choice of operations and keys, as YCSB's `CoreWorkload` makes it.
 
-use clap::ValueEnum;
-
+use super::description::{Class, Description, Distribution, OpMix};
 use super::key_ranges::KeyRanges;
+use super::keys::KeySpace;
 use super::operation::OpKind;
-use super::shape::{Distribution, LoadShape};
+use super::ranks::{Lengths, Ranks};
 use crate::random::{Random, fraction, hash};
 
-/// The skew of the zipfian distribution, as in YCSB.
-const SKEW: f64 = 0.99;
 /// Number of zipfian ranks that are hashed onto the keys, as in YCSB. So the shares of the most popular
 /// keys do not depend on the number of keys.
 const SCATTERED_RANKS: u64 = 10_000_000_000;
-
-/// An operation to measure.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ValueEnum)]
-pub(crate) enum OpMix {
-    /// Write one key.
-    Put,
-    /// Read one key, linearizable.
-    Get,
-    /// Read one key from the member's own state (serializable).
-    Sget,
-    /// Gets and puts, see --read-ratio.
-    Mixed,
-    /// Read keys in order from a random one on, linearizable, see --range-limit.
-    Range,
-    /// Read all keys in one answer, linearizable, as Kubernetes lists objects.
-    List,
-    /// Update one key as Kubernetes does: write it if its mod revision is the known one, or else
-    /// read it. Over gRPC only.
-    Txn,
-    /// YCSB A: 50 % gets, 50 % puts, mostly of popular keys.
-    YcsbA,
-    /// YCSB B: 95 % gets, 5 % puts, mostly of popular keys.
-    YcsbB,
-    /// YCSB C: gets, mostly of popular keys.
-    YcsbC,
-    /// YCSB D: 95 % gets, mostly of the newest keys, and 5 % inserts.
-    YcsbD,
-    /// YCSB E: 95 % ranges of 1 to --range-limit keys, 5 % inserts.
-    YcsbE,
-    /// YCSB F: 50 % gets, 50 % reads of a key with a write of it afterwards.
-    YcsbF,
-    /// RocksDB's mixgraph: 83 % gets, 14 % puts, 3 % ranges of 1 to --range-limit keys, mostly in a few
-    /// ranges of adjacent keys.
-    Mixgraph,
-}
-
-impl OpMix {
-    /// Returns whether it reads, and so needs existing keys.
-    pub(crate) fn reads(self) -> bool {
-        self != Self::Put
-    }
-
-    /// Returns whether it reads keys in order.
-    pub(crate) fn has_ranges(self) -> bool {
-        matches!(
-            self,
-            Self::Range | Self::List | Self::YcsbE | Self::Mixgraph
-        )
-    }
-}
-
-impl Distribution {
-    /// Returns the distribution that a load has unless another one is requested.
-    fn of(mix: OpMix) -> Self {
-        match mix {
-            OpMix::Put | OpMix::Get | OpMix::Sget | OpMix::Mixed | OpMix::Range => Self::Uniform,
-            OpMix::List | OpMix::Txn => Self::Uniform,
-            OpMix::YcsbD => Self::Latest,
-            OpMix::Mixgraph => Self::Ranges,
-            OpMix::YcsbA | OpMix::YcsbB | OpMix::YcsbC | OpMix::YcsbE | OpMix::YcsbF => {
-                Self::Zipfian
-            }
-        }
-    }
-}
+/// Maximum draws of keys that do not exist yet, after which an operation takes any initial key.
+const MAX_DRAWS: u32 = 1000;
 
 /// An operation of a workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct OpChoice {
+    pub(crate) class: Class,
+    /// The operation's first request. A read-modify-write has a put after it.
     pub(crate) kind: OpKind,
-    /// Whether the operation is a read-modify-write: a read followed by a write of the same key.
-    pub(crate) then_writes: bool,
+    /// Whether the operation reads a key that never exists, right behind the chosen one.
+    pub(crate) is_absent: bool,
 }
 
-/// Returns the operations of a load with their shares in percent.
-fn shares(mix: OpMix, shape: &LoadShape) -> Vec<(OpChoice, u8)> {
-    let action = |kind| OpChoice {
-        kind,
-        then_writes: false,
-    };
-    let get = action(OpKind::Get {
-        serializable: false,
-    });
-    let local_get = action(OpKind::Get { serializable: true });
-    let put = action(OpKind::Put { is_new: false });
-    let insert = action(OpKind::Put { is_new: true });
-    let range = action(OpKind::Range {
-        limit: shape.range_limit,
-    });
-    let modify = OpChoice {
-        then_writes: true,
-        ..get
-    };
-    match mix {
-        OpMix::Put => vec![(put, 100)],
-        OpMix::Get | OpMix::YcsbC => vec![(get, 100)],
-        OpMix::Sget => vec![(local_get, 100)],
-        OpMix::Mixed => vec![(get, shape.read_ratio), (put, 100 - shape.read_ratio)],
-        OpMix::Range => vec![(range, 100)],
-        OpMix::List => vec![(action(OpKind::Range { limit: shape.keys }), 100)],
-        OpMix::Txn => vec![(action(OpKind::Update { expected: 0 }), 100)],
-        OpMix::YcsbA => vec![(get, 50), (put, 50)],
-        OpMix::YcsbB => vec![(get, 95), (put, 5)],
-        OpMix::YcsbD => vec![(get, 95), (insert, 5)],
-        OpMix::YcsbE => vec![(range, 95), (insert, 5)],
-        OpMix::YcsbF => vec![(get, 50), (modify, 50)],
-        OpMix::Mixgraph => vec![(get, 83), (put, 14), (range, 3)],
+impl From<OpKind> for OpChoice {
+    fn from(kind: OpKind) -> Self {
+        let class = match kind {
+            OpKind::Get { .. } => Class::Read,
+            OpKind::Put { is_new: true } => Class::Insert,
+            OpKind::Put { .. } | OpKind::Update { .. } | OpKind::Scripted => Class::Update,
+            OpKind::Range { .. } => Class::Scan,
+            OpKind::Delete => Class::Delete,
+        };
+        Self {
+            class,
+            kind,
+            is_absent: false,
+        }
     }
 }
 
 /// The keys that a workload chooses from, by their numbers.
 pub(crate) trait KnownKeys {
-    /// Returns the number of keys before any insert.
-    fn initial_keys(&self) -> u32;
+    fn space(&self) -> &KeySpace;
     /// Returns the number above those of all keys.
     fn end(&self) -> u32;
-    /// Returns whether a key is known to exist.
+    /// Returns whether a key is initial or known to be inserted. It may be deleted by now.
     fn has(&self, key: u32) -> bool;
     /// Returns the newest known revision of a key, or 0.
     fn known_revision(&self, _key: u32) -> i64 {
@@ -141,139 +53,158 @@ pub(crate) trait KnownKeys {
     }
 }
 
-/// Chooses the operations of one generator thread.
+/// Returns the seed of one thread in one step. No step repeats the keys of another, which would be cached.
+pub(crate) fn seed_of(seed: u64, step: u64, thread: usize) -> u64 {
+    hash(hash(seed) ^ step) ^ thread as u64
+}
+
+/// Chooses the operations of one thread. All threads have the same popular keys.
 #[derive(Debug, Clone)]
 pub(crate) struct Workload {
-    /// The 100 operations to draw from: one for each percent of the mix.
-    actions: Vec<OpChoice>,
-    distribution: Distribution,
+    description: Description,
+    /// Each class of the workload's operations, with the sum of the shares up to and including its own.
+    classes: Vec<(Class, f64)>,
+    scan_lengths: Lengths,
     ranks: Ranks,
     key_ranges: KeyRanges,
-    /// The size of the key space onto which zipfian ranks are hashed. It is twice the initial key count if
-    /// the mix inserts, so some of these keys may not exist yet.
+    /// The number of keys onto which zipfian ranks are hashed. It includes keys that are yet to be inserted.
     scattered_keys: u64,
-    mix: OpMix,
     /// The number of the next key that this thread inserts. The threads' numbers are interleaved, so that
     /// they never collide.
     new_key: u32,
-    new_key_step: u32,
+    /// The next record of this thread in the distribution `sequential`, modulo the initial keys.
+    next_record: u64,
+    threads: u32,
 }
 
 impl Workload {
     /// Returns the workload of thread number `thread`.
-    pub(crate) fn new(mix: OpMix, shape: &LoadShape, keys: &impl KnownKeys, thread: usize) -> Self {
-        let shares = shares(mix, shape).into_iter();
-        let actions = shares.flat_map(|(action, percent)| vec![action; percent.into()]);
-        let actions: Vec<OpChoice> = actions.collect();
-        // Popular keys must stay the same while keys are inserted. So YCSB expects a number of new
-        // ones, and chooses again if a key does not exist yet.
-        let inserts = |action: &OpChoice| action.kind == (OpKind::Put { is_new: true });
-        let growth = if actions.iter().any(inserts) { 2 } else { 1 };
+    pub(crate) fn new(
+        description: &Description,
+        keys: &impl KnownKeys,
+        thread: usize,
+        threads: usize,
+    ) -> Self {
+        let initial_keys = keys.space().initial_keys;
+        let classes = Class::ALL.into_iter().filter(|it| description.has(*it));
+        let classes = classes.scan(0.0, |sum, class| {
+            *sum += description.share(class);
+            Some((class, *sum))
+        });
+        // Popular keys must stay the same while keys are inserted. So YCSB expects twice the likely number
+        // of new ones, and chooses again if a key does not exist yet.
+        let operations = description.operations.unwrap_or(initial_keys.into());
+        let expected = 2.0 * operations as f64 * description.share(Class::Insert);
         Self {
-            actions,
-            distribution: shape.distribution.unwrap_or(Distribution::of(mix)),
-            ranks: Ranks::new(SCATTERED_RANKS),
-            key_ranges: KeyRanges::new(keys.initial_keys()),
-            scattered_keys: u64::from(keys.initial_keys()) * growth,
-            mix,
+            description: description.clone(),
+            classes: classes.collect(),
+            scan_lengths: Lengths::new(
+                description.scan_lengths,
+                description.least_scan..=description.most_scan,
+            ),
+            ranks: Ranks::new(SCATTERED_RANKS, description.skew),
+            key_ranges: KeyRanges::new(initial_keys),
+            scattered_keys: initial_keys.saturating_add(expected as u32).into(),
             new_key: keys.end().saturating_add(thread as u32),
-            new_key_step: shape.threads as u32,
+            next_record: thread as u64,
+            threads: threads as u32,
         }
+    }
+
+    #[inline]
+    pub(crate) fn choose_class(&self, random: &mut Random) -> Class {
+        let chance = fraction(random.next_u64());
+        let found = self.classes.iter().find(|(_, sum)| chance < *sum);
+        found.unwrap_or(&self.classes[0]).0
     }
 
     /// Chooses the next operation and its key.
     #[inline]
     pub(crate) fn choose(&mut self, random: &mut Random, keys: &impl KnownKeys) -> (OpChoice, u32) {
-        let mut action = self.actions[random.below(100) as usize];
-        match &mut action.kind {
-            OpKind::Put { is_new: true } => {
-                let next = self.new_key.saturating_add(self.new_key_step);
-                return (action, std::mem::replace(&mut self.new_key, next));
+        let mix = self.description.mix;
+        let class = self.choose_class(random);
+        let key = match class {
+            Class::Insert => {
+                let next = self.new_key.saturating_add(self.threads);
+                std::mem::replace(&mut self.new_key, next)
             }
-            OpKind::Range { limit } if matches!(self.mix, OpMix::YcsbE | OpMix::Mixgraph) => {
-                *limit = 1 + random.below(*limit);
-            }
-            OpKind::Range { .. } if self.mix == OpMix::List => return (action, 0),
-            OpKind::Update { expected } => {
-                let key = self.existing_key(random, keys);
-                *expected = keys.known_revision(key);
-                return (action, key);
-            }
-            _ => {}
-        }
-        (action, self.existing_key(random, keys))
+            Class::Scan if mix == OpMix::List => 0,
+            _ => self.existing_key(random, keys),
+        };
+        let kind = match class {
+            Class::Read | Class::ReadModifyWrite => OpKind::Get {
+                serializable: mix == OpMix::Sget,
+            },
+            Class::Update if mix == OpMix::Txn => OpKind::Update {
+                expected: keys.known_revision(key),
+            },
+            Class::Update | Class::Insert => OpKind::Put {
+                is_new: class == Class::Insert,
+            },
+            Class::Scan => OpKind::Range {
+                limit: self.scan_lengths.of(random.next_u64()),
+            },
+            Class::Delete => OpKind::Delete,
+        };
+        let is_absent =
+            class == Class::Read && fraction(random.next_u64()) < self.description.absent_share;
+        (
+            OpChoice {
+                class,
+                kind,
+                is_absent,
+            },
+            key,
+        )
     }
 
     #[inline]
     fn existing_key(&mut self, random: &mut Random, keys: &impl KnownKeys) -> u32 {
-        loop {
-            let key = match self.distribution {
-                Distribution::Uniform => random.below(keys.initial_keys()),
-                Distribution::Zipfian => {
-                    (hash(self.ranks.choose(random)) % self.scattered_keys) as u32
-                }
-                Distribution::Ranges => self.key_ranges.choose(random),
-                Distribution::Latest => {
-                    let count = u64::from(keys.end());
-                    if self.ranks.count != count {
-                        self.ranks = Ranks::new(count);
-                    }
-                    (count - 1 - self.ranks.choose(random)) as u32
-                }
-            };
-            if keys.has(key) {
-                return key;
+        let drawn =
+            (0..MAX_DRAWS).find_map(|_| self.draw(random, keys).filter(|key| keys.has(*key)));
+        drawn.unwrap_or_else(|| random.below(keys.space().initial_keys))
+    }
+
+    /// Returns a key of the distribution. It need not exist.
+    #[inline]
+    fn draw(&mut self, random: &mut Random, keys: &impl KnownKeys) -> Option<u32> {
+        let description = &self.description;
+        let count = keys.space().initial_keys;
+        let record = match description.distribution {
+            Distribution::Uniform => return Some(random.below(count)),
+            Distribution::Ranges => return Some(self.key_ranges.choose(random)),
+            Distribution::Zipfian => {
+                let rank = self.ranks.of(random.next_u64());
+                return Some((hash(rank) % self.scattered_keys) as u32);
             }
-        }
+            Distribution::Latest => {
+                let end = keys.end();
+                if self.ranks.count != u64::from(end) {
+                    self.ranks = Ranks::new(end.into(), description.skew);
+                }
+                end - 1 - self.ranks.of(random.next_u64()) as u32
+            }
+            Distribution::Hotspot => {
+                let hot = ((f64::from(count) * description.hot_keys) as u32).max(1);
+                if hot == count || fraction(random.next_u64()) < description.hot_operations {
+                    random.below(hot)
+                } else {
+                    hot + random.below(count - hot)
+                }
+            }
+            Distribution::Sequential => {
+                let next = self.next_record + u64::from(self.threads);
+                (std::mem::replace(&mut self.next_record, next) % u64::from(count)) as u32
+            }
+            Distribution::Exponential => {
+                let older_share = 1.0 - description.recent_percent / 100.0;
+                let recent_keys = f64::from(count) * description.recent_keys;
+                let age = fraction(random.next_u64()).log(older_share) * recent_keys;
+                (keys.end() - 1).checked_sub(age as u32)?
+            }
+        };
+        Some(keys.space().of_record(record))
     }
-}
-
-/// Ranks with a zipfian distribution: rank 0 is the most frequent. The method is that of J. Gray et
-/// al., "Quickly Generating Billion-Record Synthetic Databases" (SIGMOD 1994), as in YCSB.
-#[derive(Debug, Clone)]
-struct Ranks {
-    count: u64,
-    zeta: f64,
-    eta: f64,
-}
-
-impl Ranks {
-    /// Returns the distribution of `count` ranks.
-    fn new(count: u64) -> Self {
-        let zeta = zeta(count);
-        let others = 1.0 - (2.0 / count as f64).powf(1.0 - SKEW);
-        Self {
-            count,
-            zeta,
-            eta: others / (1.0 - self::zeta(2) / zeta),
-        }
-    }
-
-    fn choose(&self, random: &mut Random) -> u64 {
-        let chance = fraction(random.next_u64());
-        let place = chance * self.zeta;
-        if place < 1.0 {
-            return 0;
-        }
-        if place < 1.0 + 0.5_f64.powf(SKEW) {
-            return 1;
-        }
-        let share = (self.eta * chance - self.eta + 1.0).powf(1.0 / (1.0 - SKEW));
-        ((self.count as f64 * share) as u64).min(self.count - 1)
-    }
-}
-
-/// Returns the sum of `1 / rank^SKEW` for ranks from 1 to `count`. The first ranks are added, and the
-/// others are integrated with the corrections of Euler and Maclaurin.
-fn zeta(count: u64) -> f64 {
-    const ADDED: u64 = 16;
-    let added = (1..=count.min(ADDED)).map(|rank| (rank as f64).powf(-SKEW));
-    let integral = |rank: u64| {
-        let rank = rank as f64;
-        let corrections = rank.powf(-SKEW) / 2.0 - SKEW / 12.0 * rank.powf(-SKEW - 1.0);
-        rank.powf(1.0 - SKEW) / (1.0 - SKEW) + corrections
-    };
-    added.sum::<f64>() + integral(count.max(ADDED)) - integral(ADDED)
 }
 
 #[cfg(test)]
@@ -282,11 +213,12 @@ mod tests {
 
     use super::*;
     use crate::workload::ledger::Ledger;
+    use crate::workload::shape::LoadShape;
 
     #[test]
     fn the_most_popular_keys_have_the_shares_of_the_formula() {
         let ledger = Ledger::new(100_000);
-        let mut workload = Workload::new(OpMix::YcsbC, &LoadShape::of("--keys 100000"), &ledger, 0);
+        let mut workload = Workload::new(&Description::of(OpMix::YcsbC), &ledger, 0, 1);
         let mut random = Random::new(1);
         let mut reads: BTreeMap<u32, u32> = BTreeMap::new();
         for _ in 0..1_000_000 {
@@ -297,7 +229,7 @@ mod tests {
         popular.sort_unstable_by(|a, b| b.cmp(a));
         // YCSB's constant for ten billion ranks.
         let first = 1e6 / 26.469_028_201_783_02;
-        for (place, share) in [(0, first), (1, first * 0.5_f64.powf(SKEW))] {
+        for (place, share) in [(0, first), (1, first * 0.5_f64.powf(0.99))] {
             let seen = f64::from(popular[place].0);
             assert!(
                 (seen / share - 1.0).abs() < 0.03,
@@ -309,18 +241,9 @@ mod tests {
     }
 
     #[test]
-    fn sums_of_ranks_are_exact() {
-        for count in [1, 2, 15, 16, 17, 5_000] {
-            let sum: f64 = (1..=count).map(|rank| (rank as f64).powf(-SKEW)).sum();
-            assert!((zeta(count) - sum).abs() < 1e-6, "{count}");
-        }
-        assert!((zeta(SCATTERED_RANKS) - 26.469_028_201_783_02).abs() < 1e-6);
-    }
-
-    #[test]
     fn ycsb_d_reads_mostly_new_keys_that_exist() {
         let mut ledger = Ledger::new(1_000);
-        let mut workload = Workload::new(OpMix::YcsbD, &LoadShape::of("--keys 1000"), &ledger, 0);
+        let mut workload = Workload::new(&Description::of(OpMix::YcsbD), &ledger, 0, 1);
         let mut random = Random::new(1);
         let mut reads = 0;
         let mut new = 0;
@@ -357,18 +280,21 @@ mod tests {
         let shape = LoadShape::of("--keys 100 --threads 2 --conns 2 --range-limit 10");
         let mut random = Random::new(1);
         let mut count = |mix, is_counted: fn(OpChoice, u32) -> bool| {
-            let mut workload = Workload::new(mix, &shape, &ledger, 1);
-            let choices = (0..10_000).map(|_| workload.choose(&mut random, &ledger));
+            let mut workload = Workload::new(&shape.describe(mix), &ledger, 1, 2);
+            let choices = (0..100_000).map(|_| workload.choose(&mut random, &ledger));
             choices
                 .filter(|(action, key)| is_counted(*action, *key))
                 .count()
-                / 100
+                / 1000
         };
         let writes = |action: OpChoice, _| matches!(action.kind, OpKind::Put { .. });
         assert!((49..=51).contains(&count(OpMix::YcsbA, writes)));
         assert!((4..=6).contains(&count(OpMix::YcsbB, writes)));
         assert_eq!(count(OpMix::YcsbC, writes), 0);
-        assert!((49..=51).contains(&count(OpMix::YcsbF, |action, _| action.then_writes)));
+        assert!(
+            (49..=51).contains(&count(OpMix::YcsbF, |action, _| action.class
+                == Class::ReadModifyWrite))
+        );
         let short = |action: OpChoice, _| matches!(action.kind, OpKind::Range { limit: 1..=5 });
         assert!(
             (46..=49).contains(&count(OpMix::YcsbE, short)),
@@ -376,5 +302,52 @@ mod tests {
         );
         let odd = |_: OpChoice, key: u32| key > 100 && key % 2 == 1;
         assert!((4..=6).contains(&count(OpMix::YcsbE, odd)), "thread 1 of 2");
+    }
+
+    #[test]
+    fn properties_decide_the_operations_and_their_keys() {
+        let ledger = Ledger::new(1000);
+        let records = |range: std::ops::Range<u32>| -> std::collections::BTreeSet<_> {
+            range.map(|it| ledger.space().of_record(it)).collect()
+        };
+        let percent = |properties: &str, is_counted: &dyn Fn(OpKind, u32) -> bool| {
+            let mut description = Description::of(OpMix::Get);
+            for (name, value) in properties.split(' ').filter_map(|it| it.split_once('=')) {
+                assert_eq!(description.set(name, value), Ok(true));
+            }
+            let mut workload = Workload::new(&description, &ledger, 0, 1);
+            let mut random = Random::new(1);
+            let choices = (0..100_000).map(|_| workload.choose(&mut random, &ledger));
+            (choices
+                .filter(|(it, key)| is_counted(it.kind, *key))
+                .count()
+                + 500)
+                / 1000
+        };
+        let oldest = records(0..100);
+        let is_old = |_, key| oldest.contains(&key);
+        assert_eq!(
+            percent(
+                "requestdistribution=hotspot hotspotdatafraction=0.1",
+                &is_old
+            ),
+            80
+        );
+        assert_eq!(percent("requestdistribution=sequential", &is_old), 10);
+        let newest = records(900..1000);
+        let is_new = |_, key| newest.contains(&key);
+        assert_eq!(
+            percent(
+                "requestdistribution=exponential exponential.frac=0.1",
+                &is_new
+            ),
+            95
+        );
+        assert_eq!(
+            percent("deleteproportion=3", &|kind, _| kind == OpKind::Delete),
+            75
+        );
+        let is_short = |kind, _| matches!(kind, OpKind::Range { limit: 91..=92 });
+        assert_eq!(percent("scanproportion=1 minscanlength=91", &is_short), 10);
     }
 }

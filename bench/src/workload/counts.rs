@@ -25,9 +25,10 @@ pub(crate) struct Sample {
 /// The answers of one member.
 #[derive(Debug)]
 pub(crate) struct MemberCounts {
-    /// Latencies, in nanoseconds, of this member's answers between the end of the warm-up and the end of the
-    /// measurement.
+    /// Latencies, in nanoseconds, of this member's measured operations, including the overdue ones.
     pub(crate) latency: Histogram<u64>,
+    /// Successful answers in the measured time.
+    pub(crate) measured: u64,
     /// Refused and lost operations.
     pub(crate) errors: u64,
     /// Whether the member was the Raft leader, as `[before the load, after the load]`. `None` if that is
@@ -38,9 +39,10 @@ pub(crate) struct MemberCounts {
 /// Counters of one worker, or of several after [`Counts::merge`].
 #[derive(Debug)]
 pub(crate) struct Counts {
-    /// Latencies, in nanoseconds, of the answers between the end of the warm-up and the end of the
-    /// measurement.
+    /// Latencies, in nanoseconds, of the measured operations, including those without an answer at the end.
     pub(crate) latency: Histogram<u64>,
+    /// The measured time, if the phase ended early because it had made all its operations.
+    pub(crate) time: Option<Duration>,
     /// Successful answers in the measured time.
     pub(crate) measured: u64,
     /// The latencies of the measured answers over time.
@@ -76,6 +78,7 @@ impl Counts {
         Self {
             latency: latency_histogram(),
             measured: 0,
+            time: None,
             timeline: Timeline::default(),
             members: Vec::new(),
             completed: 0,
@@ -94,10 +97,12 @@ impl Counts {
             .add(other.latency)
             .expect("all histograms have the same bounds");
         self.measured += other.measured;
+        self.time = self.time.zip(other.time).map(|(own, other)| own.max(other));
         self.timeline.merge(other.timeline);
         for (index, member) in other.members.into_iter().enumerate() {
             let own = self.member(index);
             own.latency += member.latency;
+            own.measured += member.measured;
             own.errors += member.errors;
         }
         self.completed += other.completed;
@@ -120,6 +125,7 @@ impl Counts {
         while self.members.len() <= index {
             self.members.push(MemberCounts {
                 latency: latency_histogram(),
+                measured: 0,
                 errors: 0,
                 leads: None,
             });

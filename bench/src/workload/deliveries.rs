@@ -145,7 +145,7 @@ impl Deliveries {
         if revision < watcher.revision {
             return Err(format!("revision {revision} after {}", watcher.revision));
         }
-        let position = value.first_chunk().map(|bytes| u64::from_le_bytes(*bytes));
+        let position = value::sequence_of(value);
         let position = position.map_or(usize::MAX, |position| position as usize);
         let put = self.puts.get_mut(position);
         let put =

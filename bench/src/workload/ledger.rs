@@ -5,7 +5,13 @@
 //! the answer to a put has the revision of that put, and later reads show it as the key's mod
 //! revision.
 
+use std::collections::HashSet;
+
 use super::choice::KnownKeys;
+use super::keys::KeySpace;
+
+/// The sequence number that stands for a deletion.
+pub(crate) const DELETION: u64 = u64::MAX;
 
 /// The ledger's entry for one key.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -15,34 +21,36 @@ pub(crate) struct KeyRecord {
     pub(crate) known_revision: i64,
     /// The load generator's sequence number of the newest write of this key that was acknowledged or read.
     pub(crate) known_sequence: u64,
-    /// The number of puts of this key that were sent.
+    /// The number of writes of this key that were sent.
     pub(crate) issued: u32,
-    /// The number of puts of this key that were acknowledged.
+    /// The number of writes of this key that were acknowledged.
     pub(crate) acknowledged: u32,
 }
 
 /// The entries of all keys. The keys of `--keys` come first, then those that were inserted.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 pub(crate) struct Ledger {
     records: Vec<KeyRecord>,
-    /// The number of keys that the workload starts with, before any inserts (`--keys`).
-    initial_keys: u32,
+    space: KeySpace,
+    /// The keys for which a deletion was sent.
+    deleted: HashSet<u32>,
+    /// Whether other threads send deletions, of which this copy of the ledger knows nothing.
+    pub(crate) has_unknown_deletions: bool,
     /// The newest known revision of any key.
     newest_revision: i64,
 }
 
 impl KnownKeys for Ledger {
-    fn initial_keys(&self) -> u32 {
-        self.initial_keys
+    fn space(&self) -> &KeySpace {
+        &self.space
     }
 
     fn end(&self) -> u32 {
         self.records.len() as u32
     }
 
-    /// A key exists if it is one of `--keys`, or its insert is known to have succeeded.
     fn has(&self, key: u32) -> bool {
-        key < self.initial_keys || self.known_revision(key) > 0
+        key < self.space.initial_keys || self.known_revision(key) > 0
     }
 
     fn known_revision(&self, key: u32) -> i64 {
@@ -51,13 +59,36 @@ impl KnownKeys for Ledger {
     }
 }
 
+impl Default for Ledger {
+    fn default() -> Self {
+        Self::new(0)
+    }
+}
+
 impl Ledger {
     pub(crate) fn new(keys: u32) -> Self {
+        Self::of(KeySpace::usual(keys))
+    }
+
+    pub(crate) fn of(space: KeySpace) -> Self {
         Self {
-            records: vec![KeyRecord::default(); keys as usize],
-            initial_keys: keys,
+            records: vec![KeyRecord::default(); space.initial_keys as usize],
+            space,
+            deleted: HashSet::new(),
+            has_unknown_deletions: false,
             newest_revision: 0,
         }
+    }
+
+    /// Notes that a deletion was sent.
+    pub(crate) fn deletion_issued(&mut self, key: u32) {
+        self.issued(key);
+        self.deleted.insert(key);
+    }
+
+    /// Returns whether a deletion of `key` may ever have been sent.
+    pub(crate) fn may_be_deleted(&self, key: u32) -> bool {
+        self.has_unknown_deletions || self.deleted.contains(&key)
     }
 
     pub(crate) fn newest_revision(&self) -> i64 {
@@ -85,6 +116,7 @@ impl Ledger {
             self.grow(other.records.len());
         }
         self.newest_revision = self.newest_revision.max(other.newest_revision);
+        self.deleted.extend(&other.deleted);
         for (mine, theirs) in self.records.iter_mut().zip(&other.records) {
             if theirs.known_revision > mine.known_revision {
                 mine.known_revision = theirs.known_revision;
@@ -114,7 +146,7 @@ impl Ledger {
         self.records[key as usize].issued += 1;
     }
 
-    /// Notes that a put that was sent must not be applied, because its condition failed.
+    /// Notes that a write that was sent has changed nothing.
     pub(crate) fn rejected(&mut self, key: u32) {
         self.records[key as usize].issued -= 1;
     }

@@ -1,8 +1,8 @@
 //! Workloads: the requests that clients send, their times, and the checks of their answers. Nothing
 //! here knows a protocol.
 //!
-//! - [`shape`] has the flags of a load, [`choice`] picks its operations and keys, and [`pace`] their
-//!   times.
+//! - [`shape`] has the flags of a load, and [`description`] its mix, which [`properties`] may change.
+//! - [`choice`] picks the operations and their [`keys`], and [`pace`] their times.
 //! - [`slots`] has the clients of a thread. [`counts`] and [`timeline`] keep their latencies.
 //! - [`value`] makes values that prove which write they belong to, and [`ledger`] keeps the newest
 //!   known write of each key. Every answer is checked against both. [`range`] checks the keys of a
@@ -11,11 +11,15 @@
 pub(crate) mod choice;
 pub(crate) mod counts;
 pub(crate) mod deliveries;
+pub(crate) mod description;
 mod key_ranges;
+pub(crate) mod keys;
 pub(crate) mod ledger;
 pub(crate) mod operation;
 pub(crate) mod pace;
+pub(crate) mod properties;
 mod range;
+mod ranks;
 pub(crate) mod shape;
 pub(crate) mod slots;
 pub(crate) mod timeline;

@@ -17,6 +17,8 @@ pub(crate) enum OpKind {
     /// Write the key if it has this mod revision, or else read it. The answer is that of a put or of
     /// a get.
     Update { expected: i64 },
+    /// Delete the key.
+    Delete,
     /// A request that a script makes and checks.
     Scripted,
 }
@@ -37,6 +39,8 @@ pub(crate) enum OpReply<'a> {
     Put(i64),
     /// The key was found: the revision of its last change, and its value.
     Found(i64, &'a [u8]),
+    /// The key was deleted at this revision.
+    Deleted(i64),
     /// The key does not exist.
     Absent,
     /// The range is complete. Its entries were passed on before.
@@ -62,3 +66,14 @@ pub(crate) struct RangeEntry<'a> {
 
 /// The placeholder revision in answers from a system that has no revisions, such as Redis.
 pub(crate) const NO_REVISION: i64 = i64::MIN;
+
+impl OpReply<'_> {
+    /// Returns the answer to a deletion that has found `count` keys.
+    pub(crate) fn of_deletion(count: i64, revision: i64) -> Self {
+        match count {
+            0 => Self::Absent,
+            1 => Self::Deleted(revision),
+            _ => Self::Checked(Some("the deletion of one key has removed several")),
+        }
+    }
+}

@@ -51,6 +51,27 @@ impl OpPace {
         }
     }
 
+    /// Returns the operations that were due in `window` but were not issued, in at most 100 groups. Each
+    /// has its middle due time and its count.
+    pub(crate) fn backlog(&self, window: TimeWindow) -> Vec<(Instant, u64)> {
+        let Self::Open(Schedule { next, interval, .. }) = *self else {
+            return Vec::new();
+        };
+        let due_before = |end: Instant| {
+            end.saturating_duration_since(next)
+                .div_duration_f64(interval)
+                .ceil() as u64
+        };
+        let first = due_before(window.measure_from);
+        let end = due_before(window.stop_at);
+        let size = end.saturating_sub(first).div_ceil(100).max(1);
+        let group = |start: u64| {
+            let count = size.min(end - start);
+            (next + interval.mul_f64((start + count / 2) as f64), count)
+        };
+        (first..end).step_by(size as usize).map(group).collect()
+    }
+
     /// Waits until the next operation is due, or until the phase ends. Cancel-safe.
     pub(crate) async fn wait(&mut self) -> Result<(), String> {
         match self {

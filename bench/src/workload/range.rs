@@ -5,22 +5,24 @@
 
 use super::choice::KnownKeys;
 use super::ledger::Ledger;
-use super::value;
 
 /// The part of an answer that has not arrived yet.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Rest {
-    /// The lowest key number that the next entry of the range response may have.
-    next: u32,
+    /// The lowest place in the order of the keys that the next entry of the response may have.
+    least_place: (u32, u32),
+    /// The next key of the ledger that the response has not passed, or `None` after the last one.
+    next: Option<u32>,
     /// The number of entries that may still arrive before the range's limit is reached.
     entries: u32,
 }
 
 impl Rest {
     /// Returns the whole answer to a range from `key` on.
-    pub(super) fn new(key: u32, limit: u32) -> Self {
+    pub(super) fn new(key: u32, limit: u32, ledger: &Ledger) -> Self {
         Self {
-            next: key,
+            least_place: ledger.space().place(key),
+            next: Some(key),
             entries: limit,
         }
     }
@@ -36,16 +38,18 @@ impl Rest {
     ) -> Result<Option<(u32, i64)>, String> {
         let entries = self.entries.checked_sub(1);
         self.entries = entries.ok_or("more entries than the limit of the range")?;
-        let Some(key) = value::key_number(key) else {
+        let space = ledger.space();
+        let Some(key) = space.number(key) else {
             return Ok(None);
         };
-        let first = std::mem::replace(&mut self.next, key.saturating_add(1));
-        if key < first {
-            return Err(format!(
-                "key {key} is out of order: {first} or more was due"
-            ));
+        // Other threads insert keys that this ledger does not have.
+        let place = space.place(key);
+        if place < self.least_place {
+            return Err(format!("key {key} is out of order"));
         }
-        check_absent(first..key, revision, ledger)?;
+        self.least_place = (place.0, place.1.saturating_add(1));
+        let first = std::mem::replace(&mut self.next, space.after(key, ledger.end()));
+        check_absent(first, Some(key), revision, ledger)?;
         let known = Some(ledger.known_revision(key)).filter(|known| *known <= revision);
         Ok(ledger.has(key).then_some((key, known.unwrap_or(0))))
     }
@@ -55,16 +59,21 @@ impl Rest {
         match (self.entries, more) {
             (0, true) => Ok(()),
             (left, true) => Err(format!("{left} entries less than the limit of the range")),
-            (_, false) => check_absent(self.next..u32::MAX, revision, ledger),
+            (_, false) => check_absent(self.next, None, revision, ledger),
         }
     }
 }
 
-/// Fails if one of these keys is known to exist at `revision`.
-fn check_absent(keys: std::ops::Range<u32>, revision: i64, ledger: &Ledger) -> Result<(), String> {
-    for key in keys.start..keys.end.min(ledger.end()) {
+/// Fails if a key from `first` to just before `last` is known to exist at `revision`.
+fn check_absent(
+    first: Option<u32>,
+    last: Option<u32>,
+    revision: i64,
+    ledger: &Ledger,
+) -> Result<(), String> {
+    for key in ledger.space().between(first, last, ledger.end()) {
         let known = ledger.known_revision(key);
-        if (1..=revision).contains(&known) {
+        if (1..=revision).contains(&known) && !ledger.may_be_deleted(key) {
             return Err(format!(
                 "key {key} is missing in a range at revision {revision}; revision {known} of it was acknowledged"
             ));
@@ -76,7 +85,6 @@ fn check_absent(keys: std::ops::Range<u32>, revision: i64, ledger: &Ledger) -> R
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workload::value::key_bytes;
 
     /// Returns the ledger of keys 0 to 4 at revisions 10 to 14.
     fn ledger() -> Ledger {
@@ -90,10 +98,11 @@ mod tests {
     /// Returns the first problem of an answer to a range from key 1 on with a limit of 3.
     fn problem(keys: &[u32], more: bool, revision: i64) -> Option<String> {
         let ledger = ledger();
-        let mut rest = Rest::new(1, 3);
-        let taken = keys
-            .iter()
-            .try_for_each(|key| rest.take(&key_bytes(*key), revision, &ledger).map(drop));
+        let mut rest = Rest::new(1, 3, &ledger);
+        let taken = keys.iter().try_for_each(|key| {
+            rest.take(&ledger.space().bytes(*key), revision, &ledger)
+                .map(drop)
+        });
         taken.and_then(|()| rest.end(more, revision, &ledger)).err()
     }
 
@@ -120,11 +129,11 @@ mod tests {
 
     #[test]
     fn a_key_is_as_new_as_the_answer() {
-        let mut rest = Rest::new(2, 10);
         let ledger = ledger();
-        let mut take = |key, revision| rest.take(&key_bytes(key), revision, &ledger);
+        let mut rest = Rest::new(2, 10, &ledger);
+        let mut take = |key, revision| rest.take(&ledger.space().bytes(key), revision, &ledger);
         assert_eq!(take(2, 12), Ok(Some((2, 12))));
         assert_eq!(take(3, 12), Ok(Some((3, 0))), "an older version is right");
-        assert_eq!(take(9, 12), Ok(None), "another run's");
+        assert_eq!(take(8, 12), Ok(None), "another run's");
     }
 }

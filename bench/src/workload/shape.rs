@@ -3,24 +3,15 @@
 use std::time::Duration;
 
 use clap::{Args, FromArgMatches, ValueEnum};
-use varve_harness::Result;
 use varve_harness::duration::parse_duration;
+use varve_harness::{Error, Result};
 
+use super::description::{Class, Description, Distribution, OpMix};
+use super::keys::{KEY_PREFIX, KeySpace};
+use super::properties::Properties;
 use super::value::ValueSize;
-use crate::usage::{require, some, some_time, within};
-
-/// The choice of keys.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Distribution {
-    /// All keys are equally popular.
-    Uniform,
-    /// Few keys get most operations. They are scattered over all keys.
-    Zipfian,
-    /// Like zipfian, but the newest keys are the most popular.
-    Latest,
-    /// Few ranges of adjacent keys get most operations, as in RocksDB's mixgraph.
-    Ranges,
-}
+use crate::tuning::MAX_COUNTED_TIME;
+use crate::usage::{IsGiven, require, some, some_time, within};
 
 /// The protocol of the measured operations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -109,6 +100,9 @@ pub(crate) struct LoadShape {
     /// Do not read every key back at the end.
     #[arg(long)]
     pub(crate) no_verify: bool,
+    /// The properties of `-P` and `-p`, in a command that has these flags.
+    #[arg(skip)]
+    pub(crate) properties: Properties,
 }
 
 impl LoadShape {
@@ -119,8 +113,74 @@ impl LoadShape {
         Self::from_arg_matches(&matches).expect("the flags are those of a load")
     }
 
+    /// Takes the properties in place of the flags that are not given. Returns warnings.
+    pub(crate) fn adopt(
+        &mut self,
+        mut properties: Properties,
+        mixes: &mut Vec<OpMix>,
+        is_given: IsGiven<'_>,
+    ) -> Result<Vec<String>> {
+        if properties.have_operations() && !is_given("op") {
+            *mixes = vec![OpMix::Workload];
+        }
+        if is_given("range_limit") && !properties.is_empty() {
+            properties.push("maxscanlength", self.range_limit.min(1 << 24));
+        }
+        if (is_given("duration") || is_given("sweep")) && !properties.is_empty() {
+            properties.push("operationcount", 0);
+        }
+        if !is_given("value_size") {
+            self.value_size = properties.value_size()?.unwrap_or(self.value_size);
+        }
+        let own = properties.common();
+        let time = own.time.or(own.operations.map(|_| MAX_COUNTED_TIME));
+        self.duration = time
+            .filter(|_| !is_given("duration"))
+            .unwrap_or(self.duration);
+        self.keys = own.keys.filter(|_| !is_given("keys")).unwrap_or(self.keys);
+        self.rate = own.rate.filter(|_| !is_given("rate")).unwrap_or(self.rate);
+        self.seed = own.seed.filter(|_| !is_given("seed")).unwrap_or(self.seed);
+        self.clients = own
+            .threads
+            .filter(|_| !is_given("clients"))
+            .unwrap_or(self.clients);
+        if !is_given("conns") {
+            self.conns = self.conns.min(self.clients);
+        }
+        if own.operations.is_some() && !is_given("warmup") {
+            self.warmup = Duration::ZERO;
+        }
+        self.properties = properties;
+        let mixes: Vec<_> = mixes.iter().map(|mix| self.describe(*mix)).collect();
+        Ok(self.properties.warnings(&mixes))
+    }
+
+    /// Returns a mix as the flags and the properties have changed it.
+    pub(crate) fn describe(&self, mix: OpMix) -> Description {
+        let mut preset = Description::of(mix);
+        match mix {
+            OpMix::Workload => {}
+            OpMix::List => preset.most_scan = self.keys,
+            _ => preset.most_scan = self.range_limit,
+        }
+        if mix == OpMix::Mixed {
+            preset.weights[Class::Read as usize] = f64::from(self.read_ratio) / 100.0;
+            preset.weights[Class::Update as usize] = f64::from(100 - self.read_ratio) / 100.0;
+        }
+        let mut description = self.properties.applied_to(preset);
+        description.distribution = self.distribution.unwrap_or(description.distribution);
+        description
+    }
+
+    /// Fails if the keys are too short for their number.
+    pub(crate) fn key_space(&self) -> Result<KeySpace> {
+        let own = self.properties.common();
+        KeySpace::new(KEY_PREFIX, own.key_bytes, self.keys, own.insert_order).map_err(Error::Usage)
+    }
+
     /// Refuses values that do not go together.
     pub(crate) fn check(&self) -> Result<()> {
+        self.key_space()?;
         let clients = self.clients;
         let conns = self.conns;
         let threads = self.threads;

@@ -10,31 +10,12 @@ use hdrhistogram::serialization::interval_log::IntervalLogWriterBuilder;
 use hdrhistogram::serialization::{Deserializer, Serializer, V2DeflateSerializer, V2Serializer};
 
 use super::counts::latency_histogram;
+use super::description::Class;
 use super::pace::TimeWindow;
+use crate::tuning::COUNTED_INTERVAL;
 
-/// The kinds of operations that YCSB reports.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Class {
-    Read,
-    Update,
-    Insert,
-    Scan,
-    ReadModifyWrite,
-}
-
-impl Class {
-    const ALL: [Self; 5] = [
-        Self::Read,
-        Self::Update,
-        Self::Insert,
-        Self::Scan,
-        Self::ReadModifyWrite,
-    ];
-
-    pub(crate) fn name(self) -> &'static str {
-        ["read", "update", "insert", "scan", "read-modify-write"][self as usize]
-    }
-}
+/// Number of intervals at which a timeline of unknown length merges each two of them.
+const MAX_COUNTED_INTERVALS: u32 = 200;
 
 /// The latencies of one class in one interval on one thread.
 #[derive(Debug)]
@@ -44,25 +25,52 @@ struct ThreadLatencies {
     packed: Vec<u8>,
 }
 
-/// The latencies of a phase. The number of its intervals is a multiple of ten.
+/// The latencies of a phase.
 #[derive(Debug, Default)]
 pub(crate) struct Timeline {
     start: Option<SystemTime>,
     pub(crate) step: Duration,
     intervals: u32,
     parts: Vec<ThreadLatencies>,
+    /// The waiting times of operations that had no answer by the end of the last interval.
+    overdue: Vec<(Class, Histogram<u64>)>,
 }
 
 impl Timeline {
     /// Adds the latencies of another thread.
-    pub(super) fn merge(&mut self, other: Self) {
+    pub(super) fn merge(&mut self, mut other: Self) {
+        if self.step < other.step {
+            std::mem::swap(self, &mut other);
+        }
+        while other.intervals > 0 && other.step < self.step {
+            other.coarsen();
+        }
+        self.intervals = self.intervals.max(other.intervals);
         self.parts.extend(other.parts);
+        self.overdue.extend(other.overdue);
     }
 
-    /// Returns the classes that have answers.
+    /// Merges each two intervals.
+    fn coarsen(&mut self) {
+        self.step *= 2;
+        self.intervals = self.intervals.div_ceil(2);
+        self.parts.iter_mut().for_each(|part| part.interval /= 2);
+    }
+
+    /// Returns the classes that have operations.
     pub(crate) fn classes(&self) -> impl Iterator<Item = Class> {
-        let has_answers = |class: &Class| self.parts.iter().any(|part| part.class == *class);
-        Class::ALL.into_iter().filter(has_answers)
+        let has_answers = |class| self.parts.iter().any(|part| part.class == class);
+        Class::ALL
+            .into_iter()
+            .filter(move |class| has_answers(*class) || self.overdue(*class).next().is_some())
+    }
+
+    /// Returns the waiting times that belong to no interval.
+    pub(crate) fn overdue(&self, class: Class) -> impl Iterator<Item = &Histogram<u64>> {
+        self.overdue
+            .iter()
+            .filter(move |it| it.0 == class)
+            .map(|it| &it.1)
     }
 
     /// Returns a histogram for each interval, also for those without an answer.
@@ -80,7 +88,8 @@ impl Timeline {
         })
     }
 
-    /// Returns the interval log of HdrHistogram. Its values are nanoseconds, as its viewers expect.
+    /// Returns the interval log of HdrHistogram. Its values are nanoseconds, as its viewers expect. The last
+    /// interval also has the overdue operations.
     pub(crate) fn log(&self, class: Class) -> Vec<u8> {
         let mut log = Vec::new();
         let mut serializer = V2DeflateSerializer::new();
@@ -92,7 +101,10 @@ impl Timeline {
             .with_max_value_divisor(1e6)
             .begin_log_with(&mut log, &mut serializer);
         let mut writer = writer.expect("a Vec takes all writes");
-        for (interval, latency) in (0..).zip(self.histograms(class)) {
+        for (interval, mut latency) in (0..).zip(self.histograms(class)) {
+            if interval + 1 == self.intervals {
+                self.overdue(class).for_each(|it| latency += it);
+            }
             let written = writer.write_histogram(&latency, self.step * interval, self.step, None);
             written.expect("a Vec takes all writes");
         }
@@ -107,7 +119,10 @@ pub(super) struct Recorder {
     timeline: Timeline,
     interval: u32,
     interval_end: Instant,
-    open: [Histogram<u64>; 5],
+    /// Whether the phase ends after a number of operations, so that its length is not known.
+    is_counted: bool,
+    open: [Histogram<u64>; Class::ALL.len()],
+    overdue: [Histogram<u64>; Class::ALL.len()],
 }
 
 impl Recorder {
@@ -125,12 +140,29 @@ impl Recorder {
                 start: Some(SystemTime::now() + warmup),
                 step,
                 intervals,
-                parts: Vec::new(),
+                ..Timeline::default()
             },
             interval: 0,
             interval_end: window.measure_from + step,
             open: Class::ALL.map(|_| latency_histogram()),
+            overdue: Class::ALL.map(|_| latency_histogram()),
+            is_counted: false,
         }
+    }
+
+    /// Returns a recorder whose intervals grow with the phase, which ends long before its window.
+    pub(super) fn counted(window: TimeWindow) -> Self {
+        let mut recorder = Self::new(window);
+        recorder.is_counted = true;
+        recorder.timeline.step = COUNTED_INTERVAL;
+        recorder.timeline.intervals = 1;
+        recorder.interval_end = window.measure_from + COUNTED_INTERVAL;
+        recorder
+    }
+
+    /// Counts operations that had no answer within the window.
+    pub(super) fn record_overdue(&mut self, class: Class, nanos: u64, count: u64) {
+        self.overdue[class as usize].saturating_record_n(nanos, count);
     }
 
     /// Counts an answer that arrived within the window.
@@ -145,7 +177,16 @@ impl Recorder {
     #[cold]
     fn advance(&mut self, now: Instant) {
         self.pack();
-        while now >= self.interval_end && self.interval + 1 < self.timeline.intervals {
+        while now >= self.interval_end {
+            if self.is_counted {
+                if self.timeline.intervals == MAX_COUNTED_INTERVALS {
+                    self.timeline.coarsen();
+                    self.interval /= 2;
+                }
+                self.timeline.intervals += 1;
+            } else if self.interval + 1 == self.timeline.intervals {
+                break;
+            }
             self.interval += 1;
             self.interval_end += self.timeline.step;
         }
@@ -171,6 +212,8 @@ impl Recorder {
 
     pub(super) fn finish(mut self) -> Timeline {
         self.pack();
+        let overdue = Class::ALL.into_iter().zip(self.overdue);
+        self.timeline.overdue = overdue.filter(|it| !it.1.is_empty()).collect();
         self.timeline
     }
 }

@@ -1,43 +1,79 @@
-//! Keys, and values that prove which write they belong to.
+//! Values that prove which write they belong to.
 //!
 //! A value is `sequence u64 | tag u64 | filler`, little-endian. The sequence is unique to one
 //! write, the tag is a hash of key and sequence, and the filler follows from the tag. So a value
 //! alone shows its key and its write, and any changed bit is found. The sequence also determines the
-//! length.
+//! length. A value below 16 bytes has 5 bytes of the sequence and 3 of the tag.
 
 use std::fmt::{self, Display, Formatter};
+use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 use serde::{Serialize, Serializer};
 
+use super::ranks::{LengthDistribution, Lengths};
 use crate::random::{fraction, hash};
 
 /// Minimum bytes of a generated value: room for the sequence number and checksum by which reads are verified.
-pub(crate) const MIN_VALUE_SIZE: usize = 16;
-
-/// The prefix of every key that the load generator uses.
-pub(crate) const KEY_PREFIX: &[u8] = b"bench/";
-/// The exclusive end of the key range that contains all of the load generator's keys.
-pub(crate) const KEYS_END: &[u8] = b"bench0";
-const KEY_DIGITS: usize = 13;
-
-/// Bytes of a key.
-pub(crate) const KEY_SIZE: usize = KEY_PREFIX.len() + KEY_DIGITS;
+pub(crate) const MIN_VALUE_SIZE: usize = 8;
+/// Maximum bytes of a value that YCSB's properties describe.
+const MAX_RECORD_SIZE: usize = 16 << 20;
+/// Minimum bytes of a value that has all bits of its sequence number and checksum.
+const FULL_HEAD_BYTES: usize = 16;
+/// Number of bits of the sequence number in a value below [`FULL_HEAD_BYTES`].
+const SHORT_SEQUENCE_BITS: u32 = 40;
 
 /// The sizes of values: one size, or a range of them. In a range the logarithms are uniform, so that
 /// 100 to 1,000 bytes are as frequent as 1,000 to 10,000.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct ValueSize {
     pub(crate) least: usize,
     pub(crate) most: usize,
+    /// The number of fields and their lengths, if the size is their sum instead of log-uniform.
+    fields: Option<(u32, Lengths)>,
 }
 
 impl ValueSize {
+    /// Returns the sizes of YCSB's records. Fails if they are too short or too long for values.
+    pub(super) fn of_fields(
+        count: u32,
+        distribution: LengthDistribution,
+        lengths: RangeInclusive<u32>,
+    ) -> Result<Self, String> {
+        let [least, most] =
+            [lengths.start(), lengths.end()].map(|it| *it as usize * count as usize);
+        if !(MIN_VALUE_SIZE..=MAX_RECORD_SIZE).contains(&most) {
+            return Err(format!(
+                "fieldcount times fieldlength is {most}: make it {MIN_VALUE_SIZE} bytes to 16 MiB"
+            ));
+        }
+        Ok(match distribution {
+            LengthDistribution::Constant => most.into(),
+            _ => Self {
+                least: least.clamp(MIN_VALUE_SIZE, most),
+                most,
+                fields: Some((count, Lengths::new(distribution, lengths))),
+            },
+        })
+    }
+
+    /// Returns `wanted` as the first sequence number, or a smaller one if short values need that.
+    pub(crate) fn first_sequence(self, wanted: u64) -> u64 {
+        match self.least {
+            FULL_HEAD_BYTES.. => wanted,
+            _ => wanted % (1 << (SHORT_SEQUENCE_BITS - 1)),
+        }
+    }
+
     /// Returns the size of the value of one write.
-    pub(crate) fn of(self, sequence: u64) -> usize {
-        let Self { least, most } = self;
+    pub(crate) fn of(&self, sequence: u64) -> usize {
+        let Self { least, most, .. } = *self;
         if least == most {
             return least;
+        }
+        if let Some((count, lengths)) = &self.fields {
+            let length = |field| lengths.of(hash(hash(sequence) ^ u64::from(field))) as usize;
+            return (0..*count).map(length).sum::<usize>().clamp(least, most);
         }
         let growth = (most + 1) as f64 / least as f64;
         let size = least as f64 * growth.powf(fraction(hash(sequence)));
@@ -56,6 +92,7 @@ impl From<usize> for ValueSize {
         Self {
             least: size,
             most: size,
+            fields: None,
         }
     }
 }
@@ -66,9 +103,11 @@ impl FromStr for ValueSize {
     fn from_str(text: &str) -> Result<Self, String> {
         let (least, most) = text.split_once('-').unwrap_or((text, text));
         match (least.parse(), most.parse()) {
-            (Ok(least), Ok(most)) if (MIN_VALUE_SIZE..=most).contains(&least) => {
-                Ok(Self { least, most })
-            }
+            (Ok(least), Ok(most)) if (MIN_VALUE_SIZE..=most).contains(&least) => Ok(Self {
+                least,
+                most,
+                fields: None,
+            }),
             (Ok(_), Ok(_)) => Err(format!(
                 "the smallest size must be at least {MIN_VALUE_SIZE}, because each value has a sequence number and a checksum, and at most the largest"
             )),
@@ -107,36 +146,16 @@ fn filler(tag: u64, index: usize) -> [u8; 8] {
     hash(tag.wrapping_add(index as u64)).to_le_bytes()
 }
 
-/// Returns the bytes of a key.
-pub(crate) fn key_bytes(key: u32) -> [u8; KEY_SIZE] {
-    let mut out = [b'0'; KEY_SIZE];
-    out[..KEY_PREFIX.len()].copy_from_slice(KEY_PREFIX);
-    let mut rest = key;
-    for digit in out[KEY_PREFIX.len()..].iter_mut().rev() {
-        if rest == 0 {
-            break;
-        }
-        *digit = b'0' + (rest % 10) as u8;
-        rest /= 10;
-    }
-    out
-}
-
-/// Returns the number of a key, or `None` if this program did not write it.
-pub(crate) fn key_number(key: &[u8]) -> Option<u32> {
-    let digits = key.strip_prefix(KEY_PREFIX)?;
-    if digits.len() != KEY_DIGITS || !digits.iter().all(u8::is_ascii_digit) {
-        return None;
-    }
-    std::str::from_utf8(digits).ok()?.parse().ok()
-}
-
 /// Writes the value of one write into `out`.
 pub(crate) fn fill(out: &mut Vec<u8>, size: usize, key: u32, sequence: u64) {
     let tag = tag(key, sequence);
     out.clear();
-    out.extend_from_slice(&sequence.to_le_bytes());
-    out.extend_from_slice(&tag.to_le_bytes());
+    if size < FULL_HEAD_BYTES {
+        out.extend_from_slice(&(tag << SHORT_SEQUENCE_BITS | sequence).to_le_bytes());
+    } else {
+        out.extend_from_slice(&sequence.to_le_bytes());
+        out.extend_from_slice(&tag.to_le_bytes());
+    }
     let mut index = 0;
     while out.len() + 8 <= size {
         out.extend_from_slice(&filler(tag, index));
@@ -146,28 +165,34 @@ pub(crate) fn fill(out: &mut Vec<u8>, size: usize, key: u32, sequence: u64) {
     out.extend_from_slice(&filler(tag, index)[..left]);
 }
 
+/// Returns the sequence that `value` claims to have, unless it is too short.
+pub(super) fn sequence_of(value: &[u8]) -> Option<u64> {
+    let word = u64::from_le_bytes(*value.first_chunk()?);
+    Some(match value.len() {
+        FULL_HEAD_BYTES.. => word,
+        _ => word % (1 << SHORT_SEQUENCE_BITS),
+    })
+}
+
 /// Returns the sequence in `value`. Fails unless every byte is as this program wrote it to `key`.
 pub(crate) fn check(value: &[u8], sizes: ValueSize, key: u32) -> Result<u64, String> {
-    if value.len() < MIN_VALUE_SIZE {
-        return Err(format!("only {} bytes", value.len()));
-    }
-    let word = |at: usize| -> [u8; 8] {
-        let mut word = [0; 8];
-        word.copy_from_slice(&value[at..at + 8]);
-        word
-    };
-    let sequence = u64::from_le_bytes(word(0));
+    let sequence = sequence_of(value).ok_or_else(|| format!("only {} bytes", value.len()))?;
     let size = sizes.of(sequence);
     if value.len() != size {
         return Err(format!("{} bytes instead of {size}", value.len()));
     }
     let tag = tag(key, sequence);
-    if word(8) != tag.to_le_bytes() {
+    let (tag_at, tagged) = if size < FULL_HEAD_BYTES {
+        (0, tag << SHORT_SEQUENCE_BITS | sequence)
+    } else {
+        (8, tag)
+    };
+    if value[tag_at..tag_at + 8] != tagged.to_le_bytes() {
         return Err(format!(
             "the value of no write to this key (sequence {sequence})"
         ));
     }
-    let (words, rest) = value[MIN_VALUE_SIZE..].as_chunks::<8>();
+    let (words, rest) = value[tag_at + 8..].as_chunks::<8>();
     let whole = words.iter().enumerate().all(|(i, w)| *w == filler(tag, i))
         && *rest == filler(tag, words.len())[..rest.len()];
     if whole {
@@ -182,20 +207,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_round_trip_and_sort() {
-        for key in [0, 1, 9, 10, 99_999, u32::MAX] {
-            assert_eq!(key_number(&key_bytes(key)), Some(key));
-        }
-        assert!(key_bytes(9) < key_bytes(10));
-        assert_eq!(varve_types::KeyRange::prefix_end(KEY_PREFIX), KEYS_END);
-        assert_eq!(&key_bytes(42), b"bench/0000000000042");
-        assert_eq!(key_number(b"bench/42"), None);
-        assert_eq!(key_number(b"other"), None);
-    }
-
-    #[test]
     fn any_changed_bit_shows() {
-        for sizes in ["16", "17", "24", "31", "256", "16-300"] {
+        for sizes in ["8", "15", "16", "17", "24", "31", "256", "16-300"] {
             let sizes: ValueSize = sizes.parse().unwrap();
             let mut value = Vec::new();
             fill(&mut value, sizes.of(1234), 7, 1234);
@@ -226,7 +239,7 @@ mod tests {
         assert!((49_000..51_000).contains(&small), "{small}");
         assert!(ends > 0);
         assert_eq!(sizes.to_string(), "100-10000");
-        for wrong in ["", "15", "10-100", "200-100", "100-", "1k"] {
+        for wrong in ["", "7", "7-100", "200-100", "100-", "1k"] {
             assert!(wrong.parse::<ValueSize>().is_err(), "{wrong}");
         }
     }

@@ -1,5 +1,7 @@
 //! The commands for storage engines, run as a user runs them. This file has `engines` and `repeat`.
 
+mod calibration;
+mod experiments;
 mod in_c;
 mod mixes;
 mod replay;

@@ -24,8 +24,8 @@ use crate::statistics::{Ratio, RatioVerdict};
 use crate::table::Table;
 use crate::tuning::BUILD_SLICE;
 use crate::usage::name_of;
-use crate::workload::choice::OpMix;
 use crate::workload::counts::Counts;
+use crate::workload::description::OpMix;
 use crate::workload::shape::LoadShape;
 
 /// Arguments of `compare-builds`.

@@ -8,15 +8,17 @@ use itertools::Itertools;
 use varve_harness::duration::parse_duration;
 use varve_harness::{Error, Result};
 
+use super::data::KEY_BYTES;
 use super::flame;
 use super::results::Case;
-use super::stores::{self, MAX_THREADS, StoreArgs};
+use super::stores::{self, Budget, MAX_THREADS, StoreArgs};
 use super::timeline::StepEnd;
 use crate::child::PartArgs;
 use crate::results::OutputArgs;
-use crate::usage::{name_of, require, some, some_time};
-use crate::workload::choice::OpMix;
-use crate::workload::shape::Distribution;
+use crate::usage::{IsGiven, name_of, require, some, some_time};
+use crate::workload::description::{Description, Distribution, OpMix};
+use crate::workload::keys::KeySpace;
+use crate::workload::properties::{Properties, WorkloadArgs};
 use crate::workload::value::ValueSize;
 
 /// Approximate maximum bytes of one write batch. A larger product of `--batch` and `--value-size` is
@@ -105,13 +107,14 @@ impl DataArgs {
         require(
             self.value_size.most <= 1 << 20,
             "--value-size must be at most 1 MiB",
-        )?;
-        let bytes = self.batch.saturating_mul(self.value_size.least + 64);
-        let rule = "--batch times --value-size must be below 4 MiB";
-        require(bytes <= MAX_BATCH_BYTES, rule)
+        )
     }
 
+    /// Refuses values that only a mix can have, whose batches end early if they get too large.
     pub(super) fn require_one_size(&self) -> Result<()> {
+        let bytes = self.batch.saturating_mul(self.value_size.least + 64);
+        let rule = "--batch times --value-size must be below 4 MiB";
+        require(bytes <= MAX_BATCH_BYTES, rule)?;
         let rule = "a range as --value-size needs `engines --op`";
         require(self.value_size.least == self.value_size.most, rule)
     }
@@ -120,17 +123,22 @@ impl DataArgs {
 /// Arguments of `engines`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct EnginesArgs {
-    /// The store sizes to measure, as numbers of keys. Each key has 19 bytes.
+    /// The store sizes to measure, as numbers of keys. A key has 19 bytes, unless the property keylength says otherwise.
     #[arg(long, value_delimiter = ',', default_value = "1000000")]
     pub(crate) keys: Vec<u32>,
     /// Measure these operation mixes one after the other on a loaded store, instead of the default updates,
-    /// gets, scans and deletes. With --settle or --distribution the default is put.
+    /// gets, scans and deletes. With -P the default is workload, and with -p, --settle or --distribution put.
     #[arg(long, value_enum, value_delimiter = ',', conflicts_with_all = ["rounds", "scans", "rest_seconds", "in_flight"])]
     op: Vec<OpMix>,
     /// The distribution from which an operation mix picks its keys [default: that of YCSB or mixgraph, or
     /// uniform].
     #[arg(long, value_enum)]
     pub(crate) distribution: Option<Distribution>,
+    #[command(flatten)]
+    workload: WorkloadArgs,
+    /// The properties of the workload, as the flags have overridden them.
+    #[arg(skip)]
+    pub(super) properties: Properties,
     #[command(flatten)]
     pub(crate) step: StepArgs,
     /// The numbers of worker threads to measure with. Each thread has one batch in flight.
@@ -147,8 +155,8 @@ pub(crate) struct EnginesArgs {
     /// Fill the store with the engine's bulk load only, which is much faster for large sizes.
     #[arg(long)]
     pub(crate) bulk: bool,
-    /// Memory limit for each engine in MiB, including the OS page cache. The engine's own cache gets a
-    /// quarter of it. Needs root.
+    /// Memory limit for each engine in MiB, including the OS page cache. The engine's own cache gets at most a
+    /// third of it. Needs root.
     #[arg(long, value_name = "MIB", value_parser = value_parser!(u32).range(16..))]
     pub(crate) memory_mib: Option<u32>,
     /// The engine against which the others' results are shown as ratios [default: the first].
@@ -167,7 +175,8 @@ pub(crate) struct EnginesArgs {
     /// Seconds for which the store idles after the initial load, before its size on disk is measured again.
     #[arg(long, default_value_t = 5)]
     pub(crate) rest_seconds: u64,
-    /// The engines to measure, or paths of shared libraries [default: all that are built in].
+    /// The engines to measure, or paths of shared libraries. Settings may follow each, as in
+    /// btree:gc_pace=3 or rocksdb:options_file=OPTIONS [default: all that are built in].
     #[arg(value_name = "ENGINE")]
     pub(crate) engines: Vec<String>,
     #[arg(long, hide = true, value_delimiter = ',')]
@@ -188,10 +197,44 @@ pub(crate) struct EnginesArgs {
 }
 
 impl EnginesArgs {
+    /// Takes the properties in place of the flags that are not given. Returns warnings.
+    pub(crate) fn adopt_properties(&mut self, is_given: IsGiven<'_>) -> Result<Vec<String>> {
+        let mut properties = self.workload.properties();
+        if let Some(distribution) = self.distribution {
+            properties.push("requestdistribution", name_of(distribution));
+        }
+        if (self.step_time.is_some() || self.step.settle.is_some()) && !properties.is_empty() {
+            properties.push("operationcount", 0);
+        }
+        if !is_given("value_size") {
+            self.data.value_size = properties.value_size()?.unwrap_or(self.data.value_size);
+        }
+        let own = properties.common();
+        self.step_time = self.step_time.or(own.time);
+        if let Some(keys) = own.keys.filter(|_| !is_given("keys")) {
+            self.keys = vec![keys];
+        }
+        if let Some(threads) = own.threads.filter(|_| !is_given("threads")) {
+            self.threads = vec![threads];
+        }
+        self.properties = properties;
+        let mut warnings = self.properties.warnings(&self.mixes());
+        if own.rate.is_some() {
+            warnings.push("the property target has no effect: engines run at full speed".into());
+        }
+        if let Some(count) = own
+            .operations
+            .filter(|it| *it / 10 < self.data.batch as u64)
+        {
+            warnings.push(format!(
+                "operationcount={count} is under 10 batches: raise it, or add --duration"
+            ));
+        }
+        Ok(warnings)
+    }
+
     /// Refuses values that cannot run, and engines that this program does not have.
     pub(crate) fn check(&self) -> Result<()> {
-        let rule = "--keys must be at least 1,000";
-        require(self.keys.iter().all(|keys| *keys >= 1000), rule)?;
         let mut threads = self.threads.iter().chain([&self.data.store.in_flight]);
         let rule = format!("--threads and --in-flight must be from 1 to {MAX_THREADS}");
         let allowed = 1..=MAX_THREADS as usize;
@@ -199,13 +242,20 @@ impl EnginesArgs {
         self.data.check()?;
         let mixes = self.mixes();
         if mixes.is_empty() {
+            let rule = "--keys must be at least 1,000";
+            require(self.keys.iter().all(|keys| *keys >= 1000), rule)?;
             self.data.require_one_size()?;
         } else {
-            let mut pairs = self.threads.iter().cartesian_product(&self.keys);
-            let have_keys = pairs.all(|(threads, keys)| *threads <= *keys as usize);
-            require(have_keys, "--threads must be at most --keys")?;
+            require(!self.keys.contains(&0), "--keys must be at least 1")?;
+            self.keys
+                .iter()
+                .try_for_each(|keys| self.key_space(*keys).map(drop))?;
         }
-        for mix in mixes {
+        for description in mixes {
+            description
+                .check()
+                .map_err(|why| Error::Usage(why.into()))?;
+            let mix = description.mix;
             let rule = format!("--op {} needs a node: use `varve-bench load`", name_of(mix));
             require(
                 ![OpMix::Sget, OpMix::List, OpMix::Txn].contains(&mix),
@@ -218,10 +268,34 @@ impl EnginesArgs {
     }
 
     /// Returns the mixes to measure, or none for the usual steps.
-    pub(super) fn mixes(&self) -> Vec<OpMix> {
-        let needs_mix = self.step.settle.is_some() || self.distribution.is_some();
-        let mixes = self.op.iter().copied().unique();
-        mixes.pad_using(needs_mix.into(), |_| OpMix::Put).collect()
+    pub(super) fn mixes(&self) -> Vec<Description> {
+        let needs_mix = self.step.settle.is_some() || !self.properties.is_empty();
+        let usual = if self.properties.have_operations() {
+            OpMix::Workload
+        } else {
+            OpMix::Put
+        };
+        let mixes = self
+            .op
+            .iter()
+            .copied()
+            .unique()
+            .pad_using(needs_mix.into(), |_| usual);
+        mixes
+            .map(|mix| self.properties.applied_to(Description::of(mix)))
+            .collect()
+    }
+
+    /// Returns the keys of the mixes. Fails if they are too short for their number.
+    pub(super) fn key_space(&self, keys: u32) -> Result<KeySpace> {
+        let own = self.properties.common();
+        KeySpace::new(b"", own.key_bytes, keys, own.insert_order).map_err(Error::Usage)
+    }
+
+    /// Returns the bytes of so many keys with their values.
+    pub(super) fn data_bytes(&self, keys: u32) -> u64 {
+        u64::from(keys)
+            * (self.properties.common().key_bytes as u64 + self.data.value_size.mean() as u64)
     }
 
     /// Returns the engines to measure. The baseline is always one of them.
@@ -261,10 +335,14 @@ impl EnginesArgs {
         cases.into_iter().unique().collect()
     }
 
-    /// Returns the size of an engine's own cache.
-    pub(super) fn cache_mib(&self) -> u64 {
-        let most = self.memory_mib.map_or(u64::MAX, |mib| u64::from(mib / 4));
-        self.data.store.cache_mib.min(most)
+    /// Returns the memory of an engine with so many keys.
+    pub(super) fn budget(&self, keys: u32) -> Budget {
+        let limit = self.memory_mib.map(|mib| u64::from(mib) << 20);
+        Budget::new(
+            Some(self.data.store.cache_mib),
+            limit,
+            self.data_bytes(keys),
+        )
     }
 }
 
@@ -304,6 +382,21 @@ pub(crate) struct BigArgs {
 }
 
 impl BigArgs {
+    pub(super) fn data_bytes(&self) -> u64 {
+        u64::from(self.keys) * (KEY_BYTES + self.data.value_size.most) as u64
+    }
+
+    pub(super) fn limit_bytes(&self) -> u64 {
+        self.memory_mib
+            .map_or(self.data_bytes() / 4, |mib| mib << 20)
+    }
+
+    /// Returns the memory of the engine in this process.
+    pub(super) fn budget(&self) -> Budget {
+        let limit = self.child.is_limited().then(|| self.limit_bytes());
+        Budget::new(Some(self.data.store.cache_mib), limit, self.data_bytes())
+    }
+
     pub(super) fn engine(&self) -> &str {
         self.row.as_ref().unwrap_or(&self.engine)
     }

@@ -1,6 +1,7 @@
 //! The examples in `engine/c`, as part of this program. It compiles RocksDB and BlobDB from there when a
 //! command needs them behind the trait `Backend`.
 
+use std::ffi::OsString;
 use std::path::Path;
 use std::process::Command;
 
@@ -20,10 +21,15 @@ pub(super) fn load(name: &str) -> Result<&'static str> {
 
 /// Loads an engine like [`load`]. If it is compiled, its library stays in `folder`, for a profile.
 pub(super) fn load_in(name: &str, folder: &Path) -> Result<&'static str> {
+    let (engine, _) = backend::Settings::split(name);
+    match engine {
+        "rocksdb" | "blobdb" if backend::named(engine).is_ok() => {}
+        "rocksdb" => compile(engine, folder, &[])?,
+        "blobdb" => compile(engine, folder, &["-DBLOBDB"])?,
+        _ => {}
+    }
     match backend::named(name) {
         Ok(known) => Ok(known),
-        Err(_) if name == "rocksdb" => compile(name, folder, &[]),
-        Err(_) if name == "blobdb" => compile(name, folder, &["-DBLOBDB"]),
         Err(error @ backend::BackendError::UnknownEngine { .. }) => Err(Error::Usage(format!(
             "{error}; this command also has rocksdb and blobdb"
         ))),
@@ -31,22 +37,15 @@ pub(super) fn load_in(name: &str, folder: &Path) -> Result<&'static str> {
     }
 }
 
-fn compile(name: &str, folder: &Path, flags: &[&str]) -> Result<&'static str> {
+fn compile(name: &str, folder: &Path, flags: &[&str]) -> Result<()> {
     for (file, text) in [(HEADER_FILE, HEADER), ("rocksdb.c", ROCKSDB)] {
         let path = folder.join(file);
         std::fs::write(&path, text).map_err(Error::io("write", &path))?;
     }
     let library = folder.join("engine.so");
     let compiled = Command::new("cc")
-        .args([
-            "-O2",
-            "-shared",
-            "-fPIC",
-            "rocksdb.c",
-            "-o",
-            "engine.so",
-            "-lrocksdb",
-        ])
+        .args(["-O2", "-shared", "-fPIC", "rocksdb.c", "-o", "engine.so"])
+        .args(rocksdb_flags()?)
         .args(flags)
         .current_dir(folder)
         .output()
@@ -58,5 +57,26 @@ fn compile(name: &str, folder: &Path, flags: &[&str]) -> Result<&'static str> {
             errors.lines().next().unwrap_or_default()
         )));
     }
-    backend::load_library(&library).map_err(|error| Error::Usage(error.to_string()))
+    backend::load_library(&library)
+        .map(drop)
+        .map_err(|error| Error::Usage(error.to_string()))
+}
+
+/// Returns the compiler's flags for the RocksDB that `ROCKSDB_LIBRARY` names, or else for the system's.
+fn rocksdb_flags() -> Result<Vec<OsString>> {
+    let Some(file) = std::env::var_os("ROCKSDB_LIBRARY") else {
+        return Ok(vec!["-lrocksdb".into()]);
+    };
+    if !file.as_encoded_bytes().contains(&b'/') {
+        return Ok(vec![format!("-l:{}", file.display()).into()]);
+    }
+    let file = std::fs::canonicalize(&file).map_err(Error::io("find", file.as_ref()))?;
+    let folder = file.parent().unwrap_or(&file);
+    let mut flags = vec![file.clone().into()];
+    // The headers of a source tree, and those of an installation.
+    for headers in ["include", "../include"] {
+        flags.extend(["-I".into(), folder.join(headers).into()]);
+    }
+    flags.extend(["-Wl,-rpath".into(), "-Xlinker".into(), folder.into()]);
+    Ok(flags)
 }

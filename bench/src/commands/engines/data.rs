@@ -8,7 +8,7 @@ use crate::workload::value::ValueSize;
 pub const KEY_BYTES: usize = 19;
 
 /// Minimum bytes of a value: the size of its header, which identifies the key and the version of the value.
-pub const MIN_VALUE_SIZE: usize = 16;
+pub const MIN_VALUE_SIZE: usize = 8;
 
 /// A key.
 pub type Key = [u8; KEY_BYTES];
@@ -182,7 +182,7 @@ mod tests {
     #[test]
     fn values_are_recognized() {
         for compressible in [false, true] {
-            for size in [16, 17, 256, 1 << 20] {
+            for size in [8, 17, 256, 1 << 20] {
                 let values = Values::new(size, compressible);
                 let mut value = Vec::new();
                 values.push(7, 3, &mut value);

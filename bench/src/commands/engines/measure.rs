@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use itertools::Itertools;
 use varve_harness::machine::proc_bytes;
 use varve_harness::{Error, Result};
 
@@ -11,11 +12,12 @@ use super::args::EnginesArgs;
 use super::counters::DiskCounters;
 use super::data::{self, Key, Values, key, shuffle};
 use super::flame::profiled;
+use super::identity::Identity;
 use super::results::{Case, Outcome, Rate};
 use super::stores::{self, BenchStore, Change, Reads, Snapshot};
 use super::workers::{Latencies, StepQueue};
 use super::wrong_answer;
-use crate::noise::Neighbours;
+use crate::noise::{Neighbours, cpu_seconds};
 use crate::random::hash;
 use crate::size::Size;
 
@@ -64,12 +66,13 @@ impl<'a> TrialPlan<'a> {
         let args = self.args;
         let is_full = !self.case.pipelined;
         if is_full && !args.bulk {
-            let mut store = open_store(args, self.case, self.folder)?;
+            let (mut store, _) = open_store(args, self.case, self.folder)?;
             self.bulk_load(&mut *store)?;
             store.close()?;
             std::fs::remove_dir_all(self.folder).map_err(Error::io("remove", self.folder))?;
         }
-        let mut store = open_store(args, self.case, self.folder)?;
+        let (mut store, engine) = open_store(args, self.case, self.folder)?;
+        self.outcome.engine = engine;
         if args.bulk {
             self.bulk_load(&mut *store)?
         } else {
@@ -94,7 +97,6 @@ impl<'a> TrialPlan<'a> {
         }
         self.write("delete", &mut *store, [None], args.step_time)?;
         self.outcome.durability = store.durability().into();
-        self.outcome.library = store.library();
         store.close()?;
         self.outcome.foreign_cores = neighbours.cores();
         Ok(self.outcome)
@@ -126,23 +128,28 @@ impl<'a> TrialPlan<'a> {
     ) -> Result<()> {
         let before = DiskCounters::settled(self.folder)?;
         let mut latencies = Latencies::new();
-        let (count, time, flushes, later, bytes) =
-            profiled(self.flame_file(step).as_deref(), || {
-                let (count, time) = work(self, store, &mut latencies)?;
-                let flushes = DiskCounters::now(self.folder).since(before).flushes;
-                let start = Instant::now();
-                store.checkpoint()?;
-                let bytes = DiskCounters::settled(self.folder)?.since(before).bytes;
-                Ok((count, time, flushes, start.elapsed(), bytes))
-            })?;
-        let payload = count * (data::KEY_BYTES + self.values.size());
+        let (rate, flushes, later, bytes) = profiled(self.flame_file(step).as_deref(), || {
+            let cpu_before = cpu_seconds();
+            let (count, time) = work(self, store, &mut latencies)?;
+            let flushes = DiskCounters::now(self.folder).since(before).flushes;
+            let start = Instant::now();
+            store.checkpoint()?;
+            let bytes = DiskCounters::settled(self.folder)?.since(before).bytes;
+            Ok((
+                rate(count, time, cpu_before, &latencies),
+                flushes,
+                start.elapsed(),
+                bytes,
+            ))
+        })?;
+        let payload = rate.count as usize * (data::KEY_BYTES + self.values.size());
         let batches = latencies.count();
         let flushes = flushes.filter(|_| batches > 0);
         let rate = Rate {
-            settled_per_second: Some(count as f64 / (time + later).as_secs_f64()),
+            settled_per_second: Some(rate.count as f64 / (rate.seconds + later.as_secs_f64())),
             write_amplification: bytes.map(|bytes| bytes as f64 / payload as f64),
             syncs_per_batch: flushes.map(|flushes| flushes as f64 / batches as f64),
-            ..rate(count, time, &latencies)
+            ..rate
         };
         self.record(step, rate);
         self.verify(step, store)
@@ -245,22 +252,26 @@ impl<'a> TrialPlan<'a> {
     fn read(&mut self, store: &dyn BenchStore, has_revisions: bool) -> Result<()> {
         shuffle(&mut self.order, u64::MAX - 1);
         let keys = self.order.len();
-        // If time ended the updates, the keys have values of two rounds.
-        let newest = self.rounds.iter().flatten().max().map_or(0, |it| *it);
-        let oldest = self.rounds.iter().flatten().min().map_or(0, |it| *it);
+        // A look at the round of each key costs a cache miss, so it is left out if all are equal.
+        let common = self.rounds.iter().all_equal_value().ok().copied().flatten();
+        let round_of =
+            |plan: &Self, number: u32| common.or_else(|| plan.rounds[number as usize]).unwrap_or(0);
         let current = |reads: &mut Reads<'_>| store.read(reads);
         let gets = self.measure_reads("get", keys, 1, current, |snapshot, at| {
-            get(snapshot, &self.values, self.order[at], [oldest, newest])
+            let number = self.order[at];
+            get(snapshot, &self.values, number, &[round_of(self, number)])
         })?;
         self.record("get", gets);
         let scans = self.args.scans as usize;
-        let scan = |snapshot: &dyn Snapshot, at| self.scan(snapshot, at);
+        let scan =
+            |snapshot: &dyn Snapshot, at| self.scan(snapshot, at, |number| round_of(self, number));
         let scan = self.measure_reads("scan", scans, SCAN, current, scan)?;
         self.record("scan", scan);
         if has_revisions {
+            shuffle(&mut self.order, u64::MAX - 2);
             let marked = |reads: &mut Reads<'_>| store.read_marked(reads);
             let gets = self.measure_reads("old_get", keys, 1, marked, |snapshot, at| {
-                get(snapshot, &self.values, self.order[at], [0, 0])
+                get(snapshot, &self.values, self.order[at], &[0])
             })?;
             self.record("old_get", gets);
         }
@@ -280,6 +291,7 @@ impl<'a> TrialPlan<'a> {
         profiled(self.flame_file(step).as_deref(), || {
             let queue = StepQueue::new(total, sample * 16, self.args.step_time);
             let mut latencies = Latencies::new();
+            let cpu_before = cpu_seconds();
             let start = Instant::now();
             latencies.collect(self.case.in_flight, |latencies| {
                 open(&mut |snapshot| {
@@ -295,20 +307,30 @@ impl<'a> TrialPlan<'a> {
                     Ok(())
                 })
             })?;
-            Ok(rate(queue.taken() * entries, start.elapsed(), &latencies))
+            Ok(rate(
+                queue.taken() * entries,
+                start.elapsed(),
+                cpu_before,
+                &latencies,
+            ))
         })
     }
 
-    /// Scans [`SCAN`] entries from a random key.
-    fn scan(&self, snapshot: &dyn Snapshot, seed: usize) -> Result<()> {
+    /// Scans [`SCAN`] entries from a random key, and reads all their bytes.
+    fn scan(
+        &self,
+        snapshot: &dyn Snapshot,
+        seed: usize,
+        round_of: impl Fn(u32) -> u16,
+    ) -> Result<()> {
         let start = hash(seed as u64) as usize % (self.sorted.len() - SCAN);
-        let last = key(self.sorted[start + SCAN - 1]);
         let mut seen = 0;
         let mut is_right = true;
-        snapshot.scan(&key(self.sorted[start]), SCAN, &mut |key, value| {
+        snapshot.scan(&key(self.sorted[start]), SCAN, &mut |found, value| {
+            is_right &= self.sorted.get(start + seen).is_some_and(|number| {
+                found == key(*number) && self.values.is(*number, round_of(*number).into(), value)
+            });
             seen += 1;
-            // If the last key is right, so are those before it.
-            is_right &= value.len() == self.values.size() && (seen < SCAN || key == last);
         })?;
         if is_right && seen == SCAN {
             Ok(())
@@ -359,13 +381,12 @@ pub(super) fn open_store(
     args: &EnginesArgs,
     case: &Case,
     folder: &Path,
-) -> Result<Box<dyn BenchStore>> {
+) -> Result<(Box<dyn BenchStore>, Identity)> {
     let mut settings = args.data.store.clone();
-    settings.cache_mib = args.cache_mib();
     if !case.pipelined {
         settings.in_flight = 1;
     }
-    stores::open_engine(&case.row, folder, &settings)
+    stores::open_engine(&case.row, folder, &settings, args.budget(case.keys))
 }
 
 /// Uses memory and frees it again. A virtual machine may have returned free pages to its host,
@@ -383,27 +404,23 @@ pub(super) fn touch_memory(args: &EnginesArgs) {
     std::hint::black_box(&memory);
 }
 
-fn rate(count: usize, time: Duration, latencies: &Latencies) -> Rate {
+fn rate(count: usize, time: Duration, cpu_before: f64, latencies: &Latencies) -> Rate {
     Rate {
         count: count as u64,
         seconds: time.as_secs_f64(),
         per_second: count as f64 / time.as_secs_f64(),
+        cpu_us: Some((cpu_seconds() - cpu_before) * 1e6 / count as f64),
         latency_us: latencies.percentiles_us(),
         ..Rate::default()
     }
 }
 
 /// Gets a key. Fails unless it has its value of one of the `rounds`.
-pub(super) fn get(
-    from: &dyn Snapshot,
-    values: &Values,
-    number: u32,
-    rounds: [u16; 2],
-) -> Result<()> {
+pub(super) fn get(from: &dyn Snapshot, values: &Values, number: u32, rounds: &[u16]) -> Result<()> {
     let mut is_right = false;
     from.get(&key(number), &mut |value| {
         let is_of = |round: u16| values.is(number, round.into(), value);
-        is_right = rounds.into_iter().any(is_of);
+        is_right = rounds.iter().copied().any(is_of);
     })?;
     if is_right {
         Ok(())

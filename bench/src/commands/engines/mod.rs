@@ -4,7 +4,9 @@
 //! run a `series` of trials, which `results` sums up. `measure` makes a trial with the usual steps, `mix`
 //! one with the workloads of the load generator, and `replay` one with a trace. These rules keep it fair:
 //!
-//! - A case gives every engine the same work and the same number of batches in flight.
+//! - A case gives every engine the same work, the same memory and the same number of batches in flight.
+//! - Each step reads and checks all bytes that it counts.
+//! - A row has the trials of one `identity` only.
 //! - The disk's own `counters` say how much an engine writes, and whether it syncs.
 //! - The `timeline` of a step says whether it has reached a steady state.
 
@@ -16,6 +18,7 @@ pub(crate) mod conformance;
 mod counters;
 pub mod data;
 mod flame;
+mod identity;
 mod measure;
 mod mix;
 pub(crate) mod replay;
@@ -28,12 +31,13 @@ mod workers;
 
 use std::path::Path;
 
+use itertools::Itertools;
 use serde_json::{Value, json};
 use varve_harness::{Error, Result};
 
 use self::args::EnginesArgs;
 use self::measure::{GETS_PER_SAMPLE, SCAN, TrialPlan};
-use self::series::SeriesPlan;
+use self::series::{PROBE, SeriesPlan};
 use crate::child;
 use crate::table::grouped;
 use crate::usage::name_of;
@@ -61,6 +65,12 @@ fn wrong_answer(what: impl std::fmt::Display) -> Error {
 pub(crate) async fn run(args: &EnginesArgs) -> Result<bool> {
     let has_mixes = !args.mixes().is_empty();
     if let Some((case, store)) = args.child.given() {
+        if let Some(row) = case.strip_prefix(PROBE) {
+            let (opened, engine) =
+                stores::open_engine(row, store, &args.data.store, args.budget(0))?;
+            opened.close()?;
+            return child::leave(store, json!(engine));
+        }
         let case = serde_json::from_str(case).map_err(|error| Error::failed("--part", error))?;
         if has_mixes {
             return child::leave(store, json!(mix::measure(args, &case, store)?));
@@ -70,8 +80,7 @@ pub(crate) async fn run(args: &EnginesArgs) -> Result<bool> {
         return child::leave(store, json!(plan.measure()?));
     }
     args.check()?;
-    let most_keys = args.keys.iter().max().map_or(0, |keys| u64::from(*keys));
-    let payload = most_keys * (data::KEY_BYTES as u64 + args.data.value_size.mean() as u64);
+    let payload = args.data_bytes(args.keys.iter().copied().max().unwrap_or(0));
     // Enough for history, logs, and an LSM tree before its compaction. Short steps add little.
     let factor = match args.step_time {
         _ if has_mixes => 3,
@@ -98,11 +107,12 @@ pub(crate) async fn run(args: &EnginesArgs) -> Result<bool> {
 /// Returns the settings that all trials of a file of results share.
 fn parameters(args: &EnginesArgs) -> Value {
     json!({
-        "key_bytes": data::KEY_BYTES,
+        "key_bytes": args.properties.common().key_bytes,
         "value_size": args.data.value_size,
         "compressible": args.data.compressible,
         "batch": args.data.batch,
-        "op": args.mixes().into_iter().map(name_of).collect::<Vec<_>>(),
+        "op": args.mixes().into_iter().map(|it| name_of(it.mix)).collect::<Vec<_>>(),
+        "properties": args.properties.values(),
         "distribution": args.distribution.map(name_of),
         "bulk": args.bulk,
         "rounds": args.rounds,
@@ -112,7 +122,7 @@ fn parameters(args: &EnginesArgs) -> Value {
         "touch_mib": args.touch_mib,
         "rest_seconds": args.rest_seconds,
         "memory_mib": args.memory_mib,
-        "cache_mib": args.cache_mib(),
+        "cache_mib": args.budget(0).cache_mib,
         "checkpoint_log_mib": args.data.store.checkpoint_log_mib,
     })
 }
@@ -131,22 +141,19 @@ fn settings(args: &EnginesArgs) -> String {
             "{batch} random keys per synced batch{bulk}. One get in {GETS_PER_SAMPLE} is timed."
         )
     } else {
-        let popularity = args
-            .distribution
-            .map(|it| format!(", keys by {}", name_of(it)));
-        let popularity = popularity.unwrap_or_default();
-        format!("{batch} operations per synced batch, after a bulk load{popularity}.")
+        let mixes = args.mixes().iter().join(". ");
+        format!("{batch} operations per synced batch, after a bulk load. {mixes}.")
     };
     let time = args
         .step_time
         .map(|time| format!(" Steps after the load end after {time:?}."));
     format!(
-        "Keys of {} bytes, {kind} values of {} bytes, {load}{} Caches of {} MiB; Varve and SQLite \
-         checkpoint after {} MiB of log.",
-        data::KEY_BYTES,
+        "Keys of {} bytes, {kind} values of {} bytes, {load}{} An engine that takes cache_mib gets {} \
+         unless its name sets it; Varve and SQLite checkpoint after {} MiB of log.",
+        args.properties.common().key_bytes,
         args.data.value_size,
         time.unwrap_or_default(),
-        args.cache_mib(),
+        args.budget(0).cache_mib,
         args.data.store.checkpoint_log_mib,
     )
 }

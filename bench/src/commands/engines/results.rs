@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
+use super::identity::Identity;
 use super::stores::NOT_DURABLE;
 use super::timeline::{Settling, Timeline};
 use super::workers::Latencies;
@@ -66,12 +68,17 @@ pub(super) struct Rate {
     pub(super) per_second: f64,
     /// The p50, p99, p99.9 and maximum latency of a batch, a get or a scan, in microseconds.
     pub(super) latency_us: [f64; 4],
+    /// The CPU time of all threads for one operation in microseconds, including deferred work and the check
+    /// of the answer.
+    pub(super) cpu_us: Option<f64>,
     /// The throughput per second if the time for the engine's deferred work, such as compaction, is
     /// included.
     pub(super) settled_per_second: Option<f64>,
     /// Write amplification: bytes that the disk wrote per byte of keys and values, including the work
     /// that the engine has deferred.
     pub(super) write_amplification: Option<f64>,
+    /// The mean size of the store during a mix or a replay, with its log, in MB.
+    pub(super) space_mb: Option<f64>,
     /// Flushes of the disk per batch, without the work that the engine has deferred.
     pub(super) syncs_per_batch: Option<f64>,
 }
@@ -80,7 +87,10 @@ pub(super) struct Rate {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct Outcome {
     pub(super) durability: String,
+    /// The description of `engine`, under its older name.
     pub(super) library: Option<String>,
+    #[serde(default)]
+    pub(super) engine: Identity,
     /// The number of writer threads.
     pub(super) threads: usize,
     pub(super) size_loaded: Option<Size>,
@@ -118,6 +128,8 @@ impl Outcome {
             per_second: timeline.measured().rate().unwrap_or(0.0),
             latency_us: latencies.percentiles_us(),
             write_amplification: timeline.measured().write_amplification(),
+            space_mb: timeline.measured().mean_space().map(|bytes| bytes / 1e6),
+            cpu_us: timeline.measured().cpu_us(),
             ..Rate::default()
         };
         self.steps.insert(step.into(), rate);
@@ -196,6 +208,10 @@ impl Row<'_> {
 /// Returns the reasons to doubt these results.
 pub(super) fn warnings(rows: &[Row<'_>]) -> Vec<String> {
     let mut warnings = Vec::new();
+    for row in rows.iter().unique_by(|row| &row.case.row) {
+        let flaws = row.first().engine.warnings.iter();
+        warnings.extend(flaws.map(|flaw| format!("{}: {flaw}", row.case.row)));
+    }
     for row in rows {
         if row.has_synced() == Some(false) && row.first().durability != NOT_DURABLE {
             warnings.push(format!(

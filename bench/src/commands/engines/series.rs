@@ -3,6 +3,7 @@
 //! - Each trial has a new process and a new store, so that none inherits memory or threads.
 //! - A repeat measures each case once, and starts with another one than the repeat before.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use itertools::Itertools;
@@ -15,6 +16,7 @@ use varve_harness::{Error, Result};
 
 use super::args::StepArgs;
 use super::counters::Calibration;
+use super::identity::Identity;
 use super::results::{self, Case, Outcome, Row, Trial};
 use super::{charts, need_space, table, wrong_answer};
 use crate::cgroup::{Cgroup, checked_conditions};
@@ -22,6 +24,9 @@ use crate::child::{self, PartArgs};
 use crate::origin;
 use crate::results::OutputArgs;
 use crate::statistics::Estimate;
+
+/// The prefix of a part that only opens a store, and returns its [`Identity`]. The engine follows it.
+pub(super) const PROBE: &str = "probe ";
 
 /// The trials that a command asks for.
 pub(super) struct SeriesPlan<'a> {
@@ -58,9 +63,11 @@ impl SeriesPlan<'_> {
         self.parameters["settle_ms"] = json!(self.step.settle.map(|it| it.as_millis() as u64));
         self.parameters["disk"] = json!(disk);
         let args = &self;
+        let engines = unless_interrupted(identify(args, base.path())).await?;
         let mut series = EngineTrials {
             args,
-            trials: resumed(args, base.path())?,
+            trials: resumed(args, &engines, base.path())?,
+            engines,
             machine: Machine::describe(Some(base.path())).under(disk),
             calibration: Calibration::measure(base.path())?,
         };
@@ -133,6 +140,8 @@ impl SeriesPlan<'_> {
 struct EngineTrials<'a> {
     args: &'a SeriesPlan<'a>,
     trials: Vec<Trial>,
+    /// The engine of each row as it was at the start of the run.
+    engines: BTreeMap<String, Identity>,
     machine: Testbed,
     calibration: Calibration,
 }
@@ -156,6 +165,11 @@ impl EngineTrials<'_> {
                 continue;
             }
             let mut outcome = run_trial(self.args, &case, base).await?;
+            if let Some(file) = outcome.engine.changed_file(&self.engines[&case.row]) {
+                let what = format!("{file} has changed during the run; start it again");
+                return Err(Error::failed(&case.row, what));
+            }
+            outcome.library = Some(outcome.engine.description.clone());
             // A counter that missed the known write says nothing.
             for rate in outcome.steps.values_mut() {
                 rate.write_amplification
@@ -203,11 +217,11 @@ impl EngineTrials<'_> {
 
     fn print(&self) {
         let rows = results::rows(&self.args.cases, &self.trials);
-        for name in self.args.cases.iter().map(|case| &case.row).unique() {
-            let row = rows.iter().find(|row| row.case.row == *name);
-            if let Some(library) = row.and_then(|row| row.first().library.as_ref()) {
-                println!("{name}: {library}");
-            }
+        let engines = rows
+            .iter()
+            .map(|row| (&row.case.row, &row.first().engine.description));
+        for (name, description) in engines.unique() {
+            println!("{name}: {description}");
         }
         let Calibration { bytes, syncs } = self.calibration;
         println!(
@@ -235,6 +249,7 @@ impl EngineTrials<'_> {
             "machine": self.machine,
             "commit": commit(),
             "parameters": self.args.parameters,
+            "description": self.args.description(),
             "calibration": self.calibration,
             "baseline": baseline,
             "warnings": self.warnings(&rows),
@@ -255,6 +270,7 @@ fn summary(row: &Row<'_>, baseline: &str, rows: &[Row<'_>]) -> Value {
             "low": rate.low,
             "high": rate.high,
             "confidence": rate.confidence,
+            "cpu_us": row.of(step, |it| it.cpu_us).map(|it| it.median),
             "ratio": row.ratio(step, baseline, rows),
         })));
     }
@@ -262,7 +278,11 @@ fn summary(row: &Row<'_>, baseline: &str, rows: &[Row<'_>]) -> Value {
 }
 
 /// Returns the trials that `--resume` takes over. Fails if they do not belong to this run.
-fn resumed(args: &SeriesPlan<'_>, folder: &Path) -> Result<Vec<Trial>> {
+fn resumed(
+    args: &SeriesPlan<'_>,
+    engines: &BTreeMap<String, Identity>,
+    folder: &Path,
+) -> Result<Vec<Trial>> {
     let Some(file) = args
         .output
         .json
@@ -286,6 +306,10 @@ fn resumed(args: &SeriesPlan<'_>, folder: &Path) -> Result<Vec<Trial>> {
             other.case
         ));
     }
+    let changed = trials
+        .iter()
+        .filter_map(|it| it.outcome.engine.changed_file(engines.get(&it.case.row)?));
+    differences.extend(changed.unique().map(|file| format!("{file} has changed")));
     if differences.is_empty() {
         Ok(trials)
     } else {
@@ -295,6 +319,22 @@ fn resumed(args: &SeriesPlan<'_>, folder: &Path) -> Result<Vec<Trial>> {
             differences.join("; ")
         )))
     }
+}
+
+/// Opens each engine in a process of its own. So a wrong library or setting fails before any trial, and two
+/// builds of a library can be compared.
+async fn identify(args: &SeriesPlan<'_>, base: &Path) -> Result<BTreeMap<String, Identity>> {
+    let mut engines = BTreeMap::new();
+    for row in args.cases.iter().map(|case| &case.row).unique() {
+        let folder = temporary_folder("probe-", Some(base))?;
+        let store = folder.path().join("store");
+        let part = format!("{PROBE}{row}");
+        engines.insert(
+            row.clone(),
+            child::run_part(args.child, row, &part, &store, None).await?,
+        );
+    }
+    Ok(engines)
 }
 
 /// Makes a trial in a process of its own. Leaves neither the process nor its files behind.

@@ -7,7 +7,7 @@ use crate::statistics::Estimate;
 use crate::table::{grouped, print_table};
 
 /// The workloads of the engine benchmarks, each with its key in the JSON results and its label in tables.
-pub(super) const STEPS: [(&str, &str); 18] = [
+pub(super) const STEPS: [(&str, &str); 19] = [
     ("load", "load"),
     ("update", "update"),
     ("get", "get"),
@@ -25,6 +25,7 @@ pub(super) const STEPS: [(&str, &str); 18] = [
     ("ycsb-e", "ycsb-e"),
     ("ycsb-f", "ycsb-f"),
     ("mixgraph", "mixgraph"),
+    ("workload", "workload"),
     ("replay", "replay"),
 ];
 
@@ -123,6 +124,10 @@ pub(super) fn print(rows: &[Row<'_>], baseline: &str) {
     print_columns(&title, &others, each_step(" ratio", &ratio));
     let title = "Latency of a batch, a get or a scan, as p50 / p99 / p99.9 / maximum:";
     print_columns(title, &all, each_step(" us", &latencies));
+    let cpu =
+        |row: &Row<'_>, step: &str| Some(format!("{:.2}", row.of(step, |it| it.cpu_us)?.median));
+    let title = "CPU time of all threads for a key or an operation, with the check of its answer:";
+    print_columns(title, &all, each_step(" CPU us", &cpu));
     let title = "The disk. Bytes and flushed rates include the checkpoint or flush after the step:";
     if !has_timelines {
         print_columns(title, &all, disk());
@@ -214,9 +219,7 @@ fn course(step: &'static str) -> Vec<Column<'static>> {
         figure("written/byte", |it, step| {
             it.steps.get(step)?.write_amplification
         }),
-        figure("MB on disk", |it, step| {
-            Some(it.timelines.get(step)?.measured().mean_space()? / 1e6)
-        }),
+        figure("MB on disk", |it, step| it.steps.get(step)?.space_mb),
         figure("most late ms", |it, _| it.late_ms),
     ]
 }

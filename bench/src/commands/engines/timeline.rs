@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use varve_harness::Result;
 
 use super::counters::DiskCounters;
+use crate::noise::cpu_seconds;
 use crate::size::Size;
 use crate::tuning::{MAX_SAMPLE_INTERVAL, MIN_SAMPLE_INTERVAL};
 
@@ -67,6 +68,9 @@ impl Progress {
 pub(super) struct Sample {
     pub(super) seconds: f64,
     pub(super) operations: u64,
+    /// The CPU time of the process since the workload began.
+    #[serde(default)]
+    cpu_seconds: f64,
     /// Total bytes of the keys and values that the workload has put from its start until this sample.
     put_bytes: u64,
     /// Total bytes written to the block device since the workload began, or `None` if it has no such counter.
@@ -87,6 +91,14 @@ impl Period<'_> {
     pub(super) fn rate(self) -> Option<f64> {
         let seconds = self.gain(|it| Some(it.seconds)).filter(|it| *it > 0.0)?;
         Some(self.gain(|it| Some(it.operations as f64))? / seconds)
+    }
+
+    /// Returns the CPU time for one operation in microseconds.
+    pub(super) fn cpu_us(self) -> Option<f64> {
+        let operations = self
+            .gain(|it| Some(it.operations as f64))
+            .filter(|it| *it > 0.0)?;
+        Some(self.gain(|it| Some(it.cpu_seconds))? * 1e6 / operations)
     }
 
     pub(super) fn write_amplification(self) -> Option<f64> {
@@ -130,6 +142,7 @@ impl Timeline {
             folder,
             before: DiskCounters::settled(folder)?,
             progress: Progress::default(),
+            cpu_before: cpu_seconds(),
             started: Instant::now(),
         };
         let first = Sample {
@@ -170,6 +183,7 @@ struct Sampler<'f> {
     folder: &'f Path,
     before: DiskCounters,
     progress: Progress,
+    cpu_before: f64,
     started: Instant,
 }
 
@@ -177,6 +191,7 @@ impl Sampler<'_> {
     fn sample(&self) -> Sample {
         Sample {
             seconds: self.started.elapsed().as_secs_f64(),
+            cpu_seconds: cpu_seconds() - self.cpu_before,
             operations: self.progress.operations.load(Ordering::Relaxed),
             put_bytes: self.progress.put_bytes.load(Ordering::Relaxed),
             written_bytes: DiskCounters::now(self.folder).since(self.before).bytes,
@@ -258,6 +273,7 @@ mod tests {
             let [operations, written, space_bytes] = second(at);
             samples.push(Sample {
                 seconds: at as f64,
+                cpu_seconds: 0.0,
                 operations: last.operations + operations,
                 put_bytes: last.put_bytes + operations,
                 written_bytes: Some(last.written_bytes.unwrap_or(0) + written),

@@ -28,7 +28,7 @@ use crate::tuning::{
     JOIN_DELAY, JOIN_POLL_INTERVAL, LOAD_AFTER_JOB, SHRINK_POLL_INTERVAL, SHRINK_TIMEOUT,
 };
 use crate::usage::name_of;
-use crate::workload::choice::OpMix;
+use crate::workload::description::OpMix;
 use crate::workload::shape::LoadShape;
 
 /// The load generator's flags for the fixed-rate load that runs during each heavy operation under test. The

@@ -19,7 +19,7 @@ use crate::session::LoadSession;
 use crate::summary::Run;
 use crate::table::{Table, grouped};
 use crate::tuning::{VACUUM_POLL_INTERVAL, VACUUM_TIMEOUT};
-use crate::workload::choice::OpMix;
+use crate::workload::description::OpMix;
 use crate::workload::shape::LoadShape;
 
 const BALLAST_VALUE_BYTES: usize = 1024;

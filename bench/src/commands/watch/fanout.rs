@@ -17,11 +17,11 @@ use crate::summary::{self, micros};
 use crate::table::grouped;
 use crate::tuning::{DUPLICATE_EVENTS_TIMEOUT, MISSING_EVENTS_POLL_INTERVAL};
 use crate::workload::deliveries::Deliveries;
+use crate::workload::keys::KeySpace;
 use crate::workload::ledger::Ledger;
 use crate::workload::pace::{OpPace, Schedule, TimeWindow};
 use crate::workload::shape::Protocol;
 use crate::workload::slots::{ClientSlot, OpPlan, Worker};
-use crate::workload::value::key_bytes;
 
 /// Maximum puts that the writer has in flight.
 const MAX_UNANSWERED: usize = 1_000;
@@ -88,7 +88,7 @@ impl<'a> Fanout<'a> {
             args,
             links,
             open_seconds: started.elapsed().as_secs_f64(),
-            worker: Worker::new(plan, 0, size, 0, 1, Ledger::default()).into(),
+            worker: Worker::new(plan, 0, size, 0, 1, Ledger::new(args.keys as u32)).into(),
             memory: cluster.memory_bytes().saturating_sub(empty),
             cluster,
         })
@@ -141,7 +141,8 @@ impl<'a> Fanout<'a> {
 
 /// Opens the watches of a connection.
 async fn open(args: &WatchLoadArgs, number: usize, link: &mut Admin) -> Outcome<()> {
-    let with_key = |watcher| (watcher, key_bytes((watcher % args.keys) as u32).to_vec());
+    let keys = KeySpace::usual(args.keys as u32);
+    let with_key = |watcher| (watcher, keys.bytes((watcher % args.keys) as u32));
     let watchers: Vec<_> = args.watchers_of(number).map(with_key).collect();
     link.watch(&watchers).await?;
     let mut missing = watchers.len();

@@ -5,17 +5,22 @@
 //! slot from [`Worker::issue`] and passes the answer to [`Worker::complete`], which measures and
 //! checks it.
 
+#[cfg(test)]
+mod tests;
+
 use std::time::Instant;
 
-use super::choice::{KnownKeys, Workload};
+use super::choice::{KnownKeys, OpChoice, Workload};
 use super::counts::{Counts, Sample, UNANSWERED};
 use super::deliveries::Deliveries;
-use super::ledger::Ledger;
+use super::description::Class;
+use super::keys::ABSENT_SUFFIX;
+use super::ledger::{DELETION, Ledger};
 use super::operation::{LoadOp, NO_REVISION, OpKind, OpReply, RangeEntry};
-use super::pace::TimeWindow;
+use super::pace::{OpPace, TimeWindow};
 use super::range::Rest;
-use super::timeline::{Class, Recorder};
-use super::value::{self, KEY_SIZE, ValueSize};
+use super::timeline::Recorder;
+use super::value::{self, ValueSize};
 use crate::random::Random;
 
 /// One client, with its outstanding or last operation.
@@ -38,6 +43,8 @@ pub(crate) struct ClientSlot {
     /// Whether a write of the same key follows the outstanding read.
     then_writes: bool,
     is_halfway: bool,
+    /// Whether the outstanding read asks for a key that never exists.
+    is_absent: bool,
 }
 
 impl ClientSlot {
@@ -55,6 +62,7 @@ impl ClientSlot {
             is_busy: false,
             then_writes: false,
             is_halfway: false,
+            is_absent: false,
         }
     }
 
@@ -74,7 +82,7 @@ pub(crate) enum OpPlan {
     /// Read or write each of these keys once, beginning with the last.
     Each(OpKind, Vec<u32>),
     /// Choose operations until the end of the phase.
-    Random(Workload),
+    Random(Box<Workload>),
     /// Let a script make at most the given number of requests.
     Scripted(u64),
     /// Put the keys of watchers in turn. Sequence numbers must count from 0.
@@ -91,10 +99,14 @@ pub(crate) struct Worker {
     pub(crate) sequence: u64,
     sequence_step: u64,
     recorder: Option<Recorder>,
+    /// The number of measured operations that may still start, if the phase ends after a count.
+    pub(crate) operations_left: Option<u64>,
+    /// Whether the load has a steady rate. A failed operation then counts as unanswered until the end.
+    pub(crate) is_paced: bool,
     is_stopped: bool,
     last_success: Option<Instant>,
     outstanding: u64,
-    key: [u8; KEY_SIZE],
+    key: Vec<u8>,
     value: Vec<u8>,
     pub(crate) ledger: Ledger,
     pub(crate) counts: Counts,
@@ -118,10 +130,12 @@ impl Worker {
             sequence,
             sequence_step,
             recorder: None,
+            operations_left: None,
+            is_paced: false,
             is_stopped: false,
             last_success: None,
             outstanding: 0,
-            key: [0; KEY_SIZE],
+            key: Vec::new(),
             value: Vec::with_capacity(value_size.most),
             ledger,
             counts: Counts::new(),
@@ -130,7 +144,10 @@ impl Worker {
 
     /// Sets the measured time. A fill has none.
     pub(crate) fn open_window(&mut self, window: TimeWindow) {
-        self.recorder = Some(Recorder::new(window));
+        self.recorder = Some(match self.operations_left {
+            Some(_) => Recorder::counted(window),
+            None => Recorder::new(window),
+        });
     }
 
     /// Ends the phase early: no more operations start.
@@ -140,7 +157,9 @@ impl Worker {
 
     /// Returns whether no more operations start.
     pub(crate) fn is_over(&self, now: Instant) -> bool {
-        self.is_stopped || matches!(&self.recorder, Some(it) if now >= it.window.stop_at)
+        self.is_stopped
+            || self.operations_left == Some(0)
+            || matches!(&self.recorder, Some(it) if now >= it.window.stop_at)
     }
 
     /// Returns the state of the watchers. The plan must be [`OpPlan::Watched`].
@@ -167,30 +186,18 @@ impl Worker {
             if self.is_over(now) {
                 return None;
             }
-            (slot.kind, slot.key, slot.then_writes) = match &mut self.plan {
-                OpPlan::Each(kind, keys) => (*kind, keys.pop()?, false),
-                OpPlan::Random(workload) => {
-                    let (action, key) = workload.choose(&mut self.random, &self.ledger);
-                    (action.kind, key, action.then_writes)
-                }
-                OpPlan::Scripted(left) => {
-                    *left = left.checked_sub(1)?;
-                    (OpKind::Scripted, 0, false)
-                }
-                OpPlan::Watched(all) => (OpKind::Put { is_new: false }, all.put(since).1, false),
-            };
-            slot.class = match slot.kind {
-                _ if slot.then_writes => Class::ReadModifyWrite,
-                OpKind::Get { .. } => Class::Read,
-                OpKind::Put { is_new: true } => Class::Insert,
-                OpKind::Put { .. } | OpKind::Update { .. } | OpKind::Scripted => Class::Update,
-                OpKind::Range { .. } => Class::Scan,
-            };
+            let (choice, key) = self.choose(since)?;
+            slot.key = key;
+            slot.kind = choice.kind;
+            slot.class = choice.class;
+            slot.is_absent = choice.is_absent;
+            slot.then_writes = choice.class == Class::ReadModifyWrite;
             slot.is_busy = true;
             slot.issued_at = since;
             self.outstanding += 1;
         }
-        self.key = value::key_bytes(slot.key);
+        self.key.clear();
+        self.ledger.space().push(slot.key, &mut self.key);
         self.value.clear();
         match slot.kind {
             OpKind::Put { .. } | OpKind::Update { .. } => {
@@ -200,19 +207,41 @@ impl Worker {
                 value::fill(&mut self.value, size, slot.key, slot.sequence);
                 self.ledger.issued(slot.key);
             }
+            OpKind::Delete => self.ledger.deletion_issued(slot.key),
+            OpKind::Get { .. } if slot.is_absent => {
+                slot.floor = 0;
+                self.key.push(ABSENT_SUFFIX);
+            }
             OpKind::Get { serializable: true } | OpKind::Scripted => slot.floor = 0,
             OpKind::Get {
                 serializable: false,
             } => slot.floor = self.ledger.known_revision(slot.key),
             OpKind::Range { limit } => {
                 slot.floor = self.ledger.newest_revision();
-                slot.rest = Rest::new(slot.key, limit);
+                slot.rest = Rest::new(slot.key, limit, &self.ledger);
             }
         }
         Some(LoadOp {
             kind: slot.kind,
             key: &self.key,
             value: &self.value,
+        })
+    }
+
+    /// Returns the next operation of the plan and its key, or `None` at its end.
+    #[inline]
+    fn choose(&mut self, due: Instant) -> Option<(OpChoice, u32)> {
+        if let (Some(left), Some(recorder)) = (&mut self.operations_left, &self.recorder) {
+            *left -= u64::from(due >= recorder.window.measure_from);
+        }
+        Some(match &mut self.plan {
+            OpPlan::Each(kind, keys) => ((*kind).into(), keys.pop()?),
+            OpPlan::Random(workload) => workload.choose(&mut self.random, &self.ledger),
+            OpPlan::Scripted(left) => {
+                *left = left.checked_sub(1)?;
+                (OpKind::Scripted.into(), 0)
+            }
+            OpPlan::Watched(all) => (OpKind::Put { is_new: false }.into(), all.put(due).1),
         })
     }
 
@@ -231,18 +260,44 @@ impl Worker {
                 is_failed,
             });
         }
-        let key = slot.key;
-        let floor = slot.floor;
-        let checked = match (slot.kind, reply) {
-            (_, OpReply::Failed(message)) => {
-                self.counts.error(message, 1);
-                self.counts.member(slot.member).errors += 1;
-                if let OpPlan::Each(_, keys) = &mut self.plan {
-                    keys.push(key);
-                }
-                return;
-            }
-            (OpKind::Put { .. }, OpReply::Put(NO_REVISION)) => {
+        match reply {
+            OpReply::Failed(message) => return self.fail(slot, message, now),
+            OpReply::Checked(Some(what)) => return self.counts.wrong(what.into()),
+            _ => {}
+        }
+        if let Err(what) = self.check(slot, reply) {
+            self.counts.violation(slot.key, what);
+        }
+        if !slot.is_halfway {
+            self.counts.completed += 1;
+            self.measure(slot, now);
+        }
+    }
+
+    fn fail(&mut self, slot: &ClientSlot, message: &str, now: Instant) {
+        self.counts.error(message, 1);
+        self.counts.member(slot.member).errors += 1;
+        if let OpPlan::Each(_, keys) = &mut self.plan {
+            keys.push(slot.key);
+        }
+        if let Some(Recorder { window, .. }) = self.recorder
+            && self.is_paced
+            && now >= window.measure_from
+        {
+            // A counted phase does not know its end.
+            let end = self
+                .operations_left
+                .map_or(window.stop_at.max(now), |_| now);
+            self.count_overdue(slot, end, 1);
+        }
+    }
+
+    #[inline(always)]
+    fn check(&mut self, slot: &ClientSlot, reply: OpReply<'_>) -> Result<(), String> {
+        let ClientSlot { key, floor, .. } = *slot;
+        match (slot.kind, reply) {
+            (OpKind::Put { .. }, OpReply::Put(NO_REVISION))
+            | (OpKind::Delete, OpReply::Deleted(NO_REVISION)) => {
                 self.ledger.exists(key);
                 Ok(())
             }
@@ -252,12 +307,26 @@ impl Worker {
                 }
                 self.ledger.acknowledged(key, revision, slot.sequence)
             }
+            (OpKind::Delete, OpReply::Deleted(revision)) => {
+                self.ledger.acknowledged(key, revision, DELETION)
+            }
+            (OpKind::Delete, OpReply::Absent) => {
+                self.ledger.rejected(key);
+                Ok(())
+            }
+            (OpKind::Get { .. }, OpReply::Found(..)) if slot.is_absent => {
+                Err("a key behind it was found that nobody wrote".into())
+            }
             (OpKind::Get { .. }, OpReply::Found(at, value)) => {
                 self.check_read(key, floor, at, value)
             }
-            (OpKind::Get { .. }, OpReply::Absent) if floor > 0 => Err(format!(
-                "absent, though revision {floor} of it was acknowledged"
-            )),
+            (OpKind::Get { .. }, OpReply::Absent)
+                if floor > 0 && !self.ledger.may_be_deleted(key) =>
+            {
+                Err(format!(
+                    "absent, though revision {floor} of it was acknowledged"
+                ))
+            }
             (OpKind::Get { .. }, OpReply::Absent) | (_, OpReply::Checked(None)) => Ok(()),
             (OpKind::Range { .. }, OpReply::RangeEnd { revision, .. }) if revision < floor => Err(
                 format!("stale: a range at revision {revision} after {floor} was known"),
@@ -266,30 +335,76 @@ impl Worker {
                 slot.rest.end(more, revision, &self.ledger)
             }
             (OpKind::Update { expected }, reply) => self.check_update(slot, expected, &reply),
-            (_, OpReply::Checked(Some(what))) => return self.counts.wrong(what.into()),
             (kind, reply) => Err(format!("{kind:?} was answered with {reply:?}")),
-        };
-        if let Err(what) = checked {
-            self.counts.violation(key, what);
         }
-        if slot.is_halfway {
+    }
+
+    /// Records the latency of a successful operation.
+    #[inline(always)]
+    fn measure(&mut self, slot: &ClientSlot, now: Instant) {
+        let Some(recorder) = self
+            .recorder
+            .as_mut()
+            .filter(|it| now >= it.window.measure_from)
+        else {
             return;
+        };
+        if now >= recorder.window.stop_at {
+            return self.count_overdue(slot, now, 1);
         }
-        self.counts.completed += 1;
-        if let Some(recorder) = &mut self.recorder
-            && now >= recorder.window.measure_from
-            && now < recorder.window.stop_at
-        {
-            self.counts.measured += 1;
-            let nanos = now.duration_since(slot.issued_at).as_nanos() as u64;
-            recorder.record(slot.class, nanos, now);
-            let member = self.counts.member(slot.member);
-            member.latency.saturating_record(nanos);
-            let since = self
-                .last_success
-                .replace(now)
-                .unwrap_or(recorder.window.measure_from);
-            self.note_pause(since, now);
+        let nanos = now.duration_since(slot.issued_at).as_nanos() as u64;
+        recorder.record(slot.class, nanos, now);
+        self.counts.measured += 1;
+        let member = self.counts.member(slot.member);
+        member.measured += 1;
+        member.latency.saturating_record(nanos);
+        let since = self
+            .last_success
+            .replace(now)
+            .unwrap_or(recorder.window.measure_from);
+        self.note_pause(since, now);
+    }
+
+    /// Records that `count` operations like that of `slot` have waited until `end`. They add nothing to the rate.
+    #[cold]
+    fn count_overdue(&mut self, slot: &ClientSlot, end: Instant, count: u64) {
+        if let Some(recorder) = &mut self.recorder {
+            let nanos = end.saturating_duration_since(slot.issued_at).as_nanos() as u64;
+            recorder.record_overdue(slot.class, nanos, count);
+            self.counts
+                .member(slot.member)
+                .latency
+                .saturating_record_n(nanos, count);
+        }
+    }
+
+    /// Ends a connection's part in the phase. Its unanswered operations count with their waiting time so
+    /// far, and so do those that were due but never sent. Otherwise a stall at the end would not show.
+    pub(crate) fn give_up(&mut self, slots: &[ClientSlot], pace: &OpPace, now: Instant) {
+        for slot in slots.iter().filter(|slot| slot.is_busy) {
+            self.count_overdue(slot, now, 1);
+        }
+        let Some(Recorder { mut window, .. }) = self.recorder else {
+            return;
+        };
+        window.stop_at = window.stop_at.min(now);
+        for (issued_at, mut count) in pace.backlog(window) {
+            let class = match &self.plan {
+                OpPlan::Random(workload) => workload.choose_class(&mut self.random),
+                _ => Class::Update,
+            };
+            count = count.min(self.operations_left.unwrap_or(count));
+            if count > 0 {
+                self.count_overdue(
+                    &ClientSlot {
+                        class,
+                        issued_at,
+                        ..slots[0]
+                    },
+                    now,
+                    count,
+                );
+            }
         }
     }
 
@@ -373,13 +488,20 @@ impl Worker {
     pub(crate) fn finish(&mut self) {
         if let Some(recorder) = self.recorder.take() {
             let window = recorder.window;
-            if !self.is_stopped {
-                let since = self.last_success.unwrap_or(window.measure_from);
+            let since = self.last_success.unwrap_or(window.measure_from);
+            if self.operations_left == Some(0) {
+                self.counts.time = Some(since - window.measure_from);
+            } else if !self.is_stopped {
                 self.note_pause(since, window.stop_at);
             }
             let timeline = recorder.finish();
-            for latency in timeline.classes().flat_map(|it| timeline.histograms(it)) {
-                self.counts.latency += latency;
+            for class in timeline.classes() {
+                timeline
+                    .histograms(class)
+                    .for_each(|it| self.counts.latency += it);
+                timeline
+                    .overdue(class)
+                    .for_each(|it| self.counts.latency += it);
             }
             self.counts.timeline = timeline;
         }
@@ -387,214 +509,5 @@ impl Worker {
             self.counts.error(UNANSWERED, self.outstanding);
             self.outstanding = 0;
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::workload::choice::OpMix;
-    use crate::workload::shape::LoadShape;
-    use std::time::Duration;
-
-    fn worker(plan: OpPlan, keys: u32) -> Worker {
-        Worker::new(plan, 1, 32.into(), 100, 1, Ledger::new(keys))
-    }
-
-    fn random(mix: OpMix, keys: u32) -> Worker {
-        let workload = Workload::new(mix, &LoadShape::of(""), &Ledger::new(keys), 0);
-        worker(OpPlan::Random(workload), keys)
-    }
-
-    fn value(key: u32, sequence: u64) -> Vec<u8> {
-        let mut value = Vec::new();
-        value::fill(&mut value, 32, key, sequence);
-        value
-    }
-
-    #[test]
-    fn fill_writes_each_key_once_and_failed_ones_again() {
-        let put = OpKind::Put { is_new: true };
-        let mut worker = worker(OpPlan::Each(put, vec![2, 1, 0]), 3);
-        let mut slot = ClientSlot::idle();
-        let now = Instant::now();
-        let mut keys = Vec::new();
-        let mut revision = 1;
-        while let Some(op) = worker.issue(&mut slot, now, now) {
-            keys.push(value::key_number(op.key).unwrap());
-            let reply = if keys.len() == 2 {
-                OpReply::Failed("no")
-            } else {
-                revision += 1;
-                OpReply::Put(revision)
-            };
-            worker.complete(&mut slot, reply, now);
-        }
-        assert_eq!(keys, [0, 1, 1, 2]);
-        assert_eq!((worker.counts.completed, worker.counts.errors), (3, 1));
-        assert_eq!(worker.counts.violations, 0);
-    }
-
-    #[test]
-    fn wrong_answers_are_violations() {
-        let mut worker = random(OpMix::Get, 1);
-        let mut slot = ClientSlot::idle();
-        let now = Instant::now();
-        worker.ledger.acknowledged(0, 10, 5).unwrap();
-        let mut ask = |worker: &mut Worker, reply: OpReply<'_>| {
-            worker.issue(&mut slot, now, now).unwrap();
-            worker.complete(&mut slot, reply, now);
-            worker.counts.violations
-        };
-        let right = value(0, 5);
-        let other = value(0, 6);
-        let found = OpReply::Found;
-        assert_eq!(ask(&mut worker, found(10, &right)), 0);
-        assert_eq!(ask(&mut worker, found(9, &right)), 1, "stale");
-        assert_eq!(ask(&mut worker, OpReply::Absent), 2, "lost");
-        assert_eq!(ask(&mut worker, found(10, b"short")), 3, "damaged");
-        assert_eq!(
-            ask(&mut worker, OpReply::Put(3)),
-            4,
-            "the answer to another request"
-        );
-        assert_eq!(
-            ask(&mut worker, found(10, &other)),
-            5,
-            "another write at the same revision"
-        );
-    }
-
-    #[test]
-    fn stale_and_missing_entries_of_a_range_are_violations() {
-        let mut worker = random(OpMix::Range, 1);
-        let mut slot = ClientSlot::idle();
-        let now = Instant::now();
-        worker.ledger.acknowledged(0, 10, 5).unwrap();
-        let mut ask = |revision, entries: &[(i64, u64)]| {
-            worker.issue(&mut slot, now, now).unwrap();
-            for (mod_revision, sequence) in entries {
-                let entry = RangeEntry {
-                    key: &value::key_bytes(0),
-                    mod_revision: *mod_revision,
-                    value: &value(0, *sequence),
-                };
-                worker.check_entry(&mut slot, &entry, revision);
-            }
-            let more = false;
-            let end = OpReply::RangeEnd { revision, more };
-            worker.complete(&mut slot, end, now);
-            worker.counts.violations
-        };
-        assert_eq!(ask(12, &[(10, 5)]), 0);
-        assert_eq!(ask(12, &[(9, 4)]), 1, "a stale entry");
-        assert_eq!(ask(12, &[]), 2, "a missing entry");
-        assert_eq!(ask(12, &[(10, 6)]), 3, "another write's value");
-        assert_eq!(ask(11, &[(12, 5)]), 4, "an entry from the future");
-        assert_eq!(ask(9, &[]), 5, "all of it is stale");
-    }
-
-    #[test]
-    fn an_update_writes_exactly_if_its_revision_is_the_newest() {
-        let old = value(0, 5);
-        let new = value(0, 100);
-        let put = OpReply::Put;
-        let found = OpReply::Found;
-        // Two clients update revision 10, and the first one writes revision 11.
-        for (second, violations, writes) in [
-            (found(11, &new), 0, 1),
-            (found(11, &old), 1, 1),
-            (found(9, &old), 1, 1),
-            (found(10, &old), 1, 2),
-            (OpReply::Absent, 1, 2),
-            (put(10), 1, 2),
-            (put(12), 1, 2),
-        ] {
-            let mut worker = random(OpMix::Txn, 1);
-            worker.ledger.observed(0, 10, 5).unwrap();
-            let mut slots = [ClientSlot::idle(); 2];
-            let now = Instant::now();
-            for slot in &mut slots {
-                let op = worker.issue(slot, now, now).unwrap();
-                assert_eq!(op.kind, OpKind::Update { expected: 10 });
-            }
-            let case = format!("{second:?}");
-            worker.complete(&mut slots[0], put(11), now);
-            worker.complete(&mut slots[1], second, now);
-            assert_eq!(worker.counts.violations, violations, "{case}");
-            assert_eq!(worker.ledger.totals().0, writes, "{case}");
-        }
-    }
-
-    #[test]
-    fn a_list_reads_all_keys() {
-        let mut worker = random(OpMix::List, 100_000);
-        let now = Instant::now();
-        let op = worker.issue(&mut ClientSlot::idle(), now, now).unwrap();
-        assert_eq!(op.kind, OpKind::Range { limit: 100_000 });
-        assert_eq!(op.key, value::key_bytes(0));
-    }
-
-    #[test]
-    fn a_read_modify_write_is_one_operation() {
-        let mut worker = random(OpMix::YcsbF, 1);
-        let start = Instant::now();
-        let at = |ms| start + Duration::from_millis(ms);
-        worker.open_window(TimeWindow {
-            measure_from: start,
-            stop_at: at(100),
-        });
-        let mut slot = ClientSlot::idle();
-        while !slot.then_writes {
-            worker.issue(&mut slot, start, start).unwrap();
-            if !slot.then_writes {
-                worker.complete(&mut slot, OpReply::Absent, start);
-            }
-        }
-        let before = worker.counts.completed;
-        worker.complete(&mut slot, OpReply::Absent, at(30));
-        assert!(slot.is_halfway() && !slot.is_waiting());
-        assert_eq!(worker.counts.completed, before);
-        // Its write is sent even after the end.
-        let write = worker.issue(&mut slot, at(100), at(100)).unwrap();
-        assert_eq!(write.kind, OpKind::Put { is_new: false });
-        worker.complete(&mut slot, OpReply::Put(2), at(40));
-        assert_eq!(worker.counts.completed, before + 1);
-        assert_eq!((worker.outstanding, worker.counts.violations), (0, 0));
-        worker.finish();
-        let intervals = worker.counts.timeline.histograms(Class::ReadModifyWrite);
-        let millis: Vec<u64> = intervals.map(|it| it.max() / 1_000_000).collect();
-        assert_eq!(millis, [0, 0, 0, 0, 40, 0, 0, 0, 0, 0]);
-    }
-
-    #[test]
-    fn only_the_window_is_measured() {
-        let mut worker = random(OpMix::Put, 4);
-        let start = Instant::now();
-        let at = |ms| start + Duration::from_millis(ms);
-        worker.open_window(TimeWindow {
-            measure_from: at(10),
-            stop_at: at(20),
-        });
-        let mut slot = ClientSlot::idle();
-        for (revision, (issued, answered)) in [(1, 5), (5, 12), (12, 19), (19, 25)]
-            .into_iter()
-            .enumerate()
-        {
-            // Each operation was due a millisecond before it was issued.
-            let due = at(issued - 1);
-            assert!(worker.issue(&mut slot, due, at(issued)).is_some());
-            let revision = revision as i64 + 2;
-            worker.complete(&mut slot, OpReply::Put(revision), at(answered));
-        }
-        assert!(worker.issue(&mut slot, at(19), at(20)).is_none());
-        assert_eq!((worker.counts.measured, worker.counts.completed), (2, 4));
-        worker.finish();
-        let latency = [0.5, 1.0].map(|q| worker.counts.latency.value_at_quantile(q) / 100_000);
-        assert_eq!(
-            latency,
-            [80, 80],
-            "hundreds of microseconds, from when it was due"
-        );
     }
 }

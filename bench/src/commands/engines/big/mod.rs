@@ -43,8 +43,8 @@ pub(crate) async fn run(args: &BigArgs) -> Result<bool> {
 }
 
 async fn measure(args: &BigArgs) -> Result<bool> {
-    let payload = u64::from(args.keys) * (KEY_BYTES + args.data.value_size.most) as u64;
-    let limit = args.memory_mib.map_or(payload / 4, |mib| mib << 20);
+    let payload = args.data_bytes();
+    let limit = args.limit_bytes();
     let base = temporary_folder("varve-engines-", args.data.dir.as_deref())?;
     // A bulk load fills pages. Otherwise pages are partly empty, and old ones wait for a checkpoint.
     let (tenths, spare_gib) = if args.bulk { (13, 4) } else { (25, 6) };
@@ -67,6 +67,8 @@ async fn measure(args: &BigArgs) -> Result<bool> {
     let cgroup = Cgroup::make(limit)?;
     let loaded: Loaded =
         child::run_part(&args.child, "part load", "load", &store, Some(&cgroup)).await?;
+    println!("{}: {}", args.engine(), loaded.engine.description);
+    runner.warnings.extend(loaded.engine.warnings.clone());
     let size = Size::of(&store)?;
     println!(
         "load: {} keys/s; heap {} MB; files {} MB, of which log {} MB",

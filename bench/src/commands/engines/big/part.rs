@@ -10,6 +10,7 @@ use varve_harness::machine::proc_bytes;
 
 use crate::commands::engines::args::BigArgs;
 use crate::commands::engines::data::{Values, sorted};
+use crate::commands::engines::identity::Identity;
 use crate::commands::engines::measure::{get, write_batch};
 use crate::commands::engines::{stores, wrong_answer};
 use crate::noise;
@@ -23,6 +24,7 @@ const STEPS: u32 = 20;
 /// The result of the load.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Loaded {
+    pub(super) engine: Identity,
     /// Keys written per second in each successive interval of the initial load.
     rates: Vec<f64>,
     /// Keys per second of the whole load.
@@ -62,11 +64,15 @@ fn heap() -> u64 {
 
 /// Loads all keys into a new store in `folder`.
 pub(super) fn load(args: &BigArgs, folder: &Path) -> Result<Loaded> {
-    let mut store = stores::open(args.engine(), folder, &args.data.store)?;
+    let (mut store, engine) =
+        stores::open_engine(args.engine(), folder, &args.data.store, args.budget())?;
     let values = Values::new(args.data.value_size.most, args.data.compressible);
     let start = Instant::now();
     let step = args.keys.div_ceil(STEPS);
-    let mut result = Loaded::default();
+    let mut result = Loaded {
+        engine,
+        ..Loaded::default()
+    };
     let mut loaded = 0;
     let mut last = (0, start);
     // Counts loaded keys, and prints the rate at the end of a step.
@@ -105,14 +111,15 @@ pub(super) fn work(args: &BigArgs, folder: &Path) -> Result<Worked> {
     let limit = args.duration;
     let mut result = Worked::default();
     let start = Instant::now();
-    let mut store = stores::open(args.engine(), folder, &args.data.store)?;
+    let (mut store, _) =
+        stores::open_fitted(args.engine(), folder, &args.data.store, args.budget())?;
     result.open_ms = start.elapsed().as_secs_f64() * 1e3;
     // Each process reads other keys: those of an earlier one may be in the page cache.
     let mut random = Random::new(u64::from(std::process::id()));
     result.heap_after_open = heap();
     store.read(&mut |snapshot| {
         let first = Instant::now();
-        get(snapshot, &values, random.below(args.keys), [0, 1])?;
+        get(snapshot, &values, random.below(args.keys), &[0, 1])?;
         result.first_get_ms = first.elapsed().as_secs_f64() * 1e3;
         let start = Instant::now();
         if let Some(count) = snapshot.count()? {
@@ -130,7 +137,7 @@ pub(super) fn work(args: &BigArgs, folder: &Path) -> Result<Worked> {
                 let before = args.popular.map_or(0, |_| major_faults());
                 for _ in 0..ROUND_GETS {
                     let number = random.below(args.keys.div_ceil(*step)) * step;
-                    get(snapshot, &values, number, [0, 1])?;
+                    get(snapshot, &values, number, &[0, 1])?;
                 }
                 *faults += args.popular.map_or(0, |_| major_faults()) - before;
             }

@@ -12,6 +12,7 @@ mod upkeep;
 
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, value_parser};
@@ -31,8 +32,10 @@ use self::upkeep::with_upkeep;
 use super::args::StepArgs;
 use super::c_engines;
 use super::flame::profiled;
+use super::identity::Identity;
 use super::results::{Case, Outcome};
-use super::series::SeriesPlan;
+use super::series::{PROBE, SeriesPlan};
+use super::stores::Budget;
 use super::timeline::Timeline;
 use super::workers::Latencies;
 use crate::child::{self, PartArgs};
@@ -52,8 +55,8 @@ pub(crate) struct ReplayArgs {
     /// The file that `varve --engine-trace` wrote, or a CSV file in the format of Twitter's cache traces.
     /// With `-`, the CSV comes from standard input.
     trace: PathBuf,
-    /// The engines: those of `varve --engine`, rocksdb, blobdb, or paths of shared libraries. Ratios refer
-    /// to the first.
+    /// The engines: those of `varve --engine`, rocksdb, blobdb, or paths of shared libraries. Settings may
+    /// follow each, as in btree:gc_pace=3. Ratios refer to the first.
     #[arg(value_name = "ENGINE", default_value = "btree")]
     engines: Vec<String>,
     /// Make each call at its recorded time, instead of at full speed.
@@ -74,6 +77,9 @@ pub(crate) struct ReplayArgs {
     /// Limit each engine to this much memory with its page cache. Needs root.
     #[arg(long, value_name = "MIB", value_parser = value_parser!(u32).range(16..))]
     memory_mib: Option<u32>,
+    /// Size of an engine's own cache in MiB [default: a third of the memory].
+    #[arg(long, value_name = "MIB")]
+    cache_mib: Option<u64>,
     /// Folder for temporary files, on the disk to measure [default: the system's].
     #[arg(long, value_name = "PATH")]
     dir: Option<PathBuf>,
@@ -151,12 +157,18 @@ impl Extent {
 /// Measures all trials and prints the results.
 pub(crate) async fn run(args: &ReplayArgs) -> Result<bool> {
     if let Some((case, store)) = args.child.given() {
+        if let Some(row) = case.strip_prefix(PROBE) {
+            return child::leave(store, json!(open(args, row, store)?.1));
+        }
         let case = serde_json::from_str(case).map_err(|error| Error::failed("--part", error))?;
         return child::leave(store, json!(run_trial(args, &case, store)?));
     }
-    args.engines
+    // A wrong name should not wait for a long trace. Two libraries may have the same name, so none is loaded here.
+    let mut names = args
+        .engines
         .iter()
-        .try_for_each(|it| c_engines::load(it).map(drop))?;
+        .filter(|it| !backend::library::is_path(it));
+    names.try_for_each(|it| c_engines::load(it).map(drop))?;
     let tapes = temporary_folder("varve-replay-", args.dir.as_deref())?;
     let mut child = args.child.clone();
     let trace = match unless_interrupted(prepare_csv(&args.trace, tapes.path())).await? {
@@ -170,6 +182,7 @@ pub(crate) async fn run(args: &ReplayArgs) -> Result<bool> {
     parameters["trace"] = json!(args.trace.to_string_lossy());
     parameters["in_time"] = json!(args.in_time);
     parameters["checkpoint_mib"] = json!(args.checkpoint_mib);
+    parameters["cache_mib"] = json!(args.cache_mib);
     parameters["memory_mib"] = json!(args.memory_mib);
     let most_keys = args.keys.iter().max().map_or(0, |keys| u64::from(*keys));
     let rule = "the trace leaves no keys to copy: leave out --keys";
@@ -278,6 +291,20 @@ enum TrialInput<'a> {
     Tapes(&'a Path),
 }
 
+/// Opens a new store in `folder`, within the limit of memory.
+fn open(args: &ReplayArgs, row: &str, folder: &Path) -> Result<(Arc<dyn Backend>, Identity)> {
+    let engine = c_engines::load_in(row, folder.parent().unwrap_or(folder))?;
+    args.child.limit_memory()?;
+    let limit = args.memory_mib.map(|mib| u64::from(mib) << 20);
+    // The size of the store is not known yet, but a limit is there to be exceeded.
+    let budget = Budget::new(args.cache_mib, limit, limit.map_or(0, |_| u64::MAX));
+    let fitted = budget.fit(engine, |setting| backend::takes_setting(engine, setting));
+    std::fs::create_dir_all(folder).map_err(Error::io("create", folder))?;
+    let backend = backend::open(&fitted, &PsyncDisk::new(), folder, &Options::default());
+    let backend = backend.map_err(|error| Error::failed(row, error))?;
+    Ok((backend, Identity::of(row, &fitted, None, folder)))
+}
+
 /// Makes one trial on a new store in `folder`. Fails at the first wrong answer.
 fn run_trial(args: &ReplayArgs, case: &Case, folder: &Path) -> Result<Outcome> {
     let input = match &args.child.prepared {
@@ -285,12 +312,9 @@ fn run_trial(args: &ReplayArgs, case: &Case, folder: &Path) -> Result<Outcome> {
         None => TrialInput::Node(read_node_trace(&args.trace)?),
     };
     let neighbours = Neighbours::watch();
-    let engine = c_engines::load_in(&case.row, folder.parent().unwrap_or(folder))?;
-    let failed = |error| Error::failed(engine, error);
-    args.child.limit_memory()?;
-    std::fs::create_dir_all(folder).map_err(Error::io("create", folder))?;
-    let backend = backend::open(engine, &PsyncDisk::new(), folder, &Options::default());
-    let backend: &dyn Backend = &*backend.map_err(failed)?;
+    let (backend, engine) = open(args, &case.row, folder)?;
+    let backend = &*backend;
+    let failed = |error| Error::failed(&case.row, error);
     let checkpoint_bytes = args.checkpoint_bytes(args.child.prepared.is_some());
     let mut outcome = with_upkeep(backend, checkpoint_bytes, |upkeep| {
         let player: &mut dyn Playback = match &input {
@@ -300,6 +324,7 @@ fn run_trial(args: &ReplayArgs, case: &Case, folder: &Path) -> Result<Outcome> {
         measure(args, player, backend, case, folder)
     })?;
     backend.check().map_err(failed)?;
+    outcome.engine = engine;
     outcome.threads = 1;
     outcome.foreign_cores = neighbours.cores();
     Ok(outcome)

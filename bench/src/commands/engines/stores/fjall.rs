@@ -3,10 +3,13 @@
 use std::path::Path;
 
 use ::fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode, Readable};
+use varve_engine::backend::Settings;
 use varve_harness::Result;
 
+use super::budget::memtable_bytes;
 use super::interface::{
-    BenchStore, Change, Reads, Snapshot, Sorted, Store, StoreArgs, failed, wait_while,
+    AnySorted, BenchStore, Change, Reads, Snapshot, Sorted, Store, any_sorted, cache_bytes, failed,
+    wait_while,
 };
 
 struct Fjall {
@@ -14,10 +17,15 @@ struct Fjall {
     database: Database,
 }
 
-pub(super) fn open(path: &Path, args: &StoreArgs) -> Result<Box<dyn BenchStore>> {
-    let builder = Database::builder(path).cache_size(args.cache_mib << 20);
+pub(super) fn open(path: &Path, settings: &Settings) -> Result<Box<dyn BenchStore>> {
+    settings
+        .check_names("fjall", &[Settings::CACHE_MIB])
+        .map_err(failed("fjall"))?;
+    let cache_bytes = cache_bytes("fjall", settings)?;
+    let builder = Database::builder(path).cache_size(cache_bytes);
     let database = builder.open().map_err(failed("fjall"))?;
-    let keyspace = database.keyspace("keyspace", KeyspaceCreateOptions::default);
+    let options = KeyspaceCreateOptions::default().max_memtable_size(memtable_bytes(cache_bytes));
+    let keyspace = database.keyspace("keyspace", || options);
     let keyspace = keyspace.map_err(failed("fjall"))?;
     Ok(Box::new(Fjall { keyspace, database }))
 }
@@ -33,6 +41,14 @@ impl BenchStore for Fjall {
             }
         }
         batch.commit().map_err(failed("fjall"))
+    }
+
+    fn bulk_load(&mut self, entries: &mut AnySorted<'_>) -> Result<()> {
+        let mut ingestion = self.keyspace.start_ingestion().map_err(failed("fjall"))?;
+        for (key, value) in entries {
+            ingestion.write(&key[..], value).map_err(failed("fjall"))?;
+        }
+        ingestion.finish().map_err(failed("fjall"))
     }
 }
 
@@ -54,11 +70,7 @@ impl Store for Fjall {
     }
 
     fn load_sorted(&mut self, entries: &mut Sorted<'_>) -> Result<()> {
-        let mut ingestion = self.keyspace.start_ingestion().map_err(failed("fjall"))?;
-        for (key, value) in entries {
-            ingestion.write(&key[..], value).map_err(failed("fjall"))?;
-        }
-        ingestion.finish().map_err(failed("fjall"))
+        self.bulk_load(&mut any_sorted(entries))
     }
 
     fn checkpoint(&mut self) -> Result<()> {

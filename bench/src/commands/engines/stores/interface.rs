@@ -1,8 +1,11 @@
 //! The traits that each measured engine implements, and the helpers that they share.
 
 use clap::Args;
+use varve_engine::backend::Settings;
+use varve_engine::disk::memory_bytes;
 use varve_harness::{Error, Result};
 
+use super::budget::cache_mib_of;
 use crate::commands::engines::data::Key;
 use crate::tuning::ENGINE_POLL_INTERVAL;
 
@@ -18,8 +21,9 @@ pub struct StoreArgs {
     /// writer threads for an engine that cannot pipeline, and skips its pipelined trials if this is 1.
     #[arg(long, default_value_t = 16)]
     pub in_flight: usize,
-    /// Cache of redb, fjall, SQLite and RocksDB, in MiB. Varve and LMDB read from the page cache.
-    #[arg(long, default_value_t = 1024)]
+    /// Size of an engine's own cache in MiB. Varve and LMDB have none, and read from the page cache [default:
+    /// a third of the memory].
+    #[arg(long, default_value_t = cache_mib_of(memory_bytes() as u64), hide_default_value = true)]
     pub cache_mib: u64,
     /// Varve's engines and SQLite make a checkpoint after this much log, in MiB.
     #[arg(long, default_value_t = 256)]
@@ -37,6 +41,13 @@ pub struct Change<'a> {
 
 /// Entries in the order of their keys.
 pub type Sorted<'s> = dyn Iterator<Item = (Key, Vec<u8>)> + 's;
+
+/// Entries in the order of their keys, which may have any length.
+pub(crate) type AnySorted<'s> = dyn Iterator<Item = (Vec<u8>, Vec<u8>)> + 's;
+
+pub(super) fn any_sorted(entries: &mut Sorted<'_>) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
+    entries.map(|(key, value)| (key.to_vec(), value))
+}
 
 /// Entries per write batch of a bulk load, for engines that have no bulk-load API.
 const BULK_BATCH: usize = 10_000;
@@ -75,7 +86,7 @@ pub trait Store {
     /// Fills the empty store with the engine's bulk load, if it has one. Everything is durable on
     /// return.
     fn load_sorted(&mut self, entries: &mut Sorted<'_>) -> Result<()> {
-        write_in_batches(entries, &mut |changes| self.write(changes))?;
+        write_in_batches(&mut any_sorted(entries), &mut |changes| self.write(changes))?;
         self.finish()
     }
 
@@ -120,12 +131,17 @@ pub(crate) trait BenchStore: Store + Sync {
     /// Writes a batch and waits until it is durable.
     fn commit(&self, changes: &[Change<'_>]) -> Result<()>;
 
+    /// Fills the empty store like [`Store::load_sorted`].
+    fn bulk_load(&mut self, entries: &mut AnySorted<'_>) -> Result<()> {
+        write_in_batches(entries, &mut |changes| self.commit(changes))
+    }
+
     /// Returns whether [`Store::write`] keeps `--in-flight` batches in flight.
     fn pipelines(&self) -> bool {
         false
     }
 
-    /// Describes the library and its settings, if `Cargo.lock` does not.
+    /// Describes the library, and the settings that it has without being asked.
     fn library(&self) -> Option<String> {
         None
     }
@@ -133,7 +149,7 @@ pub(crate) trait BenchStore: Store + Sync {
 
 /// Passes entries to `write` in batches of [`BULK_BATCH`].
 pub(super) fn write_in_batches(
-    entries: &mut Sorted<'_>,
+    entries: &mut AnySorted<'_>,
     write: &mut dyn FnMut(&[Change<'_>]) -> Result<()>,
 ) -> Result<()> {
     loop {
@@ -159,4 +175,9 @@ pub(super) fn wait_while(is_busy: impl Fn() -> bool) {
 /// Returns a function for `map_err` that names the engine.
 pub(super) fn failed<E: std::fmt::Display>(engine: &'static str) -> impl Fn(E) -> Error {
     move |error| Error::failed(engine, error)
+}
+
+/// Returns the size of the cache, which each engine with one has among its settings.
+pub(super) fn cache_bytes(engine: &'static str, settings: &Settings) -> Result<u64> {
+    Ok(settings.cache_bytes().map_err(failed(engine))?.unwrap_or(0))
 }

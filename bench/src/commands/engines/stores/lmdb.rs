@@ -8,11 +8,13 @@ use std::path::Path;
 
 use heed::types::Bytes;
 use heed::{CommitOrAbort, Database, EnvFlags, EnvOpenOptions, PutFlags, RoTxn, WithoutTls};
+use varve_engine::backend::Settings;
 use varve_harness::Result;
 
+use super::budget::READ_AHEAD;
 use super::interface::{
-    BenchStore, Change, MAX_THREADS, NOT_DURABLE, Reads, Snapshot, Sorted, Store, failed,
-    write_in_batches,
+    AnySorted, BenchStore, Change, MAX_THREADS, NOT_DURABLE, Reads, Snapshot, Sorted, Store,
+    any_sorted, failed, write_in_batches,
 };
 
 type Env = heed::Env<WithoutTls>;
@@ -36,15 +38,20 @@ struct Lmdb {
     mode: Mode,
 }
 
-pub(super) fn open(path: &Path, mode: Mode) -> Result<Box<dyn BenchStore>> {
+pub(super) fn open(path: &Path, settings: &Settings, mode: Mode) -> Result<Box<dyn BenchStore>> {
+    settings
+        .check_names("lmdb", &[READ_AHEAD])
+        .map_err(failed("lmdb"))?;
+    let reads_ahead = settings.switch(READ_AHEAD).map_err(failed("lmdb"))?;
     let io = failed("lmdb");
     std::fs::create_dir_all(path).map_err(&io)?;
     let mut options = EnvOpenOptions::new().read_txn_without_tls();
     options.map_size(MAP_BYTES).max_readers(MAX_THREADS + 1);
-    let flags = match mode {
+    let mut flags = match mode {
         Mode::Synced => EnvFlags::empty(),
         Mode::NoSync => EnvFlags::NO_SYNC | EnvFlags::WRITE_MAP,
     };
+    flags.set(EnvFlags::NO_READ_AHEAD, reads_ahead == Some(false));
     // SAFETY: the folder is private to this measurement, so no other program changes the file.
     // With WRITE_MAP a wild write of this process could damage the file; the check of every value
     // would find it.
@@ -78,21 +85,12 @@ impl BenchStore for Lmdb {
         }
         txn.commit().map_err(failed("lmdb"))
     }
-}
 
-impl Store for Lmdb {
-    fn durability(&self) -> &'static str {
-        match self.mode {
-            Mode::Synced => "commit synced",
-            Mode::NoSync => NOT_DURABLE,
-        }
+    fn library(&self) -> Option<String> {
+        Some(heed::lmdb_version().string.to_owned())
     }
 
-    fn write(&mut self, changes: &[Change<'_>]) -> Result<()> {
-        self.commit(changes)
-    }
-
-    fn load_sorted(&mut self, entries: &mut Sorted<'_>) -> Result<()> {
+    fn bulk_load(&mut self, entries: &mut AnySorted<'_>) -> Result<()> {
         write_in_batches(entries, &mut |changes| {
             let mut txn = self.env.write_txn().map_err(failed("lmdb"))?;
             for change in changes {
@@ -109,6 +107,23 @@ impl Store for Lmdb {
             Mode::Synced => Ok(()),
             Mode::NoSync => self.env.force_sync().map_err(failed("lmdb")),
         }
+    }
+}
+
+impl Store for Lmdb {
+    fn durability(&self) -> &'static str {
+        match self.mode {
+            Mode::Synced => "commit synced",
+            Mode::NoSync => NOT_DURABLE,
+        }
+    }
+
+    fn write(&mut self, changes: &[Change<'_>]) -> Result<()> {
+        self.commit(changes)
+    }
+
+    fn load_sorted(&mut self, entries: &mut Sorted<'_>) -> Result<()> {
+        self.bulk_load(&mut any_sorted(entries))
     }
 
     fn read(&self, reads: &mut Reads<'_>) -> Result<()> {

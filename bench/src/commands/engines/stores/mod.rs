@@ -1,5 +1,6 @@
 //! The engines to measure, all behind the trait [`Store`].
 
+mod budget;
 #[cfg(feature = "engines")]
 mod fjall;
 mod interface;
@@ -14,69 +15,67 @@ mod varve;
 
 use std::path::Path;
 
-use varve_engine::backend::{self, library};
+use itertools::Itertools;
+use varve_engine::backend::{self, Settings, library};
 use varve_harness::{Error, Result};
 
 use super::c_engines;
+use super::identity::Identity;
 
+pub(crate) use self::budget::Budget;
 pub(crate) use self::interface::{BenchStore, MAX_THREADS, NOT_DURABLE};
 pub use self::interface::{Change, Reads, Snapshot, Sorted, Store, StoreArgs};
 
 /// Opens a store in a folder.
-type Opener = fn(&Path, &StoreArgs) -> Result<Box<dyn BenchStore>>;
+type Opener = fn(&Path, &Settings, &StoreArgs) -> Result<Box<dyn BenchStore>>;
 
-/// The name and open function of each engine that is measured through its native API, in the order of the
+/// Varve's own rows of the result table, which come first.
+const OWN: [&str; 3] = ["btree", "memory", "varve"];
+
+/// The name and open function of each rival that is measured through its native API, in the order of the
 /// result table.
-const ENGINES: &[(&str, Opener)] = &[
-    ("btree", |path, args| varve::open_map("btree", path, args)),
-    ("memory", |path, args| varve::open_map("memory", path, args)),
-    ("varve", |path, args| {
-        varve::open_revisioned("btree", path, args)
+const RIVALS: &[(&str, Opener)] = &[
+    #[cfg(feature = "engines")]
+    ("lmdb", |path, settings, _| {
+        lmdb::open(path, settings, lmdb::Mode::Synced)
     }),
     #[cfg(feature = "engines")]
-    ("lmdb", |path, _| lmdb::open(path, lmdb::Mode::Synced)),
-    #[cfg(feature = "engines")]
-    ("lmdb-nosync", |path, _| {
-        lmdb::open(path, lmdb::Mode::NoSync)
+    ("lmdb-nosync", |path, settings, _| {
+        lmdb::open(path, settings, lmdb::Mode::NoSync)
     }),
     #[cfg(feature = "engines")]
-    ("redb", redb::open),
+    ("redb", |path, settings, _| redb::open(path, settings)),
     #[cfg(feature = "engines")]
-    ("fjall", fjall::open),
+    ("fjall", |path, settings, _| fjall::open(path, settings)),
     #[cfg(feature = "engines")]
     ("sqlite", sqlite::open),
-    (rocksdb::NAME, |path, args| rocksdb::open(path, args, "")),
-    (rocksdb::BLOBDB, |path, args| {
-        rocksdb::open(path, args, rocksdb::BLOB_SETTINGS)
+    (rocksdb::NAME, |path, settings, _| {
+        rocksdb::open(path, settings, "")
+    }),
+    (rocksdb::BLOBDB, |path, settings, _| {
+        rocksdb::open(path, settings, rocksdb::BLOB_SETTINGS)
     }),
 ];
 
 /// Returns the names of all engines of this program. RocksDB and BlobDB need their library.
 pub fn names() -> Vec<String> {
-    let own = ENGINES.iter().map(|(name, _)| *name);
-    let own = own.filter(|name| !rocksdb::is_named(name) || rocksdb::library().is_ok());
-    own.chain(behind_the_trait()).map(str::to_owned).collect()
+    let rivals = RIVALS.iter().map(|(name, _)| *name);
+    let rivals = rivals.filter(|name| !rocksdb::is_named(name) || rocksdb::library().is_ok());
+    let all = OWN.into_iter().chain(rivals).chain(backend::names());
+    all.unique().map(str::to_owned).collect()
 }
 
-/// Returns the names of the engines that only the trait `Backend` opens.
-fn behind_the_trait() -> impl Iterator<Item = &'static str> {
-    let names = backend::names().into_iter();
-    names.filter(|name| ENGINES.iter().all(|(own, _)| own != name))
-}
-
-/// Fails unless [`open`] knows the engine `name`.
+/// Fails if there is no engine `name`. Shared libraries and settings are checked only when a store opens.
 pub(crate) fn check_name(name: &str) -> Result<()> {
+    let (name, _) = Settings::split(name);
     if rocksdb::is_named(name) {
         return rocksdb::library().map(drop);
     }
-    let engine = name.strip_prefix("varve-");
-    if engine.is_some_and(rocksdb::is_named) || library::is_path(name) {
-        return c_engines::load(revisioned(name).unwrap_or(name)).map(drop);
-    }
-    let is_known = match engine {
-        Some(engine) => backend::names().contains(&engine),
-        None => ENGINES.iter().any(|(own, _)| *own == name) || backend::names().contains(&name),
-    };
+    let engine = revisioned(name).unwrap_or(name);
+    let is_known = library::is_path(engine)
+        || rocksdb::is_named(engine)
+        || backend::names().contains(&engine)
+        || RIVALS.iter().any(|(rival, _)| *rival == name);
     if is_known {
         return Ok(());
     }
@@ -94,6 +93,9 @@ pub(crate) fn check_name(name: &str) -> Result<()> {
 
 /// Returns the engine below the revisioned store of this name. A folder that begins so is not meant.
 fn revisioned(name: &str) -> Option<&str> {
+    if name == "varve" {
+        return Some("btree");
+    }
     name.strip_prefix("varve-")
         .filter(|_| !(library::is_path(name) && Path::new(name).exists()))
 }
@@ -101,21 +103,41 @@ fn revisioned(name: &str) -> Option<&str> {
 /// Opens a store of the engine `name`. `varve-ENGINE` is the revisioned store on another engine.
 /// Fails if there is no such engine.
 pub fn open(name: &str, path: &Path, args: &StoreArgs) -> Result<Box<dyn Store>> {
-    Ok(open_engine(name, path, args)?)
+    let budget = Budget::new(Some(args.cache_mib), None, 0);
+    Ok(open_fitted(name, path, args, budget)?.0)
 }
 
-/// Opens a store as [`open`] does, for several threads.
+/// Opens a store as [`open`] does, for several threads and within a budget, and identifies its engine.
 pub(crate) fn open_engine(
     name: &str,
     path: &Path,
     args: &StoreArgs,
-) -> Result<Box<dyn BenchStore>> {
+    budget: Budget,
+) -> Result<(Box<dyn BenchStore>, Identity)> {
+    let (store, fitted) = open_fitted(name, path, args, budget)?;
+    let identity = Identity::of(name, &fitted, store.library(), path);
+    Ok((store, identity))
+}
+
+/// Returns a store, and the name of its engine with all settings that it has got.
+pub(crate) fn open_fitted(
+    name: &str,
+    path: &Path,
+    args: &StoreArgs,
+    budget: Budget,
+) -> Result<(Box<dyn BenchStore>, String)> {
     check_name(name)?;
-    if let Some((_, open)) = ENGINES.iter().find(|(known, _)| *known == name) {
-        return open(path, args);
+    let (engine, settings) = Settings::split(name);
+    if let Some((_, open)) = RIVALS.iter().find(|(rival, _)| *rival == engine) {
+        let fitted = budget.fit(name, |_| !engine.starts_with("lmdb"));
+        return Ok((open(path, &Settings::split(&fitted).1, args)?, fitted));
     }
-    match revisioned(name) {
-        Some(engine) => varve::open_revisioned(engine, path, args),
-        None => varve::open_map(name, path, args),
-    }
+    let below = revisioned(engine);
+    let loaded = c_engines::load(&format!("{}{settings}", below.unwrap_or(engine)))?;
+    let fitted = budget.fit(loaded, |setting| backend::takes_setting(loaded, setting));
+    let store = match below {
+        Some(_) => varve::open_revisioned(&fitted, path, args)?,
+        None => varve::open_map(&fitted, path, args)?,
+    };
+    Ok((store, fitted))
 }

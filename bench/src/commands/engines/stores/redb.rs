@@ -3,9 +3,10 @@
 use std::path::Path;
 
 use ::redb::{Database, ReadOnlyTable, ReadableDatabase, TableDefinition};
+use varve_engine::backend::Settings;
 use varve_harness::Result;
 
-use super::interface::{BenchStore, Change, Reads, Snapshot, Store, StoreArgs, failed};
+use super::interface::{BenchStore, Change, Reads, Snapshot, Store, cache_bytes, failed};
 
 const TABLE: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("table");
 
@@ -13,10 +14,14 @@ struct Redb {
     database: Database,
 }
 
-pub(super) fn open(path: &Path, args: &StoreArgs) -> Result<Box<dyn BenchStore>> {
+pub(super) fn open(path: &Path, settings: &Settings) -> Result<Box<dyn BenchStore>> {
+    settings
+        .check_names("redb", &[Settings::CACHE_MIB])
+        .map_err(failed("redb"))?;
+    let cache_bytes = cache_bytes("redb", settings)?;
     std::fs::create_dir_all(path).map_err(failed("redb"))?;
     let mut builder = Database::builder();
-    builder.set_cache_size((args.cache_mib << 20) as usize);
+    builder.set_cache_size(cache_bytes as usize);
     let database = builder.create(path.join("data.redb"));
     let database = database.map_err(failed("redb"))?;
     let txn = database.begin_write().map_err(failed("redb"))?;

@@ -4,41 +4,80 @@ use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 use rusqlite::{Connection, OptionalExtension};
+use varve_engine::backend::Settings;
 use varve_harness::Result;
 
-use super::interface::{BenchStore, Change, Reads, Snapshot, Store, StoreArgs, failed};
+use super::interface::{
+    BenchStore, Change, Reads, Snapshot, Store, StoreArgs, cache_bytes, failed,
+};
 
-const SETTINGS: &str = "PRAGMA journal_mode = wal; PRAGMA synchronous = full";
+/// The pragmas of each connection. Reads use a memory map, because each write empties a reader's cache.
+const SETTINGS: &str =
+    "PRAGMA journal_mode = wal; PRAGMA synchronous = full; PRAGMA mmap_size = 1099511627776";
 
 struct Sqlite {
     file: PathBuf,
-    cache_mib: u64,
+    /// The statements that set up each connection.
+    pragmas: String,
     writer: Mutex<Connection>,
     /// Idle connections for reading. They keep their caches.
     readers: Mutex<Vec<Connection>>,
 }
 
-fn connect(file: &Path, cache_mib: u64) -> rusqlite::Result<Connection> {
+fn connect(file: &Path, pragmas: &str) -> rusqlite::Result<Connection> {
     let connection = Connection::open(file)?;
-    let kib = cache_mib << 10;
-    connection.execute_batch(&format!("{SETTINGS}; PRAGMA cache_size = -{kib}"))?;
+    connection.execute_batch(pragmas)?;
     Ok(connection)
 }
 
-pub(super) fn open(path: &Path, args: &StoreArgs) -> Result<Box<dyn BenchStore>> {
+/// Returns the user's settings as pragmas. Fails on an unknown one, which SQLite would ignore.
+fn pragmas(settings: &Settings) -> Result<String> {
+    let names = || {
+        let connection = Connection::open_in_memory()?;
+        let mut list = connection.prepare("PRAGMA pragma_list")?;
+        list.query_map([], |row| row.get(0))?
+            .collect::<rusqlite::Result<Vec<String>>>()
+    };
+    let names = names().map_err(failed("sqlite"))?;
+    let names: Vec<_> = names
+        .iter()
+        .map(String::as_str)
+        .chain([Settings::CACHE_MIB])
+        .collect();
+    settings
+        .check_names("sqlite", &names)
+        .map_err(failed("sqlite"))?;
+    let own = settings
+        .iter()
+        .filter(|(name, _)| *name != Settings::CACHE_MIB);
+    Ok(own
+        .map(|(name, value)| format!("PRAGMA {name} = '{}';", value.replace('\'', "''")))
+        .collect())
+}
+
+pub(super) fn open(
+    path: &Path,
+    settings: &Settings,
+    args: &StoreArgs,
+) -> Result<Box<dyn BenchStore>> {
     std::fs::create_dir_all(path).map_err(failed("sqlite"))?;
     let file = path.join("data.sqlite");
-    let writer = connect(&file, args.cache_mib).map_err(failed("sqlite"))?;
+    // Each connection has a cache, so the writer gets one half and a reader the other.
+    let kib = (cache_bytes("sqlite", settings)? >> 10) / 2;
     // As much log between two checkpoints as Varve gets, in pages of 4 KiB.
-    let pages = (args.checkpoint_log_mib << 8) as i64;
-    let set = writer.pragma_update_and_check(None, "wal_autocheckpoint", pages, |_| Ok(()));
-    set.map_err(failed("sqlite"))?;
+    let pages = args.checkpoint_log_mib << 8;
+    // Some pragmas, such as `page_size`, must come first. Others override the usual ones.
+    let own = pragmas(settings)?;
+    let pragmas = format!(
+        "{own}{SETTINGS}; PRAGMA cache_size = -{kib}; PRAGMA wal_autocheckpoint = {pages}; {own}"
+    );
+    let writer = connect(&file, &pragmas).map_err(failed("sqlite"))?;
     let table =
         "CREATE TABLE IF NOT EXISTS entries (key BLOB PRIMARY KEY, value BLOB) WITHOUT ROWID";
     writer.execute_batch(table).map_err(failed("sqlite"))?;
     Ok(Box::new(Sqlite {
         file,
-        cache_mib: args.cache_mib,
+        pragmas,
         writer: Mutex::new(writer),
         readers: Mutex::default(),
     }))
@@ -78,7 +117,7 @@ impl Store for Sqlite {
 
     fn read(&self, reads: &mut Reads<'_>) -> Result<()> {
         let idle = self.readers.lock().pop();
-        let reader = idle.map_or_else(|| connect(&self.file, self.cache_mib), Ok);
+        let reader = idle.map_or_else(|| connect(&self.file, &self.pragmas), Ok);
         let reader = reader.map_err(failed("sqlite"))?;
         reader.execute_batch("BEGIN").map_err(failed("sqlite"))?;
         reads(&reader)?;

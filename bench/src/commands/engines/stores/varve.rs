@@ -12,8 +12,8 @@ use varve_harness::Result;
 use varve_types::KeyRange;
 
 use super::interface::{
-    BenchStore, Change, Reads, Snapshot, Sorted, Store, StoreArgs, failed, wait_while,
-    write_in_batches,
+    AnySorted, BenchStore, Change, Reads, Snapshot, Sorted, Store, StoreArgs, any_sorted, failed,
+    wait_while, write_in_batches,
 };
 
 const DURABILITY: &str = "log synced";
@@ -75,7 +75,7 @@ struct MapStore {
 
 /// Opens the plain map on an engine.
 pub(super) fn open_map(engine: &str, path: &Path, args: &StoreArgs) -> Result<Box<dyn BenchStore>> {
-    let kv = Kv::open(path, options(engine, args)).map_err(failed("btree"))?;
+    let kv = Kv::open(path, options(engine, args)).map_err(failed("cannot open the store"))?;
     Ok(Box::new(MapStore {
         kv,
         window: BatchWindow::new(args),
@@ -90,6 +90,11 @@ impl BenchStore for MapStore {
 
     fn pipelines(&self) -> bool {
         true
+    }
+
+    fn bulk_load(&mut self, entries: &mut AnySorted<'_>) -> Result<()> {
+        let loaded = self.kv.load_sorted(entries);
+        loaded.map(drop).map_err(failed("btree"))
     }
 }
 
@@ -108,8 +113,7 @@ impl Store for MapStore {
     }
 
     fn load_sorted(&mut self, entries: &mut Sorted<'_>) -> Result<()> {
-        let loaded = self.kv.load_sorted(entries);
-        loaded.map(drop).map_err(failed("btree"))
+        self.bulk_load(&mut any_sorted(entries))
     }
 
     fn read(&self, reads: &mut Reads<'_>) -> Result<()> {
@@ -195,6 +199,16 @@ impl BenchStore for RevisionedStore {
     fn pipelines(&self) -> bool {
         true
     }
+
+    fn bulk_load(&mut self, entries: &mut AnySorted<'_>) -> Result<()> {
+        // Smaller batches are faster, because several are in flight.
+        write_in_batches(entries, &mut |changes| {
+            changes
+                .chunks(1000)
+                .try_for_each(|changes| self.write(changes))
+        })?;
+        self.finish()
+    }
 }
 
 impl Store for RevisionedStore {
@@ -212,13 +226,7 @@ impl Store for RevisionedStore {
     }
 
     fn load_sorted(&mut self, entries: &mut Sorted<'_>) -> Result<()> {
-        // Smaller batches are faster, because several are in flight.
-        write_in_batches(entries, &mut |changes| {
-            changes
-                .chunks(1000)
-                .try_for_each(|changes| self.write(changes))
-        })?;
-        self.finish()
+        self.bulk_load(&mut any_sorted(entries))
     }
 
     fn read(&self, reads: &mut Reads<'_>) -> Result<()> {

@@ -5,17 +5,22 @@
 // `rocksdb/c.h`, the library is never unloaded, and an `Object` is valid until it is dropped.
 #![allow(unsafe_code)]
 
-use std::ffi::{CStr, CString, c_char, c_int, c_void};
+mod api;
+mod options;
+
+use std::ffi::CStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::ptr::{null, null_mut};
-use std::sync::LazyLock;
 
-use libloading::Library;
-use varve_harness::{Error, Result};
+use varve_engine::backend::Settings;
+use varve_harness::Result;
 
+pub(super) use self::api::library;
+use self::api::{Api, Handle, Object, c_string};
+use self::options::RocksOptions;
 use super::interface::{
-    BenchStore, Change, Reads, Snapshot, Sorted, Store, StoreArgs, failed, wait_while,
+    AnySorted, BenchStore, Change, Reads, Snapshot, Sorted, Store, any_sorted, failed, wait_while,
     write_in_batches,
 };
 
@@ -25,189 +30,55 @@ pub(super) const BLOBDB: &str = "blobdb";
 /// RocksDB's options for key-value separation. The size threshold for values is the same as in Varve's
 /// B+tree.
 pub(super) const BLOB_SETTINGS: &str =
-    ";enable_blob_files=true;min_blob_size=65;enable_blob_garbage_collection=true";
+    "enable_blob_files=true;min_blob_size=65;enable_blob_garbage_collection=true";
 
 pub(super) fn is_named(name: &str) -> bool {
     [NAME, BLOBDB].contains(&name)
 }
 
-type Handle = *mut c_void;
-type Text = *const c_char;
-type Bytes = *const u8;
-/// The place for the message of a failure.
-type Failure = *mut *mut c_char;
-
-/// Declares the functions of the library, without their prefix `rocksdb_`.
-macro_rules! api {
-    ($($name:ident($($parameter:ty),*) $(-> $result:ty)?;)*) => {
-        pub(super) struct Api {
-            $($name: unsafe extern "C" fn($($parameter),*) $(-> $result)?,)*
-            _library: Library,
-        }
-
-        impl Api {
-            fn load(file: &Path) -> std::result::Result<Self, libloading::Error> {
-                // SAFETY: see the head of this file.
-                unsafe {
-                    let library = Library::new(file)?;
-                    Ok(Self {
-                        $($name: *library.get(concat!("rocksdb_", stringify!($name)).as_bytes())?,)*
-                        _library: library,
-                    })
-                }
-            }
-        }
-    };
-}
-
-api! {
-    free(Handle);
-    options_create() -> Handle;
-    options_destroy(Handle);
-    get_options_from_string(Handle, Text, Handle, Failure);
-    open(Handle, Text, Failure) -> Handle;
-    close(Handle);
-    property_int(Handle, Text, *mut u64) -> c_int;
-    compact_range(Handle, Bytes, usize, Bytes, usize);
-    flushoptions_create() -> Handle;
-    flushoptions_destroy(Handle);
-    flush(Handle, Handle, Failure);
-    writeoptions_create() -> Handle;
-    writeoptions_destroy(Handle);
-    writeoptions_set_sync(Handle, u8);
-    writebatch_create() -> Handle;
-    writebatch_destroy(Handle);
-    writebatch_put(Handle, Bytes, usize, Bytes, usize);
-    writebatch_delete(Handle, Bytes, usize);
-    write(Handle, Handle, Handle, Failure);
-    create_snapshot(Handle) -> Handle;
-    release_snapshot(Handle, Handle);
-    readoptions_create() -> Handle;
-    readoptions_destroy(Handle);
-    readoptions_set_snapshot(Handle, Handle);
-    get_pinned(Handle, Handle, Bytes, usize, Failure) -> Handle;
-    pinnableslice_value(Handle, *mut usize) -> Bytes;
-    pinnableslice_destroy(Handle);
-    create_iterator(Handle, Handle) -> Handle;
-    iter_destroy(Handle);
-    iter_seek(Handle, Bytes, usize);
-    iter_valid(Handle) -> u8;
-    iter_next(Handle);
-    iter_key(Handle, *mut usize) -> Bytes;
-    iter_value(Handle, *mut usize) -> Bytes;
-    iter_get_error(Handle, Failure);
-    envoptions_create() -> Handle;
-    envoptions_destroy(Handle);
-    sstfilewriter_create(Handle, Handle) -> Handle;
-    sstfilewriter_destroy(Handle);
-    sstfilewriter_open(Handle, Text, Failure);
-    sstfilewriter_put(Handle, Bytes, usize, Bytes, usize, Failure);
-    sstfilewriter_finish(Handle, Failure);
-    ingestexternalfileoptions_create() -> Handle;
-    ingestexternalfileoptions_destroy(Handle);
-    ingestexternalfileoptions_set_move_files(Handle, u8);
-    ingest_external_file(Handle, *const Text, usize, Handle, Failure);
-}
-
-/// Returns the library, or an error that says how to install it.
-pub(super) fn library() -> Result<&'static Api> {
-    static API: LazyLock<std::result::Result<Api, libloading::Error>> = LazyLock::new(|| {
-        let file = std::env::var_os("ROCKSDB_LIBRARY").unwrap_or_else(|| "librocksdb.so".into());
-        Api::load(Path::new(&file))
-    });
-    API.as_ref().map_err(|error| {
-        Error::Usage(format!(
-            "cannot load RocksDB: {error}. Install librocksdb-dev (Debian) or rocksdb-devel \
-             (Fedora), or set ROCKSDB_LIBRARY to the path of librocksdb.so"
-        ))
-    })
-}
-
-impl Api {
-    /// Runs a call that may fail.
-    fn checked<T>(&self, call: impl FnOnce(Failure) -> T) -> Result<T> {
-        let mut message = null_mut();
-        let result = call(&raw mut message);
-        if message.is_null() {
-            return Ok(result);
-        }
-        let _freed = Object(message.cast(), self.free);
-        // SAFETY: the library has stored a C string.
-        let message = unsafe { CStr::from_ptr(message) };
-        Err(Error::failed(NAME, message.to_string_lossy()))
-    }
-}
-
-/// An object of the library, and the function that destroys it.
-struct Object(Handle, unsafe extern "C" fn(Handle));
-
-impl Object {
-    /// Returns the bytes that `part` finds in the object.
-    ///
-    /// # Safety
-    ///
-    /// `part` is a function for this kind of object, which must not change while the bytes are used.
-    unsafe fn bytes(&self, part: unsafe extern "C" fn(Handle, *mut usize) -> Bytes) -> &[u8] {
-        let mut length = 0;
-        // SAFETY: the library returns that many bytes, and never null.
-        unsafe {
-            let start = part(self.0, &raw mut length);
-            std::slice::from_raw_parts(start, length)
-        }
-    }
-}
-
-impl Drop for Object {
-    fn drop(&mut self) {
-        // SAFETY: the object has no other owner.
-        unsafe { self.1(self.0) }
-    }
-}
-
 struct Rocks {
     api: &'static Api,
     db: Object,
-    options: Object,
+    options: RocksOptions,
     synced: Object,
     folder: PathBuf,
-    settings: String,
+    has_blobs: bool,
 }
 
 // SAFETY: a database is made for many threads, and the options are only read.
 unsafe impl Sync for Rocks {}
 
-fn c_string(bytes: &[u8]) -> Result<CString> {
-    CString::new(bytes).map_err(failed(NAME))
-}
-
-/// Opens a database with the settings that RocksDB's "Setup Options and Basic Tuning" recommends,
-/// except compression, which no other engine here has. The settings in `more` follow them.
-pub(super) fn open(path: &Path, args: &StoreArgs, more: &str) -> Result<Box<dyn BenchStore>> {
+/// Opens a database. The options in `more` come before the user's settings.
+pub(super) fn open(path: &Path, settings: &Settings, more: &str) -> Result<Box<dyn BenchStore>> {
     let api = library()?;
     std::fs::create_dir_all(path).map_err(failed(NAME))?;
-    let settings = format!(
-        "create_if_missing=true;compression=kNoCompression;max_background_jobs=6;\
-         bytes_per_sync=1048576;level_compaction_dynamic_level_bytes=true;\
-         block_based_table_factory={{block_cache={}M;filter_policy=bloomfilter:10:false}}{more}",
-        args.cache_mib
-    );
-    let text = c_string(settings.as_bytes())?;
+    let options = RocksOptions::new(api, path, settings, more)?;
     let name = c_string(path.as_os_str().as_bytes())?;
+    let family_name = c"default".as_ptr();
+    let mut family = null_mut();
     // SAFETY: see the head of this file.
     unsafe {
-        let [defaults, options] =
-            [(); 2].map(|()| Object((api.options_create)(), api.options_destroy));
-        api.checked(|to| (api.get_options_from_string)(defaults.0, text.as_ptr(), options.0, to))?;
-        let db = api.checked(|to| (api.open)(options.0, name.as_ptr(), to))?;
+        let db = api.checked(|to| {
+            (api.open_column_families)(
+                options.of_db.0,
+                name.as_ptr(),
+                1,
+                &raw const family_name,
+                &raw const options.of_family.0,
+                &raw mut family,
+                to,
+            )
+        })?;
+        (api.column_family_handle_destroy)(family);
         let synced = Object((api.writeoptions_create)(), api.writeoptions_destroy);
         (api.writeoptions_set_sync)(synced.0, 1);
         Ok(Box::new(Rocks {
             api,
             db: Object(db, api.close),
-            options,
             synced,
             folder: path.to_owned(),
-            settings,
+            has_blobs: (api.options_get_enable_blob_files)(options.of_family.0) != 0,
+            options,
         }))
     }
 }
@@ -242,29 +113,13 @@ impl BenchStore for Rocks {
     }
 
     fn library(&self) -> Option<String> {
-        // The C interface has no version, but the first line of the database's diary does.
-        let diary = std::fs::read_to_string(self.folder.join("LOG")).unwrap_or_default();
-        let version = diary
-            .lines()
-            .find_map(|it| it.split_once("RocksDB version: "));
-        let version = version.map_or("of unknown version", |(_, version)| version);
-        Some(format!("RocksDB {version}; {}", self.settings))
-    }
-}
-
-impl Store for Rocks {
-    fn durability(&self) -> &'static str {
-        "log synced"
-    }
-
-    fn write(&mut self, changes: &[Change<'_>]) -> Result<()> {
-        self.commit(changes)
+        Some(self.options.unasked.trim_end_matches(';').to_owned())
     }
 
     /// Writes table files and ingests them, except for BlobDB.
-    fn load_sorted(&mut self, entries: &mut Sorted<'_>) -> Result<()> {
+    fn bulk_load(&mut self, entries: &mut AnySorted<'_>) -> Result<()> {
         const FILE_ENTRIES: usize = 250_000;
-        if self.settings.ends_with(BLOB_SETTINGS) {
+        if self.has_blobs {
             // Ingested files would keep the values with their keys.
             return write_in_batches(entries, &mut |changes| self.commit(changes));
         }
@@ -275,7 +130,7 @@ impl Store for Rocks {
             // SAFETY: the writer copies keys and values.
             unsafe {
                 let env = Object((api.envoptions_create)(), api.envoptions_destroy);
-                let file = (api.sstfilewriter_create)(env.0, self.options.0);
+                let file = (api.sstfilewriter_create)(env.0, self.options.of_family.0);
                 let file = Object(file, api.sstfilewriter_destroy);
                 api.checked(|to| (api.sstfilewriter_open)(file.0, name.as_ptr(), to))?;
                 let put = api.sstfilewriter_put;
@@ -295,6 +150,20 @@ impl Store for Rocks {
             }
         }
         Ok(())
+    }
+}
+
+impl Store for Rocks {
+    fn durability(&self) -> &'static str {
+        "log synced"
+    }
+
+    fn write(&mut self, changes: &[Change<'_>]) -> Result<()> {
+        self.commit(changes)
+    }
+
+    fn load_sorted(&mut self, entries: &mut Sorted<'_>) -> Result<()> {
+        self.bulk_load(&mut any_sorted(entries))
     }
 
     fn read(&self, reads: &mut Reads<'_>) -> Result<()> {
@@ -364,9 +233,11 @@ impl Snapshot for RocksReader {
             let at = (api.create_iterator)(self.db, self.options.0);
             let at = Object(at, api.iter_destroy);
             (api.iter_seek)(at.0, from.as_ptr(), from.len());
-            for _ in (0..limit).take_while(|_| (api.iter_valid)(at.0) != 0) {
+            for left in (0..limit).rev().take_while(|_| (api.iter_valid)(at.0) != 0) {
                 visit(at.bytes(api.iter_key), at.bytes(api.iter_value));
-                (api.iter_next)(at.0);
+                if left > 0 {
+                    (api.iter_next)(at.0);
+                }
             }
             api.checked(|to| (api.iter_get_error)(at.0, to))
         }

@@ -1,0 +1,168 @@
+//! The version, the settings and the code of an engine, so that no median mixes two of them.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{BufRead, BufReader};
+use std::path::Path;
+
+use itertools::Itertools;
+use serde::{Deserialize, Serialize};
+use varve_engine::backend::{Settings, library};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::size;
+
+/// The key of this program among the hashes of files.
+const PROGRAM: &str = "this program";
+/// A symbol that RocksDB has only if it was built without `NDEBUG`.
+const ROCKSDB_TEST_HOOK: &[u8] = b"_ZN7rocksdb9SyncPoint11GetInstanceEv";
+
+/// The engine of a trial. The field names are those of the JSON.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Identity {
+    /// The engine's version and settings, and the hashes of its main files, as text for the results.
+    pub(super) description: String,
+    /// The hashes of all code in the process, and of each file that a setting names, by their names.
+    hashes: BTreeMap<String, String>,
+    /// The reasons why this build of the engine is slower than it should be.
+    pub(super) warnings: Vec<String>,
+}
+
+impl Identity {
+    /// Identifies the engine `row`, which this process has opened in `folder` by the name `fitted`. `details`
+    /// is the engine's own description.
+    pub(super) fn of(row: &str, fitted: &str, details: Option<String>, folder: &Path) -> Self {
+        let (path, _) = Settings::split(row);
+        let (name, settings) = Settings::split(fitted);
+        let libraries = mapped_libraries();
+        let rocksdb = libraries
+            .iter()
+            .find(|it| name_of(it).starts_with("librocksdb"));
+        let mut main_files: Vec<_> = settings.iter().map(|(_, value)| value).collect();
+        main_files.extend(rocksdb.map(String::as_str));
+        if library::is_path(path) {
+            main_files.extend([path, path.trim_start_matches("varve-")]);
+        }
+        let mut hashes = hashes_of(main_files);
+        let program = (
+            PROGRAM.to_owned(),
+            hash_of("/proc/self/exe").unwrap_or_default(),
+        );
+        if rocksdb.is_none() && !library::is_path(path) {
+            hashes.extend([program.clone()]);
+        }
+
+        let log = rocksdb
+            .and_then(|_| rocksdb_log(folder))
+            .unwrap_or_default();
+        let mut parts = Vec::from_iter(version(name, &log));
+        parts.extend(details.filter(|it| !it.is_empty()));
+        parts.extend(
+            settings
+                .iter()
+                .map(|(name, value)| format!("{name}={value}")),
+        );
+        if library::is_path(path) && settings.get(Settings::CACHE_MIB).is_none() {
+            parts.push("takes no settings, so its cache is its own choice".into());
+        }
+        parts.extend(
+            hashes
+                .iter()
+                .map(|(file, hash)| format!("{file} has the hash {hash}")),
+        );
+        hashes.extend(hashes_of(libraries.iter().map(String::as_str)));
+        hashes.extend([program]);
+        Self {
+            description: parts.join("; "),
+            hashes,
+            warnings: Vec::from_iter(rocksdb.and_then(|file| rocksdb_warning(file, &log))),
+        }
+    }
+
+    /// Returns the name of a file in which the two differ.
+    pub(super) fn changed_file<'i>(&'i self, other: &'i Self) -> Option<&'i str> {
+        let mut files = self
+            .hashes
+            .keys()
+            .chain(other.hashes.keys())
+            .map(String::as_str);
+        files.find(|file| self.hashes.get(*file) != other.hashes.get(*file))
+    }
+}
+
+/// Returns the version of a built-in engine or of RocksDB. Other libraries have only their hash.
+fn version(engine: &str, rocksdb_log: &str) -> Option<String> {
+    if let Some((_, rest)) = rocksdb_log.split_once("RocksDB version: ") {
+        return Some(format!("RocksDB {}", rest.lines().next()?));
+    }
+    let package = match engine {
+        "btree" | "memory" => "varve-engine",
+        "lmdb" | "lmdb-nosync" => "heed",
+        "sqlite" => "rusqlite",
+        other => other,
+    };
+    let mut known = env!("VARVE_BUILT_ENGINES").split(',');
+    known
+        .find(|it| it.split(' ').next() == Some(package))
+        .map(str::to_owned)
+}
+
+fn rocksdb_log(folder: &Path) -> Option<String> {
+    let files = size::files(folder).ok()?;
+    let (path, _) = files.iter().find(|(path, _)| path.ends_with("LOG"))?;
+    std::fs::read_to_string(path).ok()
+}
+
+fn rocksdb_warning(file: &str, log: &str) -> Option<String> {
+    let flaws = [
+        has_symbol(file, ROCKSDB_TEST_HOOK).then_some("assertions and test hooks"),
+        log.contains("Fast CRC32 supported: Not")
+            .then_some("no fast CRC32"),
+    ];
+    let flaws = flaws.into_iter().flatten().join(", and ");
+    (!flaws.is_empty()).then(|| format!("this RocksDB has {flaws}, so it is slower than it can be: set ROCKSDB_LIBRARY to a release build for this CPU"))
+}
+
+/// Returns the paths of the shared libraries in this process.
+fn mapped_libraries() -> Vec<String> {
+    let maps = std::fs::read_to_string("/proc/self/maps").unwrap_or_default();
+    let program = std::env::current_exe().unwrap_or_default();
+    let code = maps.lines().filter(|line| line.contains(" r-xp "));
+    let paths = code.filter_map(|line| Some(&line[line.find('/')?..]));
+    paths
+        .filter(|path| Path::new(path) != program)
+        .unique()
+        .map(str::to_owned)
+        .collect()
+}
+
+#[allow(unsafe_code)]
+fn has_symbol(mapped_library: &str, symbol: &[u8]) -> bool {
+    // SAFETY: the library is loaded already, so no code of it runs, and only an address is taken.
+    unsafe {
+        libloading::Library::new(mapped_library).is_ok_and(|it| it.get::<*const ()>(symbol).is_ok())
+    }
+}
+
+fn name_of(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or(path)
+}
+
+/// Returns the hashes of those paths that are regular files, by their names.
+fn hashes_of<'p>(paths: impl IntoIterator<Item = &'p str>) -> BTreeMap<String, String> {
+    let files = paths.into_iter().filter(|path| Path::new(path).is_file());
+    files
+        .filter_map(|path| Some((name_of(path).to_owned(), hash_of(path)?)))
+        .collect()
+}
+
+fn hash_of(path: &str) -> Option<String> {
+    let mut file = BufReader::with_capacity(1 << 20, File::open(path).ok()?);
+    let mut hash = 0;
+    while let piece @ [_, ..] = file.fill_buf().ok()? {
+        hash = xxh3_64_with_seed(piece, hash);
+        let length = piece.len();
+        file.consume(length);
+    }
+    Some(format!("{hash:016x}"))
+}

@@ -1,0 +1,192 @@
+//! The expected version of each key, for threads that write the same keys without waiting for each other.
+//!
+//! Each batch takes a *ticket*, which is the version of its values, and notes it at its keys before it
+//! commits. A read has exactly one right answer, except in two cases. Then any intact value is right:
+//!
+//! - The key's last batch had not ended when the snapshot was taken.
+//! - Its last batch overlapped with another one that wrote the key, so that the engine chose their order.
+
+use std::collections::BTreeSet;
+use std::sync::OnceLock;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
+
+use parking_lot::Mutex;
+
+use crate::workload::choice::KnownKeys;
+use crate::workload::keys::KeySpace;
+
+/// Number of keys whose states are allocated together.
+const CHUNK_KEYS: usize = 1 << 16;
+/// The bit in a key's state that says that its last write was a deletion.
+const DELETED: u64 = 1 << 63;
+/// The bit in a key's state that says that its last two writes overlapped.
+const RACED: u64 = 1 << 62;
+/// The bits in a key's state that have the ticket of its last write, or 0 if it had none.
+const TICKET: u64 = RACED - 1;
+
+pub(super) struct Versions {
+    pub(super) space: KeySpace,
+    states: Vec<OnceLock<Box<[AtomicU64]>>>,
+    /// The number above those of all keys whose insert has begun.
+    end: AtomicU32,
+    has_deletions: AtomicBool,
+    tickets: Mutex<Tickets>,
+}
+
+#[derive(Default)]
+struct Tickets {
+    last: u64,
+    /// The tickets of the batches that have not ended.
+    open: BTreeSet<u64>,
+}
+
+impl Tickets {
+    /// Returns the ticket below which all batches have ended.
+    fn horizon(&self) -> u64 {
+        self.open.first().copied().unwrap_or(self.last + 1)
+    }
+}
+
+/// A batch on its way. It ends when this is dropped.
+pub(super) struct Ticket<'v> {
+    versions: &'v Versions,
+    number: u64,
+    /// The ticket below which all batches had ended when this one began.
+    horizon: u64,
+}
+
+/// The right answers for a snapshot that is taken after this was made.
+pub(super) struct Expected<'v> {
+    versions: &'v Versions,
+    /// The ticket below which all batches are in the snapshot.
+    horizon: u64,
+}
+
+impl Versions {
+    /// Takes the memory for the initial keys now, so that a later limit does not count it.
+    pub(super) fn new(space: KeySpace) -> Self {
+        let versions = Self {
+            space,
+            states: (0..=u32::MAX as usize / CHUNK_KEYS)
+                .map(|_| OnceLock::new())
+                .collect(),
+            end: space.initial_keys.into(),
+            has_deletions: false.into(),
+            tickets: Mutex::default(),
+        };
+        (0..space.initial_keys).for_each(|key| versions.state(key).store(0, SeqCst));
+        versions
+    }
+
+    fn state(&self, key: u32) -> &AtomicU64 {
+        let new = || (0..CHUNK_KEYS).map(|_| AtomicU64::new(0)).collect();
+        &self.states[key as usize / CHUNK_KEYS].get_or_init(new)[key as usize % CHUNK_KEYS]
+    }
+
+    pub(super) fn begin(&self) -> Ticket<'_> {
+        let tickets = &mut *self.tickets.lock();
+        tickets.last += 1;
+        tickets.open.insert(tickets.last);
+        Ticket {
+            versions: self,
+            number: tickets.last,
+            horizon: tickets.horizon(),
+        }
+    }
+
+    pub(super) fn expected(&self) -> Expected<'_> {
+        Expected {
+            versions: self,
+            horizon: self.tickets.lock().horizon(),
+        }
+    }
+}
+
+impl Ticket<'_> {
+    pub(super) fn version(&self) -> u32 {
+        self.number as u32
+    }
+
+    /// Notes that the batch puts or deletes `key`.
+    pub(super) fn note(&self, key: u32, is_deletion: bool) {
+        let versions = self.versions;
+        if is_deletion {
+            versions.has_deletions.store(true, SeqCst);
+        }
+        if key >= versions.space.initial_keys {
+            versions.end.fetch_max(key.saturating_add(1), SeqCst);
+        }
+        let own = self.number | if is_deletion { DELETED } else { 0 };
+        let next = |state: u64| match state & TICKET {
+            last if last < self.horizon => own,
+            last if last == self.number => own | state & RACED,
+            last => last.max(self.number) | RACED,
+        };
+        let state = versions.state(key);
+        let mut old = state.load(SeqCst);
+        while let Err(newer) = state.compare_exchange(old, next(old), SeqCst, SeqCst) {
+            old = newer;
+        }
+    }
+}
+
+impl Drop for Ticket<'_> {
+    fn drop(&mut self) {
+        self.versions.tickets.lock().open.remove(&self.number);
+    }
+}
+
+impl Expected<'_> {
+    /// Returns whether `key` may have this version, or with `None` be absent.
+    pub(super) fn allows(&self, key: u32, version: Option<u32>) -> bool {
+        let state = self.versions.state(key).load(SeqCst);
+        let is_initial = key < self.space().initial_keys;
+        if state & TICKET >= self.horizon || state & RACED != 0 {
+            return version.is_some() || !is_initial || self.versions.has_deletions.load(SeqCst);
+        }
+        let exists = state & DELETED == 0 && (is_initial || state != 0);
+        version == exists.then_some(state as u32)
+    }
+}
+
+impl KnownKeys for Expected<'_> {
+    fn space(&self) -> &KeySpace {
+        &self.versions.space
+    }
+
+    fn end(&self) -> u32 {
+        self.versions.end.load(SeqCst)
+    }
+
+    fn has(&self, key: u32) -> bool {
+        let ticket = || self.versions.state(key).load(SeqCst) & TICKET;
+        key < self.space().initial_keys || key < self.end() && (1..self.horizon).contains(&ticket())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_overlapping_batches_leave_a_choice() {
+        let versions = Versions::new(KeySpace::usual(1));
+        let allowed = |expected: Expected<'_>| {
+            Vec::from_iter((0..5).filter(|it| expected.allows(0, Some(*it))))
+        };
+        let early = versions.expected();
+        versions.begin().note(0, false);
+        assert_eq!(allowed(versions.expected()), [1]);
+        assert!(early.allows(0, Some(0)) && !early.allows(0, None));
+        let slow = versions.begin();
+        versions.begin().note(0, false);
+        slow.note(0, false);
+        drop(slow);
+        assert!(allowed(versions.expected()).contains(&2));
+        versions.begin().note(0, false);
+        assert_eq!(allowed(versions.expected()), [4]);
+        versions.begin().note(0, true);
+        assert!(versions.expected().allows(0, None) && allowed(versions.expected()).is_empty());
+    }
+}

@@ -1,0 +1,200 @@
+//! The figures of all runs of `--vary`, as one table and as plots over the setting.
+
+use std::path::Path;
+
+use itertools::Itertools;
+use serde_json::Value;
+use varve_harness::Result;
+
+use super::Variation;
+use crate::figures::{self, list, number, text};
+use crate::plot::{Axis, Estimate, Plot};
+use crate::statistics;
+use crate::table::{Table, grouped};
+
+/// The plotted figures, each with the end of its file's name, its column, and the label of its axis.
+const FIGURES: [(&str, &str, &str); 5] = [
+    ("rate", "ops/s", "operations per second"),
+    ("p99", "p99 us", "99th percentile (us)"),
+    ("cpu", "CPU us/op", "CPU time for an operation (us)"),
+    ("written", "written/byte", "write amplification"),
+    ("space", "MB on disk", "MB on the disk"),
+];
+/// Minimum ratio of the greatest value to the least for a logarithmic axis.
+const MIN_LOG_SPAN: f64 = 8.0;
+
+/// One step of one trial or run.
+struct Observation {
+    step: String,
+    /// The engine or system, and then the other settings of its row, such as the number of keys.
+    names: Vec<String>,
+    /// The index of the varied value.
+    value: usize,
+    /// A number for each of [`FIGURES`], or NaN.
+    figures: [f64; FIGURES.len()],
+}
+
+pub(super) struct Curves<'v> {
+    variation: &'v Variation,
+    observations: Vec<Observation>,
+    caption: String,
+}
+
+impl<'v> Curves<'v> {
+    /// Reads the JSON of the runs so far.
+    pub(super) fn of(variation: &'v Variation, results: &[Value]) -> Self {
+        let mut observations = Vec::new();
+        for (value, result) in results.iter().enumerate() {
+            let setting = variation.name.rsplit(':').next().unwrap_or_default();
+            let suffix = format!(":{setting}={}", variation.values[value]);
+            let trials = list(&result["trials"])
+                .iter()
+                .flat_map(|it| of_trial(it, value, &suffix));
+            let runs = list(&result["runs"]).iter().map(|it| of_run(it, value));
+            observations.extend(without_common_names(trials.chain(runs).collect()));
+        }
+        let first = results.first().unwrap_or(&Value::Null);
+        let load = first["description"]
+            .as_str()
+            .map_or_else(|| figures::settings(&first["runs"][0]), str::to_owned);
+        let Variation { name, values } = variation;
+        let caption = format!(
+            "At {name}={}: {load} {}",
+            values[0],
+            figures::machine(&first["machine"])
+        );
+        Self {
+            variation,
+            observations,
+            caption,
+        }
+    }
+
+    /// Prints the table, and saves a plot of each figure of each step.
+    pub(super) fn publish(&self, folder: &Path) -> Result<()> {
+        let Variation { name, values } = self.variation;
+        let mut table = Table::new(
+            &format!("step,of,{}", name.replace(',', " ")),
+            &FIGURES.map(|it| it.1).join(","),
+        );
+        let (axis, places) = self.axis();
+        for step in self.observations.iter().map(|it| &it.step).unique() {
+            let all = self.observations.iter().filter(|it| it.step == *step);
+            let title = format!("{step} by {name}");
+            let mut plots = FIGURES
+                .map(|it| Plot::curves(&title, &self.caption, axis.clone(), Axis::linear(it.2)));
+            for (names, value) in all.clone().map(|it| (&it.names, it.value)).unique() {
+                let repeats = all
+                    .clone()
+                    .filter(|it| it.names == *names && it.value == value);
+                let series = names.join(", ");
+                table.cell(step).cell(&series).cell(&values[value]);
+                for (figure, plot) in plots.iter_mut().enumerate() {
+                    let numbers = repeats.clone().map(|it| it.figures[figure]);
+                    let found = statistics::Estimate::of(numbers.filter(|it| it.is_finite()));
+                    table.cell(found.map_or("-".into(), |it| grouped(it.median)));
+                    if let Some(it) = found {
+                        plot.add(
+                            &series,
+                            places[value],
+                            Estimate::new(it.median, it.low, it.high),
+                        );
+                    }
+                }
+            }
+            for (plot, (figure, ..)) in plots.iter().zip(FIGURES).filter(|it| !it.0.is_empty()) {
+                plot.save(folder, &format!("{step}-{figure}"))?;
+            }
+        }
+        if !self.observations.is_empty() {
+            table.print();
+            println!("\n{} has the plots over {name}", folder.display());
+        }
+        Ok(())
+    }
+
+    /// Returns the horizontal axis, and the place of each value on it. Words have equal distances.
+    fn axis(&self) -> (Axis, Vec<f64>) {
+        let Variation { name, values } = self.variation;
+        let number = |text: &String| text.parse().ok().filter(|it: &f64| it.is_finite());
+        let numbers: Option<Vec<_>> = values.iter().map(number).collect();
+        let places = numbers.unwrap_or_else(|| (0..values.len()).map(|it| it as f64).collect());
+        let mut ticks: Vec<_> = places
+            .iter()
+            .copied()
+            .zip(values.iter().map(String::as_str))
+            .collect();
+        ticks.sort_by(|a, b| a.0.total_cmp(&b.0));
+        let is_wide = ticks[0].0 > 0.0 && ticks[ticks.len() - 1].0 >= ticks[0].0 * MIN_LOG_SPAN;
+        let axis = if is_wide {
+            Axis::log(name)
+        } else {
+            Axis::linear(name)
+        };
+        (axis.with_ticks(&ticks), places)
+    }
+}
+
+/// Returns the steps of a trial of `engines` or `replay`. Its engine's name loses `suffix`.
+fn of_trial(trial: &Value, value: usize, suffix: &str) -> Vec<Observation> {
+    let case = &trial["case"];
+    let outcome = &trial["outcome"];
+    let kind = if case["pipelined"] == true {
+        "in flight"
+    } else {
+        "threads"
+    };
+    let names = vec![
+        text(&case["row"]).trim_end_matches(suffix).to_owned(),
+        format!("{} keys", grouped(number(&case["keys"]))),
+        format!("{} {kind}", case["in_flight"]),
+    ];
+    let fields = outcome.as_object().into_iter().flatten();
+    let steps = fields.filter(|(_, it)| it["per_second"].is_number());
+    let observation = |(step, it): (&String, &Value)| Observation {
+        step: step.clone(),
+        names: names.clone(),
+        value,
+        figures: [
+            &it["per_second"],
+            &it["latency_us"][1],
+            &it["cpu_us"],
+            &it["write_amplification"],
+            &it["space_mb"],
+        ]
+        .map(number),
+    };
+    steps.map(observation).collect()
+}
+
+/// Returns a run of `load` or `compare`.
+fn of_run(run: &Value, value: usize) -> Observation {
+    let none = &Value::Null;
+    Observation {
+        step: text(&run["op"]).to_owned(),
+        names: vec![
+            text(&run["target"]).to_owned(),
+            format!("{} client(s)", run["clients"]),
+            format!("{} a second", run["rate"]),
+        ],
+        value,
+        figures: [
+            &run["ops_per_sec"],
+            &run["p99_us"],
+            &run["cpu_us_per_op"],
+            none,
+            none,
+        ]
+        .map(number),
+    }
+}
+
+/// Removes the names that all observations of one value share, except for the engine or system.
+fn without_common_names(mut all: Vec<Observation>) -> Vec<Observation> {
+    for at in (1..all.first().map_or(0, |it| it.names.len())).rev() {
+        if all.iter().map(|it| &it.names[at]).all_equal() {
+            all.iter_mut().for_each(|it| drop(it.names.remove(at)));
+        }
+    }
+    all
+}

@@ -1,0 +1,251 @@
+//! The bytes and the order of numbered keys.
+//!
+//! The initial keys are their numbers in decimal, so they are in the order of their numbers. An inserted
+//! key is an initial key, its *anchor*, with a suffix. So inserts can be scattered as by YCSB's hash, and
+//! the checks still know the successor of each key without a table.
+
+use clap::ValueEnum;
+
+/// The prefix of every key that the load generator uses.
+pub(crate) const KEY_PREFIX: &[u8] = b"bench/";
+/// The exclusive end of the key range that contains all of the load generator's keys.
+pub(crate) const KEYS_END: &[u8] = b"bench0";
+/// Maximum digits of the number in a key. Zeroes behind the number fill a longer key.
+const MAX_DIGITS: usize = 13;
+/// Default length of a key in bytes.
+pub(crate) const KEY_SIZE: usize = KEY_PREFIX.len() + MAX_DIGITS;
+/// The last byte of a key that is never written.
+pub(crate) const ABSENT_SUFFIX: u8 = b'-';
+
+/// The place of a record among the keys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum InsertOrder {
+    /// Far from the record before it.
+    Hashed,
+    /// Right behind the record before it.
+    Ordered,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct KeySpace {
+    prefix: &'static [u8],
+    digits: usize,
+    /// The length of an initial key in bytes.
+    length: usize,
+    pub(crate) initial_keys: u32,
+    order: InsertOrder,
+    /// The distance between the keys of two successive records. It shares no divisor with `initial_keys`.
+    stride: u64,
+    /// The number whose product with `stride` is 1, modulo `initial_keys`.
+    inverse: u64,
+}
+
+impl KeySpace {
+    /// Fails if `length` bytes are too few for so many keys behind `prefix`.
+    pub(crate) fn new(
+        prefix: &'static [u8],
+        length: usize,
+        initial_keys: u32,
+        order: InsertOrder,
+    ) -> Result<Self, String> {
+        let count = u64::from(initial_keys.max(1));
+        let needed = prefix.len() + digits_of(count as u32 - 1);
+        if length < needed {
+            return Err(format!(
+                "{initial_keys} keys need a keylength of at least {needed}"
+            ));
+        }
+        // The golden ratio leaves the most even gaps.
+        let mut strides = match order {
+            InsertOrder::Hashed => (count as f64 * 0.618_033_988_749_895) as u64..count,
+            InsertOrder::Ordered => 1..count,
+        };
+        let found = strides.find_map(|stride| Some((stride, inverse(stride, count)?)));
+        let (stride, inverse) = found.unwrap_or((1, 1));
+        let digits = MAX_DIGITS.min(length - prefix.len());
+        Ok(Self {
+            prefix,
+            digits,
+            length,
+            initial_keys,
+            order,
+            stride,
+            inverse,
+        })
+    }
+
+    /// Returns the load generator's keys if no property changes them.
+    pub(crate) fn usual(initial_keys: u32) -> Self {
+        Self::new(KEY_PREFIX, KEY_SIZE, initial_keys, InsertOrder::Hashed).expect("any number fits")
+    }
+
+    fn times(&self, number: u32, factor: u64) -> u32 {
+        (u64::from(number) * factor % u64::from(self.initial_keys)) as u32
+    }
+
+    /// Returns the key of a record. Records are numbered in the order of their insertion.
+    pub(crate) fn of_record(&self, record: u32) -> u32 {
+        if record < self.initial_keys {
+            self.times(record, self.stride)
+        } else {
+            record
+        }
+    }
+
+    /// Returns the anchor of a key, and its rank behind the anchor. These pairs are in the order of the keys.
+    pub(crate) fn place(&self, key: u32) -> (u32, u32) {
+        let count = self.initial_keys;
+        match self.order {
+            _ if key < count || count == 0 => (key, 0),
+            InsertOrder::Hashed => (self.times(key, self.stride), key / count),
+            InsertOrder::Ordered => (count - 1, key - (count - 1)),
+        }
+    }
+
+    fn key_at(&self, anchor: u32, rank: u32) -> Option<u32> {
+        let count = self.initial_keys;
+        match self.order {
+            _ if anchor >= count => None,
+            _ if rank == 0 => Some(anchor),
+            InsertOrder::Hashed => rank
+                .checked_mul(count)?
+                .checked_add(self.times(anchor, self.inverse)),
+            InsertOrder::Ordered => anchor.checked_add(rank).filter(|_| anchor == count - 1),
+        }
+    }
+
+    /// Returns the key that follows `key` among those with a number below `end`.
+    #[inline]
+    pub(crate) fn after(&self, key: u32, end: u32) -> Option<u32> {
+        let (anchor, rank) = self.place(key);
+        let has_inserts = end > self.initial_keys;
+        let inserted = has_inserts.then(|| self.key_at(anchor, rank.checked_add(1)?));
+        let inserted = inserted.flatten().filter(|next| *next < end);
+        inserted.or_else(|| self.key_at(anchor + 1, 0))
+    }
+
+    /// Returns the keys below `end` in their order, from `first` to just before `last`, or to the end.
+    pub(crate) fn between(
+        &self,
+        first: Option<u32>,
+        last: Option<u32>,
+        end: u32,
+    ) -> impl Iterator<Item = u32> {
+        let keys = std::iter::successors(first, move |key| self.after(*key, end));
+        keys.take_while(move |key| last.is_none_or(|last| self.place(*key) < self.place(last)))
+    }
+
+    /// Appends the bytes of a key.
+    #[inline]
+    pub(crate) fn push(&self, key: u32, out: &mut Vec<u8>) {
+        let (anchor, rank) = self.place(key);
+        let end = out.len() + self.length;
+        out.extend_from_slice(self.prefix);
+        push_decimal(anchor, self.digits, out);
+        out.resize(end, b'0');
+        if rank > 0 {
+            // The letter sorts longer numbers behind shorter ones.
+            out.push(letter_for(rank));
+            push_decimal(rank, digits_of(rank), out);
+        }
+    }
+
+    pub(crate) fn bytes(&self, key: u32) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(self.length);
+        self.push(key, &mut bytes);
+        bytes
+    }
+
+    /// Returns the number of a key, or `None` if it is none of these.
+    pub(crate) fn number(&self, key: &[u8]) -> Option<u32> {
+        let (anchor, suffix) = key.split_at_checked(self.length)?;
+        let (digits, filler) = anchor.strip_prefix(self.prefix)?.split_at(self.digits);
+        let rank = match suffix {
+            [] => 0,
+            [letter, digits @ ..] => decimal(digits)
+                .filter(|rank| digits.first() > Some(&b'0') && *letter == letter_for(*rank))?,
+        };
+        self.key_at(decimal(digits)?, rank)
+            .filter(|_| filler.iter().all(|it| *it == b'0'))
+    }
+}
+
+fn digits_of(number: u32) -> usize {
+    number.checked_ilog10().unwrap_or(0) as usize + 1
+}
+
+fn letter_for(rank: u32) -> u8 {
+    b'a' + digits_of(rank) as u8 - 1
+}
+
+fn push_decimal(mut number: u32, digits: usize, out: &mut Vec<u8>) {
+    out.resize(out.len() + digits, b'0');
+    for digit in out.iter_mut().rev() {
+        if number == 0 {
+            break;
+        }
+        *digit = b'0' + (number % 10) as u8;
+        number /= 10;
+    }
+}
+
+fn decimal(digits: &[u8]) -> Option<u32> {
+    digits.iter().try_fold(0_u32, |number, digit| {
+        number
+            .checked_mul(10)?
+            .checked_add(char::from(*digit).to_digit(10)?)
+    })
+}
+
+/// Returns the inverse of `number` modulo `count` if there is one, by Euclid's extended algorithm.
+fn inverse(number: u64, count: u64) -> Option<u64> {
+    let mut rests = [count as i64, number as i64];
+    let mut factors = [0, 1];
+    while rests[1] != 0 {
+        let times = rests[0] / rests[1];
+        rests = [rests[1], rests[0] - times * rests[1]];
+        factors = [factors[1], factors[0] - times * factors[1]];
+    }
+    (rests[0] == 1).then(|| factors[0].rem_euclid(count as i64) as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use itertools::{Itertools, iproduct};
+
+    use super::*;
+
+    #[test]
+    fn keys_round_trip_and_follow_each_other_as_their_bytes_do() {
+        let orders = [InsertOrder::Hashed, InsertOrder::Ordered];
+        for (count, length, order, inserts) in
+            iproduct!([1, 2, 30, 100], [8, 19, 40], orders, [0, 7, 400])
+        {
+            let keys = KeySpace::new(KEY_PREFIX, length, count, order).unwrap();
+            let end = count + inserts;
+            let sorted = (0..end).sorted_by_cached_key(|key| keys.bytes(*key));
+            assert!(keys.between(Some(0), None, end).eq(sorted), "{keys:?}");
+            assert!((0..end).map(|it| keys.of_record(it)).sorted().eq(0..end));
+            for key in (0..end).chain([u32::MAX]) {
+                let mut bytes = keys.bytes(key);
+                assert_eq!(bytes.len() == length, key < count);
+                assert_eq!(keys.number(&bytes), Some(key));
+                bytes.push(ABSENT_SUFFIX);
+                assert_eq!(keys.number(&bytes), None);
+            }
+        }
+        assert!(KeySpace::new(KEY_PREFIX, 8, 101, orders[0]).is_err());
+        assert_eq!(KeySpace::usual(50).bytes(42), b"bench/0000000000042");
+        assert_eq!(varve_types::KeyRange::prefix_end(KEY_PREFIX), KEYS_END);
+    }
+
+    #[test]
+    fn hashed_inserts_go_to_all_parts_of_the_keys() {
+        let keys = KeySpace::usual(100_000);
+        let tenths = (100_000..100_100).counts_by(|key| keys.place(key).0 / 10_000);
+        assert!(
+            tenths.values().all(|count| (8..=12).contains(count)),
+            "{tenths:?}"
+        );
+    }
+}

@@ -1,0 +1,94 @@
+//! A researcher's own experiment: property files, settings of engines, and `--vary`.
+
+use crate::calibration::known_engine::{ENGINES, calls, laboratory};
+use crate::{bench, fail, has_rocksdb, read, succeed, text};
+
+const WORKLOAD: &str = "\u{feff}# Mine\r\nrecordcount = 200\r\noperationcount=1000\r\n\r\ncolour=red\r\n\
+    readproportion=0.5\r\nupdateproportion=0.5\r\nrequestdistribution=zipfian\r\n";
+
+#[test]
+fn a_property_a_flag_and_a_setting_are_varied_and_plotted() {
+    let folder = laboratory();
+    let folder = folder.path();
+    std::fs::write(folder.join("mine"), WORKLOAD).unwrap();
+    let vary = |what: &str| {
+        let printed = succeed(
+            folder,
+            &format!("{ENGINES} known.so -P mine -p recordcount=300 --vary {what}"),
+        );
+        assert!(
+            printed.contains("mine, line 5: the property \"colour\""),
+            "{printed}"
+        );
+        let csv = std::fs::read_to_string(folder.join("varve-plots/workload-rate.csv")).unwrap();
+        assert!(
+            csv.contains("\nknown.so,1,") && csv.contains("\nknown.so,2,"),
+            "{csv}"
+        );
+        read(&folder.join("all.json"))["results"][1].take()
+    };
+    assert_eq!(
+        vary("known.so:cache_mib=1,2")["trials"][0]["case"]["keys"],
+        300
+    );
+    assert_eq!(calls(folder, "c"), ["1", "1", "2", "2"]);
+    assert_eq!(vary("keys=1,2")["trials"][0]["case"]["keys"], 2);
+    let description = vary("skew=1,2")["description"].to_string();
+    assert!(
+        description.contains("1000 bytes") && description.contains("with skew 2"),
+        "{description}"
+    );
+}
+
+#[test]
+fn a_wrong_experiment_is_refused_before_any_measurement() {
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::write(folder.path().join("bad"), format!("{WORKLOAD}skew=high")).unwrap();
+    for (flags, message) in [
+        ("-P bad", "line 9: skew is \"high\""),
+        ("-P .", "no regular file"),
+        ("-p keylength=4", "keylength of at least 6"),
+        ("--op get -p readproportion=0", "all proportions"),
+        ("--vary skew=1,9", "from 0 to 3"),
+        ("--vary skwe=1,2", "name a flag"),
+        ("--vary rocksdb:a=1,2", "name rocksdb among"),
+        ("btree:pace=3", "the settings of btree are"),
+        ("varve:gc_pace=0", "from 1 to 1000"),
+    ] {
+        let output = bench(folder.path(), &format!("engines memory {flags}"))
+            .output()
+            .unwrap();
+        assert!(!output.status.success() && output.stdout.is_empty());
+        assert!(text(&output).contains(message), "{}", text(&output));
+    }
+}
+
+#[test]
+#[ignore = "needs RocksDB"]
+fn rocksdb_takes_its_options_file_but_not_the_folders_in_it() {
+    if !has_rocksdb() {
+        return varve_testing::skip::missing("RocksDB");
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let folder = folder.path();
+    let options = "\u{feff}[Version]\r\n rocksdb_version=7.8.3\r\n options_file_version=1.1\r\n[DBOptions]\r\n\
+        wal_dir=other\r\n[CFOptions \"default\"]\r\n compression=kXpressCompression\r\n";
+    std::fs::write(folder.join("OPTIONS"), options).unwrap();
+    std::fs::write(folder.join("BAD"), format!("{options}words")).unwrap();
+    for engine in ["rocksdb", "varve-rocksdb"] {
+        let line =
+            |settings| format!("{ENGINES} --keys 100 -p operationcount=100 {engine}:{settings}");
+        assert!(fail(folder, &line("options_file=OPTIONS")).contains("Xpress"));
+        assert!(fail(folder, &line("options_file=BAD")).contains("line 8"));
+        assert!(fail(folder, &line("write_bufer_size=1M")).contains("write_bufer_size"));
+        let printed = succeed(
+            folder,
+            &line("options_file=OPTIONS:compression=kNoCompression"),
+        );
+        assert!(
+            printed.contains("OPTIONS has the hash") && printed.contains(": RocksDB "),
+            "{printed}"
+        );
+        assert!(!folder.join("other").exists());
+    }
+}
