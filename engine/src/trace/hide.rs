@@ -1,8 +1,12 @@
-//! Hides the text of the keys in a trace.
+//! Hides the text of the keys in a trace. Their lengths and their order stay.
 //!
-//! The keys form a trie. Each byte is replaced by its rank among the bytes that follow the same prefix. So
-//! lengths, order and the length of each common prefix stay. If all digits follow a prefix, as in a
-//! counter, each rank shows its digit. No mapping that keeps the order can hide that.
+//! The keys form a trie. Each byte is replaced by its rank among the bytes that follow the same prefix,
+//! which keeps the length of each common prefix. But if all digits follow a prefix, a rank is the digit.
+//! So at a wide branch, the next bytes count as one id, and the ids are numbered in their order. The
+//! numbers do not show at which id a digit changes.
+//!
+//! The order still shows the value of a counter without gaps. It also places each of `n` random ids to
+//! within about `1 / sqrt(n)` of their range. No mapping that keeps the order can hide that.
 
 use std::collections::TryReserveError;
 use std::ops::Range;
@@ -10,29 +14,100 @@ use std::ops::Range;
 use super::Call;
 use crate::btree::page::common_bytes;
 
+/// Minimum number of different bytes after a prefix at which ids begin. Decimal ids have up to 10.
+const WIDE_BRANCH: usize = 8;
+/// Maximum number of bytes that are numbered as one id. They tell most random ids of a trace apart.
+const ID_BYTES: usize = 8;
+
+/// The position of a key in the encoded calls.
+type Place = Range<u32>;
+
+/// Returns the position of a key without its first `depth` bytes.
+fn tail(place: &Place, depth: usize) -> Range<usize> {
+    place.start as usize + depth..place.end as usize
+}
+
 /// Replaces all keys in these encoded calls. Fails unless there are 8 bytes of memory for each.
 pub(super) fn hide_keys(calls: &mut [u8]) -> Result<(), TryReserveError> {
-    let range = |place: &Range<u32>| place.start as usize..place.end as usize;
     let mut places = key_places(calls)?;
-    places.sort_unstable_by(|a, b| calls[range(a)].cmp(&calls[range(b)]));
-    let mut previous = Vec::new();
-    let mut hidden: Vec<u8> = Vec::new();
-    for place in &places {
-        let key = &mut calls[range(place)];
-        let common = common_bytes(key, &previous);
-        hidden.truncate(common + 1);
-        if let Some(rank) = hidden.get_mut(common) {
-            *rank += 1;
+    places.sort_unstable_by(|a, b| calls[tail(a, 0)].cmp(&calls[tail(b, 0)]));
+    // Runs of keys, each with the number of leading bytes that are hidden already.
+    let mut pending = vec![(&places[..], 0)];
+    while let Some((keys, depth)) = pending.pop() {
+        if !keys.is_empty() {
+            let (subtree, rest) = split_run(calls, keys, 0, depth);
+            pending.push((rest, depth));
+            pending.push(hide_branch(calls, subtree, depth));
         }
-        hidden.resize(key.len(), 0);
-        previous.clear();
-        previous.extend_from_slice(key);
-        key.copy_from_slice(&hidden);
     }
     Ok(())
 }
 
-fn key_places(calls: &[u8]) -> Result<Vec<Range<u32>>, TryReserveError> {
+/// Splits `keys` after those that have the same `width` bytes at `depth` as the first.
+fn split_run<'k>(
+    calls: &[u8],
+    keys: &'k [Place],
+    depth: usize,
+    width: usize,
+) -> (&'k [Place], &'k [Place]) {
+    let part = |key: &Place| &calls[tail(key, depth)][..width];
+    keys.split_at(keys.partition_point(|key| part(key) == part(&keys[0])))
+}
+
+/// Hides keys that share `depth` bytes, up to and including their next branch. Returns the keys that
+/// reach the branch, and the depth after it.
+fn hide_branch<'k>(calls: &mut [u8], keys: &'k [Place], depth: usize) -> (&'k [Place], usize) {
+    let last = &keys[keys.len() - 1];
+    let common = common_bytes(&calls[tail(&keys[0], depth)], &calls[tail(last, depth)]);
+    for key in keys {
+        calls[tail(key, depth)][..common].fill(0);
+    }
+    let depth = depth + common;
+    let keys = &keys[keys.partition_point(|key| key.len() == depth)..];
+    let count = |width| {
+        let part = |key: &Place| &calls[tail(key, depth)][..width];
+        keys.chunk_by(|a, b| part(a) == part(b)).count()
+    };
+    let branches = count(1);
+    let width = if branches < WIDE_BRANCH {
+        1
+    } else {
+        id_width(calls, keys, depth)
+    };
+    let ids = count(width);
+    // With as many digits as branches, common prefixes stay about as long as they were.
+    let digits_in = |base: usize| (1..=width).find(|it| base.saturating_pow(*it as u32) >= ids);
+    let (base, digits) = digits_in(branches).map_or((256, width), |digits| (branches, digits));
+    let mut rest = keys;
+    for mut number in 0..ids {
+        let mut id = [0; ID_BYTES];
+        for digit in id[..digits].iter_mut().rev() {
+            *digit = (number % base) as u8;
+            number /= base;
+        }
+        let (same, later) = split_run(calls, rest, depth, width);
+        for key in same {
+            calls[tail(key, depth)][..width].copy_from_slice(&id[..width]);
+        }
+        rest = later;
+    }
+    (keys, depth + width)
+}
+
+/// Returns the width of the ids at `depth`: the one that most keys have room for. Returns 1 if another
+/// key is shorter, so that only the branch with that key goes on by ranks.
+fn id_width(calls: &[u8], keys: &[Place], depth: usize) -> usize {
+    let mut counts = [0_usize; ID_BYTES + 1];
+    for same in keys.chunk_by(|a, b| calls[tail(a, depth)] == calls[tail(b, depth)]) {
+        counts[(same[0].len() - depth).min(ID_BYTES)] += 1;
+    }
+    let shortest = counts.iter().position(|count| *count > 0);
+    shortest
+        .filter(|width| counts.iter().max() == Some(&counts[*width]))
+        .unwrap_or(1)
+}
+
+fn key_places(calls: &[u8]) -> Result<Vec<Place>, TryReserveError> {
     let mut places = Vec::new();
     let mut rest = calls;
     while !rest.is_empty() {

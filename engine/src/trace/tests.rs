@@ -134,6 +134,53 @@ fn changed_calls_behind_a_right_checksum_cause_no_panic() {
     assert!((1..1000).contains(&valid), "{valid}");
 }
 
+fn hidden(keys: &[Vec<u8>]) -> Vec<Vec<u8>> {
+    let calls: Vec<_> = keys.iter().map(|key| stored(key, 1)).collect();
+    let mut bytes = encoded(&calls);
+    hide::hide_keys(&mut bytes).unwrap();
+    let trace = Trace::decode(&file_of(&bytes)[..]).unwrap();
+    let mut hidden = Vec::new();
+    trace
+        .calls()
+        .for_each(|call| call.keys(&mut |key| hidden.push(key.to_vec())));
+    hidden
+}
+
+#[test]
+fn hidden_random_ids_show_only_their_order() {
+    let ids = |seed| {
+        let mut random = Random::new(seed);
+        let id = |_| format!("/sessions/{:016x}", random.number()).into_bytes();
+        let mut keys: Vec<_> = (0..5000).map(id).collect();
+        keys.extend([b"/sessions/".to_vec(), b"/sessions0".to_vec()]);
+        keys.sort();
+        keys
+    };
+    assert!(hidden(&ids(1)) == hidden(&ids(2)));
+}
+
+#[test]
+fn hidden_ids_of_any_length_keep_their_lengths_and_their_order() {
+    for seed in 0..200 {
+        let mut random = Random::new(seed);
+        let shortest = random.below(10);
+        let spread = 1 + random.below(4);
+        let alphabets = [1 + random.below(20), 1 + random.below(256)];
+        let key = |_| -> Vec<u8> {
+            let length = shortest + random.below(spread);
+            (0..length)
+                .map(|at| random.below(alphabets[at % 2]) as u8)
+                .collect()
+        };
+        let mut keys: Vec<_> = (0..1000).map(key).collect();
+        keys.sort();
+        for (plain, hidden) in keys.windows(2).zip(hidden(&keys).windows(2)) {
+            let relation = |pair: &[Vec<u8>]| (pair[0].len(), pair[0].cmp(&pair[1]));
+            assert_eq!(relation(plain), relation(hidden), "seed {seed}");
+        }
+    }
+}
+
 #[test]
 fn hidden_keys_keep_their_lengths_their_order_and_their_prefixes() {
     let mut random = Random::new(2);
@@ -143,14 +190,7 @@ fn hidden_keys_keep_their_lengths_their_order_and_their_prefixes() {
     };
     let mut keys: Vec<_> = (0..300).map(|_| key()).collect();
     keys.extend((0..=255).map(|last| vec![b'x', last]));
-    let calls: Vec<_> = keys.iter().map(|key| stored(key, 1)).collect();
-    let mut bytes = encoded(&calls);
-    hide::hide_keys(&mut bytes).unwrap();
-    let trace = Trace::decode(&file_of(&bytes)[..]).unwrap();
-    let mut hidden = Vec::new();
-    trace
-        .calls()
-        .for_each(|call| call.keys(&mut |key| hidden.push(key)));
+    let hidden = hidden(&keys);
     let relation = |a: &[u8], b: &[u8]| {
         let common = a.iter().zip(b).take_while(|(a, b)| a == b).count();
         (a.len(), a.cmp(b), common)

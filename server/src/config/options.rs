@@ -442,7 +442,7 @@ settings! {
             _ => return Err(SettingError::TooLarge { max: MAX_TRACE_BYTES >> 20 }),
         };
     Storage "engine-trace-hide-keys" = "false" => engine_trace.hides_keys: boolean,
-        "Hide the text of the keys in the trace. Their lengths, order and common prefixes stay.";
+        "Hide the text of the keys in the trace. Their lengths, order and most common prefixes stay.";
     Storage "disk" = "auto",
         "Disk access: uring (io_uring, or psync if the system forbids it),\n\
          psync (pwrite and fdatasync), or auto (psync for short writes, uring for others).",
