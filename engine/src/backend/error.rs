@@ -43,7 +43,7 @@ pub enum BackendError {
         /// A description of the corruption, for the error message.
         what: String,
     },
-    /// The file belongs to another program or engine.
+    /// The file belongs to another program, or to an engine that it does not name.
     #[error("{}: {what}", path.display())]
     Foreign {
         /// The path of the file that is not a store of this engine.
@@ -127,6 +127,29 @@ pub enum BackendError {
         /// The error message of the engine.
         message: String,
     },
+    /// The store belongs to another engine. This is no damage.
+    #[error(
+        "{}: the store belongs to the engine {owner:?}, not to {requested:?}; set --engine \
+         (`Options::engine` in an embedded store) to {}",
+        path.display(),
+        choice_of(owner)
+    )]
+    WrongEngine {
+        /// The path of the store, or of its data directory.
+        path: PathBuf,
+        /// The name of the engine that created the store.
+        owner: String,
+        /// The name of the engine that was to open it.
+        requested: String,
+    },
+}
+
+/// Describes the value of `--engine` that selects the engine `name`.
+fn choice_of(name: &str) -> String {
+    if super::names::names().contains(&name) {
+        return name.to_owned();
+    }
+    format!("the path of its shared library, or to {name} in a program that is built with it")
 }
 
 impl BackendError {

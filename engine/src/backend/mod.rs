@@ -39,6 +39,7 @@ pub mod lmdb;
 pub(crate) mod lookahead;
 pub mod memory;
 pub(crate) mod names;
+pub(crate) mod owner;
 #[cfg(feature = "redb")]
 pub mod redb;
 pub mod registry;
@@ -54,6 +55,7 @@ pub use adapter::database::{Changes, Database, Fallible, View, Wrapped};
 pub use compressed::Compression;
 pub use error::{BackendError, Result};
 pub use lookahead::Lookahead;
+pub use owner::engine_of;
 pub use registry::{
     Options, default_name, has_library, load_library, named, names, open, open_store,
     open_uncompressed, register, register_database, register_with_settings, takes_setting,

@@ -250,6 +250,10 @@ pub fn open_uncompressed(
     options: &Options,
 ) -> Result<Arc<dyn Backend>> {
     let (name, settings) = Settings::split(name);
+    // The engines with a directory check this when they lock it.
+    if [btree::NAME, memory::NAME].contains(&name) {
+        super::owner::check(name, path)?;
+    }
     if name == btree::NAME {
         let thresholds = btree::Thresholds::of(&settings)?;
         return Ok(Arc::new(Btree::open_tuned(

@@ -81,6 +81,7 @@ impl Directory {
         let disk = &*self.disk;
         let name = backend::named(&options.engine)?;
         let (engine, settings) = backend::Settings::split(name);
+        self.check_engine(engine)?;
         if engine == btree::NAME {
             let thresholds = btree::Thresholds::of(&settings)?;
             let path = self.path.join("tree.btree");
@@ -106,6 +107,19 @@ impl Directory {
             BackendError::Locked { .. } => DbError::Locked(self.path.clone()),
             error => error.into(),
         })
+    }
+
+    /// Fails if the engine `name` has no store here, but another engine has.
+    fn check_engine(&self, name: &str) -> Result<()> {
+        if self.path.join(format!("tree.{name}")).exists() {
+            return Ok(());
+        }
+        for file in self.path.read_dir().into_iter().flatten().flatten() {
+            if file.file_name().as_encoded_bytes().starts_with(b"tree.") {
+                backend::owner::check(name, &file.path())?;
+            }
+        }
+        Ok(())
     }
 
     /// Returns the free bytes of the fuller of both disks.

@@ -3,6 +3,7 @@
 //! | store | log | result |
 //! |---|---|---|
 //! | missing | missing | both are created |
+//! | of another engine | any | refused |
 //! | new or empty | complete | all batches are replayed |
 //! | new or empty | without its first segment | refused: the store is lost, or of another engine |
 //! | has applied a batch | contains that batch | the batches after it are replayed |

@@ -6,3 +6,4 @@ mod flawed_engines;
 mod libraries;
 mod outside_engines;
 mod settings;
+mod wrong_engine;

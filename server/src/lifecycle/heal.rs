@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tokio::time::sleep;
-use varve_engine::backend::BackendError;
+use varve_engine::backend::{BackendError, memory};
 use varve_raft::{Damaged, Healing, Membership, RaftError};
 
 use crate::config::Config;
@@ -41,6 +41,32 @@ fn others(config: &Config) -> Vec<String> {
     let mut urls = config.listed_peer_urls();
     urls.retain(|url| !own.contains(url));
     urls
+}
+
+/// Fails if a change of `--engine` explains an error at the start. An engine of another crate may
+/// take the files of other engines for damaged ones.
+pub(crate) fn check_engine(
+    config: &Config,
+    engine_before: Option<&str>,
+    error: &NodeError,
+) -> Result<(), RaftError> {
+    let requested = config.engine.name();
+    let is_unexplained = match error {
+        NodeError::Raft(RaftError::Engine(BackendError::WrongEngine { .. })) => false,
+        NodeError::Raft(RaftError::Engine(_)) => true,
+        NodeError::Raft(RaftError::Inconsistent(_)) => requested == memory::NAME,
+        _ => false,
+    };
+    match engine_before {
+        Some(owner) if is_unexplained && owner != requested && owner != memory::NAME => {
+            Err(RaftError::Engine(BackendError::WrongEngine {
+                path: config.data_dir.clone(),
+                owner: owner.to_owned(),
+                requested: requested.to_owned(),
+            }))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Returns whether an error at the start means damaged files.

@@ -168,7 +168,10 @@ impl<'c> Start<'c> {
                     let engine = varve_raft::engine_of(&raft);
                     match self.open(*raft).await {
                         Ok(running) => return Ok(self.finish(running)),
-                        Err(error) => self.recover(error, engine.as_deref()).await?,
+                        Err(error) => {
+                            heal::check_engine(self.config, engine.as_deref(), &error)?;
+                            self.recover(error, engine.as_deref()).await?
+                        }
                     }
                 }
             };

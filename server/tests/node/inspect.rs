@@ -228,3 +228,16 @@ fn compressed_values_are_returned_and_pass_the_check() {
         "{tree}"
     );
 }
+
+#[test]
+fn the_store_of_another_engine_is_named_and_is_no_damage() {
+    let folder = tempfile::tempdir().unwrap();
+    let text = include_str!("../../../engine/c/template.c");
+    let library = varve_testing::programs::c_engine(folder.path(), "mine", text);
+    let mut cluster = Cluster::start(1, &["--engine", library.to_str().unwrap()]);
+    assert!(cluster.members[0].signal("TERM").success());
+    let printed = said(&["check", cluster.members[0].data_dir.to_str().unwrap()]);
+    for part in ["wal: ok", "store: not checked", "the engine \"template\""] {
+        assert!(printed.contains(part), "{printed}");
+    }
+}

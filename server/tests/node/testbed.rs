@@ -20,7 +20,11 @@ async fn an_engine_in_c_serves_and_its_store_needs_it() {
     let flags = std::mem::take(&mut cluster.flags);
     cluster.spawn(0);
     assert!(!cluster.members[0].ended().success());
-    cluster.members[0].wait_for_log("template");
+    cluster.members[0].wait_for_log(r#"engine "template", not to "btree"; set --engine"#);
+    cluster.flags = vec!["--engine=memory".to_owned()];
+    cluster.spawn(0);
+    assert!(!cluster.members[0].ended().success());
+    cluster.members[0].wait_for_log(r#"engine "template", not to "memory"; set --engine"#);
     cluster.flags = flags;
     cluster.spawn(0);
     cluster.wait_healthy();
@@ -30,7 +34,7 @@ async fn an_engine_in_c_serves_and_its_store_needs_it() {
     let data_dir = cluster.members[0].data_dir.to_str().unwrap();
     let export = ["export", "--from", data_dir, "--to", "snapshot"];
     let (code, text) = run_to_end(&export, folder.path());
-    assert!(code != Some(0) && text.contains("shared library"), "{text}");
+    assert!(code != Some(0) && text.contains("set --engine"), "{text}");
     // An export closes its store, so it runs the destructors.
     c_engine(folder.path(), "plain", TEMPLATE);
     let export = [&export[..], &["--engine", "plain.so"]].concat();

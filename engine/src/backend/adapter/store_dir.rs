@@ -21,11 +21,11 @@ use std::path::{Path, PathBuf};
 use varve_types::Reader;
 use varve_types::fields::Field;
 
-use crate::backend::{Applied, BackendError, Result};
+use crate::backend::{Applied, BackendError, Result, owner};
 use crate::disk::psync::{create_dirs, remove_all};
 
-const LOCK: &str = "LOCK";
-const CHECKPOINT: &str = "CHECKPOINT";
+pub(in crate::backend) const LOCK: &str = "LOCK";
+pub(in crate::backend) const CHECKPOINT: &str = "CHECKPOINT";
 pub(in crate::backend) const NEW_CHECKPOINT: &str = "CHECKPOINT.new";
 
 const MAGIC: &[u8; 8] = b"VARVECKP";
@@ -67,6 +67,9 @@ impl StoreDir {
         engine: &'static str,
         path: &Path,
     ) -> Result<(Self, Option<Checkpoint>)> {
+        if path.is_file() {
+            owner::check(engine, path)?;
+        }
         // The engine may create its files for everyone to read.
         create_dirs(path).map_err(|source| io_error("creating", path, source))?;
         let lock_path = path.join(LOCK);
@@ -226,6 +229,18 @@ pub(in crate::backend) fn io_error(
     }
 }
 
+/// Returns the engine that an intact `CHECKPOINT` in the directory `path` names.
+pub(in crate::backend) fn recorded_engine(path: &Path) -> Option<String> {
+    let (_, name, ..) = parse(&fs::read(path.join(CHECKPOINT)).ok()?)?;
+    Some(unpadded(&name))
+}
+
+fn unpadded(name: &[u8]) -> String {
+    String::from_utf8_lossy(name)
+        .trim_end_matches('\0')
+        .to_owned()
+}
+
 fn padded(engine: &str) -> [u8; NAME_BYTES] {
     let mut name = [0; NAME_BYTES];
     for (to, from) in name.iter_mut().zip(engine.bytes()) {
@@ -263,12 +278,11 @@ fn decode(engine: &'static str, path: &Path, bytes: &[u8]) -> Result<(bool, Chec
         return Err(BackendError::Version { path, what });
     }
     if name != padded(engine) {
-        let name = String::from_utf8_lossy(&name);
-        let what = format!(
-            "the store belongs to the engine {:?}, not to {engine:?}",
-            name.trim_end_matches('\0')
-        );
-        return Err(BackendError::Foreign { path, what });
+        return Err(BackendError::WrongEngine {
+            path,
+            owner: unpadded(&name),
+            requested: engine.to_owned(),
+        });
     }
     Ok((complete, checkpoint))
 }

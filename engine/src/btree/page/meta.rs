@@ -26,7 +26,7 @@ use crate::backend::{Applied, MAX_TREES};
 /// Number of meta pages at the start of the file. The allocator does not manage them.
 pub(crate) const META_PAGES: u64 = 2;
 
-const MAGIC: [u8; 8] = *b"VARVEBT\0";
+pub(crate) const MAGIC: [u8; 8] = *b"VARVEBT\0";
 const VERSION: u32 = 3;
 const OLDEST_VERSION: u32 = 2;
 pub(crate) const SECTOR_BYTES: usize = 512;

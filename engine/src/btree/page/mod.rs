@@ -35,7 +35,8 @@ pub(super) use self::leaf::{
     payload_len,
 };
 pub(super) use self::link::{MAX_DEPTH, PageLink, PathStep};
-pub(super) use self::meta::{FoundMeta, META_PAGES, Meta, SECTOR_BYTES};
+pub(super) use self::meta::{FoundMeta, Meta, SECTOR_BYTES};
+pub(crate) use self::meta::{MAGIC, META_PAGES};
 pub(super) use self::position::{
     MAX_SEGMENT_VALUE_BYTES, SEGMENT_BYTES, SEGMENT_CAPACITY, SEGMENT_PAGES, ValuePlace, extent_of,
 };

@@ -84,6 +84,16 @@ fn stopped(path: &Path, wal_dir: Option<&Path>, scratch: &Path) -> Result<Opened
         let copy = scratch.join("store");
         let options = Options::default();
         let open = move |path: &Path| {
+            // A restored member records its engine only at its first start.
+            let engine = backend::engine_of(path).unwrap_or_else(|| engine.clone());
+            // A name from a file must never load a library.
+            if backend::library::is_path(&engine) || backend::named(&engine).is_err() {
+                return Err(BackendError::WrongEngine {
+                    path: path.to_owned(),
+                    owner: engine,
+                    requested: backend::default_name().to_owned(),
+                });
+            }
             if engine == btree::NAME {
                 return backend::open_store(&engine, &FrozenDisk, path, &options);
             }

@@ -46,6 +46,11 @@ pub(super) fn check(args: &TargetArgs, out: &Out) -> Outcome {
     if let Some(dir) = wal {
         note("wal", check_log(dir));
     }
+    good.extend(
+        target
+            .other_engine()
+            .map(|why| format!("store: not checked: {why}")),
+    );
     let is_ok = damage.is_empty();
     let lines = good.iter().chain(&damage).map(|line| format!("{line}\n"));
     let verdict = if is_ok { "no damage\n" } else { "DAMAGED\n" };

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use varve_engine::disk::frozen::FrozenDisk;
 use varve_engine::wal::inspect::{Item, walk};
+use varve_engine::{backend, btree};
 use varve_raft::inspect::summary;
 use varve_raft::layout::{LOCK_FILE, Layout, member_dir};
 
@@ -87,7 +88,20 @@ impl InspectTarget {
         Ok(())
     }
 
+    /// Returns why the store cannot be inspected, if it belongs to another engine than the B+tree.
+    pub(super) fn other_engine(&self) -> Option<String> {
+        let path = self.store.as_ref().unwrap_or(&self.path);
+        let engine = backend::engine_of(path).filter(|engine| engine != btree::NAME)?;
+        Some(format!(
+            "{} belongs to the engine {engine:?}, and inspect reads only stores of --engine btree",
+            path.display()
+        ))
+    }
+
     pub(super) fn store(&self) -> Outcome<&Path> {
+        if let Some(why) = self.other_engine() {
+            bail!("{why}");
+        }
         let what = "B+tree store (store-NUMBER.db or tree.btree) here";
         self.store.as_deref().ok_or_else(|| self.lacks(what))
     }
@@ -125,6 +139,10 @@ fn store_of(directory: &Path, names: &[String], wal: Option<&Path>) -> Option<Pa
         .iter()
         .rfind(|name| name.starts_with("store-") && name.ends_with(".db"));
     let embedded = names.iter().find(|name| *name == "tree.btree");
+    let is_store = |name: &&String| {
+        name.starts_with("tree.") && backend::engine_of(&directory.join(name)).is_some()
+    };
+    let embedded = embedded.or_else(|| names.iter().find(is_store));
     newest.or(embedded).map(|name| directory.join(name))
 }
 
