@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 use varve_engine::backend::conformance::{
-    Crashes, KeyShape, Operation, Session, Traits, check_readers, operations, run_cases,
+    KeyShape, Operation, Session, Suite, Traits, check_readers, operations, run_cases,
 };
 use varve_engine::backend::{self, Backend, Options, names};
 use varve_engine::btree;
@@ -93,15 +93,34 @@ fn parallel_readers_agree_with_the_model_on_every_engine() {
     }
 }
 
-#[test]
-fn every_durable_engine_survives_kills_and_needs_its_syncs() {
-    for name in names().into_iter().filter(|name| traits(name).durable) {
-        if let Some(crashes) = Crashes::of(name, |dir| open(name, &PsyncDisk::new(), dir)) {
-            let temp = tempfile::tempdir().expect("a temporary directory");
-            let outcome = crashes.check(temp.path());
-            outcome.unwrap_or_else(|what| panic!("{name}: {what}"));
+/// Runs the chosen cases of the suite on every engine.
+fn run_suite(is_chosen: impl Fn(&str) -> bool) {
+    let mut failures = Vec::new();
+    for name in names() {
+        let Some(suite) = Suite::of(name, traits(name), |dir| open(name, &PsyncDisk::new(), dir))
+        else {
+            continue;
+        };
+        let temp = tempfile::tempdir().expect("a temporary directory");
+        for case in suite.cases().into_iter().filter(|case| is_chosen(case)) {
+            let start = std::time::Instant::now();
+            let outcome = suite.check_case(case, temp.path());
+            println!("{name}, {case}: {outcome:?} after {:.1?}", start.elapsed());
+            failures.extend(outcome.err().map(|what| format!("{name}: {what}")));
         }
     }
+    assert!(failures.is_empty(), "{failures:#?}");
+}
+
+#[test]
+fn every_durable_engine_survives_kills_and_needs_its_syncs() {
+    run_suite(|case| ["kills", "failing-syncs"].contains(&case));
+}
+
+#[test]
+#[ignore = "slow"]
+fn every_engine_passes_the_whole_suite() {
+    run_suite(|_| true);
 }
 
 /// Number of runs for each shape of keys. `VARVE_CONFORMANCE_ROUNDS` raises it for a

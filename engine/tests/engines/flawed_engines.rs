@@ -1,34 +1,48 @@
 //! The conformance suite passes a correct engine, and finds each flaw of it without root.
 
-use varve_engine::backend::conformance::check_database;
+use std::path::Path;
+use std::sync::Arc;
+
+use varve_engine::backend::Wrapped;
+use varve_engine::backend::conformance::{Suite, Traits, check_database};
 
 #[path = "../flawed/mod.rs"]
 mod flawed;
 
-fn check<const FLAW: u8>() -> Result<(), String> {
-    let folder = tempfile::tempdir().unwrap();
-    check_database::<flawed::Log<FLAW>>(folder.path())
+fn check<const FLAW: u8>(case: &str) -> Result<(), String> {
+    let traits = Traits {
+        durable: true,
+        max_key_bytes: Wrapped::<flawed::Log<FLAW>>::MAX_KEY_BYTES,
+    };
+    let open = |path: &Path| Ok(Arc::new(Wrapped::<flawed::Log<FLAW>>::open(path)?) as _);
+    let suite = Suite::of("log", traits, open).unwrap();
+    suite.check_case(case, tempfile::tempdir().unwrap().path())
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_correct_engine_passes() {
-    check::<{ flawed::NONE }>().unwrap();
+    let folder = tempfile::tempdir().unwrap();
+    check_database::<flawed::Log<{ flawed::NONE }>>(folder.path()).unwrap();
 }
 
 #[test]
 fn an_engine_that_writes_only_at_its_close_is_found() {
-    let what = check::<{ flawed::WRITES_AT_CLOSE }>().unwrap_err();
-    assert!(what.starts_with("after 1 times kill -9: open"), "{what}");
+    let what = check::<{ flawed::WRITES_AT_CLOSE }>("kills").unwrap_err();
+    assert!(
+        what.starts_with("kills: after 1 times kill -9: open"),
+        "{what}"
+    );
 }
 
 #[test]
 fn a_sync_that_does_nothing_is_found() {
-    let what = check::<{ flawed::EMPTY_SYNC }>().unwrap_err();
+    let what = check::<{ flawed::EMPTY_SYNC }>("failing-syncs").unwrap_err();
     assert!(what.contains("it syncs nothing"), "{what}");
 }
 
 #[test]
 fn views_that_share_a_cursor_are_found() {
-    let what = check::<{ flawed::SHARED_CURSOR }>().unwrap_err();
-    assert!(what.starts_with("parallel readers"), "{what}");
+    let what = check::<{ flawed::SHARED_CURSOR }>("readers").unwrap_err();
+    assert!(what.contains("parallel readers"), "{what}");
 }

@@ -1,9 +1,10 @@
 //! The command `conformance`: runs the conformance suite on an engine in a shared library.
 
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 
 use clap::Args;
-use varve_engine::backend::conformance::{Crashes, Traits, check_engine};
+use varve_engine::backend::conformance::{Suite, Traits};
 use varve_engine::backend::{self, Options, library};
 use varve_engine::disk::psync::PsyncDisk;
 use varve_harness::files::temporary_folder;
@@ -12,41 +13,64 @@ use varve_harness::{Error, Result};
 use super::c_engines;
 use crate::usage::require;
 
+/// The name of the last case, which needs root.
+const POWER_LOSSES: &str = "power-losses";
+
 /// Arguments of `conformance`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ConformanceArgs {
     /// The path of the engine's shared library, or rocksdb, or blobdb.
     engine: String,
+    /// Run only these cases, such as the one that has failed [default: all].
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    case: Vec<String>,
     /// Folder for temporary files [default: the system's].
     #[arg(long, value_name = "PATH")]
     dir: Option<PathBuf>,
 }
 
-/// Runs all parts, and fails at the first difference.
+/// Runs the cases, and fails at the first difference.
 pub(crate) fn run(args: &ConformanceArgs) -> Result<bool> {
     let rule = "`cargo test` checks the engines in Rust; name a shared library, such as ./mine.so";
     require(!backend::names().contains(&&*args.engine), rule)?;
     let name = c_engines::load(&args.engine)?;
     let open =
         |path: &Path| backend::open_store(name, &PsyncDisk::new(), path, &Options::default());
-    // A child process does its work in this call, and ends there.
-    let Some(crashes) = Crashes::of(name, open) else {
-        return Ok(true);
-    };
-    let failed = |what| Error::failed(name, what);
-    let folder = temporary_folder("varve-conformance-", args.dir.as_deref())?;
     let traits = Traits {
         durable: true,
         max_key_bytes: library::MAX_KEY_BYTES,
     };
-    let numbered = |store: u64| open(&folder.path().join(store.to_string()));
-    check_engine(numbered, traits).map_err(failed)?;
-    println!("passed: named cases, random operations with restarts, parallel readers");
-    crashes.check(folder.path()).map_err(failed)?;
-    println!("passed: kill -9, failing syncs");
-    let disk = temporary_folder("power-", Some(folder.path()))?;
-    if varve_power::check_engine(name, disk.path(), open).map_err(failed)? {
-        println!("passed: power losses");
+    // A child process does its work in this call, and ends there.
+    let Some(suite) = Suite::of(name, traits, open) else {
+        return Ok(true);
+    };
+    let folder = temporary_folder("varve-conformance-", args.dir.as_deref())?;
+    for case in chosen_cases(&suite, &args.case)? {
+        let start = Instant::now();
+        let has_run = if case == POWER_LOSSES {
+            let disk = temporary_folder("power-", Some(folder.path()))?;
+            varve_power::check_engine(name, disk.path(), open)
+                .map_err(|what| format!("{case}: {what}"))
+        } else {
+            suite.check_case(case, folder.path()).map(|()| true)
+        };
+        if has_run.map_err(|what| Error::failed(name, what))? {
+            println!("passed: {case} ({:.1} s)", start.elapsed().as_secs_f64());
+        }
     }
     Ok(true)
+}
+
+/// Returns the cases with these `names`, or all if there are none. Fails at an unknown name.
+fn chosen_cases(suite: &Suite<'_>, names: &[String]) -> Result<Vec<&'static str>> {
+    let mut cases = suite.cases();
+    cases.push(POWER_LOSSES);
+    if let Some(unknown) = names.iter().find(|name| !cases.contains(&name.as_str())) {
+        let known = cases.join(", ");
+        return Err(Error::Usage(format!(
+            "there is no case {unknown:?}: the cases are {known}"
+        )));
+    }
+    cases.retain(|case| names.is_empty() || names.iter().any(|name| name == case));
+    Ok(cases)
 }

@@ -1,41 +1,80 @@
 //! Crashes: a child process writes to the store until it is killed, and the next one checks that
-//! the store is in a published state, at or after the last checkpoint.
-//!
-//! The child is this program, and in a test only that test. It runs up to the same call, finds its
-//! job in the environment, and reports on its standard output. Only children open the store.
+//! the store is in a published state, at or after the last checkpoint. Only children open the store.
 
-use std::io::{self, BufRead, BufReader, Write};
+use std::io::{self, Write};
 use std::path::Path;
-use std::process::{self, Child, Command, Stdio};
+use std::process::Child;
 use std::sync::Arc;
+use std::thread;
 use std::time::Duration;
-use std::{env, thread};
 
+use super::Random;
+use super::child::{Job, Worker, finish};
+use super::disk_errors::{self, DISK_FAILS};
 use super::session::failed;
-use super::{Model, Random, compare_all, history, no_sync};
-use crate::backend::adapter::store_dir::NEW_CHECKPOINT;
-use crate::backend::{self, Backend, BackendError};
+use super::writer::{self, Moment, Round};
+use crate::backend::{self, Backend};
 
-/// The environment variable that tells the child process the engine's name.
-const ENGINE: &str = "VARVE_CONFORMANCE_ENGINE";
-/// The environment variable that tells the child process the store's path.
-const STORE: &str = "VARVE_CONFORMANCE_STORE";
-/// The environment variable that tells the crash test's child process its task. It holds the log index that
-/// must have survived the last crash, or [`FAIL_SYNCS`] to test failing syncs.
-const JOB: &str = "VARVE_CONFORMANCE_JOB";
-const FAIL_SYNCS: &str = "fail syncs";
+const fn small(moment: Moment, batches: u64, batches_per_checkpoint: u64) -> Round {
+    Round {
+        moment,
+        is_large: false,
+        batches,
+        batches_per_checkpoint,
+    }
+}
 
-/// The text that marks a line of the crash test's child process as a report to its parent.
-const MARK: &str = "conformance report: ";
+const fn large(moment: Moment, batches: u64, batches_per_checkpoint: u64) -> Round {
+    Round {
+        is_large: true,
+        ..small(moment, batches, batches_per_checkpoint)
+    }
+}
 
-const CRASHES: u64 = 12;
+/// The rounds, each with the number of its crashes. The small ones come first, as in the history.
+const ROUNDS: [(Round, usize); 15] = [
+    (small(Moment::Turns, 14, 7), 8),
+    (small(Moment::Open(3), 0, 1), 2),
+    (small(Moment::Open(20), 0, 1), 2),
+    (small(Moment::Turns, 3, 1000), 2),
+    (small(Moment::Open(300), 0, 1), 2),
+    (small(Moment::Overlap, 60, 20), 6),
+    (small(Moment::Rest, 2, 1), 8),
+    (small(Moment::Overlap, 1200, 10), 1),
+    (large(Moment::Turns, 3, 1), 2),
+    (large(Moment::Turns, 3, 2), 3),
+    (large(Moment::Open(30), 0, 1), 2),
+    (large(Moment::Overlap, 5, 2), 3),
+    (large(Moment::Rest, 1, 1), 2),
+    // Over 64 MiB before a checkpoint, so that a memtable of RocksDB's size fills by itself.
+    (large(Moment::Overlap, 56, 1000), 1),
+    (large(Moment::Turns, 100, 48), 1),
+];
+
+type CrashCase = fn(&Crashes<'_>, &Path) -> Result<(), String>;
+
+/// The cases that end processes, by name. Each gets a folder for its stores.
+pub(super) const CRASH_CASES: [(&str, CrashCase); 4] = [
+    ("kills", |crashes, folder| crashes.kill(folder, false)),
+    ("kills-after-megabytes", |crashes, folder| {
+        crashes.kill(folder, true)
+    }),
+    ("failing-syncs", |crashes, folder| {
+        crashes.fail_disk(folder, "fail-syncs 0")?;
+        crashes.fail_disk(folder, "fail-syncs 6")
+    }),
+    ("full-disk", |crashes, folder| {
+        crashes.fail_disk(folder, "fill-in-write")?;
+        crashes.fail_disk(folder, "fill-in-sync")
+    }),
+];
 
 /// Ends a child and waits for it. It also gets the number of the crash.
 pub type Crash<'c> = dyn FnMut(&mut Child, u64) -> io::Result<()> + 'c;
 
 /// An engine that child processes test.
 pub struct Crashes<'n> {
-    name: &'n str,
+    pub(super) name: &'n str,
 }
 
 impl<'n> Crashes<'n> {
@@ -48,45 +87,48 @@ impl<'n> Crashes<'n> {
         name: &'n str,
         open: impl FnOnce(&Path) -> backend::Result<Arc<dyn Backend>>,
     ) -> Option<Self> {
-        let (Some(store), Ok(job)) = (env::var_os(STORE), env::var(JOB)) else {
+        let Some(job) = Job::of_process() else {
             return Some(Self { name });
         };
-        if env::var(ENGINE).is_ok_and(|engine| engine == name) {
-            // Stays open to the end, so that the engine never closes in an orderly way.
-            let backend = open(Path::new(&store)).map_err(failed("open"));
-            let worked = backend.clone().and_then(|backend| match job.parse() {
-                Ok(durable) => write_forever(&*backend, durable),
-                Err(_) => checkpoint_without_syncs(&*backend),
-            });
-            if let Err(what) = worked {
-                report(&format!("failed {}", what.replace('\n', " ")));
-            }
-            process::exit(0);
+        if job.engine != name {
+            return None;
         }
-        None
+        let words: Vec<_> = job.task.split(' ').collect();
+        let number = |word: &str| word.parse::<u64>().expect("the parent writes a number");
+        // The store stays open to the end, so that the engine never closes in an orderly way.
+        let work = |task: &dyn Fn(&dyn Backend) -> Result<(), String>| match open(&job.store) {
+            Ok(backend) => finish(task(&*backend)),
+            Err(error) => finish(Err(failed("open")(error))),
+        };
+        match words[..] {
+            ["write", row, durable] => {
+                let (round, _) = ROUNDS[number(row) as usize];
+                if let Moment::Open(millis) = round.moment {
+                    writer::ask_for_crash(Duration::from_millis(millis));
+                }
+                work(&|it| round.run(it, writer::check_recovery(it, number(durable))?))
+            }
+            ["recover", durable] => {
+                work(&|it| writer::check_recovery(it, number(durable)).map(drop))
+            }
+            ["fail-syncs", before] => work(&|it| disk_errors::fail_syncs(it, number(before))),
+            ["fill-in-write"] => work(&disk_errors::fill_disk_in_write),
+            ["fill-in-sync"] => work(&disk_errors::fill_disk_in_sync),
+            _ => None,
+        }
     }
 
-    /// Kills writers at random moments, and then lets the syncs of a checkpoint fail. The stores
+    /// Kills writers at random moments, and then lets their syncs and writes fail. The stores
     /// are made in the directory `folder`.
     ///
     /// # Errors
     ///
     /// Describes the state that came back, or the checkpoint that needed no sync.
     pub fn check(&self, folder: &Path) -> Result<(), String> {
-        let kill = &mut |child: &mut Child, _| child.kill().and_then(|()| child.wait()).map(drop);
-        self.repeat("kill -9", &folder.join("killed"), folder, kill)?;
-        let (mut child, reports) = self.start(&folder.join("unsynced"), folder, FAIL_SYNCS)?;
-        let last = reports.last().unwrap_or_default();
-        child.wait().map_err(|error| error.to_string())?;
-        match last.split_once(' ') {
-            // An engine may also abort when a sync fails.
-            Some(("syncs", "fail")) => Ok(()),
-            Some(("skipped", why)) => {
-                skipped(self.name, "failing syncs", why);
-                Ok(())
-            }
-            _ => Err(format!("failing syncs: {}", failure(&last))),
+        for (name, case) in CRASH_CASES {
+            case(self, &folder.join(name)).map_err(|what| format!("{name}: {what}"))?;
         }
+        Ok(())
     }
 
     /// Ends writers of the new store at `store` with `crash`, which errors call `fault`. The
@@ -102,53 +144,89 @@ impl<'n> Crashes<'n> {
         scratch: &Path,
         crash: &mut Crash<'_>,
     ) -> Result<(), String> {
-        let mut random = Random::new(0);
-        let mut durable = 0_u64;
-        for count in 0..=CRASHES {
-            let (mut child, mut reports) = self.start(store, scratch, &durable.to_string())?;
-            let mut note = |report: String| match report.strip_prefix("durable ").map(str::parse) {
-                Some(Ok(index)) => {
-                    durable = index;
-                    Ok(())
-                }
-                _ => Err(failure(&report).to_owned()),
-            };
-            let mut checkpoints = 0..=random.below(3);
-            let started = checkpoints.try_for_each(|_| note(reports.next().unwrap_or_default()));
-            thread::sleep(Duration::from_micros(random.below(10_000) as u64));
-            crash(&mut child, count).map_err(|error| format!("{fault}: {error}"))?;
-            let outcome = started.and_then(|()| reports.try_for_each(note));
-            outcome.map_err(|what| format!("after {count} times {fault}: {what}"))?;
-        }
-        Ok(())
+        self.run_rounds(fault, store, scratch, crash, 0..ROUNDS.len())
     }
 
-    /// Starts a child. Returns it, and its reports.
-    fn start(
+    fn kill(&self, folder: &Path, is_large: bool) -> Result<(), String> {
+        let kill = &mut |child: &mut Child, _| child.kill().and_then(|()| child.wait()).map(drop);
+        let rows = (0..ROUNDS.len()).filter(|row| ROUNDS[*row].0.is_large == is_large);
+        self.run_rounds("kill -9", &folder.join("killed"), folder, kill, rows)
+    }
+
+    /// Runs these `rows` of [`ROUNDS`] on one store.
+    fn run_rounds(
         &self,
+        fault: &str,
         store: &Path,
         scratch: &Path,
-        job: &str,
-    ) -> Result<(Child, impl Iterator<Item = String> + use<>), String> {
-        let started = env::current_exe().and_then(|program| {
-            std::fs::create_dir_all(scratch)?;
-            let mut command = Command::new(program);
-            // The test harness gives each test a thread with the test's name.
-            match thread::current().name().filter(|name| *name != "main") {
-                Some(test) => command.args([test, "--exact", "--include-ignored", "--nocapture"]),
-                None => command.args(env::args_os().skip(1)),
-            };
-            command.env(ENGINE, self.name).env(STORE, store);
-            command.env(JOB, job).env("TMPDIR", scratch);
-            command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()
+        crash: &mut Crash<'_>,
+        rows: impl Iterator<Item = usize>,
+    ) -> Result<(), String> {
+        let mut durable = 0;
+        let mut count = 0;
+        let mut rounds = rows.flat_map(|row| std::iter::repeat_n(row, ROUNDS[row].1));
+        let crashed = rounds.try_for_each(|row| {
+            let task = format!("write {row} {durable}");
+            let mut worker = Worker::start(self.name, store, scratch, &task)?;
+            let ready = await_moment(&mut worker, &mut durable, count);
+            crash(&mut worker.process, count).map_err(|error| error.to_string())?;
+            ready?;
+            while let Some(report) = worker.next_report()? {
+                durable = number_after("durable ", &report).unwrap_or(durable);
+            }
+            count += 1;
+            Ok(())
         });
-        let mut child =
-            started.map_err(|error| format!("cannot start a child process: {error}"))?;
-        let output = BufReader::new(child.stdout.take().expect("the output is piped"));
-        let lines = output.split(b'\n').map_while(Result::ok);
-        let report = |line: Vec<u8>| Some(str::from_utf8(&line).ok()?.split_once(MARK)?.1.into());
-        Ok((child, lines.filter_map(report)))
+        let outcome = crashed.and_then(|()| self.recover(store, scratch, durable));
+        outcome.map_err(|what| format!("after {count} times {fault}: {what}"))
     }
+
+    /// Runs a task of [`disk_errors`] on a new store, and checks the state that it leaves.
+    fn fail_disk(&self, folder: &Path, task: &str) -> Result<(), String> {
+        let store = folder.join(task);
+        let mut worker = Worker::start(self.name, &store, folder, task)?;
+        let mut durable = 0;
+        let mut may_abort = false;
+        loop {
+            match worker.next_report()?.as_deref() {
+                None if !may_abort => return Err(worker.describe_end()),
+                None | Some("done") => break,
+                Some(DISK_FAILS) => may_abort = true,
+                Some(report) => match report.strip_prefix("skipped ") {
+                    Some(why) => skipped(self.name, "a failing disk", why),
+                    None => durable = number_after("durable ", report).unwrap_or(durable),
+                },
+            }
+        }
+        drop(worker);
+        self.recover(&store, folder, durable)
+            .map_err(|what| format!("after a restart: {what}"))
+    }
+
+    fn recover(&self, store: &Path, scratch: &Path, durable: u64) -> Result<(), String> {
+        let mut worker = Worker::start(self.name, store, scratch, &format!("recover {durable}"))?;
+        worker.expect_report().map(drop)
+    }
+}
+
+/// Waits for the moment of a crash, and notes the checkpoints until then. Fails if the child ends before.
+fn await_moment(worker: &mut Worker, durable: &mut u64, seed: u64) -> Result<(), String> {
+    let window = loop {
+        let report = worker.expect_report()?;
+        *durable = number_after("durable ", &report).unwrap_or(*durable);
+        if let Some(micros) = number_after("ready ", &report) {
+            break micros as usize;
+        }
+    };
+    thread::sleep(Duration::from_micros(Random::new(seed).below(window) as u64));
+    match worker.process.try_wait() {
+        Ok(None) => Ok(()),
+        _ => Err(worker.describe_end()),
+    }
+}
+
+fn number_after(word: &str, report: &str) -> Option<u64> {
+    report.strip_prefix(word)?.parse().ok()
 }
 
 /// Says that a part of the suite did not run. The test harness does not hide it.
@@ -157,67 +235,4 @@ pub fn skipped(engine: &str, part: &str, why: &str) {
     let test = thread.name().unwrap_or("the conformance suite");
     let line = format!("NOT TESTED: {test}: {engine} with {part}: unsupported here: {why}\n");
     let _ = io::stderr().write_all(line.as_bytes());
-}
-
-/// Returns the reason in the last report of a child that ended too early.
-fn failure(report: &str) -> &str {
-    let silent = "the child process ended without a result; see its output above";
-    report.strip_prefix("failed ").unwrap_or(silent)
-}
-
-/// Sends a line to the parent, in one write. Ends the child if the parent is gone.
-fn report(text: &str) {
-    if io::stdout()
-        .write_all(format!("{MARK}{text}\n").as_bytes())
-        .is_err()
-    {
-        process::exit(1);
-    }
-}
-
-/// Checks that the store has a state at or after the batch at `durable`, and continues from it.
-fn write_forever(backend: &dyn Backend, durable: u64) -> Result<(), String> {
-    let snapshot = backend.snapshot().map_err(failed("snapshot"))?;
-    let mut index = snapshot.applied().index;
-    if index < durable {
-        return Err(format!(
-            "the store is back at batch {index}, but a checkpoint had batch {durable}"
-        ));
-    }
-    let mut model = Model::default();
-    history::advance(&mut model, index);
-    compare_all(&*snapshot, &model).map_err(|what| format!("batch {index}: {what}"))?;
-    drop(snapshot);
-    backend.check().map_err(failed("check"))?;
-    loop {
-        index += 1;
-        history::publish(backend, index)?;
-        if index % 7 == 0 {
-            let applied = backend.checkpoint().map_err(failed("checkpoint"))?;
-            report(&format!("durable {}", applied.index));
-        }
-    }
-}
-
-/// Checks that a batch cannot become durable while all syncs fail.
-fn checkpoint_without_syncs(backend: &dyn Backend) -> Result<(), String> {
-    if let Err(error) = no_sync::fail_all() {
-        report(&format!("skipped the kernel refuses the filter: {error}"));
-        return Ok(());
-    }
-    report("syncs fail");
-    match history::publish(backend, 1).map(|()| backend.checkpoint()) {
-        // This sync follows that of the engine, which therefore reported success.
-        Ok(Err(BackendError::Io { path, .. })) if path.ends_with(NEW_CHECKPOINT) => {}
-        Ok(Ok(_)) => {}
-        Ok(Err(_)) | Err(_) => return Ok(()),
-    }
-    if no_sync::has_durable_file() {
-        report("skipped it has a file open with O_DSYNC");
-        return Ok(());
-    }
-    Err(
-        "the engine's sync succeeded while every fsync failed: it syncs nothing, or ignores errors"
-            .into(),
-    )
 }

@@ -2,20 +2,30 @@
 //!
 //! Operations run on the engine and on a model, a sorted map per tree, and every answer
 //! is compared. Snapshots are held and compared again later. A run ends with the engine's
-//! own integrity check. [`check_readers`] adds threads, and [`Crashes`] kills processes.
+//! own integrity check. [`Suite`] lists all cases: it adds the sizes and the threads of a node, and
+//! [`Crashes`].
 //!
 //! The module is public so that other crates can test their engines: start with
 //! [`check_database`] or [`check_engine`].
 
 mod cases;
+mod child;
 mod crash;
+mod disk_errors;
+mod fixture;
 mod generate;
 mod history;
 mod model;
-mod no_sync;
 mod operation;
 mod readers;
+mod seccomp;
 mod session;
+mod sizes;
+mod suite;
+mod threads;
+mod views;
+mod visitors;
+mod writer;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -29,9 +39,9 @@ pub use model::Model;
 pub use operation::{Opener, Operation, Range, Traits};
 pub use readers::check_readers;
 pub use session::{Session, compare_all};
+pub use suite::Suite;
 
-/// Runs the named cases, random operations and parallel readers on an engine. A durable engine
-/// also needs [`Crashes::check`].
+/// Runs the cases with small stores and without crashes, in this process. [`Suite`] runs all cases.
 ///
 /// `open` gets the number of a store. It opens the store, or creates it if it is new.
 ///
@@ -42,16 +52,11 @@ pub fn check_engine(
     mut open: impl FnMut(u64) -> Result<Arc<dyn Backend>>,
     traits: Traits,
 ) -> std::result::Result<(), String> {
-    let mut new_stores = 0..;
-    run_cases(&mut || open(new_stores.next().unwrap_or_default()), traits)?;
-    let max = traits.max_key_bytes.min(1000);
-    for seed in 0..4 {
-        let operations = operations(seed, 2000, KeyShape::Mixed { max }, 500, true);
-        Session::new(&mut || open(1000 + seed), traits)?
-            .run(&operations)
-            .map_err(|what| format!("random operations of seed {seed}: {what}"))?;
+    let mut stores = fixture::Stores::new(&mut open, traits);
+    for (name, case) in suite::SMALL_CASES {
+        case(&mut stores).map_err(|what| format!("{name}: {what}"))?;
     }
-    check_readers(&*open(2000).map_err(session::failed("open"))?)
+    Ok(())
 }
 
 /// Runs the whole suite on a [`Database`], with stores in `folder`, which must be empty.
@@ -68,9 +73,6 @@ pub fn check_database<D: Database>(folder: &Path) -> std::result::Result<(), Str
         max_key_bytes: Wrapped::<D>::MAX_KEY_BYTES,
     };
     let open = |path: &Path| Ok(Arc::new(Wrapped::<D>::open(path)?) as _);
-    let Some(crashes) = Crashes::of(std::any::type_name::<D>(), open) else {
-        return Ok(());
-    };
-    check_engine(|store| open(&folder.join(store.to_string())), traits)?;
-    crashes.check(folder)
+    let suite = Suite::of(std::any::type_name::<D>(), traits, open);
+    suite.map_or(Ok(()), |suite| suite.check(folder))
 }

@@ -1,9 +1,10 @@
 //! Parallel readers beside a writer and its checkpoints.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::{self, ScopedJoinHandle};
+use std::thread;
 use std::time::{Duration, Instant};
 
+use super::fixture::join;
 use super::session::{failed, get};
 use super::{Model, Random, compare_all, history};
 use crate::backend::{Backend, Snapshot};
@@ -29,9 +30,6 @@ pub fn check_readers(backend: &dyn Backend) -> Result<(), String> {
     backend.checkpoint().map_err(failed("checkpoint"))?;
     let shared = &*backend.snapshot().map_err(failed("snapshot"))?;
     let is_writing = &AtomicBool::new(true);
-    let join = |thread: ScopedJoinHandle<'_, Result<(), String>>| {
-        thread.join().unwrap_or_else(|_| Err("a panic".to_owned()))
-    };
     let outcome = thread::scope(|scope| {
         let reader = |seed| scope.spawn(move || read(backend, shared, is_writing, seed));
         let readers: Vec<_> = (0..READERS).map(reader).collect();

@@ -12,7 +12,7 @@ use crate::backend::{
 
 /// The reason why a run failed.
 type Failure = String;
-type Outcome = Result<(), Failure>;
+pub(super) type Outcome = Result<(), Failure>;
 
 /// Called with the published and the checkpointed model.
 type Observer<'s> = Box<dyn FnMut(&Model, &Model) + 's>;
@@ -36,7 +36,7 @@ pub(super) fn failed(what: &str) -> impl Fn(BackendError) -> Failure + '_ {
     move |error| format!("{what}: {error}")
 }
 
-fn same<T: PartialEq + std::fmt::Debug>(what: &str, engine: T, model: T) -> Outcome {
+pub(super) fn same<T: PartialEq + std::fmt::Debug>(what: &str, engine: T, model: T) -> Outcome {
     if engine == model {
         return Ok(());
     }

@@ -1,0 +1,94 @@
+//! The work of a child whose disk fails. An engine may give up, or abort. It must not claim a success.
+
+use std::{io, thread};
+
+use super::child::report;
+use super::history::{self, FIRST_LARGE};
+use super::writer::{check_recovery, checkpoint};
+use super::{fixture, seccomp};
+use crate::backend::adapter::store_dir::NEW_CHECKPOINT;
+use crate::backend::{Applied, Backend, BackendError};
+
+/// The report after which the engine may end its process.
+pub(super) const DISK_FAILS: &str = "disk fails";
+
+fn skip(error: &io::Error) {
+    report(&format!("skipped the kernel refuses the filter: {error}"));
+}
+
+/// Checks that a batch cannot become durable while all syncs fail. `before` large batches and their
+/// checkpoints succeed first.
+pub(super) fn fail_syncs(backend: &dyn Backend, before: u64) -> Result<(), String> {
+    for index in FIRST_LARGE..FIRST_LARGE + before {
+        history::publish(backend, index)?;
+        checkpoint(backend)?;
+    }
+    if seccomp::fail_syncs().inspect_err(skip).is_err() {
+        return Ok(());
+    }
+    report(DISK_FAILS);
+    let next = backend.durable().index + 1;
+    match history::publish(backend, next).map(|()| backend.checkpoint()) {
+        // This sync follows that of the engine, which therefore reported success.
+        Ok(Err(BackendError::Io { path, .. })) if path.ends_with(NEW_CHECKPOINT) => {}
+        Ok(Ok(_)) => {}
+        Ok(Err(_)) | Err(_) => return Ok(()),
+    }
+    if seccomp::has_durable_file() {
+        report("skipped it has a file open with O_DSYNC");
+        return Ok(());
+    }
+    Err(
+        "the engine's sync succeeded while every fsync failed: it syncs nothing, or ignores errors"
+            .into(),
+    )
+}
+
+/// Lets a write find the disk full, checks that it has changed nothing, and repeats it.
+pub(super) fn fill_disk_in_write(backend: &dyn Backend) -> Result<(), String> {
+    prepare(backend)?;
+    if fails_on_full_disk(|| history::publish(backend, FIRST_LARGE + 1)) {
+        // An empty batch makes the store take a new view of its database.
+        let applied = Applied {
+            term: 1,
+            index: FIRST_LARGE,
+        };
+        if backend
+            .begin()
+            .and_then(|batch| batch.publish(applied))
+            .is_err()
+        {
+            return Ok(());
+        }
+        check_recovery(backend, FIRST_LARGE)
+            .map_err(|what| format!("after a failed write: {what}"))?;
+        let _ = history::publish(backend, FIRST_LARGE + 1);
+    }
+    let _ = checkpoint(backend);
+    Ok(())
+}
+
+/// Lets a checkpoint find the disk full, and repeats it. The next child checks a success.
+pub(super) fn fill_disk_in_sync(backend: &dyn Backend) -> Result<(), String> {
+    prepare(backend)?;
+    history::publish(backend, FIRST_LARGE + 1)?;
+    if fails_on_full_disk(|| checkpoint(backend)) {
+        let _ = checkpoint(backend);
+    }
+    Ok(())
+}
+
+fn prepare(backend: &dyn Backend) -> Result<(), String> {
+    history::publish(backend, FIRST_LARGE)?;
+    checkpoint(backend)
+}
+
+/// Runs `work` on a thread for which the disk is full. Returns whether it fails.
+fn fails_on_full_disk(work: impl FnOnce() -> Result<(), String> + Send) -> bool {
+    report(DISK_FAILS);
+    let on_full_disk = || {
+        seccomp::fill_disk().unwrap_or_else(|error| skip(&error));
+        work()
+    };
+    thread::scope(|scope| fixture::join(scope.spawn(on_full_disk))).is_err()
+}
