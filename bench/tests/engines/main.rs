@@ -2,6 +2,7 @@
 
 mod calibration;
 mod experiments;
+mod flaws;
 mod in_c;
 mod mixes;
 mod replay;
