@@ -31,7 +31,7 @@ const BTREE_LAYERS: &str = "mod tests verify operations write store scrub_positi
 const BENCH_LAYERS: &str = "main lib cli idle_flags commands
     origin series runner session cluster figures wal_syncs summary
     generator drivers workload
-    child results table plot statistics sweep noise cgroup size usage random tuning";
+    child results table plot statistics sweep noise cgroup file_hash size usage random tuning";
 
 struct File {
     /// Relative to the repository, beginning with `/`.

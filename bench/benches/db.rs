@@ -11,10 +11,8 @@
 
 mod support;
 
-use std::hint::black_box;
-
 use criterion::{Criterion, criterion_group, criterion_main};
-use support::{BATCH, folder, keys, pick, value};
+use support::{BATCH, consume, folder, keys, pick, value};
 use varve_bench::engines::data::Key;
 use varve_bench::engines::stores::{self, Change, Snapshot, Store, StoreArgs};
 use varve_bench::random::Random;
@@ -41,7 +39,7 @@ fn write<'k>(store: &mut dyn Store, keys: impl Iterator<Item = &'k Key>, random:
 
 fn get(snapshot: &dyn Snapshot, key: &Key) {
     let found = snapshot.get(key, &mut |value| {
-        black_box(value);
+        consume(value);
     });
     assert!(found.expect("get"), "every key exists");
 }
@@ -74,7 +72,8 @@ fn bench_engine(criterion: &mut Criterion, name: &str, keys: &[Key]) {
         let mut seen = 0;
         let scan = store.read(&mut |snapshot| {
             snapshot.scan(from, SCAN, &mut |key, value| {
-                black_box((key, value));
+                consume(key);
+                consume(value);
                 seen += 1;
             })
         });

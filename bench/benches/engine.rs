@@ -8,11 +8,10 @@
 
 mod support;
 
-use std::hint::black_box;
 use std::ops::{Bound, ControlFlow};
 
 use criterion::{BatchSize, BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
-use support::{BATCH, TREE, applied, folder, keys, open, pick, value};
+use support::{BATCH, TREE, applied, consume, folder, keys, open, pick, value};
 use varve_bench::engines::data::Key;
 use varve_bench::random::Random;
 use varve_engine::backend::{self, Backend, Direction};
@@ -94,7 +93,7 @@ fn bench_get(criterion: &mut Criterion, name: &str, store: &dyn Backend, keys: &
         for _ in 0..BATCH {
             let key = pick(keys, &mut random);
             let value = snapshot.get(TREE, key).expect("get");
-            black_box(value.expect("every key exists"));
+            consume(&value.expect("every key exists"));
         }
     });
 }
@@ -114,7 +113,8 @@ fn bench_scan(criterion: &mut Criterion, name: &str, store: &dyn Backend, keys: 
         let bounds = (Bound::Included(&from[..]), Bound::Unbounded);
         snapshot
             .scan(TREE, bounds, Direction::Forward, &mut |key, value| {
-                black_box((key, value));
+                consume(key);
+                consume(value);
                 left -= 1;
                 if left == 0 {
                     ControlFlow::Break(())

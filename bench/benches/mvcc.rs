@@ -12,7 +12,7 @@ use std::hint::black_box;
 use std::ops::ControlFlow;
 
 use criterion::{Criterion, criterion_group, criterion_main};
-use support::{BATCH, applied, folder, keys, open, pick, value};
+use support::{BATCH, applied, consume, folder, keys, open, pick, value};
 use varve_bench::engines::data::Key;
 use varve_bench::random::Random;
 use varve_engine::backend;
@@ -104,8 +104,8 @@ fn bench_reads(criterion: &mut Criterion, name: &str, view: &View, keys: &[Key])
         support::measure(criterion, [&format!("mvcc/{what}"), name], elements, work);
     };
     measure("get-latest", 1, &mut |key| {
-        let length = view.get(key, |kv| kv.value.len()).expect("get");
-        black_box(length.expect("every key exists"));
+        let sum = view.get(key, |kv| consume(kv.value)).expect("get");
+        black_box(sum.expect("every key exists"));
     });
     // In the middle of the second write of all keys.
     let old = view.revision() / VERSIONS as i64 * 3 / 2;
@@ -132,7 +132,7 @@ fn bench_reads(criterion: &mut Criterion, name: &str, view: &View, keys: &[Key])
         let from = Revision::first_of(from);
         let mut seen = 0;
         view.events(KeyRange::From(b""), from, limits, false, &mut |event| {
-            black_box(event.kv.value.len());
+            consume(event.kv.value);
             seen += 1;
             ControlFlow::Continue(())
         })
@@ -152,7 +152,7 @@ fn visit(view: &View, key: &[u8], range_end: &[u8], revision: i64, limit: i64) -
     };
     let mut seen = 0;
     view.range_with(&request, &mut |kv| {
-        black_box(kv.value.len());
+        consume(kv.value);
         seen += 1;
         ControlFlow::Continue(())
     })

@@ -3,6 +3,7 @@
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use futures_util::future::LocalBoxFuture;
+use itertools::Itertools;
 use varve_harness::Result;
 
 use crate::commands::compare::{self, CompareArgs};
@@ -27,6 +28,7 @@ use crate::commands::vary::{self, Variation};
 use crate::commands::watch::args::WatchLoadArgs;
 use crate::commands::{engines, leases, watch};
 use crate::results::OutputArgs;
+use crate::usage::require;
 use crate::{idle_flags, origin};
 
 /// Measures Varve and etcd under load, and checks every answer.
@@ -214,10 +216,7 @@ pub(crate) async fn run() -> Result<bool> {
     if let Ok(Some(variation)) = given.try_get_one::<Variation>("vary") {
         let output = OutputArgs::from_arg_matches(given).unwrap_or_else(|error| error.exit());
         let experiment = variation.clone().plan(subcommand, output)?;
-        // A wrong value ends the process here, before any run.
-        for line in &experiment.lines {
-            cli.clone().no_binary_name(true).get_matches_from(line);
-        }
+        check_runs(&cli, &experiment.lines)?;
         return Box::pin(experiment.run()).await;
     }
     let mut command = BenchCommand::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
@@ -230,6 +229,33 @@ pub(crate) async fn run() -> Result<bool> {
         eprintln!("warning: {warning}");
     }
     command.run().await
+}
+
+/// Ends the process if a command line of `--vary` has a wrong value. Fails if all have the same workload
+/// although they differ in a property.
+fn check_runs(cli: &clap::Command, lines: &[Vec<String>]) -> Result<()> {
+    let mut workloads = Vec::new();
+    for line in lines {
+        let matches = cli.clone().no_binary_name(true).get_matches_from(line);
+        let (_, given) = matches.subcommand().expect("clap requires one");
+        let mut command =
+            BenchCommand::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+        command.adopt_properties(given)?;
+        workloads.push(match command {
+            BenchCommand::Load(LoadArgs { shape, op, .. })
+            | BenchCommand::Compare(CompareArgs { shape, op, .. }) => shape.fingerprint(&op),
+            BenchCommand::Engines(args) => args.fingerprint(),
+            _ => String::new(),
+        });
+    }
+    let mut properties = lines
+        .iter()
+        .map(|line| line.last()?.strip_prefix("--property="));
+    let rule = "--vary: this property has no effect here. A flag overrides it, or the workload does not use it";
+    require(
+        properties.all_equal() || !workloads.iter().all_equal(),
+        rule,
+    )
 }
 
 impl BenchCommand {

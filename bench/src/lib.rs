@@ -18,6 +18,7 @@ mod cluster;
 mod commands;
 mod drivers;
 mod figures;
+mod file_hash;
 mod generator;
 mod idle_flags;
 mod noise;

@@ -7,6 +7,8 @@ use serde_json::{Map, Value, json};
 use varve_engine::backend;
 use varve_harness::machine::Machine;
 
+use crate::file_hash::hash_of;
+
 /// Variables of the environment that change a measurement.
 pub(crate) const VARIABLES: [&str; 3] = ["VARVE_ENGINE", "ROCKSDB_LIBRARY", "TMPDIR"];
 /// Describes the build and the command line of this process.
@@ -15,11 +17,19 @@ pub(crate) fn describe(command: &clap::Command, matches: &ArgMatches) -> Value {
     let arguments: Vec<String> = arguments.map(|it| it.to_string_lossy().into()).collect();
     let variables = VARIABLES.iter();
     let variables = variables.filter_map(|name| Some((*name, std::env::var(name).ok()?)));
+    let engine = node_engine(&arguments);
+    let (library, settings) = backend::Settings::split(&engine);
+    let rocksdb = std::env::var("ROCKSDB_LIBRARY").unwrap_or_default();
+    let files = settings
+        .iter()
+        .map(|(_, value)| value)
+        .chain([library, &rocksdb]);
     json!({
+        "engine_hashes": files.filter_map(|path| Some((path, hash_of(path)?))).collect::<Value>(),
         "arguments": arguments,
         "flags": flags(command, matches),
         "environment": variables.collect::<Value>(),
-        "engine": node_engine(&arguments),
+        "engine": engine,
         "commit": env!("VARVE_BUILT_COMMIT"),
         "build": env!("VARVE_BUILT_WITH"),
         "features": env!("VARVE_BUILT_FEATURES"),
@@ -43,10 +53,14 @@ fn flags(command: &clap::Command, matches: &ArgMatches) -> Map<String, Value> {
 
 /// Returns the engine of the nodes that this command starts.
 fn node_engine(arguments: &[String]) -> String {
-    let mut words = arguments.iter().flat_map(|argument| argument.split('='));
-    let has_flag = words.any(|word| word == "--varve-arg");
-    let mut words = words.filter(|word| has_flag && *word != "--varve-arg");
-    let given = words.find(|word| *word == "--engine").and(words.next());
+    let mut words = arguments.iter().map(String::as_str);
+    let mut flags = std::iter::from_fn(|| match words.next()? {
+        "--varve-arg" => Some(words.next()),
+        word => Some(word.strip_prefix("--varve-arg=")),
+    })
+    .flatten();
+    let flag = flags.find(|it| *it == "--engine" || it.starts_with("--engine="));
+    let given = flag.and_then(|it| it.strip_prefix("--engine=").or(flags.next()));
     let given = given.map(str::to_owned);
     let given = given.or_else(|| std::env::var("VARVE_ENGINE").ok());
     given.unwrap_or_else(|| backend::default_name().to_owned())
@@ -56,7 +70,7 @@ fn node_engine(arguments: &[String]) -> String {
 pub(crate) fn differences(result: &Value, folder: &Path) -> Vec<String> {
     let machine = Machine::describe(Some(folder));
     let here = json!({ "origin": varve_harness::machine::origin(), "machine": machine });
-    let build = ["commit", "build", "features"].map(|field| ("origin", field));
+    let build = ["commit", "build", "features", "engine_hashes"].map(|field| ("origin", field));
     let machine = ["cpu", "cores", "memory_gib", "kernel", "file_system"];
     let fields = build.into_iter().chain(machine.map(|it| ("machine", it)));
     let differences = fields.filter_map(|(part, field)| {
@@ -78,7 +92,7 @@ mod tests {
     #[test]
     fn the_engine_of_the_nodes_is_named() {
         for (line, engine) in [
-            ("load --varve-arg=--engine=lmdb --spawn 1", "lmdb"),
+            ("load --varve-arg=--engine=lmdb:a=1 --spawn 1", "lmdb:a=1"),
             ("load --varve-arg --engine --varve-arg redb", "redb"),
             ("load --varve-arg=--disk=psync", "btree"),
         ] {

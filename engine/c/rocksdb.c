@@ -34,8 +34,9 @@ static const char SETTINGS[] =
     "max_log_file_size=4194304;keep_log_file_num=4;max_manifest_file_size=4194304;"
     "block_based_table_factory={filter_policy=bloomfilter:10:false}";
 
-/* These override an OPTIONS file, which may name the folders of another database. */
-static const char OWN_FOLDER[] = "create_if_missing=true;error_if_exists=false;wal_dir=;db_log_dir=";
+/* These override an OPTIONS file, which may have the folders and the order of another database. */
+static const char OVERRIDES[] = "create_if_missing=true;error_if_exists=false;wal_dir=;db_log_dir=;"
+                                "comparator=leveldb.BytewiseComparator";
 
 #define CACHE_MIB "1024"
 
@@ -72,6 +73,21 @@ static const char *value_of(const char *name, const varve_setting *settings, siz
         if (strcmp(settings[at].name, name) == 0) return settings[at].value;
     }
     return NULL;
+}
+
+/* Refuses settings that RocksDB takes, but that would not do what they say. */
+static int check_settings(const varve_setting *settings, size_t count, varve_error *error) {
+    for (size_t at = 0; at < count; at++) {
+        varve_setting it = settings[at];
+        char unit[2];
+        if (strcmp(it.name, "comparator") == 0) {
+            return refuse(it.name, it.value, "keys must be in the order of their bytes", error);
+        }
+        if (sscanf(it.value, "%*[0-9].%*[0-9]%1[kKmMgGtT]", unit) == 1) {
+            return refuse(it.name, it.value, "give a whole number, in a smaller unit", error);
+        }
+    }
+    return 0;
 }
 
 /* Applies a string of options, unless an earlier step has left a message. */
@@ -160,6 +176,8 @@ static int open_with_settings(const char *folder, const varve_setting *settings,
     /* RocksDB has a file LOCK too, so it gets a folder of its own. */
     char path[PATH_MAX];
     if (snprintf(path, sizeof path, "%s/db", folder) >= (int)sizeof path) return ENAMETOOLONG;
+    int code = check_settings(settings, count, error);
+    if (code != 0) return code;
     const char *size = value_of("cache_mib", settings, count);
     char *end, *message = NULL;
     size_t mib = strtoull(size ? size : CACHE_MIB, &end, 10);
@@ -168,14 +186,15 @@ static int open_with_settings(const char *folder, const varve_setting *settings,
     rocksdb_cache_t *cache = rocksdb_cache_create_lru(mib << 20);
     const char *file = value_of("options_file", settings, count);
     all_options options = {NULL, NULL};
-    int code = 0;
     if (file) code = read_options(file, folder, cache, &options, error);
     else options = default_options(cache, mib << 20, &message);
     if (code == 0) {
         rocksdb_options_set_blob_cache(options.of_family, cache);
-        apply(options, OWN_FOLDER, &message);
+        apply(options, OVERRIDES, &message);
         apply(options, BLOB_SETTINGS, &message);
         apply_settings(options, settings, count, &message);
+        bool drops_data = rocksdb_options_get_compaction_style(options.of_family) == rocksdb_fifo_compaction;
+        if (!message && drops_data) message = strdup("Invalid argument: FIFO compaction drops data");
         if (!message) *db = open_family(options, path, &message);
         rocksdb_options_destroy(options.of_db);
         rocksdb_options_destroy(options.of_family);
@@ -255,6 +274,7 @@ static int scan(void *db, void *view, varve_bytes start, varve_bytes end, bool i
     /* With its bounds, the iterator does not walk over the tombstones beyond them. */
     rocksdb_readoptions_t *options = rocksdb_readoptions_create();
     rocksdb_readoptions_set_snapshot(options, ((state *)view)->snapshot);
+    rocksdb_readoptions_set_total_order_seek(options, 1);
     rocksdb_readoptions_set_fill_cache(options, ((state *)view)->fills_cache);
     rocksdb_readoptions_set_iterate_lower_bound(options, start.data, start.length);
     rocksdb_readoptions_set_iterate_upper_bound(options, end.data, end.length);

@@ -154,12 +154,12 @@ static int open_database(const char *path, void **db, varve_error *error) {
     FILE *file = descriptor < 0 ? NULL : checked(fdopen(descriptor, "r"));
     size_t size = file ? lseek(descriptor, 0, SEEK_END) : 0, count = 0, lengths[2];
     if (file) rewind(file);
-    if (file && (!fread(&count, sizeof count, 1, file) || count > size)) code = EIO;
+    if (file && (!fread(&count, sizeof count, 1, file) || count > size)) code = ferror(file) ? EIO : EBADMSG;
     state *all = new_state(code == 0 ? count : 0);
     while (code == 0 && all->count < count)
         if (!fread(lengths, sizeof lengths, 1, file) || lengths[0] > size || lengths[1] > size ||
             !fread(add(all, lengths[0], lengths[1]), lengths[0] + lengths[1], 1, file))
-            code = EIO;
+            code = ferror(file) ? EIO : EBADMSG;
     if (file) fclose(file);
     database *self = *db = checked(malloc(sizeof(database)));
     *self = (database){PTHREAD_MUTEX_INITIALIZER, all, folder};

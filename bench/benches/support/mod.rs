@@ -68,3 +68,8 @@ pub(crate) fn measure(all: &mut Criterion, id: [&str; 2], elements: usize, mut w
     group.throughput(Throughput::Elements(elements as u64));
     group.bench_function(BenchmarkId::from_parameter(id[1]), |it| it.iter(&mut work));
 }
+
+/// Reads all of `bytes`. An engine that only returns their address has not fetched them yet.
+pub(crate) fn consume(bytes: &[u8]) -> u8 {
+    std::hint::black_box(bytes.iter().fold(0, |sum, byte| sum ^ byte))
+}

@@ -45,6 +45,8 @@ pub(crate) trait KnownKeys {
     fn space(&self) -> &KeySpace;
     /// Returns the number above those of all keys.
     fn end(&self) -> u32;
+    /// Returns the number above that of the newest key that is known to be inserted.
+    fn acknowledged_end(&self) -> u32;
     /// Returns whether a key is initial or known to be inserted. It may be deleted by now.
     fn has(&self, key: u32) -> bool;
     /// Returns the newest known revision of a key, or 0.
@@ -178,7 +180,7 @@ impl Workload {
                 return Some((hash(rank) % self.scattered_keys) as u32);
             }
             Distribution::Latest => {
-                let end = keys.end();
+                let end = keys.acknowledged_end();
                 if self.ranks.count != u64::from(end) {
                     self.ranks = Ranks::new(end.into(), description.skew);
                 }
@@ -200,7 +202,7 @@ impl Workload {
                 let older_share = 1.0 - description.recent_percent / 100.0;
                 let recent_keys = f64::from(count) * description.recent_keys;
                 let age = fraction(random.next_u64()).log(older_share) * recent_keys;
-                (keys.end() - 1).checked_sub(age as u32)?
+                (keys.acknowledged_end() - 1).checked_sub(age as u32)?
             }
         };
         Some(keys.space().of_record(record))

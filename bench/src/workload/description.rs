@@ -308,6 +308,14 @@ impl Description {
         self.mix != OpMix::Put || self.share(Class::Update) < 1.0
     }
 
+    /// Returns a text that changes with each property that has an effect, and for which there is no flag.
+    pub(crate) fn fingerprint(&self) -> String {
+        format!(
+            "{self} {} {:?} {:?}",
+            self.key_bytes, self.insert_order, self.operations
+        )
+    }
+
     /// Returns the size of all fields together. Fails if no value can have it.
     pub(super) fn record_size(&self) -> Result<ValueSize, String> {
         ValueSize::of_fields(
@@ -339,19 +347,28 @@ impl Display for Description {
                 percent(self.hot_keys),
                 percent(self.hot_operations)
             )?,
+            Distribution::Exponential => write!(
+                f,
+                ", of which the newest {} get {} %",
+                percent(self.recent_keys),
+                self.recent_percent
+            )?,
             _ => {}
         }
-        if self.absent_share > 0.0 {
+        if self.absent_share > 0.0 && self.has(Class::Read) {
             write!(
                 f,
                 "; {} of the reads find no key",
                 percent(self.absent_share)
             )?;
         }
-        if self.has(Class::Scan) {
+        if self.has(Class::Scan) && self.scan_lengths == LengthDistribution::Constant {
+            write!(f, "; scans of {} keys", self.most_scan)?;
+        } else if self.has(Class::Scan) {
             write!(
                 f,
-                "; scans of up to {} keys, {}",
+                "; scans of {} to {} keys, {}",
+                self.least_scan,
                 self.most_scan,
                 name_of(self.scan_lengths)
             )?;

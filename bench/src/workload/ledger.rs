@@ -32,6 +32,7 @@ pub(crate) struct KeyRecord {
 pub(crate) struct Ledger {
     records: Vec<KeyRecord>,
     space: KeySpace,
+    acknowledged_end: u32,
     /// The keys for which a deletion was sent.
     deleted: HashSet<u32>,
     /// Whether other threads send deletions, of which this copy of the ledger knows nothing.
@@ -47,6 +48,10 @@ impl KnownKeys for Ledger {
 
     fn end(&self) -> u32 {
         self.records.len() as u32
+    }
+
+    fn acknowledged_end(&self) -> u32 {
+        self.acknowledged_end
     }
 
     fn has(&self, key: u32) -> bool {
@@ -74,6 +79,7 @@ impl Ledger {
         Self {
             records: vec![KeyRecord::default(); space.initial_keys as usize],
             space,
+            acknowledged_end: space.initial_keys,
             deleted: HashSet::new(),
             has_unknown_deletions: false,
             newest_revision: 0,
@@ -116,6 +122,7 @@ impl Ledger {
             self.grow(other.records.len());
         }
         self.newest_revision = self.newest_revision.max(other.newest_revision);
+        self.acknowledged_end = self.acknowledged_end.max(other.acknowledged_end);
         self.deleted.extend(&other.deleted);
         for (mine, theirs) in self.records.iter_mut().zip(&other.records) {
             if theirs.known_revision > mine.known_revision {
@@ -151,6 +158,11 @@ impl Ledger {
         self.records[key as usize].issued -= 1;
     }
 
+    fn count_acknowledged(&mut self, key: u32) {
+        self.records[key as usize].acknowledged += 1;
+        self.acknowledged_end = self.acknowledged_end.max(key + 1);
+    }
+
     #[cold]
     fn grow(&mut self, keys: usize) {
         self.records.resize(keys, KeyRecord::default());
@@ -164,7 +176,7 @@ impl Ledger {
         revision: i64,
         sequence: u64,
     ) -> Result<(), String> {
-        self.records[key as usize].acknowledged += 1;
+        self.count_acknowledged(key);
         if revision <= 0 {
             return Err(format!("a put was acknowledged at revision {revision}"));
         }
@@ -173,8 +185,8 @@ impl Ledger {
 
     /// Notes that a put was acknowledged by a system without revisions.
     pub(crate) fn exists(&mut self, key: u32) {
+        self.count_acknowledged(key);
         let record = &mut self.records[key as usize];
-        record.acknowledged += 1;
         record.known_revision = record.known_revision.max(1);
     }
 

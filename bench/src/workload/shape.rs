@@ -152,7 +152,13 @@ impl LoadShape {
         }
         self.properties = properties;
         let mixes: Vec<_> = mixes.iter().map(|mix| self.describe(*mix)).collect();
-        Ok(self.properties.warnings(&mixes))
+        let mut warnings = self.properties.warnings(&mixes);
+        if let Some(count) = own.operations.filter(|it| *it / 10 < self.clients as u64) {
+            warnings.push(format!(
+                "operationcount={count} is under 10 for each client: raise it, or add --duration"
+            ));
+        }
+        Ok(warnings)
     }
 
     /// Returns a mix as the flags and the properties have changed it.
@@ -170,6 +176,19 @@ impl LoadShape {
         let mut description = self.properties.applied_to(preset);
         description.distribution = self.distribution.unwrap_or(description.distribution);
         description
+    }
+
+    /// Returns a text that changes with each property that has an effect.
+    pub(crate) fn fingerprint(&self, mixes: &[OpMix]) -> String {
+        let mixes: Vec<_> = mixes
+            .iter()
+            .map(|mix| self.describe(*mix).fingerprint())
+            .collect();
+        let flags = Self {
+            properties: Properties::default(),
+            ..self.clone()
+        };
+        format!("{mixes:?} {flags:?}")
     }
 
     /// Fails if the keys are too short for their number.

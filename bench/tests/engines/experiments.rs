@@ -50,6 +50,9 @@ fn a_wrong_experiment_is_refused_before_any_measurement() {
         ("-p keylength=4", "keylength of at least 6"),
         ("--op get -p readproportion=0", "all proportions"),
         ("--vary skew=1,9", "from 0 to 3"),
+        ("--keys 9 --vary recordcount=1,2", "has no effect"),
+        ("--op put --vary skew=1,2", "has no effect"),
+        ("-p seed=1 --vary rounds=1,2", "cannot be used with"),
         ("--vary skwe=1,2", "name a flag"),
         ("--vary rocksdb:a=1,2", "name rocksdb among"),
         ("btree:pace=3", "the settings of btree are"),
@@ -81,6 +84,10 @@ fn rocksdb_takes_its_options_file_but_not_the_folders_in_it() {
         assert!(fail(folder, &line("options_file=OPTIONS")).contains("Xpress"));
         assert!(fail(folder, &line("options_file=BAD")).contains("line 8"));
         assert!(fail(folder, &line("write_bufer_size=1M")).contains("write_bufer_size"));
+        assert!(fail(folder, &line("write_buffer_size=1.5G")).contains("whole number"));
+        let unusual = "prefix_extractor=rocksdb.CappedPrefix.19,memtable_prefix_bloom_size_ratio=0.1,\
+            disable_auto_compactions=true,level0_file_num_compaction_trigger=1 --op ycsb-e,put,range";
+        succeed(folder, &line(unusual));
         let printed = succeed(
             folder,
             &line("options_file=OPTIONS:compression=kNoCompression"),

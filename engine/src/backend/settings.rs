@@ -1,7 +1,8 @@
 //! The settings of an engine, which follow its name: `btree:gc_pace=3:inline_bytes=256`.
 //!
 //! A colon begins a setting only before `name=`, and outside of braces. So paths and values may have
-//! colons, as in `./rocksdb.so:compression_per_level=kNoCompression:kLZ4Compression`.
+//! colons, as in `./rocksdb.so:compression_per_level=kNoCompression:kLZ4Compression`. After the first
+//! setting, a comma or a semicolon does the same.
 
 use std::fmt::{self, Display, Formatter};
 use std::ops::RangeInclusive;
@@ -19,23 +20,28 @@ impl Settings {
     /// Splits a text such as `btree:gc_pace=3` into the engine and its settings.
     pub fn split(text: &str) -> (&str, Self) {
         let mut depth = 0_usize;
-        let mut colons = Vec::new();
+        let mut starts = Vec::new();
         for (at, letter) in text.char_indices() {
             match letter {
                 '{' => depth += 1,
                 '}' => depth = depth.saturating_sub(1),
-                ':' if depth == 0 && begins_setting(&text[at + 1..]) => colons.push(at),
+                ':' if depth == 0 && begins_setting(&text[at + 1..]) => starts.push(at),
+                ',' | ';'
+                    if depth == 0 && !starts.is_empty() && begins_setting(&text[at + 1..]) =>
+                {
+                    starts.push(at)
+                }
                 _ => {}
             }
         }
-        colons.push(text.len());
+        starts.push(text.len());
         let mut settings = Self::default();
-        for ends in colons.windows(2) {
+        for ends in starts.windows(2) {
             if let Some((name, value)) = text[ends[0] + 1..ends[1]].split_once('=') {
                 settings.set(name.trim(), value.trim());
             }
         }
-        (&text[..colons[0]], settings)
+        (&text[..starts[0]], settings)
     }
 
     /// Adds a setting as the last one, and removes an earlier one of this name.
@@ -134,7 +140,7 @@ mod tests {
     #[test]
     fn only_a_colon_before_a_name_begins_a_setting() {
         let (engine, settings) =
-            Settings::split("./a:b/it.so:n=1:f=bloom:10:no: t = {x=1:y=2}:n=2");
+            Settings::split("./a:b/it.so:n=1,f=bloom:10:no: t = {x=1:y=2}:n=2");
         assert_eq!(engine, "./a:b/it.so");
         let expected = [("f", "bloom:10:no"), ("t", "{x=1:y=2}"), ("n", "2")];
         assert_eq!(Vec::from_iter(settings.iter()), expected);
@@ -144,7 +150,7 @@ mod tests {
 
     #[test]
     fn any_text_is_written_as_it_was_read() {
-        let letters = [':', ':', '=', '=', '{', '}', 'a', 'b', ' ', 'é'];
+        let letters = [':', ':', ',', '=', '=', '{', '}', 'a', 'b', ' ', 'é'];
         for seed in 0..20_000 {
             let mut state = seed;
             let letter = |_| letters[random::next(&mut state) as usize % letters.len()];

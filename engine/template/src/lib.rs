@@ -39,7 +39,9 @@ impl Database for Engine {
     fn open(folder: &Path) -> Fallible<Self> {
         let file = folder.join("map");
         let map = match fs::read(&file) {
-            Ok(bytes) => decode(&bytes).ok_or("the file `map` is incomplete")?,
+            Ok(bytes) => decode(&bytes).ok_or_else(|| {
+                io::Error::new(io::ErrorKind::InvalidData, "the file `map` is incomplete")
+            })?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => Map::new_sync(),
             Err(error) => return Err(error.into()),
         };

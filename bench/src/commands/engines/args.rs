@@ -25,6 +25,9 @@ use crate::workload::value::ValueSize;
 /// rejected.
 pub(super) const MAX_BATCH_BYTES: usize = 4 << 20;
 
+/// The ids of the flags of `engines` that have no effect on a mix.
+const USUAL_STEP_FLAGS: [&str; 4] = ["rounds", "scans", "rest_seconds", "in_flight"];
+
 /// The folder to which flame graphs are written if `--plots` is not given.
 const PROFILES: &str = "varve-profiles";
 
@@ -122,13 +125,14 @@ impl DataArgs {
 
 /// Arguments of `engines`.
 #[derive(Debug, Clone, Args)]
+#[command(mut_group("WorkloadArgs", |it| it.conflicts_with_all(USUAL_STEP_FLAGS)))]
 pub(crate) struct EnginesArgs {
     /// The store sizes to measure, as numbers of keys. A key has 19 bytes, unless the property keylength says otherwise.
     #[arg(long, value_delimiter = ',', default_value = "1000000")]
     pub(crate) keys: Vec<u32>,
     /// Measure these operation mixes one after the other on a loaded store, instead of the default updates,
     /// gets, scans and deletes. With -P the default is workload, and with -p, --settle or --distribution put.
-    #[arg(long, value_enum, value_delimiter = ',', conflicts_with_all = ["rounds", "scans", "rest_seconds", "in_flight"])]
+    #[arg(long, value_enum, value_delimiter = ',', conflicts_with_all = USUAL_STEP_FLAGS)]
     op: Vec<OpMix>,
     /// The distribution from which an operation mix picks its keys [default: that of YCSB or mixgraph, or
     /// uniform].
@@ -284,6 +288,25 @@ impl EnginesArgs {
         mixes
             .map(|mix| self.properties.applied_to(Description::of(mix)))
             .collect()
+    }
+
+    /// Returns a text that changes with each property that has an effect.
+    pub(crate) fn fingerprint(&self) -> String {
+        let mixes: Vec<_> = self
+            .mixes()
+            .iter()
+            .map(|it| (it.fingerprint(), it.seed))
+            .collect();
+        format!(
+            "{:?}",
+            (
+                mixes,
+                &self.keys,
+                &self.threads,
+                self.step_time,
+                self.data.value_size
+            )
+        )
     }
 
     /// Returns the keys of the mixes. Fails if they are too short for their number.

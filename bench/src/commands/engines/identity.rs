@@ -1,15 +1,13 @@
 //! The version, the settings and the code of an engine, so that no median mixes two of them.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{BufRead, BufReader};
 use std::path::Path;
 
 use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 use varve_engine::backend::{Settings, library};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::file_hash::hash_of;
 use crate::size;
 
 /// The key of this program among the hashes of files.
@@ -75,7 +73,9 @@ impl Identity {
         Self {
             description: parts.join("; "),
             hashes,
-            warnings: Vec::from_iter(rocksdb.and_then(|file| rocksdb_warning(file, &log))),
+            warnings: rocksdb
+                .map(|file| rocksdb_warnings(file, &log))
+                .unwrap_or_default(),
         }
     }
 
@@ -113,14 +113,21 @@ fn rocksdb_log(folder: &Path) -> Option<String> {
     std::fs::read_to_string(path).ok()
 }
 
-fn rocksdb_warning(file: &str, log: &str) -> Option<String> {
+fn rocksdb_warnings(file: &str, log: &str) -> Vec<String> {
     let flaws = [
-        has_symbol(file, ROCKSDB_TEST_HOOK).then_some("assertions and test hooks"),
-        log.contains("Fast CRC32 supported: Not")
-            .then_some("no fast CRC32"),
+        (
+            has_symbol(file, ROCKSDB_TEST_HOOK),
+            "assertions, which slow it down: set ROCKSDB_LIBRARY to a release build",
+        ),
+        (
+            log.contains("Fast CRC32 supported: Not"),
+            "no fast CRC32, which slows its log down: a build for this CPU has one",
+        ),
     ];
-    let flaws = flaws.into_iter().flatten().join(", and ");
-    (!flaws.is_empty()).then(|| format!("this RocksDB has {flaws}, so it is slower than it can be: set ROCKSDB_LIBRARY to a release build for this CPU"))
+    let flaws = flaws.into_iter().filter(|(is_found, _)| *is_found);
+    flaws
+        .map(|(_, flaw)| format!("this RocksDB has {flaw}"))
+        .collect()
 }
 
 /// Returns the paths of the shared libraries in this process.
@@ -150,19 +157,8 @@ fn name_of(path: &str) -> &str {
 
 /// Returns the hashes of those paths that are regular files, by their names.
 fn hashes_of<'p>(paths: impl IntoIterator<Item = &'p str>) -> BTreeMap<String, String> {
-    let files = paths.into_iter().filter(|path| Path::new(path).is_file());
+    let files = paths.into_iter();
     files
         .filter_map(|path| Some((name_of(path).to_owned(), hash_of(path)?)))
         .collect()
-}
-
-fn hash_of(path: &str) -> Option<String> {
-    let mut file = BufReader::with_capacity(1 << 20, File::open(path).ok()?);
-    let mut hash = 0;
-    while let piece @ [_, ..] = file.fill_buf().ok()? {
-        hash = xxh3_64_with_seed(piece, hash);
-        let length = piece.len();
-        file.consume(length);
-    }
-    Some(format!("{hash:016x}"))
 }

@@ -26,6 +26,7 @@ use crate::child;
 use crate::commands::engines;
 use crate::drivers::system::TargetKind;
 use crate::figures::{list, number};
+use crate::file_hash::hash_of;
 use crate::results::{OutputArgs, ResultFile};
 use crate::tuning::STEP_STOP_TIMEOUT;
 use crate::usage::require;
@@ -199,6 +200,20 @@ fn interference(quick: bool, has_etcd: bool) -> SuiteStep {
     )
 }
 
+/// Returns the hashes of this program, of the installed systems, and of a RocksDB that the user has chosen.
+fn program_hashes() -> Value {
+    let systems = TargetKind::ALL.iter().filter_map(|it| it.installed().ok());
+    let rocksdb = std::env::var_os("ROCKSDB_LIBRARY").map(Into::into);
+    let files = systems.chain(std::env::current_exe()).chain(rocksdb);
+    let named = files.filter_map(|it| {
+        Some((
+            it.file_name()?.display().to_string(),
+            hash_of(it.to_str()?)?,
+        ))
+    });
+    named.collect()
+}
+
 /// Returns the results of an earlier run without its failed steps. `new` has no steps yet.
 fn resume(path: &Path, new: &Value) -> Result<Value> {
     let refuse = |why: String| {
@@ -208,7 +223,7 @@ fn resume(path: &Path, new: &Value) -> Result<Value> {
         ))
     };
     let old = crate::results::read(path).map_err(|error| refuse(error.to_string()))?;
-    for field in ["machine", "commit", "quick", "memory_mib"] {
+    for field in ["machine", "commit", "quick", "memory_mib", "programs"] {
         if old[field] != new[field] {
             return Err(refuse(format!(
                 "its {field} is {}, not {}",
@@ -259,6 +274,7 @@ pub(crate) async fn run(args: &ReportArgs) -> Result<bool> {
         "machine": machine(args)?,
         "commit": commit(),
         "quick": args.quick,
+    "programs": program_hashes(),
         "memory_mib": args.memory_mib,
         "minutes": 0.0,
         "steps": [],

@@ -199,6 +199,15 @@ async fn deliver(
     if let Some((refusal, _)) = by.borrow_mut().counts.messages.pop_first() {
         return Err(refusal);
     }
+    // Puts that found no free client count with their waiting time so far.
+    for (due, count) in pace.backlog(window) {
+        let events = count * args.watchers.div_ceil(args.keys) as u64;
+        let nanos = due.elapsed().as_nanos() as u64;
+        let mut worker = by.borrow_mut();
+        let tally = &mut worker.deliveries().tally;
+        tally.events.latency.saturating_record_n(nanos, events);
+        tally.last.saturating_record_n(nanos, count);
+    }
     await_events(args.patience, by).await;
     Ok(())
 }

@@ -252,14 +252,7 @@ impl Worker {
         slot.is_halfway = std::mem::take(&mut slot.then_writes) && !is_failed;
         slot.is_busy = slot.is_halfway;
         self.outstanding -= u64::from(!slot.is_halfway);
-        if let Some(trace) = &mut self.counts.trace {
-            trace.push(Sample {
-                due: slot.issued_at,
-                latency: now.duration_since(slot.issued_at),
-                is_put: matches!(slot.kind, OpKind::Put { .. }),
-                is_failed,
-            });
-        }
+        self.trace(slot, now, is_failed);
         match reply {
             OpReply::Failed(message) => return self.fail(slot, message, now),
             OpReply::Checked(Some(what)) => return self.counts.wrong(what.into()),
@@ -271,6 +264,17 @@ impl Worker {
         if !slot.is_halfway {
             self.counts.completed += 1;
             self.measure(slot, now);
+        }
+    }
+
+    fn trace(&mut self, slot: &ClientSlot, now: Instant, is_failed: bool) {
+        if let Some(trace) = &mut self.counts.trace {
+            trace.push(Sample {
+                due: slot.issued_at,
+                latency: now.duration_since(slot.issued_at),
+                is_put: matches!(slot.kind, OpKind::Put { .. }),
+                is_failed,
+            });
         }
     }
 
@@ -342,10 +346,12 @@ impl Worker {
     /// Records the latency of a successful operation.
     #[inline(always)]
     fn measure(&mut self, slot: &ClientSlot, now: Instant) {
+        // A count of operations leaves out those that began in the warm-up.
+        let time = self.operations_left.map_or(now, |_| slot.issued_at);
         let Some(recorder) = self
             .recorder
             .as_mut()
-            .filter(|it| now >= it.window.measure_from)
+            .filter(|it| time >= it.window.measure_from)
         else {
             return;
         };
@@ -382,6 +388,7 @@ impl Worker {
     /// far, and so do those that were due but never sent. Otherwise a stall at the end would not show.
     pub(crate) fn give_up(&mut self, slots: &[ClientSlot], pace: &OpPace, now: Instant) {
         for slot in slots.iter().filter(|slot| slot.is_busy) {
+            self.trace(slot, now, true);
             self.count_overdue(slot, now, 1);
         }
         let Some(Recorder { mut window, .. }) = self.recorder else {

@@ -1,5 +1,5 @@
 /* Follows the template, whose methods are `inner`. Its settings give it known costs and faults. With
- * `log=1` it appends a line to the file `calls` for each key of the workload: g, p or d, and the key. */
+ * `log=1` it appends a line to the file `calls` for each key of the workload: g, s, p or d, and the key. */
 #include <time.h>
 
 static long has_log, write_us, get_cpu_us, extra_kib, blanks_scans, skips_entry, keeps_deleted, cache_mib;
@@ -78,6 +78,7 @@ static bool spoil(void *context, varve_bytes key, varve_bytes value) {
 
 static int known_scan(void *db, void *view, varve_bytes start, varve_bytes end, bool is_backward,
                       varve_visit *visit, void *context, varve_error *error) {
+    note('s', start);
     /* The check after a step begins at the first key, and gets the truth. */
     bool is_measured = start.length > 4 && memchr(start.data, '1', start.length);
     if (!is_measured) return inner.scan(db, view, start, end, is_backward, visit, context, error);

@@ -95,6 +95,11 @@ fn threads_share_the_popular_keys_and_no_step_repeats_another() {
         &format!("known.so:log=1 {flags} --value-size 8"),
     );
     let gets = calls(folder.path(), "g");
+    assert_eq!(
+        calls(folder.path(), "s").len(),
+        3,
+        "a full scan warms the store for each step"
+    );
     assert_eq!(gets.len(), 20_000);
     let most = gets.iter().counts().into_values().max().unwrap();
     assert!((600..920).contains(&most), "{most} is not 3.8 %");

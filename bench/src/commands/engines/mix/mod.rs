@@ -41,6 +41,12 @@ pub(super) fn measure(args: &EnginesArgs, case: &Case, folder: &Path) -> Result<
         &mut (0..case.keys).map(|key| (versions.space.bytes(key), values.entry(key).1)),
     )?;
     store.checkpoint()?;
+    let read_all = |store: &dyn BenchStore| {
+        let mut reader = Reader::new(&values, &versions);
+        store.read(&mut |snapshot| reader.scan(snapshot, 0, usize::MAX))
+    };
+    // Some bulk loads leave nothing in memory, so the first step would be cold for their engines alone.
+    read_all(&*store)?;
     let threads = case.in_flight;
     let mut outcome = Outcome {
         durability: store.durability().into(),
@@ -87,8 +93,7 @@ pub(super) fn measure(args: &EnginesArgs, case: &Case, folder: &Path) -> Result<
             })
         })?;
         outcome.add(&name, timeline, &latencies);
-        let mut reader = Reader::new(&values, &versions);
-        store.read(&mut |snapshot| reader.scan(snapshot, 0, usize::MAX))?;
+        read_all(&*store)?;
     }
     store.close()?;
     outcome.foreign_cores = neighbours.cores();
@@ -122,7 +127,7 @@ impl Client<'_> {
                     let (choice, key) = self.workload.choose(&mut self.random, &reader.expected);
                     reader.read(snapshot, choice, key)?;
                     if !matches!(choice.class, Class::Read | Class::Scan) {
-                        writes.push((key, choice.class == Class::Delete));
+                        writes.push((key, choice.class));
                     }
                 }
                 Ok(())
@@ -144,12 +149,18 @@ impl Client<'_> {
     fn commit(
         &self,
         store: &dyn BenchStore,
-        writes: &[(u32, bool)],
+        writes: &[(u32, Class)],
         buffer: &mut Vec<u8>,
     ) -> Result<()> {
-        let ticket = self.versions.begin();
+        let inserts = writes.iter().filter(|(_, class)| *class == Class::Insert);
+        let mut ticket = self.versions.begin(inserts.count() as u32);
         let mut bounds = Vec::with_capacity(writes.len());
-        for &(key, is_deletion) in writes {
+        for &(mut key, class) in writes {
+            if class == Class::Insert {
+                // All threads share one sequence of new keys.
+                key = ticket.new_keys.next().unwrap_or(key);
+            }
+            let is_deletion = class == Class::Delete;
             ticket.note(key, is_deletion);
             let start = buffer.len();
             self.versions.space.push(key, buffer);

@@ -1,12 +1,13 @@
 //! The expected version of each key, for threads that write the same keys without waiting for each other.
 //!
 //! Each batch takes a *ticket*, which is the version of its values, and notes it at its keys before it
-//! commits. A read has exactly one right answer, except in two cases. Then any intact value is right:
+//! commits. A read has exactly one right answer, except in two cases:
 //!
-//! - The key's last batch had not ended when the snapshot was taken.
-//! - Its last batch overlapped with another one that wrote the key, so that the engine chose their order.
+//! - The key's last batch had not ended when the snapshot was taken. Any intact value is right.
+//! - Its last batch overlapped with others that wrote the key. The engine has chosen their order.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
@@ -20,10 +21,12 @@ use crate::workload::keys::KeySpace;
 const CHUNK_KEYS: usize = 1 << 16;
 /// The bit in a key's state that says that its last write was a deletion.
 const DELETED: u64 = 1 << 63;
-/// The bit in a key's state that says that its last two writes overlapped.
-const RACED: u64 = 1 << 62;
 /// The bits in a key's state that have the ticket of its last write, or 0 if it had none.
-const TICKET: u64 = RACED - 1;
+const TICKET: u64 = (1 << SLACK_SHIFT) - 1;
+/// The lowest bit of the slack in a key's state: the number of earlier tickets that may have won against the
+/// ticket of its last write.
+const SLACK_SHIFT: u32 = 40;
+const MAX_SLACK: u64 = (DELETED >> SLACK_SHIFT) - 1;
 
 pub(super) struct Versions {
     pub(super) space: KeySpace,
@@ -37,14 +40,14 @@ pub(super) struct Versions {
 #[derive(Default)]
 struct Tickets {
     last: u64,
-    /// The tickets of the batches that have not ended.
-    open: BTreeSet<u64>,
+    /// The tickets of the batches that have not ended, each with the number of its first new key.
+    open: BTreeMap<u64, u32>,
 }
 
 impl Tickets {
     /// Returns the ticket below which all batches have ended.
     fn horizon(&self) -> u64 {
-        self.open.first().copied().unwrap_or(self.last + 1)
+        self.open.keys().next().copied().unwrap_or(self.last + 1)
     }
 }
 
@@ -52,6 +55,8 @@ impl Tickets {
 pub(super) struct Ticket<'v> {
     versions: &'v Versions,
     number: u64,
+    /// The numbers for the keys that the batch inserts.
+    pub(super) new_keys: Range<u32>,
     /// The ticket below which all batches had ended when this one began.
     horizon: u64,
 }
@@ -61,6 +66,8 @@ pub(super) struct Expected<'v> {
     versions: &'v Versions,
     /// The ticket below which all batches are in the snapshot.
     horizon: u64,
+    /// The number below which all inserted keys are in the snapshot.
+    acknowledged: u32,
 }
 
 impl Versions {
@@ -84,11 +91,13 @@ impl Versions {
         &self.states[key as usize / CHUNK_KEYS].get_or_init(new)[key as usize % CHUNK_KEYS]
     }
 
-    pub(super) fn begin(&self) -> Ticket<'_> {
+    pub(super) fn begin(&self, inserts: u32) -> Ticket<'_> {
         let tickets = &mut *self.tickets.lock();
         tickets.last += 1;
-        tickets.open.insert(tickets.last);
+        let first = self.end.fetch_add(inserts, SeqCst);
+        tickets.open.insert(tickets.last, first);
         Ticket {
+            new_keys: first..first + inserts,
             versions: self,
             number: tickets.last,
             horizon: tickets.horizon(),
@@ -96,9 +105,12 @@ impl Versions {
     }
 
     pub(super) fn expected(&self) -> Expected<'_> {
+        let tickets = self.tickets.lock();
+        let first_open = tickets.open.values().next().copied();
         Expected {
             versions: self,
-            horizon: self.tickets.lock().horizon(),
+            horizon: tickets.horizon(),
+            acknowledged: first_open.unwrap_or(self.end.load(SeqCst)),
         }
     }
 }
@@ -114,14 +126,14 @@ impl Ticket<'_> {
         if is_deletion {
             versions.has_deletions.store(true, SeqCst);
         }
-        if key >= versions.space.initial_keys {
-            versions.end.fetch_max(key.saturating_add(1), SeqCst);
-        }
         let own = self.number | if is_deletion { DELETED } else { 0 };
         let next = |state: u64| match state & TICKET {
             last if last < self.horizon => own,
-            last if last == self.number => own | state & RACED,
-            last => last.max(self.number) | RACED,
+            last if last == self.number => own | state & !DELETED,
+            last => {
+                let newest = last.max(self.number);
+                newest | MAX_SLACK.min(newest - self.horizon) << SLACK_SHIFT
+            }
         };
         let state = versions.state(key);
         let mut old = state.load(SeqCst);
@@ -142,8 +154,14 @@ impl Expected<'_> {
     pub(super) fn allows(&self, key: u32, version: Option<u32>) -> bool {
         let state = self.versions.state(key).load(SeqCst);
         let is_initial = key < self.space().initial_keys;
-        if state & TICKET >= self.horizon || state & RACED != 0 {
-            return version.is_some() || !is_initial || self.versions.has_deletions.load(SeqCst);
+        let slack = match state >> SLACK_SHIFT & MAX_SLACK {
+            slack @ ..MAX_SLACK if state & TICKET < self.horizon => slack as u32,
+            _ => u32::MAX,
+        };
+        if slack > 0 {
+            let may_be_absent =
+                key >= self.acknowledged || self.versions.has_deletions.load(SeqCst);
+            return version.map_or(may_be_absent, |it| (state as u32).wrapping_sub(it) <= slack);
         }
         let exists = state & DELETED == 0 && (is_initial || state != 0);
         version == exists.then_some(state as u32)
@@ -159,9 +177,12 @@ impl KnownKeys for Expected<'_> {
         self.versions.end.load(SeqCst)
     }
 
+    fn acknowledged_end(&self) -> u32 {
+        self.acknowledged
+    }
+
     fn has(&self, key: u32) -> bool {
-        let ticket = || self.versions.state(key).load(SeqCst) & TICKET;
-        key < self.space().initial_keys || key < self.end() && (1..self.horizon).contains(&ticket())
+        key < self.acknowledged
     }
 }
 
@@ -176,17 +197,17 @@ mod tests {
             Vec::from_iter((0..5).filter(|it| expected.allows(0, Some(*it))))
         };
         let early = versions.expected();
-        versions.begin().note(0, false);
+        versions.begin(0).note(0, false);
         assert_eq!(allowed(versions.expected()), [1]);
         assert!(early.allows(0, Some(0)) && !early.allows(0, None));
-        let slow = versions.begin();
-        versions.begin().note(0, false);
+        let slow = versions.begin(0);
+        versions.begin(0).note(0, false);
         slow.note(0, false);
         drop(slow);
-        assert!(allowed(versions.expected()).contains(&2));
-        versions.begin().note(0, false);
+        assert_eq!(allowed(versions.expected()), [2, 3]);
+        versions.begin(0).note(0, false);
         assert_eq!(allowed(versions.expected()), [4]);
-        versions.begin().note(0, true);
+        versions.begin(0).note(0, true);
         assert!(versions.expected().allows(0, None) && allowed(versions.expected()).is_empty());
     }
 }

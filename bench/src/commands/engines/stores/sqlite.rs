@@ -1,6 +1,7 @@
 //! SQLite, in WAL mode with a sync for each transaction.
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use rusqlite::{Connection, OptionalExtension};
@@ -8,7 +9,7 @@ use varve_engine::backend::Settings;
 use varve_harness::Result;
 
 use super::interface::{
-    BenchStore, Change, Reads, Snapshot, Store, StoreArgs, cache_bytes, failed,
+    BenchStore, Change, NOT_DURABLE, Reads, Snapshot, Store, StoreArgs, cache_bytes, failed,
 };
 
 /// The pragmas of each connection. Reads use a memory map, because each write empties a reader's cache.
@@ -19,6 +20,11 @@ struct Sqlite {
     file: PathBuf,
     /// The statements that set up each connection.
     pragmas: String,
+    /// The KiB of cache that the readers share, or `None` if a pragma sets the size of each.
+    readers_kib: Option<u64>,
+    /// The number of connections for reading, idle or not.
+    reader_count: AtomicU64,
+    is_durable: bool,
     writer: Mutex<Connection>,
     /// Idle connections for reading. They keep their caches.
     readers: Mutex<Vec<Connection>>,
@@ -62,7 +68,7 @@ pub(super) fn open(
 ) -> Result<Box<dyn BenchStore>> {
     std::fs::create_dir_all(path).map_err(failed("sqlite"))?;
     let file = path.join("data.sqlite");
-    // Each connection has a cache, so the writer gets one half and a reader the other.
+    // Each connection has a cache, so the writer gets one half and the readers the other.
     let kib = (cache_bytes("sqlite", settings)? >> 10) / 2;
     // As much log between two checkpoints as Varve gets, in pages of 4 KiB.
     let pages = args.checkpoint_log_mib << 8;
@@ -75,7 +81,22 @@ pub(super) fn open(
     let table =
         "CREATE TABLE IF NOT EXISTS entries (key BLOB PRIMARY KEY, value BLOB) WITHOUT ROWID";
     writer.execute_batch(table).map_err(failed("sqlite"))?;
+    let syncs = writer.pragma_query_value(None, "synchronous", |row| row.get::<_, u8>(0));
+    let journal = writer.pragma_query_value(None, "journal_mode", |row| row.get::<_, String>(0));
+    let journal = journal.map_err(failed("sqlite"))?;
+    if settings
+        .get("journal_mode")
+        .is_some_and(|it| !it.eq_ignore_ascii_case(&journal))
+    {
+        return Err(failed("sqlite")(
+            "no such journal_mode: try wal, delete or truncate",
+        ));
+    }
     Ok(Box::new(Sqlite {
+        readers_kib: settings.get("cache_size").is_none().then_some(kib),
+        reader_count: AtomicU64::new(0),
+        is_durable: syncs.map_err(failed("sqlite"))? >= 2
+            && !["off", "memory"].contains(&&*journal),
         file,
         pragmas,
         writer: Mutex::new(writer),
@@ -108,7 +129,11 @@ impl BenchStore for Sqlite {
 
 impl Store for Sqlite {
     fn durability(&self) -> &'static str {
-        "log synced"
+        if self.is_durable {
+            "log synced"
+        } else {
+            NOT_DURABLE
+        }
     }
 
     fn write(&mut self, changes: &[Change<'_>]) -> Result<()> {
@@ -117,8 +142,16 @@ impl Store for Sqlite {
 
     fn read(&self, reads: &mut Reads<'_>) -> Result<()> {
         let idle = self.readers.lock().pop();
+        self.reader_count
+            .fetch_add(idle.is_none().into(), Ordering::Relaxed);
         let reader = idle.map_or_else(|| connect(&self.file, &self.pragmas), Ok);
         let reader = reader.map_err(failed("sqlite"))?;
+        if let Some(kib) = self.readers_kib {
+            let own = kib / self.reader_count.load(Ordering::Relaxed);
+            reader
+                .execute_batch(&format!("PRAGMA cache_size = -{own}"))
+                .map_err(failed("sqlite"))?;
+        }
         reader.execute_batch("BEGIN").map_err(failed("sqlite"))?;
         reads(&reader)?;
         reader.execute_batch("COMMIT").map_err(failed("sqlite"))?;

@@ -47,6 +47,7 @@ api! {
     options_create_copy(Handle) -> Handle;
     options_set_block_based_table_factory(Handle, Handle);
     options_get_enable_blob_files(Handle) -> u8;
+    options_get_disable_auto_compactions(Handle) -> u8;
     options_set_blob_cache(Handle, Handle);
     block_based_options_create() -> Handle;
     block_based_options_destroy(Handle);
@@ -78,6 +79,7 @@ api! {
     readoptions_create() -> Handle;
     readoptions_destroy(Handle);
     readoptions_set_snapshot(Handle, Handle);
+    readoptions_set_total_order_seek(Handle, u8);
     get_pinned(Handle, Handle, Bytes, usize, Failure) -> Handle;
     pinnableslice_value(Handle, *mut usize) -> Bytes;
     pinnableslice_destroy(Handle);

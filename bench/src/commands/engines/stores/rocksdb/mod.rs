@@ -174,6 +174,8 @@ impl Store for Rocks {
             let snapshot = (api.create_snapshot)(db);
             let options = Object((api.readoptions_create)(), api.readoptions_destroy);
             (api.readoptions_set_snapshot)(options.0, snapshot);
+            // Otherwise a prefix extractor would hide keys from scans.
+            (api.readoptions_set_total_order_seek)(options.0, 1);
             let result = reads(&RocksReader { api, db, options });
             (api.release_snapshot)(db, snapshot);
             result
@@ -186,6 +188,9 @@ impl Store for Rocks {
         unsafe {
             let waiting = Object((api.flushoptions_create)(), api.flushoptions_destroy);
             api.checked(|to| (api.flush)(self.db.0, waiting.0, to))?;
+            if (api.options_get_disable_auto_compactions)(self.options.of_family.0) != 0 {
+                return Ok(());
+            }
         }
         let work = [
             c"rocksdb.compaction-pending",

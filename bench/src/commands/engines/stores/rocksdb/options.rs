@@ -22,8 +22,9 @@ const MAX_FILE_BYTES: u64 = 4 << 20;
 /// other engine here has.
 const USUAL: &str = "compression=kNoCompression;max_background_jobs=6;bytes_per_sync=1048576;\
     level_compaction_dynamic_level_bytes=true;block_based_table_factory={filter_policy=bloomfilter:10:false}";
-/// The options that override an OPTIONS file, which may name the folders of another database.
-const OWN_FOLDER: &str = "create_if_missing=true;error_if_exists=false;wal_dir=;db_log_dir=";
+/// The options that override an OPTIONS file, which may have the folders and the order of another database.
+const OVERRIDES: &str = "create_if_missing=true;error_if_exists=false;wal_dir=;db_log_dir=;\
+    comparator=leveldb.BytewiseComparator";
 
 pub(super) struct RocksOptions {
     api: &'static Api,
@@ -55,10 +56,11 @@ impl RocksOptions {
         // SAFETY: the options share the cache.
         unsafe { (api.options_set_blob_cache)(options.of_family.0, cache.0) };
         options.unasked += more;
-        options.apply(OWN_FOLDER)?;
+        options.apply(OVERRIDES)?;
         options.apply(more)?;
         for (name, value) in settings.iter() {
             if ![Settings::CACHE_MIB, OPTIONS_FILE].contains(&name) {
+                check_setting(name, value)?;
                 options.apply(&format!("{name}={value}"))?;
             }
         }
@@ -146,4 +148,19 @@ impl RocksOptions {
                 })
             })
     }
+}
+
+/// Refuses a setting that RocksDB takes, but that would not do what it says.
+fn check_setting(name: &str, value: &str) -> Result<()> {
+    let number = value.trim_end_matches(char::is_alphabetic);
+    let why = if name == "comparator" {
+        "keys must be in the order of their bytes"
+    } else if number != value && number.contains('.') && number.parse::<f64>().is_ok() {
+        "give a whole number, in a smaller unit"
+    } else {
+        return Ok(());
+    };
+    Err(Error::Usage(format!(
+        "invalid setting {name}={value}: {why}"
+    )))
 }
