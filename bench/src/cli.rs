@@ -383,7 +383,11 @@ mod tests {
             }
         }
         assert!(old > 40 && lines.len() > old + 20);
-        for line in lines {
+        for mut line in lines {
+            // The parser reads a file of properties, which the user has to bring.
+            if let Some(flag) = line.iter().position(|word| word == "-P") {
+                line[flag + 1] = "/dev/null".into();
+            }
             let parsed = grouped_help()
                 .no_binary_name(true)
                 .try_get_matches_from(&line);

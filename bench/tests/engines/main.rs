@@ -171,7 +171,7 @@ fn bad_input_is_refused_before_any_measurement() {
         ("engines ./none.so", "cannot load the engine in ./none.so"),
         ("engines --value-size 100-200", "needs `engines --op`"),
         ("engines --op txn", "needs a node"),
-        ("replay other.json", "other.json: at byte 0"),
+        ("replay other.json", "other.json: line 1"),
         ("conformance btree", "name a shared library"),
         ("big --row lmbd", "no engine \"lmbd\""),
         ("repeat other.json", "names no command"),
