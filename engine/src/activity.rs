@@ -26,7 +26,7 @@ pub enum Activity {
     LogSegment,
     /// The log writes zeroes ahead.
     LogZeroing,
-    /// The applier needs pages that are not in memory.
+    /// The applier needs pages that are not in memory, or a warm-up reads them.
     ColdPages,
     /// The scrub reads the files.
     Scrub,

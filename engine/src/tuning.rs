@@ -16,7 +16,12 @@ pub(crate) const LOG_ZEROING_STEP_BYTES: u64 = 256 << 10;
 pub(crate) const LOG_LONG_GROUP_BYTES: u64 = 32 << 10;
 /// Smoothing of the moving average of group commit sizes: the newest has a weight of 1 divided by this.
 pub(crate) const LOG_GROUP_MEAN_DIVISOR: u64 = 64;
-/// The time window for sizing the pool of recycled WAL segments: as many are kept as were needed within it.
+/// Size of the segments of a node's short log, unless the configured maximum is less. The current one is its
+/// reserve on a full disk.
+pub(crate) const LOG_LEAST_SEGMENT_BYTES: u64 = 8 << 20;
+/// A new log segment has the log's length divided by this, rounded down to a power of two.
+pub(crate) const LOG_SEGMENT_DIVISOR: u64 = 4;
+/// The time window for sizing the pool of recycled WAL segments: the log keeps the files of its peak within it.
 /// It exceeds the checkpoint interval, because each checkpoint releases several segments at once.
 pub(crate) const LOG_BUSY_TIME: Duration = Duration::from_secs(40);
 /// Interval between checks for surplus spare log segments.
@@ -33,7 +38,7 @@ pub(crate) const LOG_UNSEALED_SEARCH_BYTES: u64 = 1 << 20;
 /// milliseconds. The next open finds the others.
 pub(crate) const LOG_CLOSING_REMOVALS: usize = 4;
 /// Free disk space in bytes below which the WAL deletes its spare segment files to leave room for the store.
-/// A WAL with fixed-size segments still keeps `WalConfig::spare_segments` of them.
+/// A node's WAL still keeps `WalConfig::spare_segments` of them.
 pub(crate) const LOG_TIGHT_DISK_BYTES: u64 = 256 << 20;
 /// Maximum bytes merged into one group commit. A larger group of records is written alone.
 pub(crate) const GROUP_COMMIT_BYTES: usize = 4 << 20;
@@ -56,6 +61,8 @@ pub(crate) const APPLIER_POLLING_TIME: Duration = Duration::from_micros(400);
 
 // ---- Checkpoints (`papers/value-log.md`) ----
 
+/// Bytes of batches after which an embedded store asks its engine whether a checkpoint is due.
+pub(crate) const CHECKPOINT_CHECK_BYTES: usize = 4 << 20;
 /// Minimum time between two checkpoints that the storage engine asks for.
 pub(crate) const ENGINE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum time after a checkpoint before the count of applied log entries may trigger the next one.
@@ -104,6 +111,8 @@ pub(crate) const GC_PACE: u64 = 12;
 pub(crate) const GC_MIN_STEP_BYTES: u64 = 256 << 10;
 /// Maximum bytes that a step of garbage collection visits. The next batch waits for the step.
 pub(crate) const GC_MAX_STEP_BYTES: u64 = 4 << 20;
+/// Number of checkpoints after the start of a garbage collection for which a busy store expects another one.
+pub(crate) const GC_ROOM_CHECKPOINTS: u32 = 8;
 /// Margin in bytes for vacuuming an embedded store on close: it is vacuumed if its value-log garbage exceeds
 /// its live data by more than this.
 pub(crate) const CLOSING_DEAD_BYTES: u64 = 1 << 20;
@@ -113,6 +122,26 @@ pub(crate) const DENSE_WRITES_PER_SEGMENT: u64 = 4;
 /// Limit on consecutive full value-log segments found without per-page checksums. Beyond it, the store is
 /// assumed to come from a release that wrote none, and read-ahead fetches whole segments to verify them.
 pub(crate) const MAX_MISSING_TRAILERS: u32 = 4;
+
+// ---- The warm-up of a cold store (`papers/cold-store.md`) ----
+
+/// Minimum number of page-cache misses within `WARM_UP_MISS_WINDOW` that start a warm-up.
+pub(crate) const WARM_UP_MIN_MISSES: u64 = 64;
+/// A warm-up needs one more page-cache miss for each so many pages of the file: 1 MiB. On a volume of 3,000
+/// reads a second and 125 MB/s, these misses take a 25th of the time of the warm-up.
+pub(crate) const WARM_UP_PAGES_PER_MISS: u64 = 256;
+/// The time within which page-cache misses count toward a warm-up.
+pub(crate) const WARM_UP_MISS_WINDOW: Duration = Duration::from_secs(10);
+/// The shortest interval at which the warm-up looks at the count of page-cache misses, after the first one.
+pub(crate) const WARM_UP_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Maximum size of a store that gets a warm-up, in percent of the memory that is left for the page cache.
+pub(crate) const WARM_UP_FIT_PERCENT: u64 = 80;
+/// Maximum pages of one read of the warm-up: 512 KiB, or 4 ms of a volume of 125 MB/s.
+pub(crate) const WARM_UP_STEP_PAGES: u64 = 128;
+/// The warm-up's pause for each page if the kernel cannot wait for a read: a pace of 125 MB/s.
+pub(crate) const WARM_UP_BLIND_PAGE_TIME: Duration = Duration::from_micros(33);
+/// Maximum of the backoff between warm-ups whose pages do not stay in memory.
+pub(crate) const WARM_UP_MAX_PAUSE: Duration = Duration::from_secs(600);
 
 // ---- Growth, vacuum and truncation of the file (`papers/free-space.md`) ----
 

@@ -90,7 +90,7 @@ pub struct Config {
     pub checkpoint_interval: Duration,
     /// The time in which the scrub reads and verifies store and log once. Zero turns it off.
     pub scrub_interval: Duration,
-    /// The size of a log segment file.
+    /// The maximum size of a log segment file.
     pub wal_segment_bytes: u64,
     /// How many bytes of recent log entries are kept in memory.
     pub log_cache_bytes: usize,

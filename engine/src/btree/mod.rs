@@ -21,7 +21,7 @@
 //! | layer | job |
 //! |---|---|
 //! | `verify` | finds damage: check, scrub and inspection |
-//! | `operations` | opens a store, and makes its batches, snapshots and checkpoints |
+//! | `operations` | opens a store, and makes its batches, snapshots, checkpoints and warm-up |
 //! | `write` | changes a tree: put, split, merge, bulk load, deletion of a range, and the steps of a vacuum |
 //! | `store` | holds what all handles of an open store share |
 //! | `scrub_position` | holds the place of the scrub in its pass |
@@ -52,7 +52,7 @@ use std::path::Path;
 use std::sync::{Arc, LazyLock};
 
 use self::file::MemoryLock;
-use self::operations::{BtreeSnapshot, WriteBatch, checkpoint, open, truncation};
+use self::operations::{BtreeSnapshot, WarmUp, WriteBatch, checkpoint, open, truncation};
 use self::scrub_position::ScrubPosition;
 use self::store::TreeStore;
 use self::verify::{check, scrub};
@@ -77,7 +77,7 @@ static MEMORY_BYTES: LazyLock<usize> = LazyLock::new(memory_bytes);
 #[derive(Debug, Clone)]
 pub struct Btree {
     store: Arc<TreeStore>,
-    memory_bytes: u64,
+    _warm_up: Arc<WarmUp>,
     memory_lock: Arc<MemoryLock>,
 }
 
@@ -125,20 +125,20 @@ impl Btree {
     }
 
     fn new(store: TreeStore) -> Self {
+        let store = Arc::new(store);
+        store.set_memory_bytes(*MEMORY_BYTES as u64);
         Self {
             memory_lock: Arc::default(),
-            store: Arc::new(store),
-            memory_bytes: *MEMORY_BYTES as u64,
+            _warm_up: Arc::new(WarmUp::of(&store)),
+            store,
         }
     }
 
     /// Plans for `memory_bytes` of page cache, instead of all memory of the machine or the container.
     #[must_use]
     pub fn with_memory(self, memory_bytes: u64) -> Self {
-        Self {
-            memory_bytes,
-            ..self
-        }
+        self.store.set_memory_bytes(memory_bytes);
+        self
     }
 }
 
@@ -187,7 +187,7 @@ impl Backend for Btree {
         let unwritten = space.unwritten_pages() * page::PAGE_BYTES as u64;
         // The kernel is slow to reclaim pages that are mapped and dirty.
         let is_crowded =
-            unwritten > (self.memory_bytes / DIRTY_MEMORY_DIVISOR).max(MIN_DIRTY_BYTES);
+            unwritten > (self.store.memory_bytes() / DIRTY_MEMORY_DIVISOR).max(MIN_DIRTY_BYTES);
         if self.store.is_cold() && is_crowded {
             Some(CheckpointReason::DirtyPages)
         } else {

@@ -37,6 +37,8 @@ pub(crate) struct TreeStore {
     durable_applied: Mutex<Applied>,
     /// Sequence number of the last batch that needed pages missing from the page cache, or 0.
     cold: AtomicU64,
+    /// The memory that the store plans for, including the page cache.
+    memory_bytes: AtomicU64,
     error: OnceLock<String>,
     /// Whether any write batch has read a value from the value log, as the MVCC layer does for each update.
     /// Prefetching then loads old values too.
@@ -70,6 +72,7 @@ impl TreeStore {
             durable: AtomicU64::new(state.number),
             durable_applied: Mutex::new(state.applied),
             cold: AtomicU64::new(0),
+            memory_bytes: AtomicU64::new(0),
             error: OnceLock::new(),
             reads_values: AtomicBool::new(false),
             hurried: OnceLock::new(),
@@ -112,6 +115,14 @@ impl TreeStore {
 
     pub(crate) fn set_checkpoint_begun(&self, state: u64) {
         self.checkpoint_begun.store(state, SeqCst);
+    }
+
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        self.memory_bytes.load(Relaxed)
+    }
+
+    pub(crate) fn set_memory_bytes(&self, bytes: u64) {
+        self.memory_bytes.store(bytes, Relaxed);
     }
 
     pub(crate) fn set_cold(&self, state: u64) {

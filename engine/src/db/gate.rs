@@ -18,7 +18,7 @@ use super::pending::{Pending, Waiter};
 use crate::backend::{Backend, CheckpointReason, VacuumExtent, memory};
 use crate::disk::DiskError;
 use crate::sync::lock;
-use crate::tuning::VACUUM_CALLER_POLL_INTERVAL;
+use crate::tuning::{CHECKPOINT_CHECK_BYTES, VACUUM_CALLER_POLL_INTERVAL};
 use crate::wal::{FIRST_LSN, Group, LogQueue, Lsn, WalStats};
 
 /// Capacity of the pool of log buffers (`Group`) that are kept for reuse.
@@ -65,6 +65,8 @@ struct Flow<T> {
     /// The backpressure limit in bytes that is derived from free disk space ([`FREE_DIVISOR`]). It applies
     /// separately to the WAL's length and to the write batches that are not applied yet.
     room_bytes: u64,
+    /// The bytes of batches since the checkpoint thread was last woken because of their amount.
+    unseen_bytes: usize,
     spare_groups: Vec<Group>,
     /// The lsn of the last batch in the last checkpoint.
     durable: Lsn,
@@ -108,6 +110,7 @@ impl<T> Gate<T> {
                 queues,
                 in_flight_bytes: 0,
                 room_bytes: MIN_ROOM_BYTES,
+                unseen_bytes: 0,
                 spare_groups: Vec::new(),
                 durable,
                 steps_without_room: 0,
@@ -217,7 +220,10 @@ impl<T> Gate<T> {
                 flow.spare_groups.push(group);
             }
         }
-        if self.is_log_due(&flow)
+        flow.unseen_bytes += bytes;
+        let has_grown = flow.unseen_bytes >= CHECKPOINT_CHECK_BYTES;
+        flow.unseen_bytes %= CHECKPOINT_CHECK_BYTES;
+        if (has_grown || self.is_log_due(&flow))
             && let Some(queues) = &flow.queues
         {
             // If the queue is full, the thread is about to check anyway.

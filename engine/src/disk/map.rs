@@ -194,6 +194,21 @@ impl Map {
         self.advise(offset, length, libc::MADV_WILLNEED);
     }
 
+    /// Starts reading all of the range. Linux cuts a [`Map::will_need`] short after one request to the disk.
+    pub(crate) fn will_need_all(&self, offset: usize, length: usize) {
+        const LEAST_REQUEST_BYTES: usize = 128 << 10;
+        for done in (0..length).step_by(LEAST_REQUEST_BYTES) {
+            self.will_need(offset + done, length - done);
+        }
+    }
+
+    /// Waits until the range is in memory, and maps it. Returns false if the file is shorter or unreadable,
+    /// and before Linux 5.14.
+    pub(crate) fn populate(&self, offset: usize, length: usize) -> bool {
+        self.check(offset, length);
+        self.advise(offset, length, libc::MADV_POPULATE_READ)
+    }
+
     /// Reads the range into memory, and keeps it there until the map is dropped or the file is cut.
     ///
     /// # Panics
@@ -232,14 +247,13 @@ impl Map {
         done != 0 || states.iter().all(|state| state & 1 == 1)
     }
 
-    fn advise(&self, offset: usize, length: usize, advice: libc::c_int) {
-        if self.region.is_file {
-            let (start, length) = align::kernel_pages(offset, length, rustix::param::page_size());
-            // SAFETY: callers checked that the range is inside the reservation, which consists
-            // of whole pages. On a shared mapping, this advice changes no data. If the kernel
-            // refuses it, nothing depends on it.
-            unsafe { libc::madvise(self.base().add(start).cast(), length, advice) };
-        }
+    /// Returns whether the kernel has taken the advice, or it needs none.
+    fn advise(&self, offset: usize, length: usize, advice: libc::c_int) -> bool {
+        let (start, length) = align::kernel_pages(offset, length, rustix::param::page_size());
+        // SAFETY: callers checked that the range is inside the reservation, which consists of whole pages.
+        // On a shared mapping, this advice changes no data.
+        !self.region.is_file
+            || unsafe { libc::madvise(self.base().add(start).cast(), length, advice) == 0 }
     }
 
     fn check(&self, offset: usize, length: usize) {

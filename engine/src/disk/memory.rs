@@ -7,13 +7,7 @@ use std::path::Path;
 /// limits it. Returns 0 if the system does not tell.
 pub fn memory_bytes() -> usize {
     // A container may hide `/proc/meminfo`, or show less there than the system call does.
-    let shown = read_to_string("/proc/meminfo").ok().and_then(|text| {
-        let line = text
-            .lines()
-            .find_map(|line| line.strip_prefix("MemTotal:"))?;
-        let kib: usize = line.trim().strip_suffix(" kB")?.parse().ok()?;
-        Some(kib << 10)
-    });
+    let shown = field_of("/proc/meminfo", "MemTotal:");
     let system = rustix::system::sysinfo();
     let machine = (system.totalram as usize).saturating_mul(system.mem_unit as usize);
     // Without `/proc`, a container still finds its limit at the root of its cgroups.
@@ -34,6 +28,23 @@ pub fn memory_bytes() -> usize {
     });
     let known = limits.chain(shown).chain([machine]);
     known.filter(|bytes| *bytes > 0).min().unwrap_or(0)
+}
+
+/// Returns how much of `memory_bytes` the page cache can have now, beside this process and all others.
+pub(crate) fn cache_bytes(memory_bytes: u64) -> u64 {
+    let heap = field_of("/proc/self/status", "RssAnon:").unwrap_or(0);
+    let available = field_of("/proc/meminfo", "MemAvailable:").unwrap_or(usize::MAX);
+    memory_bytes
+        .saturating_sub(heap as u64)
+        .min(available as u64)
+}
+
+/// Returns the bytes of a line such as `MemTotal: 1024 kB`.
+fn field_of(path: &str, name: &str) -> Option<usize> {
+    let text = read_to_string(path).ok()?;
+    let line = text.lines().find_map(|line| line.strip_prefix(name))?;
+    let kib: usize = line.trim().strip_suffix(" kB")?.parse().ok()?;
+    Some(kib << 10)
 }
 
 /// Returns the lowest limit of `group` and the groups above it. In a container the group's

@@ -33,6 +33,7 @@ mod tests;
 pub use align::{AlignedBuf, BLOCK_BYTES};
 pub use error::DiskError;
 pub use map::Map;
+pub(crate) use memory::cache_bytes;
 pub use memory::memory_bytes;
 pub use sim::SimDisk;
 
@@ -202,6 +203,15 @@ pub trait File: Send + Sync + std::fmt::Debug {
     /// # Errors
     /// Those of [`File::sync`], with the same consequence.
     fn write_back(&self, _offset: u64, _length: u64) -> Result<()> {
+        Ok(())
+    }
+
+    /// Starts to write the range to the disk, so that several are under way. It is only a hint: a later
+    /// [`File::write_back`] writes the range in any case.
+    ///
+    /// # Errors
+    /// Those of [`File::sync`], with the same consequence.
+    fn start_write_back(&self, _offset: u64, _length: u64) -> Result<()> {
         Ok(())
     }
 

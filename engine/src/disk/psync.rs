@@ -193,6 +193,28 @@ impl SystemFile {
         }
     }
 
+    fn sync_range(&self, offset: u64, length: u64, how: libc::c_uint) -> Result<()> {
+        let (Ok(start), Ok(count)) = (i64::try_from(offset), i64::try_from(length)) else {
+            return Err(self.fail("write back", offset, io::ErrorKind::FileTooLarge.into()));
+        };
+        loop {
+            // SAFETY: the descriptor is open as long as `self.file` lives.
+            if unsafe { libc::sync_file_range(self.fd(), start, count, how) } == 0 {
+                return Ok(());
+            }
+            let error = io::Error::last_os_error();
+            match error.raw_os_error() {
+                Some(libc::EINTR) => {}
+                // The file system does not support it. The sync will write everything.
+                Some(libc::ESPIPE | libc::ENOSYS) => {
+                    self.syncs_ranges.store(false, Ordering::Relaxed);
+                    return Ok(());
+                }
+                _ => return Err(self.fail("write back", offset, error)),
+            }
+        }
+    }
+
     pub(super) fn fd(&self) -> RawFd {
         self.file.as_raw_fd()
     }
@@ -370,29 +392,15 @@ impl File for SystemFile {
         self.file.sync_data().map_err(|e| self.fail("sync", 0, e))
     }
 
+    fn start_write_back(&self, offset: u64, length: u64) -> Result<()> {
+        self.sync_range(offset, length, libc::SYNC_FILE_RANGE_WRITE)
+    }
+
     fn write_back(&self, offset: u64, length: u64) -> Result<()> {
-        let (Ok(start), Ok(count)) = (i64::try_from(offset), i64::try_from(length)) else {
-            return Err(self.fail("write back", offset, io::ErrorKind::FileTooLarge.into()));
-        };
         let how = libc::SYNC_FILE_RANGE_WAIT_BEFORE
             | libc::SYNC_FILE_RANGE_WRITE
             | libc::SYNC_FILE_RANGE_WAIT_AFTER;
-        loop {
-            // SAFETY: the descriptor is open as long as `self.file` lives.
-            if unsafe { libc::sync_file_range(self.fd(), start, count, how) } == 0 {
-                return Ok(());
-            }
-            let error = io::Error::last_os_error();
-            match error.raw_os_error() {
-                Some(libc::EINTR) => {}
-                // The file system does not support it. The sync will write everything.
-                Some(libc::ESPIPE | libc::ENOSYS) => {
-                    self.syncs_ranges.store(false, Ordering::Relaxed);
-                    return Ok(());
-                }
-                _ => return Err(self.fail("write back", offset, error)),
-            }
-        }
+        self.sync_range(offset, length, how)
     }
 
     fn sync_written_back(&self, map: &Map) -> Result<()> {

@@ -186,6 +186,7 @@ impl File for UringFile {
         fn read_direct_at(&self, buf: &mut [u8], offset: u64) -> Result<usize>;
         fn write_at(&self, buf: &[u8], offset: u64) -> Result<()>;
         fn sync(&self) -> Result<()>;
+        fn start_write_back(&self, offset: u64, length: u64) -> Result<()>;
         fn write_back(&self, offset: u64, length: u64) -> Result<()>;
         fn sync_written_back(&self, map: &Map) -> Result<()>;
         fn unlock(&self);

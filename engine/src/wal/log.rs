@@ -16,7 +16,7 @@ use super::segment::{
     HEADER_BYTES, LONG_RECORDS_VERSION, NEWEST_VERSION, Segment, SegmentHeader, VERSION, number_of,
     read_header,
 };
-use super::segment_pool::{MIN_SEGMENT_BYTES, SegmentFiles, SegmentPool};
+use super::segment_pool::{MIN_SEGMENT_BYTES, SegmentFiles, SegmentPool, suitable_bytes};
 use super::stats::WalStats;
 use super::types::{FIRST_LSN, Identity, Lsn};
 use super::zeroing::Zeroing;
@@ -58,6 +58,9 @@ pub struct Wal {
     /// Whether the last write failed because the disk was full, even though it fitted into the current
     /// segment.
     is_full: bool,
+    /// The segment size in bytes of which a node's log reserves a share, even if its segments are smaller. It is
+    /// 0 in a growing log.
+    usual_bytes: u64,
     /// A reusable buffer for the log's internal records: durability markers and end-of-segment records.
     own: Group,
     zeroing: Zeroing,
@@ -131,11 +134,17 @@ impl Wal {
         identity: Identity,
     ) -> Result<(Self, Recovered)> {
         let stats = Arc::new(WalStats::default());
+        let usual_bytes = if is_growing {
+            0
+        } else {
+            config.segment_bytes.saturating_sub(HEADER_BYTES)
+        };
         let mut files = SegmentFiles {
             disk,
             dir: dir.to_owned(),
             config,
             last_bytes: is_growing.then(|| found.segments.last().map_or(0, |it| it.file_bytes)),
+            suitable_bytes: suitable_bytes(0),
             spares: found.spares,
             released: VecDeque::new(),
         };
@@ -170,6 +179,7 @@ impl Wal {
             last_kind: found.last_kind,
             poison: None,
             is_full: false,
+            usual_bytes,
             own: Group::new(),
             zeroing: Zeroing::default(),
             active,
@@ -252,7 +262,9 @@ impl Wal {
         let sealed = self.last_kind == KIND_SEAL;
         // Leaves room for the seal.
         if sealed || self.end + bytes + BLOCK_BYTES as u64 > self.active.limit_lsn() {
-            self.rotate(bytes)?;
+            let rotated = self.rotate(bytes);
+            self.is_full = matches!(rotated, Err(WalError::NoSpace { .. }));
+            rotated?;
         }
         let first_lsn = self.append(group)?;
         self.stats.batch_records.record(group.records() as u64);
@@ -377,7 +389,8 @@ impl Wal {
     fn note_space(&self) {
         let left = self.active.limit_lsn().saturating_sub(self.end);
         let segment = self.active.limit_lsn() - self.active.base_lsn;
-        let low = self.is_full || self.lacks_space() && left < segment / RESERVED_DIVISOR;
+        let low = self.is_full
+            || self.lacks_space() && left < segment.max(self.usual_bytes) / RESERVED_DIVISOR;
         self.stats
             .low_space
             .store(u64::from(low), Ordering::Relaxed);
@@ -404,6 +417,7 @@ impl Wal {
         if released.is_empty() {
             return;
         }
+        self.pool.released_at_bytes = self.pool.log_bytes();
         let start = self.shared.start_lsn();
         self.stats.start_lsn.store(start, Ordering::Relaxed);
         self.stats

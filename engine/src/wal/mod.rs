@@ -47,8 +47,8 @@ pub use writer::{Completion, LogQueue, LogRequest, LogWriter};
 /// Options of a log.
 #[derive(Debug, Clone)]
 pub struct WalConfig {
-    /// The size of a segment file. A larger group gets a larger segment. The segments of an embedded
-    /// database begin at 64 KiB, and double up to this size.
+    /// The maximum size of a segment file, unless a group is larger. Below it, a segment has about a quarter of
+    /// the log's length, and at least 8 MiB. Those of an embedded database begin at 64 KiB.
     pub segment_bytes: u64,
     /// How many released segments are kept to be used again. A thread that prepares segments keeps
     /// more if the log has needed more in the last 40 seconds.

@@ -4,8 +4,9 @@
 //! be used again, because a write to a new one also changes the file's metadata. The thread keeps as many
 //! as the log has lately needed, and at least a few.
 //!
-//! A node's segments all have the configured size. Those of a *growing* log begin small and double,
-//! as far as the disk has room.
+//! A segment has about a quarter of the log's length, from 8 MiB to the configured size. So the unused parts
+//! of the files stay in proportion. The segments of a *growing* log begin even smaller and double, as far
+//! as the disk has room.
 //!
 //! # Invariants
 //! 1. Before a segment is sealed, the next one exists durably under its final name, without a
@@ -30,25 +31,33 @@ use super::types::Lsn;
 use crate::activity::Activity;
 use crate::disk::{AlignedBuf, BLOCK_BYTES, Disk, DiskError, File, OpenMode};
 use crate::tuning::{
-    LOG_BUSY_TIME, LOG_CLOSING_REMOVALS, LOG_REMOVAL_PAUSE, LOG_REMOVAL_STEP_BYTES,
-    LOG_SPARE_CHECK_INTERVAL, LOG_TIGHT_DISK_BYTES,
+    LOG_BUSY_TIME, LOG_CLOSING_REMOVALS, LOG_LEAST_SEGMENT_BYTES, LOG_REMOVAL_PAUSE,
+    LOG_REMOVAL_STEP_BYTES, LOG_SEGMENT_DIVISOR, LOG_SPARE_CHECK_INTERVAL, LOG_TIGHT_DISK_BYTES,
 };
 
 /// Size in bytes of the first and smallest segment of a WAL whose segments start small and double.
 pub(super) const MIN_SEGMENT_BYTES: u64 = 64 << 10;
-/// In a WAL whose segments start small and double, a new one is capped at the disk's free space divided by
-/// this, but not below `MIN_SEGMENT_BYTES`.
+/// A log segment grows beyond its least size only to the disk's free space divided by this.
 const FREE_DIVISOR: u64 = 64;
+
+/// Returns the size of a segment for a log of this length.
+pub(super) fn suitable_bytes(log_bytes: u64) -> u64 {
+    1 << (log_bytes / LOG_SEGMENT_DIVISOR)
+        .max(LOG_LEAST_SEGMENT_BYTES)
+        .ilog2()
+}
 
 /// Creates, reuses and removes segment files.
 pub(super) struct SegmentFiles {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) dir: PathBuf,
     pub(super) config: WalConfig,
-    /// Size in bytes of the newest segment, which the next one may double. `None` if all segments have the
-    /// configured size.
+    /// Size in bytes of the newest segment, which the next one may double. `None` unless the log is growing.
     pub(super) last_bytes: Option<u64>,
-    /// Files of released segments, to be used again.
+    /// The size in bytes that suits the length of the log, before the configured limit applies.
+    pub(super) suitable_bytes: u64,
+    /// Files of released segments, oldest first. The newest is used again first, so that small ones from the
+    /// log's youth stay small until they are removed.
     pub(super) spares: Vec<PathBuf>,
     /// Number and path of the segments that the log no longer needs and that await recycling or deletion,
     /// oldest first.
@@ -89,13 +98,20 @@ impl SegmentFiles {
                 file
             }
         };
-        let mut wanted = self.config.segment_bytes;
+        let room = self.disk.free_bytes(&self.dir) / FREE_DIVISOR;
+        let suitable = self.config.segment_bytes.min(self.suitable_bytes);
+        let mut wanted = suitable.min(room.max(LOG_LEAST_SEGMENT_BYTES));
+        let length = file.len()?;
+        // A spare from a longer log shrinks gradually, because freeing many blocks may stall the disk.
+        let mut most = (2 * suitable).max(length.saturating_sub(LOG_REMOVAL_STEP_BYTES));
         if let Some(last) = self.last_bytes {
-            let room = self.disk.free_bytes(&self.dir) / FREE_DIVISOR;
-            wanted = wanted.min(room.min(2 * last).max(MIN_SEGMENT_BYTES));
-            if file.len()? > file_size(wanted) {
-                file.truncate(file_size(wanted))?;
-            }
+            most = most
+                .min(self.config.segment_bytes)
+                .min(room.min(2 * last).max(MIN_SEGMENT_BYTES));
+            wanted = wanted.min(most);
+        }
+        if length > file_size(most) {
+            file.truncate(file_size(most))?;
         }
         let file_bytes = grow(&*file, wanted.max(bytes))?;
         self.disk.sync_dir(&self.dir)?;
@@ -118,9 +134,9 @@ impl SegmentFiles {
     fn dispose(&mut self, most: usize) -> Result<()> {
         while let Some((number, path)) = self.released.front() {
             let spare = spare_path(&self.dir, *number);
-            let is_kept = self.spares.len() < most && !self.is_tight();
             // True after an attempt whose sync failed.
             let is_renamed = !self.disk.exists(path)?;
+            let is_kept = self.spares.len() < most && !self.is_tight();
             match (is_kept, is_renamed) {
                 (true, false) => self.disk.rename(path, &spare)?,
                 (true, true) => {}
@@ -131,7 +147,7 @@ impl SegmentFiles {
             // Only after the sync. A spare loses its header when it is used again, and must not
             // reappear under its old name.
             if is_kept {
-                self.spares.insert(0, spare);
+                self.spares.push(spare);
             }
             self.released.pop_front();
         }
@@ -141,7 +157,7 @@ impl SegmentFiles {
     /// Removes a spare if there are too many. Returns whether it did.
     fn remove_extra_spare(&mut self) -> bool {
         let is_extra = self.spares.len() > self.config.spare_segments || self.is_tight();
-        let extra = self.spares.pop_if(|_| is_extra);
+        let extra = (is_extra && !self.spares.is_empty()).then(|| self.spares.remove(0));
         // The next start finds a file that stays.
         extra.is_some_and(|spare| self.disk.remove(&spare).is_ok())
     }
@@ -152,7 +168,7 @@ impl SegmentFiles {
         let count = self.spares.len();
         let is_extra = count > self.config.spare_segments
             && (count > wanted || self.disk.free_bytes(&self.dir) < LOG_TIGHT_DISK_BYTES);
-        let Some(spare) = self.spares.last().filter(|_| is_extra || self.is_tight()) else {
+        let Some(spare) = self.spares.first().filter(|_| is_extra || self.is_tight()) else {
             return false;
         };
         let _busy = Activity::Truncation.begin();
@@ -201,6 +217,7 @@ fn grow(file: &dyn File, bytes: u64) -> Result<u64> {
 enum PoolJob {
     Prepare {
         number: u64,
+        suitable_bytes: u64,
         reply: Sender<Result<Segment>>,
     },
     Dispose(Vec<(u64, PathBuf)>),
@@ -218,6 +235,8 @@ pub(super) struct SegmentPool {
     next: NextSegment,
     /// The position that the log must reach before a failed preallocation of the next segment is retried.
     retry_at: Lsn,
+    /// The length of the log just before its last release, in bytes.
+    pub(super) released_at_bytes: u64,
     stats: Arc<WalStats>,
     config: WalConfig,
     /// The manager of the segment files. `None` if the background thread owns it.
@@ -244,6 +263,7 @@ impl SegmentPool {
         Ok(Self {
             next: NextSegment::None,
             retry_at: 0,
+            released_at_bytes: 0,
             stats,
             config,
             files: own,
@@ -253,18 +273,27 @@ impl SegmentPool {
 
     /// Starts preparing segment `number`, unless that is done or running. `end` is the current
     /// end of the log. A failure is reported in the stats, and tried again after another
-    /// sixteenth of a segment.
+    /// sixteenth of a small segment.
     pub(super) fn prepare_ahead(&mut self, number: u64, end: Lsn) {
         self.poll(end);
         if !matches!(self.next, NextSegment::None) || end < self.retry_at {
             return;
         }
+        let suitable_bytes = self.suitable_bytes();
         if let Some(files) = &mut self.files {
+            files.suitable_bytes = suitable_bytes;
             let result = files.prepare(number, 0);
             self.arrived(result, end);
         } else if let Some((jobs, _)) = &self.thread {
             let (reply, receiver) = bounded(1);
-            if jobs.send(PoolJob::Prepare { number, reply }).is_ok() {
+            if jobs
+                .send(PoolJob::Prepare {
+                    number,
+                    suitable_bytes,
+                    reply,
+                })
+                .is_ok()
+            {
                 self.next = NextSegment::Pending(receiver);
             }
         }
@@ -274,6 +303,16 @@ impl SegmentPool {
     pub(super) fn retry(&mut self, number: u64, end: Lsn) {
         self.retry_at = 0;
         self.prepare_ahead(number, end);
+    }
+
+    pub(super) fn log_bytes(&self) -> u64 {
+        let [start, end] =
+            [&self.stats.start_lsn, &self.stats.end_lsn].map(|it| it.load(Ordering::Relaxed));
+        end.saturating_sub(start)
+    }
+
+    fn suitable_bytes(&self) -> u64 {
+        suitable_bytes(self.log_bytes().max(self.released_at_bytes))
     }
 
     fn poll(&mut self, end: Lsn) {
@@ -303,7 +342,7 @@ impl SegmentPool {
             Ok(prepared) => NextSegment::Ready(prepared),
             Err(error) => {
                 tracing::warn!(%error, "cannot prepare the next log segment yet");
-                self.retry_at = end + self.config.segment_bytes / 16;
+                self.retry_at = end + self.config.segment_bytes.min(LOG_LEAST_SEGMENT_BYTES) / 16;
                 NextSegment::None
             }
         };
@@ -320,12 +359,17 @@ impl SegmentPool {
             segment
         } else {
             // Tries again. This time the caller needs the segment, so an error is returned.
+            let suitable_bytes = self.suitable_bytes();
             let result = match (&mut self.files, &self.thread) {
                 (Some(files), _) => files.prepare(number, bytes),
                 (None, Some((jobs, _))) => {
                     let (reply, receiver) = bounded(1);
-                    jobs.send(PoolJob::Prepare { number, reply })
-                        .map_err(|_| WalError::Closed)?;
+                    jobs.send(PoolJob::Prepare {
+                        number,
+                        suitable_bytes,
+                        reply,
+                    })
+                    .map_err(|_| WalError::Closed)?;
                     receiver.recv().unwrap_or(Err(WalError::Closed))
                 }
                 (None, None) => Err(WalError::Closed),
@@ -378,28 +422,56 @@ impl Drop for SegmentPool {
     }
 }
 
+/// The number of segments that the log has lately had at a time. It will probably need as many again.
+#[derive(Default)]
+struct Demand {
+    /// The number of segments in the log, less their number at the open.
+    segments: i64,
+    /// The values of `segments` just before the recent releases, with their times.
+    peaks: VecDeque<(Instant, i64)>,
+}
+
+impl Demand {
+    fn release(&mut self, count: usize, now: Instant) {
+        self.peaks.push_back((now, self.segments));
+        self.segments -= count as i64;
+    }
+
+    fn wanted_spares(&mut self, now: Instant) -> usize {
+        self.peaks.retain(|(at, _)| now - *at < LOG_BUSY_TIME);
+        let missing = self.peaks.iter().map(|(_, peak)| peak - self.segments);
+        missing.fold(0, i64::max) as usize
+    }
+}
+
 fn run(mut files: SegmentFiles, queue: &Receiver<PoolJob>) -> SegmentFiles {
-    // The times at which the log has lately needed a segment. It will probably need as many again.
-    let mut needed_at = VecDeque::new();
-    let mut pause = LOG_SPARE_CHECK_INTERVAL;
+    let mut demand = Demand::default();
+    let mut next_check = Instant::now() + LOG_SPARE_CHECK_INTERVAL;
     loop {
-        match queue.recv_timeout(pause) {
-            Ok(PoolJob::Prepare { number, reply }) => {
-                let _ = reply.send(files.prepare(number, 0));
-                needed_at.push_back(Instant::now());
+        match queue.recv_deadline(next_check) {
+            Ok(PoolJob::Prepare {
+                number,
+                suitable_bytes,
+                reply,
+            }) => {
+                files.suitable_bytes = suitable_bytes;
+                let prepared = files.prepare(number, 0);
+                demand.segments += i64::from(prepared.is_ok());
+                let _ = reply.send(prepared);
             }
             Ok(PoolJob::Dispose(released)) => {
+                demand.release(released.len(), Instant::now());
                 files.released.extend(released);
                 let _busy = Activity::LogSegment.begin();
                 files.dispose_or_warn(usize::MAX);
             }
             Err(RecvTimeoutError::Timeout) => {
-                needed_at.retain(|at| at.elapsed() < LOG_BUSY_TIME);
-                pause = if files.shorten_extra_spare(needed_at.len()) {
+                let pause = if files.shorten_extra_spare(demand.wanted_spares(Instant::now())) {
                     LOG_REMOVAL_PAUSE
                 } else {
                     LOG_SPARE_CHECK_INTERVAL
                 };
+                next_check = Instant::now() + pause;
             }
             Err(RecvTimeoutError::Disconnected) => {
                 for _ in 0..LOG_CLOSING_REMOVALS {

@@ -40,9 +40,12 @@ fn value(number: u32, round: u8) -> Vec<u8> {
     value
 }
 
+/// Opens a store that is larger than its memory, and so gets no warm-up.
 fn open(path: &Path) -> Btree {
     let options = Options { map_bytes: 1 << 28 };
-    Btree::open(&*disk::open_default().disk, path, options).unwrap()
+    Btree::open(&*disk::open_default().disk, path, options)
+        .unwrap()
+        .with_memory(1 << 20)
 }
 
 fn applied(index: u64) -> Applied {
@@ -268,6 +271,33 @@ fn a_reader_learns_of_a_missing_page_without_waiting_for_it() {
         !may_wait(number % KEYS) && !snapshot.may_wait(None)
     };
     assert!((0..100 * KEYS).any(is_warm_after_a_get));
+}
+
+#[test]
+#[ignore = "needs temporary files on a disk"]
+fn many_misses_warm_a_store_up_if_it_fits_into_the_memory() {
+    let value_pages = KEYS as usize * 256 / PAGE_BYTES;
+    for (memory_bytes, looks, is_warmed) in [
+        (1 << 40, 10_000, true),
+        (1 << 20, 10_000, false),
+        (1 << 40, 3, false),
+    ] {
+        let cold = Cold::new();
+        let store = open(&cold.path).with_memory(memory_bytes);
+        if cold.evicted().is_none() {
+            return;
+        }
+        let snapshot = store.snapshot().unwrap();
+        // A look reads nothing itself.
+        let misses = (0..10_000).filter(|_| snapshot.may_wait(Some((TREE, &key(1)))));
+        assert!(misses.take(looks).count() > 0);
+        if is_warmed {
+            assert!(cold.wait_for(value_pages), "{:?}", cold.resident());
+        } else {
+            std::thread::sleep(Duration::from_millis(200));
+            assert!(cold.resident().0 < value_pages / 2);
+        }
+    }
 }
 
 #[test]

@@ -84,3 +84,38 @@ fn beside_a_fast_writer_the_steps_outrun_it() {
     let steps = steps_beside_a_writer(2 * MIB);
     assert!(steps[0].0 == MIB && steps[1].0 >= 4 * MIB, "{steps:?}");
 }
+
+#[test]
+fn a_checkpoint_writes_no_pages_that_its_state_has_freed() {
+    let disk = new_disk(false);
+    let mut hooked = HookedDisk::new(disk.clone(), "store");
+    let (written, lengths) = mpsc::channel();
+    hooked.write_back = Arc::new(move |length| written.send(length).expect("the test listens"));
+    let store = Btree::open(&hooked, path(), Options { map_bytes: 1 << 28 }).expect("a new store");
+    write(&store, 1, 4 * MIB);
+    write(&store, 2, 4 * MIB);
+    store.checkpoint().expect("a checkpoint");
+    assert!((4 * MIB..5 * MIB).contains(&lengths.try_iter().sum()));
+    check(&open(&disk.crash_now(1)).expect("opens after the crash"));
+}
+
+#[test]
+fn steady_updates_cause_no_vacuum_between_their_garbage_collections() {
+    let store =
+        Btree::open(&new_disk(false), path(), Options { map_bytes: 1 << 28 }).expect("a new store");
+    write(&store, 1, 48 * MIB);
+    let mut state = 1;
+    for index in 2..50 {
+        let mut batch = store.begin().expect("a batch");
+        for _ in 0..256 {
+            let key = varve_engine::random::next(&mut state) % (48 * 256);
+            batch
+                .put(TreeId(1), &key.to_be_bytes(), &[2; 4096])
+                .expect("put");
+        }
+        batch.publish(Applied { term: 1, index }).expect("publish");
+        store.checkpoint().expect("a checkpoint");
+        assert!(!store.wants_vacuum(false), "after batch {index}");
+    }
+    assert!(store.value_stats().moved_bytes > 0);
+}

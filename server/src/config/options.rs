@@ -402,7 +402,7 @@ settings! {
         "Most MiB of log between two checkpoints. More makes heavy writes to a large store faster,\n\
          less makes the start after a crash faster.";
     Storage "wal-segment-mib" = "64",
-        "Size (in MiB) of new files of the log, from 4 to 1024. A new member reserves two.\n\
+        "Maximum size (in MiB) of new files of the log, from 4 to 1024. A short log has files of 8.\n\
          Smaller ones save space, but need more open files, and heavy writes may wait for them.",
         |config, text| config.wal_segment_mib = match number(text)? {
             mib @ 4..=1024 => mib,

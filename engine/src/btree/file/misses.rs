@@ -3,36 +3,81 @@
 //! A look is a system call. So readers look rarely, until a page was missing.
 
 use std::cell::Cell;
-use std::sync::atomic::AtomicU32;
+use std::fmt;
+use std::sync::OnceLock;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 
 /// Number of page-cache residency checks that must hit in a row after a miss. Readers then assume again that
 /// the store is in memory, and check only rarely.
 const WARY_LOOKS: u32 = 8192;
 
 /// Remembers that pages were missing.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct Misses {
     looks_left: AtomicU32,
+    count: AtomicU64,
+    /// Whether a warm-up is reading the whole store.
+    is_warming: AtomicBool,
+    /// The function to call at the first miss of each count.
+    on_first: OnceLock<Box<dyn Fn() + Send + Sync>>,
+}
+
+impl fmt::Debug for Misses {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} misses", self.count())
+    }
 }
 
 impl Misses {
+    pub(crate) fn on_first(&self, call: impl Fn() + Send + Sync + 'static) {
+        let _ = self.on_first.set(Box::new(call));
+    }
+
+    pub(crate) fn count(&self) -> u64 {
+        self.count.load(Relaxed)
+    }
+
+    pub(crate) fn restart_count(&self) {
+        self.count.store(0, Relaxed);
+    }
+
+    pub(crate) fn is_warming(&self) -> bool {
+        self.is_warming.load(Relaxed)
+    }
+
+    pub(crate) fn begin_warming(&self) {
+        self.is_warming.store(true, Relaxed);
+    }
+
+    /// Notes that all pages are in memory.
+    pub(crate) fn end_warming(&self) {
+        self.is_warming.store(false, Relaxed);
+        self.looks_left.store(0, Relaxed);
+    }
+
     #[inline]
     pub(crate) fn are_recent(&self) -> bool {
         self.looks_left.load(Relaxed) > 0
     }
 
-    /// Returns true after a miss, and otherwise for one of 256 calls of a thread.
+    /// Returns true after a miss, and otherwise for one of 251 calls of a thread. The number is prime, so that
+    /// callers that take turns all get looks.
     #[inline]
     pub(crate) fn is_worth_a_look(&self) -> bool {
         thread_local!(static CALLS: Cell<u8> = const { Cell::new(0) });
-        CALLS.replace(CALLS.get().wrapping_add(1)) == 0 || self.are_recent()
+        CALLS.replace((CALLS.get() + 1) % 251) == 0 || self.are_recent()
     }
 
     /// Counts a look. A count that another thread overwrites does no harm.
     pub(crate) fn note(&self, is_miss: bool) {
         if is_miss {
             self.looks_left.store(WARY_LOOKS, Relaxed);
+            if self.count.fetch_add(1, Relaxed) == 0
+                && let Some(call) = self.on_first.get()
+            {
+                call();
+            }
         } else if let left @ 1.. = self.looks_left.load(Relaxed) {
             self.looks_left.store(left - 1, Relaxed);
         }

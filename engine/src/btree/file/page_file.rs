@@ -265,23 +265,30 @@ impl PageFile {
         }
     }
 
-    /// Writes back the pages `first..first + pages`, as far as the file has them: see
-    /// [`File::write_back`].
-    pub(crate) fn write_back(&self, first: u64, pages: u64) -> Result<()> {
+    /// Writes back these pages, as far as the file has them: see [`File::write_back`].
+    pub(crate) fn write_back(&self, extents: &[Extent]) -> Result<()> {
         let outgrown = std::mem::take(&mut *lock(&self.outgrown));
         for map in outgrown {
             map.unmap_for_write_back(0, map.reserved_bytes());
         }
-        let pages = pages.min(self.end().saturating_sub(first));
-        if pages == 0 {
-            return Ok(());
+        let end = self.end();
+        let inside = extents.iter().filter(|it| it.page < end);
+        let mut ranges = inside.map(|it| {
+            [it.page, it.pages.min(end - it.page)].map(|pages| pages * PAGE_BYTES as u64)
+        });
+        for [offset, length] in ranges.clone() {
+            self.map
+                .load()
+                .unmap_for_write_back(offset as usize, length as usize);
+            if extents.len() > 1 {
+                self.file
+                    .start_write_back(offset, length)
+                    .map_err(disk_error)?;
+            }
         }
-        let offset = first * PAGE_BYTES as u64;
-        let length = pages * PAGE_BYTES as u64;
-        self.map
-            .load()
-            .unmap_for_write_back(offset as usize, length as usize);
-        self.file.write_back(offset, length).map_err(disk_error)
+        ranges.try_for_each(|[offset, length]| {
+            self.file.write_back(offset, length).map_err(disk_error)
+        })
     }
 
     /// Makes everything durable that was written back.

@@ -1,7 +1,9 @@
 //! Finds pages that are not in memory, before a reader waits for them.
 
+use super::page_file::PageFile;
 use super::view::StateView;
-use crate::btree::page::{Extent, MAX_DEPTH, Place};
+use crate::btree::page::{Extent, MAX_DEPTH, PAGE_BYTES, Place, SEGMENT_PAGES};
+use crate::tuning::WARM_UP_BLIND_PAGE_TIME;
 
 /// Maximum number of pages of values that are read from the disk at a time: 32 MiB. With little
 /// memory, more would be evicted before they are used.
@@ -9,6 +11,29 @@ const MAX_FETCHED_PAGES: u64 = 8192;
 /// Maximum number of adjacent pages that are merged into one read: 128 KiB. Linux may cut a longer
 /// request short.
 const JOINED_PAGES: u64 = 32;
+
+impl PageFile {
+    /// Asks the kernel to read pages that were in the file, without waiting.
+    pub(crate) fn request(&self, extent: Extent) {
+        let (offset, length) = bytes_of(extent);
+        self.map.load().will_need_all(offset, length);
+    }
+
+    /// Waits for pages that were requested, and maps them. Proactive reclaim takes unmapped pages first.
+    pub(crate) fn await_pages(&self, extent: Extent) {
+        let (offset, length) = bytes_of(extent);
+        if !self.map.load_full().populate(offset, length) {
+            std::thread::sleep(WARM_UP_BLIND_PAGE_TIME * extent.pages as u32);
+        }
+    }
+}
+
+fn bytes_of(extent: Extent) -> (usize, usize) {
+    (
+        extent.page as usize * PAGE_BYTES,
+        extent.pages as usize * PAGE_BYTES,
+    )
+}
 
 impl StateView<'_> {
     /// Returns whether a get of `key` below page `number` needs the disk. Reads only pages in memory.
@@ -36,7 +61,11 @@ impl StateView<'_> {
     /// Asks the kernel to read the pages that are not in memory. Returns whether there were any.
     pub(crate) fn fetch(&self, extent: Extent) -> bool {
         let is_absent = self.lacks(extent);
-        if is_absent {
+        if is_absent && self.misses().is_warming() {
+            // A single page would cost the volume one operation, and cut a read of the warm-up in two.
+            let first = extent.page / SEGMENT_PAGES * SEGMENT_PAGES;
+            self.will_need(first, extent.end().next_multiple_of(SEGMENT_PAGES) - first);
+        } else if is_absent {
             self.will_need(extent.page, extent.pages);
         }
         is_absent

@@ -16,7 +16,7 @@ use super::truncation;
 use crate::backend::{Applied, BackendError, Result};
 use crate::btree::file::{PageFile, StateView, disk_error};
 use crate::btree::page::{Extent, META_PAGES, Meta, PAGE_BYTES, SECTOR_BYTES, bits_of};
-use crate::btree::space::{NewPages, STRETCH_PAGES};
+use crate::btree::space::{FreeMap, NewPages, STRETCH_PAGES};
 use crate::btree::store::{NAME, TreeStore};
 use crate::mutations::{Mutation, is_on};
 use crate::tuning::{
@@ -100,7 +100,7 @@ pub(crate) fn checkpoint(store: &TreeStore) -> Result<Applied> {
     for page in &map_pages {
         new_pages.add_unwritten(Extent::one(*page));
     }
-    let is_durable = make_durable(store, &meta, &new_pages);
+    let is_durable = make_durable(store, &meta, &new_pages, &free_map);
     if !matches!(is_durable, Ok(true)) {
         // If the file may refer to these pages already, they are not reused, because the store
         // is read-only now.
@@ -155,10 +155,11 @@ fn fill_checksums(
 
 /// Writes back the new pages in steps. So writes of the log wait for one step at most, and the sync
 /// after it has little to do. Returns false if it gave up, because the store is in a hurry.
-fn write_back(store: &TreeStore, new_pages: &NewPages) -> Result<bool> {
+fn write_back(store: &TreeStore, new_pages: &NewPages, free_map: &FreeMap) -> Result<bool> {
     let stretches: Vec<u64> = bits_of(&new_pages.stretches).collect();
     let mut left = &stretches[..];
     let mut seen = store.space().logged_pages();
+    let mut is_urgent = false;
     while !left.is_empty() {
         if store.is_out_of_time() && left.len() > CLOSING_CHECKPOINT_STRETCHES {
             return Ok(false);
@@ -166,9 +167,14 @@ fn write_back(store: &TreeStore, new_pages: &NewPages) -> Result<bool> {
         let before = std::mem::replace(&mut seen, store.space().logged_pages());
         let (first, pages) = take_step(&mut left, seen.saturating_sub(before));
         let started = Instant::now();
-        let written = store.page_file().write_back(first, pages);
+        // The other groups are free, or have newer pages that would change again before they are needed.
+        let is_needed = |group: &Extent| group.iter().any(|page| free_map.is_used(page));
+        let extents = Extent { page: first, pages }.groups_where(is_needed);
+        let written = store.page_file().write_back(&extents);
         written.map_err(|error| store.stop_writes(error))?;
-        if !left.is_empty() && !store.is_hurried() {
+        // The segments that a GC empties wait for this checkpoint and the next, and the file grows meanwhile.
+        is_urgent |= store.space().is_collecting() || store.is_hurried();
+        if !left.is_empty() && !is_urgent {
             let done = new_pages.count * (stretches.len() - left.len()) as u64;
             let done = done / stretches.len() as u64;
             std::thread::sleep(pause(started.elapsed(), done, seen));
@@ -201,8 +207,13 @@ fn take_step(left: &mut &[u64], added: u64) -> (u64, u64) {
 
 /// Syncs `new_pages` and everything else that `meta` leads to, then writes and syncs `meta`. Returns
 /// false if it gave up before.
-fn make_durable(store: &TreeStore, meta: &Meta, new_pages: &NewPages) -> Result<bool> {
-    if !write_back(store, new_pages)? {
+fn make_durable(
+    store: &TreeStore,
+    meta: &Meta,
+    new_pages: &NewPages,
+    free_map: &FreeMap,
+) -> Result<bool> {
+    if !write_back(store, new_pages, free_map)? {
         return Ok(false);
     }
     let page_file = store.page_file();
@@ -210,7 +221,9 @@ fn make_durable(store: &TreeStore, meta: &Meta, new_pages: &NewPages) -> Result<
     page_file.sync_written_back().map_err(stop)?;
     let written = write_meta(page_file, meta);
     written.map_err(|error| store.stop_writes_unless_full(error))?;
-    page_file.write_back(meta.page(), 1).map_err(stop)?;
+    page_file
+        .write_back(&[Extent::one(meta.page())])
+        .map_err(stop)?;
     page_file.sync_written_back().map_err(stop)?;
     Ok(true)
 }
@@ -229,7 +242,7 @@ pub(crate) fn copy_meta(store: &TreeStore, meta: Meta) -> Result<Meta> {
     match write_meta(page_file, &copy) {
         Err(error) if error.is_no_space() => Ok(meta),
         written => written
-            .and_then(|()| page_file.write_back(copy.page(), 1))
+            .and_then(|()| page_file.write_back(&[Extent::one(copy.page())]))
             .map(|()| copy)
             .map_err(|error| store.stop_writes(error)),
     }

@@ -5,6 +5,7 @@ mod checkpoint;
 mod open;
 mod snapshot;
 pub(super) mod truncation;
+mod warm_up;
 
 pub(super) use self::batch::WriteBatch;
 pub(super) use self::checkpoint::checkpoint;
@@ -12,3 +13,4 @@ pub(crate) use self::open::LogCoverage;
 pub use self::open::Options;
 pub(super) use self::open::open;
 pub(super) use self::snapshot::BtreeSnapshot;
+pub(super) use self::warm_up::WarmUp;

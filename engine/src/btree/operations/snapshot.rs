@@ -40,7 +40,7 @@ impl Read for BtreeSnapshot {
     fn get(&self, tree: TreeId, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>> {
         let (view, root) = self.tree(tree)?;
         let value = read::find(view, root, key)?;
-        if view.misses().are_recent() {
+        if view.misses().is_worth_a_look() {
             // Otherwise each page of a long value would be a read of its own.
             view.fetch_all(value.and_then(|value| value.place()).into_iter());
         }

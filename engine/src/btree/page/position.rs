@@ -62,3 +62,18 @@ pub(crate) fn extent_of(segment: usize) -> Extent {
         pages: SEGMENT_PAGES,
     }
 }
+
+impl Extent {
+    /// Returns the chosen groups of [`SEGMENT_PAGES`] pages within this extent. Adjacent ones are joined.
+    pub(crate) fn groups_where(self, is_chosen: impl Fn(&Self) -> bool) -> Vec<Self> {
+        let indexes = self.page.div_ceil(SEGMENT_PAGES)..self.end() / SEGMENT_PAGES;
+        let mut joined: Vec<Self> = Vec::new();
+        for group in indexes.map(|it| extent_of(it as usize)).filter(is_chosen) {
+            match joined.last_mut() {
+                Some(last) if last.end() == group.page => last.pages += group.pages,
+                _ => joined.push(group),
+            }
+        }
+        joined
+    }
+}

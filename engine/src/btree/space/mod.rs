@@ -101,7 +101,7 @@ pub(crate) struct NewPages {
     unlogged: u64,
 }
 
-/// The smallest unit in which a checkpoint writes the file back, in pages: 1 MiB.
+/// The shortest step in which a checkpoint goes over the file, in pages: 1 MiB.
 pub(crate) const STRETCH_PAGES: u64 = 256;
 
 impl NewPages {
@@ -132,6 +132,9 @@ struct UseOfFree {
     lowest: u64,
     /// Low-water mark of free pages in the previous checkpoint interval.
     lowest_before: u64,
+    /// Number of further checkpoints for which the file keeps the room of the last garbage collection that
+    /// writes have driven.
+    gc_checkpoints: u32,
 }
 
 impl Space {

@@ -3,7 +3,7 @@
 use super::Space;
 use crate::backend::{CheckpointReason, VacuumExtent};
 use crate::btree::file::{Claim, FileCut, LENGTH_UNIT_PAGES, PageFile};
-use crate::btree::page::{Extent, SEGMENT_PAGES, extent_of};
+use crate::btree::page::{Extent, PAGE_BYTES, SEGMENT_PAGES, extent_of};
 use crate::btree::value_log::{Occasion, VacuumPass};
 use crate::mutations::{Mutation, is_on};
 use crate::tuning::{
@@ -114,8 +114,19 @@ impl Space {
         if idle {
             free
         } else {
-            used.lowest.min(used.lowest_before).min(free)
+            used.lowest
+                .min(used.lowest_before)
+                .min(free)
+                .saturating_sub(self.room_for_gc())
         }
+    }
+
+    /// Returns the free pages that the next GC will need under this load. Its cycle is longer than two
+    /// checkpoints, so a vacuum would otherwise shrink the file in each cycle.
+    fn room_for_gc(&self) -> u64 {
+        let bytes = self.segments.live_bytes * self.thresholds.gc_dead_percent / 100;
+        u64::from(self.use_of_free.gc_checkpoints > 0 && !self.lacks_room) * bytes
+            / PAGE_BYTES as u64
     }
 
     /// Returns how many pages are free, or will be once readers and checkpoints have let go.
@@ -234,7 +245,9 @@ impl Space {
     /// checkpoint is the second one for enough pages.
     fn would_prove_pages_spare(&self) -> bool {
         let unneeded = self.use_of_free.lowest.min(self.free.count());
-        self.is_worth_a_vacuum(unneeded) && !self.is_worth_a_vacuum(self.use_of_free.lowest_before)
+        let is_worth =
+            |pages: u64| self.is_worth_a_vacuum(pages.saturating_sub(self.room_for_gc()));
+        is_worth(unneeded) && !is_worth(self.use_of_free.lowest_before)
     }
 
     fn has_many_unlogged_pages(&self) -> bool {
@@ -255,7 +268,9 @@ impl Space {
         };
         let waiting_values = self.pending.segment_pages_held_by_checkpoint();
         let most_waiting_values = self.thresholds.waiting_pages / 2 + used / 12;
-        waiting > most_waiting || waiting_values > most_waiting_values
+        // A GC empties most of its victims at its end, and changes all leaves until then.
+        let patience = if self.is_collecting() { 3 } else { 1 };
+        waiting > most_waiting || waiting_values > patience * most_waiting_values
     }
 
     /// Records a checkpoint. After a vacuum's pass, it may have freed the end of the file.
@@ -263,6 +278,7 @@ impl Space {
         self.is_disk_full = false;
         self.is_gc_stuck = false;
         let used = &mut self.use_of_free;
+        used.gc_checkpoints = used.gc_checkpoints.saturating_sub(1);
         used.lowest_before = std::mem::replace(&mut used.lowest, self.free.count());
         match self.vacuum.as_ref().map(|vacuum| &vacuum.stage) {
             Some(&VacuumStage::Collected(extent)) => {

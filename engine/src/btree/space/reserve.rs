@@ -14,7 +14,7 @@ use crate::backend::{Result, ValueStats};
 use crate::btree::file::{Claim, PageFile};
 use crate::btree::page::SEGMENT_PAGES;
 use crate::btree::value_log::{GarbageCollection, Occasion, Segment, VacuumPass};
-use crate::tuning::RESERVED_BATCH_PAGES;
+use crate::tuning::{GC_ROOM_CHECKPOINTS, RESERVED_BATCH_PAGES};
 
 impl Space {
     fn used_pages(&self) -> u64 {
@@ -75,6 +75,11 @@ impl Space {
             Claim::Entries => checkpoint + (used / 4).min(128 + used / 128),
             Claim::Reserve | Claim::Maintenance => checkpoint,
         }
+    }
+
+    /// Returns whether writes drive a GC.
+    pub(crate) fn is_collecting(&self) -> bool {
+        self.gc.is_some() && self.vacuum.is_none()
     }
 
     pub(crate) fn has_failed_to_grow(&self) -> bool {
@@ -172,6 +177,9 @@ impl Space {
                 Occasion::Writes
             };
             self.start_gc(page_file, occasion);
+            if self.gc.is_some() {
+                self.use_of_free.gc_checkpoints = GC_ROOM_CHECKPOINTS;
+            }
         }
         let gc = self.gc.as_mut()?;
         let bytes = gc.take_debt(self.thresholds.gc_step_bytes, self.lacks_room)?;

@@ -15,6 +15,7 @@ mod inspect;
 mod log;
 mod mutation;
 mod scrub;
+mod sizes;
 mod writer;
 mod zeroing;
 

@@ -72,15 +72,16 @@ fn an_extra_spare_is_truncated_in_steps() {
         dir: dir().to_owned(),
         config: config(),
         last_bytes: None,
+        suitable_bytes: u64::MAX,
         spares: spares.to_vec(),
         released: VecDeque::new(),
     };
     assert!(!files.shorten_extra_spare(2), "the log will need both");
     for mib in [5, 1] {
         assert!(files.shorten_extra_spare(0));
-        assert_eq!(file(&disk, &spares[1]).len().unwrap(), mib << 20);
+        assert_eq!(file(&disk, &spares[0]).len().unwrap(), mib << 20);
     }
-    assert!(files.shorten_extra_spare(0) && !disk.exists(&spares[1]).unwrap());
+    assert!(files.shorten_extra_spare(0) && !disk.exists(&spares[0]).unwrap());
     assert!(!files.shorten_extra_spare(0));
-    assert_eq!(file(&disk, &spares[0]).len().unwrap(), 9 << 20);
+    assert_eq!(file(&disk, &spares[1]).len().unwrap(), 9 << 20);
 }
