@@ -28,8 +28,13 @@ fn the_examples_survive_power_losses() {
     }
     let folder = tempfile::tempdir().unwrap();
     c_engine(folder.path(), "template", TEMPLATE);
-    for engine in ["template.so", "rocksdb", "blobdb"] {
-        let printed = succeed(folder.path(), &format!("conformance {engine}"));
+    // BlobDB shares its adapter with RocksDB.
+    for arguments in [
+        "template.so",
+        "rocksdb",
+        "blobdb --case basics,kills,power-losses",
+    ] {
+        let printed = succeed(folder.path(), &format!("conformance {arguments}"));
         match printed.split_once("unsupported here: ") {
             Some((_, why)) => varve_testing::skip::unsupported(why.lines().next().unwrap()),
             None => assert!(printed.contains("passed: power-losses"), "{printed}"),
