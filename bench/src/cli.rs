@@ -383,10 +383,12 @@ mod tests {
             }
         }
         assert!(old > 40 && lines.len() > old + 20);
+        let properties = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&properties, "readproportion=0.5").unwrap();
         for mut line in lines {
             // The parser reads a file of properties, which the user has to bring.
             if let Some(flag) = line.iter().position(|word| word == "-P") {
-                line[flag + 1] = "/dev/null".into();
+                line[flag + 1] = properties.path().display().to_string();
             }
             let parsed = grouped_help()
                 .no_binary_name(true)
