@@ -9,5 +9,5 @@ mod node;
 
 /// The clusters that run at the same time. They mostly wait for each other's timeouts.
 const CLUSTERS_AT_ONCE: usize = 12;
-/// A new member reserves two segments. At the default size, the members of all tests would take gigabytes.
+/// A new member reserves two segments. Small ones save space, because the tests start many members.
 const WAL_SEGMENT_MIB: u32 = 4;

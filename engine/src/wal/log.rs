@@ -55,12 +55,8 @@ pub struct Wal {
     last_kind: u8,
     /// The error that stopped the log.
     poison: Option<String>,
-    /// Whether the last write failed because the disk was full, even though it fitted into the current
-    /// segment.
+    /// Whether the last write or change of segments failed because the disk was full.
     is_full: bool,
-    /// The segment size in bytes of which a node's log reserves a share, even if its segments are smaller. It is
-    /// 0 in a growing log.
-    usual_bytes: u64,
     /// A reusable buffer for the log's internal records: durability markers and end-of-segment records.
     own: Group,
     zeroing: Zeroing,
@@ -134,11 +130,6 @@ impl Wal {
         identity: Identity,
     ) -> Result<(Self, Recovered)> {
         let stats = Arc::new(WalStats::default());
-        let usual_bytes = if is_growing {
-            0
-        } else {
-            config.segment_bytes.saturating_sub(HEADER_BYTES)
-        };
         let mut files = SegmentFiles {
             disk,
             dir: dir.to_owned(),
@@ -179,7 +170,6 @@ impl Wal {
             last_kind: found.last_kind,
             poison: None,
             is_full: false,
-            usual_bytes,
             own: Group::new(),
             zeroing: Zeroing::default(),
             active,
@@ -389,8 +379,7 @@ impl Wal {
     fn note_space(&self) {
         let left = self.active.limit_lsn().saturating_sub(self.end);
         let segment = self.active.limit_lsn() - self.active.base_lsn;
-        let low = self.is_full
-            || self.lacks_space() && left < segment.max(self.usual_bytes) / RESERVED_DIVISOR;
+        let low = self.is_full || self.lacks_space() && left < segment / RESERVED_DIVISOR;
         self.stats
             .low_space
             .store(u64::from(low), Ordering::Relaxed);

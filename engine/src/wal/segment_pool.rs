@@ -37,8 +37,11 @@ use crate::tuning::{
 
 /// Size in bytes of the first and smallest segment of a WAL whose segments start small and double.
 pub(super) const MIN_SEGMENT_BYTES: u64 = 64 << 10;
-/// A log segment grows beyond its least size only to the disk's free space divided by this.
-const FREE_DIVISOR: u64 = 64;
+/// A log segment grows beyond its least size only to the disk's free space divided by this. With a larger
+/// divisor, a long log would need more file descriptors than a node reserves.
+const FREE_DIVISOR: u64 = 8;
+/// The counterpart of [`FREE_DIVISOR`] for the log of an embedded database, which may share a small disk.
+const GROWING_FREE_DIVISOR: u64 = 64;
 
 /// Returns the size of a segment for a log of this length.
 pub(super) fn suitable_bytes(log_bytes: u64) -> u64 {
@@ -98,18 +101,22 @@ impl SegmentFiles {
                 file
             }
         };
-        let room = self.disk.free_bytes(&self.dir) / FREE_DIVISOR;
-        let suitable = self.config.segment_bytes.min(self.suitable_bytes);
-        let mut wanted = suitable.min(room.max(LOG_LEAST_SEGMENT_BYTES));
+        let free = self.disk.free_bytes(&self.dir);
         let length = file.len()?;
         // A spare from a longer log shrinks gradually, because freeing many blocks may stall the disk.
-        let mut most = (2 * suitable).max(length.saturating_sub(LOG_REMOVAL_STEP_BYTES));
+        let mut most = (2 * self.suitable_bytes)
+            .min(self.config.segment_bytes)
+            .max(length.saturating_sub(LOG_REMOVAL_STEP_BYTES));
         if let Some(last) = self.last_bytes {
+            let room = free / GROWING_FREE_DIVISOR;
             most = most
                 .min(self.config.segment_bytes)
                 .min(room.min(2 * last).max(MIN_SEGMENT_BYTES));
-            wanted = wanted.min(most);
         }
+        let wanted = most
+            .min(self.config.segment_bytes)
+            .min(self.suitable_bytes)
+            .min(LOG_LEAST_SEGMENT_BYTES.max(free / FREE_DIVISOR));
         if length > file_size(most) {
             file.truncate(file_size(most))?;
         }

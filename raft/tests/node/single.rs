@@ -1,6 +1,6 @@
 //! Tests of a cluster with one member.
 
-use crate::common::{Cluster, command, propose, put, read, value, wait};
+use crate::common::{Cluster, TIMEOUT, command, propose, put, read, value, wait};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use varve_engine::disk::sim::{Fault, FaultOn};
 use varve_engine::disk::{Disk, OpenMode};
 use varve_engine::mvcc::{CommandResponse, View};
 use varve_raft::{InitialCluster, NoTransport, Node};
-use varve_types::{ApiError, Command, MemberAttributes, Quota};
+use varve_types::{ApiError, Command, DeleteRangeRequest, MemberAttributes, Quota};
 
 #[test]
 fn writes_are_answered_and_read_back() {
@@ -366,6 +366,34 @@ fn a_full_disk_refuses_writes_until_there_is_space() {
     assert_eq!(crate::common::keys(&view), acknowledged + 2);
     assert_eq!(node.failure(), None);
     assert_eq!(node.status().errors, [""; 0]);
+}
+
+#[test]
+fn the_last_log_segment_of_a_full_disk_is_a_reserve_that_takes_commands() {
+    let cluster = Cluster::start(1, |config| config.wal_segment_bytes = 64 << 20);
+    let node = cluster.handle("n0");
+    let disk = &cluster.members["n0"].disk;
+    wait("two segments", || {
+        (disk.used_bytes() > 16 << 20).then_some(())
+    });
+    // The store has room, but a third segment has none.
+    disk.set_capacity(Some(disk.used_bytes() + (7 << 20)));
+    let absent = vec![7; 100_000];
+    let delete = || {
+        let request = DeleteRangeRequest::new(b"\x01", &absent);
+        let answer = propose(&node, &[Command::DeleteRange(request)]);
+        answer.recv_timeout(TIMEOUT).unwrap().unwrap();
+    };
+    (0..90).for_each(|_| delete());
+    wait("the reserve", || {
+        put(&node, b"poll", b"").unwrap();
+        node.is_on_reserve().then_some(())
+    });
+    (0..20).for_each(|_| delete());
+    let advice = "the disk is full: puts are refused; delete keys and compact";
+    assert_eq!(node.status().errors, [advice]);
+    disk.set_capacity(None);
+    wait("space", || (!node.is_on_reserve()).then_some(()));
 }
 
 /// Damage shows which records a start reads.

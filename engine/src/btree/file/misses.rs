@@ -11,6 +11,8 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 /// Number of page-cache residency checks that must hit in a row after a miss. Readers then assume again that
 /// the store is in memory, and check only rarely.
 const WARY_LOOKS: u32 = 8192;
+/// Number of misses after which the warm-up is called again, in case its thread could not start.
+const MISSES_PER_CALL: u64 = 4096;
 
 /// Remembers that pages were missing.
 #[derive(Default)]
@@ -19,7 +21,7 @@ pub(crate) struct Misses {
     count: AtomicU64,
     /// Whether a warm-up is reading the whole store.
     is_warming: AtomicBool,
-    /// The function to call at the first miss of each count.
+    /// The function to call at the first miss of each count, and then after each [`MISSES_PER_CALL`].
     on_first: OnceLock<Box<dyn Fn() + Send + Sync>>,
 }
 
@@ -73,7 +75,10 @@ impl Misses {
     pub(crate) fn note(&self, is_miss: bool) {
         if is_miss {
             self.looks_left.store(WARY_LOOKS, Relaxed);
-            if self.count.fetch_add(1, Relaxed) == 0
+            if self
+                .count
+                .fetch_add(1, Relaxed)
+                .is_multiple_of(MISSES_PER_CALL)
                 && let Some(call) = self.on_first.get()
             {
                 call();

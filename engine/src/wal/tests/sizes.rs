@@ -1,7 +1,5 @@
 //! The files of a log are in proportion to its length.
 
-use std::sync::atomic::Ordering::Relaxed;
-
 use super::*;
 
 const MIB: u64 = 1 << 20;
@@ -73,14 +71,4 @@ fn the_small_segments_of_a_young_log_do_not_each_grow() {
         "{:?}",
         file_mib(&disk)
     );
-}
-
-#[test]
-fn a_short_log_keeps_its_whole_last_segment_as_reserve() {
-    let disk = SimDisk::new();
-    let mut wal = open_node(&disk);
-    disk.set_capacity(Some(17 * MIB));
-    write(&mut wal, 9);
-    assert_eq!(wal.stats_ref().low_space.load(Relaxed), 1);
-    write(&mut wal, 6);
 }

@@ -20,7 +20,7 @@ use stores::TestStores;
 mod stores;
 
 /// Longest time that a test waits for an event.
-const TIMEOUT: Duration = Duration::from_secs(20);
+pub const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Delivers messages by calling the receiver.
 #[derive(Clone, Default)]

@@ -19,5 +19,5 @@ mod watch;
 
 /// How many tests may have a cluster at a time.
 const CLUSTERS_AT_ONCE: usize = 12;
-/// A new member reserves two segments. At the default size, the members of all tests would take gigabytes.
+/// A new member reserves two segments. Small ones save space, because the tests start many members.
 const WAL_SEGMENT_MIB: u32 = 4;
