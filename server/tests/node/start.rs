@@ -400,10 +400,11 @@ async fn the_size_of_segments_can_change_between_starts() {
         for key in &keys {
             assert!(get(&client, key).await.as_ref() == Some(&value), "{key}");
         }
-        // Writes until the log has a segment of the new size.
+        // Writes more than a segment, and until the log has one of the new size.
+        let least = keys.len() + 9;
         let folder = cluster.members[0].files().join("wal");
         let has_size = |path: &Path| path.metadata().is_ok_and(|file| file.len() >> 20 == mib);
-        while !files(&folder, ".wal").iter().any(|path| has_size(path)) {
+        while keys.len() < least || !files(&folder, ".wal").iter().any(|path| has_size(path)) {
             assert!(keys.len() < 100, "no segment has {mib} MiB");
             let key = keys.len().to_string();
             put(&client, &key, &value).await.unwrap();
@@ -411,5 +412,4 @@ async fn the_size_of_segments_can_change_between_starts() {
         }
         cluster.members[0].kill();
     }
-    assert!(!keys.is_empty());
 }
