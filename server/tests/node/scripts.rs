@@ -46,6 +46,25 @@ fn a_client_that_closes_its_sending_side_is_answered() {
     });
 }
 
+#[test]
+fn a_watch_ends_if_its_request_and_the_end_of_the_input_share_a_packet() {
+    let cluster = Cluster::start(1, &[]);
+    let mut stream = TcpStream::connect(("127.0.0.1", cluster.members[0].client_port)).unwrap();
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    let head = "HTTP/1.1\r\nHost: test\r\n";
+    write!(stream, "GET /version {head}\r\n").unwrap();
+    stream.read_exact(&mut [0]).unwrap();
+
+    socket2::SockRef::from(&stream).set_tcp_cork(true).unwrap();
+    let watch = r#"{"create_request":{"key":"YQ=="}}"#;
+    let length = format!("Content-Length: {}", watch.len());
+    write!(stream, "POST /v3/watch {head}{length}\r\n\r\n{watch}").unwrap();
+    stream.shutdown(Shutdown::Write).unwrap();
+    let mut replies = String::new();
+    stream.read_to_string(&mut replies).unwrap();
+    assert!(replies.contains("created"), "{replies}");
+}
+
 #[tokio::test]
 async fn endpoints_may_have_commas_quotes_capitals_and_paths() {
     let cluster = Cluster::start(1, &[]);

@@ -32,6 +32,8 @@ struct ClientInput {
     /// The time since which the client has sent no bytes during the current request. `None` until a read of
     /// its socket would block.
     quiet_since: Option<Instant>,
+    /// The time at which the current request first met the end of the input.
+    ended_at: Option<Instant>,
 }
 
 impl Observed {
@@ -42,12 +44,15 @@ impl Observed {
             ahead: None,
             is_observed: false,
             quiet_since: None,
+            ended_at: None,
         })))
     }
 
     /// Sets whether the present request ends once its client seems to have left.
     pub(super) fn end_with_client(&self, ends: bool) {
-        self.0.lock().is_observed = ends;
+        let mut input = self.0.lock();
+        input.is_observed = ends;
+        input.ended_at = None;
     }
 
     /// Returns once the client has given up a request. Poll it after the connection each time.
@@ -57,7 +62,7 @@ impl Observed {
         }
     }
 
-    /// Returns for how long the input was silent before its end, once it has ended.
+    /// Returns for how long the input has been silent, once it has ended.
     fn poll_end(&self, context: &mut Context<'_>) -> Poll<Duration> {
         let mut input = self.0.lock();
         if !input.is_observed || input.ahead.is_some() {
@@ -74,7 +79,9 @@ impl Observed {
         }
         input.ahead = byte.filled().first().copied();
         if input.ahead.is_none() {
-            return Poll::Ready(input.quiet_since.map_or(Duration::ZERO, |it| it.elapsed()));
+            // No read has blocked if the end came together with the request.
+            let ended_at = *input.ended_at.get_or_insert_with(Instant::now);
+            return Poll::Ready(input.quiet_since.unwrap_or(ended_at).elapsed());
         }
         // hyper may wait for this byte.
         context.waker().wake_by_ref();
