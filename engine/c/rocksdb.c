@@ -106,6 +106,7 @@ static int copy_text(const char *from, const char *to) {
     int code = !text || ferror(file) ? errno : length == MAX_BYTES ? EFBIG : 0;
     fclose(file);
     if (code == 0) {
+        text[length++] = '\n'; /* RocksDB ignores a last line without one. */
         size_t mark = memcmp(text, "\xef\xbb\xbf", 3) == 0 ? 3 : 0;
         file = fopen(to, "w");
         if (!file || fwrite(text + mark, 1, length - mark, file) < length - mark) code = errno;

@@ -97,6 +97,8 @@ impl RocksOptions {
             std::fs::File::open(file)?
                 .take(MAX_FILE_BYTES)
                 .read_to_end(&mut text)?;
+            // RocksDB ignores a last line without one.
+            text.push(b'\n');
             let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text);
             let folder = tempfile::tempdir_in(folder)?;
             std::fs::write(folder.path().join("OPTIONS-1"), text).map(|()| folder)
