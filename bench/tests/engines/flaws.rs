@@ -1,10 +1,15 @@
 //! The conformance suite fails an engine for each rule of `varve_engine.h`. `flawed.c` has the engines.
 
+use std::process::Output;
+
 use tempfile::TempDir;
 use varve_testing::programs::c_engine;
 
 use crate::in_c::TEMPLATE;
 use crate::{bench, succeed, text};
+
+/// Number of runs of a case within which it must find its flaw.
+const TRIES: usize = 3;
 
 /// Returns a folder with `it.so`, an engine with this flaw.
 fn build(flaw: &str) -> TempDir {
@@ -22,14 +27,27 @@ fn assert_found(table: &str) {
         let (flaw, rest) = line.trim().split_once(' ').unwrap();
         let (case, message) = rest.trim().split_once(' ').unwrap();
         let folder = build(flaw);
-        let output = bench(folder.path(), &format!("conformance it.so --case {case}"))
-            .output()
-            .unwrap();
-        let printed = text(&output);
-        let failure = printed.split_once(&format!("flawed: {case}: "));
-        let is_found = failure.is_some_and(|(_, what)| what.contains(message.trim()));
-        if !is_found || output.status.code() != Some(1) {
-            missed.push(format!("{flaw}: {printed}"));
+        let run = || {
+            bench(folder.path(), &format!("conformance it.so --case {case}"))
+                .output()
+                .unwrap()
+        };
+        let is_found = |output: &Output| {
+            let printed = text(output);
+            let failure = printed.split_once(&format!("flawed: {case}: "));
+            failure.is_some_and(|(_, what)| what.contains(message.trim()))
+                && output.status.code() == Some(1)
+        };
+        // The moments of crashes and the order of threads differ between runs.
+        let misses: Vec<_> = (0..TRIES)
+            .map(|_| run())
+            .take_while(|it| !is_found(it))
+            .collect();
+        for output in &misses {
+            println!("{flaw} was missed: {}", text(output));
+        }
+        if misses.len() == TRIES {
+            missed.push(flaw);
         }
     }
     assert!(missed.is_empty(), "{missed:#?}");

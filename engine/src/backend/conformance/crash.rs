@@ -32,7 +32,7 @@ const fn large(moment: Moment, batches: u64, batches_per_checkpoint: u64) -> Rou
 }
 
 /// The rounds, each with the number of its crashes. The small ones come first, as in the history.
-const ROUNDS: [(Round, usize); 15] = [
+const ROUNDS: [(Round, usize); 16] = [
     (small(Moment::Turns, 14, 7), 8),
     (small(Moment::Open(3), 0, 1), 2),
     (small(Moment::Open(20), 0, 1), 2),
@@ -41,6 +41,7 @@ const ROUNDS: [(Round, usize); 15] = [
     (small(Moment::Overlap, 60, 20), 6),
     (small(Moment::Rest, 2, 1), 8),
     (small(Moment::Overlap, 1200, 10), 1),
+    (small(Moment::Rest, 110, 1), 1),
     (large(Moment::Turns, 3, 1), 2),
     (large(Moment::Turns, 3, 2), 3),
     (large(Moment::Open(30), 0, 1), 2),
