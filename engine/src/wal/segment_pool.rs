@@ -291,19 +291,21 @@ impl SegmentPool {
             files.suitable_bytes = suitable_bytes;
             let result = files.prepare(number, 0);
             self.arrived(result, end);
-        } else if let Some((jobs, _)) = &self.thread {
-            let (reply, receiver) = bounded(1);
-            if jobs
-                .send(PoolJob::Prepare {
-                    number,
-                    suitable_bytes,
-                    reply,
-                })
-                .is_ok()
-            {
-                self.next = NextSegment::Pending(receiver);
-            }
+        } else if let Some(receiver) = self.ask_thread(number) {
+            self.next = NextSegment::Pending(receiver);
         }
+    }
+
+    /// Asks the background thread to prepare segment `number`. Returns `None` if there is no thread.
+    fn ask_thread(&self, number: u64) -> Option<Receiver<Result<Segment>>> {
+        let (jobs, _) = self.thread.as_ref()?;
+        let (reply, receiver) = bounded(1);
+        let job = PoolJob::Prepare {
+            number,
+            suitable_bytes: self.suitable_bytes(),
+            reply,
+        };
+        jobs.send(job).ok().map(|()| receiver)
     }
 
     /// Like [`SegmentPool::prepare_ahead`], but tries again at once after a failure.
@@ -366,20 +368,11 @@ impl SegmentPool {
             segment
         } else {
             // Tries again. This time the caller needs the segment, so an error is returned.
-            let suitable_bytes = self.suitable_bytes();
-            let result = match (&mut self.files, &self.thread) {
-                (Some(files), _) => files.prepare(number, bytes),
-                (None, Some((jobs, _))) => {
-                    let (reply, receiver) = bounded(1);
-                    jobs.send(PoolJob::Prepare {
-                        number,
-                        suitable_bytes,
-                        reply,
-                    })
-                    .map_err(|_| WalError::Closed)?;
-                    receiver.recv().unwrap_or(Err(WalError::Closed))
-                }
-                (None, None) => Err(WalError::Closed),
+            let result = if let Some(files) = &mut self.files {
+                files.prepare(number, bytes)
+            } else {
+                let receiver = self.ask_thread(number).ok_or(WalError::Closed)?;
+                receiver.recv().unwrap_or(Err(WalError::Closed))
             };
             self.note(&result);
             result?
