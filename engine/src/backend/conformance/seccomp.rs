@@ -83,7 +83,8 @@ fn install(mut steps: Vec<libc::sock_filter>, flags: libc::c_ulong) -> io::Resul
         filter: steps.as_mut_ptr(),
     };
     let mode = libc::SECCOMP_SET_MODE_FILTER;
-    let (on, unused): (libc::c_ulong, libc::c_ulong) = (1, 0);
+    let on: libc::c_ulong = 1;
+    let unused: libc::c_ulong = 0;
     // SAFETY: the kernel only reads `program` and `steps`, which outlive the call.
     let is_set = unsafe {
         libc::prctl(libc::PR_SET_NO_NEW_PRIVS, on, unused, unused, unused) == 0
