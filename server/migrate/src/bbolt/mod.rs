@@ -241,6 +241,21 @@ mod tests {
     }
 
     #[test]
+    fn no_size_of_values_wastes_a_tenth_of_the_file() {
+        for size in [1000, 1400, 2048, 3000, 4096, 9000] {
+            let mut writer = BoltWriter::new(tempfile::tempfile().unwrap()).unwrap();
+            let mut bucket = writer.bucket(b"keys");
+            for number in 0..1000_u64 {
+                bucket.put(&number.to_be_bytes(), &vec![0; size]).unwrap();
+            }
+            bucket.finish().unwrap();
+            let (_, length) = writer.finish().unwrap();
+            let content = 1000 * (ELEMENT_BYTES + 8 + size) as u64;
+            assert!(length * 9 / 10 < content, "{size}: {length}");
+        }
+    }
+
+    #[test]
     fn other_files_are_refused() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("db");

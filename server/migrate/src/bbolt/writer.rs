@@ -15,6 +15,8 @@ const FREE_LIST_PAGE: u64 = 2;
 /// Minimum number of children of a branch other than the root. bbolt panics when a page shrinks whose parent
 /// has fewer.
 const MIN_CHILDREN: usize = 2;
+/// A finished leaf has at least this many bytes of content for each byte of padding.
+const PADDING_DIVISOR: usize = 12;
 
 /// Writes buckets one after another.
 #[derive(Debug)]
@@ -96,7 +98,7 @@ fn header(id: u64, kind: u16, count: usize, places: usize) -> [u8; HEADER_BYTES]
     let mut header = [0; HEADER_BYTES];
     header[..8].copy_from_slice(&id.to_le_bytes());
     header[8..10].copy_from_slice(&kind.to_le_bytes());
-    // A page of 4 KiB has at most 255 elements.
+    // A page takes at most 255 elements for each of its first `PADDING_DIVISOR` places, and for its last.
     header[10..12].copy_from_slice(&(count as u16).to_le_bytes());
     header[12..].copy_from_slice(&(places as u32 - 1).to_le_bytes());
     header
@@ -123,11 +125,17 @@ struct Level {
 }
 
 impl Level {
-    fn fits(&self, bytes: usize) -> bool {
-        let least = if self.is_branch { MIN_CHILDREN + 1 } else { 1 };
-        let elements = (self.elements.len() + 1) * ELEMENT_BYTES;
-        self.elements.len() < least
-            || HEADER_BYTES + elements + self.data.len() + bytes <= PAGE_BYTES
+    /// Returns whether the page takes one more element with so many bytes. A leaf grows by overflow pages
+    /// until its padding is small: values of 2 KiB would otherwise double the file.
+    fn takes(&self, bytes: usize) -> bool {
+        let used = HEADER_BYTES + self.elements.len() * ELEMENT_BYTES + self.data.len();
+        let padding = used.next_multiple_of(PAGE_BYTES) - used;
+        let is_too_empty = if self.is_branch {
+            self.elements.len() <= MIN_CHILDREN
+        } else {
+            padding > used / PADDING_DIVISOR
+        };
+        is_too_empty || ELEMENT_BYTES + bytes <= padding
     }
 
     /// Takes the last child out of a branch.
@@ -199,7 +207,7 @@ impl BucketWriter<'_> {
             ElementBody::Value(_, value) => key.len() + value.len(),
             ElementBody::Child(_) => key.len(),
         };
-        if !self.levels[number].fits(length) {
+        if !self.levels[number].takes(length) {
             // The next page may be the last one, and needs this child to have enough of them.
             let child = self.levels[number].pop_child();
             self.complete(number)?;
