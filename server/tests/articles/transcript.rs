@@ -64,11 +64,12 @@ pub(crate) fn follow(file: &str) {
     }
     let mut words = Words::new();
     for step in steps {
-        let command = fill(&step.command, &words);
+        let command = &step.command;
         // A quoted document is literal.
         let (command, literal) = command.split_at(command.find("'EOF'").unwrap_or(command.len()));
-        let command = site.translate(step.machine, command) + literal;
-        let expected = site.translate(step.machine, &fill(&step.output, &words));
+        // The words come last, because an id may contain the number of a port.
+        let command = fill(&(site.translate(step.machine, command) + literal), &words);
+        let expected = fill(&site.translate(step.machine, &step.output), &words);
         let has_more = expected.lines().any(|line| line == "...");
         // Members on other machines may not be ready yet.
         let is_repeated = ["member list", "cluster-health"]
