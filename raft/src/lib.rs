@@ -93,7 +93,8 @@ pub use node::snapshot_receiver::SnapshotReceiver;
 pub use node::watchers::Watchers;
 pub use responder::{Proposal, ReadView, Replies, Responder, Stages};
 pub use snapshot::restore::{
-    Loaded, Restored, load_increment, load_increment_until, load_snapshot, restore, restore_with,
+    Loaded, Restored, load_increment, load_increment_until, load_snapshot, open_store_to_restore,
+    restore, restore_with,
 };
 pub use status::Status;
 pub use transport::{

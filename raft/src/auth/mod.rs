@@ -230,6 +230,16 @@ impl Auth {
         Ok(())
     }
 
+    /// Continues the revisions of another system, whose users these are. All tokens from before `revision`
+    /// stay ended, as in etcd.
+    pub fn continue_at(&mut self, revision: u64) {
+        self.revision = revision.max(1);
+        for user in self.users.values_mut() {
+            user.since = self.revision;
+        }
+        self.hash = self.hash_of_encoding();
+    }
+
     /// Applies a change by the rules of a cluster version. From the fifth on, `auth disable` ends all tokens
     /// also for a member that has not applied it yet.
     pub(crate) fn change_at(

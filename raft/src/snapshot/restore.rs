@@ -22,13 +22,13 @@ use varve_types::{
 };
 
 use crate::auth::Auth;
-use crate::config::Config;
+use crate::config::{Config, Joining};
 use crate::data_dir;
 use crate::data_dir::meta;
 use crate::data_dir::store_files::{FIRST_STORE, StoreFiles};
 use crate::error::RaftError;
 use crate::log::record::Marker;
-use crate::membership::{Membership, identity};
+use crate::membership::identity;
 
 /// A dummy key that a restore puts and deletes when it raises the store's revision (`Config::restore_bump`).
 /// These two writes create the last two revisions.
@@ -132,25 +132,41 @@ fn load_chunks<R: Read>(
 }
 
 /// Like [`restore`], but `load` fills the empty store. It must load the same on every member.
+///
+/// With `config.join`, the new cluster succeeds that one: it has the same members and the same
+/// [founders](identity::have_same_founders), whatever `config.initial_cluster` lists.
 pub fn restore_with<E: From<RaftError>>(
     config: &Config,
     load: impl FnOnce(&Arc<dyn Backend>) -> Result<Loaded, E>,
 ) -> Result<Restored, E> {
-    let cluster = &config.initial_cluster;
-    let membership = cluster
-        .verify(&config.name, &config.advertise_peer_urls)
-        .and_then(|()| cluster.membership(&config.initial_cluster_token))
-        .map_err(RaftError::from)?;
-    let backend = create_store(config)?;
+    let cluster = match &config.join {
+        Some(former) => former.clone(),
+        None => listed_cluster(config)?,
+    };
+    let backend = open_store_to_restore(config)?;
     let loaded = load(&backend)?;
-    Ok(finish(config, membership, backend, loaded)?)
+    Ok(finish(config, cluster, backend, loaded)?)
+}
+
+/// Returns the cluster that the flags describe.
+fn listed_cluster(config: &Config) -> Result<Joining, RaftError> {
+    let listed = &config.initial_cluster;
+    listed.verify(&config.name, &config.advertise_peer_urls)?;
+    let members = listed.membership(&config.initial_cluster_token)?;
+    let own = members.members().find(|own| own.name == config.name);
+    Ok(Joining {
+        cluster_id: members.cluster_id(),
+        member_id: own.map_or(0, |own| own.id),
+        members,
+    })
 }
 
 /// The generation number in a restored store's file name. It differs from a new member's, so that startup
 /// fails if the file is missing instead of creating an empty store.
 const STORE: u64 = FIRST_STORE + 1;
 
-fn create_store(config: &Config) -> Result<Arc<dyn Backend>, RaftError> {
+/// Opens or creates the store of [`restore_with`], for a caller that fills it beforehand.
+pub fn open_store_to_restore(config: &Config) -> Result<Arc<dyn Backend>, RaftError> {
     config.disk.create_dir(&config.data_dir)?;
     StoreFiles::of(config).open(STORE)
 }
@@ -158,15 +174,15 @@ fn create_store(config: &Config) -> Result<Arc<dyn Backend>, RaftError> {
 /// Gives the loaded store its members, and creates the log and the member file.
 fn finish(
     config: &Config,
-    mut membership: Membership,
+    cluster: Joining,
     backend: Arc<dyn Backend>,
     loaded: Loaded,
 ) -> Result<Restored, RaftError> {
     let disk = &config.disk;
-    let own = membership.members().find(|own| own.name == config.name);
+    let mut membership = cluster.members;
     let identity = Identity {
-        cluster_id: cluster_id(&membership, &loaded.snapshot, config.restore_bump),
-        member_id: own.map_or(0, |own| own.id),
+        cluster_id: cluster_id(cluster.cluster_id, &loaded.snapshot, config.restore_bump),
+        member_id: cluster.member_id,
     };
     for alarm in loaded.alarms {
         let request = AlarmRequest {
@@ -231,7 +247,7 @@ fn finish(
 }
 
 /// Returns the id of the new cluster. Every member computes the same one from the same backup.
-fn cluster_id(membership: &Membership, backup: &SnapshotInfo, bump: i64) -> u64 {
+fn cluster_id(former: u64, backup: &SnapshotInfo, bump: i64) -> u64 {
     let mut bytes = Vec::new();
     for number in [backup.applied.term, backup.applied.index] {
         bytes.extend_from_slice(&number.to_le_bytes());
@@ -240,7 +256,7 @@ fn cluster_id(membership: &Membership, backup: &SnapshotInfo, bump: i64) -> u64 
         bytes.extend_from_slice(&number.to_le_bytes());
     }
     bytes.extend_from_slice(&backup.hash.to_le_bytes());
-    identity::restored_cluster_id(membership.cluster_id(), &bytes)
+    identity::restored_cluster_id(former, &bytes)
 }
 
 /// Raises the revision by `count`, at least by 2, and compacts all revisions below.

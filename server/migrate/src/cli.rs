@@ -10,9 +10,13 @@ use varve_client::{ClientConfig, Credentials};
 use varve_engine::backend;
 use varve_types::counted;
 
+use crate::etcd::members::Member;
 use crate::new_member::NewMember;
 use crate::output::Target;
 use crate::{Export, Exported, Import, Imported, MigrateError, Source};
+
+/// The default of `--initial-cluster`, as in the node.
+const DEFAULT_CLUSTER: &str = "default=http://localhost:2380";
 
 /// Moves data between etcd and Varve.
 #[derive(Debug, Parser)]
@@ -47,9 +51,9 @@ struct ImportArgs {
     /// Name of the new member
     #[arg(long, default_value = "default")]
     name: String,
-    /// Members of the new cluster
-    #[arg(long, default_value = "default=http://localhost:2380")]
-    initial_cluster: String,
+    /// Members of the new cluster; required if etcd had several [default: default=http://localhost:2380]
+    #[arg(long)]
+    initial_cluster: Option<String>,
     /// Token of the new cluster
     #[arg(long, default_value = "etcd-cluster")]
     initial_cluster_token: String,
@@ -141,6 +145,7 @@ pub fn run(arguments: &[String]) -> Option<ExitCode> {
 fn import(args: ImportArgs) -> Result<String, MigrateError> {
     let data_dir = args.data_dir;
     let data_dir = data_dir.unwrap_or_else(|| PathBuf::from(format!("{}.varve", args.name)));
+    let has_members = args.initial_cluster.is_some();
     let import = Import {
         from: args.from,
         wal_dir: args.wal_dir,
@@ -148,14 +153,40 @@ fn import(args: ImportArgs) -> Result<String, MigrateError> {
             data_dir,
             engine: args.engine,
             name: args.name,
-            initial_cluster: args.initial_cluster,
+            initial_cluster: args.initial_cluster.unwrap_or(DEFAULT_CLUSTER.to_owned()),
             initial_cluster_token: args.initial_cluster_token,
             advertise_peer_urls: args.initial_advertise_peer_urls,
             bump_revision: args.bump_revision,
         },
     };
+    // If the members cannot be read, the import has the better error.
+    if !has_members && let Ok(voters @ [_, _, ..]) = import.voters().as_deref() {
+        return Err(needs_members(voters));
+    }
     let imported = import.run_with_log_in(args.new_wal_dir.as_ref().map(Path::new))?;
     Ok(describe(&import, &imported))
+}
+
+/// Returns the refusal of an import that would make each of these members a cluster of its own.
+fn needs_members(voters: &[Member]) -> MigrateError {
+    let mut pairs = Vec::new();
+    let mut hosts = String::new();
+    for Member {
+        name, peer_urls, ..
+    } in voters
+    {
+        pairs.extend(peer_urls.iter().map(|url| format!("{name}={url}")));
+        let urls = peer_urls.join(",");
+        hosts += &format!("  --name {name} --initial-advertise-peer-urls {urls}\n");
+    }
+    MigrateError::Refused(format!(
+        "this etcd had {} members, and each host would become a cluster of its own. Import the same \
+         data on all hosts, with\n  --initial-cluster {}\nand with the host's own line:\n{hosts}\
+         For a single member, give --initial-cluster {DEFAULT_CLUSTER}. If etcd still runs, \
+         `varve-etcd move` needs no outage",
+        voters.len(),
+        pairs.join(",")
+    ))
 }
 
 fn describe(import: &Import, imported: &Imported) -> String {

@@ -6,6 +6,7 @@
 //! | [`cli`] | the two commands |
 //! | `import` | from a data directory or snapshot of etcd to a new data directory |
 //! | `export` | from a data directory, snapshot or node of Varve to a snapshot of etcd |
+//! | `in_place` | a copy inside etcd's data directory, which takes the place of etcd's member |
 //! | `etcd` | etcd's buckets, messages and log |
 //! | `bbolt` | the file format of etcd's database |
 //! | [`new_member`] | a data directory that appears completely or not at all; `varvectl snapshot restore` uses it, too |
@@ -22,11 +23,14 @@ mod error;
 mod etcd;
 mod export;
 mod import;
+#[doc(hidden)]
+pub mod in_place;
 pub mod mistaken;
 pub mod new_member;
 pub mod output;
 pub mod paced;
-mod progress;
+#[doc(hidden)]
+pub mod progress;
 
 pub use error::MigrateError;
 pub use etcd::snapshot::EtcdSnapshotStatus;

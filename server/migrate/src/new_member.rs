@@ -144,21 +144,23 @@ impl NewMember {
     }
 
     fn config(&self, directory: &Path) -> Result<Config, NewMemberError> {
-        let engine = self.engine;
-        let disk = Arc::new(PsyncDisk::new());
-        let opener_disk = Arc::clone(&disk);
-        let open_store = move |path: &Path| {
-            backend::open_store(engine, &*opener_disk, path, &Options::default())
-        };
         Ok(Config {
             name: self.name.clone(),
             advertise_peer_urls: parse_urls(&plain(&self.advertise_peer_urls))?,
             initial_cluster: InitialCluster::parse(&plain(&self.initial_cluster))?,
             initial_cluster_token: self.initial_cluster_token.clone(),
             restore_bump: self.bump_revision,
-            ..Config::new(directory, disk, Arc::new(open_store))
+            ..offline_config(directory, self.engine)
         })
     }
+}
+
+/// Returns the settings with which a tool opens the files of a member in `directory`.
+pub(crate) fn offline_config(directory: &Path, engine: &'static str) -> Config {
+    let open_store = move |path: &Path| {
+        backend::open_store(engine, &PsyncDisk::new(), path, &Options::default())
+    };
+    Config::new(directory, Arc::new(PsyncDisk::new()), Arc::new(open_store))
 }
 
 /// Creates the temporary directory. It is inside `target`, which may be a mount point.
@@ -193,7 +195,7 @@ fn free_wal_dir(path: &Path) -> Result<PathBuf, NewMemberError> {
 }
 
 /// Returns the files of a log in a directory, which may be missing.
-fn log_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
+pub(crate) fn log_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let entries = match std::fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,

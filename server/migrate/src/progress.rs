@@ -11,11 +11,11 @@ fn bar(label: &'static str, total: u64, counts: &str) -> ProgressBar {
 }
 
 /// Returns a bar that counts bytes.
-pub(crate) fn of_bytes(label: &'static str, total: u64) -> ProgressBar {
+pub fn of_bytes(label: &'static str, total: u64) -> ProgressBar {
     bar(label, total, "{bytes}/{total_bytes}")
 }
 
 /// Returns a bar that counts changes of keys.
-pub(crate) fn of_changes(label: &'static str, total: u64) -> ProgressBar {
+pub fn of_changes(label: &'static str, total: u64) -> ProgressBar {
     bar(label, total, "{human_pos}/{human_len}")
 }

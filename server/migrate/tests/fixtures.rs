@@ -1,14 +1,15 @@
 //! Data that real etcds wrote, with the answers that they gave.
 
 mod common;
+#[path = "fixtures/in_place.rs"]
+mod in_place;
 
 use std::cell::Cell;
 use std::fs::File;
 use std::io::Read;
-use std::path::Path;
 use std::process::ExitCode;
 
-use common::{answers, assert_same, data, export, import, nodes, open, settings};
+use common::{answers, assert_same, data, export, import, nodes, open, settings, stopped_etcd};
 use tempfile::tempdir;
 use varve_migrate::{cli, export_view};
 use varve_raft::{stored_auth, stored_members};
@@ -19,7 +20,10 @@ fn an_imported_snapshot_has_all_answers_leases_and_users() {
     let dir = tempdir().unwrap();
     let target = dir.path().join("varve");
     let imported = import(&data("etcd-3.5.1.snapshot"), &target).unwrap();
-    assert_eq!(imported.notes, [""; 0]);
+    assert_eq!(
+        imported.notes,
+        ["etcd had the alarm NOSPACE, which ends here"]
+    );
     assert_eq!(
         imported.members,
         ["8e9e05c52164694d default=http://localhost:2380"]
@@ -40,6 +44,8 @@ fn an_imported_snapshot_has_all_answers_leases_and_users() {
     assert_eq!(auth.users().collect::<Vec<_>>(), ["reader", "root"]);
     let reader = auth.user("reader").unwrap();
     assert!(reader.password.starts_with("$2a$10$") && reader.roles.contains("readers"));
+    // Each token from before etcd's last change of users has ended.
+    assert_eq!(auth.tokens_since(reader), auth.revision());
     let permission = &auth.role("readers").unwrap()[0];
     assert_eq!(permission.access, Access::Read);
     assert_eq!(
@@ -47,20 +53,8 @@ fn an_imported_snapshot_has_all_answers_leases_and_users() {
         (&b"a"[..], &b"b"[..])
     );
     let members = stored_members(&view).unwrap().unwrap();
-    assert!(members.is_on(AlarmKind::NoSpace));
+    assert!(!members.is_on(AlarmKind::NoSpace));
     assert_eq!(members.members().count(), 1);
-}
-
-/// Creates a data directory of etcd from its database and its log.
-fn stopped_etcd(name: &str, at: &Path) {
-    std::fs::create_dir_all(at.join("member/snap")).unwrap();
-    std::fs::create_dir_all(at.join("member/wal")).unwrap();
-    let copy = |from: &str, to: &str| std::fs::copy(data(from), at.join(to)).unwrap();
-    copy(&format!("{name}.db"), "member/snap/db");
-    copy(
-        &format!("{name}.wal"),
-        "member/wal/0000000000000000-0000000000000000.wal",
-    );
 }
 
 #[test]

@@ -146,6 +146,11 @@ impl Tokens {
     ) -> Result<(String, u64, bool), TokenRefusal> {
         let opened = SimpleToken::open(scope.auth.secret(), scope.cluster_id, token);
         let (content, mac) = opened.ok_or(TokenRefusal::Invalid(ApiError::InvalidAuthToken))?;
+        // Nobody logs in without a password, and the key of an import of only such users is no secret.
+        let user = scope.auth.user(&content.name);
+        if user.is_some_and(|user| user.password.is_empty()) && scope.auth.has_weak_key() {
+            return Err(TokenRefusal::Invalid(ApiError::InvalidAuthToken));
+        }
         let age = (self.clock)().saturating_sub(content.issued);
         if !self.uses.note(&mac, age, boot_clock()) {
             return Err(TokenRefusal::Ended(content.name));

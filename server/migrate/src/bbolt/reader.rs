@@ -118,6 +118,12 @@ impl Database {
         Ok(entries)
     }
 
+    /// Returns the value of a key in a small bucket.
+    pub(crate) fn value(&self, bucket: &[u8], key: &[u8]) -> Result<Option<Vec<u8>>> {
+        let mut entries = self.entries(bucket)?.into_iter();
+        Ok(entries.find_map(|(found, value)| (found == key).then_some(value)))
+    }
+
     /// Returns an error that names the file.
     pub(crate) fn damaged(&self, what: impl Into<String>) -> MigrateError {
         let what = format!("the database is damaged: {}", what.into());

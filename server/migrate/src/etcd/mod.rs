@@ -19,6 +19,7 @@ pub(crate) mod members;
 pub(crate) mod messages;
 pub(crate) mod nodes;
 pub(crate) mod requests;
+pub(crate) mod signal;
 pub(crate) mod snapshot;
 pub(crate) mod wal;
 
@@ -29,9 +30,11 @@ pub(crate) mod bucket {
     pub(crate) const ALARM: &[u8] = b"alarm";
     pub(crate) const MEMBERS: &[u8] = b"members";
     pub(crate) const REMOVED_MEMBERS: &[u8] = b"members_removed";
-    pub(crate) const CLUSTER: &[u8] = b"cluster";
     pub(crate) const USERS: &[u8] = b"authUsers";
     pub(crate) const ROLES: &[u8] = b"authRoles";
+
+    pub(crate) const CLUSTER: &[u8] = b"cluster";
+    pub(crate) const CLUSTER_VERSION: &[u8] = b"clusterVersion";
 
     pub(crate) const AUTH: &[u8] = b"auth";
     pub(crate) const IS_AUTH_ENABLED: &[u8] = b"authEnabled";

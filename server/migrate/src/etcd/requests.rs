@@ -32,7 +32,7 @@ pub(super) struct Request {
     #[prost(message, optional, tag = "9")]
     lease_revoke: Option<etcd::LeaseIdRequest>,
     #[prost(message, optional, tag = "10")]
-    alarm: Option<etcd::AlarmRequest>,
+    pub(super) alarm: Option<etcd::AlarmRequest>,
     #[prost(message, optional, tag = "100")]
     header: Option<Header>,
     #[prost(message, optional, tag = "1000")]
@@ -124,6 +124,27 @@ impl MemberChange {
     pub(super) const UPDATE: i32 = 2;
 }
 
+/// etcd's rule for the reads of a transaction if no client waits for the answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ReplayedReads {
+    /// Before 3.7 they refuse nothing, unless they are in a nested transaction.
+    Dropped,
+    /// A read of a compacted or future revision refuses the transaction.
+    Checked,
+}
+
+impl ReplayedReads {
+    /// Takes a cluster version such as `3.5.0`.
+    pub(crate) fn of_version(version: &str) -> Self {
+        let numbers = version.split('.').map_while(|it| it.parse::<u32>().ok());
+        if numbers.ge([3, 7]) {
+            Self::Checked
+        } else {
+            Self::Dropped
+        }
+    }
+}
+
 impl Request {
     /// Decodes the data of an entry in either form.
     pub(super) fn of_entry(data: &[u8]) -> Result<Self, DecodeError> {
@@ -182,7 +203,7 @@ impl Request {
 
     /// Returns the command, or `None` if the request changes no keys, leases or alarms.
     /// No client waits for the answer, so the command asks for no keys and values.
-    pub(super) fn command(&self) -> Option<Command<'_>> {
+    pub(super) fn command(&self, reads: ReplayedReads) -> Option<Command<'_>> {
         if let Some(put) = &self.put {
             let mut put = put.request();
             put.prev_kv = false;
@@ -196,10 +217,10 @@ impl Request {
         if let Some(txn) = &self.txn {
             let mut txn = txn.request().ok()?;
             silence(&mut txn);
-            // If no client waits for the answer, etcd drops the reads. So they refuse nothing. Those
-            // of nested transactions stay.
-            for ops in [&mut txn.success, &mut txn.failure] {
-                ops.retain(|op| !matches!(op, RequestOp::Range(_)));
+            if reads == ReplayedReads::Dropped {
+                for ops in [&mut txn.success, &mut txn.failure] {
+                    ops.retain(|op| !matches!(op, RequestOp::Range(_)));
+                }
             }
             return Some(Command::Txn(txn));
         }
@@ -236,6 +257,34 @@ fn silence(txn: &mut TxnRequest<'_>) {
                     ..RangeRequest::new(range.key, range.range_end)
                 }
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_reads_of_a_transaction_stay_from_etcd_3_7_on() {
+        let read = etcd::RequestOp {
+            request_range: Some(Box::default()),
+            ..etcd::RequestOp::default()
+        };
+        let txn = etcd::TxnRequest {
+            success: vec![read],
+            ..etcd::TxnRequest::default()
+        };
+        let request = Request {
+            txn: Some(txn),
+            ..Request::default()
+        };
+        for (version, reads) in [("", 0), ("3.6.0", 0), ("3.7.0", 1), ("3.10.0", 1)] {
+            let Some(Command::Txn(txn)) = request.command(ReplayedReads::of_version(version))
+            else {
+                panic!("no transaction")
+            };
+            assert_eq!(txn.success.len(), reads, "{version}");
         }
     }
 }

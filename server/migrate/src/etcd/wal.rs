@@ -17,13 +17,16 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use prost::Message;
-use varve_types::Command;
+use varve_types::{AlarmAction, Command};
 
+use super::members::Member;
 use super::nodes::NodeStore;
-use super::requests::Request;
+use super::requests::{MemberChange, ReplayedReads, Request};
+use super::signal::Signal;
 use crate::error::{MigrateError, Result, damaged, io_failed, refuse};
 
-/// The type of a record in etcd's log that holds a Raft entry.
+/// The type of a record in etcd's log that names its member.
+const OWNER: i64 = 1;
 const ENTRY: i64 = 2;
 const STATE: i64 = 3;
 const CHECKSUM: i64 = 4;
@@ -60,6 +63,26 @@ struct HardState {
     commit: u64,
 }
 
+/// The member that a log belongs to.
+#[derive(Clone, Copy, PartialEq, Eq, Message, serde::Serialize, serde::Deserialize)]
+pub struct EtcdIdentity {
+    /// The member's id.
+    #[prost(uint64, tag = "1")]
+    pub member_id: u64,
+    /// The id of its cluster.
+    #[prost(uint64, tag = "2")]
+    pub cluster_id: u64,
+}
+
+/// An entry that etcd applies even while an alarm keeps it from taking writes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum UnfencedChange {
+    Raised(Signal),
+    Cleared(Signal),
+    /// A change of something else, with its name in the plural.
+    Other(&'static str),
+}
+
 /// The place of an entry.
 #[derive(Debug, Clone, Copy)]
 struct EntryPlace {
@@ -76,6 +99,7 @@ pub(crate) struct Tail {
     applied: u64,
     places: Vec<EntryPlace>,
     commit: u64,
+    pub(crate) identity: EtcdIdentity,
     /// The newest timestamp of a v2 request among the log entries that etcd has applied, in Unix nanoseconds,
     /// or 0.
     pub(crate) time: i64,
@@ -84,7 +108,18 @@ pub(crate) struct Tail {
 impl Tail {
     /// Finds the entries after `applied` in the log in `dir`.
     pub(crate) fn open(dir: &Path, applied: u64) -> Result<Self> {
-        let paths = files_in(dir, "wal")?;
+        Self::of_files(dir, files_in(dir, "wal")?, applied)
+    }
+
+    /// Like [`Tail::open`], but skips the files that end before these entries.
+    pub(crate) fn open_end(dir: &Path, applied: u64) -> Result<Self> {
+        let mut paths = log_files(dir)?;
+        let is_early = |path: &PathBuf| first_index(path).is_some_and(|first| first <= applied);
+        paths.drain(..paths.iter().rposition(is_early).unwrap_or(0));
+        Self::of_files(dir, paths, applied)
+    }
+
+    fn of_files(dir: &Path, paths: Vec<PathBuf>, applied: u64) -> Result<Self> {
         if paths.is_empty() {
             let dir = dir.display();
             refuse!("{dir} has no log of etcd");
@@ -95,6 +130,7 @@ impl Tail {
             applied,
             places: Vec::new(),
             commit: 0,
+            identity: EtcdIdentity::default(),
             time: 0,
         };
         let count = paths.len();
@@ -176,6 +212,7 @@ impl Tail {
 
     fn take(&mut self, record: &Record, place: EntryPlace) -> Result<()> {
         match record.kind {
+            OWNER => self.identity = self.decode(&record.data)?,
             STATE => self.commit = self.decode::<HardState>(&record.data)?.commit,
             ENTRY => {
                 let entry: Entry = self.decode(&record.data)?;
@@ -234,6 +271,36 @@ impl Tail {
         request.map_err(|error| self.damaged(format!("entry {index}: {error}")))
     }
 
+    /// Returns the members that the entries add, if they do nothing else. Such is the log that
+    /// `etcdutl snapshot restore` writes.
+    pub(crate) fn only_members(&self) -> Result<Option<Vec<Member>>> {
+        let mut members = Vec::new();
+        self.visit(u64::MAX, |_, entry| {
+            if entry.kind != 0 {
+                let change: MemberChange = self.decode(&entry.data)?;
+                members.extend(serde_json::from_slice::<Member>(&change.context));
+            }
+            Ok(())
+        })?;
+        Ok(Some(members).filter(|it| !it.is_empty() && it.len() == self.places.len()))
+    }
+
+    /// Returns the changes that no alarm prevents, committed or not. Fails if entries are missing.
+    pub(crate) fn unfenced_changes(&self) -> Result<Vec<UnfencedChange>> {
+        if self.commit > self.applied.saturating_add(self.places.len() as u64) {
+            refuse!("{}: the log lacks its newest entries", self.dir.display());
+        }
+        let mut changes = Vec::new();
+        self.visit(u64::MAX, |index, entry| {
+            changes.extend(match entry.kind {
+                0 => unfenced_change(&self.request(index, entry)?),
+                _ => Some(UnfencedChange::Other("members")),
+            });
+            Ok(())
+        })?;
+        Ok(changes)
+    }
+
     /// Applies the first `count` entries to the store of the v2 API.
     pub(crate) fn replay_nodes(&self, count: u64, nodes: &mut NodeStore) -> Result<()> {
         self.visit(count, |index, entry| {
@@ -257,6 +324,7 @@ impl Tail {
         &self,
         count: u64,
         auth: Option<u64>,
+        reads: ReplayedReads,
         apply: &mut dyn FnMut(&Command<'_>) -> Result<()>,
     ) -> Result<()> {
         let refuse = |index: u64, why: &str| {
@@ -283,9 +351,42 @@ impl Tail {
             if request.is_unknown() {
                 return refuse(index, "is a transaction of an unknown form");
             }
-            request.command().map_or(Ok(()), |command| apply(&command))
+            request
+                .command(reads)
+                .map_or(Ok(()), |command| apply(&command))
         })
     }
+}
+
+fn unfenced_change(request: &Request) -> Option<UnfencedChange> {
+    if request.changes_auth() || request.enables_auth().is_some() {
+        return Some(UnfencedChange::Other("users or roles"));
+    }
+    if let Some(node) = &request.node {
+        let is_write = node.path.starts_with(b"/1") && node.method != b"QGET";
+        return is_write.then_some(UnfencedChange::Other("keys of the v2 API"));
+    }
+    let alarm = request.alarm.as_ref()?;
+    match (alarm.action.known()?, Signal::of(alarm.member_id)) {
+        (AlarmAction::Get, _) => None,
+        (AlarmAction::Activate, Some(signal)) => Some(UnfencedChange::Raised(signal)),
+        (_, Some(signal)) => Some(UnfencedChange::Cleared(signal)),
+        // In etcd 3.5, any other alarm that begins or ends lifts the fence.
+        (_, None) => Some(UnfencedChange::Other("alarms")),
+    }
+}
+
+/// Returns the files of etcd's log, in order. Those of Varve's have other names.
+pub(crate) fn log_files(dir: &Path) -> Result<Vec<PathBuf>> {
+    let mut paths = files_in(dir, "wal")?;
+    paths.retain(|path| first_index(path).is_some());
+    Ok(paths)
+}
+
+/// Returns the index with which a file of etcd's log begins. Its name is `NUMBER-INDEX.wal`.
+pub(crate) fn first_index(path: &Path) -> Option<u64> {
+    let (_, index) = path.file_stem()?.to_str()?.split_once('-')?;
+    u64::from_str_radix(index, 16).ok()
 }
 
 /// Returns the files with this extension, in the order of their names.

@@ -41,17 +41,17 @@ pub enum Source {
 }
 
 /// An opened store. Nobody else changes it.
-pub(super) struct Opened {
-    pub(super) store: Store,
+pub(crate) struct Opened {
+    pub(crate) store: Store,
     /// Number of log entries that are left out because they may be uncommitted, see
     /// [`Exported::left_out`](super::Exported::left_out).
-    pub(super) left_out: u64,
+    pub(crate) left_out: u64,
     _lock: Option<File>,
 }
 
 impl Source {
     /// Opens the store. Nothing is written, except into the directory `scratch`.
-    pub(super) fn open(&self, scratch: &Path) -> Result<Opened> {
+    pub(crate) fn open(&self, scratch: &Path) -> Result<Opened> {
         match self {
             Self::Node { endpoint, config } => fetch(endpoint, config, scratch),
             Self::Path { path, wal_dir } if path.is_dir() => {

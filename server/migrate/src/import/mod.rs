@@ -1,18 +1,20 @@
 //! Creates a data directory of Varve from the data of etcd.
 
-mod auth;
-mod nodes;
-mod store;
+pub(crate) mod auth;
+pub(crate) mod leases;
+pub(crate) mod nodes;
+pub(crate) mod store;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use varve_engine::backend::Backend;
 use varve_engine::backend::memory::Memory;
-use varve_engine::backend::{Applied, Backend};
-use varve_engine::mvcc::{BatchOptions, CompactBudget, SnapshotInfo};
+use varve_engine::mvcc::{BatchOptions, CompactBudget, SnapshotSource};
 use varve_raft::{Loaded, Restored};
 use varve_types::KeyRange;
 
+use self::auth::EtcdAuth;
 use self::store::{APPLIED, Loader};
 use crate::bbolt::Database;
 use crate::error::{MigrateError, io_failed, refuse};
@@ -25,7 +27,7 @@ use crate::mistaken;
 use crate::new_member::NewMember;
 
 /// The subdirectory of etcd's data directory that holds its database and snapshots.
-const SNAP_DIR: &str = "member/snap";
+pub(crate) const SNAP_DIR: &str = "member/snap";
 /// The default of `--quota-backend-bytes`, here and in etcd.
 const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 
@@ -57,6 +59,13 @@ pub struct Imported {
     pub notes: Vec<String>,
 }
 
+/// The command whose rules an import follows.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Import,
+    Restore,
+}
+
 impl Import {
     /// Creates the data directory, completely or not at all.
     pub fn run(&self) -> Result<Imported, MigrateError> {
@@ -67,7 +76,7 @@ impl Import {
     pub fn run_with_log_in(&self, new_wal_dir: Option<&Path>) -> Result<Imported, MigrateError> {
         let mut notes = Vec::new();
         let (database, wal_dir) = self.open(&mut notes)?;
-        self.create(database, wal_dir, new_wal_dir, notes, |loaded| loaded)
+        self.create(database, wal_dir, new_wal_dir, notes, Purpose::Import)
     }
 
     /// Like [`Import::run_with_log_in`], by the rules of `snapshot restore`: the source is a file
@@ -85,14 +94,19 @@ impl Import {
                 self.from.display()
             );
         }
-        let index = applied_index(&database)?;
-        self.create(database, None, new_wal_dir, Vec::new(), |mut loaded| {
-            // The cluster's id depends on the index, and its log continues there. So a backup of
-            // a restored cluster gives another id, even if no key has changed.
-            loaded.snapshot.applied = Applied { index, ..APPLIED };
-            loaded.alarms.clear();
-            loaded
-        })
+        self.create(database, None, new_wal_dir, Vec::new(), Purpose::Restore)
+    }
+
+    /// Returns the voters of the old cluster.
+    pub(crate) fn voters(&self) -> Result<Vec<Member>, MigrateError> {
+        let path = if self.from.is_dir() {
+            self.snap_dir().join("db")
+        } else {
+            self.from.clone()
+        };
+        let mut members = members(&Database::open(&path)?)?;
+        members.retain(|member| !member.is_learner);
+        Ok(members)
     }
 
     /// Creates the member from etcd's database and its log in `wal_dir`.
@@ -102,7 +116,7 @@ impl Import {
         wal_dir: Option<PathBuf>,
         new_wal_dir: Option<&Path>,
         mut notes: Vec<String>,
-        adjust: impl FnOnce(Loaded) -> Loaded,
+        purpose: Purpose,
     ) -> Result<Imported, MigrateError> {
         let members = members(&database)?;
         let voters = members.iter().filter(|member| !member.is_learner).count();
@@ -116,30 +130,36 @@ impl Import {
         }
         let initial_cluster = &self.member.initial_cluster;
         let is_single = varve_client::url_list::split(initial_cluster).len() == 1;
-        let auth = auth::read(&database, is_single, &mut notes)?;
-        let users = auth.as_ref().map_or(0, |auth| auth.users().count());
-        let checked = auth::enabled_at(&database)?;
+        let auth = EtcdAuth::read(&database)?;
+        let checked = auth.enabled_at();
+        let auth = auth.convert(is_single, &mut notes)?;
+        let users = auth.users().count();
         let mut keys = 0;
         let mut leases = 0;
         let restored = self.member.create_with_log_in(new_wal_dir, |config| {
             varve_raft::restore_with(config, |backend| {
                 let log = tail.as_ref().map(|tail| (tail, voters, checked));
                 let mut loader = load(backend, &database, log, nodes.as_ref())?;
+                let alarms = match purpose {
+                    Purpose::Import => loader.lasting_alarms(),
+                    Purpose::Restore => Vec::new(),
+                };
                 notes.append(&mut loader.notes);
                 let view = loader.store.view();
                 keys = view.live_sums(KeyRange::From(b"\0"))?.keys;
                 leases = view.leases()?.len();
                 notes.extend(quota_note(view.live_bytes(), database.bytes()));
-                Ok::<_, MigrateError>(adjust(Loaded {
-                    snapshot: SnapshotInfo {
-                        applied: view.applied(),
-                        revision: view.revision(),
-                        compacted: view.compacted(),
-                        hash: view.hash(),
-                    },
-                    auth,
-                    alarms: loader.alarms.alarms().copied().collect(),
-                }))
+                let mut snapshot = SnapshotSource::new(view).info();
+                if purpose == Purpose::Restore {
+                    // The cluster's id depends on the index, and its log continues there. So a backup of
+                    // a restored cluster gives another id, even if no key has changed.
+                    snapshot.applied.index = applied_index(&database)?;
+                }
+                Ok::<_, MigrateError>(Loaded {
+                    snapshot,
+                    auth: Some(auth),
+                    alarms,
+                })
             })
         })?;
         Ok(Imported {
@@ -202,7 +222,7 @@ impl Import {
 
 /// Names the quota that `live` bytes need, unless both the default and each quota that held etcd's
 /// database suffice. Keys with leases count for more than in etcd, and etcd does not count `/v2`.
-fn quota_note(live: u64, in_etcd: u64) -> Option<String> {
+pub(crate) fn quota_note(live: u64, in_etcd: u64) -> Option<String> {
     // Writes that were refused resume when a tenth is free.
     let needed = live + live.div_ceil(9);
     (live > in_etcd || needed > DEFAULT_QUOTA_BYTES).then(|| {
@@ -222,8 +242,12 @@ fn load<'d>(
     nodes: Option<&NodeStore>,
 ) -> Result<Loader<'d>, MigrateError> {
     let mut loader = Loader::new(backend, database)?;
-    loader.leases()?;
     loader.keys()?;
+    leases::grant(
+        &mut loader.store,
+        &leases::read(database)?,
+        &mut loader.notes,
+    )?;
     if let Some((tail, voters, checked)) = log {
         loader.log(tail, voters, checked)?;
     }
@@ -241,8 +265,9 @@ fn load<'d>(
 pub fn import_into_memory(database: &Path, files: Option<&Path>) -> Result<(), MigrateError> {
     let database = Database::open(database)?;
     let voters = members(&database)?.len();
-    auth::read(&database, true, &mut Vec::new())?;
-    let checked = auth::enabled_at(&database)?;
+    let auth = EtcdAuth::read(&database)?;
+    auth.convert(true, &mut Vec::new())?;
+    let checked = auth.enabled_at();
     let applied = applied_index(&database)?;
     let tail = files.map(|it| Tail::open(it, applied)).transpose()?;
     let nodes = files.map(|it| nodes::read(it, it, voters)).transpose()?;
@@ -276,9 +301,8 @@ fn describe(member: &Member) -> String {
 
 /// Returns the last log entry whose effect the database has.
 fn applied_index(database: &Database) -> Result<u64, MigrateError> {
-    let meta = database.entries(bucket::META)?;
-    let found = meta.iter().find(|(name, _)| name == bucket::APPLIED_INDEX);
-    let index = found.map(|(_, value)| value[..].try_into().map(u64::from_be_bytes));
+    let index = database.value(bucket::META, bucket::APPLIED_INDEX)?;
+    let index = index.map(|value| value.try_into().map(u64::from_be_bytes));
     let index = index.unwrap_or(Ok(0)).ok();
     // A log must be able to continue behind it.
     let index = index.filter(|index| *index < 1 << 62);

@@ -50,6 +50,20 @@ pub(super) fn read(snap_dir: &Path, wal_dir: &Path, voters: usize) -> Result<Nod
     Ok(store)
 }
 
+/// Returns how many files and directories a member of etcd has in its v2 store.
+pub(crate) fn count(snap_dir: &Path, wal_dir: &Path) -> Result<usize> {
+    Ok(keys_of(&read(snap_dir, wal_dir, 1)?).len())
+}
+
+/// Returns the users' files and directories, each with the index of its creation and its key.
+fn keys_of(store: &NodeStore) -> Vec<(u64, String, &V2Node)> {
+    let mut nodes = Vec::new();
+    if let Some(top) = store.get("/1") {
+        collect(top, "", &mut nodes);
+    }
+    nodes
+}
+
 /// Returns the newest intact snapshot with its place in the log. Before the first one, the store is
 /// empty.
 fn newest_snapshot(dir: &Path) -> Result<(NodeStore, u64)> {
@@ -80,10 +94,7 @@ impl Loader<'_> {
     /// Writes the keys of the v2 API in the order in which they were created. Those that were created
     /// together get one revision.
     pub(super) fn nodes(&mut self, store: &NodeStore) -> Result<()> {
-        let mut nodes = Vec::new();
-        if let Some(top) = store.get("/1") {
-            collect(top, "", &mut nodes);
-        }
+        let mut nodes = keys_of(store);
         nodes.sort_unstable_by(|a, b| (a.0, &a.1).cmp(&(b.0, &b.1)));
         let view = self.store.view();
         let leases: BTreeSet<_> = view.leases()?.iter().map(|lease| lease.id).collect();

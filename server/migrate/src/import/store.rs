@@ -1,4 +1,4 @@
-//! Loads keys, leases and log entries into an empty store.
+//! Loads keys and log entries into an empty store.
 
 use std::sync::Arc;
 
@@ -8,39 +8,40 @@ use varve_engine::mvcc::{BatchOptions, Reply, Store, WriteTxn};
 use varve_etcd_api::{AlarmMember, AlarmRequest, Enum, KeyValue};
 use varve_raft::Membership;
 use varve_types::{
-    Action, AlarmAction, AlarmKind, ApiError, Command, CompactionRequest, DeleteRangeRequest,
-    EventKind, EventRef, KeyValueRef, LeaseGrantRequest, MAX_LEASE_TTL, RequestOp, TxnRequest,
+    Action, Alarm, AlarmAction, AlarmKind, ApiError, Command, CompactionRequest,
+    DeleteRangeRequest, EventKind, EventRef, KeyValueRef, RequestOp, TxnRequest,
 };
 
 use crate::bbolt::Database;
 use crate::error::{MigrateError, Result};
-use crate::etcd::messages::Lease;
+use crate::etcd::requests::ReplayedReads;
+use crate::etcd::signal::Signal;
 use crate::etcd::wal::Tail;
 use crate::etcd::{ChangeKey, bucket};
 use crate::progress;
 
 /// The applied Raft term and index of an imported store. The new cluster's log begins after it.
-pub(super) const APPLIED: Applied = Applied { term: 1, index: 1 };
+pub(crate) const APPLIED: Applied = Applied { term: 1, index: 1 };
 /// Target size in bytes of the keys and values in one transaction of an import. A revision is never split.
 const BATCH_BYTES: usize = 4 << 20;
 /// Bytes that are imported between two checkpoints of the new store. This bounds the dirty pages in memory.
-const CHECKPOINT_BYTES: usize = 64 << 20;
+pub(crate) const CHECKPOINT_BYTES: usize = 64 << 20;
 /// Placeholder key whose deletion is recorded at etcd's last revision if compaction left that revision
 /// without changes. The imported store then ends at the same revision.
 const LAST_KEY: &[u8] = b"\0varve/imported";
 
 /// A store that is being filled.
-pub(super) struct Loader<'d> {
+pub(crate) struct Loader<'d> {
     database: &'d Database,
-    pub(super) store: Store,
+    pub(crate) store: Store,
     /// etcd's active alarms. The `Membership` is only their container, and has no members.
-    pub(super) alarms: Membership,
+    alarms: Membership,
     /// Notices about the import for the operator.
-    pub(super) notes: Vec<String>,
+    pub(crate) notes: Vec<String>,
 }
 
 impl<'d> Loader<'d> {
-    pub(super) fn new(backend: &Arc<dyn Backend>, database: &'d Database) -> Result<Self> {
+    pub(crate) fn new(backend: &Arc<dyn Backend>, database: &'d Database) -> Result<Self> {
         let mut alarms = Membership::default();
         for (key, _) in database.entries(bucket::ALARM)? {
             let raised = AlarmMember::decode(&key[..]).ok().and_then(|alarm| {
@@ -63,24 +64,8 @@ impl<'d> Loader<'d> {
         })
     }
 
-    /// Creates all leases. Each has its full time again, as after a restart of etcd.
-    pub(super) fn leases(&mut self) -> Result<()> {
-        let leases = self.database.entries(bucket::LEASE)?;
-        let mut txn = self.store.begin(BatchOptions::default())?;
-        for (_, value) in &leases {
-            let lease = Lease::decode(&value[..]);
-            let lease =
-                lease.map_err(|error| self.database.damaged(format!("a lease: {error}")))?;
-            let id = lease.id;
-            let ttl = lease.ttl.min(MAX_LEASE_TTL);
-            txn.apply(&Command::LeaseGrant(LeaseGrantRequest { id, ttl }))?;
-        }
-        txn.publish(APPLIED)?;
-        Ok(())
-    }
-
     /// Loads all versions of all keys, and compacts the store as etcd's is.
-    pub(super) fn keys(&mut self) -> Result<()> {
+    pub(crate) fn keys(&mut self) -> Result<()> {
         let known = self.compacted()?;
         let (last, compacted) = self.changes(known)?;
         if compacted > known {
@@ -89,12 +74,6 @@ impl<'d> Loader<'d> {
             ));
         }
         let mut txn = self.store.begin(BatchOptions::default())?;
-        let missing = txn.missing_leases()?;
-        for id in &missing {
-            let id = *id;
-            let ttl = MAX_LEASE_TTL;
-            txn.apply(&Command::LeaseGrant(LeaseGrantRequest { id, ttl }))?;
-        }
         if last > txn.revision() {
             let event = EventRef {
                 kind: EventKind::Delete,
@@ -116,13 +95,6 @@ impl<'d> Loader<'d> {
             }))?;
         }
         txn.publish(APPLIED)?;
-        if !missing.is_empty() {
-            self.notes.push(format!(
-                "{} leases of keys did not exist in etcd any more, so these keys never expired. They \
-                 got leases without an end",
-                missing.len()
-            ));
-        }
         Ok(())
     }
 
@@ -201,7 +173,8 @@ impl<'d> Loader<'d> {
             ));
         }
         let before = self.store.view().revision();
-        tail.replay(count, auth, &mut |command| self.apply(command))?;
+        let reads = self.reads()?;
+        tail.replay(count, auth, reads, &mut |command| self.apply(command))?;
         let after = self.store.view().revision();
         if after > before {
             self.notes.push(format!(
@@ -210,6 +183,33 @@ impl<'d> Loader<'d> {
             ));
         }
         Ok(())
+    }
+
+    /// Returns how this etcd treats the reads of a transaction when it replays its log.
+    fn reads(&self) -> Result<ReplayedReads> {
+        let version = (self.database).value(bucket::CLUSTER, bucket::CLUSTER_VERSION)?;
+        let version = version.unwrap_or_default();
+        Ok(ReplayedReads::of_version(&String::from_utf8_lossy(
+            &version,
+        )))
+    }
+
+    /// Returns the alarms that the new cluster keeps. NOSPACE is about etcd's file, and Varve's own quota
+    /// raises it again if need be.
+    pub(super) fn lasting_alarms(&mut self) -> Vec<Alarm> {
+        if self.alarms.is_on(AlarmKind::NoSpace) {
+            let note = "etcd had the alarm NOSPACE, which ends here";
+            self.notes.push(note.to_owned());
+        }
+        let lasts =
+            |it: &Alarm| it.kind == AlarmKind::Corrupt && Signal::of(it.member_id).is_none();
+        let lasting: Vec<_> = self.alarms.alarms().copied().filter(lasts).collect();
+        if !lasting.is_empty() {
+            let note = "etcd had the alarm CORRUPT, so Varve refuses writes too. Check the data, and \
+                        then run `varvectl alarm disarm`";
+            self.notes.push(note.to_owned());
+        }
+        lasting
     }
 
     /// Applies a command under etcd's rules. Fails if Varve refuses what etcd has accepted.
@@ -288,7 +288,7 @@ pub(super) fn accept(reply: Reply) -> Result<()> {
     )))
 }
 
-fn event(change: ChangeKey, kv: &KeyValue) -> EventRef<'_> {
+pub(crate) fn event(change: ChangeKey, kv: &KeyValue) -> EventRef<'_> {
     let kind = if change.is_deletion {
         EventKind::Delete
     } else {
@@ -314,7 +314,7 @@ pub(super) mod tests {
     use std::path::Path;
 
     use varve_engine::backend::memory::Memory;
-    use varve_types::{LeaseRevokeRequest, PutRequest};
+    use varve_types::{LeaseGrantRequest, LeaseRevokeRequest, PutRequest};
 
     use super::*;
 

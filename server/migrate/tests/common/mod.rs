@@ -131,3 +131,15 @@ pub fn assert_same(found: &str, expected: &str) {
     }
     assert_eq!(found.lines().count(), expected.lines().count());
 }
+
+/// Creates a data directory of etcd from its database and its log.
+pub fn stopped_etcd(name: &str, at: &Path) {
+    std::fs::create_dir_all(at.join("member/snap")).unwrap();
+    std::fs::create_dir_all(at.join("member/wal")).unwrap();
+    let copy = |from: &str, to: &str| std::fs::copy(data(from), at.join(to)).unwrap();
+    copy(&format!("{name}.db"), "member/snap/db");
+    copy(
+        &format!("{name}.wal"),
+        "member/wal/0000000000000000-0000000000000000.wal",
+    );
+}

@@ -1,0 +1,345 @@
+//! The copy of a running etcd: a snapshot, and the events since.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::{MetadataExt, lchown};
+use std::path::Path;
+use std::sync::Arc;
+
+use varve_engine::mvcc::{BatchOptions, CompactBudget, Store, View};
+use varve_etcd_api::{Event, EventType};
+use varve_raft::layout::LOCK_FILE;
+use varve_raft::open_store_to_restore;
+use varve_types::{Command, CompactionRequest};
+
+use super::directory::{EtcdDir, SealState, remove};
+use super::record::{self, MoveRecord, Seal};
+use crate::bbolt::Database;
+use crate::error::{MigrateError, Result, damaged, io_failed, refuse};
+use crate::etcd::ChangeKey;
+use crate::etcd::members::Member;
+use crate::etcd::signal::Signal;
+use crate::etcd::snapshot::verify;
+use crate::import::auth::EtcdAuth;
+use crate::import::leases::Leases;
+use crate::import::quota_note;
+use crate::import::store::{APPLIED, CHECKPOINT_BYTES, Loader, event};
+use crate::new_member::offline_config;
+
+/// The copy in a data directory of etcd. No other process can use it meanwhile.
+pub struct LiveCopy {
+    dir: EtcdDir,
+    store: Store,
+    record: MoveRecord,
+    /// Bytes of keys and values since the last checkpoint.
+    unsaved: usize,
+    _lock: File,
+}
+
+/// The state of a fenced etcd, beside its keys and users.
+#[derive(Debug)]
+pub struct FencedState {
+    /// The number of the fence.
+    pub fence: u32,
+    /// An index of etcd's log that was applied before the rest was read.
+    pub index: u64,
+    /// The leases.
+    pub leases: Leases,
+    /// The members, in the order of their ids.
+    pub members: Vec<varve_etcd_api::Member>,
+}
+
+impl LiveCopy {
+    /// Opens the copy of an earlier run, if it has a whole snapshot of this member in this engine.
+    pub fn open(dir: &EtcdDir, engine: &'static str) -> Result<Option<Self>> {
+        let etcd = dir.identity()?;
+        let lock = dir.lock_copy()?;
+        let record = MoveRecord::read(&dir.copy())?;
+        let Some(record) = record.filter(|it| it.engine == engine && it.etcd == etcd) else {
+            return Ok(None);
+        };
+        let backend = open_store_to_restore(&offline_config(&dir.copy(), engine))?;
+        give_to_etcd(dir)?;
+        Ok(Some(Self {
+            dir: dir.clone(),
+            store: Store::open(backend)?,
+            record,
+            unsaved: 0,
+            _lock: lock,
+        }))
+    }
+
+    /// Replaces any earlier copy by a snapshot, which `download` writes to the path that it gets. Also
+    /// returns notices for the operator.
+    pub fn create<E: From<MigrateError>>(
+        dir: &EtcdDir,
+        engine: &'static str,
+        download: impl FnOnce(&Path) -> Result<(), E>,
+    ) -> Result<(Self, Vec<String>), E> {
+        let lock = clear(dir)?;
+        let database = snapshot(dir, download)?;
+        Ok(Self::load(dir, engine, &database, lock)?)
+    }
+
+    /// Fills the empty directory of the copy, whose `lock` the caller has.
+    pub(super) fn load(
+        dir: &EtcdDir,
+        engine: &'static str,
+        database: &Database,
+        lock: File,
+    ) -> Result<(Self, Vec<String>)> {
+        if engine == varve_engine::backend::memory::NAME {
+            refuse!("engine {engine} stores nothing on disk, so it cannot take etcd's data");
+        }
+        let backend = open_store_to_restore(&offline_config(&dir.copy(), engine))?;
+        let mut loader = Loader::new(&backend, database)?;
+        loader.keys()?;
+        let mut notes = loader.notes;
+        notes.extend(quota_note(
+            loader.store.view().live_bytes(),
+            database.bytes(),
+        ));
+        let auth = EtcdAuth::read(database)?;
+        auth.convert(false, &mut notes)?;
+        let mut copy = Self {
+            dir: dir.clone(),
+            store: loader.store,
+            record: MoveRecord {
+                format: record::FORMAT,
+                engine: engine.to_owned(),
+                etcd: dir.identity()?,
+                auth,
+                seal: None,
+                is_taken: false,
+            },
+            unsaved: 0,
+            _lock: lock,
+        };
+        copy.save()?;
+        Ok((copy, notes))
+    }
+
+    /// Makes the next run begin with a new snapshot.
+    pub fn discard(self) -> Result<()> {
+        remove(&self.dir.copy().join(record::FILE))
+    }
+
+    /// Returns the keys.
+    pub fn view(&self) -> Arc<View> {
+        self.store.view()
+    }
+
+    /// Returns whether users are checked, and their revision.
+    pub fn auth_status(&self) -> (bool, u64) {
+        (self.record.auth.is_enabled, self.record.auth.revision)
+    }
+
+    /// Returns whether there are any users or roles.
+    pub fn has_users(&self) -> bool {
+        !self.record.auth.is_empty()
+    }
+
+    /// Takes users and roles from a newer snapshot. No other call of etcd returns the hashes of passwords.
+    pub fn renew_users<E: From<MigrateError>>(
+        &mut self,
+        download: impl FnOnce(&Path) -> Result<(), E>,
+    ) -> Result<(), E> {
+        self.record.auth = EtcdAuth::read(&snapshot(&self.dir, download)?)?;
+        Ok(self.save()?)
+    }
+
+    /// Applies the events of whole revisions, and skips those that the copy has. Returns whether they
+    /// continue its history without a gap. If not, or after an error, it applies none.
+    pub fn append<E: From<MigrateError>>(
+        &mut self,
+        events: impl Iterator<Item = Result<Event, E>>,
+    ) -> Result<bool, E> {
+        debug_assert!(self.record.seal.is_none());
+        let failed = MigrateError::from;
+        let mut txn = self.store.begin(BatchOptions::default()).map_err(failed)?;
+        let known = txn.revision();
+        for next in events {
+            let Event { kind, kv, .. } = next?;
+            let Some(kv) = kv.filter(|kv| kv.mod_revision > known) else {
+                continue;
+            };
+            let change = ChangeKey {
+                main: kv.mod_revision,
+                sub: 0,
+                is_deletion: kind.known() == Some(EventType::Delete),
+            };
+            if !txn.import(&event(change, &kv), known).map_err(failed)? {
+                return Ok(false);
+            }
+            self.unsaved += kv.key.len() + kv.value.len();
+        }
+        txn.end_revision();
+        txn.publish(APPLIED).map_err(failed)?;
+        if self.unsaved >= CHECKPOINT_BYTES {
+            self.checkpoint()?;
+        }
+        Ok(true)
+    }
+
+    /// Removes the history before `revision`, unless the copy does not reach that far yet.
+    pub fn compact(&mut self, revision: i64) -> Result<()> {
+        let view = self.view();
+        if (view.compacted().max(0) + 1..=view.revision()).contains(&revision) {
+            let physical = false;
+            let mut txn = self.store.begin(BatchOptions::default())?;
+            txn.apply(&Command::Compaction(CompactionRequest {
+                revision,
+                physical,
+            }))?;
+            txn.publish(APPLIED)?;
+        }
+        drop(view);
+        while self.store.compaction_pending() {
+            let mut txn = self.store.begin(BatchOptions::default())?;
+            txn.compact_step(CompactBudget::default())?;
+            txn.publish(APPLIED)?;
+        }
+        Ok(())
+    }
+
+    /// Makes the keys durable.
+    pub fn checkpoint(&mut self) -> Result<()> {
+        self.store.backend().checkpoint()?;
+        self.unsaved = 0;
+        Ok(())
+    }
+
+    /// Records durably that the copy has the last state of etcd. Returns the checksums of its parts, for people.
+    pub fn seal(&mut self, state: FencedState) -> Result<String> {
+        let members = state.members.into_iter().map(|member| Member {
+            id: member.id,
+            name: member.name,
+            peer_urls: member.peer_urls,
+            is_learner: member.is_learner,
+            client_urls: Vec::new(),
+        });
+        self.seal_with(state.fence, state.index, state.leases, members.collect())
+    }
+
+    pub(super) fn seal_with(
+        &mut self,
+        fence: u32,
+        index: u64,
+        leases: Leases,
+        mut members: Vec<Member>,
+    ) -> Result<String> {
+        members.sort_by_key(|member| member.id);
+        for member in &mut members {
+            member.peer_urls.sort();
+        }
+        let view = self.view();
+        let revision = view.revision();
+        let keys = (revision, view.compacted(), view.hash(), view.bytes_in_use());
+        let sums = format!(
+            "keys {:08x}, leases {:08x}, users {:08x}, members {:08x}",
+            checksum(&keys),
+            checksum(&leases),
+            checksum(&self.record.auth),
+            checksum(&members)
+        );
+        self.record.seal = Some(Seal {
+            fence,
+            index,
+            revision,
+            digest: checksum(&(fence, &sums)),
+            leases,
+            members,
+        });
+        self.save().map(|()| sums)
+    }
+
+    /// Returns the number of the fence and this host's vote, if the copy is sealed.
+    pub fn vote(&self) -> Option<(u32, Signal)> {
+        let seal = self.record.seal.as_ref()?;
+        let own = self.record.etcd.member_id;
+        let member = seal.members.partition_point(|it| it.id < own) as u8;
+        let digest = seal.digest;
+        Some((seal.fence, Signal::Vote { member, digest }))
+    }
+
+    /// Returns what etcd's log says about the seal, if there is one.
+    pub fn seal_state(&self) -> Result<Option<SealState>> {
+        let seal = self.record.seal.as_ref();
+        seal.map(|seal| self.dir.state_of(seal)).transpose()
+    }
+
+    /// Lets the copy follow etcd again.
+    pub fn unseal(&mut self) -> Result<()> {
+        self.record.seal = None;
+        self.record.is_taken = false;
+        self.save()
+    }
+
+    /// Makes keys and record durable.
+    fn save(&mut self) -> Result<()> {
+        self.checkpoint()?;
+        self.record.write(&self.dir.copy())?;
+        give_to_etcd(&self.dir)
+    }
+}
+
+/// Gives a copy that root has made to the user that runs etcd.
+fn give_to_etcd(dir: &EtcdDir) -> Result<()> {
+    if !rustix::process::geteuid().is_root() {
+        return Ok(());
+    }
+    let given = fs::metadata(dir.database()).and_then(|etcd| give_to(&etcd, &dir.copy()));
+    given.map_err(io_failed("change the owner of", &dir.copy()))
+}
+
+fn checksum(part: &impl serde::Serialize) -> u32 {
+    crc32c::crc32c(&serde_json::to_vec(part).unwrap_or_default())
+}
+
+/// Empties the directory of the copy, and returns its lock.
+pub(super) fn clear(dir: &EtcdDir) -> Result<File> {
+    let lock = dir.lock_copy()?;
+    let copy = dir.copy();
+    let failed = io_failed("empty", &copy);
+    // No record may outlive its store.
+    remove(&copy.join(record::FILE))?;
+    File::open(&copy)
+        .and_then(|it| it.sync_all())
+        .map_err(&failed)?;
+    for entry in fs::read_dir(&copy).map_err(&failed)? {
+        let entry = entry.map_err(&failed)?;
+        if entry.file_name() != LOCK_FILE {
+            remove(&entry.path())?;
+        }
+    }
+    Ok(lock)
+}
+
+/// Downloads a snapshot, and opens it. Its file has no name any more.
+fn snapshot<E: From<MigrateError>>(
+    dir: &EtcdDir,
+    download: impl FnOnce(&Path) -> Result<(), E>,
+) -> Result<Database, E> {
+    let path = dir.copy().join("snapshot");
+    download(&path)?;
+    if !verify(&path)? {
+        return Err(damaged(&path, "the snapshot has no checksum").into());
+    }
+    let database = Database::open(&path)?;
+    remove(&path)?;
+    Ok(database)
+}
+
+/// Gives a file, or a directory with all in it, to the owner of another file.
+fn give_to(owned: &fs::Metadata, path: &Path) -> io::Result<()> {
+    if path.symlink_metadata()?.is_dir() {
+        for entry in fs::read_dir(path)? {
+            give_to(owned, &entry?.path())?;
+        }
+    }
+    // Root in a container may lack the right even for a change to the same owner.
+    if path.symlink_metadata()?.uid() == owned.uid() {
+        return Ok(());
+    }
+    lchown(path, Some(owned.uid()), Some(owned.gid()))
+}

@@ -1,0 +1,186 @@
+//! A sealed copy takes the place of etcd's member.
+//!
+//! 1. Check the seal against the log of the stopped etcd, and record that.
+//! 2. Rename `member` to `member.etcd`, and move etcd's log out of the way.
+//! 3. Give the copy its leases, users and members, a log and a member file.
+//! 4. Rename the copy to `member`.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use varve_engine::disk::psync::create_dirs;
+use varve_engine::mvcc::{SnapshotSource, Store};
+use varve_raft::{Joining, Loaded, Member, Membership};
+
+use super::copy::{LiveCopy, clear};
+use super::directory::{EtcdDir, SealState, remove};
+use super::record::{MoveRecord, Seal};
+use crate::bbolt::Database;
+use crate::error::{Result, io_failed, refuse};
+use crate::etcd::wal;
+use crate::import::leases;
+use crate::new_member::{self, offline_config, put_in_place};
+
+impl EtcdDir {
+    /// Makes the directory Varve's if it has a sealed copy, or a restored etcd that has never run. Returns
+    /// lines for the node's log. It leaves any other directory alone.
+    pub fn take_over(&self, engine: &'static str) -> Result<Vec<String>> {
+        if self.undone().exists() {
+            refuse!("`varve-etcd move undo` was interrupted: run it again");
+        }
+        let mut notes = Vec::new();
+        if self.is_of_etcd() {
+            self.copy_if_restored(engine, &mut notes)?;
+        } else if self.member().exists() {
+            return Ok(notes);
+        }
+        if !self.copy().exists() {
+            return Ok(notes);
+        }
+        let _lock = self.lock_copy()?;
+        if self.is_of_etcd() {
+            self.set_etcd_aside(engine)?;
+        }
+        let record = MoveRecord::read(&self.copy())?;
+        if let Some(record) = record.filter(|record| record.is_taken)
+            && let Some(seal) = &record.seal
+        {
+            self.complete(&record, seal, engine, &mut notes)?;
+            put_in_place(&self.copy(), &self.member())?;
+            notes.push(format!(
+                "took over from etcd at revision {}. Its files stay in {}",
+                seal.revision,
+                self.kept().display()
+            ));
+        }
+        Ok(notes)
+    }
+
+    /// Returns whether the member has replaced a running etcd.
+    pub fn has_moved(&self) -> bool {
+        let record = MoveRecord::read(&self.member()).ok().flatten();
+        record
+            .and_then(|it| it.seal)
+            .is_some_and(|seal| seal.fence != 0)
+    }
+
+    fn copy_if_restored(&self, engine: &'static str, notes: &mut Vec<String>) -> Result<()> {
+        let Some(members) = self.restored_members() else {
+            return Ok(());
+        };
+        let database = Database::open(&self.database())?;
+        let (mut copy, found) = LiveCopy::load(self, engine, &database, clear(self)?)?;
+        notes.extend(found);
+        // The log has one entry for each member.
+        copy.seal_with(0, members.len() as u64, leases::read(&database)?, members)
+            .map(drop)
+    }
+
+    fn set_etcd_aside(&self, engine: &str) -> Result<()> {
+        if self.is_in_use() {
+            refuse!("etcd still runs with it: stop that first");
+        }
+        // Its lock keeps etcd from starting.
+        let _database = Database::open(&self.database())?;
+        let record = MoveRecord::read(&self.copy())?;
+        let state = match record.as_ref().and_then(|record| record.seal.as_ref()) {
+            Some(seal) => self.state_of(seal)?,
+            None => SealState::Broken("no switch has sealed it".to_owned()),
+        };
+        if let SealState::Broken(why) = state {
+            refuse!(
+                "the copy of etcd may lack changes, because {why}. Start etcd again, and continue with \
+                 `varve-etcd move copy`. If most members run Varve already, move `member` away instead: \
+                 this node then gets its data from them"
+            );
+        }
+        let Some(mut record) = record.filter(|record| record.engine == engine) else {
+            refuse!(
+                "the copy of etcd is not of engine {engine}: give node and copy the same --engine"
+            );
+        };
+        record.is_taken = true;
+        record.write(&self.copy())?;
+        make_room(&self.kept())?;
+        if let Some((_, kept)) = self.outer_log() {
+            make_room(&kept)?;
+        }
+        Ok(put_in_place(&self.member(), &self.kept())?)
+    }
+
+    /// Makes the copy a member. It has not run yet, so a log from an earlier attempt has no votes.
+    fn complete(
+        &self,
+        record: &MoveRecord,
+        seal: &Seal,
+        engine: &'static str,
+        notes: &mut Vec<String>,
+    ) -> Result<()> {
+        let mut config = offline_config(&self.copy(), engine);
+        config.wal_dir = self.inner_log().map(|below| self.copy().join(below));
+        if let Some((dir, kept)) = self.outer_log() {
+            move_etcds_log(dir, &kept)?;
+            config.wal_dir = Some(dir.to_owned());
+        }
+        remove_varves_log(&config.wal_dir.clone().unwrap_or(self.copy().join("wal")))?;
+        config.join = Some(Joining {
+            // This keeps the half that shows the founders, so etcd's flags still fit.
+            cluster_id: record.etcd.cluster_id ^ u64::from(seal.digest),
+            member_id: record.etcd.member_id,
+            members: membership(seal),
+        });
+        let is_single = seal.members.len() == 1;
+        let restored = varve_raft::restore_with(&config, |backend| {
+            let mut store = Store::open(Arc::clone(backend))?;
+            if store.view().revision() != seal.revision {
+                refuse!("the copy of etcd has lost changes: go back with `varve-etcd move undo`");
+            }
+            leases::grant(&mut store, &seal.leases, notes)?;
+            Ok(Loaded {
+                snapshot: SnapshotSource::new(store.view()).info(),
+                auth: Some(record.auth.convert(is_single, &mut Vec::new())?),
+                alarms: Vec::new(),
+            })
+        });
+        restored.map(drop)
+    }
+}
+
+fn membership(seal: &Seal) -> Membership {
+    let mut members = Membership::default();
+    for member in &seal.members {
+        members.insert(Member {
+            id: member.id,
+            name: member.name.clone(),
+            peer_urls: member.peer_urls.clone(),
+            is_learner: member.is_learner,
+            ..Member::default()
+        });
+    }
+    members
+}
+
+/// Adds a number to the name of the files that an earlier takeover has kept.
+fn make_room(kept: &Path) -> Result<()> {
+    let mut names = (1..).map(|number: u32| kept.with_added_extension(number.to_string()));
+    if kept.exists()
+        && let Some(free) = names.find(|name| !name.exists())
+    {
+        put_in_place(kept, &free)?;
+    }
+    Ok(())
+}
+
+pub(super) fn move_etcds_log(from: &Path, to: &Path) -> Result<()> {
+    create_dirs(to).map_err(io_failed("create", to))?;
+    for file in wal::log_files(from)? {
+        put_in_place(&file, &to.join(file.file_name().unwrap_or_default()))?;
+    }
+    Ok(())
+}
+
+pub(super) fn remove_varves_log(dir: &Path) -> Result<()> {
+    let files = new_member::log_files(dir).map_err(io_failed("read", dir))?;
+    let mut own = files.iter().filter(|file| wal::first_index(file).is_none());
+    own.try_for_each(|file| remove(file))
+}
