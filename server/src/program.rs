@@ -18,13 +18,13 @@ use std::sync::Arc;
 
 use signal_hook::low_level::emulate_default_handler;
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::task::AbortHandle;
+use tokio::task::{AbortHandle, JoinHandle};
 use tokio::time::sleep;
 
 use crate::config::{self, Called, Config, ConfigError, EXIT_START, GatewayConfig, Invocation};
 use crate::gateway;
 use crate::lifecycle::node::{Finding, NodeError, RunningNode};
-use crate::lifecycle::{address_space, founder, open_files, orphans, systemd};
+use crate::lifecycle::{address_space, formation, founder, open_files, orphans, systemd};
 use crate::members::FormerCluster;
 use crate::runtime::task::boxed;
 use crate::telemetry::logging::{Log, LogLevel, LogOptions, Output};
@@ -44,6 +44,11 @@ pub fn main() -> ExitCode {
     }
     match arguments.first().map(String::as_str) {
         Some("gateway") => return gateway_main(called, &arguments[1..]),
+        Some("move") => {
+            let why =
+                "a move speaks gRPC, so it is a command of the other program: 'varve-etcd move'.";
+            return refuse(called, "--help", &ConfigError::Flag(why.to_owned()));
+        }
         Some("grpc-proxy") => {
             let why = "Varve has no grpc-proxy. Give clients the members' addresses, or use \
                        'gateway start' for one address that leads to a live member.";
@@ -258,13 +263,9 @@ enum StopReason {
     Forgot(FormerCluster),
 }
 
-async fn serve_until(
-    config: &Config,
-    mut node: RunningNode,
-    signals: &mut Signals,
-    waiting: AbortHandle,
-) -> Result<StopReason, NodeError> {
-    let handle = node.handle().clone();
+/// Starts the task that publishes the member, and then says that it is ready.
+fn announce(config: &Config, node: &RunningNode, waiting: AbortHandle) -> JoinHandle<()> {
+    let handle = node.handle();
     let publish = RunningNode::publish(
         handle.clone(),
         config.name.clone(),
@@ -272,14 +273,25 @@ async fn serve_until(
     );
     let promoted = RunningNode::promoted(handle.clone());
     let service = Arc::clone(node.service());
-    let announce = tokio::spawn(boxed(async move {
+    tokio::spawn(boxed(async move {
         publish.await;
         service.ready().await;
         promoted.await;
+        service.cluster.presence.until_settled().await;
         waiting.abort();
         tracing::info!("ready to serve client requests");
         systemd::notify(systemd::READY);
-    }));
+    }))
+}
+
+async fn serve_until(
+    config: &Config,
+    mut node: RunningNode,
+    signals: &mut Signals,
+    waiting: AbortHandle,
+) -> Result<StopReason, NodeError> {
+    let handle = node.handle().clone();
+    let announce = announce(config, &node, waiting);
     let service = Arc::clone(node.service());
     let mut found = None;
     let mut asked_by = None;
@@ -327,8 +339,14 @@ async fn serve_until(
         return Ok(StopReason::Useless(found));
     }
     systemd::notify(systemd::STOPPING);
+    let stop = async {
+        if asked_by.is_some() {
+            formation::leave_if_retired(&service).await;
+        }
+        node.stop().await
+    };
     tokio::select! {
-        stopped = node.stop() => stopped?,
+        stopped = stop => stopped?,
         // A second signal means: do not wait.
         _ = signals.next() => tracing::warn!("stopping at once"),
         () = sleep(FAILED_STOP_TIMEOUT), if failure.is_some() => {

@@ -138,6 +138,22 @@ pub(crate) const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for fetching the member list from another member.
 pub(crate) const MEMBER_LIST_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Timeout of a starting node's call to its own peer URL, if its flags have the same one. It calls no other
+/// member meanwhile.
+pub(crate) const OWN_URL_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// Interval at which a node calls its own peer URL again, until that leads to it.
+pub(crate) const OWN_URL_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Time after `varvectl member keep` within which a stop makes each other member leave the cluster.
+pub(crate) const RETIREMENT_PERIOD: Duration = Duration::from_secs(600);
+
+/// How long such a member tries to leave. It fits into the grace period of the chart's pods.
+pub(crate) const RETIREMENT_TIMEOUT: Duration = Duration::from_secs(45);
+
+/// Backoff of such a member after the cluster has refused its removal.
+pub(crate) const RETIREMENT_RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
 /// Timeout of the linearizable read that confirms the list of members.
 pub(crate) const MEMBER_LIST_CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 

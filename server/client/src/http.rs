@@ -79,6 +79,14 @@ impl HttpReply {
     }
 }
 
+/// Returns whether a reply to `/metrics` is from etcd or from Varve, or `None` if it is from neither.
+#[doc(hidden)]
+pub fn is_etcd(metrics: &HttpReply) -> Option<bool> {
+    let page = String::from_utf8_lossy(&metrics.body);
+    let is_varve = page.contains("\nvarve_");
+    (is_varve || page.contains("\netcd_server_")).then_some(!is_varve)
+}
+
 /// Returns the URL of `path` at an endpoint. Slashes in the file of a Unix socket are
 /// percent-encoded, so that it takes the place of the host.
 pub fn url_at(endpoint: &str, path: &str) -> String {

@@ -55,8 +55,6 @@ pub async fn hash_kv(gate: &Gate, request: HashKvRequest) -> Answer<HashKvRespon
 pub async fn hash(gate: &Gate, _: EmptyRequest) -> Answer<HashKvResponse> {
     let newest = hash_kv(gate, HashKvRequest::default()).await?.message;
     let reply = HashKvResponse {
-        // That of an empty store would read as a missing one.
-        hash: newest.hash.max(1),
         compact_revision: 0,
         hash_revision: 0,
         ..newest

@@ -16,8 +16,11 @@ Usage:
   {program} [flags]
     Start a Varve node. {kind}
 
+  varve-etcd move --help
+    Replace a running etcd.
+
   {program} import | export --help
-    Move data from etcd, or back.
+    Convert data from etcd, or back.
 
   {program} gateway start --help
     Forward TCP connections to the members of a cluster.

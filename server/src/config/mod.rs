@@ -206,6 +206,10 @@ fn finish(config: &mut Config, given: &[&str]) -> Result<(), DefaultsError> {
         ));
         config.max_request_bytes = validate::MAX_REQUEST_BYTES;
     }
+    if config.called == Called::Etcd && given.contains(&"logger") && !given.contains(&"log-format")
+    {
+        config.log.is_json = config.is_zap;
+    }
     config.listed_name.clone_from(&config.name);
     // Templates often set it to nothing.
     config.cluster_given =
@@ -341,6 +345,23 @@ mod tests {
         assert_eq!(config.data_dir, PathBuf::from("/data"));
         let ignored = "the config file overrides ETCD_CLIENT_CERT_AUTH, ETCD_LISTEN_CLIENT_URLS";
         assert_eq!(config.warnings[0], ignored);
+    }
+
+    #[test]
+    fn etcds_logger_zap_writes_json() {
+        for (called, line, is_json) in [
+            (Called::Etcd, "--logger zap", true),
+            (Called::Etcd, "--logger zap --log-format console", false),
+            (Called::Etcd, "--logger capnslog", false),
+            (Called::Etcd, "", false),
+            (Called::Varve, "--logger zap", false),
+        ] {
+            assert_eq!(
+                run_as(called, line, &[]).unwrap().log.is_json,
+                is_json,
+                "{line}"
+            );
+        }
     }
 
     #[test]

@@ -88,6 +88,7 @@ pub struct Config {
     /// quota (`--early-compaction`).
     pub early_compaction: bool,
     pub(crate) called: Called,
+    pub(super) is_zap: bool,
     pub(super) compacts_by_period: bool,
     pub(super) compaction_retention: String,
     pub max_request_bytes: u32,

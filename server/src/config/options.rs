@@ -483,8 +483,8 @@ settings! {
                 word(text, &levels).map_err(|_| SettingError::UnknownLevel(text.to_owned()))?;
         };
     Process "logger" = "zap",
-        "For etcd's configurations: zap or capnslog. Has no effect.",
-        |_config, text| word(text, &[("zap", ()), ("capnslog", ())])?;
+        "zap or capnslog. Under the name etcd, giving zap makes 'json' the default of --log-format.",
+        |config, text| config.is_zap = word(text, &[("zap", true), ("capnslog", false)])?;
     Process "log-format" = "console",
         "Format of the log: 'console' for people, or 'json' with the fields of etcd's log.",
         |config, text| config.log.is_json = word(text, &[("console", false), ("json", true)])?;

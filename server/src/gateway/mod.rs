@@ -19,7 +19,7 @@ use self::balancer::Balancer;
 pub(crate) use self::error::GatewayError;
 use crate::config::GatewayConfig;
 use crate::lifecycle::systemd;
-use crate::net::socket::{Arrivals, set_options};
+use crate::net::socket::{Arrivals, BoundSocket, set_options};
 use crate::runtime::task::boxed;
 use crate::telemetry::log_limit::LogLimit;
 use crate::tuning::{GATEWAY_KEEPALIVE_INTERVAL, SHORTEST_MEANT_DURATION, WARNING_INTERVAL};
@@ -35,7 +35,10 @@ pub(crate) async fn run(config: &GatewayConfig) -> Result<Infallible, GatewayErr
         address: config.listen_addr.clone(),
         error,
     };
-    let listener = TcpListener::bind(&config.listen_addr).await;
+    let listener = match config.listen_addr.parse() {
+        Ok(address) => BoundSocket::tcp(address, false).and_then(|it| it.tcp_listener()),
+        Err(_) => TcpListener::bind(&config.listen_addr).await,
+    };
     let listener = listener.map_err(failed)?;
     let own = listener.local_addr().map_err(failed)?;
     endpoints::refuse_loop(&routes, own).await?;

@@ -1,6 +1,5 @@
 //! Puts a node together: its threads, the replica, the service and its tasks.
 
-use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -9,10 +8,11 @@ use varve_raft::{Node, NodeHandle, RaftError};
 
 use super::error::NodeError;
 use super::node::RunningNode;
+use super::own_urls::{self, FlagUrls};
 use super::ports::Ports;
 use super::settings::{client_memory, cluster_links, http_settings, identity, request_limits};
 use super::storage::Storage;
-use super::{agreement, auto_compaction, force_new_cluster, formation, founder, quota};
+use super::{agreement, auto_compaction, force_new_cluster, formation, founder, quota, restored};
 use crate::config::{Config, PortTls};
 use crate::history::watch::{Feed, Hub};
 use crate::login::Login;
@@ -72,7 +72,7 @@ impl RunningNode {
 
         let identity = identity(config, storage, &handle);
         let http = http_settings(config);
-        let cluster = cluster_links(config, &ports.dialer);
+        let cluster = cluster_links(config, &ports.dialer, handle.member_id(), peers.presence());
         let former_fields = FormerFields::new(&identity, &http, &cluster);
         let service = Arc::new(Service {
             identity,
@@ -95,8 +95,7 @@ impl RunningNode {
             max_streams: config.max_concurrent_streams,
         });
         let mut tasks = start_tasks(&service);
-        let served = serve_ports(config, ports, &peers, &service, &mut tasks).await;
-        served.map_err(failed("cannot accept connections"))?;
+        serve_ports(config, ports, &peers, &service, &mut tasks).await?;
         Ok(Self {
             node,
             service,
@@ -140,10 +139,19 @@ async fn serve_ports(
     peers: &Peers,
     service: &Arc<Service>,
     tasks: &mut JoinSet<()>,
-) -> io::Result<()> {
-    ports.serve_members(peers, service, tasks)?;
+) -> Result<(), NodeError> {
+    let action = "cannot accept connections";
+    let failed = |source| NodeError::Process { action, source };
+    ports.serve_members(peers, service, tasks).map_err(failed)?;
     founder::wait_for_calls(config, &service.node).await;
-    ports.serve_clients(config, peers, service, tasks)
+    restored::expect_no_split(config, service).await?;
+    tasks.spawn(boxed(own_urls::run(
+        Arc::clone(service),
+        FlagUrls::of(config),
+    )));
+    ports
+        .serve_clients(config, peers, service, tasks)
+        .map_err(failed)
 }
 
 /// Waits until a node with `--force-new-cluster` is its only member. Before that, it must not mix its

@@ -41,13 +41,22 @@ pub enum DataDirError {
     /// The directory belongs to etcd.
     #[error(
         "cannot use data directory {0}: its \"member\" has etcd's files, so it belongs to etcd, \
-         and the formats differ; convert it with `varve import --from {0} --data-dir NEW` and start \
-         with --data-dir NEW, or choose another directory",
+         and the formats differ. Start etcd again, and use `varve-etcd move`. Or convert it with \
+         `varve import --from {0} --data-dir NEW`, which for several members takes the same data and \
+         their --initial-cluster on each host. Or choose another directory",
         path.display()
     )]
     OfEtcd {
         /// The path of the directory that holds etcd's data.
         path: PathBuf,
+    },
+    /// The directory has a copy of etcd's data or a restored etcd, but cannot become Varve's.
+    #[error("cannot take data directory {} over from etcd: {why}", path.display())]
+    Takeover {
+        /// The path of the data directory.
+        path: PathBuf,
+        /// The reason, with advice for the operator.
+        why: String,
     },
     /// Another process has locked the directory.
     #[error(

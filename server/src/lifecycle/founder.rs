@@ -22,7 +22,7 @@ use crate::net::tls::Dialer;
 use crate::tuning::{FORMER_CLUSTER_LEADER_TIMEOUT, PROCESS_DOWN_BACKOFF_MAX, YOUNG_DATA_DIR_AGE};
 
 /// The default peer URL, which no other machine can connect to.
-const LOCAL_URL: &str = "http://localhost:2380";
+pub(super) const LOCAL_URL: &str = "http://localhost:2380";
 
 /// Gives the members of a former cluster the time to call, before this one serves clients.
 pub(super) async fn wait_for_calls(config: &Config, node: &NodeHandle) {

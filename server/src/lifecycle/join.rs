@@ -127,8 +127,7 @@ async fn start_new(config: &Config, ports: &Ports) -> Result<FirstStart, JoinErr
         let conflict = two_clusters(running.iter().map(|(_, report)| report));
         let mut is_restored = false;
         for (id, report) in running {
-            is_restored |= report.cluster_id != cluster_id
-                && have_same_founders(report.cluster_id, cluster_id);
+            is_restored |= report.cluster_id != cluster_id && is_meant(&report, cluster_id);
             let seen = match &conflict {
                 Some(conflict) => Seen::Unsure(conflict.to_string()),
                 None => judge(config, own, cluster_id, &report).await?,
@@ -161,6 +160,13 @@ async fn start_new(config: &Config, ports: &Ports) -> Result<FirstStart, JoinErr
     }
 }
 
+/// Returns whether flags that describe cluster `listed` mean the reported one. If that was restored or imported
+/// with another token, only the flags of its running members show it.
+fn is_meant(report: &MemberReport, listed: u64) -> bool {
+    have_same_founders(report.cluster_id, listed)
+        || report.stamp.is_some_and(|it| it.listed == listed)
+}
+
 /// The evidence that a running member gives about this one.
 enum Seen {
     /// The running member's answer decides how this member starts.
@@ -178,7 +184,7 @@ async fn judge(
     report: &MemberReport,
 ) -> Result<Seen, JoinError> {
     // A cluster may be rebuilt in place, member by member, so that one may be replaced soon.
-    if !have_same_founders(report.cluster_id, cluster_id) {
+    if !is_meant(report, cluster_id) {
         return Ok(Seen::Unsure(format!(
             "cluster ID mismatch: the flags describe cluster {cluster_id:x}, but it belongs to cluster \
              {:x}; to join that one, add this member with `varvectl member add` and start it with \

@@ -8,6 +8,7 @@
 //! those that a restored member must not meet. `founder` handles a first member that has lost its
 //! data directory. While the node serves, `auto_compaction` removes old history, and `quota` keeps
 //! the cluster's quota and warns before it is used up. In a container, [`orphans`] removes zombies.
+//! `takeover` replaces a member of etcd, and `own_urls` keeps a copy of a member away from its cluster.
 //! [`open_files`] and `address_space` deal with the limits of the process.
 
 pub(crate) mod address_space;
@@ -25,6 +26,7 @@ pub mod join;
 pub mod node;
 pub mod open_files;
 pub mod orphans;
+mod own_urls;
 mod peer_hosts;
 pub(crate) mod ports;
 mod quota;
@@ -35,3 +37,4 @@ mod start;
 pub mod storage;
 mod supervision;
 pub mod systemd;
+mod takeover;

@@ -1,8 +1,6 @@
 //! The listeners of a node, and their limits.
 
-use std::cmp::Reverse;
 use std::io;
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use tokio::runtime::Handle;
@@ -125,7 +123,7 @@ fn listen(
 ) -> Result<Vec<Listener>, NodeError> {
     let mut listeners = Vec::new();
     let mut urls = urls.to_vec();
-    urls.sort_by_key(|url| Reverse(width(url)));
+    urls.sort_by_key(|url| !is_wildcard(url));
     for url in &urls {
         let socket = match url.socket_file() {
             Some(path) => BoundSocket::unix(path),
@@ -164,13 +162,10 @@ fn listen(
     Ok(listeners)
 }
 
-/// Returns 2 for all addresses, 1 for all of IPv4, and 0 for a single one.
-fn width(url: &Url) -> u8 {
-    match url.bind_address().map(|address| address.ip()) {
-        Ok(IpAddr::V6(ip)) if ip.is_unspecified() => 2,
-        Ok(ip) => u8::from(ip.is_unspecified()),
-        Err(_) => 0,
-    }
+/// Returns whether a URL stands for all addresses of the host.
+fn is_wildcard(url: &Url) -> bool {
+    url.bind_address()
+        .is_ok_and(|address| address.ip().is_unspecified())
 }
 
 /// Returns whether the listeners of two URLs would get the same connections.
@@ -181,6 +176,5 @@ fn overlap(one: &Url, other: &Url) -> bool {
     let (Ok(first), Ok(second)) = (one.bind_address(), other.bind_address()) else {
         return false;
     };
-    let least = 1 + u8::from(first.is_ipv6() || second.is_ipv6());
-    first == second || one.port() == other.port() && width(one).max(width(other)) >= least
+    first == second || one.port() == other.port() && (is_wildcard(one) || is_wildcard(other))
 }

@@ -3,15 +3,22 @@
 //! Every restore of one backup with the same flags gives the same ids. So a member that was restored
 //! again must not meet one that still runs with the history after the first restore. If the member
 //! has run in the cluster before, the others know its client URLs.
+//!
+//! Nor may several hosts of one list each serve a cluster of its own, after a restore without that list.
 
 use std::sync::Arc;
 
 use tokio::runtime::Handle;
 use varve_raft::{CheckRestored, Member};
 
+use super::error::NodeError;
 use super::first_start::has_run;
+use super::{formation, takeover};
+use crate::config::Config;
 use crate::members::peer_client::{self, PeerAnswer};
+use crate::members::{is_restored, was_always_alone};
 use crate::net::tls::Dialer;
+use crate::service::Service;
 
 /// Returns the check. It blocks, so it must not be called on an async worker.
 pub(crate) fn check(dialer: Dialer) -> CheckRestored {
@@ -42,6 +49,53 @@ async fn expect_no_history(
                  and start it without a restore",
                 report.url
             ));
+        }
+    }
+    Ok(())
+}
+
+/// Fails if this member was restored alone and has never served, while a node in its flags runs a cluster
+/// without this host. Members of the former cluster are no such nodes: Kubernetes' manual restores beside them.
+pub(super) async fn expect_no_split(config: &Config, service: &Service) -> Result<(), NodeError> {
+    let node = &service.node;
+    let listed = config.listed_peer_urls();
+    let directory = &service.cluster.directory;
+    let is_one_of_several = !listed.is_empty() || directory.is_some();
+    if !is_one_of_several
+        || config.force_new_cluster
+        || !is_restored(node)
+        || !was_always_alone(node).await
+    {
+        return Ok(());
+    }
+    if node.members().members().all(has_run) || takeover::etcd_dir(config).has_moved() {
+        return Ok(());
+    }
+    let dialer = &service.cluster.dialer;
+    let mut answers = peer_client::survey(dialer, listed).await;
+    if let Some(directory) = directory {
+        let found = formation::ask_all(directory, dialer)
+            .await
+            .unwrap_or_default();
+        answers.extend(
+            found
+                .into_iter()
+                .map(|(place, answer)| (place.to_string(), answer)),
+        );
+    }
+    let own_urls = config.peer_urls();
+    for (place, answer) in answers {
+        if let Ok(PeerAnswer::Running(report)) = answer
+            && report.stamp != Some(service.cluster.stamp)
+            && report.members.members().all(|it| it.peer_urls != own_urls)
+        {
+            return Err(NodeError::Join(format!(
+                "{} was restored or imported as a cluster of one member, and the node at {place} runs \
+                 another cluster. Each would take writes of its own. Repeat that step on all hosts, with the \
+                 --name, --initial-advertise-peer-urls and --initial-cluster of their nodes. Or keep one, \
+                 and add the others to it without data",
+                config.data_dir.display()
+            )));
         }
     }
     Ok(())

@@ -10,10 +10,11 @@ use crate::config::{ClusterState, Config, join};
 use crate::lifecycle::data_dir::DataDir;
 use crate::lifecycle::storage::Storage;
 use crate::lifecycle::{force_new_cluster, restored};
-use crate::members::{Directory, Leave, Wishes};
+use crate::members::peer_client::NodeStamp;
+use crate::members::{Directory, Leave, Presence, Wishes};
 use crate::memory::{ClientMemory, memory_bytes, replica_bytes};
 use crate::net::tls::Dialer;
-use crate::service::{ClusterLinks, HttpSettings, Identity, Loads, RequestLimits};
+use crate::service::{ClusterLinks, HttpSettings, Identity, Loads, RequestLimits, random_id};
 use crate::telemetry::log_limit::{LogLimit, OncePerText};
 use crate::tuning::{WARNING_INTERVAL, WATCH_PROGRESS_INTERVAL_MIN};
 
@@ -42,8 +43,22 @@ pub(super) fn http_settings(config: &Config) -> HttpSettings {
     }
 }
 
-pub(super) fn cluster_links(config: &Config, dialer: &Dialer) -> ClusterLinks {
+pub(super) fn cluster_links(
+    config: &Config,
+    dialer: &Dialer,
+    member: u64,
+    presence: Arc<Presence>,
+) -> ClusterLinks {
+    let listed = config
+        .initial_cluster
+        .membership(&config.initial_cluster_token);
     ClusterLinks {
+        stamp: NodeStamp {
+            member,
+            start: random_id(),
+            listed: listed.map_or(0, |listed| listed.cluster_id()),
+        },
+        presence,
         dialer: dialer.clone(),
         directory: Directory::new(config),
         leave: Leave::default(),

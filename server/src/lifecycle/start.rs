@@ -13,7 +13,7 @@ use super::node::{Finding, RunningNode};
 use super::ports::Ports;
 use super::settings::raft_config;
 use super::storage::Storage;
-use super::{founder, heal, join, peer_hosts};
+use super::{founder, heal, join, peer_hosts, takeover};
 use crate::config::Config;
 use crate::login::Login;
 use crate::members::FormerCluster;
@@ -100,6 +100,7 @@ impl<'c> Start<'c> {
         config: &'c Config,
         storage: impl FnOnce(&Config) -> Storage,
     ) -> Result<Self, NodeError> {
+        takeover::run(config).await?;
         let data_dir = DataDir::wait_for(&config.data_dir, config.wal_dir.as_deref()).await?;
         // A node that cannot check users must not join a cluster.
         let login = Login::new(config).map_err(|error| NodeError::Login(error.to_string()))?;

@@ -81,15 +81,19 @@ impl FormerCluster {
 /// Returns whether the caller's cluster has the same founder as that of this node.
 fn began_with_this_node(node: &NodeHandle, hello: &PeerHello) -> bool {
     // A restore gives a cluster another id on purpose, so that it ignores the members that are left.
-    let is_restored = node.cluster_id() != cluster_id([node.member_id()]);
     let is_same_cluster = hello.cluster_id == node.cluster_id()
-        || !is_restored && have_same_founders(hello.cluster_id, node.cluster_id());
+        || !is_restored(node) && have_same_founders(hello.cluster_id, node.cluster_id());
     is_same_cluster && hello.from != hello.to
+}
+
+/// Returns whether a cluster that began with only this node comes from a restore or an import.
+pub(crate) fn is_restored(node: &NodeHandle) -> bool {
+    node.cluster_id() != cluster_id([node.member_id()])
 }
 
 /// Returns whether this node has never had other members. After a restart, it knows that only once it
 /// has applied its log.
-async fn was_always_alone(node: &NodeHandle) -> bool {
+pub(crate) async fn was_always_alone(node: &NodeHandle) -> bool {
     let applied = async {
         while node.members().was_always_one() && node.read_alone().is_none() {
             sleep(FORMER_CLUSTER_POLL_INTERVAL).await;

@@ -9,12 +9,14 @@ pub(crate) mod leave;
 mod notice;
 pub(crate) mod peer_client;
 mod peer_http;
+mod presence;
 
 pub(crate) use directory::{Directory, JoinTarget, LookupError};
 pub(crate) use features::{Features, Wishes, check_follows};
-pub(crate) use former_cluster::FormerCluster;
+pub(crate) use former_cluster::{FormerCluster, is_restored, was_always_alone};
 pub use leave::Leave;
 pub use notice::StandbyNotice;
+pub(crate) use presence::Presence;
 
 /// A node without data, as it describes itself to the others.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

@@ -19,6 +19,8 @@ pub(crate) struct MemberReport {
     pub(crate) cluster_id: u64,
     pub(crate) members: Membership,
     pub(crate) certainty: Certainty,
+    /// The node that answered. Releases before 0.3.0 do not tell.
+    pub(crate) stamp: Option<NodeStamp>,
 }
 
 impl MemberReport {
@@ -35,6 +37,21 @@ impl MemberReport {
 /// The HTTP header with which a member reports that its data is corrupt. It is sent for older builds (commit
 /// 8597b81), which read it when they choose the next leader.
 pub(crate) const DAMAGED_HEADER: &str = "x-varve-damaged";
+
+/// How a running node signs its list of members.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub(crate) struct NodeStamp {
+    pub(crate) member: u64,
+    /// A random number of this start, which tells the node from one with a copy of its data directory.
+    pub(crate) start: i64,
+    /// The id of the cluster that the node's flags describe. A restore with another token gives another id.
+    pub(crate) listed: u64,
+}
+
+impl NodeStamp {
+    /// The HTTP header that has it as JSON.
+    pub(crate) const HEADER: &str = "x-varve-node";
+}
 
 /// How reliable a member's list of members is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -83,6 +100,11 @@ pub(crate) enum AskError {
     /// The status is not 200. It is 0 if the answer is not HTTP.
     #[error("it answers with status {0}")]
     Status(u16),
+    #[error(
+        "it is a member of etcd, which cannot share a cluster with Varve: move all members with \
+         `varve-etcd move`, or stop this one if they have moved"
+    )]
+    Etcd,
     #[error("no list of members")]
     NoMembers,
     #[error("it answers with something else than an object")]
@@ -94,6 +116,31 @@ pub(crate) enum AskError {
     /// All URLs of a member failed. Holds the last one.
     #[error("{url}: {error}")]
     AtUrl { url: String, error: Box<Self> },
+}
+
+impl AskError {
+    /// Returns whether either side has refused the handshake of TLS.
+    pub(crate) fn is_of_tls(&self) -> bool {
+        matches!(self, Self::Exchange(ExchangeError::Connection(it)) if it.kind() == std::io::ErrorKind::InvalidData)
+    }
+
+    /// Returns whether the host has answered, but not with a peer port. A name that DNS lacks, or a host that is
+    /// silent, is no such proof.
+    pub(crate) fn is_wrong_port(&self) -> bool {
+        use std::io::ErrorKind::{
+            ConnectionRefused, ConnectionReset, InvalidData, Other, UnexpectedEof,
+        };
+        match self {
+            Self::Exchange(ExchangeError::Connection(error)) => {
+                matches!(
+                    error.kind(),
+                    ConnectionRefused | ConnectionReset | InvalidData | Other | UnexpectedEof
+                )
+            }
+            Self::Exchange(_) => false,
+            _ => true,
+        }
+    }
 }
 
 /// The answer at a peer URL, or the reason why there is none.
@@ -166,9 +213,14 @@ pub(crate) async fn promise_to_stay(dialer: &Dialer, url: &str, id: u64) -> Aske
 
 async fn ask(dialer: &Dialer, url: &str, path: &str) -> Asked {
     let answer = exchange(dialer, url, Method::GET, path, "", MEMBER_LIST_TIMEOUT).await?;
-    answer
-        .and_then(|answer| parse(url, &answer))
-        .ok_or(AskError::NoMembers)
+    let answer = answer.ok_or(AskError::NoMembers)?;
+    match parse(url, &answer).ok_or(AskError::NoMembers)? {
+        // Each release of Varve sends this header.
+        PeerAnswer::Running(_) if !answer.headers().contains_key(Certainty::HEADER) => {
+            Err(AskError::Etcd)
+        }
+        parsed => Ok(parsed),
+    }
 }
 
 /// Asks how busy the member with these URLs is.
@@ -332,6 +384,7 @@ fn parse(url: &str, answer: &Response<String>) -> Option<PeerAnswer> {
         cluster_id: cluster_id?,
         members,
         certainty: certainty.unwrap_or(Certainty::Unconfirmed),
+        stamp: header(NodeStamp::HEADER).and_then(|text| serde_json::from_str(text).ok()),
     }))
 }
 

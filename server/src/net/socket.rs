@@ -7,7 +7,7 @@
 use std::convert::Infallible;
 use std::fs::{remove_file, symlink_metadata};
 use std::io::{self, ErrorKind};
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,9 +29,18 @@ pub(crate) struct BoundSocket {
 }
 
 impl BoundSocket {
-    /// Listens on an address, even if connections of an earlier process still linger there.
+    /// Listens on an address, even if connections of an earlier process still linger there. As in etcd,
+    /// `0.0.0.0` includes IPv6 if the host has that.
     pub(crate) fn tcp(address: SocketAddr, reuse_port: bool) -> io::Result<Arc<Self>> {
+        if address.ip() == Ipv4Addr::UNSPECIFIED
+            && let Ok(both) = Self::tcp((Ipv6Addr::UNSPECIFIED, address.port()).into(), reuse_port)
+        {
+            return Ok(both);
+        }
         let socket = new_socket(Domain::for_address(address))?;
+        if address.is_ipv6() {
+            socket.set_only_v6(false)?;
+        }
         socket.set_reuse_address(true)?;
         socket.set_reuse_port(reuse_port)?;
         socket.bind(&address.into())?;
@@ -56,11 +65,16 @@ impl BoundSocket {
 
     /// Returns a copy that accepts connections on the current runtime.
     pub(crate) fn incoming(self: &Arc<Self>) -> io::Result<Arrivals> {
-        let copy = self.socket.try_clone()?;
-        Ok(match self.file {
-            None => Arrivals::Tcp(TcpListener::from_std(copy.into())?),
-            Some(_) => Arrivals::Unix(UnixListener::from_std(copy.into())?, Arc::clone(self)),
-        })
+        if self.file.is_none() {
+            return self.tcp_listener().map(Arrivals::Tcp);
+        }
+        let copy = UnixListener::from_std(self.socket.try_clone()?.into())?;
+        Ok(Arrivals::Unix(copy, Arc::clone(self)))
+    }
+
+    /// Returns a copy of a TCP socket for the current runtime.
+    pub(crate) fn tcp_listener(&self) -> io::Result<TcpListener> {
+        TcpListener::from_std(self.socket.try_clone()?.into())
     }
 }
 
@@ -104,7 +118,7 @@ impl Arrivals {
         match self {
             Self::Tcp(listener) => {
                 let (socket, from) = listener.accept().await?;
-                Ok((socket, from.to_string()))
+                Ok((socket, unmapped(from).to_string()))
             }
             Self::Unix(listener, bound) => {
                 let (socket, _) = listener.accept().await?;
@@ -138,8 +152,14 @@ fn name(address: io::Result<SockAddr>) -> Option<String> {
     let address = address.ok()?;
     Some(match address.as_pathname() {
         Some(path) => format!("unix://{}", path.display()),
-        None => address.as_socket()?.to_string(),
+        None => unmapped(address.as_socket()?).to_string(),
     })
+}
+
+/// Returns an address of IPv4 as such. A listener for both families reports it as `::ffff:a.b.c.d`.
+pub(crate) fn unmapped(mut address: SocketAddr) -> SocketAddr {
+    address.set_ip(address.ip().to_canonical());
+    address
 }
 
 fn new_socket(domain: Domain) -> io::Result<Socket> {
@@ -159,5 +179,27 @@ fn remove_stale(path: &Path) -> io::Result<()> {
         Err(error) if error.kind() == ErrorKind::ConnectionRefused => remove_file(path),
         Err(error) if error.kind() != ErrorKind::WouldBlock => Err(error),
         _ => in_use("the socket is in use; stop its process, or choose another path"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::IpAddr;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_wildcard_of_ipv4_takes_each_family_of_the_host_under_its_own_name() {
+        let bound = BoundSocket::tcp((Ipv4Addr::UNSPECIFIED, 0).into(), false).unwrap();
+        let port = bound.name().parse::<SocketAddr>().unwrap().port();
+        let arrivals = bound.incoming().unwrap();
+        let loopbacks: [IpAddr; 2] = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
+        let exists = |ip: &IpAddr| std::net::TcpListener::bind((*ip, 0)).is_ok();
+        for ip in loopbacks.into_iter().filter(exists) {
+            let client = TcpStream::connect((ip, port)).await.unwrap();
+            let (socket, from) = arrivals.accept().await.unwrap();
+            assert_eq!(from, client.local_addr().unwrap().to_string());
+            assert_eq!(peer_name(&socket), Some(from));
+        }
     }
 }

@@ -149,6 +149,10 @@ impl PeerPort {
                 return Err(error);
             }
         };
+        // A connection without a slot is one that this node has offered.
+        if slot.is_some() {
+            self.shared.presence.settle();
+        }
         drop(slot);
         if is_offer {
             // The map is bounded, because only members and a few newcomers get here.

@@ -16,6 +16,7 @@ use super::TransportState;
 use super::handshake::{PeerError, connect};
 use super::liveness::{self, Pings, ping_ticks};
 use super::thread::adopt;
+use crate::members::peer_client::{self, AskError};
 use crate::telemetry::metrics::{OpenGuard, Peer, add};
 use crate::tuning::{
     PROCESS_DOWN_BACKOFF_MAX, PROCESS_DOWN_NEWS_PERIOD, RECONNECT_BACKOFF_MAX,
@@ -114,10 +115,8 @@ impl PeerLink {
         let mut backoff = Backoff::new(RECONNECT_BACKOFF_MIN, RECONNECT_BACKOFF_MAX);
         let mut reported = String::new();
         let mut lost_at = None;
-        while shared.node.get().is_none() {
-            // The replica may send messages before the transport has its handle.
-            sleep(RECONNECT_BACKOFF_MIN).await;
-        }
+        // That is only after the transport has the handle of the replica.
+        shared.presence.until_may_call().await;
         loop {
             let began = Instant::now();
             let mut was_connected = false;
@@ -162,6 +161,9 @@ impl PeerLink {
                     if reason != reported || (refused && shared.log_limit.pass().is_some()) {
                         tracing::warn!("cannot connect to member {to:x}: {reason}");
                         reported = reason;
+                        if !refused && !error.is_process_down() {
+                            shared.runtime.spawn(warn_of_etcd(Arc::clone(shared), to));
+                        }
                     }
                 }
             }
@@ -240,6 +242,15 @@ impl PeerLink {
                 tracing::info!("member {to:x} has moved to {:?}", shared.urls_of(to));
                 return Ok(());
             }
+        }
+    }
+}
+
+/// Logs if etcd runs at the peer URL of a member. It answers no hello.
+async fn warn_of_etcd(shared: Arc<TransportState>, to: u64) {
+    for (url, answer) in peer_client::survey(&shared.dialer, shared.urls_of(to)).await {
+        if let Err(error @ AskError::Etcd) = answer {
+            tracing::warn!("{url}: {error}");
         }
     }
 }

@@ -38,7 +38,7 @@ use varve_protocol::peer::Refusal;
 use varve_raft::{Membership, NodeHandle, SnapshotStream, Transport};
 use varve_types::ClusterVersion;
 
-use crate::members::check_follows;
+use crate::members::{Presence, check_follows};
 use crate::net::tls::Dialer;
 use crate::telemetry::log_limit::LogLimit;
 use crate::telemetry::metrics::Metrics;
@@ -61,6 +61,7 @@ pub(crate) struct TransportState {
     core_thread: Handle,
     metrics: Arc<Metrics>,
     dialer: Dialer,
+    presence: Arc<Presence>,
     /// The handle of the local Raft replica, set once it runs. Nothing is sent before that.
     node: OnceLock<NodeHandle>,
     log_limit: LogLimit,
@@ -169,6 +170,7 @@ impl Peers {
                 core_thread,
                 metrics,
                 dialer,
+                presence: Arc::default(),
                 node: OnceLock::new(),
                 log_limit: LogLimit::new(WARNING_INTERVAL),
                 snapshot_pace: SendPace::new(snapshot_bytes_per_second),
@@ -183,6 +185,11 @@ impl Peers {
     /// Returns the runtime of the thread that serves members apart from their messages.
     pub fn runtime(&self) -> &Handle {
         &self.shared.runtime
+    }
+
+    /// Returns the state that allows this transport to open connections.
+    pub(crate) fn presence(&self) -> Arc<Presence> {
+        Arc::clone(&self.shared.presence)
     }
 
     /// Returns the half that the replica uses.

@@ -20,6 +20,7 @@ use crate::tuning::{OFFER_LIFETIME, OFFER_RETRY_INTERVAL, PEER_TIMEOUT};
 impl PeerPort {
     /// Keeps offers open to all other members, until the node stops.
     pub(crate) async fn offer(self: Arc<Self>) {
+        self.shared.presence.until_may_call().await;
         let mut changes = self.shared.changes.subscribe();
         let mut tasks = JoinSet::new();
         let mut offers = HashMap::<u64, AbortHandle>::new();

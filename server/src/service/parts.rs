@@ -11,7 +11,8 @@ use super::FormerFields;
 use super::dismissal::Dismissals;
 use super::loads::Loads;
 use crate::config::{Console, HttpAccess};
-use crate::members::{Directory, FormerCluster, Leave, Wishes};
+use crate::members::peer_client::NodeStamp;
+use crate::members::{Directory, FormerCluster, Leave, Presence, Wishes};
 use crate::net::tls::Dialer;
 use crate::telemetry::log_limit::{LogLimit, OncePerText};
 
@@ -66,6 +67,8 @@ pub struct Lifecycle {
     pub(crate) dismissals: Dismissals,
     /// The cluster that this node belonged to before it lost its data. Set once a member of it has connected.
     pub(crate) former_cluster: SetOnce<FormerCluster>,
+    /// When this member was last told to leave its cluster at its stop.
+    pub(crate) retired_at: parking_lot::Mutex<Option<std::time::Instant>>,
     /// The id of the damaged member that this one replaced.
     pub healed_from: Option<u64>,
     /// Number of directories with corrupt files that earlier automatic repairs set aside, counted at startup.
@@ -77,6 +80,10 @@ pub struct Lifecycle {
 pub struct ClusterLinks {
     /// Opens connections to other members.
     pub(crate) dialer: Dialer,
+    /// How this node signs its list of members.
+    pub(crate) stamp: NodeStamp,
+    /// Whether this node is at the peer URLs of its member.
+    pub(crate) presence: Arc<Presence>,
     /// Finds the nodes that `--join` lists.
     pub(crate) directory: Option<Arc<Directory>>,
     /// Decides with the other voters when this member may go offline to rebuild corrupt data, so that a
@@ -103,6 +110,7 @@ impl Lifecycle {
             draining: AtomicBool::new(false),
             dismissals: Dismissals::default(),
             former_cluster: SetOnce::new(),
+            retired_at: parking_lot::Mutex::default(),
             healed_from,
             damaged_sets,
             former_fields,

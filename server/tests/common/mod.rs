@@ -27,12 +27,12 @@ use varve_client::{Client, ClientConfig};
 use varve_types::{ClusterVersion, PutRequest, RangeRequest};
 
 pub use self::http::http_get;
-use self::node::NodeProcess;
+pub use self::node::NodeProcess;
 pub use varvectl::{run_varvectl, varvectl};
 
 pub const PATIENCE: Duration = Duration::from_secs(30);
 /// The program of the package under test: `varve` or `varve-etcd`.
-const NODE: &str = env!(concat!("CARGO_BIN_EXE_", env!("CARGO_PKG_NAME")));
+pub const NODE: &str = env!(concat!("CARGO_BIN_EXE_", env!("CARGO_PKG_NAME")));
 
 /// Returns a free port that this process uses only once. It is below the range that Linux
 /// uses for outgoing connections (from 32768), which could take it before the node starts
@@ -414,8 +414,42 @@ impl Cluster {
         stderr
     }
 
-    fn spawn_with(&mut self, index: usize, mut command: Command) {
-        let arguments = self.arguments(index);
+    /// Returns the flags with which a restore or an import creates a member.
+    pub fn identity(&self, index: usize) -> [String; 4] {
+        let member = &self.members[index];
+        [
+            format!("--data-dir={}", member.data_dir.display()),
+            format!("--name={}", member.name),
+            format!("--initial-advertise-peer-urls={}", member.peer_url()),
+            format!("--initial-cluster={}", self.initial_cluster),
+        ]
+    }
+
+    /// Returns the flags of a member that etcd knows too.
+    pub fn arguments_for_etcd(&self, index: usize) -> Vec<String> {
+        let mut arguments = self.arguments(index);
+        let own = arguments
+            .iter()
+            .position(|it| it == "--wal-segment-mib")
+            .unwrap();
+        arguments.drain(own..own + 2);
+        arguments
+    }
+
+    /// Starts a real etcd as a member.
+    pub fn spawn_etcd(&mut self, index: usize, program: &Path) {
+        self.spawn_as(
+            index,
+            NodeProcess::command(program),
+            self.arguments_for_etcd(index),
+        );
+    }
+
+    fn spawn_with(&mut self, index: usize, command: Command) {
+        self.spawn_as(index, command, self.arguments(index));
+    }
+
+    fn spawn_as(&mut self, index: usize, mut command: Command, arguments: Vec<String>) {
         let member = &mut self.members[index];
         assert!(member.child.is_none());
         let log = File::options()

@@ -301,6 +301,19 @@ pub(crate) enum MemberCommand {
     Promote(MemberIdArgs),
     /// Lists all members in the cluster
     List(MemberListArgs),
+    /// Lets all other members leave the cluster when they are stopped within 10 minutes; takes peer URLs as endpoints
+    Keep(MemberKeepArgs),
+}
+
+/// Arguments of `member keep`.
+#[derive(Debug, Args)]
+pub(crate) struct MemberKeepArgs {
+    /// Succeed if no member answers
+    #[arg(long, switch = false)]
+    pub(crate) if_running: bool,
+    /// The names of the members that stay
+    #[arg(value_name = "NAME", required = true)]
+    pub(crate) names: Vec<String>,
 }
 
 /// Arguments of `member add`.

@@ -135,11 +135,13 @@ impl From<ClientError> for CtlError {
             Some(ApiError::AuthFailed) => EXIT_BAD_CONNECTION,
             _ => EXIT_ERROR,
         };
-        let is_unanswered = matches!(error, ClientError::Timeout { .. })
-            || matches!(
-                error.api(),
-                Some(ApiError::NoLeader | ApiError::Timeout | ApiError::TimeoutLeaderFailure)
-            );
+        let is_unanswered = matches!(
+            error,
+            ClientError::Timeout { .. } | ClientError::ConnectionLost { .. }
+        ) || matches!(
+            error.api(),
+            Some(ApiError::NoLeader | ApiError::Timeout | ApiError::TimeoutLeaderFailure)
+        );
         Self {
             hint,
             is_unanswered,

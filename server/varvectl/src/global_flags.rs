@@ -64,6 +64,6 @@ pub(crate) struct Global {
     #[arg(long, global = true, hide = true, value_parser = parse_duration)]
     pub(crate) timeout: Option<Duration>,
     /// No effect: errors say what failed (for scripts written for etcdctl)
-    #[arg(long, global = true, hide = true, optional_switch())]
+    #[arg(long, global = true, optional_switch())]
     debug: Option<bool>,
 }

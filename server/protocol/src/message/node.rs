@@ -96,9 +96,17 @@ messages! {
 }
 
 impl HashKvResponse {
-    /// Folds the hash to 32 bits, as etcd prints it.
+    /// Folds the hash to 32 bits, as etcd prints it. It is never 0, which JSON and protobuf would leave out.
     pub fn hash32(&self) -> u32 {
         let folded = (self.hash >> 64) as u64 ^ self.hash as u64;
-        (folded >> 32) as u32 ^ folded as u32
+        ((folded >> 32) as u32 ^ folded as u32).max(1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_store_without_keys_has_a_hash() {
+        assert_eq!(super::HashKvResponse::default().hash32(), 1);
     }
 }

@@ -23,6 +23,8 @@ pub(super) enum Unhealthy {
     Stopped { failure: String },
     #[error("RAFT NO LEADER")]
     NoLeader,
+    #[error("PEER URL:{doubt}")]
+    Absent { doubt: String },
     #[error("RAFT LEARNER")]
     AwaitsVote,
     #[error("RANGE ERROR:{0}")]
@@ -86,6 +88,9 @@ pub(super) async fn check(service: &Service, serializable: bool) -> Result<(), U
     let view = if serializable {
         service.node.view()
     } else {
+        if let Some(doubt) = service.cluster.presence.doubt() {
+            return Err(Unhealthy::Absent { doubt });
+        }
         if service.node.status().leader == 0 {
             return Err(Unhealthy::NoLeader);
         }

@@ -1,17 +1,17 @@
-//! `GET /members` on the peer port: the members of the cluster, for another node.
+//! `/members` on the peer port: their list for another node, and the retirement of this one.
 
 use std::time::Instant;
 
-use hyper::Request;
+use hyper::{Method, Request, StatusCode};
 use varve_raft::Membership;
 
 use super::body::Incoming;
 use super::health;
-use super::response::{JSON, Reply, of_cluster, ok, with_header};
-use crate::members::peer_client::{Certainty, DAMAGED_HEADER, MemberJson};
+use super::response::{JSON, PLAIN, Reply, of_cluster, ok, reply, with_header};
+use crate::members::peer_client::{Certainty, DAMAGED_HEADER, MemberJson, NodeStamp};
 use crate::net::tls::MemberCertificate;
 use crate::service::Service;
-use crate::tuning::MEMBER_LIST_CONFIRM_TIMEOUT;
+use crate::tuning::{MEMBER_LIST_CONFIRM_TIMEOUT, RETIREMENT_PERIOD};
 
 /// Lists the members for another node, which may ask whether it can leave or whether the list is
 /// confirmed.
@@ -31,10 +31,29 @@ pub(super) async fn members(service: &Service, request: &Request<Incoming>) -> R
     };
     let answer = list_members(service, &service.node.members());
     let answer = with_header(answer, Certainty::HEADER, certainty.name());
+    let stamp = serde_json::to_string(&service.cluster.stamp).unwrap_or_default();
+    let answer = with_header(answer, NodeStamp::HEADER, &stamp);
     if service.node.found_damage().is_some() {
         return with_header(answer, DAMAGED_HEADER, "true");
     }
     answer
+}
+
+/// Lets this member leave its cluster at its next orderly stop, or with `DELETE` takes that back. With
+/// certificates, the request needs this member's own.
+pub(super) fn retire(service: &Service, request: &Request<Incoming>) -> Reply {
+    if !is_from(service, request, service.identity.member_id) {
+        let why = "the certificate names no host of this member's peer URLs\n";
+        return reply(StatusCode::FORBIDDEN, PLAIN, why);
+    }
+    let retires = request.method() == Method::POST;
+    *service.lifecycle.retired_at.lock() = retires.then(Instant::now);
+    if retires {
+        tracing::warn!(
+            "this member leaves its cluster if it is stopped within {RETIREMENT_PERIOD:?}"
+        );
+    }
+    ok(PLAIN, "ok\n")
 }
 
 /// Returns whether a request on the peer port is from this member. Without client certificates

@@ -243,6 +243,7 @@ mod tests {
             cluster_id,
             members: membership,
             certainty: Certainty::Confirmed,
+            stamp: None,
         }))
     }
 

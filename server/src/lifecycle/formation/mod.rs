@@ -31,6 +31,7 @@ use tokio::time::sleep;
 use varve_raft::{Damaged, Joining};
 
 use self::decision::{Decision, Own, decide};
+pub(crate) use self::scale_down::leave_if_retired;
 pub(super) use self::scale_down::{returned_too_late, run as remove_the_gone};
 use crate::config::Config;
 use crate::lifecycle::first_start::{EarlierStarts, FirstStart, JoinError, LostMember};
@@ -49,7 +50,10 @@ use crate::tuning::{FORMATION_BACKOFF_MAX, FORMATION_BACKOFF_STEP};
 type Answers = Vec<(JoinTarget, Asked)>;
 
 /// Asks all listed nodes at once.
-async fn ask_all(directory: &Directory, dialer: &Dialer) -> Result<Answers, LookupError> {
+pub(super) async fn ask_all(
+    directory: &Directory,
+    dialer: &Dialer,
+) -> Result<Answers, LookupError> {
     let ask = |place: JoinTarget| async move {
         let answer = peer_client::confirmed_members(&place.dialer(dialer), &place.url).await;
         (place, answer)

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use varve_raft::Change;
+use varve_types::ApiError;
 
 use super::{ask_all, confirmed};
 use crate::members::peer_client::{self, PeerAnswer};
@@ -14,8 +15,8 @@ use crate::members::{Directory, LookupError};
 use crate::service::Service;
 use crate::telemetry::log_limit::LogLimit;
 use crate::tuning::{
-    REMOVAL_POLL_INTERVAL, SCALE_DOWN_LOG_INTERVAL, SCALE_DOWN_POLL_INTERVAL_MAX,
-    SCALE_DOWN_POLL_INTERVAL_MIN,
+    REMOVAL_POLL_INTERVAL, RETIREMENT_PERIOD, RETIREMENT_RETRY_INTERVAL, RETIREMENT_TIMEOUT,
+    SCALE_DOWN_LOG_INTERVAL, SCALE_DOWN_POLL_INTERVAL_MAX, SCALE_DOWN_POLL_INTERVAL_MIN,
 };
 
 /// Removes members that are silent and no longer in DNS, whenever this member leads.
@@ -69,6 +70,38 @@ pub(in crate::lifecycle) async fn run(service: Arc<Service>) {
             // It is tried again after the same time.
             gone.remove(&id);
         }
+    }
+}
+
+/// Removes this member from its cluster before it stops, if it has just been told to. Without its vote, the
+/// members that stay may have no quorum for that later.
+pub(crate) async fn leave_if_retired(service: &Service) {
+    let retired_at = *service.lifecycle.retired_at.lock();
+    if retired_at.is_none_or(|at| at.elapsed() > RETIREMENT_PERIOD) {
+        return;
+    }
+    let node = &service.node;
+    node.avoid_leading();
+    service.send_away().await;
+    let mut last = ApiError::Timeout;
+    let ask = async {
+        // The cluster makes one change at a time, and only with a quorum that lasts.
+        while let Err(error) = service
+            .change_for(&Arc::default(), Change::Remove(node.member_id()))
+            .await
+        {
+            last = error;
+            sleep(RETIREMENT_RETRY_INTERVAL).await;
+        }
+    };
+    let has_left = tokio::select! {
+        () = node.until(|| node.is_removed()) => true,
+        asked = timeout(RETIREMENT_TIMEOUT, ask) => asked.is_ok(),
+    };
+    if has_left {
+        tracing::info!("this member has left its cluster");
+    } else {
+        tracing::warn!("this member stops without having left its cluster: {last}");
     }
 }
 

@@ -100,7 +100,7 @@ impl Acceptor {
 
     /// Encrypts a new connection. Logs why it is refused.
     async fn accept(self: &Arc<Self>, socket: TcpStream, protocols: &[&str]) -> Option<Stream> {
-        let from = socket.peer_addr();
+        let from = socket.peer_addr().map(crate::net::socket::unmapped);
         let handshake = self.handshake(socket, protocols);
         let (error, socket) = match timeout(TLS_HANDSHAKE_TIMEOUT, handshake).await {
             Ok(Ok(stream)) => return Some(stream),

@@ -8,7 +8,7 @@ use varve_types::ApiError;
 
 use super::etcd_version;
 use crate::arguments::{EndpointArgs, EndpointCommand};
-use crate::failure::{Outcome, exit_unless, failed};
+use crate::failure::{CtlError, Outcome, exit_unless, failed};
 use crate::go_format::duration;
 use crate::output::{note, to_stderr, to_stdout};
 use crate::printer::{At, Health};
@@ -41,7 +41,7 @@ pub(super) async fn run(args: &EndpointArgs, settings: &Settings) -> Outcome {
                 }
             }
             to_stdout(&printer.status(&list))?;
-            exit_unless(failure.is_none())
+            exit_unless(failure.is_none()).map_err(CtlError::unanswered)
         }
         EndpointCommand::Hashkv(args) => {
             let client = settings.client()?;
@@ -53,7 +53,7 @@ pub(super) async fn run(args: &EndpointArgs, settings: &Settings) -> Outcome {
                 has_revision = etcd.storage().is_some();
             }
             to_stdout(&printer.hash_kv(&list, has_revision))?;
-            failure.map_or(Ok(()), |error| Err(failed(error)))
+            failure.map_or(Ok(()), |error| Err(failed(error).unanswered()))
         }
     }
 }

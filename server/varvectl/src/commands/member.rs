@@ -16,6 +16,7 @@ pub(super) async fn run(command: &MemberCommand, settings: &Settings) -> Outcome
         MemberCommand::Update(args) => update(args, settings).await,
         MemberCommand::Remove(args) => change(args, settings, MemberChange::Removed).await,
         MemberCommand::Promote(args) => change(args, settings, MemberChange::Promoted).await,
+        MemberCommand::Keep(args) => super::scale_down::run(args, settings).await,
         MemberCommand::List(args) => {
             let linearizable = is_linearizable(&args.consistency)?;
             let client = settings.client()?;

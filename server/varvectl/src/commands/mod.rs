@@ -26,6 +26,7 @@ mod options;
 pub(crate) mod put;
 pub(crate) mod quorum;
 pub(crate) mod role;
+mod scale_down;
 mod selection;
 mod signals;
 pub(crate) mod snapshot;
@@ -54,7 +55,10 @@ pub(crate) async fn run(command: CtlCommand, settings: Settings) -> Outcome {
             let send = async |endpoint: &str, request: (Method, &str)| {
                 http::send(&settings, endpoint, request, "").await.ok()
             };
-            Err(quorum::explain(failure, &settings.endpoints, send).await)
+            match quorum::find_etcd(&settings.endpoints, send).await {
+                None => Err(quorum::explain(failure, &settings.endpoints, send).await),
+                hint => Err(CtlError { hint, ..failure }),
+            }
         }
         outcome => outcome,
     }

@@ -1,7 +1,7 @@
-//! Finds out whether a command has failed for lack of a leader.
+//! Finds out whether a command has failed for lack of a leader, or because it has met etcd.
 
 use tokio::time::timeout;
-use varve_client::http::{HttpReply, Method};
+use varve_client::http::{HttpReply, Method, is_etcd};
 use varve_types::ApiError;
 
 use super::load::{self, ClusterLoad};
@@ -49,4 +49,24 @@ pub(crate) async fn explain(
         lines.join("\n  ")
     ));
     failure
+}
+
+/// Returns advice if the first endpoint that answers is etcd, which ignores the binary protocol.
+pub(super) async fn find_etcd(
+    endpoints: &[String],
+    send: impl AsyncFn(&str, (Method, &str)) -> Option<HttpReply>,
+) -> Option<String> {
+    let search = async {
+        for endpoint in endpoints {
+            if let Some(metrics) = send(endpoint, (Method::GET, "/metrics")).await {
+                return is_etcd(&metrics)?.then_some(endpoint);
+            }
+        }
+        None
+    };
+    let endpoint = timeout(QUORUM_PROBE_TIMEOUT, search).await.ok()??;
+    Some(format!(
+        "{endpoint} is etcd, and this program speaks only Varve's protocol: use etcd's own etcdctl, or \
+         move the cluster with `varve-etcd move`"
+    ))
 }

@@ -1,0 +1,44 @@
+//! Takes a data directory over from etcd, after a move or a restore. [`varve_migrate::in_place`] has the steps.
+
+use std::time::Instant;
+
+use varve_migrate::in_place::EtcdDir;
+
+use super::data_dir::DataDirError;
+use crate::config::Config;
+use crate::tuning::{DATA_DIR_LOCK_POLL_INTERVAL, DATA_DIR_LOCK_TIMEOUT};
+
+pub(super) fn etcd_dir(config: &Config) -> EtcdDir {
+    EtcdDir {
+        path: config.data_dir.clone(),
+        wal_dir: config.wal_dir.clone(),
+    }
+}
+
+/// Returns once the directory is Varve's, or at once if nothing in it is to be taken over.
+pub(super) async fn run(config: &Config) -> Result<(), DataDirError> {
+    let dir = etcd_dir(config);
+    let began = Instant::now();
+    // etcd has just been killed.
+    while dir.copy().exists() && dir.is_in_use() && began.elapsed() < DATA_DIR_LOCK_TIMEOUT {
+        tokio::time::sleep(DATA_DIR_LOCK_POLL_INTERVAL).await;
+    }
+    let engine = config.engine.name();
+    let taken = tokio::task::spawn_blocking(move || dir.take_over(engine)).await;
+    let failed = |why: &dyn std::fmt::Display| DataDirError::Takeover {
+        path: config.data_dir.clone(),
+        why: why.to_string(),
+    };
+    for line in taken.map_err(|it| failed(&it))?.map_err(|it| failed(&it))? {
+        tracing::info!("{line}");
+    }
+    let dir = etcd_dir(config);
+    let is_wiped = !config.member_dir().exists() && (dir.copy().exists() || dir.kept().exists());
+    let finds_others = config.formation.is_set() || config.discovery.is_set();
+    if is_wiped && !finds_others && config.listed_peer_urls().is_empty() {
+        let why = "it has lost its member, and the flags would found an empty cluster: list all members in \
+                   --initial-cluster, with --initial-cluster-state existing. For a new cluster, empty the directory";
+        return Err(failed(&why));
+    }
+    Ok(())
+}

@@ -1,0 +1,51 @@
+//! Whether this node is at the peer URLs that its cluster has for it.
+//!
+//! Invariants:
+//! - A node that may have a copy of another one's data directory connects to no member. It would replace the
+//!   connections of the original, and vote a second time.
+//! - A node that the others reach only over its own connections is not ready. A rollout would otherwise go
+//!   on, until no member reaches another.
+
+use parking_lot::Mutex;
+use tokio::sync::SetOnce;
+
+#[derive(Debug, Default)]
+pub(crate) struct Presence {
+    /// Set once this node may connect to other members.
+    may_call: SetOnce<()>,
+    /// Set once no doubt is left.
+    settled: SetOnce<()>,
+    doubt: Mutex<Option<String>>,
+}
+
+impl Presence {
+    pub(crate) fn allow_calls(&self) {
+        let _ = self.may_call.set(());
+    }
+
+    /// Ends all doubt, for example because a member has called.
+    pub(crate) fn settle(&self) {
+        let _ = self.settled.set(());
+        self.allow_calls();
+    }
+
+    pub(crate) fn set_doubt(&self, doubt: String) {
+        *self.doubt.lock() = Some(doubt);
+    }
+
+    /// Returns why this node does not count as present.
+    pub(crate) fn doubt(&self) -> Option<String> {
+        self.doubt
+            .lock()
+            .clone()
+            .filter(|_| !self.settled.initialized())
+    }
+
+    pub(crate) async fn until_may_call(&self) {
+        self.may_call.wait().await;
+    }
+
+    pub(crate) async fn until_settled(&self) {
+        self.settled.wait().await;
+    }
+}

@@ -1,0 +1,109 @@
+//! A node whose stored identity contradicts its flags or its peers reconciles the two, or does not serve.
+
+use std::process::Command;
+
+use crate::common::{Cluster, get, put, run_to_end, wait_until};
+
+/// Returns three stopped members without data. `etcd.db` has their keys and members, in etcd's format.
+async fn exported(flags: &[&str]) -> Cluster {
+    let mut cluster = Cluster::start(3, flags);
+    put(&cluster.members[0].client(), "k", "v").await.unwrap();
+    let endpoint = cluster.members[0].endpoint();
+    let export = ["export", "--endpoints", &endpoint, "--to", "etcd.db"];
+    assert_eq!(run_to_end(&export, cluster.path()).0, Some(0));
+    for member in &mut cluster.members {
+        member.kill();
+        std::fs::remove_dir_all(&member.data_dir).unwrap();
+    }
+    cluster
+}
+
+fn import(cluster: &Cluster, flags: &[String]) -> Result<(), String> {
+    let mut arguments = vec!["import", "--from", "etcd.db"];
+    arguments.extend(flags.iter().map(String::as_str));
+    match run_to_end(&arguments, cluster.path()) {
+        (Some(0), _) => Ok(()),
+        (_, said) => Err(said),
+    }
+}
+
+#[tokio::test]
+async fn no_import_makes_each_host_a_cluster_of_its_own() {
+    let mut cluster = exported(&[]).await;
+    let [data_dir, ..] = cluster.identity(0);
+    let said = import(&cluster, &[data_dir]).unwrap_err();
+    let own = format!(
+        "--name n1 --initial-advertise-peer-urls {}\n",
+        cluster.members[0].peer_url()
+    );
+    assert!(said.contains(&own), "{said}");
+
+    let single = "--initial-cluster=default=http://localhost:2380";
+    for index in [0, 1] {
+        let [data_dir, ..] = cluster.identity(index);
+        import(&cluster, &[data_dir, single.to_owned()]).unwrap();
+    }
+    let mut flags = cluster.identity(2);
+    flags[3] = format!("--initial-cluster=n3={}", cluster.members[2].peer_url());
+    import(&cluster, &flags).unwrap();
+    cluster.spawn(0);
+    cluster.wait_healthy();
+    // A service manager tries again.
+    let other = "runs another cluster";
+    for (index, why) in [(1, "was restored"), (2, other), (2, other)] {
+        cluster.spawn(index);
+        assert!(!cluster.members[index].ended().success());
+        cluster.members[index].wait_for_log(why);
+    }
+}
+
+#[tokio::test]
+async fn a_wiped_member_heals_although_the_import_lacked_the_token() {
+    let mut cluster = exported(&["--initial-cluster-token=ours"]).await;
+    for index in 0..3 {
+        import(&cluster, &cluster.identity(index)).unwrap();
+        cluster.spawn(index);
+    }
+    cluster.wait_healthy();
+    cluster.members[0].kill();
+    std::fs::remove_dir_all(cluster.members[0].files()).unwrap();
+    cluster.spawn(0);
+    cluster.wait_healthy();
+    assert_eq!(get(&cluster.members[0].client(), "k").await.unwrap(), "v");
+}
+
+#[tokio::test]
+async fn copies_of_data_directories_wait_and_say_why() {
+    let mut cluster = Cluster::start(3, &[]);
+    let mut copies = cluster.prepare_another(3, &[]);
+    for (member, copy) in cluster.members.iter_mut().zip(&copies.members) {
+        member.kill();
+        let copied = Command::new("cp")
+            .arg("-a")
+            .args([&member.data_dir, &copy.data_dir])
+            .status();
+        assert!(copied.unwrap().success());
+    }
+    // The original of the last copy stays down.
+    cluster.spawn(0);
+    cluster.spawn(1);
+    cluster.wait_healthy();
+    // This copy even advertises the URL of its original.
+    copies.members[1].extra = cluster.identity(1)[2..].to_vec();
+    let twin = "another node runs as member";
+    for (index, why) in [twin, twin, "may have a copy"].iter().enumerate() {
+        copies.spawn(index);
+        let copy = &copies.members[index];
+        wait_until(why, || copy.get("/readyz").1.contains(why));
+        copy.wait_for_log(why);
+    }
+    put(&cluster.client(), "k", "v").await.unwrap();
+    assert!(
+        put(&copies.members[0].client(), "drill", "v")
+            .await
+            .is_err()
+    );
+    for copy in &copies.members {
+        assert!(!copy.log().contains("established"), "{}", copy.log());
+    }
+}

@@ -1,0 +1,100 @@
+//! `member keep`: prepares a cluster for the stop of several members at once, as when it is scaled down.
+//!
+//! It speaks to peer ports, so it needs the rights of a member and no user.
+
+use serde::Deserialize;
+use varve_client::http::Method;
+
+use super::http;
+use crate::arguments::MemberKeepArgs;
+use crate::failure::{Outcome, bail, bail_args, failed};
+use crate::output::{note, to_stdout};
+use crate::settings::Settings;
+
+/// An entry of `/members`.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct ListedMember {
+    name: String,
+    #[serde(rename = "peerURLs")]
+    peer_urls: Vec<String>,
+    is_learner: bool,
+}
+
+pub(super) async fn run(args: &MemberKeepArgs, settings: &Settings) -> Outcome {
+    let members = match list(&settings.endpoints, settings).await {
+        Err(error) if args.if_running => {
+            note!("No member answers: {error}");
+            return Ok(());
+        }
+        members => members?,
+    };
+    let (kept, others): (Vec<_>, Vec<_>) =
+        members.iter().partition(|it| args.names.contains(&it.name));
+    for url in kept.iter().flat_map(|member| &member.peer_urls) {
+        // An earlier command may have named fewer. A member that is down has forgotten that.
+        let _ = http::send(settings, url, (Method::DELETE, "/members/retire"), "").await;
+    }
+    if others.is_empty() {
+        return to_stdout(b"All members stay\n");
+    } else if kept.is_empty() {
+        bail_args!("no member has one of these names: see `member list`");
+    }
+    let mut leaving = Vec::new();
+    let mut running = 0;
+    let mut silent = Vec::new();
+    for member in &members {
+        match list(&member.peer_urls, settings).await {
+            Ok(_) if !args.names.contains(&member.name) => leaving.push(member),
+            _ if member.is_learner => {}
+            Ok(_) => running += 1,
+            Err(_) => silent.push(member.name.as_str()),
+        }
+    }
+    if running <= silent.len() {
+        bail!(
+            "the rest would have no quorum: first start or remove the silent members [{}]",
+            silent.join(", ")
+        );
+    }
+    for member in leaving {
+        retire(member, settings).await?;
+        to_stdout(format!("Member {} leaves when it is stopped\n", member.name).as_bytes())?;
+    }
+    Ok(())
+}
+
+/// Returns the members as the first of these peer URLs that answers has them.
+async fn list(urls: &[String], settings: &Settings) -> Outcome<Vec<ListedMember>> {
+    let mut last = failed("no peer URL");
+    for url in urls {
+        let reply = http::send(settings, url, (Method::GET, "/members"), "").await;
+        match reply.map(|reply| serde_json::from_slice(&reply.body)) {
+            Ok(Ok(members)) => return Ok(members),
+            Ok(Err(_)) => last = failed(format!("{url} is not the peer URL of a running member")),
+            Err(error) => last = error,
+        }
+    }
+    Err(last)
+}
+
+async fn retire(member: &ListedMember, settings: &Settings) -> Outcome {
+    let name = &member.name;
+    for url in &member.peer_urls {
+        let Ok(reply) = http::send(settings, url, (Method::POST, "/members/retire"), "").await
+        else {
+            continue;
+        };
+        match reply.status {
+            200 => return Ok(()),
+            404 => bail!(
+                "member {name} runs a release before 0.3.0: upgrade first, and scale down then"
+            ),
+            _ => bail!(
+                "member {name} refuses: {}",
+                String::from_utf8_lossy(&reply.body).trim()
+            ),
+        }
+    }
+    bail!("member {name} does not answer")
+}
