@@ -3,12 +3,15 @@
 //! A [`connection`] speaks HTTP/2, and each of its streams is a [`call`]. [`methods`] decodes the
 //! [`requests`], calls the method of [`varve::api`], and encodes the [`replies`]. Most writes wait in
 //! a [`write_table`] meanwhile. A stream that is not gRPC gets the node's [`pages`].
+//!
+//! [`moving`] is the command `move`, which is a client of etcd's gRPC API.
 
 mod authority;
 mod call;
 mod connection;
 mod context;
 mod methods;
+mod moving;
 mod output;
 mod pages;
 mod replies;
@@ -24,6 +27,9 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    if std::env::args_os().nth(1).is_some_and(|it| it == "move") {
+        return moving::main();
+    }
     varve::client_port::serve_http2_with(|client| Box::pin(connection::serve(client)));
     varve::main()
 }

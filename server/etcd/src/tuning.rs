@@ -1,4 +1,4 @@
-//! The timeouts of the gRPC frontend.
+//! The timeouts of the gRPC frontend, and of a move from etcd.
 
 use std::time::Duration;
 
@@ -22,3 +22,27 @@ pub(crate) const RETURN_PERIOD: Duration = Duration::from_secs(1);
 /// How long a client that seems to reach no other member is exempt from being redirected with GOAWAY. The
 /// exemption ends because another member may become reachable.
 pub(crate) const STAY_PERIOD: Duration = Duration::from_secs(5);
+
+/// Timeout for a connection to etcd, for one of its calls, and for the next message of a stream that is due.
+pub(crate) const ETCD_CALL_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Timeout for the next part of a large revision. etcd needs quadratic time to fill one with short events.
+pub(crate) const FRAGMENT_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Interval at which a move looks for the next signal. The pause of writes has three such waits.
+pub(crate) const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(40);
+
+/// Time for which a copy collects events into one batch, while it compares keys or etcd is fenced.
+pub(crate) const HURRIED_BATCH_PERIOD: Duration = Duration::from_millis(5);
+
+/// Interval at which a copy asks etcd for changes that make no events, and renews its sign of readiness.
+pub(crate) const COPY_SURVEY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Time to live of the lease with which a copy shows that it is ready, in seconds.
+pub(crate) const READY_LEASE_TTL: i64 = 5;
+
+/// How long etcd goes on after a switch was decided, so that its leader tells all members.
+pub(crate) const DECISION_SPREAD_PERIOD: Duration = Duration::from_millis(100);
+
+/// Backoff of a move after etcd has failed to answer.
+pub(crate) const ETCD_RETRY_INTERVAL: Duration = Duration::from_millis(500);

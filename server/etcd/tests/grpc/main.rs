@@ -11,6 +11,7 @@ mod cluster;
 mod credentials;
 mod frontends;
 mod limits;
+mod moving;
 mod pages;
 mod resume;
 mod snapshot;

@@ -1,0 +1,122 @@
+//! The command line of `move`.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Parser, Subcommand};
+use varve_engine::backend;
+use varve_migrate::in_place::EtcdDir;
+use varve_types::parse_duration;
+
+/// Replaces a running etcd by Varve, on the same hosts and with the same flags.
+#[derive(Parser)]
+#[command(bin_name = "varve-etcd move", disable_help_subcommand = true)]
+pub(super) struct MoveCli {
+    #[command(subcommand)]
+    pub(super) command: MoveCommand,
+    #[command(flatten, next_help_heading = "The connection to etcd")]
+    pub(super) access: Access,
+}
+
+#[derive(Subcommand)]
+pub(super) enum MoveCommand {
+    /// Names all that would not carry over from this host's member; changes nothing
+    Check(HostArgs),
+    /// Copies this host's member while it serves; succeeds after the switch, when Varve may replace it
+    Copy {
+        #[command(flatten)]
+        host: HostArgs,
+        /// Storage engine of the new member, or the path of its shared library
+        #[arg(long, default_value = backend::default_name(), value_parser = backend::named)]
+        engine: &'static str,
+    },
+    /// Ends etcd's writes, and lets the copies on all hosts finish
+    Switch {
+        /// Time after which etcd takes writes again if a copy has not finished
+        #[arg(long, default_value = "3s", value_parser = parse_duration)]
+        timeout: Duration,
+    },
+    /// Lets etcd take writes again, unless Varve has taken one
+    Undo(UndoArgs),
+    /// Ends etcd's writes and saves its last state, for `varve import` on other hosts
+    Snapshot {
+        /// File to write
+        #[arg(long, value_name = "FILE")]
+        to: PathBuf,
+    },
+}
+
+#[derive(Args)]
+pub(super) struct Access {
+    /// Client URLs of members, without a proxy before them
+    #[arg(
+        long,
+        global = true,
+        env = "ETCDCTL_ENDPOINTS",
+        value_name = "URLS",
+        default_value = "127.0.0.1:2379"
+    )]
+    pub(super) endpoints: String,
+    /// User with the role root, as NAME or NAME:PASSWORD
+    #[arg(long, global = true, env = "ETCDCTL_USER", hide_env_values = true)]
+    pub(super) user: Option<String>,
+    /// Password of the user
+    #[arg(long, global = true, env = "ETCDCTL_PASSWORD", hide_env_values = true)]
+    pub(super) password: Option<String>,
+    /// Authorities that sign etcd's certificate
+    #[arg(long, global = true, env = "ETCDCTL_CACERT", value_name = "FILE")]
+    pub(super) cacert: Option<OsString>,
+    /// Certificate for etcd
+    #[arg(long, global = true, env = "ETCDCTL_CERT", value_name = "FILE")]
+    pub(super) cert: Option<OsString>,
+    /// Key of the certificate
+    #[arg(long, global = true, env = "ETCDCTL_KEY", value_name = "FILE")]
+    pub(super) key: Option<OsString>,
+    /// Accept any certificate of etcd, such as that of --auto-tls
+    #[arg(long, global = true, env = "ETCDCTL_INSECURE_SKIP_TLS_VERIFY")]
+    pub(super) insecure_skip_tls_verify: bool,
+}
+
+#[derive(Args)]
+pub(super) struct HostArgs {
+    /// Data directory of etcd on this host
+    #[arg(long, value_name = "PATH")]
+    data_dir: PathBuf,
+    /// Directory of etcd's log, if it is not in the data directory
+    #[arg(long, value_name = "PATH")]
+    wal_dir: Option<OsString>,
+    /// The flags that Varve will get [default: those of the running etcd]
+    #[arg(last = true)]
+    pub(super) flags: Vec<String>,
+}
+
+impl HostArgs {
+    pub(super) fn dir(&self) -> EtcdDir {
+        EtcdDir {
+            path: self.data_dir.clone(),
+            wal_dir: given_path(&self.wal_dir),
+        }
+    }
+}
+
+#[derive(Args)]
+pub(super) struct UndoArgs {
+    /// Data directory on this host, if Varve has started with it
+    #[arg(long, value_name = "PATH")]
+    pub(super) data_dir: Option<PathBuf>,
+    /// Directory of the log, if it is not in the data directory
+    #[arg(long, value_name = "PATH", requires = "data_dir")]
+    pub(super) wal_dir: Option<OsString>,
+    /// Shell command that starts etcd, once it has its files back
+    #[arg(long, value_name = "COMMAND", requires = "data_dir")]
+    pub(super) start: Option<String>,
+    /// Confirm that no cluster has taken a write after the snapshot of `move snapshot`, and that none runs with it
+    #[arg(long)]
+    pub(super) snapshot_unused: bool,
+}
+
+/// Returns the path of a flag. An empty one means none, as for etcd.
+pub(super) fn given_path(flag: &Option<OsString>) -> Option<PathBuf> {
+    flag.as_ref().filter(|it| !it.is_empty()).map(PathBuf::from)
+}

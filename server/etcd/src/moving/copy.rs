@@ -1,0 +1,334 @@
+//! `move copy`: keeps a copy of this host's member, until a switch has sealed it.
+//!
+//! After each failure it begins again with what the disk has, as it does after a kill.
+
+use std::path::Path;
+use std::thread::sleep;
+use std::time::Instant;
+
+use varve_migrate::in_place::{
+    EtcdDir, EtcdIdentity, FencedState, Leases, LiveCopy, SealState, Signal,
+};
+
+use super::arguments::{Access, HostArgs};
+use super::check;
+use super::comparison::Comparison;
+use super::error::{MoveError, Result, refuse, say};
+use super::etcd::{Etcd, snapshot_file};
+use super::events::{Messages, Spool, Watch};
+use super::signals::{Alarms, SNAPSHOT_FENCE, ready_lease};
+use crate::tuning::{
+    COPY_SURVEY_INTERVAL, DECISION_SPREAD_PERIOD, ETCD_CALL_TIMEOUT, ETCD_RETRY_INTERVAL,
+    HURRIED_BATCH_PERIOD, SIGNAL_POLL_INTERVAL,
+};
+
+/// Number of new snapshots after which a run gives up.
+const MAX_RESTARTS: usize = 2;
+/// Up to so many leases are all looked up again behind the fence, in case that an id was granted anew with
+/// another time to live. More would lengthen the pause.
+const MAX_REREAD_LEASES: usize = 1000;
+
+pub(super) fn run(access: &Access, host: &HostArgs, engine: &'static str) -> Result<()> {
+    let dir = host.dir();
+    if !dir.is_of_etcd() && dir.kept().exists() {
+        refuse!(
+            "Varve has taken {} over already: start it, if it does not run",
+            dir.path.display()
+        );
+    }
+    let identity = dir.identity()?;
+    let earlier = dir.copy().exists().then(|| LiveCopy::open(&dir, engine));
+    match earlier
+        .transpose()?
+        .flatten()
+        .map(|it| (it.view().revision(), it.vote()))
+    {
+        Some((revision, Some(_))) => {
+            say!("an earlier run has sealed the copy at revision {revision}")
+        }
+        Some((revision, None)) => {
+            check::run(access, host)?;
+            say!("continuing the copy of an earlier run at revision {revision}");
+        }
+        None => check::run(access, host)?,
+    }
+    let mut restarts = 0;
+    let mut reported = String::new();
+    loop {
+        match attempt(access, &dir, engine, identity) {
+            Ok(revision) => {
+                say!(
+                    "switched at revision {revision}: now kill etcd, and start Varve with its flags"
+                );
+                sleep(DECISION_SPREAD_PERIOD);
+                return Ok(());
+            }
+            Err(MoveError::Outdated(why)) if restarts < MAX_RESTARTS => {
+                say!("{why}, so it begins again");
+                LiveCopy::open(&dir, engine)?.map_or(Ok(()), LiveCopy::discard)?;
+                restarts += 1;
+            }
+            Err(error) if error.is_temporary() => {
+                if std::mem::replace(&mut reported, error.to_string()) != reported {
+                    say!(
+                        "{error}. Waiting for it; if most members run Varve already, stop this, and start Varve here too"
+                    );
+                }
+                sleep(ETCD_RETRY_INTERVAL);
+            }
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+/// Brings the copy from any state to the end of a switch, over one connection. Returns the last revision.
+fn attempt(
+    access: &Access,
+    dir: &EtcdDir,
+    engine: &'static str,
+    identity: EtcdIdentity,
+) -> Result<i64> {
+    let mut earlier = LiveCopy::open(dir, engine)?;
+    // This needs no etcd, which has no quorum once other hosts have gone ahead.
+    if let Some(copy) = &mut earlier
+        && valid_seal(copy)? == Some(SealState::Agreed)
+    {
+        return Ok(copy.view().revision());
+    }
+    let etcd = &Etcd::connect(access, Some(identity))?;
+    let newest = etcd.revision()?;
+    let known = earlier
+        .as_ref()
+        .map_or(newest, |copy| copy.view().revision());
+    if known > newest {
+        return Err(MoveError::Outdated(
+            "etcd is older than the copy".to_owned(),
+        ));
+    }
+    let mut watch = Watch::after(etcd, known)?;
+    let copy = match earlier {
+        Some(copy) => copy,
+        None => load(etcd, &mut watch, dir, engine)?,
+    };
+    let mut follower = Follower {
+        etcd,
+        dir,
+        member_id: identity.member_id,
+        watch,
+        comparison: Comparison::new(&copy.view())?,
+        copy,
+        leases: Leases::new(),
+        surveyed: (Instant::now(), newest),
+        is_ready: false,
+    };
+    while !follower.turn()? {}
+    Ok(follower.copy.view().revision())
+}
+
+/// Returns the state of the copy's seal, if it has one that holds. Removes any other.
+fn valid_seal(copy: &mut LiveCopy) -> Result<Option<SealState>> {
+    let state = copy.seal_state()?;
+    if let Some(SealState::Broken(why)) = &state {
+        say!("{why}, so the copy follows etcd again");
+        copy.unseal()?;
+        return Ok(None);
+    }
+    Ok(state)
+}
+
+/// Creates the copy from a snapshot. The watch has begun before, so no compaction can come between them.
+fn load(
+    etcd: &Etcd,
+    watch: &mut Watch<'_>,
+    dir: &EtcdDir,
+    engine: &'static str,
+) -> Result<LiveCopy> {
+    say!("loading a snapshot into {}", dir.copy().display());
+    let create = || LiveCopy::create(dir, engine, |path| download(etcd, path));
+    let ((mut copy, notes), spool) = Spool::during(watch, &dir.path, create)?;
+    for note in notes {
+        say!("note: {note}");
+    }
+    spool.apply_all(&mut copy)?;
+    Ok(copy)
+}
+
+fn download(etcd: &Etcd, path: &Path) -> Result<()> {
+    etcd.save_snapshot(snapshot_file(path)?)
+}
+
+/// A copy with its connection to etcd.
+struct Follower<'e> {
+    etcd: &'e Etcd,
+    dir: &'e EtcdDir,
+    member_id: u64,
+    watch: Watch<'e>,
+    copy: LiveCopy,
+    comparison: Comparison,
+    leases: Leases,
+    /// The time of the last survey, and etcd's revision then.
+    surveyed: (Instant, i64),
+    is_ready: bool,
+}
+
+impl Follower<'_> {
+    /// Takes the next step. Returns whether the switch is decided.
+    fn turn(&mut self) -> Result<bool> {
+        let status = self.etcd.status()?;
+        let alarms = Alarms::of_status(&status);
+        if let Some((fence, vote)) = self.copy.vote() {
+            return self.vote(&alarms, fence, vote);
+        }
+        if !self.comparison.is_done() {
+            self.comparison.step(self.etcd, &self.copy.view())?;
+        } else if let Some(fence) = alarms.fence().filter(|it| *it != SNAPSHOT_FENCE)
+            && self.seal(fence, status.raft_applied_index)?
+        {
+            return Ok(false);
+        }
+        let period = if self.comparison.is_done() {
+            SIGNAL_POLL_INTERVAL
+        } else {
+            HURRIED_BATCH_PERIOD
+        };
+        self.watch.apply(&mut self.copy, period)?;
+        if self.surveyed.0.elapsed() >= COPY_SURVEY_INTERVAL {
+            self.withdraw_votes(&alarms)?;
+            self.keep_ready(&alarms)?;
+        }
+        Ok(false)
+    }
+
+    /// Does ahead of the switch all that could lengthen it, and shows whether the copy keeps up.
+    fn keep_ready(&mut self, alarms: &Alarms) -> Result<()> {
+        if alarms.signals.is_empty() && self.have_users_changed()? {
+            self.renew_users()?;
+        }
+        let keeps_up = self.copy.view().revision() >= self.surveyed.1;
+        self.surveyed = (Instant::now(), self.etcd.revision()?);
+        self.survey()?;
+        self.copy.checkpoint()?;
+        let is_ready = keeps_up && self.comparison.is_done();
+        if is_ready {
+            self.etcd.show_ready(self.member_id)?;
+        }
+        match (std::mem::replace(&mut self.is_ready, is_ready), is_ready) {
+            (false, true) => {
+                say!("ready: once all hosts say so, run `varve-etcd move switch` on one of them")
+            }
+            (true, false) => say!("catching up with etcd"),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn have_users_changed(&self) -> Result<bool> {
+        Ok(match self.etcd.auth_status()? {
+            Some(status) => status != self.copy.auth_status(),
+            None => self.copy.has_users(),
+        })
+    }
+
+    fn renew_users(&mut self) -> Result<()> {
+        say!("users or roles have changed, so they come from a new snapshot");
+        let renew = || self.copy.renew_users(|path| download(self.etcd, path));
+        let ((), spool) = Spool::during(&mut self.watch, &self.dir.path, renew)?;
+        self.is_ready = false;
+        spool.apply_all(&mut self.copy)
+    }
+
+    /// Takes over leases and compactions, which make no events.
+    fn survey(&mut self) -> Result<()> {
+        let etcd = self.etcd;
+        self.leases = etcd.leases(&self.leases)?;
+        let view = self.copy.view();
+        let oldest = etcd.oldest_revision(view.compacted().max(1), view.revision())?;
+        drop(view);
+        Ok(self.copy.compact(oldest)?)
+    }
+
+    /// Brings the copy to the last state of the fenced etcd, and seals it. Returns whether the fence holds.
+    ///
+    /// Each read comes after the entry `index`, so the log from there on shows any change that they miss.
+    fn seal(&mut self, fence: u32, index: u64) -> Result<bool> {
+        if self.etcd.alarms()?.fence() != Some(fence) || !self.etcd.refuses_writes()? {
+            return Ok(false);
+        }
+        // Behind its alarm, etcd before 3.6 lets any client change users.
+        if self.have_users_changed()? {
+            refuse!(
+                "users or roles have changed during the switch: run `varve-etcd move undo`, check them, and copy again"
+            );
+        }
+        let last = self.etcd.revision()?;
+        let mut advanced = Instant::now();
+        while self.copy.view().revision() < last {
+            if self.watch.apply(&mut self.copy, HURRIED_BATCH_PERIOD)? {
+                advanced = Instant::now();
+            } else if advanced.elapsed() > ETCD_CALL_TIMEOUT {
+                return Err(MoveError::Unreachable(format!(
+                    "its watch does not reach revision {last}"
+                )));
+            }
+        }
+        if self.leases.len() <= MAX_REREAD_LEASES {
+            self.leases.clear();
+        }
+        self.survey()?;
+        let members = self.etcd.members()?;
+        let mut leases = self.leases.clone();
+        for member in &members {
+            leases.remove(&ready_lease(member.id));
+        }
+        let sums = self.copy.seal(FencedState {
+            fence,
+            index,
+            leases,
+            members,
+        })?;
+        say!("sealed at revision {last}, with the checksums {sums}");
+        Ok(true)
+    }
+
+    /// Keeps this host's vote up while its fence stands. Returns whether all hosts have agreed.
+    fn vote(&mut self, alarms: &Alarms, fence: u32, vote: Signal) -> Result<bool> {
+        self.is_ready = false;
+        if alarms.fence() != Some(fence) {
+            say!("the switch was undone, so the copy follows etcd again");
+            self.withdraw_votes(alarms)?;
+            self.copy.unseal()?;
+            self.leases.clear();
+            return Ok(false);
+        }
+        if !alarms.signals.contains(&vote) {
+            self.withdraw_votes(alarms)?;
+            self.etcd.raise(vote)?;
+        } else if let Some(Signal::Go(_)) = alarms.signals.last() {
+            if !matches!(vote, Signal::Vote { digest, .. } if alarms.signals.contains(&Signal::Go(digest)))
+            {
+                refuse!(
+                    "etcd has changed since the switch, and still refuses writes: run `varve-etcd move undo`"
+                );
+            }
+            // A copy that was sealed again has the decision before its part of the log.
+            return Ok(valid_seal(&mut self.copy)?.is_some());
+        }
+        sleep(SIGNAL_POLL_INTERVAL);
+        Ok(false)
+    }
+
+    /// Clears the votes of this host. One that came too late for its switch would go on fencing etcd.
+    fn withdraw_votes(&self, alarms: &Alarms) -> Result<()> {
+        if alarms.signals.is_empty() {
+            return Ok(());
+        }
+        let own = self
+            .etcd
+            .members()?
+            .partition_point(|it| it.id < self.member_id);
+        let is_own =
+            |it: &Signal| matches!(it, Signal::Vote { member, .. } if usize::from(*member) == own);
+        let mut votes = alarms.signals.iter().copied().filter(is_own);
+        votes.try_for_each(|it| self.etcd.clear(it))
+    }
+}

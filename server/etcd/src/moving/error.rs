@@ -1,0 +1,75 @@
+//! The errors of a move, and its messages.
+
+use std::io;
+
+use varve::api::code;
+use varve_engine::mvcc::MvccError;
+use varve_migrate::MigrateError;
+use varve_types::ApiError;
+
+pub(super) type Result<T, E = MoveError> = std::result::Result<T, E>;
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum MoveError {
+    #[error("etcd does not answer: {0}")]
+    Unreachable(String),
+    /// etcd has ended a call with this status.
+    #[error("etcd refuses {method}: {message}")]
+    Status {
+        method: &'static str,
+        code: u8,
+        message: String,
+    },
+    /// The copy cannot catch up, and must begin with a new snapshot.
+    #[error("{0}")]
+    Outdated(String),
+    #[error("{0}")]
+    Refused(String),
+    #[error("cannot use a file of the move: {0}")]
+    File(#[from] io::Error),
+    #[error(transparent)]
+    Migrate(#[from] MigrateError),
+    #[error(transparent)]
+    Store(#[from] MvccError),
+}
+
+impl MoveError {
+    /// Returns whether etcd has answered with this error. Only their texts tell etcd's errors apart.
+    pub(super) fn is(&self, error: ApiError) -> bool {
+        matches!(self, Self::Status { message, .. } if *message == error.to_string())
+    }
+
+    /// Returns whether the same call may succeed later.
+    pub(super) fn is_temporary(&self) -> bool {
+        const CANCELED: u8 = 1;
+        const UNKNOWN: u8 = 2;
+        match self {
+            Self::Unreachable(_) => true,
+            Self::Status { code, .. } => {
+                [
+                    CANCELED,
+                    UNKNOWN,
+                    code::DEADLINE_EXCEEDED,
+                    code::UNAVAILABLE,
+                ]
+                .contains(code)
+                    || self.is(ApiError::TooManyRequests)
+            }
+            _ => false,
+        }
+    }
+}
+
+/// Returns from the function with a formatted [`MoveError::Refused`].
+macro_rules! refuse {
+    ($($text:tt)+) => { return Err($crate::moving::error::MoveError::Refused(format!($($text)+))) };
+}
+
+/// Prints a line to standard error. Unlike `eprintln`, it does not end a switch whose terminal is gone.
+macro_rules! say {
+    ($($text:tt)+) => {{
+        let _ = std::io::Write::write_all(&mut std::io::stderr(), (format!($($text)+) + "\n").as_bytes());
+    }};
+}
+
+pub(super) use {refuse, say};

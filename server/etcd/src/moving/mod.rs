@@ -1,0 +1,55 @@
+//! `varve-etcd move`: replaces a running etcd by Varve, on the same hosts and with the same flags.
+//!
+//! | command | runs | does |
+//! |---|---|---|
+//! | [`check`] | on each host | names all that would not carry over |
+//! | [`copy`] | on each host | loads a snapshot, and follows etcd by a watch until the switch |
+//! | [`switch`] | once | fences etcd, and lets the copies end once all are equal |
+//! | [`undo`] | once, or on each host that Varve has taken over | lets etcd take writes again |
+//! | [`snapshot`] | once | fences etcd and saves its last state, for a move to other hosts |
+//!
+//! The commands meet only in etcd: a copy that is ready keeps a lease alive, and the steps of the switch are
+//! alarms. None writes a key. [`varve_migrate::in_place`] has the files, and the invariants.
+
+mod arguments;
+mod check;
+mod comparison;
+mod copy;
+mod error;
+mod etcd;
+mod events;
+mod flags;
+mod grpc;
+mod signals;
+mod snapshot;
+mod switch;
+mod undo;
+
+use std::process::ExitCode;
+
+use clap::Parser;
+
+use self::arguments::{MoveCli, MoveCommand};
+use self::error::{Result, say};
+
+/// Runs the command line of this process, whose first argument is `move`.
+pub(crate) fn main() -> ExitCode {
+    match run(MoveCli::parse_from(std::env::args_os().skip(1))) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            say!("varve-etcd move: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn run(cli: MoveCli) -> Result<()> {
+    let access = cli.access;
+    match cli.command {
+        MoveCommand::Check(host) => check::run(&access, &host),
+        MoveCommand::Copy { host, engine } => copy::run(&access, &host, engine),
+        MoveCommand::Switch { timeout } => switch::run(&access, timeout),
+        MoveCommand::Undo(args) => undo::run(&access, args),
+        MoveCommand::Snapshot { to } => snapshot::run(&access, &to),
+    }
+}

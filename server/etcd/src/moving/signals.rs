@@ -1,0 +1,152 @@
+//! How the commands of a move signal each other through etcd.
+
+use std::collections::BTreeSet;
+use std::hash::{BuildHasher, RandomState};
+
+use varve_etcd_api::{
+    AlarmRequest, AlarmResponse, AlarmType, Enum, LeaseGrantRequest, LeaseIdRequest,
+    LeaseKeepAliveResponse, StatusResponse,
+};
+use varve_migrate::in_place::Signal;
+use varve_types::{AlarmAction, ApiError};
+
+use super::error::{Result, refuse};
+use super::etcd::Etcd;
+use crate::tuning::READY_LEASE_TTL;
+
+/// The number of the fence of `move snapshot`. Nothing in etcd shows whether a cluster runs with that snapshot.
+pub(super) const SNAPSHOT_FENCE: u32 = 0;
+
+/// The alarms of etcd.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Alarms {
+    /// The signals, with the fences first.
+    pub(super) signals: BTreeSet<Signal>,
+    /// Whether etcd has an alarm of its own.
+    pub(super) has_others: bool,
+}
+
+impl Alarms {
+    fn of_ids(ids: impl Iterator<Item = u64>) -> Self {
+        let signals: Vec<_> = ids.map(Signal::of).collect();
+        Self {
+            has_others: signals.contains(&None),
+            signals: signals.into_iter().flatten().collect(),
+        }
+    }
+
+    /// Returns those that a member has applied. Unlike their list, its status costs etcd no write to its log.
+    pub(super) fn of_status(status: &StatusResponse) -> Self {
+        let id = |line: &String| {
+            let rest = line.strip_prefix("memberID:")?;
+            rest.split_whitespace().next()?.parse().ok()
+        };
+        let alarms = status.errors.iter().filter(|line| line.contains("alarm:"));
+        Self::of_ids(alarms.map(|line| id(line).unwrap_or(0)))
+    }
+
+    /// Returns the number of the fence. Of several, the lowest counts.
+    pub(super) fn fence(&self) -> Option<u32> {
+        match self.signals.first()? {
+            Signal::Fence(number) => Some(*number),
+            _ => None,
+        }
+    }
+}
+
+/// Returns the id of the lease that the copy of a member keeps alive while it is ready.
+pub(super) fn ready_lease(member_id: u64) -> i64 {
+    i64::from_be_bytes(*b"mov\0\0\0\0\0") | (member_id >> 24) as i64
+}
+
+impl Etcd {
+    fn alarm(&self, action: AlarmAction, signal: Option<Signal>) -> Result<AlarmResponse> {
+        let request = AlarmRequest {
+            action: Enum::of(action),
+            member_id: signal.map_or(0, Signal::member_id),
+            alarm: Enum::of(signal.map_or(AlarmType::None, |_| AlarmType::Corrupt)),
+        };
+        self.call("Maintenance/Alarm", request)
+    }
+
+    /// Returns the alarms after all earlier entries of etcd's log.
+    pub(super) fn alarms(&self) -> Result<Alarms> {
+        let alarms = self.alarm(AlarmAction::Get, None)?.alarms;
+        Ok(Alarms::of_ids(alarms.iter().map(|alarm| alarm.member_id)))
+    }
+
+    pub(super) fn raise(&self, signal: Signal) -> Result<()> {
+        self.alarm(AlarmAction::Activate, Some(signal)).map(drop)
+    }
+
+    pub(super) fn clear(&self, signal: Signal) -> Result<()> {
+        self.alarm(AlarmAction::Deactivate, Some(signal)).map(drop)
+    }
+
+    /// Ends etcd's writes, with a fence that no earlier switch had.
+    pub(super) fn raise_fence(&self) -> Result<()> {
+        self.raise(Signal::Fence(
+            (RandomState::new().hash_one(0) as u32).max(SNAPSHOT_FENCE + 1),
+        ))
+    }
+
+    /// Clears all signals, so that etcd takes writes. Returns whether there were any.
+    pub(super) fn lift_fence(&self) -> Result<bool> {
+        let mut was_fenced = false;
+        while let Some(signal) = self.alarms()?.signals.pop_first() {
+            self.clear(signal)?;
+            was_fenced = true;
+        }
+        Ok(was_fenced)
+    }
+
+    /// Returns whether etcd refuses a write without any effect. Another alarm can lift a fence that is listed.
+    pub(super) fn refuses_writes(&self) -> Result<bool> {
+        match self.call::<()>("Lease/LeaseRevoke", LeaseIdRequest { id: 0 }) {
+            Err(error) if error.is(ApiError::Corrupt) => Ok(true),
+            Err(error) if !error.is(ApiError::LeaseNotFound) => Err(error),
+            _ => Ok(false),
+        }
+    }
+
+    /// Shows for a few seconds that the copy of this member is ready.
+    pub(super) fn show_ready(&self, member_id: u64) -> Result<()> {
+        let id = ready_lease(member_id);
+        // Behind a fence, the keep-alive of an expired lease would wait for its revocation for ever.
+        if self.runtime.block_on(self.lease(id))?.ttl > 0 {
+            let renewed =
+                self.call::<LeaseKeepAliveResponse>("Lease/LeaseKeepAlive", LeaseIdRequest { id });
+            return renewed.map(drop);
+        }
+        let ttl = READY_LEASE_TTL;
+        match self.call("Lease/LeaseGrant", LeaseGrantRequest { id, ttl }) {
+            Err(error) if error.is(ApiError::LeaseExists) || error.is(ApiError::Corrupt) => Ok(()),
+            Err(error) if error.is(ApiError::NoSpace) => refuse!("etcd is full: {error}"),
+            granted => granted,
+        }
+    }
+
+    /// Returns whether the copy of a member has been ready within about the last two seconds.
+    pub(super) fn is_ready(&self, member_id: u64) -> Result<bool> {
+        let lease = self.runtime.block_on(self.lease(ready_lease(member_id)))?;
+        Ok(lease.ttl > 0 && lease.granted_ttl - lease.ttl <= 2)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    proptest::proptest! {
+        #[test]
+        fn a_status_names_the_alarms(number: u32, gap in " {1,2}", other in "[^:]*", is_full: bool) {
+            let signals = [Signal::Go(number), Signal::Fence(number)];
+            let line = |it: &Signal| format!("memberID:{}{gap}alarm:CORRUPT ", it.member_id());
+            let mut errors: Vec<_> = signals.iter().map(line).chain([other]).collect();
+            errors.extend(is_full.then(|| "alarm:NOSPACE ".to_owned()));
+            let alarms = Alarms::of_status(&StatusResponse { errors, ..StatusResponse::default() });
+            assert_eq!(alarms.fence(), Some(number));
+            assert_eq!(alarms, Alarms { signals: signals.into(), has_others: is_full });
+        }
+    }
+}

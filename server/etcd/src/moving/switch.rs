@@ -1,0 +1,145 @@
+//! `move switch`: the coordinator of a two-phase commit. It raises the fence, waits for a vote of each host,
+//! and decides. All of its state is in etcd's alarms, so another run continues after a kill.
+
+use std::collections::BTreeSet;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use varve_etcd_api::Member;
+use varve_migrate::in_place::Signal;
+
+use super::arguments::Access;
+use super::error::{MoveError, Result, refuse, say};
+use super::etcd::Etcd;
+use super::signals::SNAPSHOT_FENCE;
+use crate::tuning::{ETCD_CALL_TIMEOUT, ETCD_RETRY_INTERVAL, SIGNAL_POLL_INTERVAL};
+
+pub(super) fn run(access: &Access, timeout: Duration) -> Result<()> {
+    let etcd = Etcd::connect(access, None)?;
+    let members = etcd.members()?;
+    let alarms = etcd.alarms()?;
+    if alarms.fence() == Some(SNAPSHOT_FENCE) {
+        refuse!("`move snapshot` has ended etcd's writes: run `varve-etcd move undo` first");
+    }
+    let is_new = alarms.fence().is_none();
+    if is_new {
+        // An interrupted undo may have left other signals.
+        etcd.lift_fence()?;
+        if alarms.has_others {
+            refuse!("etcd has an alarm of its own: see `etcdctl alarm list`. Nothing was changed");
+        }
+        expect_ready(&etcd, &members)?;
+    } else {
+        say!("an earlier run has ended etcd's writes, and this one continues");
+    }
+    let fenced = if is_new { etcd.raise_fence() } else { Ok(()) };
+    let began = Instant::now();
+    let mut outcome = fenced.and_then(|()| decide(&etcd, &members, timeout));
+    // An election in etcd must not leave it fenced.
+    while outcome.as_ref().is_err_and(MoveError::is_temporary)
+        && began.elapsed() < ETCD_CALL_TIMEOUT
+    {
+        sleep(ETCD_RETRY_INTERVAL);
+        outcome = Etcd::connect(access, None).and_then(|etcd| decide(&etcd, &members, timeout));
+    }
+    match outcome {
+        Err(error @ (MoveError::Unreachable(_) | MoveError::Status { .. })) => refuse!(
+            "{error}. It may refuse writes now: run `varve-etcd move switch` again, or `varve-etcd move undo`"
+        ),
+        decided => decided,
+    }
+}
+
+fn expect_ready(etcd: &Etcd, members: &[Member]) -> Result<()> {
+    let mut late = Vec::new();
+    for member in members {
+        if !etcd.is_ready(member.id)? {
+            late.push(member.name.as_str());
+        }
+    }
+    if !late.is_empty() {
+        refuse!(
+            "no copy is ready on {}: run `varve-etcd move copy` there, and wait until it says so. \
+             Nothing was changed",
+            late.join(", ")
+        );
+    }
+    Ok(())
+}
+
+/// Lets the copies end if all are equal within `timeout`, and lifts the fence otherwise.
+fn decide(etcd: &Etcd, members: &[Member], timeout: Duration) -> Result<()> {
+    let began = Instant::now();
+    let revision = etcd.revision()?;
+    say!("etcd refuses writes after revision {revision}");
+    loop {
+        let alarms = etcd.alarms()?;
+        if alarms.fence().is_none() {
+            etcd.lift_fence()?;
+            refuse!(
+                "the fence is gone, so etcd takes writes again: look for a job with `etcdctl alarm disarm`"
+            );
+        }
+        match tally(&alarms.signals, members) {
+            Ok(digest) => {
+                etcd.raise(Signal::Go(digest))?;
+                say!(
+                    "all copies are equal after {:.1?}: each host now replaces etcd by Varve",
+                    began.elapsed()
+                );
+                return Ok(());
+            }
+            Err(_) if began.elapsed() < timeout => sleep(SIGNAL_POLL_INTERVAL),
+            Err(why) if matches!(alarms.signals.last(), Some(Signal::Go(_))) => {
+                refuse!(
+                    "{why}. But hosts may have started Varve. `varve-etcd move undo` leads back"
+                );
+            }
+            Err(why) => {
+                etcd.lift_fence()?;
+                refuse!("the switch has timed out, so etcd takes writes again: {why}");
+            }
+        }
+    }
+}
+
+/// Returns the digest for which all members have voted, or why there is none.
+fn tally(signals: &BTreeSet<Signal>, members: &[Member]) -> Result<u32, String> {
+    let mut digests = BTreeSet::new();
+    let mut missing: Vec<_> = (0..=u8::MAX).zip(members).collect();
+    for signal in signals {
+        if let Signal::Vote { member, digest } = signal {
+            digests.insert(*digest);
+            missing.retain(|(place, _)| place != member);
+        }
+    }
+    let missing: Vec<_> = missing.iter().map(|(_, it)| it.name.as_str()).collect();
+    match Vec::from_iter(digests)[..] {
+        _ if !missing.is_empty() => Err(format!("no copy is sealed on {}", missing.join(", "))),
+        [digest] => Ok(digest),
+        _ => Err("the copies differ: compare their checksums. For users, set each password again, because etcd 3.4 \
+            gave it another hash on each member".to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_members_must_vote_for_one_digest() {
+        let members = ["a", "b"].map(|name| Member {
+            name: name.to_owned(),
+            ..Member::default()
+        });
+        let of = |votes: &[(u8, u32)]| {
+            let votes = votes
+                .iter()
+                .map(|&(member, digest)| Signal::Vote { member, digest });
+            tally(&votes.chain([Signal::Fence(7)]).collect(), &members)
+        };
+        assert_eq!(of(&[(0, 7), (1, 7)]), Ok(7));
+        assert_eq!(of(&[(0, 7), (2, 7)]).unwrap_err(), "no copy is sealed on b");
+        assert!(of(&[(0, 7), (1, 8)]).unwrap_err().contains("differ"));
+    }
+}

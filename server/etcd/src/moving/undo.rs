@@ -1,0 +1,61 @@
+//! `move undo`: gives etcd its files back if Varve has taken them, and lifts the fence.
+
+use std::process::Command;
+use std::thread::sleep;
+
+use varve_migrate::in_place::EtcdDir;
+
+use super::arguments::{Access, UndoArgs, given_path};
+use super::error::{Result, refuse, say};
+use super::etcd::Etcd;
+use super::signals::SNAPSHOT_FENCE;
+use crate::tuning::ETCD_RETRY_INTERVAL;
+
+pub(super) fn run(access: &Access, args: UndoArgs) -> Result<()> {
+    let Some(path) = args.data_dir else {
+        return lift(&Etcd::connect(access, None)?, args.snapshot_unused);
+    };
+    let wal_dir = given_path(&args.wal_dir);
+    let dir = EtcdDir { path, wal_dir };
+    if dir.give_back()? {
+        say!(
+            "Varve took no write, and {} is etcd's again",
+            dir.path.display()
+        );
+    }
+    let identity = dir.identity()?;
+    if let Some(command) = args.start.filter(|_| !dir.is_in_use()) {
+        let status = Command::new("sh").args(["-c", &command]).status()?;
+        if !status.success() {
+            refuse!("the command of --start has failed ({status}): start etcd, and run this again");
+        }
+    }
+    let mut reported = String::new();
+    loop {
+        match Etcd::connect(access, Some(identity))
+            .and_then(|etcd| lift(&etcd, args.snapshot_unused))
+        {
+            Err(error) if error.is_temporary() => {
+                if std::mem::replace(&mut reported, error.to_string()) != reported {
+                    say!("waiting until etcd runs on most hosts: {error}");
+                }
+                sleep(ETCD_RETRY_INTERVAL);
+            }
+            lifted => return lifted,
+        }
+    }
+}
+
+fn lift(etcd: &Etcd, is_snapshot_unused: bool) -> Result<()> {
+    if !is_snapshot_unused && etcd.alarms()?.fence() == Some(SNAPSHOT_FENCE) {
+        refuse!(
+            "another cluster may run with etcd's last snapshot. If none does or took a write, add --snapshot-unused"
+        );
+    }
+    if etcd.lift_fence()? {
+        say!("lifted the fence: etcd takes writes again");
+    } else {
+        say!("etcd has no fence");
+    }
+    Ok(())
+}
