@@ -22,3 +22,44 @@ tlsSecret: ""
 
 # More flags, such as --quota-backend-bytes=8589934592.
 flags: []
+
+# The user and group of all pods. With `auto`, OpenShift chooses them.
+userId: 10001
+
+# As in the specification of a pod. They apply to all pods of the release.
+imagePullSecrets: []
+nodeSelector: {}
+priorityClassName: ""
+tolerations: []
+
+# If empty, members prefer different machines.
+affinity: {}
+
+podAnnotations: {}
+# For the service of the clients.
+serviceAnnotations: {}
+
+# A PodMonitor and a PrometheusRule with Varve's alerts, for the Prometheus operator.
+podMonitor:
+  enabled: false
+  labels: {}
+
+# A continuous backup, in the folder `varve` of the volume RELEASE-backup. That outlives the release.
+backup:
+  enabled: false
+  size: 50Gi
+  class: ""
+  # The claim of a volume to use instead.
+  existingClaim: ""
+  # A secret with `username` and `password` of a user with the role root, if the cluster checks users.
+  userSecret: ""
+  # More flags of `varvectl snapshot follow`, such as --retention=72h.
+  flags: []
+
+# `helm install` begins with a backup if `claim` names its volume.
+restore:
+  claim: ""
+  # The folder of a continuous backup in that volume, or a snapshot of Varve or etcd.
+  path: varve
+  # More flags of `varvectl snapshot restore`, such as --at=2026-12-24T18:00:00Z.
+  flags: []

@@ -61,6 +61,7 @@ spec:
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
+      terminationGracePeriodSeconds: 60
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
@@ -72,6 +73,11 @@ spec:
       containers:
         - name: varve
           image: varve:0.2.0
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          resources: {limits: {memory: 2Gi}, requests: {cpu: 250m, memory: 512Mi}}
           command:
             - varve-etcd
             - --name=$(POD_NAME)
@@ -106,11 +112,10 @@ spec:
             httpGet: {path: /readyz, port: metrics}
             periodSeconds: 5
             timeoutSeconds: 5
-          resources: {limits: {memory: 2Gi}, requests: {cpu: 250m, memory: 512Mi}}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
+          # The service leads to a pod for a moment after its deletion.
+          lifecycle:
+            preStop:
+              exec: {command: [sleep, "5"]}
           volumeMounts:
             - {name: data, mountPath: /var/lib/etcd}
   volumeClaimTemplates:

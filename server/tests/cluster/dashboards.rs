@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::common::{Cluster, free_port, get, http, put, run_varvectl, wait_until};
 
 const QUERIES: &str = include_str!("dashboards.txt");
-const ALERTS: &str = include_str!("../../docs/alerts.yaml");
+const ALERTS: &str = include_str!("../../packages/helm/alerts.yaml");
 
 struct Prometheus {
     process: Child,
@@ -25,7 +25,10 @@ impl Prometheus {
         let config = serde_json::json!({
             "global": { "scrape_interval": "500ms" },
             // It does not start with a rule that it cannot read.
-            "rule_files": [concat!(env!("CARGO_MANIFEST_DIR"), "/docs/*alerts.yaml")],
+            "rule_files": [
+                concat!(env!("CARGO_MANIFEST_DIR"), "/packages/helm/alerts.yaml"),
+                concat!(env!("CARGO_MANIFEST_DIR"), "/docs/backup-alerts.yaml"),
+            ],
             "scrape_configs": [{
                 "job_name": "etcd",
                 "static_configs": [{ "targets": cluster.endpoints() }],

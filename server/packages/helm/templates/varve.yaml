@@ -1,11 +1,19 @@
 {{- $name := .Release.Name }}
-{{- $labels := dict "app.kubernetes.io/name" "varve" "app.kubernetes.io/instance" $name | toJson }}
-{{- $scheme := ternary "https" "http" (not (empty .Values.tlsSecret)) }}
+{{- $labels := include "varve.labels" . }}
+{{- $scheme := include "varve.scheme" . }}
+{{- range .Values.flags }}
+{{- if and (toString . | contains "-listen-client-urls=") (toString . | contains ":2379" | not) }}
+{{- fail "flags: --listen-client-urls must keep port 2379, to which the service leads" }}
+{{- end }}
+{{- end }}
 apiVersion: v1
 kind: Service
 metadata:
   name: {{ $name }}
   labels: {{ $labels }}
+  {{- with .Values.serviceAnnotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
 spec:
   selector: {{ $labels }}
   ports:
@@ -48,16 +56,15 @@ spec:
   template:
     metadata:
       labels: {{ $labels }}
+      {{- with .Values.podAnnotations }}
+      annotations: {{ toJson . }}
+      {{- end }}
     spec:
-      automountServiceAccountToken: false
-      enableServiceLinks: false
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
-        fsGroup: 10001
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
+      {{- include "varve.pod" . | nindent 6 }}
+      terminationGracePeriodSeconds: 60
+      {{- if .Values.affinity }}
+      affinity: {{ toJson .Values.affinity }}
+      {{- else }}
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
@@ -66,9 +73,11 @@ spec:
                 topologyKey: kubernetes.io/hostname
                 labelSelector:
                   matchLabels: {{ $labels }}
+      {{- end }}
       containers:
         - name: varve
-          image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+          {{- include "varve.container" . | nindent 10 }}
+          resources: {{ toJson .Values.resources }}
           command:
             - varve-etcd
             - --name=$(POD_NAME)
@@ -77,7 +86,7 @@ spec:
             - --listen-peer-urls={{ $scheme }}://0.0.0.0:2380
             - --listen-metrics-urls=http://0.0.0.0:2381
             - --join=dns:///{{ $name }}-members.$(POD_NAMESPACE).svc
-            - --expect={{ .Values.replicas }}
+            - --expect=$(REPLICAS)
             {{- if .Values.tlsSecret }}
             - --cert-file=/etc/varve/tls/tls.crt
             - --key-file=/etc/varve/tls/tls.key
@@ -91,6 +100,7 @@ spec:
             {{- range .Values.flags }}
             - {{ . | quote }}
             {{- end }}
+          envFrom: [configMapRef: {name: {{ $name }}-replicas}]
           env:
             - name: POD_NAME
               valueFrom:
@@ -98,6 +108,11 @@ spec:
             - name: POD_NAMESPACE
               valueFrom:
                 fieldRef: {fieldPath: metadata.namespace}
+            {{- if .Values.tlsSecret }}
+            - name: VARVECTL_ENDPOINTS
+              value: https://$(POD_NAME).{{ $name }}-members.$(POD_NAMESPACE).svc:2379
+            {{- include "varve.tlsVariables" . | nindent 12 }}
+            {{- end }}
           ports:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
@@ -115,11 +130,9 @@ spec:
             httpGet: {path: /readyz, port: metrics}
             periodSeconds: 5
             timeoutSeconds: 5
-          resources: {{ toJson .Values.resources }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
+          lifecycle:
+            preStop:
+              exec: {command: [sleep, "5"]}
           volumeMounts:
             - {name: data, mountPath: /var/lib/etcd}
             {{- if .Values.tlsSecret }}
@@ -134,10 +147,4 @@ spec:
     - metadata:
         name: data
       spec:
-        accessModes: [ReadWriteOnce]
-        {{- with .Values.storage.class }}
-        storageClassName: {{ . }}
-        {{- end }}
-        resources:
-          requests:
-            storage: {{ .Values.storage.size }}
+        {{- include "varve.claim" .Values.storage | nindent 8 }}

@@ -1,4 +1,4 @@
-# Prometheus' alert rules for the members. Those for backups are in backup-alerts.yaml.
+# Prometheus' alert rules for the members. Those for backups are in docs/backup-alerts.yaml.
 groups:
   - name: varve
     rules:

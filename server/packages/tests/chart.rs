@@ -1,0 +1,145 @@
+//! The chart, as Helm lints and renders it: `helm/*.*` and `helm/templates/*.*`.
+
+use std::process::Command;
+
+use varve_testing::skip;
+
+/// Values that switch on all parts.
+const ALL: &str = "tlsSecret=certs,backup.enabled=true,backup.userSecret=root,restore.claim=old,\
+    podMonitor.enabled=true,podMonitor.labels.release=prometheus,userId=auto,priorityClassName=high,\
+    nodeSelector.disk=fast,tolerations[0].operator=Exists,imagePullSecrets[0].name=pull,\
+    podAnnotations.a=b,serviceAnnotations.c=d,flags={--listen-peer-urls=https://0.0.0.0:2390}";
+
+fn has_helm() -> bool {
+    let is_there = Command::new("helm").arg("version").output().is_ok();
+    if !is_there {
+        skip::missing("helm");
+    }
+    is_there
+}
+
+fn helm(line: &str) -> Result<String, String> {
+    let mut helm = Command::new("helm");
+    helm.args(line.split(' '))
+        .current_dir(env!("CARGO_MANIFEST_DIR"));
+    let output = helm.output().unwrap();
+    let text = |bytes| String::from_utf8(bytes).unwrap();
+    if output.status.success() {
+        Ok(text(output.stdout))
+    } else {
+        Err(text(output.stdout) + &text(output.stderr))
+    }
+}
+
+fn render(flags: &str) -> Result<String, String> {
+    helm(&format!("template varve ./helm --namespace shop {flags}"))
+}
+
+/// Returns the documents of a file in order, each without comments, quotes and spaces inside of its lines.
+fn documents(text: &str) -> Vec<Vec<String>> {
+    let plain = |line: &str| {
+        let (indent, rest) = line.split_at(line.len() - line.trim_start().len());
+        (!rest.is_empty() && !rest.starts_with('#'))
+            .then(|| indent.to_owned() + &rest.replace(['"', ' '], ""))
+    };
+    let mut all: Vec<Vec<_>> = text
+        .split("---\n")
+        .map(|it| it.lines().filter_map(plain).collect())
+        .collect();
+    all.retain(|lines| !lines.is_empty());
+    all.sort();
+    all
+}
+
+#[test]
+#[ignore = "needs helm"]
+fn the_chart_gives_the_manifest() {
+    if !has_helm() {
+        return;
+    }
+    let chart = render("--show-only templates/varve.yaml")
+        .unwrap()
+        .replace(
+            r#"{"app.kubernetes.io/instance":"varve","app.kubernetes.io/name":"varve"}"#,
+            "{app: varve}",
+        )
+        .replace("envFrom: [configMapRef: {name: varve-replicas}]", "")
+        .replace("$(REPLICAS)", "3");
+    assert_eq!(
+        documents(&chart),
+        documents(include_str!("../kubernetes/varve.yaml"))
+    );
+    assert!(chart.contains(concat!("varve:", env!("CARGO_PKG_VERSION"))));
+}
+
+#[test]
+#[ignore = "needs helm"]
+fn each_value_reaches_each_of_its_places() {
+    if !has_helm() {
+        return;
+    }
+    helm("lint --strict ./helm").unwrap();
+    helm(&format!("lint --strict ./helm --set {ALL}")).unwrap();
+    let all = render(&format!("--set {ALL}")).unwrap();
+    // The members, the backup, the restore and two hooks.
+    for field in [
+        "priorityClassName",
+        "nodeSelector",
+        "tolerations",
+        "imagePullSecrets",
+    ] {
+        assert_eq!(all.matches(field).count(), 5, "{field}");
+    }
+    assert!(!all.contains("runAsUser") && !all.contains("fsGroup:"));
+    for text in [
+        "--initial-cluster=varve-0=https://varve-0.varve-members.shop.svc:2390",
+        r#"expr: (varve_alarms > 0) and on (job) up{job="shop/varve"}"#,
+        "value: https://$(POD_NAME).varve-members.$(POD_NAMESPACE).svc:2379",
+        r#"annotations: {"c":"d"}"#,
+    ] {
+        assert!(all.contains(text), "{text}");
+    }
+}
+
+#[test]
+#[ignore = "needs helm"]
+fn neither_the_number_of_members_nor_old_values_change_a_pod() {
+    if !has_helm() {
+        return;
+    }
+    let members =
+        |values| render(&format!("--show-only templates/varve.yaml --set {values}")).unwrap();
+    let usual = members("replicas=3");
+    assert_eq!(
+        members("replicas=5").replace("replicas: 5", "replicas: 3"),
+        usual
+    );
+    assert_eq!(
+        members("userId=null,backup=null,restore=null,podMonitor=null,affinity=null"),
+        usual
+    );
+}
+
+#[test]
+#[ignore = "needs helm"]
+fn mistakes_are_refused_by_name() {
+    if !has_helm() {
+        return;
+    }
+    for (values, text) in [
+        ("replica=5", "replica"),
+        ("backup.enable=true", "enable"),
+        ("storage.size=20GB", "size"),
+        (
+            "flags={--listen-client-urls=http://0.0.0.0:4001}",
+            "must keep port 2379",
+        ),
+        (
+            "restore.claim=old --is-upgrade",
+            "only `helm install` restores",
+        ),
+    ] {
+        let error = render(&format!("--set {values}")).unwrap_err();
+        assert!(error.contains(text), "{error}");
+    }
+}
