@@ -145,6 +145,9 @@ pub(crate) const OWN_URL_TIMEOUT: Duration = Duration::from_millis(300);
 /// Interval at which a node calls its own peer URL again, until that leads to it.
 pub(crate) const OWN_URL_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How long a login waits for the first leader of an imported cluster to replace the key for tokens.
+pub(crate) const TOKEN_KEY_TIMEOUT: Duration = Duration::from_secs(4);
+
 /// Time after `varvectl member keep` within which a stop makes each other member leave the cluster.
 pub(crate) const RETIREMENT_PERIOD: Duration = Duration::from_secs(600);
 

@@ -13,15 +13,17 @@
 
 use std::sync::Arc;
 
+use tokio::time::timeout;
 use varve_etcd_api::json::from_base64;
 use varve_protocol::{AuthenticateRequest, Request, WireError};
 use varve_raft::Auth;
-use varve_types::{ApiError, Caller};
+use varve_types::{ApiError, Caller, ClusterVersion};
 
 use super::peer::Peer;
 use super::{Gate, Guarded, Service};
 use crate::login::{TokenRefusal, TokenScope, caller_without_password, is_sealed_by};
 use crate::telemetry::audit::Origin;
+use crate::tuning::TOKEN_KEY_TIMEOUT;
 
 /// The words of a client about itself.
 #[derive(Debug, PartialEq, Eq)]
@@ -151,6 +153,12 @@ impl Service {
     /// Returns the user with this password, by users and roles with each acknowledged change.
     pub(super) async fn user_with(&self, name: &str, password: &str) -> Result<Caller, WireError> {
         self.confirm_rights().await?;
+        // The new key would end this session at once, and etcd's clients give their watches up then.
+        let _ = timeout(
+            TOKEN_KEY_TIMEOUT,
+            self.node.until(|| !self.is_new_key_due()),
+        )
+        .await;
         let auth = self.node.auth();
         if !auth.is_enabled() {
             return Err(ApiError::AuthNotEnabled.into());
@@ -164,6 +172,14 @@ impl Service {
             return Ok(caller);
         }
         Err(ApiError::AuthFailed.into())
+    }
+
+    /// Returns whether the leader is about to replace the key for tokens, as after an import. A new cluster gets
+    /// its version before its quota.
+    fn is_new_key_due(&self) -> bool {
+        let members = self.node.members();
+        self.node.auth().has_weak_key()
+            && (members.quota().is_none() || members.cluster_version() >= ClusterVersion::FIFTH)
     }
 
     /// Returns the user if this member has verified the password before, and knows of no newer one.

@@ -1,15 +1,28 @@
 //! A node whose stored identity contradicts its flags or its peers reconciles the two, or does not serve.
 
+use std::net::TcpListener;
 use std::process::Command;
 
-use crate::common::{Cluster, get, put, run_to_end, wait_until};
+use crate::common::http::send_as;
+use crate::common::{Cluster, get, put, run_to_end, run_varvectl, wait_until};
 
 /// Returns three stopped members without data. `etcd.db` has their keys and members, in etcd's format.
-async fn exported(flags: &[&str]) -> Cluster {
+async fn exported(flags: &[&str], commands: &[&str]) -> Cluster {
     let mut cluster = Cluster::start(3, flags);
     put(&cluster.members[0].client(), "k", "v").await.unwrap();
     let endpoint = cluster.members[0].endpoint();
-    let export = ["export", "--endpoints", &endpoint, "--to", "etcd.db"];
+    for command in commands {
+        let line = format!("--endpoints {endpoint} {command}");
+        assert_eq!(run_varvectl(&Vec::from_iter(line.split(' '))).2, Some(0));
+    }
+    let export = [
+        "export",
+        "--endpoints",
+        &endpoint,
+        "--to",
+        "etcd.db",
+        "--user=root:r",
+    ];
     assert_eq!(run_to_end(&export, cluster.path()).0, Some(0));
     for member in &mut cluster.members {
         member.kill();
@@ -29,7 +42,7 @@ fn import(cluster: &Cluster, flags: &[String]) -> Result<(), String> {
 
 #[tokio::test]
 async fn no_import_makes_each_host_a_cluster_of_its_own() {
-    let mut cluster = exported(&[]).await;
+    let mut cluster = exported(&[], &[]).await;
     let [data_dir, ..] = cluster.identity(0);
     let said = import(&cluster, &[data_dir]).unwrap_err();
     let own = format!(
@@ -59,7 +72,7 @@ async fn no_import_makes_each_host_a_cluster_of_its_own() {
 
 #[tokio::test]
 async fn a_wiped_member_heals_although_the_import_lacked_the_token() {
-    let mut cluster = exported(&["--initial-cluster-token=ours"]).await;
+    let mut cluster = exported(&["--initial-cluster-token=ours"], &[]).await;
     for index in 0..3 {
         import(&cluster, &cluster.identity(index)).unwrap();
         cluster.spawn(index);
@@ -70,6 +83,38 @@ async fn a_wiped_member_heals_although_the_import_lacked_the_token() {
     cluster.spawn(0);
     cluster.wait_healthy();
     assert_eq!(get(&cluster.members[0].client(), "k").await.unwrap(), "v");
+}
+
+/// The third member's port is silent, so the leader waits for it before it replaces the key of the import.
+#[tokio::test]
+async fn the_first_token_after_an_import_lasts() {
+    let commands = [
+        "user add root:r",
+        "user grant-role root root",
+        "auth enable",
+    ];
+    let mut cluster = exported(&["--bcrypt-cost=4"], &commands).await;
+    let _silent = TcpListener::bind(("127.0.0.1", cluster.members[2].peer_port)).unwrap();
+    for index in 0..2 {
+        import(&cluster, &cluster.identity(index)).unwrap();
+        cluster.spawn(index);
+    }
+    cluster.wait_healthy();
+    let member = &cluster.members[0];
+    let login = ("application/json", r#"{"name":"root","password":"r"}"#);
+    let reply = send_as(member.client_port, "POST", "/v3/auth/authenticate", login).body();
+    let reply: serde_json::Value = serde_json::from_str(&reply).unwrap();
+    member.wait_for_log("a random key signs tokens");
+    let token = reply["token"].as_str().unwrap();
+    let read = run_varvectl(&[
+        "--endpoints",
+        &member.endpoint(),
+        "--auth-jwt-token",
+        token,
+        "get",
+        "k",
+    ]);
+    assert_eq!(read.0, "k\nv\n", "{read:?}");
 }
 
 #[tokio::test]
