@@ -32,7 +32,7 @@ struct ClientInput {
     /// The time since which the client has sent no bytes during the current request. `None` until a read of
     /// its socket would block.
     quiet_since: Option<Instant>,
-    /// The time at which the current request first met the end of the input.
+    /// The time at which the request that is observed first met the end of the input.
     ended_at: Option<Instant>,
 }
 
@@ -52,7 +52,7 @@ impl Observed {
     pub(super) fn end_with_client(&self, ends: bool) {
         let mut input = self.0.lock();
         input.is_observed = ends;
-        input.ended_at = None;
+        input.ended_at.take_if(|_| !ends);
     }
 
     /// Returns once the client has given up a request. Poll it after the connection each time.
