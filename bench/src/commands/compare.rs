@@ -13,7 +13,7 @@ use crate::series::{self, Series};
 use crate::statistics::Estimate;
 use crate::summary;
 use crate::table::{Table, grouped};
-use crate::usage::name_of;
+use crate::usage::{name_of, require};
 use crate::wal_syncs::LogActivity;
 use crate::workload::description::OpMix;
 use crate::workload::properties::WorkloadArgs;
@@ -40,6 +40,9 @@ pub(crate) struct CompareArgs {
     /// Also measure one client on one connection.
     #[arg(long)]
     pub(crate) latency: bool,
+    /// Use mutual TLS for clients and members. Only for Varve and etcd.
+    #[arg(long, conflicts_with = "installed")]
+    tls: bool,
     #[command(flatten)]
     pub(crate) shape: LoadShape,
     #[command(flatten)]
@@ -63,6 +66,8 @@ impl CompareArgs {
         let ops = systems.iter().map(|system| {
             let rtt = self.spawn.profile.get().rtt;
             system.target.check_rtt(self.nodes, rtt)?;
+            let is_other = matches!(system.target, TargetKind::Other(_));
+            require(!(self.tls && is_other), "--tls is only for Varve and etcd")?;
             let mut ops = self.op.clone();
             ops.retain(|op| {
                 !self.installed || system.target.lacks(&self.shape.describe(*op)).is_none()
@@ -84,8 +89,9 @@ struct Side {
 /// Prints the systems, and returns those that have any of the operations.
 fn introduce(args: &CompareArgs, found: Vec<(Program, Vec<OpMix>)>) -> Vec<Side> {
     println!(
-        "{} node(s) of each system, one after the other:",
-        args.nodes
+        "{} node(s) of each system{}, one after the other:",
+        args.nodes,
+        if args.tls { " with mutual TLS" } else { "" }
     );
     let mut sides = Vec::new();
     for (program, ops) in found {
@@ -115,6 +121,7 @@ fn introduce(args: &CompareArgs, found: Vec<(Program, Vec<OpMix>)>) -> Vec<Side>
 
 /// Measures each side once in each repeat. A repeat starts with another side than the one before.
 async fn measure(args: &CompareArgs, runner: &mut Runner, sides: &mut [Side]) -> Result<()> {
+    runner.spawn.has_tls = args.tls;
     for repeat in 0..usize::from(args.repeats) {
         for turn in 0..sides.len() {
             let side = &mut sides[(repeat + turn) % sides.len()];
