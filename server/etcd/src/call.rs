@@ -124,7 +124,7 @@ pub(crate) fn answer<'l>(
     request: Request<RecvStream>,
     respond: SendResponse<Bytes>,
     table: &mut WriteTable,
-) -> Option<impl Future<Output = ()> + use<'l>> {
+) -> Option<BoxFuture<'l, ()>> {
     let id = respond.stream_id().as_u32();
     let replies = Replies::new(link, respond);
     let route = match Route::of(request.uri().path()) {
@@ -172,7 +172,8 @@ pub(crate) fn answer<'l>(
         table.add(link, call, incoming, begun);
         return None;
     }
-    Some(call.run(link, metadata, incoming))
+    // Boxed here, because each move on its way to the connection would copy all of its state.
+    Some(Box::pin(call.run(link, metadata, incoming)))
 }
 
 impl OpenCall {
