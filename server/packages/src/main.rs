@@ -4,6 +4,7 @@
 //! It needs Rust and nothing else. [`files`] lists the contents, and each format has a module.
 
 mod archive;
+mod build;
 mod debian;
 mod error;
 mod fedora;
@@ -32,6 +33,10 @@ struct PackageArgs {
     /// Folder with the programs `varve`, `varve-etcd` and `varvectl`. Without it, they are built.
     #[arg(long, value_name = "DIR")]
     binaries: Option<PathBuf>,
+    /// Build `varve-etcd` with profile-guided optimization. That needs an llvm-profdata of the version that
+    /// `rustc -vV` names.
+    #[arg(long, value_name = "LLVM_PROFDATA", num_args = 0..=1, require_equals = true, default_missing_value = "llvm-profdata")]
+    pgo: Option<PathBuf>,
     /// Folder for the packages.
     #[arg(long, value_name = "DIR")]
     output: Option<PathBuf>,
@@ -69,13 +74,17 @@ fn write_all(options: &PackageArgs) -> Result<()> {
     let binaries = match &options.binaries {
         Some(folder) => folder.clone(),
         None => {
-            build()?;
+            build::release()?;
             target.join("release")
         }
     };
+    let varve_etcd = match &options.pgo {
+        Some(profdata) => build::profile_guided(target, profdata)?,
+        None => binaries.join("varve-etcd"),
+    };
     let release = Release {
         varve: Program::read(&binaries.join("varve"))?,
-        varve_etcd: Program::read(&binaries.join("varve-etcd"))?,
+        varve_etcd: Program::read(&varve_etcd)?,
         varvectl: Program::read(&binaries.join("varvectl"))?,
         time: time(),
     };
@@ -109,26 +118,6 @@ fn write_all(options: &PackageArgs) -> Result<()> {
         let path = folder.join(name);
         fs::write(&path, &bytes).map_err(|error| format!("{}: {error}", path.display()))?;
         println!("{} ({:.1} MB)", path.display(), bytes.len() as f64 / 1e6);
-    }
-    Ok(())
-}
-
-/// Builds the programs for release.
-fn build() -> Result<()> {
-    let cargo = env::var_os("CARGO").unwrap_or("cargo".into());
-    // In one build, `varve` would get the features that `varve-etcd` asks of shared dependencies.
-    for programs in [
-        ["--bin=varve", "--bin=varvectl"],
-        ["--package=varve-etcd", "--bin=varve-etcd"],
-    ] {
-        let status = Command::new(&cargo)
-            .args(["build", "--release"])
-            .args(programs)
-            .current_dir(files::repository())
-            .status()?;
-        if !status.success() {
-            return Err("the programs cannot be built".into());
-        }
     }
     Ok(())
 }
