@@ -6,26 +6,52 @@
 //!
 //! Nor may several hosts of one list each serve a cluster of its own, after a restore without that list.
 
-use std::sync::Arc;
+use std::convert::Infallible;
+use std::future::pending;
+use std::sync::{Arc, Weak};
 
+use futures_util::future::join_all;
 use tokio::runtime::Handle;
 use varve_raft::{CheckRestored, Member};
 
 use super::error::NodeError;
 use super::first_start::has_run;
+use super::ports::Ports;
 use super::{formation, takeover};
 use crate::config::Config;
 use crate::members::peer_client::{self, PeerAnswer};
 use crate::members::{is_restored, was_always_alone};
+use crate::net::socket::BoundSocket;
 use crate::net::tls::Dialer;
 use crate::service::Service;
 
 /// Returns the check. It blocks, so it must not be called on an async worker.
-pub(crate) fn check(dialer: Dialer) -> CheckRestored {
+pub(crate) fn check(ports: &Ports) -> CheckRestored {
     let runtime = Handle::current();
+    let dialer = ports.dialer.clone();
+    let sockets: Vec<_> = ports
+        .members
+        .iter()
+        .map(|it| Arc::downgrade(&it.socket))
+        .collect();
     Arc::new(move |cluster_id, own, others| {
-        runtime.block_on(expect_no_history(&dialer, cluster_id, own, others))
+        runtime.block_on(async {
+            tokio::select! {
+                result = expect_no_history(&dialer, cluster_id, own, others) => result,
+                never = hang_up(&sockets) => match never {},
+            }
+        })
     })
+}
+
+/// Closes all connections that arrive. Restored members that start together ask each other, and would
+/// otherwise all wait for their timeout.
+async fn hang_up(sockets: &[Weak<BoundSocket>]) -> Infallible {
+    let arrivals = sockets
+        .iter()
+        .filter_map(|it| it.upgrade()?.incoming().ok());
+    join_all(arrivals.map(|it| async move { it.accept_all(|_, _| (), drop).await })).await;
+    pending().await
 }
 
 /// Asks all members at once. Fails if one of them has run together with member `own`.

@@ -8,6 +8,7 @@ use varve_raft::{InitialCluster, NodeHandle};
 
 use crate::config::{ClusterState, Config, join};
 use crate::lifecycle::data_dir::DataDir;
+use crate::lifecycle::ports::Ports;
 use crate::lifecycle::storage::Storage;
 use crate::lifecycle::{force_new_cluster, restored};
 use crate::members::peer_client::NodeStamp;
@@ -98,7 +99,7 @@ pub(super) fn raft_config(
     config: &Config,
     data_dir: &DataDir,
     storage: &Storage,
-    dialer: &Dialer,
+    ports: &Ports,
 ) -> varve_raft::Config {
     // Without these flags, the data directory defines the cluster. A member that joined
     // an existing cluster has its id from there, never from the flags.
@@ -138,8 +139,8 @@ pub(super) fn raft_config(
         corrupt_check_time: config.corrupt_check_time,
         force_new_cluster: config
             .force_new_cluster
-            .then(|| force_new_cluster::check_others(dialer.clone())),
-        check_restored: Some(restored::check(dialer.clone())),
+            .then(|| force_new_cluster::check_others(ports.dialer.clone())),
+        check_restored: Some(restored::check(ports)),
         initial_corrupt_check: config.initial_corrupt_check,
         slow_apply: config.slow_apply,
         ..usual

@@ -132,7 +132,7 @@ impl<'c> Start<'c> {
             config,
             &self.data_dir,
             &self.storage,
-            &self.ports.dialer,
+            &self.ports,
         ))
     }
 

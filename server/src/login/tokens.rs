@@ -322,6 +322,18 @@ mod tests {
     }
 
     #[test]
+    fn the_key_of_an_import_signs_for_no_user_without_a_password() {
+        let (mut auth, joe) = users();
+        let [user, role] = ["root"; 2].map(str::to_owned);
+        auth.change(&AuthChange::GrantRole { user, role }).unwrap();
+        let secret = b"made of no hashes".to_vec();
+        auth.change(&AuthChange::Enable { secret }).unwrap();
+        let forger = Tokens::new(&kinds()[0]).unwrap();
+        let (_, token) = forger.issue(scope(&auth), &joe).unwrap();
+        assert!(forger.open(scope(&auth), &token).is_err());
+    }
+
+    #[test]
     fn tokens_of_earlier_releases_count() {
         let (auth, joe) = users();
         let fourth = TokenScope {

@@ -1,6 +1,7 @@
 //! A node whose stored identity contradicts its flags or its peers reconciles the two, or does not serve.
 
-use std::net::TcpListener;
+use std::io::Read;
+use std::net::{TcpListener, TcpStream};
 use std::process::Command;
 
 use crate::common::http::send_as;
@@ -83,6 +84,19 @@ async fn a_wiped_member_heals_although_the_import_lacked_the_token() {
     cluster.spawn(0);
     cluster.wait_healthy();
     assert_eq!(get(&cluster.members[0].client(), "k").await.unwrap(), "v");
+}
+
+#[tokio::test]
+async fn an_imported_member_that_asks_the_others_lets_none_of_them_wait() {
+    let mut cluster = exported(&[], &[]).await;
+    let silent = TcpListener::bind(("127.0.0.1", cluster.members[2].peer_port)).unwrap();
+    import(&cluster, &cluster.identity(0)).unwrap();
+    std::fs::remove_file(cluster.members[0].log_path()).unwrap();
+    cluster.spawn(0);
+    let _question = silent.accept().unwrap();
+    let mut caller = TcpStream::connect(("127.0.0.1", cluster.members[0].peer_port)).unwrap();
+    assert_eq!(caller.read(&mut [0]).unwrap(), 0);
+    assert!(!cluster.members[0].log().contains("starting member"));
 }
 
 /// The third member's port is silent, so the leader waits for it before it replaces the key of the import.
