@@ -287,6 +287,15 @@ impl Cluster {
         self.ports.iter().map(|it| self.address(it[0])).collect()
     }
 
+    /// Returns the endpoints that have health and metrics without TLS.
+    pub(crate) fn plain_endpoints(&self) -> Vec<String> {
+        let plain = |&[client, _, spare]: &[u16; 3]| {
+            let port = if self.args.has_tls { spare } else { client };
+            format!("127.0.0.1:{port}")
+        };
+        self.ports.iter().map(plain).collect()
+    }
+
     /// Returns the folder with the nodes' data and logs.
     pub(crate) fn path(&self) -> &Path {
         self.folder.path()
@@ -412,9 +421,7 @@ impl Cluster {
     }
 
     async fn health(&self, index: usize) -> std::result::Result<(), String> {
-        let [client, _, spare] = self.ports[index];
-        let port = if self.args.has_tls { spare } else { client };
-        let endpoint = format!("127.0.0.1:{port}");
+        let endpoint = self.plain_endpoints().swap_remove(index);
         if let Some(peer) = self.program.target.peer() {
             let ready = prepare(peer, &endpoint, self.nodes.len());
             let ready = tokio::time::timeout(PEER_GREETING_TIMEOUT, ready).await;

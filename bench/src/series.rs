@@ -138,7 +138,7 @@ impl Series {
     ) -> Result<(Run, Counts)> {
         let has_log = !shape.describe(op).needs_keys() && session.target.speaks_etcd();
         let logged = cluster.as_ref().filter(|_| has_log);
-        let members = logged.map(Cluster::endpoints).unwrap_or_default();
+        let members = logged.map(Cluster::plain_endpoints).unwrap_or_default();
         let before = LogCounters::read_all(&members).await?;
         let cpu_before = cluster.as_ref().map_or(0, Cluster::cpu_nanos);
         let counts = session.measure_with_roles(op, shape).await?;
