@@ -16,7 +16,7 @@ const TRAINING: [&str; 5] = [
     "compare varve-etcd --tls --nodes 3 --op put,txn,get --value-size 100-10000 --keys 20000",
     "load varve-etcd --nodes 3 --op put,get --clients 8 --conns 8 --keys 1000",
     "load varve --nodes 1 --op put,get,list --clients 100 --keys 10000",
-    "kubernetes varve-etcd",
+    "watch varve-etcd --watchers 100 --keys 10 --rate 3000",
 ];
 
 /// Builds the programs into `target/release`.
@@ -34,11 +34,7 @@ pub(crate) fn profile_guided(target: &Path, profdata: &Path) -> Result<PathBuf> 
     run(Command::new(profdata).args(["merge", "--version"]))?;
     let program = target.join("pgo/varve-etcd");
     let counts = target.join("pgo/counts");
-    // The load generator kills its nodes, so their counters must be in a mapped file: `%c`.
-    build_with(&[
-        &format!("-Cprofile-generate={}", counts.display()),
-        "-Cllvm-args=-runtime-counter-relocation",
-    ])?;
+    build_with(&format!("-Cprofile-generate={}", counts.display()))?;
     if counts.exists() {
         fs::remove_dir_all(&counts)?;
     }
@@ -57,19 +53,19 @@ pub(crate) fn profile_guided(target: &Path, profdata: &Path) -> Result<PathBuf> 
             .arg(&program)
             .arg("--varve-etcd")
             .arg(&program);
-        run(bench.env("LLVM_PROFILE_FILE", counts.join("%p%c.profraw")))?;
+        run(bench.env("LLVM_PROFILE_FILE", counts.join("%p.profraw")))?;
     }
     let profile = target.join("pgo/varve-etcd.profdata");
     run(Command::new(profdata)
         .args(["merge", "-o"])
         .args([&profile, &counts]))?;
-    build_with(&[&format!("-Cprofile-use={}", profile.display())])?;
+    build_with(&format!("-Cprofile-use={}", profile.display()))?;
     Ok(program)
 }
 
-fn build_with(flags: &[&str]) -> Result<()> {
+fn build_with(flag: &str) -> Result<()> {
     let mut cargo = cargo();
-    cargo.env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"));
+    cargo.env("CARGO_ENCODED_RUSTFLAGS", flag);
     run(cargo.args(["build", "--profile=pgo"]).args(VARVE_ETCD))
 }
 
