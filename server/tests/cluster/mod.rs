@@ -17,6 +17,7 @@ mod hostile;
 mod identity;
 mod join;
 mod large;
+mod last_release;
 mod locks;
 mod membership;
 mod network;

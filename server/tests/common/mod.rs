@@ -436,6 +436,11 @@ impl Cluster {
         arguments
     }
 
+    /// Starts a member with another build of `varve`.
+    pub fn spawn_build(&mut self, index: usize, program: &Path) {
+        self.spawn_with(index, NodeProcess::command(program));
+    }
+
     /// Starts a real etcd as a member.
     pub fn spawn_etcd(&mut self, index: usize, program: &Path) {
         self.spawn_as(
