@@ -10,9 +10,8 @@ use std::path::Path;
 
 use jiff::Timestamp;
 use serde_json::{json, to_vec};
-use sha2::{Digest, Sha256};
 
-use crate::archive;
+use crate::archive::{self, digest};
 use crate::error::Result;
 use crate::files::{self, PackageEntry};
 use crate::program::{Program, output};
@@ -33,6 +32,17 @@ const CERTIFICATES: [&str; 2] = [
 
 /// Libraries that old versions of glibc load to resolve host names.
 const RESOLVERS: [&str; 3] = ["libnss_dns.so.2", "libnss_files.so.2", "libresolv.so.2"];
+
+/// The packages of Debian and of Fedora from which the image takes files.
+const ORIGINS: [&str; 7] = [
+    "libc6",
+    "glibc",
+    "libgcc-s1",
+    "libgcc",
+    "busybox",
+    "busybox-static",
+    "ca-certificates",
+];
 
 /// Returns the archive. Without `busybox`, the image has no shell.
 pub(crate) fn archive(release: &Release, busybox: Option<&Path>) -> Result<Vec<u8>> {
@@ -67,8 +77,34 @@ pub(crate) fn archive(release: &Release, busybox: Option<&Path>) -> Result<Vec<u
     archive::tar(&files, release.time)
 }
 
-fn digest(bytes: &[u8]) -> String {
-    format!("{:x}", Sha256::digest(bytes))
+/// Returns the licences of Varve, of its crates, and of the files that come from this machine.
+fn licences() -> Vec<PackageEntry> {
+    let own = [
+        ("LICENSE", include_str!("../../../LICENSE")),
+        ("NOTICES.txt", include_str!("../NOTICES.txt")),
+        ("IMAGE.txt", include_str!("../IMAGE.txt")),
+    ];
+    let own =
+        own.map(|(name, text)| PackageEntry::file(format!("usr/share/doc/varve/{name}"), text));
+    let list = |folder: &str| {
+        fs::read_dir(folder)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.path())
+    };
+    let mut paths: BTreeSet<_> = list("/usr/share/common-licenses").collect();
+    for origin in ORIGINS {
+        paths.insert(format!("/usr/share/doc/{origin}/copyright").into());
+        paths.extend(list(&format!("/usr/share/licenses/{origin}")));
+    }
+    let found = paths.iter().filter_map(|path| {
+        Some(PackageEntry::file(
+            &path.to_str()?[1..],
+            fs::read(path).ok()?,
+        ))
+    });
+    own.into_iter().chain(found).collect()
 }
 
 fn layer(release: &Release, busybox: Option<&Path>) -> Result<Vec<PackageEntry>> {
@@ -82,6 +118,7 @@ fn layer(release: &Release, busybox: Option<&Path>) -> Result<Vec<PackageEntry>>
         PackageEntry::folder("root", 0o700),
     ]);
     files.extend(files::programs(release, "usr/local/bin"));
+    files.extend(licences());
     let found = CERTIFICATES.iter().find_map(|path| fs::read(path).ok());
     files.extend(found.map(|bytes| PackageEntry::file(&CERTIFICATES[0][1..], bytes)));
 

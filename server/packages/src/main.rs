@@ -13,7 +13,7 @@ mod image;
 mod program;
 mod release;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::time::SystemTime;
 use std::{env, fs};
@@ -115,11 +115,17 @@ fn write_all(options: &PackageArgs) -> Result<()> {
                 image::archive(&release, busybox(options).as_deref())?,
             ),
         };
+        let checksum = format!("{}  {name}\n", archive::digest(&bytes));
+        write(&folder.join(format!("{name}.sha256")), checksum.as_bytes())?;
         let path = folder.join(name);
-        fs::write(&path, &bytes).map_err(|error| format!("{}: {error}", path.display()))?;
+        write(&path, &bytes)?;
         println!("{} ({:.1} MB)", path.display(), bytes.len() as f64 / 1e6);
     }
     Ok(())
+}
+
+fn write(path: &Path, bytes: &[u8]) -> Result<()> {
+    fs::write(path, bytes).map_err(|error| format!("{}: {error}", path.display()).into())
 }
 
 /// Returns SOURCE_DATE_EPOCH or the time of the last commit. Without both, the current time.

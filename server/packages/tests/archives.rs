@@ -48,9 +48,17 @@ fn write(format: &str, program: &str) -> (String, Vec<u8>) {
         "{}",
         String::from_utf8_lossy(&run.stderr)
     );
-    let package = fs::read_dir(output).unwrap().next().unwrap().unwrap();
-    let name = package.file_name().into_string().unwrap();
-    (name, fs::read(package.path()).unwrap())
+    let files = fs::read_dir(&output)
+        .unwrap()
+        .map(|file| file.unwrap().file_name());
+    let name = files.min().unwrap().into_string().unwrap();
+    let check = Command::new("sha256sum")
+        .args(["--check", "--quiet", &format!("{name}.sha256")])
+        .current_dir(&output)
+        .status();
+    assert!(check.unwrap().success());
+    let bytes = fs::read(output.join(&name)).unwrap();
+    (name, bytes)
 }
 
 fn read_tar(bytes: &[u8]) -> Files {
@@ -154,6 +162,7 @@ fn the_debian_package_can_replace_etcd() {
     let unit = &files["usr/lib/systemd/system/etcd.service"].bytes;
     assert!(String::from_utf8_lossy(unit).contains("\nType=notify\n"));
     assert!(files.contains_key("usr/share/doc/varve/server/docs/operations.md"));
+    assert!(files.contains_key("usr/share/doc/varve/server/packages/NOTICES.txt"));
 }
 
 /// Returns the values of a setting of the unit.
@@ -198,6 +207,7 @@ fn the_rpm_keeps_changed_settings_and_names_its_libraries() {
     for name in PROGRAMS {
         assert_eq!(find(&format!("/usr/bin/{name}")).permissions(), 0o755);
     }
+    find("/usr/share/doc/varve/server/packages/NOTICES.txt");
     let flags = find("/etc/etcd/etcd.conf").flags();
     assert!(flags.contains(rpm::FileFlags::CONFIG | rpm::FileFlags::NOREPLACE));
     let requires = package.metadata.get_requires().unwrap();
@@ -242,6 +252,9 @@ fn the_image_has_all_libraries_of_its_programs() {
     let files = read_tar(layer);
     assert_has_programs(&files, "usr/local/bin");
     assert_eq!(files["var/lib/etcd"].mode, 0o1777);
+    for name in ["LICENSE", "NOTICES.txt", "IMAGE.txt"] {
+        assert!(files.contains_key(&format!("usr/share/doc/varve/{name}")));
+    }
     let root = tempfile::tempdir().unwrap();
     Archive::new(&**layer).unpack(&root).unwrap();
     let find = |name: &str| {
