@@ -124,7 +124,7 @@ pub(crate) fn answer<'l>(
     request: Request<RecvStream>,
     respond: SendResponse<Bytes>,
     table: &mut WriteTable,
-) -> Option<BoxFuture<'l, ()>> {
+) -> Option<impl Future<Output = ()> + use<'l>> {
     let id = respond.stream_id().as_u32();
     let replies = Replies::new(link, respond);
     let route = match Route::of(request.uri().path()) {
@@ -172,8 +172,7 @@ pub(crate) fn answer<'l>(
         table.add(link, call, incoming, begun);
         return None;
     }
-    // Boxed here, because each move on its way to the connection would copy all of its state.
-    Some(Box::pin(call.run(link, metadata, incoming)))
+    Some(call.run(link, metadata, incoming))
 }
 
 impl OpenCall {

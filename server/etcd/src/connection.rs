@@ -10,7 +10,7 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::task::{Context, Poll, ready};
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, Either};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use h2::server::Builder;
@@ -94,7 +94,7 @@ async fn run(mut client: Http2Client) -> Result<(), Box<dyn Error>> {
             while let Poll::Ready(Some(())) = calls.poll_next_unpin(context) {}
             let running = calls.len();
             for batch in link.session.take_batches() {
-                calls.push(batch as BoxFuture<'_, ()>);
+                calls.push(Either::Right(batch as BoxFuture<'_, ()>));
             }
             if calls.len() > running {
                 continue;
@@ -112,15 +112,17 @@ async fn run(mut client: Http2Client) -> Result<(), Box<dyn Error>> {
                     respond.send_reset(Reason::REFUSED_STREAM);
                 } else if call::is_grpc(&request) {
                     client.slot.identified();
-                    calls.extend(call::answer(&link, request, respond, &mut table));
+                    calls.extend(
+                        call::answer(&link, request, respond, &mut table).map(Either::Left),
+                    );
                 } else {
                     link.turn_away
                         .begin(service, respond.stream_id().as_u32(), None);
                     let page = pages::answer(&link, request, respond);
-                    calls.push(Box::pin(page));
+                    calls.push(Either::Right(Box::pin(page)));
                 }
             }
-            calls.extend(table.take_batches(&link));
+            calls.extend(table.take_batches(&link).map(Either::Right));
             if calls.len() == running {
                 ready!(send(context, is_open))?;
                 return Poll::Pending;
