@@ -275,6 +275,10 @@ pub(crate) const POLLING_PROPOSALS: u32 = 4;
 /// proposals makes the Raft event loop busy-poll instead of sleeping.
 pub(crate) const POLLING_PROPOSAL_GAP: Duration = Duration::from_micros(700);
 
+/// The same if over two proposals of other clients came in between, so that the client has waited for two
+/// group commits.
+pub(crate) const POLLING_SHARED_GAP: Duration = Duration::from_micros(1400);
+
 /// How long the Raft event loop busy-polls its queue before it sleeps, while a single client writes back to
 /// back. This covers a durable write of the log, or the time until the client's next request.
 pub const SPIN_BEFORE_SLEEP: Duration = Duration::from_micros(250);

@@ -333,7 +333,9 @@ impl Machine for AppliedMember {
     }
 
     fn expects_job(&mut self) -> bool {
-        self.shared.has_lone_client.swap(false, Ordering::Relaxed)
+        self.shared
+            .should_applier_poll
+            .swap(false, Ordering::Relaxed)
     }
 
     fn backend(&self) -> &dyn Backend {

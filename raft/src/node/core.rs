@@ -106,11 +106,11 @@ impl Core {
             TurnInput::Propose(client, proposal) => {
                 if let Some(now) = self.replica.stopwatch.now {
                     self.polling
-                        .note(*client, self.replica.pending_proposals() == 0, now);
-                    let is_lone = self.polling.pays(now);
+                        .note(*client, self.replica.pending_proposals(), now);
+                    let pays = self.polling.pays(now);
                     self.shared
-                        .has_lone_client
-                        .store(is_lone, Ordering::Relaxed);
+                        .should_applier_poll
+                        .store(pays, Ordering::Relaxed);
                 }
                 let bytes = proposal.commands.len();
                 self.shared

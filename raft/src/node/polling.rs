@@ -1,39 +1,57 @@
 //! Decides whether the core and the applier poll their queues before they sleep.
 //!
-//! Polling saves the time of a wake, but burns CPU time until the next input. It pays only for a client
-//! that waits for each answer from a fast disk and then sends the next write. Other clients, a cloud's
+//! Polling saves the time of a wake, but burns CPU time until the next input. It pays only for clients
+//! that wait for each answer from a fast disk and then send the next write. A full load, a cloud's
 //! sync times or a pause end it (`papers/one-client.md`).
 
 use std::time::Instant;
 
-use crate::tuning::{POLLING_PROPOSAL_GAP, POLLING_PROPOSALS};
+use crate::tuning::{POLLING_PROPOSAL_GAP, POLLING_PROPOSALS, POLLING_SHARED_GAP};
 
-/// The newest proposals that one client has sent in quick turns.
+/// Observes one client as a sample of all, for as long as it writes back to back.
 #[derive(Debug, Default)]
 pub(crate) struct Polling {
-    /// The client id, if any, and the arrival time of the last proposal. Used to detect one client that
-    /// writes back to back, for which busy polling pays.
-    last: Option<(Option<u64>, Instant)>,
+    client: Option<u64>,
+    /// The arrival of its last proposal.
+    last: Option<Instant>,
+    /// The number of proposals of other clients since then.
+    others: usize,
     in_a_row: u32,
 }
 
 impl Polling {
-    /// Notes a proposal. `is_alone` says that no earlier one waits for its commit.
-    pub(crate) fn note(&mut self, client: Option<u64>, is_alone: bool, now: Instant) {
-        let follows = |(last, at)| last == client && now - at <= POLLING_PROPOSAL_GAP;
-        let is_in_a_row = self.last.replace((client, now)).is_some_and(follows) && is_alone;
-        self.in_a_row = if is_in_a_row {
+    /// Notes a proposal, before which `pending` ones wait for their commit.
+    pub(crate) fn note(&mut self, client: Option<u64>, pending: usize, now: Instant) {
+        let is_in_time = self.is_in_time(now);
+        if is_in_time && client != self.client {
+            self.others += 1;
+            return;
+        }
+        // Proposals are committed in order.
+        let has_waited = pending <= self.others;
+        let in_a_row = if is_in_time && has_waited {
             self.in_a_row.saturating_add(1)
         } else {
             0
         };
+        *self = Self {
+            client,
+            last: Some(now),
+            others: 0,
+            in_a_row,
+        };
     }
 
     pub(crate) fn pays(&self, now: Instant) -> bool {
-        self.in_a_row >= POLLING_PROPOSALS
-            && self
-                .last
-                .is_some_and(|(_, at)| now - at <= POLLING_PROPOSAL_GAP)
+        self.in_a_row >= POLLING_PROPOSALS && self.is_in_time(now)
+    }
+
+    fn is_in_time(&self, now: Instant) -> bool {
+        let gap = match self.others {
+            0..=2 => POLLING_PROPOSAL_GAP,
+            _ => POLLING_SHARED_GAP,
+        };
+        self.last.is_some_and(|at| now - at <= gap)
     }
 }
 
@@ -43,19 +61,23 @@ mod tests {
 
     use super::*;
 
+    /// Each client proposes once in so many microseconds.
+    fn pays(clients: u64, pending: usize, micros: u64) -> bool {
+        let mut polling = Polling::default();
+        let mut now = Instant::now();
+        for number in 0..10 * clients {
+            now += Duration::from_micros(micros / clients);
+            polling.note(Some(number % clients), pending, now);
+        }
+        assert!(!polling.pays(now + 2 * POLLING_SHARED_GAP));
+        polling.pays(now)
+    }
+
     #[test]
-    fn polling_pays_only_for_one_client_that_waits_for_quick_answers() {
-        let pays = |clients: u64, is_alone, micros| {
-            let mut polling = Polling::default();
-            let mut now = Instant::now();
-            for number in 0..10 {
-                now += Duration::from_micros(micros);
-                polling.note(Some(number % clients), is_alone, now);
-            }
-            assert!(!polling.pays(now + 2 * POLLING_PROPOSAL_GAP));
-            polling.pays(now)
-        };
-        assert!(pays(1, true, 400));
-        assert!(!pays(2, true, 400) && !pays(1, false, 400) && !pays(1, true, 2_400));
+    fn polling_pays_only_for_clients_that_wait_for_quick_answers() {
+        assert!(pays(1, 0, 400) && pays(4, 3, 500) && pays(32, 20, 900));
+        assert!(!pays(1, 1, 400) && !pays(4, 4, 500), "they do not wait");
+        assert!(!pays(1, 0, 2_400) && !pays(100, 50, 5_000), "slow answers");
+        assert!(!pays(2, 0, 1_000) && !pays(6, 0, 3_000), "2,000 a second");
     }
 }

@@ -58,7 +58,7 @@ pub(crate) struct Shared {
     awaits_applier: AtomicBool,
     /// Whether the recent proposals came back to back from a single client. If so, the apply thread clears
     /// the flag and [polls](super::polling) its queue before it sleeps, to save a wake-up.
-    pub(crate) has_lone_client: AtomicBool,
+    pub(crate) should_applier_poll: AtomicBool,
     pub(crate) observers: Observers,
     /// The store in use. The applier replaces it when it installs a snapshot.
     pub(crate) current: ArcSwap<Current>,
@@ -131,7 +131,7 @@ impl Shared {
             inputs,
             wake_core,
             awaits_applier: AtomicBool::new(false),
-            has_lone_client: AtomicBool::new(false),
+            should_applier_poll: AtomicBool::new(false),
             observers: Observers::default(),
             current: ArcSwap::from_pointee(Current::of(&started.store, number)),
             membership: Arc::new(ArcSwap::new(Arc::clone(&started.membership))),
