@@ -279,7 +279,7 @@ pub(crate) const POLLING_PROPOSAL_GAP: Duration = Duration::from_micros(700);
 /// group commits.
 pub(crate) const POLLING_SHARED_GAP: Duration = Duration::from_micros(1400);
 
-/// How long the Raft event loop busy-polls its queue before it sleeps, while a single client writes back to
+/// How long the Raft event loop busy-polls its queue before it sleeps, while a few clients write back to
 /// back. This covers a durable write of the log, or the time until the client's next request.
 pub const SPIN_BEFORE_SLEEP: Duration = Duration::from_micros(250);
 

@@ -56,7 +56,7 @@ pub(crate) struct Shared {
     wake_core: WakeCore,
     /// Whether the Raft event loop has work that waits for entries to be applied.
     awaits_applier: AtomicBool,
-    /// Whether the recent proposals came back to back from a single client. If so, the apply thread clears
+    /// Whether the recent proposals came back to back from a few clients. If so, the apply thread clears
     /// the flag and [polls](super::polling) its queue before it sleeps, to save a wake-up.
     pub(crate) should_applier_poll: AtomicBool,
     pub(crate) observers: Observers,
