@@ -133,13 +133,14 @@ fn the_commands_for_kubeadm_move_a_member_with_mutual_tls() {
         "{variables} mkdir -p $pki /etc/kubernetes/manifests
         cp ca.pem $pki/ca.crt; cp server-cert.pem $pki/server.crt; cp server-key.pem $pki/server.key
         echo '    image: etcd:3' >/etc/kubernetes/manifests/etcd.yaml
+        echo 'echo $@ >ctr.log' >usr/bin/ctr; chmod +x usr/bin/ctr
         systemctl start etcd"
     ));
     host.repeat(&format!("{variables} etcdctl put first 1"));
     host.follow("With kubeadm", &variables);
     // The kubelet's part.
-    let image = concat!("    image: varve:", env!("CARGO_PKG_VERSION"), "\n");
-    assert_eq!(host.must("cat /etc/kubernetes/manifests/etcd.yaml"), image);
+    let names = concat!("/varve:", env!("CARGO_PKG_VERSION"), " etcd:3\n");
+    assert!(host.must("cat ctr.log").ends_with(names));
     host.cluster.spawn(0);
     host.repeat(&format!("{variables} etcdctl put second 2"));
     assert_eq!(
