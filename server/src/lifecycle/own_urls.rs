@@ -7,7 +7,7 @@
 //! | another node as the same member | any | is a copy, and waits |
 //! | no peer port | have other URLs for it and for all other members | may be a copy, and waits |
 //! | no peer port | have other URLs for it | takes part, but is not ready. With `--join`, it changes its URLs |
-//! | a wrong certificate, or no listener of that scheme and port | have these URLs | takes part, but is not ready |
+//! | a wrong certificate, or no listener of that scheme and port | have these URLs | takes part and is healthy, but not ready |
 //! | nothing, or DNS lacks the name | have these URLs | is present: DNS may list a pod only once it is ready |
 
 use std::sync::Arc;
@@ -141,7 +141,7 @@ async fn examine(service: &Service, flags: &FlagUrls, has_twin: &mut bool) -> Op
         }
         Occupant::Twin | Occupant::Unknown => return None,
     };
-    presence.set_doubt(doubt.clone());
+    presence.set_doubt(doubt.clone(), has_moved || *has_twin);
     if may_call {
         presence.allow_calls();
     }

@@ -9,13 +9,21 @@
 use parking_lot::Mutex;
 use tokio::sync::SetOnce;
 
+/// Why this node does not count as present.
+#[derive(Debug, Clone)]
+pub(crate) struct Doubt {
+    pub(crate) why: String,
+    /// Whether it fails `/health` beside `/readyz`. A proxy at the right URL may forward only to a healthy node.
+    pub(crate) fails_health: bool,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Presence {
     /// Set once this node may connect to other members.
     may_call: SetOnce<()>,
     /// Set once no doubt is left.
     settled: SetOnce<()>,
-    doubt: Mutex<Option<String>>,
+    doubt: Mutex<Option<Doubt>>,
 }
 
 impl Presence {
@@ -29,12 +37,11 @@ impl Presence {
         self.allow_calls();
     }
 
-    pub(crate) fn set_doubt(&self, doubt: String) {
-        *self.doubt.lock() = Some(doubt);
+    pub(crate) fn set_doubt(&self, why: String, fails_health: bool) {
+        *self.doubt.lock() = Some(Doubt { why, fails_health });
     }
 
-    /// Returns why this node does not count as present.
-    pub(crate) fn doubt(&self) -> Option<String> {
+    pub(crate) fn doubt(&self) -> Option<Doubt> {
         self.doubt
             .lock()
             .clone()

@@ -76,6 +76,7 @@ async fn a_listed_member_with_another_scheme_is_ready_after_its_update() {
     });
     // It works over its own connections.
     put(&member.client(), "k", "v").await.unwrap();
+    assert!(member.get("/health").0.contains(" 503 "));
     let said = readiness(member);
     let command = said.split('`').nth(1).unwrap();
     let endpoints = format!("--endpoints={}", cluster.members[1].endpoint());
@@ -102,7 +103,7 @@ async fn a_member_that_listens_on_another_port_is_not_ready() {
         readiness(member).contains("check --listen-peer-urls")
     });
     put(&member.client(), "k", "v").await.unwrap();
-    assert!(member.get("/health").0.contains(" 503 ") && member.get("/livez").0.contains(" 200 "));
+    assert!(member.get("/health").0.contains(" 200 ") && member.get("/livez").0.contains(" 200 "));
 }
 
 #[tokio::test]

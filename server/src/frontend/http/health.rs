@@ -88,8 +88,13 @@ pub(super) async fn check(service: &Service, serializable: bool) -> Result<(), U
     let view = if serializable {
         service.node.view()
     } else {
-        if let Some(doubt) = service.cluster.presence.doubt() {
-            return Err(Unhealthy::Absent { doubt });
+        if let Some(doubt) = service
+            .cluster
+            .presence
+            .doubt()
+            .filter(|it| it.fails_health)
+        {
+            return Err(Unhealthy::Absent { doubt: doubt.why });
         }
         if service.node.status().leader == 0 {
             return Err(Unhealthy::NoLeader);

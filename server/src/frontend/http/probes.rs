@@ -47,7 +47,10 @@ impl Check {
             Self::DataCorruption => health::check_damage(service),
             Self::Disk | Self::NonLearner => Ok(()),
             Self::SerializableRead => health::check(service, true).await,
-            Self::LinearizableRead => health::check(service, false).await,
+            Self::LinearizableRead => match service.cluster.presence.doubt() {
+                Some(doubt) => Err(Unhealthy::Absent { doubt: doubt.why }),
+                None => health::check(service, false).await,
+            },
         }
     }
 }
