@@ -133,7 +133,7 @@ fn the_commands_for_kubeadm_move_a_member_with_mutual_tls() {
         "{variables} mkdir -p $pki /etc/kubernetes/manifests
         cp ca.pem $pki/ca.crt; cp server-cert.pem $pki/server.crt; cp server-key.pem $pki/server.key
         echo '    image: etcd:3' >/etc/kubernetes/manifests/etcd.yaml
-        echo 'echo $@ >ctr.log' >usr/bin/ctr; chmod +x usr/bin/ctr
+        echo 'echo ctr $@ >ctr.log' >usr/bin/ctr; chmod +x usr/bin/ctr
         systemctl start etcd"
     ));
     host.repeat(&format!("{variables} etcdctl put first 1"));
