@@ -305,8 +305,7 @@ fn data_moves_from_etcd_and_back() {
     etcd.login = "root:secret";
     assert_same(&etcd.answers(), &expected);
     assert!(etcd.ctl("lease list").contains("found 1 leases"));
-    assert!(etcd.ctl("alarm list").contains("NOSPACE"));
-    etcd.ctl("alarm disarm");
+    assert_eq!(etcd.ctl("alarm list"), "", "the import ends NOSPACE");
     etcd.ctl("put a0 next");
     etcd.ctl("compaction 43");
     etcd.ctl("defrag");
