@@ -63,7 +63,7 @@ pub(crate) type Http2 = Pin<Box<Connection<Socket, Bytes>>>;
 
 /// Opens an HTTP/2 connection.
 pub(crate) async fn open(endpoint: &str) -> Result<(SendRequest<Bytes>, Http2), String> {
-    let stream = super::stream::open(endpoint, "h2").await?;
+    let stream = super::stream::open(endpoint, Some("h2")).await?;
     let (send, connection) = h2::client::Builder::new()
         .initial_window_size(WINDOW)
         .initial_connection_window_size(WINDOW)

@@ -54,7 +54,7 @@ pub(crate) struct Pipe {
 
 impl Pipe {
     pub(super) async fn connect(endpoint: &str, mut codec: Box<dyn Codec>) -> Result<Self, String> {
-        let socket = super::stream::open(endpoint, "h2").await?;
+        let socket = super::stream::open(endpoint, Some("h2")).await?;
         let address = socket.tcp().local_addr();
         let (output, mut awaited) = codec.greet(address.map_or(0, |it| it.port()));
         let mut pipe = Self {

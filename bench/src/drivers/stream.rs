@@ -54,8 +54,8 @@ impl Certificates {
 
 /// Connects to an endpoint. For a cluster of the user's, certificates come from the variables of `varvectl`:
 /// `VARVECTL_CACERT`, `VARVECTL_CERT` and `VARVECTL_KEY`. `protocol` is the one that an HTTP server
-/// must choose for the connection.
-pub(super) async fn open(endpoint: &str, protocol: &str) -> Result<Stream, String> {
+/// must choose for the connection. Varve's own has no such name.
+pub(super) async fn open(endpoint: &str, protocol: Option<&str>) -> Result<Stream, String> {
     let socket = dial(endpoint).await?;
     if !endpoint.starts_with("https://") {
         return Ok(Stream::Plain(socket));
@@ -73,7 +73,7 @@ pub(super) async fn open(endpoint: &str, protocol: &str) -> Result<Stream, Strin
     };
     let connector = Connector::new(ClientTls {
         files,
-        protocols: vec![protocol.as_bytes().to_vec()],
+        protocols: Vec::from_iter(protocol.map(Vec::from)),
         ..ClientTls::default()
     });
     let connector = connector.map_err(|error| error.to_string())?;

@@ -29,7 +29,7 @@ pub(crate) struct VarveLink {
 
 impl VarveLink {
     pub(crate) async fn connect(endpoint: &str) -> Result<Self, String> {
-        let opened = tokio::time::timeout(DIAL_TIMEOUT, open(endpoint, "varve")).await;
+        let opened = tokio::time::timeout(DIAL_TIMEOUT, open(endpoint, None)).await;
         let stream = opened.map_err(|_| format!("no connection within {DIAL_TIMEOUT:?}"))??;
         let raw = RawConnection::over(stream);
         Ok(Self { raw })
