@@ -8,7 +8,7 @@ use varve_client::http::Method;
 use super::http;
 use crate::arguments::MemberKeepArgs;
 use crate::failure::{Outcome, bail, bail_args, failed};
-use crate::output::{note, to_stdout};
+use crate::output::{note, say};
 use crate::settings::Settings;
 
 /// An entry of `/members`.
@@ -36,7 +36,7 @@ pub(super) async fn run(args: &MemberKeepArgs, settings: &Settings) -> Outcome {
         let _ = http::send(settings, url, (Method::DELETE, "/members/retire"), "").await;
     }
     if others.is_empty() {
-        return to_stdout(b"All members stay\n");
+        return say!("All members stay");
     } else if kept.is_empty() {
         bail_args!("no member has one of these names: see `member list`");
     }
@@ -59,7 +59,7 @@ pub(super) async fn run(args: &MemberKeepArgs, settings: &Settings) -> Outcome {
     }
     for member in leaving {
         retire(member, settings).await?;
-        to_stdout(format!("Member {} leaves when it is stopped\n", member.name).as_bytes())?;
+        say!("Member {} leaves when it is stopped", member.name)?;
     }
     Ok(())
 }

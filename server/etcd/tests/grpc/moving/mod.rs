@@ -10,6 +10,14 @@ use crate::common::{run_to_end, run_varvectl, wait_until};
 
 const READY: &str = "ready: ";
 
+/// Returns the id of the key's lease.
+fn put_leased_key(site: &Site) -> String {
+    let granted = site.ctl("lease grant 600");
+    let lease = granted.split(' ').nth(1).unwrap();
+    site.ctl(&format!("put leased 1 --lease {lease}"));
+    lease.to_owned()
+}
+
 #[test]
 #[ignore = "needs etcd"]
 fn a_move_under_load_loses_nothing_although_each_step_is_killed() {
@@ -29,13 +37,7 @@ fn a_move_under_load_loses_nothing_although_each_step_is_killed() {
     site.tool(0, "switch").fails_with("no copy is ready on n");
     copies.extend([site.copy(1), site.copy(2)]);
     copies.iter().for_each(|copy| copy.wait_for(READY));
-    let lease = site
-        .ctl("lease grant 600")
-        .split(' ')
-        .nth(1)
-        .unwrap()
-        .to_owned();
-    site.ctl(&format!("put leased 1 --lease {lease}"));
+    let lease = put_leased_key(&site);
     let watch = site.spawn_ctl("watch --prefix k --rev 3");
 
     let is_fenced = AtomicBool::new(false);
@@ -201,13 +203,7 @@ fn no_lease_ends_after_the_last_snapshot_and_a_restore_of_it_starts() {
     let Some(mut site) = Site::start(3, &[]) else {
         return;
     };
-    let lease = site
-        .ctl("lease grant 600")
-        .split(' ')
-        .nth(1)
-        .unwrap()
-        .to_owned();
-    site.ctl(&format!("put leased 1 --lease {lease}"));
+    let lease = put_leased_key(&site);
     site.tool(0, "snapshot --to last.db")
         .succeeds_with("saved the last revision, 2,");
     assert!(site.try_ctl(&format!("lease revoke {lease}")).is_err());
