@@ -11,7 +11,7 @@ use std::fmt;
 /// | 2 | a5b6eb5 | history gives way; a transaction may delete an open range and put a key in it |
 /// | 3 | 8597b81 | the version is part of the membership; previous values count before compression; a negative revision in a transaction is compacted; keys of 16 KiB; requests of 32 MiB |
 /// | 4 | 0.2.0 | each entry has the leader's time; a transaction whose reply would be cut is refused; proposals are bound to a term; announcements and reports between members |
-/// | 5 | the next | a member answers the bytes of long messages, so silence shows a dead connection; the key of tokens is random, and each member checks the end of all tokens in the log |
+/// | 5 | 0.3.0 | a member answers the bytes of long messages, so silence shows a dead connection; the key of tokens is random, and each member checks the end of all tokens in the log |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClusterVersion(pub u8);
 

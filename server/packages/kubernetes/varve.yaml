@@ -72,7 +72,7 @@ spec:
                   matchLabels: {app: varve}
       containers:
         - name: varve
-          image: varve:0.2.0
+          image: varve:0.3.0
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

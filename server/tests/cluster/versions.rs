@@ -55,7 +55,7 @@ async fn welcomes_the_third(cluster: &Cluster) -> bool {
     stream.write_all(&bytes).unwrap();
     let length = stream.read(&mut answer).unwrap();
     let answer = String::from_utf8_lossy(&answer[..length]);
-    let is_welcome = answer.contains("0.2.0+cluster.5");
+    let is_welcome = answer.contains(concat!(env!("CARGO_PKG_VERSION"), "+cluster.5"));
     assert!(is_welcome || answer.contains("cannot follow"), "{answer}");
     is_welcome
 }
