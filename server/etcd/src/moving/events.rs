@@ -25,6 +25,12 @@ pub(super) trait Messages {
     /// Returns the next message, unless none arrives within `patience`.
     fn next(&mut self, patience: Duration) -> Result<Option<WatchResponse>>;
 
+    /// Returns the message that must follow a fragment.
+    fn next_fragment(&mut self) -> Result<WatchResponse> {
+        let cut = || MoveError::Outdated("etcd's watch stops inside a revision".to_owned());
+        self.next(FRAGMENT_TIMEOUT)?.ok_or_else(cut)
+    }
+
     /// Applies the revisions that arrive within `period` as one batch. Returns whether there were any.
     fn apply(&mut self, copy: &mut LiveCopy, period: Duration) -> Result<bool> {
         let end = Instant::now() + period;
@@ -39,8 +45,7 @@ pub(super) trait Messages {
                 return Ok(Some(event));
             }
             let message = if is_fragment {
-                let cut = || MoveError::Outdated("etcd's watch stops inside a revision".to_owned());
-                self.next(FRAGMENT_TIMEOUT)?.ok_or_else(cut)?
+                self.next_fragment()?
             } else if bytes < BATCH_BYTES
                 && let Some(left) = end.checked_duration_since(Instant::now())
                 && let Some(message) = self.next(left)?
@@ -118,17 +123,20 @@ pub(super) struct Spool {
 impl Spool {
     /// Runs `work`, and keeps the messages of `watch` in `dir` until that has ended.
     pub(super) fn during<T: Send>(
-        watch: &mut Watch<'_>,
+        watch: &mut impl Messages,
         dir: &Path,
         work: impl FnOnce() -> Result<T> + Send,
     ) -> Result<(T, Self)> {
         let mut file = tempfile::tempfile_in(dir)?;
         let done = std::thread::scope(|scope| {
             let working = scope.spawn(work);
-            let mut is_fragment = false;
-            while !working.is_finished() || is_fragment {
-                if let Some(message) = watch.next(SIGNAL_POLL_INTERVAL)? {
-                    is_fragment = message.fragment;
+            while !working.is_finished() {
+                let Some(mut message) = watch.next(SIGNAL_POLL_INTERVAL)? else {
+                    continue;
+                };
+                file.write_all(&framed(&message))?;
+                while message.fragment {
+                    message = watch.next_fragment()?;
                     file.write_all(&framed(&message))?;
                 }
             }
@@ -159,5 +167,33 @@ impl Messages for Spool {
                 length => self.unread.extend_from_slice(&piece[..length]),
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::{Sender, channel};
+
+    use super::*;
+
+    /// Sends one fragment, lets the work end, and stays silent.
+    struct CutWatch(Option<Sender<()>>);
+
+    impl Messages for CutWatch {
+        fn next(&mut self, _: Duration) -> Result<Option<WatchResponse>> {
+            Ok(self.0.take().map(|_| WatchResponse {
+                fragment: true,
+                ..WatchResponse::default()
+            }))
+        }
+    }
+
+    #[test]
+    fn a_spool_gives_up_on_a_watch_that_stops_inside_a_revision() {
+        let (sender, receiver) = channel();
+        let mut watch = CutWatch(Some(sender));
+        let work = move || Ok(receiver.recv());
+        let outcome = Spool::during(&mut watch, &std::env::temp_dir(), work);
+        assert!(matches!(outcome, Err(MoveError::Outdated(_))));
     }
 }
