@@ -374,7 +374,7 @@ settings! {
         |config, text| config.tls.max_version = unquoted(text).to_ascii_uppercase();
     Storage "quota-backend-bytes" = "0",
         "Limit for keys, values and history; see --early-compaction. 0 means 2 GiB,\n\
-         a negative number no limit. The leader's setting counts, so give all members the same.",
+         a negative number no limit. The largest setting of all members counts.",
         |config, text| config.quota_bytes = match number::<i64>(text)? {
             0 => DEFAULT_QUOTA_BYTES,
             bytes => u64::try_from(bytes).unwrap_or(0),

@@ -132,6 +132,7 @@ pub(crate) struct EnginesArgs {
     pub(crate) keys: Vec<u32>,
     /// Measure these operation mixes one after the other on a loaded store, instead of the default updates,
     /// gets, scans and deletes. With -P the default is workload, and with -p, --settle or --distribution put.
+    /// sget, list and txn need a node, so only `load` and `compare` have them.
     #[arg(long, value_enum, value_delimiter = ',', conflicts_with_all = USUAL_STEP_FLAGS)]
     op: Vec<OpMix>,
     /// The distribution from which an operation mix picks its keys [default: that of YCSB or mixgraph, or
