@@ -4,19 +4,24 @@
 //! A [`page`] is the only place of its commands. They print their results as Markdown, and each
 //! figure of the page is looked up in the printed [`table`]s by the names of its row and column.
 
+#[cfg(test)]
+mod headlines;
+mod measured;
 mod page;
+mod shell;
+mod step;
 mod table;
 
-use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 
 use clap::Args;
 use varve_harness::files::target_folder;
 use varve_harness::machine::work_tree_commit;
 use varve_harness::{Error, Result};
 
+use self::measured::Measured;
 use self::page::PaperPage;
+use self::shell::Shell;
 use self::table::PaperTable;
 use crate::table::print_table;
 use crate::usage::require;
@@ -35,6 +40,9 @@ pub(crate) struct PaperArgs {
     /// Update the experiment's page in papers/ with the new results and the measured Git commit.
     #[arg(long, requires = "name")]
     pub(crate) write: bool,
+    /// Skip the runs that have already ended at this commit, and use their output.
+    #[arg(long, requires = "name")]
+    pub(crate) resume: bool,
 }
 
 /// Runs the commands of a page and prints its old and new figures. Fails if a command fails, but
@@ -57,22 +65,30 @@ pub(crate) fn run(args: &PaperArgs) -> Result<bool> {
         page.steps.len(),
         page.effort()
     );
-    let rule = "--write names the commit of the figures: commit your changes first";
-    require(!args.write || !work_tree_commit().ends_with("-dirty"), rule)?;
-    let mut output = String::new();
-    let mut failed = Vec::new();
-    if !execute(BUILD, &root, &mut output)? {
+    let commit = work_tree_commit();
+    let rule = "--write and --resume need the commit of the figures: commit your changes first";
+    require(
+        !(args.write || args.resume) || !commit.ends_with("-dirty"),
+        rule,
+    )?;
+    let shell = Shell {
+        root: &root,
+        outputs: target_folder(&root).join(format!("papers/{commit}/{name}")),
+        resumes: args.resume,
+    };
+    if let (_, false) = shell.execute(BUILD)? {
         return Err(Error::failed(BUILD, "see above"));
     }
+    let mut measured = Measured::default();
+    let mut failed = Vec::new();
     for step in &page.steps {
-        println!("\n$ {}", step.command);
-        // The tables of two commands stay apart.
-        output.push('\n');
-        if !execute(&step.command, &root, &mut output)? {
+        let (outputs, has_succeeded) = shell.run_step(step)?;
+        if !has_succeeded {
             failed.push(&step.command[..]);
         }
+        let added = measured.add(&outputs, step.case.as_deref());
+        added.map_err(|error| Error::failed(&step.command, error))?;
     }
-    let measured = PaperTable::read_all(&output).map_err(|error| Error::failed(name, error))?;
     println!();
     if !page.tables.is_empty() {
         print_table(&page.comparison(&measured), 2);
@@ -82,7 +98,8 @@ pub(crate) fn run(args: &PaperArgs) -> Result<bool> {
     }
     println!("all commands succeeded");
     if args.write {
-        let text = page.rewritten(&measured, &work_tree_commit());
+        // The page may have been edited during the runs.
+        let text = read(&root, name)?.rewritten(&measured, &commit);
         let text = text.map_err(|error| Error::failed(name, error))?;
         let path = file(&root, name);
         std::fs::write(&path, text).map_err(Error::io("write", &path))?;
@@ -135,42 +152,6 @@ fn print_list(root: &Path, names: &[(String, String)]) -> Result<()> {
     }
     print_table(&rows, 3);
     Ok(())
-}
-
-/// Runs a command in a shell, prints its output, and adds the tables in it to `tables`. Returns
-/// whether it succeeded.
-fn execute(command: &str, root: &Path, tables: &mut String) -> Result<bool> {
-    // So that the shell finds `varve-bench`.
-    let release = std::iter::once(target_folder(root).join("release"));
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let path = std::env::join_paths(release.chain(std::env::split_paths(&path)));
-    let path = path.map_err(|error| Error::failed("PATH", error))?;
-    let shell = Path::new("sh");
-    let mut child = Command::new(shell)
-        .args(["-c", command])
-        .current_dir(root)
-        .env("PATH", path)
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .spawn()
-        .map_err(Error::io("start", shell))?;
-    for line in child
-        .stdout
-        .take()
-        .into_iter()
-        .flat_map(|out| BufReader::new(out).lines())
-    {
-        let line = line.map_err(Error::io("read the output of", shell))?;
-        println!("{line}");
-        if line.starts_with('|') {
-            tables.push_str(&line);
-            tables.push('\n');
-        } else if !tables.ends_with("\n\n") {
-            tables.push('\n');
-        }
-    }
-    let status = child.wait().map_err(Error::io("wait for", shell))?;
-    Ok(status.success())
 }
 
 #[cfg(test)]

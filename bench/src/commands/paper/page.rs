@@ -1,21 +1,12 @@
 //! A page of `papers/`: its commands, its tables, and the commit that it names.
 
+use super::measured::Measured;
+use super::step::PageStep;
 use super::table::{PaperTable, numbers};
+use crate::table::grouped;
 
 /// The phrases with which a benchmark report in `papers/` introduces the Git commit that was measured.
 const ORIGINS: [&str; 2] = ["Measured with ", "Recorded with "];
-
-/// A command of a page, with the comment behind it.
-#[derive(Debug, Clone, PartialEq)]
-pub(super) struct PageStep {
-    pub(super) command: String,
-    /// The approximate run time in minutes of a shell command in a benchmark report, if the command's
-    /// trailing comment states one.
-    pub(super) minutes: Option<f64>,
-    /// The prerequisites of a shell command in a benchmark report, such as `as root`, taken from the
-    /// command's trailing comment.
-    pub(super) needs: String,
-}
 
 /// A page and its parts.
 #[derive(Debug, Clone)]
@@ -31,7 +22,10 @@ impl PaperPage {
     pub(super) fn read(text: String) -> Result<Self, String> {
         let block = text.lines().filter_map(|line| line.strip_prefix("    "));
         let block = block.collect::<Vec<_>>().join("\n").replace("\\\n", " ");
-        let steps: Vec<PageStep> = block.lines().map(PageStep::read).collect();
+        let steps: Vec<PageStep> = block
+            .lines()
+            .map(PageStep::read)
+            .collect::<Result<_, _>>()?;
         if steps.is_empty() {
             return Err("no command: indent one by four spaces".into());
         }
@@ -46,31 +40,30 @@ impl PaperPage {
 
     /// Describes how long all commands take, as far as the page says so, and their needs.
     pub(super) fn effort(&self) -> String {
-        let minutes: f64 = self.steps.iter().filter_map(|step| step.minutes).sum();
+        let of_all_runs = |step: &PageStep| Some(step.minutes? * step.runs as f64);
+        let minutes: f64 = self.steps.iter().filter_map(of_all_runs).sum();
         let mut parts = Vec::new();
         if minutes > 0.0 {
-            parts.push(format!("{minutes} min"));
+            parts.push(format!("{} min", grouped(minutes)));
         }
-        for step in &self.steps {
-            if !step.needs.is_empty() && !parts.contains(&step.needs) {
-                parts.push(step.needs.clone());
+        for need in self.steps.iter().flat_map(|step| &step.needs) {
+            if !parts.contains(need) {
+                parts.push(need.clone());
             }
         }
         parts.join(", ")
     }
 
     /// Returns a table with the old and the new value of each figure, and their ratio.
-    pub(super) fn comparison(&self, measured: &[PaperTable]) -> Vec<[String; 5]> {
+    pub(super) fn comparison(&self, measured: &Measured) -> Vec<[String; 5]> {
         let header = ["row", "figure", "old", "new", "new / old"];
         let mut lines = vec![header.map(str::to_owned)];
         for table in &self.tables {
-            let new = table.refilled(measured);
-            for (old_row, new_row) in table.rows.iter().zip(&new.rows) {
-                let names = table.names(old_row).map(|(_, cell)| &cell[..]);
-                let names = names.collect::<Vec<_>>().join(", ");
-                let columns = table.header.iter().zip(old_row).zip(new_row).enumerate();
-                for (column, ((name, old), new)) in columns {
-                    if !table.is_figure[column] || is_missing(old) && is_missing(new) {
+            for (old_row, new_row) in table.rows.iter().zip(measured.rows_of(table)) {
+                let names = table.title(old_row);
+                for (at, name) in table.figure_columns() {
+                    let (old, new) = (&old_row[at], &new_row[at]);
+                    if is_missing(old) && is_missing(new) {
                         continue;
                     }
                     let new = if is_missing(new) {
@@ -87,15 +80,11 @@ impl PaperPage {
     }
 
     /// Returns the page with new figures and their commit. Fails if a figure was not measured.
-    pub(super) fn rewritten(
-        &self,
-        measured: &[PaperTable],
-        commit: &str,
-    ) -> Result<String, String> {
+    pub(super) fn rewritten(&self, measured: &Measured, commit: &str) -> Result<String, String> {
         let mut lines: Vec<String> = self.text.lines().map(str::to_owned).collect();
         for table in &self.tables {
-            let new = table.refilled(measured);
-            for (index, (old, mut new)) in table.rows.iter().zip(new.rows).enumerate() {
+            let new = measured.rows_of(table);
+            for (index, (old, mut new)) in table.rows.iter().zip(new).enumerate() {
                 for (old, new) in old.iter().zip(&mut new).filter(|(_, new)| is_missing(new)) {
                     if !is_missing(old) {
                         return Err(format!("there is no new value for `{old}`"));
@@ -122,19 +111,6 @@ impl PaperPage {
     #[cfg(test)]
     pub(super) fn names_commit(&self) -> bool {
         ORIGINS.iter().any(|origin| self.text.contains(origin))
-    }
-}
-
-impl PageStep {
-    fn read(line: &str) -> Self {
-        let (command, comment) = line.split_once(" # ").unwrap_or((line, ""));
-        let (time, needs) = comment.split_once(", ").unwrap_or((comment, ""));
-        let minutes = time.strip_suffix(" min").and_then(|time| time.parse().ok());
-        Self {
-            command: command.split_whitespace().collect::<Vec<_>>().join(" "),
-            needs: if minutes.is_some() { needs } else { comment }.to_owned(),
-            minutes,
-        }
     }
 }
 
@@ -166,7 +142,7 @@ mod tests {
 **Method.** Both disks, one after the other:
 
     varve-bench load --clients 1 \\
-        --duration 1m  # 2 min
+        --duration 1m  # 2 min, 3 runs
     varve-bench big    # 1.5 min, as root
 
 **Result.** Recorded with commit abc1234.
@@ -181,8 +157,10 @@ mod tests {
 | none | 42 |
 ";
 
-    fn measured(output: &str) -> Vec<PaperTable> {
-        PaperTable::read_all(output).unwrap()
+    fn measured(output: &str) -> Measured {
+        let mut measured = Measured::default();
+        measured.add(&[output.to_owned()], None).unwrap();
+        measured
     }
 
     #[test]
@@ -191,7 +169,7 @@ mod tests {
         let commands: Vec<_> = page.steps.iter().map(|step| &step.command[..]).collect();
         let load = "varve-bench load --clients 1 --duration 1m";
         assert_eq!(commands, [load, "varve-bench big"]);
-        assert_eq!(page.effort(), "3.5 min, as root");
+        assert_eq!(page.effort(), "7.5 min, as root");
         assert!(PaperPage::read("# Empty\n".to_owned()).is_err());
     }
 

@@ -55,46 +55,42 @@ impl PaperTable {
         })
     }
 
-    /// Returns this table with the figures of `measured`. Those that no table there has are empty.
-    pub(super) fn refilled(&self, measured: &[Self]) -> Self {
-        let mut new = self.clone();
-        for row in &mut new.rows {
-            let names: Vec<_> = self
-                .names(row)
-                .map(|(at, cell)| (at, plain(cell)))
-                .collect();
-            for column in (0..self.header.len()).filter(|column| self.is_figure[*column]) {
-                let found = measured.iter().find_map(|table| {
-                    let names = names
-                        .iter()
-                        .map(|(at, name)| (&self.header[*at], &name[..]));
-                    table.cell(names, &self.header[column])
-                });
-                row[column] = found.unwrap_or_default().to_owned();
-            }
+    /// Adds a column that gives all rows the same name.
+    pub(super) fn add_name(&mut self, column: &str, name: &str) {
+        self.header.push(column.to_owned());
+        self.is_figure.push(false);
+        for row in &mut self.rows {
+            row.push(name.to_owned());
         }
-        new
     }
 
-    /// Returns the cells that name a row, with their columns.
-    pub(super) fn names<'a>(&self, row: &'a [String]) -> impl Iterator<Item = (usize, &'a String)> {
-        let cells = row.iter().enumerate();
-        cells.filter(|(column, _)| !self.is_figure[*column])
+    /// Returns the positions and headers of the columns with figures.
+    pub(super) fn figure_columns(&self) -> impl Iterator<Item = (usize, &String)> {
+        let columns = self.header.iter().enumerate();
+        columns.filter(|(at, _)| self.is_figure[*at])
+    }
+
+    /// Returns the cells that name a row, each behind the header of its column.
+    pub(super) fn names<'a>(&'a self, row: &'a [String]) -> Vec<(&'a str, &'a str)> {
+        let columns = (0..row.len()).filter(|at| !self.is_figure[*at]);
+        columns.map(|at| (&*self.header[at], &*row[at])).collect()
+    }
+
+    /// Returns the names of a row as one text.
+    pub(super) fn title(&self, row: &[String]) -> String {
+        let names = self.names(row).into_iter().map(|(_, name)| name);
+        names.collect::<Vec<_>>().join(", ")
     }
 
     /// Returns the cell in `column` of the first row with these names, unless it is empty.
-    fn cell<'a>(
-        &self,
-        names: impl Iterator<Item = (&'a String, &'a str)>,
-        column: &str,
-    ) -> Option<&str> {
-        let position = |name: &str| self.header.iter().position(|cell| cell == name);
-        let column = position(column)?;
-        let names = names.map(|(column, name)| Some((position(column)?, name)));
-        let names: Vec<_> = names.collect::<Option<_>>()?;
-        let is_named =
-            |row: &&Vec<String>| names.iter().all(|(at, name)| plain(&row[*at]) == *name);
-        let cell = &self.rows.iter().find(is_named)?[column];
+    pub(super) fn cell(&self, names: &[(&str, &str)], column: &str) -> Option<&str> {
+        let position = |header: &str| self.header.iter().position(|cell| cell == header);
+        let is_named = |row: &&Vec<String>| {
+            names.iter().all(|(header, name)| {
+                position(header).is_some_and(|at| plain(&row[at]) == plain(name))
+            })
+        };
+        let cell = &self.rows.iter().find(is_named)?[position(column)?];
         (!cell.is_empty()).then_some(cell)
     }
 }
@@ -113,44 +109,17 @@ fn plain(cell: &str) -> String {
     cell.replace(['*', '`', ','], "")
 }
 
-/// Returns the numbers in a cell, such as 1200 and 3.5 for `1,200 / 3.5 x`.
+/// Returns the numbers in a cell without their ranges, such as 1200 and 3.5 for `1,200 (900-1,300) / 3.5 x`.
 pub(super) fn numbers(cell: &str) -> impl Iterator<Item = f64> {
-    let words = cell.split(|c: char| !c.is_ascii_digit() && c != ',' && c != '.');
+    let outside = cell.split(['(', ')']).step_by(2);
+    let words =
+        outside.flat_map(|part| part.split(|c: char| !c.is_ascii_digit() && c != ',' && c != '.'));
     words.filter_map(|word| word.trim_matches([',', '.']).replace(',', "").parse().ok())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn cells_are_found_by_the_names_of_rows_and_columns() {
-        let page = "\
-text
-| size | **op** | put/s | p99 |
-|---|---|---:|---:|
-| 1 | `a` | 10 | 2 |
-| 2 | **a** | 20 | - |
-";
-        let output = "\
-| op | size | ops | put/s |
-| -- | ---: | --: | ----: |
-| a  |    2 |   7 |    40 |
-
-| size | op | p99 |
-| ---- | -- | --: |
-| 1    | a  | 3.5 |
-| 1    | b  |   9 |
-";
-        let page = page.replace("**op**", "op");
-        let table = &PaperTable::read_all(&page).unwrap()[0];
-        let new = table.refilled(&PaperTable::read_all(output).unwrap());
-        assert_eq!(table.first_line, 3);
-        assert_eq!(
-            new.rows,
-            [["1", "`a`", "", "3.5"], ["2", "**a**", "40", ""]]
-        );
-    }
 
     #[test]
     fn broken_tables_are_refused() {
@@ -175,6 +144,7 @@ text
         assert_eq!(read("240,135 / 26,933"), [240_135.0, 26_933.0]);
         assert_eq!(read("**8.92 x**"), [8.92]);
         assert_eq!(read("1.24 s, then 3."), [1.24, 3.0]);
+        assert_eq!(read("2 (1-3) / 7 (-5 +9 %)"), [2.0, 7.0]);
         assert!(read("-").is_empty());
     }
 }

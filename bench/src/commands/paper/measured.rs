@@ -1,0 +1,134 @@
+//! The figures that the commands of a page have printed. Several runs give a median and a range.
+
+use super::table::PaperTable;
+use crate::table::figure;
+
+/// The tables that one run of a command has printed.
+type RunTables = Vec<PaperTable>;
+
+/// The runs of each command.
+#[derive(Debug, Default)]
+pub(super) struct Measured(Vec<Vec<RunTables>>);
+
+impl Measured {
+    /// Adds a command with the output of each of its runs. With a `case`, its tables get that column.
+    pub(super) fn add(&mut self, outputs: &[String], case: Option<&str>) -> Result<(), String> {
+        let runs = outputs.iter().map(|output| PaperTable::read_all(output));
+        let mut runs: Vec<RunTables> = runs.collect::<Result<_, _>>()?;
+        if let Some(case) = case {
+            for table in runs.iter_mut().flatten() {
+                table.add_name("case", case);
+            }
+        }
+        self.0.push(runs);
+        Ok(())
+    }
+
+    /// Returns the rows of `table` with the measured figures. Those that no command has printed are empty.
+    pub(super) fn rows_of(&self, table: &PaperTable) -> Vec<Vec<String>> {
+        let refill = |row: &Vec<String>| {
+            let names = table.names(row);
+            let mut row = row.clone();
+            for (at, column) in table.figure_columns() {
+                row[at] = self.cell(&names, column).unwrap_or_default();
+            }
+            row
+        };
+        table.rows.iter().map(refill).collect()
+    }
+
+    /// Returns a figure from the first command that has it.
+    fn cell(&self, names: &[(&str, &str)], column: &str) -> Option<String> {
+        self.0.iter().find_map(|runs| {
+            let cells: Vec<_> = runs
+                .iter()
+                .map(|tables| tables.iter().find_map(|table| table.cell(names, column)))
+                .collect();
+            let has_it = cells.iter().any(Option::is_some);
+            let cells: Vec<_> = cells.iter().map(|cell| cell.unwrap_or("-")).collect();
+            has_it.then(|| summary(&cells))
+        })
+    }
+}
+
+/// Returns the median and the range of the runs' cells, for each side of a pair such as `1.5 / 480`.
+/// Cells that are not all numbers are listed.
+fn summary(cells: &[&str]) -> String {
+    if cells.iter().all(|cell| *cell == cells[0]) {
+        return cells[0].to_owned();
+    }
+    let pairs = cells.iter().map(|cell| cell.split_once(" / "));
+    if let Some((left, right)) = pairs.collect::<Option<(Vec<_>, Vec<_>)>>() {
+        return format!("{} / {}", summary(&left), summary(&right));
+    }
+    if cells.iter().any(|cell| figure(cell).is_nan()) {
+        return cells.join("; ");
+    }
+    let mut sorted = cells.to_vec();
+    sorted.sort_by(|a, b| figure(a).total_cmp(&figure(b)));
+    let last = sorted.len() - 1;
+    format!("{} ({}-{})", sorted[last / 2], sorted[0], sorted[last])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn table(text: &str) -> PaperTable {
+        PaperTable::read_all(text).unwrap().remove(0)
+    }
+
+    #[test]
+    fn cells_are_found_by_the_names_of_rows_and_columns() {
+        let page = "\
+text
+| size | op | put/s | p99 |
+|---|---|---:|---:|
+| 1 | `a` | 10 | 2 |
+| 2 | **a** | 20 | - |
+";
+        let output = "\
+| op | size | ops | put/s |
+| -- | ---: | --: | ----: |
+| a  |    2 |   7 |    40 |
+
+| size | op | p99 |
+| ---- | -- | --: |
+| 1    | a  | 3.5 |
+| 1    | b  |   9 |
+";
+        let mut measured = Measured::default();
+        measured.add(&[output.to_owned()], None).unwrap();
+        assert_eq!(table(page).first_line, 3);
+        assert_eq!(
+            measured.rows_of(&table(page)),
+            [["1", "`a`", "", "3.5"], ["2", "**a**", "40", ""]]
+        );
+    }
+
+    #[test]
+    fn cases_stay_apart_and_a_run_without_the_figure_shows() {
+        let output = |ms| format!("| op | ms |\n|---|--:|\n| put | {ms} |\n");
+        let mut measured = Measured::default();
+        measured.add(&[3, 1, 2].map(output), Some("near")).unwrap();
+        let far = [output(30), String::new(), output(20)];
+        measured.add(&far, Some("far")).unwrap();
+        let page = table("| case | ms |\n|---|--:|\n| far | - |\n| near | - |\n");
+        assert_eq!(
+            measured.rows_of(&page),
+            [["far", "30; -; 20"], ["near", "2 (1-3)"]]
+        );
+    }
+
+    #[test]
+    fn runs_give_a_median_and_a_range() {
+        for (cells, expected) in [
+            (["1,200", "95.5", "980"], "980 (95.5-1,200)"),
+            (["1 / 7", "3 / 7", "2 / 7"], "2 (1-3) / 7"),
+            (["yes", "yes", "yes"], "yes"),
+            (["6.2", "never", "6.1"], "6.2; never; 6.1"),
+        ] {
+            assert_eq!(summary(&cells), expected);
+        }
+    }
+}
