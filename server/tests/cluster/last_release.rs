@@ -50,5 +50,7 @@ async fn an_upgrade_and_the_way_back_lose_no_write() {
     assert_eq!(varvectl("cluster-version", "release").2, Some(0));
     wait_for_version(&cluster.members, LAST_VERSION + 1);
     load.more(500).await;
-    assert_nothing_lost(&cluster, &load.end().await.written).await;
+    let written = load.end().await.written;
+    assert_nothing_lost(&cluster, &written).await;
+    println!("{} acknowledged writes, none lost", written.len());
 }
