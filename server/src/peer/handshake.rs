@@ -4,7 +4,7 @@
 use std::io;
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -130,7 +130,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// Waits for the next frame or the end of the stream, but also returns after each read that completes no
     /// frame.
     pub(super) async fn next_arrival(&mut self) -> Result<Arrival, PeerError> {
-        if let Some(frame) = self.decoder.next_owned(&mut self.buffer)? {
+        if let Some(frame) = self.take_frame()? {
             return Ok(Arrival::Frame(frame));
         }
         self.buffer.reserve(READ_BYTES);
@@ -138,8 +138,20 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             self.decoder.finish(&self.buffer)?;
             return Ok(Arrival::End);
         }
-        let frame = self.decoder.next_owned(&mut self.buffer)?;
+        let frame = self.take_frame()?;
         Ok(frame.map_or(Arrival::Part, Arrival::Frame))
+    }
+
+    /// Removes the next frame from the buffer, if it is complete. A short one is copied: its entries stay in
+    /// the cache of the log, which counts their length and would keep a whole buffer for each.
+    fn take_frame(&mut self) -> Result<Option<OwnedFrame>, PeerError> {
+        let Some(mut frame) = self.decoder.next_owned(&mut self.buffer)? else {
+            return Ok(None);
+        };
+        if frame.body.len() < READ_BYTES {
+            frame.body = Bytes::copy_from_slice(&frame.body);
+        }
+        Ok(Some(frame))
     }
 
     /// Returns the stream, to write to it.
@@ -419,5 +431,24 @@ pub(super) fn refusal_of(error: &PeerError) -> Refusal {
             Refusal::Version(version.to_string())
         }
         error => Refusal::Other(error.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use varve_protocol::{Flags, begin_frame, finish_frame, opcode};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_short_frame_keeps_no_more_memory_than_its_length() {
+        let mut input = Vec::new();
+        let start = begin_frame(&mut input, opcode::PEER_MESSAGES, Flags::NONE, 0);
+        input.extend([7; 100]);
+        finish_frame(&mut input, start);
+        let mut reader = FrameReader::new(&input[..]);
+        let frame = reader.next().await.unwrap().unwrap();
+        let own = frame.body.try_into_mut().expect("it shares the buffer");
+        assert_eq!((&own[..], own.capacity()), (&[7; 100][..], 100));
     }
 }
