@@ -124,10 +124,11 @@ impl Replica {
             }
             MessageType::MsgTimeoutNow if self.health.is_stalled() => return,
             MessageType::MsgHeartbeatResponse => return self.raft.heartbeat_answered(message),
-            MessageType::MsgRequestPreVote
-                if !self.quick_election.yields_to(&mut self.raft, &message) =>
-            {
-                return;
+            MessageType::MsgRequestPreVote => {
+                self.raft.candidate_stands();
+                if !self.quick_election.yields_to(&mut self.raft, &message) {
+                    return;
+                }
             }
             MessageType::MsgRequestVote => {
                 return self.quick_election.vote(&mut self.raft, message);
@@ -148,6 +149,7 @@ impl Replica {
                 return;
             }
             MessageType::MsgAppend | MessageType::MsgHeartbeat => {
+                self.raft.heartbeat_arrived();
                 self.leaders_commit = self.leaders_commit.max(message.commit);
             }
             MessageType::MsgAppendResponse => return self.raft.append_answered(message),

@@ -138,10 +138,8 @@ impl Leadership {
         if raft.leader() != INVALID_ID {
             self.led_at = Some(raft.tick);
         }
-        let index = raft.quorum_index();
-        if !raft.is_leader() || index != self.replicated || index == raft.last_index() {
-            self.replicated = index;
-            self.replicated_at = raft.tick;
+        if raft.is_leader() {
+            self.watch_replication(raft);
         }
         if self.peers.has_failing_voter(raft) {
             self.note_outage(raft);
@@ -151,6 +149,14 @@ impl Leadership {
             self.reported = None;
         }
         self.act(raft, health);
+    }
+
+    fn watch_replication(&mut self, raft: &RaftNode) {
+        let index = raft.quorum_index();
+        if index != self.replicated || index == raft.last_index() {
+            self.replicated = index;
+            self.replicated_at = raft.tick;
+        }
     }
 
     /// Acts at once on a change of this member's condition, without waiting for a tick.

@@ -98,6 +98,8 @@ pub(crate) struct RaftNode {
     heard: BTreeMap<u64, u64>,
     /// The last tick at which a message was arriving that takes longer than a heartbeat interval.
     long_message_at: Option<u64>,
+    /// The last tick at which a whole heartbeat or append arrived.
+    heartbeat_at: u64,
     /// Members that the transport has failed to reach since they were last heard of.
     unreachable: BTreeSet<u64>,
     /// The unreachable members whose host has refused a connection.
@@ -163,6 +165,7 @@ impl RaftNode {
             outbox: Vec::new(),
             heard: BTreeMap::new(),
             long_message_at: None,
+            heartbeat_at: 0,
             unreachable: BTreeSet::new(),
             down: BTreeSet::new(),
             announcement: Announcement::default(),
@@ -323,6 +326,20 @@ impl RaftNode {
         self.note_active(id);
         if id == self.leader() {
             self.restart_election_timer();
+        }
+    }
+
+    /// Notes that a whole heartbeat or append has arrived.
+    pub(super) fn heartbeat_arrived(&mut self) {
+        self.heartbeat_at = self.tick;
+    }
+
+    /// Notes that another member stands for election. Arriving bytes are no reason to refuse it: they may be
+    /// the backlog of a leader that has long stepped down.
+    pub(super) fn candidate_stands(&mut self) {
+        let is_overdue = self.heartbeat_at + self.settings.election_ticks <= self.tick;
+        if is_overdue && !self.is_leader() {
+            self.forget_leader();
         }
     }
 
