@@ -18,6 +18,7 @@ use crate::commands::interference::{self, InterferenceArgs};
 use crate::commands::kubernetes::{self, KubernetesArgs};
 use crate::commands::leases::args::LeasesArgs;
 use crate::commands::load::{self, LoadArgs};
+use crate::commands::moving::{self, MoveArgs};
 use crate::commands::new_engine::{self, NewEngineArgs};
 use crate::commands::outages::{self, OutagesArgs};
 use crate::commands::paper::{self, PaperArgs};
@@ -161,6 +162,11 @@ pub(crate) enum BenchCommand {
         varve-bench outages --faults drop:all:5.5s,reject --duration 1m"
     )]
     Outages(OutagesArgs),
+    /// Measure the pause of writes while `varve-etcd move` replaces a running etcd.
+    ///
+    /// Fills a fresh etcd, and moves it while a client writes. Every acknowledged write is read back.
+    #[command(after_help = "Example: varve-bench move --keys 1000000 --sync-time 10ms")]
+    Move(MoveArgs),
     /// Run members for days of their time in minutes, and check that each job ends and nothing keeps growing.
     ///
     /// The members get a fast clock, Kubernetes' writes, watches, leases, locks, logins, a continuous
@@ -180,7 +186,7 @@ pub(crate) enum BenchCommand {
 /// answer it.
 const QUESTIONS: [(&str, &str); 6] = [
     ("How fast is it?", "report load compare compare-builds"),
-    ("Does it carry my workload?", "kubernetes watch leases"),
+    ("Does it carry my workload?", "kubernetes watch leases move"),
     ("What slows it down?", "growth interference upkeep"),
     (
         "Which storage engine?",
@@ -301,6 +307,7 @@ impl BenchCommand {
             Self::Growth(args) => Box::pin(growth::run(args)),
             Self::Interference(args) => Box::pin(interference::run(args)),
             Self::Failover(args) => Box::pin(failover::run(args)),
+            Self::Move(args) => Box::pin(moving::run(args)),
             Self::Outages(args) => Box::pin(outages::run(args)),
             Self::Soak(args) => Box::pin(soak::run(args)),
             Self::Watch(args) => Box::pin(watch::run(args)),

@@ -174,6 +174,9 @@ const _: () = assert!(LATE_AFTER.as_nanos() < FAILOVER_CALL_TIMEOUT.as_nanos());
 /// that ended.
 pub(crate) const RECONNECT_BACKOFF: Duration = Duration::from_millis(100);
 
+/// How long `move` waits for one of its commands.
+pub(crate) const MOVE_STEP_TIMEOUT: Duration = Duration::from_secs(3600);
+
 /// How long `failover` runs its load before it injects a fault.
 pub(crate) const LOAD_BEFORE_FAULT: Duration = Duration::from_millis(750);
 

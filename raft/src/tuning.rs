@@ -77,6 +77,9 @@ pub(crate) const MAX_QUEUED_PEER_BYTES: usize = 256 << 20;
 /// earlier rank, to avoid a split vote.
 pub(crate) const QUICK_ELECTION_TENTHS: u64 = 5;
 
+/// Heartbeat intervals for which a member that starts listens for a leader, before it asks for pre-votes.
+pub(crate) const FIRST_ELECTION_HEARTBEATS: u64 = 2;
+
 /// Interval between two health reports of a voter, in tenths of an election timeout.
 pub(crate) const REPORT_ELECTION_TENTHS: u64 = 3;
 

@@ -9,6 +9,9 @@ use std::time::Duration;
 /// Timeout for locking the data directory, which a process that is still stopping may hold.
 pub(crate) const DATA_DIR_LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How long a node that takes over from etcd waits for etcd's ports to be free.
+pub(crate) const ETCD_PORTS_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Interval between attempts to lock the data directory while another process holds it.
 pub(crate) const DATA_DIR_LOCK_POLL_INTERVAL: Duration = Duration::from_millis(20);
 

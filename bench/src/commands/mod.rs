@@ -1,7 +1,7 @@
 //! The commands, each in the module of its name. `cli` parses their arguments and calls them.
 //!
 //! Some have other places: `big`, `replay` and `conformance` are in [`engines`], `upkeep` is in [`interference`], and `torture` is
-//! a crate of its own. [`control_plane`] is `kubernetes --cluster-nodes`.
+//! a crate of its own. [`control_plane`] is `kubernetes --cluster-nodes`, and [`moving`] is `move`.
 
 pub(crate) mod compare;
 pub(crate) mod compare_builds;
@@ -13,6 +13,7 @@ pub(crate) mod interference;
 pub(crate) mod kubernetes;
 pub(crate) mod leases;
 pub(crate) mod load;
+pub(crate) mod moving;
 pub(crate) mod new_engine;
 pub(crate) mod outages;
 pub(crate) mod paper;

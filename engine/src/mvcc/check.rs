@@ -265,18 +265,20 @@ impl Check<'_> {
             rule(revision.is_some(), "not a revision")?;
             let revision = revision.unwrap_or_default();
             let change = decode_change(revision, bytes)?;
+            // An import has gaps in its compacted history, until that is removed.
+            let is_compacted = revision.main <= self.state.compacted;
             let follows = match previous {
-                None => revision.sub == 0 || self.state.compaction_pending(),
+                None => revision.sub == 0 || is_compacted,
+                Some(_) if is_compacted => true,
                 Some((before, _)) if before.main == revision.main => {
                     before.sub.checked_add(1) == Some(revision.sub)
                 }
-                // An import has gaps in its compacted history, until that is removed.
                 Some((before, _)) => {
                     revision.sub == 0 && revision.main - 1 <= before.main.max(self.state.compacted)
                 }
             };
             rule(follows, "a revision is missing before it")?;
-            if revision.main > self.state.compacted {
+            if !is_compacted {
                 // Revision 1 is the empty store.
                 let first = (revision == Revision::first_of(2)).then_some(RunningSums::default());
                 let before = previous.map(|(_, sums)| sums).or(first);

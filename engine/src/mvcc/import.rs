@@ -30,6 +30,16 @@ impl WriteTxn<'_> {
     /// [`MvccError::Import`] if the change is invalid, and those
     /// [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn import(&mut self, event: &EventRef<'_>, compacted: i64) -> Result<bool> {
+        self.import_at(event, 0, compacted)
+    }
+
+    /// Like [`WriteTxn::import`], for a change that had this `place` in its revision, counted from 0. A
+    /// compaction may have removed the changes before it. The place is part of the hash, so it makes copies
+    /// equal whether they were taken before that compaction or after it.
+    ///
+    /// # Errors
+    /// Those of [`WriteTxn::import`].
+    pub fn import_at(&mut self, event: &EventRef<'_>, place: i32, compacted: i64) -> Result<bool> {
         let kv = &event.kv;
         if self.writer.wrote() && kv.mod_revision != self.revision() + 1 {
             self.end_revision();
@@ -41,6 +51,9 @@ impl WriteTxn<'_> {
             what,
         })?;
         self.skip_revisions(kv.mod_revision - before - 1)?;
+        if kv.mod_revision <= compacted {
+            self.writer.changes = self.writer.changes.max(place.max(0).unsigned_abs());
+        }
         let follows = match event.kind {
             EventKind::Put => self.writer.import_put(kv)?,
             EventKind::Delete => self.writer.import_deletion(kv.key)?,

@@ -1,4 +1,4 @@
-//! The election after the leader's process has ended, without waiting for a timeout.
+//! The elections that wait for no timeout: after the leader's process has ended, and after a start.
 //!
 //! The followers see their connections break. Each forgets the leader, and asks for pre-votes at once.
 //! A wrong guess is harmless: members that still hear the leader ignore the request, and the next
@@ -9,6 +9,9 @@
 //! the order of [`elections`]. It answers any other by asking again, because that one may have ignored
 //! its first request. Late entries of the dead leader can lengthen a log between pre-vote and vote. Its
 //! member then refuses the vote, and stands itself. If all this fails, the usual timeouts follow.
+//!
+//! A member that starts and hears no leader does the same. The others may still be starting, so it repeats its
+//! request until its first election timeout.
 
 use std::cmp::Reverse;
 
@@ -19,7 +22,7 @@ use varve_engine::mutations::{Mutation, is_on};
 use super::elections;
 use super::raft_node::RaftNode;
 use super::rule::Rule;
-use crate::tuning::QUICK_ELECTION_TENTHS;
+use crate::tuning::{FIRST_ELECTION_HEARTBEATS, QUICK_ELECTION_TENTHS};
 
 /// A member's part in the newest quick election.
 #[derive(Default)]
@@ -39,6 +42,28 @@ pub(super) struct QuickElection {
 }
 
 impl QuickElection {
+    /// Returns the election of a member that starts in `term`.
+    pub(super) fn at_start(term: u64, election_ticks: u64) -> Self {
+        Self {
+            term,
+            until: election_ticks,
+            ..Self::default()
+        }
+    }
+
+    /// Lets a member that has just started ask for pre-votes, if it `is_fit`.
+    pub(super) fn tick(&mut self, raft: &RaftNode, is_fit: bool) {
+        let interval = raft.settings.heartbeat_ticks;
+        let is_first = raft.tick == FIRST_ELECTION_HEARTBEATS * interval;
+        let is_unanswered = raft.role() == StateRole::PreCandidate
+            && raft.tick < raft.settings.election_ticks
+            && raft.tick.is_multiple_of(interval);
+        if (is_first || is_unanswered) && self.is_running(raft) {
+            self.is_fit = is_fit;
+            self.is_due = is_fit;
+        }
+    }
+
     /// Forgets the leader, if member `id` is that. If it `is_fit`, this member becomes a candidate.
     pub(super) fn peer_down(&mut self, raft: &mut RaftNode, id: u64, is_fit: bool) {
         let was_followed = id == raft.leader() && !raft.is_leader();

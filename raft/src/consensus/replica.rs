@@ -124,7 +124,7 @@ impl Replica {
             comparison: StateComparison::new(settings.corrupt_check_ticks),
             health: Health::default(),
             leadership: Leadership::default(),
-            quick_election: QuickElection::default(),
+            quick_election: QuickElection::at_start(hard_state.term, settings.election_ticks),
             early_commit: EarlyCommit::default(),
             is_isolated: false,
             transfers: Transfers::new(settings.election_ticks),
@@ -261,6 +261,8 @@ impl Replica {
         self.raft.pass_tick();
         self.watch_self();
         self.tick_raft();
+        let is_fit = self.is_fit_to_lead();
+        self.quick_election.tick(&self.raft, is_fit);
         self.ask_if_removed();
         self.reconfiguration.tick(&mut self.raft);
         if let Some(alarm) = self.comparison.tick(&mut self.raft) {
@@ -312,8 +314,12 @@ impl Replica {
     fn peer_down(&mut self, id: u64) {
         self.raft.peer_down(id);
         self.leadership.peer_down(&self.raft, id);
-        let is_fit = self.raft.is_voter() && self.refusal().is_none();
+        let is_fit = self.is_fit_to_lead();
         self.quick_election.peer_down(&mut self.raft, id, is_fit);
+    }
+
+    fn is_fit_to_lead(&self) -> bool {
+        self.raft.is_voter() && self.refusal().is_none()
     }
 
     /// Lets time pass for raft-rs, which sends heartbeats or stands for election.

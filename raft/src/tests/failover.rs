@@ -5,7 +5,7 @@ use std::time::Duration;
 use raft::eraftpb::{Entry, Message, MessageType};
 use varve_types::{ClusterVersion, Command, LeaseGrantRequest, LeaseRevokeRequest, opcode};
 
-use super::durability::{deliver, message};
+use super::durability::{deliver, member_of_three, message};
 use super::stalls::{Follower, Leader, STALLED, WORKS, answer, put, report, sent};
 use crate::consensus::io::{TurnInput, TurnOutput};
 use crate::log::entry;
@@ -346,4 +346,28 @@ fn a_leader_stays_while_its_quorum_catches_up() {
         !member.replica.status().is_leader
     });
     assert_eq!(stepped_down, Some(200 + 140));
+}
+
+/// Returns the ticks, of its first 19, at which a member asks for pre-votes. It `hears` a leader, or nobody.
+fn first_campaigns(hears: bool) -> Vec<usize> {
+    let (mut member, own, [leader, _]) = member_of_three();
+    let asks = |_: &usize| {
+        if hears {
+            deliver(
+                &mut member,
+                &message(MessageType::MsgHeartbeat, leader, own, 1),
+            );
+        }
+        member.step(TurnInput::Tick);
+        let asked = sent(&member.poll(), MessageType::MsgRequestPreVote);
+        member.settle();
+        !asked.is_empty()
+    };
+    (1..20).filter(asks).collect()
+}
+
+#[test]
+fn a_member_that_starts_waits_for_no_election_timeout() {
+    assert_eq!(first_campaigns(false), [4, 6, 8, 10, 12, 14, 16, 18]);
+    assert_eq!(first_campaigns(true), [0; 0]);
 }

@@ -46,3 +46,16 @@ pub(crate) const DECISION_SPREAD_PERIOD: Duration = Duration::from_millis(100);
 
 /// Backoff of a move after etcd has failed to answer.
 pub(crate) const ETCD_RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Interval at which a copy reads the end of etcd's log. It reads the rest while writes pause.
+pub(crate) const LOG_REVIEW_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Default time after which a switch lets etcd take writes again, if a write of etcd takes no time.
+pub(crate) const SWITCH_TIMEOUT: Duration = Duration::from_secs(3);
+/// That time grows by the time of so many writes. A switch needs about a quarter of them.
+pub(crate) const SWITCH_TIMEOUT_WRITES: u32 = 50;
+
+/// The pause of writes in a move whose syncs take no time.
+pub(crate) const PAUSE_BASE: Duration = Duration::from_millis(800);
+/// That pause grows by the time of so many writes of etcd. `varve-bench move` measures both.
+pub(crate) const PAUSE_WRITES: u32 = 30;

@@ -35,6 +35,14 @@ pub enum MigrateError {
     /// The data is intact, but cannot be moved as it is.
     #[error("{0}")]
     Refused(String),
+    /// A copy must not grow, because the running etcd needs the rest of its disk.
+    #[error("{} has only {} MB left, which etcd needs", path.display(), free_bytes / 1_000_000)]
+    NoRoom {
+        /// The data directory.
+        path: PathBuf,
+        /// The free space of its file system.
+        free_bytes: u64,
+    },
     /// The new data directory cannot be created.
     #[error(transparent)]
     NewMember(#[from] NewMemberError),

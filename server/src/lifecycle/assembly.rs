@@ -182,15 +182,21 @@ fn open_audit_log(
     options: &AuditOptions,
     raft: &mut varve_raft::Config,
 ) -> Result<Option<Arc<AuditLog>>, NodeError> {
+    let Some(opened) = start_audit_log(options)? else {
+        return Ok(None);
+    };
+    let audited = |check| force_new_cluster::audited(check, Arc::clone(&opened));
+    raft.force_new_cluster = raft.force_new_cluster.take().map(audited);
+    Ok(Some(opened))
+}
+
+pub(super) fn start_audit_log(options: &AuditOptions) -> Result<Option<Arc<AuditLog>>, NodeError> {
     let path = options.path.clone();
     if path.as_os_str().is_empty() {
         return Ok(None);
     }
-    let opened = AuditLog::start(options);
-    let opened = opened.map_err(|source| NodeError::Audit { path, source })?;
-    let audited = |check| force_new_cluster::audited(check, Arc::clone(&opened));
-    raft.force_new_cluster = raft.force_new_cluster.take().map(audited);
-    Ok(Some(opened))
+    let opened = AuditLog::start(options).map(Some);
+    opened.map_err(|source| NodeError::Audit { path, source })
 }
 
 /// Counts the sets of damaged files that healing has left behind, and logs them.

@@ -8,8 +8,9 @@
 //! those that a restored member must not meet. `founder` handles a first member that has lost its
 //! data directory. While the node serves, `auto_compaction` removes old history, and `quota` keeps
 //! the cluster's quota and warns before it is used up. In a container, [`orphans`] removes zombies.
-//! `takeover` replaces a member of etcd, and `own_urls` keeps a copy of a member away from its cluster.
-//! [`open_files`] and `address_space` deal with the limits of the process.
+//! `takeover` replaces a member of etcd, and [`rehearsal`] tries that start beforehand. `own_urls` keeps a
+//! copy of a member away from its cluster. [`open_files`] and `address_space` deal with the limits of
+//! the process.
 
 pub(crate) mod address_space;
 mod agreement;
@@ -30,6 +31,7 @@ mod own_urls;
 mod peer_hosts;
 pub(crate) mod ports;
 mod quota;
+pub mod rehearsal;
 mod restored;
 mod settings;
 pub mod standby;

@@ -36,17 +36,41 @@ pub(crate) struct Listener {
     pub(crate) tls: Option<Arc<Acceptor>>,
 }
 
-impl Ports {
-    /// Listens on all URLs of the configuration. Must be called on a thread of the runtime.
-    pub(crate) fn open(config: &Config) -> Result<Self, NodeError> {
-        let tls = |port, urls: &[Url]| -> Result<_, TlsError> {
+/// The certificates and keys of all ports. A port without an `https` URL has none.
+pub(super) struct Credentials {
+    clients: Option<Arc<Acceptor>>,
+    http: Option<Arc<Acceptor>>,
+    pub(super) members: Option<Arc<Acceptor>>,
+    metrics: Option<Arc<Acceptor>>,
+    pub(super) dialer: Dialer,
+}
+
+impl Credentials {
+    pub(super) fn load(config: &Config) -> Result<Self, TlsError> {
+        let tls = |port, urls: &[Url]| {
             let has_https = urls.iter().any(|url| url.scheme() == Scheme::Https);
             has_https.then(|| Acceptor::new(config, port)).transpose()
         };
-        let clients = tls(Port::Client, &config.listen_client_urls)?;
-        let http = tls(Port::Client, &config.listen_client_http_urls)?;
-        let members = tls(Port::Peer, &config.listen_peer_urls)?;
-        let metrics = tls(Port::Metrics, &config.listen_metrics_urls)?;
+        Ok(Self {
+            clients: tls(Port::Client, &config.listen_client_urls)?,
+            http: tls(Port::Client, &config.listen_client_http_urls)?,
+            members: tls(Port::Peer, &config.listen_peer_urls)?,
+            metrics: tls(Port::Metrics, &config.listen_metrics_urls)?,
+            dialer: Dialer::new(config)?,
+        })
+    }
+}
+
+impl Ports {
+    /// Listens on all URLs of the configuration. Must be called on a thread of the runtime.
+    pub(crate) fn open(config: &Config) -> Result<Self, NodeError> {
+        let Credentials {
+            clients,
+            http,
+            members,
+            metrics,
+            dialer,
+        } = Credentials::load(config)?;
         let mut bound = Vec::new();
         let mut listen = |users, urls, tls| listen(users, config, urls, tls, &mut bound);
         Ok(Self {
@@ -54,7 +78,7 @@ impl Ports {
             http: listen("HTTP clients", &config.listen_client_http_urls, http)?,
             members: listen("members", &config.listen_peer_urls, members)?,
             metrics: listen("metrics", &config.listen_metrics_urls, metrics)?,
-            dialer: Dialer::new(config)?,
+            dialer,
         })
     }
 

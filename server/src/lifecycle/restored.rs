@@ -26,7 +26,8 @@ use crate::net::tls::Dialer;
 use crate::service::Service;
 
 /// Returns the check. It blocks, so it must not be called on an async worker.
-pub(crate) fn check(ports: &Ports) -> CheckRestored {
+pub(crate) fn check(config: &Config, ports: &Ports) -> CheckRestored {
+    let dir = takeover::etcd_dir(config);
     let runtime = Handle::current();
     let dialer = ports.dialer.clone();
     let sockets: Vec<_> = ports
@@ -35,6 +36,10 @@ pub(crate) fn check(ports: &Ports) -> CheckRestored {
         .map(|it| Arc::downgrade(&it.socket))
         .collect();
     Arc::new(move |cluster_id, own, others| {
+        // Each switch gives another id, and its members have their client URLs from etcd.
+        if dir.has_moved() {
+            return Ok(());
+        }
         runtime.block_on(async {
             tokio::select! {
                 result = expect_no_history(&dialer, cluster_id, own, others) => result,

@@ -141,7 +141,7 @@ pub(super) fn raft_config(
         force_new_cluster: config
             .force_new_cluster
             .then(|| force_new_cluster::check_others(ports.dialer.clone())),
-        check_restored: Some(restored::check(ports)),
+        check_restored: Some(restored::check(config, ports)),
         initial_corrupt_check: config.initial_corrupt_check,
         slow_apply: config.slow_apply,
         ..usual

@@ -100,7 +100,7 @@ impl<'c> Start<'c> {
         config: &'c Config,
         storage: impl FnOnce(&Config) -> Storage,
     ) -> Result<Self, NodeError> {
-        takeover::run(config).await?;
+        let taken_ports = takeover::run(config).await?;
         let data_dir = DataDir::wait_for(&config.data_dir, config.wal_dir.as_deref()).await?;
         // A node that cannot check users must not join a cluster.
         let login = Login::new(config).map_err(|error| NodeError::Login(error.to_string()))?;
@@ -113,7 +113,7 @@ impl<'c> Start<'c> {
         } else {
             config.clone()
         };
-        let ports = Ports::open(&listed)?;
+        let ports = taken_ports.map_or_else(|| Ports::open(&listed), Ok)?;
         Ok(Self {
             config,
             listed,

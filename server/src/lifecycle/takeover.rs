@@ -1,12 +1,16 @@
 //! Takes a data directory over from etcd, after a move or a restore. [`varve_migrate::in_place`] has the steps.
 
+use std::io::ErrorKind;
 use std::time::Instant;
 
 use varve_migrate::in_place::EtcdDir;
 
 use super::data_dir::DataDirError;
+use super::error::NodeError;
+use super::ports::Ports;
+use super::rehearsal;
 use crate::config::Config;
-use crate::tuning::{DATA_DIR_LOCK_POLL_INTERVAL, DATA_DIR_LOCK_TIMEOUT};
+use crate::tuning::{DATA_DIR_LOCK_POLL_INTERVAL, DATA_DIR_LOCK_TIMEOUT, ETCD_PORTS_TIMEOUT};
 
 pub(super) fn etcd_dir(config: &Config) -> EtcdDir {
     EtcdDir {
@@ -16,13 +20,40 @@ pub(super) fn etcd_dir(config: &Config) -> EtcdDir {
 }
 
 /// Returns once the directory is Varve's, or at once if nothing in it is to be taken over.
-pub(super) async fn run(config: &Config) -> Result<(), DataDirError> {
+///
+/// All that can fail comes before etcd's files are touched, so after an error etcd can start again. That
+/// includes the ports, which it returns.
+pub(super) async fn run(config: &Config) -> Result<Option<Ports>, NodeError> {
     let dir = etcd_dir(config);
     let began = Instant::now();
     // etcd has just been killed.
     while dir.copy().exists() && dir.is_in_use() && began.elapsed() < DATA_DIR_LOCK_TIMEOUT {
         tokio::time::sleep(DATA_DIR_LOCK_POLL_INTERVAL).await;
     }
+    let mut ports = None;
+    if dir.awaits_takeover() && !dir.is_in_use() {
+        rehearsal::load_files(config)?;
+        ports = Some(open_ports(config).await?);
+    }
+    take_over(config, dir).await?;
+    Ok(ports)
+}
+
+/// A process that ends may release its files before its sockets.
+async fn open_ports(config: &Config) -> Result<Ports, NodeError> {
+    let began = Instant::now();
+    loop {
+        match Ports::open(config) {
+            Err(NodeError::Listen { source, .. })
+                if source.kind() == ErrorKind::AddrInUse
+                    && began.elapsed() < ETCD_PORTS_TIMEOUT => {}
+            outcome => return outcome,
+        }
+        tokio::time::sleep(DATA_DIR_LOCK_POLL_INTERVAL).await;
+    }
+}
+
+async fn take_over(config: &Config, dir: EtcdDir) -> Result<(), DataDirError> {
     let engine = config.engine.name();
     let taken = tokio::task::spawn_blocking(move || dir.take_over(engine)).await;
     let failed = |why: &dyn std::fmt::Display| DataDirError::Takeover {

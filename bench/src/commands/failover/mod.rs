@@ -6,7 +6,7 @@
 
 mod jobs;
 mod outcome;
-mod traffic;
+pub(super) mod traffic;
 mod trial;
 mod watcher;
 

@@ -18,16 +18,16 @@ use crate::drivers::etcd::{PUT, RANGE, put_request, range_request};
 use crate::statistics::median;
 
 /// The key range that contains every key that the failover benchmark writes.
-pub(super) const KEYS: Range<&[u8]> = b"failover/"..b"failover0";
+pub(crate) const KEYS: Range<&[u8]> = b"failover/"..b"failover0";
 const VALUE_BYTES: usize = 256;
 
 /// A call that has ended.
 #[derive(Debug, Clone)]
-pub(super) struct TimedCall {
+pub(crate) struct TimedCall {
     /// The index of the member to which the call was sent, or `None` if no connection became ready in time.
     pub(super) member: Option<usize>,
     pub(super) began: Instant,
-    pub(super) ended: Instant,
+    pub(crate) ended: Instant,
     pub(super) error: Option<String>,
 }
 
@@ -43,12 +43,12 @@ impl TimedCall {
 
 /// The writes of all clients of one cluster.
 #[derive(Default)]
-pub(super) struct Traffic {
+pub(crate) struct Traffic {
     issued: Cell<u64>,
     /// The keys of the acknowledged puts, with the times of their answers.
     pub(super) acknowledged: RefCell<BTreeMap<Vec<u8>, Instant>>,
     /// A description of each correctness violation that the clients have observed so far.
-    pub(super) problems: RefCell<Vec<String>>,
+    pub(crate) problems: RefCell<Vec<String>>,
 }
 
 fn value_of(key: &[u8]) -> Vec<u8> {
@@ -57,7 +57,7 @@ fn value_of(key: &[u8]) -> Vec<u8> {
 
 impl Traffic {
     /// Puts a new key.
-    pub(super) async fn put(&self, client: &Balancer) -> TimedCall {
+    pub(crate) async fn put(&self, client: &Balancer) -> TimedCall {
         let number = self.issued.replace(self.issued.get() + 1);
         let key = [KEYS.start, format!("{number:08}").as_bytes()].concat();
         let began = Instant::now();
@@ -103,7 +103,7 @@ impl Traffic {
     }
 
     /// Compares all keys of a member with the puts.
-    pub(super) fn check_store(&self, endpoint: &str, stored: &[KeyValue]) {
+    pub(crate) fn check_store(&self, endpoint: &str, stored: &[KeyValue]) {
         let keys: BTreeSet<_> = stored.iter().map(|kv| &kv.key).collect();
         let acknowledged = self.acknowledged.borrow();
         for key in acknowledged.keys().filter(|key| !keys.contains(key)) {
@@ -142,7 +142,7 @@ pub(super) fn longest_gap(
 }
 
 /// Returns the longest gap between the answers to successful calls.
-pub(super) fn longest_pause(calls: &[TimedCall], span: &Range<Instant>) -> Duration {
+pub(crate) fn longest_pause(calls: &[TimedCall], span: &Range<Instant>) -> Duration {
     let answered = calls.iter().filter(|call| !call.is_failed());
     longest_gap(answered.map(|call| call.ended), span)
 }

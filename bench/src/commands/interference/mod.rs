@@ -3,7 +3,7 @@
 //! [`jobs`] has the jobs and the state that each needs. [`outcome`] makes tables and plots of the
 //! latencies. [`upkeep`] measures any load of puts beside two such jobs. [`ballast`] has their keys.
 
-mod ballast;
+pub(super) mod ballast;
 mod jobs;
 mod outcome;
 pub(crate) mod upkeep;

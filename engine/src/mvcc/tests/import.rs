@@ -155,3 +155,37 @@ fn leases_of_keys_that_do_not_exist_are_found() {
     assert_eq!(txn.missing_leases().unwrap(), []);
     txn.publish(applied).unwrap();
 }
+
+/// Imports what a compaction at `compacted` has left of a history, and checks the store.
+fn import_rest(changes: &[(Event, i32)], compacted: i64) -> Bench {
+    let mut bench = Bench::new();
+    let applied = bench.next();
+    let mut txn = bench.store.begin(BatchOptions::default()).unwrap();
+    for (event, place) in changes {
+        assert!(txn.import_at(&borrowed(event), *place, compacted).unwrap());
+    }
+    txn.end_revision();
+    txn.publish(applied).unwrap();
+    bench.compact(compacted).unwrap();
+    while bench.compact_step(3) {}
+    bench.store.check().unwrap();
+    bench
+}
+
+#[test]
+fn copies_from_before_and_after_a_compaction_are_equal() {
+    use EventKind::{Delete, Put};
+    let all = [
+        (change(Put, "a", 2, 2, 1), 0),
+        (change(Put, "b", 2, 2, 1), 1),
+        (change(Put, "c", 2, 2, 1), 2),
+        (change(Delete, "a", 0, 3, 0), 0),
+        (change(Put, "c", 2, 3, 2), 1),
+        (change(Put, "b", 2, 4, 2), 0),
+    ];
+    let before = import_rest(&all, 3).view();
+    let after = import_rest(&[all[1].clone(), all[4].clone(), all[5].clone()], 3).view();
+    assert_eq!(after.hash(), before.hash());
+    assert_eq!(after.hash_at(3).unwrap(), before.hash_at(3).unwrap());
+    assert_eq!(after.bytes_in_use(), before.bytes_in_use());
+}

@@ -1,6 +1,6 @@
 //! The command line of `move`.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -8,6 +8,9 @@ use clap::{Args, Parser, Subcommand};
 use varve_engine::backend;
 use varve_migrate::in_place::EtcdDir;
 use varve_types::parse_duration;
+
+/// The program of this process, even after its file has been replaced.
+pub(super) const OWN_PROGRAM: &str = "/proc/self/exe";
 
 /// Replaces a running etcd by Varve, on the same hosts and with the same flags.
 #[derive(Parser)]
@@ -21,6 +24,8 @@ pub(super) struct MoveCli {
 
 #[derive(Subcommand)]
 pub(super) enum MoveCommand {
+    /// Checks and copies the member of a systemd unit; replaces it by Varve after the switch
+    Prepare(PrepareArgs),
     /// Names all that would not carry over from this host's member; changes nothing
     Check(HostArgs),
     /// Copies this host's member while it serves; succeeds after the switch, when Varve may replace it
@@ -33,9 +38,10 @@ pub(super) enum MoveCommand {
     },
     /// Ends etcd's writes, and lets the copies on all hosts finish
     Switch {
-        /// Time after which etcd takes writes again if a copy has not finished
-        #[arg(long, default_value = "3s", value_parser = parse_duration)]
-        timeout: Duration,
+        /// Time after which etcd takes writes again if a copy has not finished [default: 3s, and more if
+        /// etcd's writes are slow]
+        #[arg(long, value_parser = parse_duration)]
+        timeout: Option<Duration>,
     },
     /// Lets etcd take writes again, unless Varve has taken one
     Undo(UndoArgs),
@@ -45,9 +51,12 @@ pub(super) enum MoveCommand {
         #[arg(long, value_name = "FILE")]
         to: PathBuf,
     },
+    /// A part of `check` that needs a process of its own
+    #[command(hide = true)]
+    Rehearse(RehearsalArgs),
 }
 
-#[derive(Args)]
+#[derive(Args, Clone)]
 pub(super) struct Access {
     /// Client URLs of members, without a proxy before them
     #[arg(
@@ -79,14 +88,43 @@ pub(super) struct Access {
 }
 
 #[derive(Args)]
+pub(super) struct PrepareArgs {
+    /// The unit of systemd that runs etcd
+    #[arg(long, value_name = "NAME", default_value = "etcd")]
+    pub(super) unit: String,
+    /// Stay until Varve runs, instead of going on in the background once the copy is ready
+    #[arg(long)]
+    pub(super) foreground: bool,
+}
+
+#[derive(Args)]
+pub(super) struct RehearsalArgs {
+    #[command(flatten)]
+    pub(super) host: HostArgs,
+    /// The engine of the copy
+    #[arg(long)]
+    pub(super) engine: Option<String>,
+    /// The most that the data can count for the quota
+    #[arg(long)]
+    pub(super) data_bytes: u64,
+    /// A peer URL of this member
+    #[arg(long)]
+    pub(super) own_url: Vec<String>,
+    /// A peer URL of another member
+    #[arg(long)]
+    pub(super) other_url: Vec<String>,
+}
+
+#[derive(Args, Clone)]
 pub(super) struct HostArgs {
     /// Data directory of etcd on this host
     #[arg(long, value_name = "PATH")]
-    data_dir: PathBuf,
+    pub(super) data_dir: PathBuf,
     /// Directory of etcd's log, if it is not in the data directory
     #[arg(long, value_name = "PATH")]
-    wal_dir: Option<OsString>,
-    /// The flags that Varve will get [default: those of the running etcd]
+    pub(super) wal_dir: Option<OsString>,
+    /// Flags that Varve will get in addition to those of the running etcd; with --data-dir or --config-file
+    /// among them, instead of those
     #[arg(last = true)]
     pub(super) flags: Vec<String>,
 }
@@ -119,4 +157,11 @@ pub(super) struct UndoArgs {
 /// Returns the path of a flag. An empty one means none, as for etcd.
 pub(super) fn given_path(flag: &Option<OsString>) -> Option<PathBuf> {
     flag.as_ref().filter(|it| !it.is_empty()).map(PathBuf::from)
+}
+
+/// Returns the argument `--name=value`.
+pub(super) fn flag(name: &str, value: impl AsRef<OsStr>) -> OsString {
+    let mut flag = OsString::from(format!("--{name}="));
+    flag.push(value);
+    flag
 }

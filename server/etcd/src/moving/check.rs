@@ -1,51 +1,73 @@
-//! `move check`: names all that would not carry over. It only reads.
+//! `move check`: names all that would not carry over, and rehearses the node's start. It changes nothing.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use bytes::Bytes;
 use rustix::process::geteuid;
-use varve::config::Config;
-use varve_etcd_api::{RangeRequest, StatusResponse};
-use varve_migrate::in_place::EtcdDir;
+use varve_etcd_api::{Member, RangeRequest, StatusResponse};
+use varve_migrate::in_place::{EtcdDir, RESERVE_BYTES};
 use varve_migrate::progress;
 use varve_types::{MAX_LONG_KEY_BYTES, counted};
 
-use super::arguments::{Access, HostArgs};
+use super::arguments::{Access, HostArgs, RehearsalArgs};
 use super::error::{MoveError, Result, refuse, say};
 use super::etcd::Etcd;
-use super::flags;
+use super::pages::PageRange;
+use super::rehearsal;
 use super::signals::Alarms;
+use crate::tuning::{PAUSE_BASE, PAUSE_WRITES};
 
 /// Keys in a page of the list. etcd reads their values too, although it sends none.
 const PAGE_KEYS: i64 = 2000;
-/// Bytes that a key with a lease counts for Varve's quota beyond etcd's, beside its name.
-const LEASED_KEY_BYTES: u64 = 48;
+/// Bytes that an entry of Varve counts beside its key and value.
+const ENTRY_BYTES: u64 = 48;
+/// The file of a copy has up to so many bytes for each byte of a key. The key is in the log of changes too, and
+/// keys that come in random order leave pages partly empty.
+const KEY_SPACE_FACTOR: u64 = 3;
 
-/// Prints each finding. Fails if one of them rules the move out.
-pub(super) fn run(access: &Access, host: &HostArgs) -> Result<()> {
+/// Prints each finding. Fails if one of them rules the move out. `engine` is that of the copy, if there is one.
+pub(super) fn run(access: &Access, host: &HostArgs, engine: Option<&str>) -> Result<()> {
     let dir = host.dir();
-    let etcd = Etcd::connect(access, Some(dir.identity()?))?;
+    let identity = dir.identity()?;
+    let etcd = Etcd::connect(access, Some(identity))?;
     let status = etcd.status()?;
+    let members = etcd.members()?;
     let mut check = Check::default();
-    check.cluster(&etcd, &status)?;
-    let config = check.flags(&host.flags, &dir);
-    let leased_bytes = check.keys(&etcd)?;
-    if let Some(config) = config {
-        check.quota(
-            status.db_size_in_use.unsigned_abs() + leased_bytes,
-            config.quota_bytes,
-        );
-    }
-    check.files(&dir, &status)?;
+    check.cluster(&etcd, &status, &members)?;
+    let keys = check.keys(&etcd)?;
+    check.files(&dir, &status, &keys)?;
+    let urls = |is_own| {
+        let chosen = (members.iter()).filter(|it| (it.id == identity.member_id) == is_own);
+        chosen.flat_map(|it| it.peer_urls.clone()).collect()
+    };
+    let found = rehearsal::start(&RehearsalArgs {
+        host: host.clone(),
+        engine: engine.map(str::to_owned),
+        data_bytes: status.db_size_in_use.unsigned_abs() + keys.leased,
+        own_url: urls(true),
+        other_url: urls(false),
+    })?;
+    found.notes.iter().for_each(|note| say!("note: {note}"));
+    found.problems.iter().for_each(|text| check.problem(text));
     if check.problems > 0 {
         refuse!(
             "found {}; nothing was changed",
             counted(check.problems, "problem")
         );
     }
+    let write = etcd.write_time()?;
+    let pause = (PAUSE_BASE + PAUSE_WRITES * write).as_secs_f64();
+    say!("a write takes {write:.1?} here, so the switch will pause writes for about {pause:.1} s");
     say!("this member can move");
     Ok(())
+}
+
+/// The bytes of the entries that Varve has for etcd's keys, without their values.
+#[derive(Default)]
+struct KeyBytes {
+    all: u64,
+    /// Those that attach keys to their leases. etcd has none in its file.
+    leased: u64,
 }
 
 #[derive(Default)]
@@ -59,8 +81,7 @@ impl Check {
         say!("problem: {text}");
     }
 
-    fn cluster(&mut self, etcd: &Etcd, status: &StatusResponse) -> Result<()> {
-        let members = etcd.members()?;
+    fn cluster(&mut self, etcd: &Etcd, status: &StatusResponse, members: &[Member]) -> Result<()> {
         let version = &status.version;
         let size = megabytes(status.db_size_in_use.unsigned_abs());
         say!(
@@ -101,44 +122,29 @@ impl Check {
         Ok(())
     }
 
-    fn flags(&mut self, flags: &[String], dir: &EtcdDir) -> Option<Config> {
-        let Some(settings) = flags::settings(flags, &dir.database()) else {
-            say!(
-                "note: the flags are unchecked, because etcd's process is not visible: give them after --"
-            );
-            return None;
-        };
-        let refused = |error| {
-            self.problem(&format!(
-                "Varve refuses the flags, so give others after --: {error}"
-            ))
-        };
-        let config = settings.map_err(refused).ok()?;
-        for warning in &config.warnings {
-            say!("note: {warning}");
-        }
-        Some(config)
-    }
-
-    /// Names the keys that are too long. Returns the bytes that keys count for their leases.
-    fn keys(&mut self, etcd: &Etcd) -> Result<u64> {
+    /// Names the keys that are too long.
+    fn keys(&mut self, etcd: &Etcd) -> Result<KeyBytes> {
         let bar = progress::of_changes("checking", 0);
-        let mut leased_bytes = 0;
-        let mut next = Some(Bytes::from("\0"));
-        while let Some(key) = next {
+        let mut bytes = KeyBytes::default();
+        let mut next = Some(PageRange::of_first_page());
+        while let Some(range) = next {
             let page = etcd.range(RangeRequest {
-                key,
-                range_end: "\0".into(),
+                key: range.first.clone().into(),
+                range_end: range.end().unwrap_or(vec![0]).into(),
                 limit: PAGE_KEYS,
                 keys_only: true,
                 serializable: true,
                 ..RangeRequest::default()
             })?;
-            bar.set_length(bar.position() + page.count.unsigned_abs());
+            if bar.position() == 0 {
+                bar.set_length(page.count.unsigned_abs());
+            }
             bar.inc(page.kvs.len() as u64);
             for kv in &page.kvs {
                 let length = kv.key.len();
-                leased_bytes += u64::from(kv.lease != 0) * (length as u64 + LEASED_KEY_BYTES);
+                let entry = length as u64 + ENTRY_BYTES;
+                bytes.all += entry;
+                bytes.leased += u64::from(kv.lease != 0) * entry;
                 if length > MAX_LONG_KEY_BYTES {
                     self.problem(&format!(
                         "the key \"{}...\" has {length} bytes, and Varve takes {MAX_LONG_KEY_BYTES}: delete it, and compact",
@@ -146,29 +152,16 @@ impl Check {
                     ));
                 }
             }
-            let last = page.kvs.last().filter(|_| page.more);
-            next = last.map(|kv| [&kv.key[..], b"\0"].concat().into());
+            next = match page.kvs.first().zip(page.kvs.last()) {
+                Some((first, last)) if page.more => Some(PageRange::after(&first.key, &last.key)),
+                _ => range.after_all(),
+            };
         }
         bar.finish_and_clear();
-        Ok(leased_bytes)
+        Ok(bytes)
     }
 
-    /// Compares the most that the data can count with the quota, where 0 means none.
-    fn quota(&mut self, bytes: u64, quota: u64) {
-        let counts = format!(
-            "the data counts up to {} of a quota of {}",
-            megabytes(bytes),
-            megabytes(quota)
-        );
-        let advice = format!("give Varve --quota-backend-bytes={}", 2 * bytes);
-        if (1..bytes).contains(&quota) {
-            self.problem(&format!("{counts}: {advice}, and name its flags after --"));
-        } else if (1..2 * bytes).contains(&quota) {
-            say!("note: {counts}, so old revisions may be compacted early. To keep them, {advice}");
-        }
-    }
-
-    fn files(&mut self, dir: &EtcdDir, status: &StatusResponse) -> Result<()> {
+    fn files(&mut self, dir: &EtcdDir, status: &StatusResponse, keys: &KeyBytes) -> Result<()> {
         match dir.v2_keys() {
             Ok(0) => {}
             Ok(count) => self.problem(&format!(
@@ -183,10 +176,11 @@ impl Check {
                 "etcd runs as user {owner}: run the move as that one, or as root"
             ));
         }
-        // The snapshot and the copy exist at the same time.
-        let needed = (status.db_size + status.db_size_in_use / 2 * 3).unsigned_abs();
-        let space = rustix::fs::statvfs(&dir.path).map_err(std::io::Error::from)?;
-        let free = space.f_bavail * space.f_frsize + bytes_in(&dir.copy());
+        let snapshot = status.db_size.unsigned_abs();
+        let store = status.db_size_in_use.unsigned_abs() / 2 * 3
+            + KEY_SPACE_FACTOR * (keys.all + keys.leased);
+        let needed = snapshot + store + RESERVE_BYTES;
+        let free = dir.free_bytes()? + bytes_in(&dir.copy());
         if free < needed {
             self.problem(&format!(
                 "the copy needs {} in {}, which has {}: make room, for example by `etcdctl defrag`",
@@ -194,6 +188,12 @@ impl Check {
                 dir.path.display(),
                 megabytes(free)
             ));
+        } else {
+            say!(
+                "the copy needs {}, and the disk has {}",
+                megabytes(needed),
+                megabytes(free)
+            );
         }
         Ok(())
     }
@@ -206,6 +206,6 @@ fn bytes_in(dir: &Path) -> u64 {
         .sum()
 }
 
-fn megabytes(bytes: u64) -> String {
+pub(super) fn megabytes(bytes: u64) -> String {
     format!("{} MB", bytes.div_ceil(1_000_000))
 }

@@ -6,8 +6,9 @@ use std::path::Path;
 use std::thread::sleep;
 use std::time::Instant;
 
+use varve_migrate::MigrateError;
 use varve_migrate::in_place::{
-    EtcdDir, EtcdIdentity, FencedState, Leases, LiveCopy, SealState, Signal,
+    EtcdDir, EtcdIdentity, FencedState, Leases, LiveCopy, LogReview, SealState, Signal,
 };
 
 use super::arguments::{Access, HostArgs};
@@ -19,14 +20,13 @@ use super::events::{Messages, Spool, Watch};
 use super::signals::{Alarms, SNAPSHOT_FENCE, ready_lease};
 use crate::tuning::{
     COPY_SURVEY_INTERVAL, DECISION_SPREAD_PERIOD, ETCD_CALL_TIMEOUT, ETCD_RETRY_INTERVAL,
-    HURRIED_BATCH_PERIOD, SIGNAL_POLL_INTERVAL,
+    HURRIED_BATCH_PERIOD, LOG_REVIEW_INTERVAL, SIGNAL_POLL_INTERVAL,
 };
 
 /// Number of new snapshots after which a run gives up.
 const MAX_RESTARTS: usize = 2;
-/// Up to so many leases are all looked up again behind the fence, in case that an id was granted anew with
-/// another time to live. More would lengthen the pause.
-const MAX_REREAD_LEASES: usize = 1000;
+/// The first word of the line with which a copy says that it is ready.
+pub(super) const READY: &str = "ready:";
 
 pub(super) fn run(access: &Access, host: &HostArgs, engine: &'static str) -> Result<()> {
     let dir = host.dir();
@@ -47,10 +47,10 @@ pub(super) fn run(access: &Access, host: &HostArgs, engine: &'static str) -> Res
             say!("an earlier run has sealed the copy at revision {revision}")
         }
         Some((revision, None)) => {
-            check::run(access, host)?;
+            check::run(access, host, Some(engine))?;
             say!("continuing the copy of an earlier run at revision {revision}");
         }
-        None => check::run(access, host)?,
+        None => check::run(access, host, Some(engine))?,
     }
     let mut restarts = 0;
     let mut reported = String::new();
@@ -58,7 +58,7 @@ pub(super) fn run(access: &Access, host: &HostArgs, engine: &'static str) -> Res
         match attempt(access, &dir, engine, identity) {
             Ok(revision) => {
                 say!(
-                    "switched at revision {revision}: now kill etcd, and start Varve with its flags"
+                    "switched at revision {revision}: etcd must now be killed, and Varve started with its flags"
                 );
                 sleep(DECISION_SPREAD_PERIOD);
                 return Ok(());
@@ -76,8 +76,21 @@ pub(super) fn run(access: &Access, host: &HostArgs, engine: &'static str) -> Res
                 }
                 sleep(ETCD_RETRY_INTERVAL);
             }
+            Err(error) if lacks_room(&error, &dir) => {
+                dir.empty_copy()?;
+                refuse!("{error}. The copy has been removed: make room, and run this again");
+            }
             Err(error) => return Err(error),
         }
+    }
+}
+
+/// Returns whether a copy has given up for lack of space, or has failed on a disk that is nearly full.
+fn lacks_room(error: &MoveError, dir: &EtcdDir) -> bool {
+    match error {
+        MoveError::Migrate(MigrateError::NoRoom { .. }) => true,
+        MoveError::Refused(_) | MoveError::Migrate(MigrateError::Refused(_)) => false,
+        _ => dir.expect_room().is_err(),
     }
 }
 
@@ -118,6 +131,8 @@ fn attempt(
         comparison: Comparison::new(&copy.view())?,
         copy,
         leases: Leases::new(),
+        log: LogReview::default(),
+        reviewed: None,
         surveyed: (Instant::now(), newest),
         is_ready: false,
     };
@@ -144,8 +159,8 @@ fn load(
     engine: &'static str,
 ) -> Result<LiveCopy> {
     say!("loading a snapshot into {}", dir.copy().display());
-    let create = || LiveCopy::create(dir, engine, |path| download(etcd, path));
-    let ((mut copy, notes), spool) = Spool::during(watch, &dir.path, create)?;
+    let create = || LiveCopy::create(dir, engine, |path| download(etcd, dir, path));
+    let ((mut copy, notes), spool) = Spool::during(watch, dir, create)?;
     for note in notes {
         say!("note: {note}");
     }
@@ -153,8 +168,8 @@ fn load(
     Ok(copy)
 }
 
-fn download(etcd: &Etcd, path: &Path) -> Result<()> {
-    etcd.save_snapshot(snapshot_file(path)?)
+fn download(etcd: &Etcd, dir: &EtcdDir, path: &Path) -> Result<()> {
+    etcd.save_snapshot(snapshot_file(path)?, || Ok(dir.expect_room()?))
 }
 
 /// A copy with its connection to etcd.
@@ -166,6 +181,9 @@ struct Follower<'e> {
     copy: LiveCopy,
     comparison: Comparison,
     leases: Leases,
+    log: LogReview,
+    /// The time of the last review of etcd's log.
+    reviewed: Option<Instant>,
     /// The time of the last survey, and etcd's revision then.
     surveyed: (Instant, i64),
     is_ready: bool,
@@ -182,7 +200,7 @@ impl Follower<'_> {
         if !self.comparison.is_done() {
             self.comparison.step(self.etcd, &self.copy.view())?;
         } else if let Some(fence) = alarms.fence().filter(|it| *it != SNAPSHOT_FENCE)
-            && self.seal(fence, status.raft_applied_index)?
+            && self.seal_or_give_up(fence, status.raft_applied_index)?
         {
             return Ok(false);
         }
@@ -194,13 +212,21 @@ impl Follower<'_> {
         self.watch.apply(&mut self.copy, period)?;
         if self.surveyed.0.elapsed() >= COPY_SURVEY_INTERVAL {
             self.withdraw_votes(&alarms)?;
-            self.keep_ready(&alarms)?;
+            self.keep_ready(&alarms, status.raft_applied_index)?;
         }
         Ok(false)
     }
 
     /// Does ahead of the switch all that could lengthen it, and shows whether the copy keeps up.
-    fn keep_ready(&mut self, alarms: &Alarms) -> Result<()> {
+    fn keep_ready(&mut self, alarms: &Alarms, applied: u64) -> Result<()> {
+        self.dir.expect_room()?;
+        if self
+            .reviewed
+            .is_none_or(|at| at.elapsed() >= LOG_REVIEW_INTERVAL)
+        {
+            self.log.advance(self.dir, applied, &mut self.leases)?;
+            self.reviewed = Some(Instant::now());
+        }
         if alarms.signals.is_empty() && self.have_users_changed()? {
             self.renew_users()?;
         }
@@ -214,7 +240,7 @@ impl Follower<'_> {
         }
         match (std::mem::replace(&mut self.is_ready, is_ready), is_ready) {
             (false, true) => {
-                say!("ready: once all hosts say so, run `varve-etcd move switch` on one of them")
+                say!("{READY} once all hosts say so, run `varve-etcd move switch` on one of them")
             }
             (true, false) => say!("catching up with etcd"),
             _ => {}
@@ -231,8 +257,11 @@ impl Follower<'_> {
 
     fn renew_users(&mut self) -> Result<()> {
         say!("users or roles have changed, so they come from a new snapshot");
-        let renew = || self.copy.renew_users(|path| download(self.etcd, path));
-        let ((), spool) = Spool::during(&mut self.watch, &self.dir.path, renew)?;
+        let renew = || {
+            self.copy
+                .renew_users(|path| download(self.etcd, self.dir, path))
+        };
+        let ((), spool) = Spool::during(&mut self.watch, self.dir, renew)?;
         self.is_ready = false;
         spool.apply_all(&mut self.copy)
     }
@@ -247,6 +276,19 @@ impl Follower<'_> {
         Ok(self.copy.compact(oldest)?)
     }
 
+    /// Like [`Self::seal`], but lifts the fence if this copy cannot vote. etcd need not wait for the timeout then.
+    fn seal_or_give_up(&mut self, fence: u32, index: u64) -> Result<bool> {
+        let sealed = self.seal(fence, index);
+        if sealed.as_ref().is_err_and(|error| !error.is_temporary()) {
+            let alarms = self.etcd.alarms()?;
+            if alarms.fence() == Some(fence) && !alarms.is_decided() {
+                self.etcd.lift_fence()?;
+                say!("this copy cannot switch, so etcd takes writes again");
+            }
+        }
+        sealed
+    }
+
     /// Brings the copy to the last state of the fenced etcd, and seals it. Returns whether the fence holds.
     ///
     /// Each read comes after the entry `index`, so the log from there on shows any change that they miss.
@@ -256,9 +298,7 @@ impl Follower<'_> {
         }
         // Behind its alarm, etcd before 3.6 lets any client change users.
         if self.have_users_changed()? {
-            refuse!(
-                "users or roles have changed during the switch: run `varve-etcd move undo`, check them, and copy again"
-            );
+            refuse!("users or roles have changed during the switch: check them, and copy again");
         }
         let last = self.etcd.revision()?;
         let mut advanced = Instant::now();
@@ -271,9 +311,7 @@ impl Follower<'_> {
                 )));
             }
         }
-        if self.leases.len() <= MAX_REREAD_LEASES {
-            self.leases.clear();
-        }
+        self.log.advance(self.dir, index, &mut self.leases)?;
         self.survey()?;
         let members = self.etcd.members()?;
         let mut leases = self.leases.clone();
@@ -297,13 +335,12 @@ impl Follower<'_> {
             say!("the switch was undone, so the copy follows etcd again");
             self.withdraw_votes(alarms)?;
             self.copy.unseal()?;
-            self.leases.clear();
             return Ok(false);
         }
         if !alarms.signals.contains(&vote) {
             self.withdraw_votes(alarms)?;
             self.etcd.raise(vote)?;
-        } else if let Some(Signal::Go(_)) = alarms.signals.last() {
+        } else if alarms.is_decided() {
             if !matches!(vote, Signal::Vote { digest, .. } if alarms.signals.contains(&Signal::Go(digest)))
             {
                 refuse!(

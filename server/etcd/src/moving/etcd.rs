@@ -40,6 +40,15 @@ pub(super) struct Etcd {
 }
 
 impl Access {
+    /// Returns the same access with further endpoints, which are tried last.
+    pub(super) fn with(&self, urls: impl Iterator<Item = String>) -> Self {
+        let all: Vec<_> = [self.endpoints.clone()].into_iter().chain(urls).collect();
+        Self {
+            endpoints: all.join(","),
+            ..self.clone()
+        }
+    }
+
     fn login(&self) -> Result<Option<AuthenticateRequest>> {
         let Some(user) = self.user.as_deref().filter(|user| !user.is_empty()) else {
             return Ok(None);
@@ -97,11 +106,24 @@ impl Access {
 impl Etcd {
     /// Connects to the first endpoint that answers, or to that of the `wanted` member.
     pub(super) fn connect(access: &Access, wanted: Option<EtcdIdentity>) -> Result<Self> {
+        Self::find(access, |etcd| {
+            let found = etcd.identity()?;
+            Ok(wanted.is_none_or(|it| it == found))
+        })
+    }
+
+    /// Connects to a member of a cluster that reaches its quorum.
+    pub(super) fn connect_to_quorum(access: &Access, cluster_id: u64) -> Result<Self> {
+        Self::find(access, |etcd| {
+            Ok(etcd.identity()?.cluster_id == cluster_id && etcd.revision()? > 0)
+        })
+    }
+
+    fn find(access: &Access, is_wanted: impl Fn(&Self) -> Result<bool>) -> Result<Self> {
         let mut failure = None;
         for endpoint in url_list::split(&url_list::plain(&access.endpoints)) {
-            let opened = Self::open(access, &endpoint);
-            match opened.and_then(|etcd| Ok((etcd.identity()?, etcd))) {
-                Ok((found, etcd)) if wanted.is_none_or(|it| it == found) => return Ok(etcd),
+            match Self::open(access, &endpoint).and_then(|etcd| Ok((is_wanted(&etcd)?, etcd))) {
+                Ok((true, etcd)) => return Ok(etcd),
                 Ok(_) => {}
                 Err(error) => failure = failure.or(Some(error)),
             }
@@ -195,7 +217,7 @@ impl Etcd {
         self.call("Maintenance/Status", EmptyRequest {})
     }
 
-    fn identity(&self) -> Result<EtcdIdentity> {
+    pub(super) fn identity(&self) -> Result<EtcdIdentity> {
         let header = self.status()?.header.unwrap_or_default();
         Ok(EtcdIdentity {
             member_id: header.member_id,
@@ -281,8 +303,12 @@ impl Etcd {
         Ok(leases)
     }
 
-    /// Saves a snapshot of this member, completely or not at all.
-    pub(super) fn save_snapshot(&self, output: Output) -> Result<()> {
+    /// Saves a snapshot of this member, completely or not at all. Calls `may_go_on` before each piece.
+    pub(super) fn save_snapshot(
+        &self,
+        output: Output,
+        may_go_on: impl Fn() -> Result<()>,
+    ) -> Result<()> {
         let start = self.start::<SnapshotResponse>("Maintenance/Snapshot", EmptyRequest {});
         let (first, mut call) = self.runtime.block_on(start)?;
         let bar = progress::of_bytes(
@@ -292,6 +318,7 @@ impl Etcd {
         let mut file = bar.wrap_write(Paced::new(output.file()));
         let mut next = Some(first);
         while let Some(piece) = next {
+            may_go_on()?;
             file.write_all(&piece.blob)?;
             next = self.runtime.block_on(soon(call.next()))?;
         }

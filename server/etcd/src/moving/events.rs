@@ -2,14 +2,13 @@
 
 use std::fs::File;
 use std::io::{Read, Seek, Write};
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use prost::Message;
 use tokio::time::timeout;
 use varve_etcd_api::{WatchCreateRequest, WatchRequest, WatchResponse};
-use varve_migrate::in_place::LiveCopy;
+use varve_migrate::in_place::{EtcdDir, LiveCopy};
 
 use super::error::{MoveError, Result};
 use super::etcd::Etcd;
@@ -18,7 +17,7 @@ use crate::replies::framed;
 use crate::tuning::{ETCD_CALL_TIMEOUT, FRAGMENT_TIMEOUT, SIGNAL_POLL_INTERVAL};
 
 /// Bytes of events after which a batch of the copy ends with the next whole revision.
-const BATCH_BYTES: usize = 4 << 20;
+const BATCH_BYTES: usize = 1 << 20;
 
 /// The messages of a watch, in order.
 pub(super) trait Messages {
@@ -124,16 +123,17 @@ impl Spool {
     /// Runs `work`, and keeps the messages of `watch` in `dir` until that has ended.
     pub(super) fn during<T: Send>(
         watch: &mut impl Messages,
-        dir: &Path,
+        dir: &EtcdDir,
         work: impl FnOnce() -> Result<T> + Send,
     ) -> Result<(T, Self)> {
-        let mut file = tempfile::tempfile_in(dir)?;
+        let mut file = tempfile::tempfile_in(&dir.path)?;
         let done = std::thread::scope(|scope| {
             let working = scope.spawn(work);
             while !working.is_finished() {
                 let Some(mut message) = watch.next(SIGNAL_POLL_INTERVAL)? else {
                     continue;
                 };
+                dir.expect_room()?;
                 file.write_all(&framed(&message))?;
                 while message.fragment {
                     message = watch.next_fragment()?;
@@ -193,7 +193,11 @@ mod tests {
         let (sender, receiver) = channel();
         let mut watch = CutWatch(Some(sender));
         let work = move || Ok(receiver.recv());
-        let outcome = Spool::during(&mut watch, &std::env::temp_dir(), work);
+        let dir = EtcdDir {
+            path: std::env::temp_dir(),
+            wal_dir: None,
+        };
+        let outcome = Spool::during(&mut watch, &dir, work);
         assert!(matches!(outcome, Err(MoveError::Outdated(_))));
     }
 }

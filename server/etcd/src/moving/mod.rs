@@ -2,7 +2,8 @@
 //!
 //! | command | runs | does |
 //! |---|---|---|
-//! | [`check`] | on each host | names all that would not carry over |
+//! | [`prepare`] | on each host with systemd | runs the next two, and replaces etcd after the switch |
+//! | [`check`] | on each host | names all that would not carry over, with a [`rehearsal`] of the start |
 //! | [`copy`] | on each host | loads a snapshot, and follows etcd by a watch until the switch |
 //! | [`switch`] | once | fences etcd, and lets the copies end once all are equal |
 //! | [`undo`] | once, or on each host that Varve has taken over | lets etcd take writes again |
@@ -18,8 +19,11 @@ mod copy;
 mod error;
 mod etcd;
 mod events;
-mod flags;
 mod grpc;
+mod pages;
+mod prepare;
+mod process;
+mod rehearsal;
 mod signals;
 mod snapshot;
 mod switch;
@@ -46,10 +50,12 @@ pub(crate) fn main() -> ExitCode {
 fn run(cli: MoveCli) -> Result<()> {
     let access = cli.access;
     match cli.command {
-        MoveCommand::Check(host) => check::run(&access, &host),
+        MoveCommand::Prepare(args) => prepare::run(&access, &args),
+        MoveCommand::Check(host) => check::run(&access, &host, None),
         MoveCommand::Copy { host, engine } => copy::run(&access, &host, engine),
         MoveCommand::Switch { timeout } => switch::run(&access, timeout),
         MoveCommand::Undo(args) => undo::run(&access, args),
         MoveCommand::Snapshot { to } => snapshot::run(&access, &to),
+        MoveCommand::Rehearse(args) => rehearsal::run(&args),
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
+use std::time::{Duration, Instant};
 
 use varve_etcd_api::{
     AlarmRequest, AlarmResponse, AlarmType, Enum, LeaseGrantRequest, LeaseIdRequest,
@@ -45,6 +46,11 @@ impl Alarms {
         Self::of_ids(alarms.map(|line| id(line).unwrap_or(0)))
     }
 
+    /// Returns whether a switch has let the hosts replace etcd.
+    pub(super) fn is_decided(&self) -> bool {
+        matches!(self.signals.last(), Some(Signal::Go(_)))
+    }
+
     /// Returns the number of the fence. Of several, the lowest counts.
     pub(super) fn fence(&self) -> Option<u32> {
         match self.signals.first()? {
@@ -73,6 +79,18 @@ impl Etcd {
     pub(super) fn alarms(&self) -> Result<Alarms> {
         let alarms = self.alarm(AlarmAction::Get, None)?.alarms;
         Ok(Alarms::of_ids(alarms.iter().map(|alarm| alarm.member_id)))
+    }
+
+    /// Returns the median time of three calls that pass through etcd's log, as each signal does.
+    pub(super) fn write_time(&self) -> Result<Duration> {
+        let mut times = [Duration::ZERO; 3];
+        for time in &mut times {
+            let began = Instant::now();
+            self.alarms()?;
+            *time = began.elapsed();
+        }
+        times.sort();
+        Ok(times[1])
     }
 
     pub(super) fn raise(&self, signal: Signal) -> Result<()> {

@@ -24,7 +24,7 @@ pub(super) fn run(access: &Access, to: &Path) -> Result<()> {
         etcd.raise(Signal::Fence(SNAPSHOT_FENCE))?;
         // After this read the member has each acknowledged write, even if it was cut off.
         let revision = etcd.revision()?;
-        etcd.save_snapshot(output)?;
+        etcd.save_snapshot(output, || Ok(()))?;
         if !etcd.refuses_writes()? || etcd.revision()? != revision {
             refuse!(
                 "another alarm has lifted the fence, so the snapshot may lack writes: undo, and try again"

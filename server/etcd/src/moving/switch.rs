@@ -12,10 +12,22 @@ use super::arguments::Access;
 use super::error::{MoveError, Result, refuse, say};
 use super::etcd::Etcd;
 use super::signals::SNAPSHOT_FENCE;
-use crate::tuning::{ETCD_CALL_TIMEOUT, ETCD_RETRY_INTERVAL, SIGNAL_POLL_INTERVAL};
+use crate::tuning::{
+    ETCD_CALL_TIMEOUT, ETCD_RETRY_INTERVAL, SIGNAL_POLL_INTERVAL, SWITCH_TIMEOUT,
+    SWITCH_TIMEOUT_WRITES,
+};
 
-pub(super) fn run(access: &Access, timeout: Duration) -> Result<()> {
+const COPIES_DIFFER: &str = "the copies differ, and the checksums that they print show in which part. For users, \
+    set each password again, because etcd 3.4 gave it another hash on each member. For any other part, stop \
+    the copies, remove `member.move` on all hosts, and copy again";
+
+pub(super) fn run(access: &Access, timeout: Option<Duration>) -> Result<()> {
     let etcd = Etcd::connect(access, None)?;
+    let cluster_id = etcd.identity()?.cluster_id;
+    let timeout = match timeout {
+        Some(given) => given,
+        None => SWITCH_TIMEOUT + SWITCH_TIMEOUT_WRITES * etcd.write_time()?,
+    };
     let members = etcd.members()?;
     let alarms = etcd.alarms()?;
     if alarms.fence() == Some(SNAPSHOT_FENCE) {
@@ -33,14 +45,17 @@ pub(super) fn run(access: &Access, timeout: Duration) -> Result<()> {
         say!("an earlier run has ended etcd's writes, and this one continues");
     }
     let fenced = if is_new { etcd.raise_fence() } else { Ok(()) };
-    let began = Instant::now();
-    let mut outcome = fenced.and_then(|()| decide(&etcd, &members, timeout));
-    // An election in etcd must not leave it fenced.
+    let due = Instant::now() + timeout.min(Duration::from_secs(u32::MAX.into()));
+    let mut outcome = fenced.and_then(|()| decide(&etcd, &members, due));
+    let failed_at = Instant::now();
+    // Neither an election in etcd nor the end of this member may leave it fenced.
+    let access = access.with(members.iter().flat_map(|it| it.client_urls.clone()));
     while outcome.as_ref().is_err_and(MoveError::is_temporary)
-        && began.elapsed() < ETCD_CALL_TIMEOUT
+        && failed_at.elapsed() < ETCD_CALL_TIMEOUT
     {
         sleep(ETCD_RETRY_INTERVAL);
-        outcome = Etcd::connect(access, None).and_then(|etcd| decide(&etcd, &members, timeout));
+        let etcd = Etcd::connect_to_quorum(&access, cluster_id);
+        outcome = etcd.and_then(|etcd| decide(&etcd, &members, due));
     }
     match outcome {
         Err(error @ (MoveError::Unreachable(_) | MoveError::Status { .. })) => refuse!(
@@ -59,7 +74,7 @@ fn expect_ready(etcd: &Etcd, members: &[Member]) -> Result<()> {
     }
     if !late.is_empty() {
         refuse!(
-            "no copy is ready on {}: run `varve-etcd move copy` there, and wait until it says so. \
+            "no copy is ready on {}: run `varve-etcd move prepare` or `move copy` there, and wait until it says so. \
              Nothing was changed",
             late.join(", ")
         );
@@ -67,8 +82,8 @@ fn expect_ready(etcd: &Etcd, members: &[Member]) -> Result<()> {
     Ok(())
 }
 
-/// Lets the copies end if all are equal within `timeout`, and lifts the fence otherwise.
-fn decide(etcd: &Etcd, members: &[Member], timeout: Duration) -> Result<()> {
+/// Lets the copies end if all are equal by the time `due`, and lifts the fence otherwise.
+fn decide(etcd: &Etcd, members: &[Member], due: Instant) -> Result<()> {
     let began = Instant::now();
     let revision = etcd.revision()?;
     say!("etcd refuses writes after revision {revision}");
@@ -77,7 +92,8 @@ fn decide(etcd: &Etcd, members: &[Member], timeout: Duration) -> Result<()> {
         if alarms.fence().is_none() {
             etcd.lift_fence()?;
             refuse!(
-                "the fence is gone, so etcd takes writes again: look for a job with `etcdctl alarm disarm`"
+                "the fence is gone, so etcd takes writes again: a copy has given up and says why, or a job \
+                 runs `etcdctl alarm disarm`"
             );
         }
         match tally(&alarms.signals, members) {
@@ -89,8 +105,8 @@ fn decide(etcd: &Etcd, members: &[Member], timeout: Duration) -> Result<()> {
                 );
                 return Ok(());
             }
-            Err(_) if began.elapsed() < timeout => sleep(SIGNAL_POLL_INTERVAL),
-            Err(why) if matches!(alarms.signals.last(), Some(Signal::Go(_))) => {
+            Err(_) if Instant::now() < due => sleep(SIGNAL_POLL_INTERVAL),
+            Err(why) if alarms.is_decided() => {
                 refuse!(
                     "{why}. But hosts may have started Varve. `varve-etcd move undo` leads back"
                 );
@@ -115,10 +131,12 @@ fn tally(signals: &BTreeSet<Signal>, members: &[Member]) -> Result<u32, String> 
     }
     let missing: Vec<_> = missing.iter().map(|(_, it)| it.name.as_str()).collect();
     match Vec::from_iter(digests)[..] {
-        _ if !missing.is_empty() => Err(format!("no copy is sealed on {}", missing.join(", "))),
+        _ if !missing.is_empty() => Err(format!(
+            "no copy is sealed on {}. If it is only slow, raise --timeout",
+            missing.join(", ")
+        )),
         [digest] => Ok(digest),
-        _ => Err("the copies differ: compare their checksums. For users, set each password again, because etcd 3.4 \
-            gave it another hash on each member".to_owned()),
+        _ => Err(COPIES_DIFFER.to_owned()),
     }
 }
 
@@ -139,7 +157,7 @@ mod tests {
             tally(&votes.chain([Signal::Fence(7)]).collect(), &members)
         };
         assert_eq!(of(&[(0, 7), (1, 7)]), Ok(7));
-        assert_eq!(of(&[(0, 7), (2, 7)]).unwrap_err(), "no copy is sealed on b");
+        assert!(of(&[(0, 7), (2, 7)]).unwrap_err().contains("sealed on b."));
         assert!(of(&[(0, 7), (1, 8)]).unwrap_err().contains("differ"));
     }
 }

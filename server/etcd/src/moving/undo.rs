@@ -3,7 +3,7 @@
 use std::process::Command;
 use std::thread::sleep;
 
-use varve_migrate::in_place::EtcdDir;
+use varve_migrate::in_place::{EtcdDir, GivenWay};
 
 use super::arguments::{Access, UndoArgs, given_path};
 use super::error::{Result, refuse, say};
@@ -17,7 +17,7 @@ pub(super) fn run(access: &Access, args: UndoArgs) -> Result<()> {
     };
     let wal_dir = given_path(&args.wal_dir);
     let dir = EtcdDir { path, wal_dir };
-    if dir.give_back()? {
+    if give_way(access, &dir, args.snapshot_unused)? == GivenWay::Now {
         say!(
             "Varve took no write, and {} is etcd's again",
             dir.path.display()
@@ -41,9 +41,28 @@ pub(super) fn run(access: &Access, args: UndoArgs) -> Result<()> {
                 }
                 sleep(ETCD_RETRY_INTERVAL);
             }
-            lifted => return lifted,
+            Err(error) => return Err(error),
+            Ok(()) => return Ok(dir.remove_undone()?),
         }
     }
+}
+
+/// Gives etcd its files back. If this host cannot tell whether Varve took a write, the others decide: a quorum of
+/// them runs etcd only if it took none.
+fn give_way(access: &Access, dir: &EtcdDir, is_snapshot_unused: bool) -> Result<GivenWay> {
+    let (cluster_id, others) = match dir.give_way(false)? {
+        GivenWay::NotYet { etcd, others } => (etcd.cluster_id, others),
+        done => return Ok(done),
+    };
+    let Ok(etcd) = Etcd::connect_to_quorum(&access.with(others.into_iter()), cluster_id) else {
+        refuse!(
+            "the log of Varve ends with entries that may be writes, and etcd has no quorum yet. Undo the other \
+             hosts first, and then this one again. If most refuse, start Varve again on all hosts, stop it with \
+             SIGTERM, and undo again"
+        );
+    };
+    lift(&etcd, is_snapshot_unused)?;
+    Ok(dir.give_way(true)?)
 }
 
 fn lift(etcd: &Etcd, is_snapshot_unused: bool) -> Result<()> {

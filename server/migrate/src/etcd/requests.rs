@@ -7,8 +7,8 @@
 use prost::{DecodeError, Message};
 use varve_etcd_api as etcd;
 use varve_types::{
-    Command, CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest, RangeRequest, RequestOp,
-    TxnRequest,
+    AuthChange, Command, CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest, RangeRequest,
+    RequestOp, TxnRequest,
 };
 
 /// The user who may do everything.
@@ -28,7 +28,7 @@ pub(super) struct Request {
     #[prost(message, optional, tag = "7")]
     compaction: Option<etcd::CompactionRequest>,
     #[prost(message, optional, tag = "8")]
-    lease_grant: Option<etcd::LeaseGrantRequest>,
+    pub(super) lease_grant: Option<etcd::LeaseGrantRequest>,
     #[prost(message, optional, tag = "9")]
     lease_revoke: Option<etcd::LeaseIdRequest>,
     #[prost(message, optional, tag = "10")]
@@ -40,23 +40,23 @@ pub(super) struct Request {
     #[prost(message, optional, tag = "1011")]
     auth_disable: Option<etcd::EmptyRequest>,
     #[prost(message, optional, tag = "1100")]
-    user_add: Option<etcd::EmptyRequest>,
+    user_add: Option<AuthRequest>,
     #[prost(message, optional, tag = "1101")]
-    user_delete: Option<etcd::EmptyRequest>,
+    user_delete: Option<AuthRequest>,
     #[prost(message, optional, tag = "1103")]
-    user_change_password: Option<etcd::EmptyRequest>,
+    user_change_password: Option<AuthRequest>,
     #[prost(message, optional, tag = "1104")]
-    user_grant_role: Option<etcd::EmptyRequest>,
+    user_grant_role: Option<AuthRequest>,
     #[prost(message, optional, tag = "1105")]
-    user_revoke_role: Option<etcd::EmptyRequest>,
+    user_revoke_role: Option<AuthRequest>,
     #[prost(message, optional, tag = "1200")]
-    role_add: Option<etcd::EmptyRequest>,
+    role_add: Option<AuthRequest>,
     #[prost(message, optional, tag = "1202")]
-    role_delete: Option<etcd::EmptyRequest>,
+    role_delete: Option<AuthRequest>,
     #[prost(message, optional, tag = "1203")]
-    role_grant_permission: Option<etcd::EmptyRequest>,
+    role_grant_permission: Option<AuthRequest>,
     #[prost(message, optional, tag = "1204")]
-    role_revoke_permission: Option<etcd::EmptyRequest>,
+    role_revoke_permission: Option<AuthRequest>,
     #[prost(message, optional, tag = "1300")]
     cluster_version: Option<etcd::EmptyRequest>,
     #[prost(message, optional, tag = "1301")]
@@ -70,6 +70,19 @@ struct Header {
     username: Vec<u8>,
     #[prost(uint64, tag = "3")]
     auth_revision: u64,
+}
+
+/// The first fields of any request about users or roles.
+#[derive(Clone, PartialEq, Message)]
+struct AuthRequest {
+    #[prost(bytes = "vec", tag = "1")]
+    name: Vec<u8>,
+    /// A role, a permission or its key.
+    #[prost(bytes = "vec", tag = "2")]
+    object: Vec<u8>,
+    /// The end of the range of a permission that is revoked.
+    #[prost(bytes = "vec", tag = "3")]
+    end: Vec<u8>,
 }
 
 /// A request of the v2 API. Before etcd 3.3, it was the whole data of an entry, and it still is for
@@ -105,6 +118,15 @@ pub(super) struct NodeRequest {
     pub(super) time: i64,
     #[prost(bool, tag = "17")]
     pub(super) is_refresh: bool,
+}
+
+impl NodeRequest {
+    /// Returns whether it may create a key of a client.
+    pub(super) fn may_create(&self) -> bool {
+        let needs_key =
+            self.prev_exist == Some(true) || self.prev_index > 0 || !self.prev_value.is_empty();
+        self.path.starts_with(b"/1") && matches!(&self.method[..], b"PUT" | b"POST") && !needs_key
+    }
 }
 
 /// The data of an entry that changes the members.
@@ -176,18 +198,68 @@ impl Request {
 
     /// Returns whether it changes users or roles.
     pub(super) fn changes_auth(&self) -> bool {
-        let changes = [
-            &self.user_add,
-            &self.user_delete,
-            &self.user_change_password,
-            &self.user_grant_role,
-            &self.user_revoke_role,
-            &self.role_add,
-            &self.role_delete,
-            &self.role_grant_permission,
-            &self.role_revoke_permission,
-        ];
-        changes.iter().any(|change| change.is_some())
+        self.enables_auth().is_none() && self.auth_change().is_some()
+    }
+
+    /// Returns the user who has sent it.
+    pub(super) fn sender(&self) -> String {
+        text(self.header.as_ref().map_or(&[], |header| &header.username))
+    }
+
+    /// Returns its change of users or roles, without any password.
+    pub(super) fn auth_change(&self) -> Option<AuthChange> {
+        let secret = Vec::new();
+        match self.enables_auth() {
+            Some(true) => Some(AuthChange::Enable { secret }),
+            Some(false) => Some(AuthChange::Disable),
+            None => self.user_change().or_else(|| self.role_change()),
+        }
+    }
+
+    fn user_change(&self) -> Option<AuthChange> {
+        let password = String::new();
+        Some(if let Some(it) = &self.user_add {
+            let name = text(&it.name);
+            AuthChange::AddUser { name, password }
+        } else if let Some(it) = &self.user_change_password {
+            let name = text(&it.name);
+            AuthChange::ChangePassword { name, password }
+        } else if let Some(it) = &self.user_grant_role {
+            AuthChange::GrantRole {
+                user: text(&it.name),
+                role: text(&it.object),
+            }
+        } else if let Some(it) = &self.user_revoke_role {
+            AuthChange::RevokeRole {
+                user: text(&it.name),
+                role: text(&it.object),
+            }
+        } else {
+            let name = text(&self.user_delete.as_ref()?.name);
+            AuthChange::DeleteUser { name }
+        })
+    }
+
+    fn role_change(&self) -> Option<AuthChange> {
+        Some(if let Some(it) = &self.role_add {
+            let name = text(&it.name);
+            AuthChange::AddRole { name }
+        } else if let Some(it) = &self.role_grant_permission {
+            let permission = etcd::Permission::decode(&it.object[..]).ok();
+            AuthChange::GrantPermission {
+                role: text(&it.name),
+                permission: permission?.request()?,
+            }
+        } else if let Some(it) = &self.role_revoke_permission {
+            AuthChange::RevokePermission {
+                role: text(&it.name),
+                key: it.object.clone(),
+                range_end: it.end.clone(),
+            }
+        } else {
+            let name = text(&self.role_delete.as_ref()?.name);
+            AuthChange::DeleteRole { name }
+        })
     }
 
     /// Returns whether it changes the cluster's own nodes in the v2 store.
@@ -259,6 +331,10 @@ fn silence(txn: &mut TxnRequest<'_>) {
             }
         }
     }
+}
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use prost::Message;
-use varve_types::{AlarmAction, Command};
+use varve_types::{AlarmAction, AuthChange, Command};
 
 use super::members::Member;
 use super::nodes::NodeStore;
@@ -75,10 +75,15 @@ pub struct EtcdIdentity {
 }
 
 /// An entry that etcd applies even while an alarm keeps it from taking writes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum UnfencedChange {
     Raised(Signal),
     Cleared(Signal),
+    /// A request about users or roles, which etcd may have refused.
+    Auth {
+        sender: String,
+        change: AuthChange,
+    },
     /// A change of something else, with its name in the plural.
     Other(&'static str),
 }
@@ -301,6 +306,23 @@ impl Tail {
         Ok(changes)
     }
 
+    /// Calls `granted` with the id and the time to live of each lease that the entries ask for. Returns whether
+    /// one of them may create a key of the v2 API.
+    pub(crate) fn eventless_changes(&self, mut granted: impl FnMut(i64, i64)) -> Result<bool> {
+        let mut creates_node = false;
+        self.visit(u64::MAX, |index, entry| {
+            if entry.kind == 0 {
+                let request = self.request(index, entry)?;
+                creates_node |= request.node.is_some_and(|node| node.may_create());
+                if let Some(grant) = request.lease_grant {
+                    granted(grant.id, grant.ttl);
+                }
+            }
+            Ok(())
+        })?;
+        Ok(creates_node)
+    }
+
     /// Applies the first `count` entries to the store of the v2 API.
     pub(crate) fn replay_nodes(&self, count: u64, nodes: &mut NodeStore) -> Result<()> {
         self.visit(count, |index, entry| {
@@ -359,12 +381,13 @@ impl Tail {
 }
 
 fn unfenced_change(request: &Request) -> Option<UnfencedChange> {
-    if request.changes_auth() || request.enables_auth().is_some() {
-        return Some(UnfencedChange::Other("users or roles"));
+    if let Some(change) = request.auth_change() {
+        let sender = request.sender();
+        return Some(UnfencedChange::Auth { sender, change });
     }
     if let Some(node) = &request.node {
-        let is_write = node.path.starts_with(b"/1") && node.method != b"QGET";
-        return is_write.then_some(UnfencedChange::Other("keys of the v2 API"));
+        // A sealed etcd has no such keys, so any other request fails.
+        return (node.may_create()).then_some(UnfencedChange::Other("keys of the v2 API"));
     }
     let alarm = request.alarm.as_ref()?;
     match (alarm.action.known()?, Signal::of(alarm.member_id)) {

@@ -4,7 +4,7 @@ use prost::Message;
 use ring::digest::{Context, SHA512};
 use ring::rand::{SecureRandom, SystemRandom};
 use serde::{Deserialize, Serialize};
-use varve_raft::Auth;
+use varve_raft::{Auth, ROOT};
 use varve_types::{ApiError, AuthChange};
 
 use crate::bbolt::Database;
@@ -51,6 +51,20 @@ impl EtcdAuth {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.users.is_empty() && self.roles.is_empty()
+    }
+
+    /// Returns whether a request of `sender` changes them. One without the right to do so does not count, although
+    /// etcd before 3.6 takes it while it has the alarm CORRUPT.
+    pub(crate) fn is_changed_by(&self, sender: &str, change: &AuthChange) -> Result<bool> {
+        let mut auth = self.convert(false, &mut Vec::new())?;
+        let is_root = auth.user(sender).is_some_and(|it| it.roles.contains(ROOT));
+        let is_own = matches!(change, AuthChange::ChangePassword { name, .. } if name == sender);
+        if self.is_enabled && !is_root && !is_own {
+            return Ok(false);
+        }
+        let state = |auth: &Auth| (auth.is_enabled(), auth.revision());
+        let before = state(&auth);
+        Ok(auth.change(change).is_ok() && state(&auth) != before)
     }
 
     /// Returns them in Varve's form. `is_single` says that the new cluster begins with one member.

@@ -24,6 +24,8 @@ use crate::progress;
 pub(crate) const APPLIED: Applied = Applied { term: 1, index: 1 };
 /// Target size in bytes of the keys and values in one transaction of an import. A revision is never split.
 const BATCH_BYTES: usize = 4 << 20;
+/// The same in changes. Each may copy a few pages, so this bounds the growth of the file in one transaction.
+const BATCH_CHANGES: usize = 4096;
 /// Bytes that are imported between two checkpoints of the new store. This bounds the dirty pages in memory.
 pub(crate) const CHECKPOINT_BYTES: usize = 64 << 20;
 /// Placeholder key whose deletion is recorded at etcd's last revision if compaction left that revision
@@ -66,8 +68,13 @@ impl<'d> Loader<'d> {
 
     /// Loads all versions of all keys, and compacts the store as etcd's is.
     pub(crate) fn keys(&mut self) -> Result<()> {
+        self.keys_while(&|| Ok(()))
+    }
+
+    /// Like [`Loader::keys`], but calls `may_go_on` before each batch, and stops with its error.
+    pub(crate) fn keys_while(&mut self, may_go_on: &dyn Fn() -> Result<()>) -> Result<()> {
         let known = self.compacted()?;
-        let (last, compacted) = self.changes(known)?;
+        let (last, compacted) = self.changes(known, may_go_on)?;
         if compacted > known {
             self.notes.push(format!(
                 "etcd's history up to revision {compacted} is incomplete, so it was compacted there"
@@ -112,7 +119,11 @@ impl<'d> Loader<'d> {
     }
 
     /// Loads all changes. Returns the last revision, and the one at which to compact.
-    fn changes(&mut self, mut compacted: i64) -> Result<(i64, i64)> {
+    fn changes(
+        &mut self,
+        mut compacted: i64,
+        may_go_on: &dyn Fn() -> Result<()>,
+    ) -> Result<(i64, i64)> {
         let database = self.database;
         let cursor = database.bucket(bucket::KEY)?;
         let mut cursor = cursor.ok_or_else(|| database.damaged("it has no keys"))?;
@@ -121,7 +132,9 @@ impl<'d> Loader<'d> {
         let mut unsaved = 0;
         let mut is_done = false;
         while !is_done {
+            may_go_on()?;
             let mut bytes = 0;
+            let mut count = 0;
             let mut txn = self.store.begin(BatchOptions::default())?;
             is_done = loop {
                 let Some((key, value)) = cursor.entry()? else {
@@ -130,15 +143,17 @@ impl<'d> Loader<'d> {
                 let change = ChangeKey::decode(key);
                 let change = change.ok_or_else(|| database.damaged("an invalid revision"))?;
                 // A revision must not be split.
-                if bytes >= BATCH_BYTES && change.main != last {
+                if (bytes >= BATCH_BYTES || count >= BATCH_CHANGES) && change.main != last {
                     break false;
                 }
                 bytes += key.len() + value.len();
+                count += 1;
                 last = change.main;
                 let kv = KeyValue::decode(value);
                 let kv = kv.map_err(|error| database.damaged(format!("a key: {error}")))?;
+                let place = i32::try_from(change.sub).unwrap_or(0);
                 // `etcdutl snapshot restore --bump-revision` adds a revision without a key.
-                if !kv.key.is_empty() && !txn.import(&event(change, &kv), compacted)? {
+                if !kv.key.is_empty() && !txn.import_at(&event(change, &kv), place, compacted)? {
                     compacted = change.main;
                 }
                 cursor.advance()?;

@@ -78,7 +78,9 @@ impl LiveCopy {
     ) -> Result<(Self, Vec<String>), E> {
         let lock = clear(dir)?;
         let database = snapshot(dir, download)?;
-        Ok(Self::load(dir, engine, &database, lock)?)
+        Ok(Self::load(dir, engine, &database, lock, &|| {
+            dir.expect_room()
+        })?)
     }
 
     /// Fills the empty directory of the copy, whose `lock` the caller has.
@@ -87,13 +89,14 @@ impl LiveCopy {
         engine: &'static str,
         database: &Database,
         lock: File,
+        may_go_on: &dyn Fn() -> Result<()>,
     ) -> Result<(Self, Vec<String>)> {
         if engine == varve_engine::backend::memory::NAME {
             refuse!("engine {engine} stores nothing on disk, so it cannot take etcd's data");
         }
         let backend = open_store_to_restore(&offline_config(&dir.copy(), engine))?;
         let mut loader = Loader::new(&backend, database)?;
-        loader.keys()?;
+        loader.keys_while(may_go_on)?;
         let mut notes = loader.notes;
         notes.extend(quota_note(
             loader.store.view().live_bytes(),
@@ -155,6 +158,7 @@ impl LiveCopy {
         events: impl Iterator<Item = Result<Event, E>>,
     ) -> Result<bool, E> {
         debug_assert!(self.record.seal.is_none());
+        self.dir.expect_room()?;
         let failed = MigrateError::from;
         let mut txn = self.store.begin(BatchOptions::default()).map_err(failed)?;
         let known = txn.revision();
@@ -195,6 +199,7 @@ impl LiveCopy {
         }
         drop(view);
         while self.store.compaction_pending() {
+            self.dir.expect_room()?;
             let mut txn = self.store.begin(BatchOptions::default())?;
             txn.compact_step(CompactBudget::default())?;
             txn.publish(APPLIED)?;
@@ -216,7 +221,7 @@ impl LiveCopy {
             name: member.name,
             peer_urls: member.peer_urls,
             is_learner: member.is_learner,
-            client_urls: Vec::new(),
+            client_urls: member.client_urls,
         });
         self.seal_with(state.fence, state.index, state.leases, members.collect())
     }
@@ -265,7 +270,8 @@ impl LiveCopy {
     /// Returns what etcd's log says about the seal, if there is one.
     pub fn seal_state(&self) -> Result<Option<SealState>> {
         let seal = self.record.seal.as_ref();
-        seal.map(|seal| self.dir.state_of(seal)).transpose()
+        seal.map(|seal| self.dir.state_of(seal, &self.record.auth))
+            .transpose()
     }
 
     /// Lets the copy follow etcd again.

@@ -13,6 +13,7 @@ use crate::error::{MigrateError, Result, io_failed, refuse};
 use crate::etcd::members::Member;
 use crate::etcd::signal::Signal;
 use crate::etcd::wal::{EtcdIdentity, Tail, UnfencedChange, log_files};
+use crate::import::auth::EtcdAuth;
 use crate::import::{SNAP_DIR, nodes};
 
 /// The data directory of a member that is etcd's, or has been.
@@ -59,7 +60,8 @@ impl EtcdDir {
         self.path.join(SNAP_DIR).join("db")
     }
 
-    fn log_dir(&self) -> PathBuf {
+    /// Returns the directory of etcd's log.
+    pub fn log_dir(&self) -> PathBuf {
         let given = self.wal_dir.clone();
         given.unwrap_or_else(|| self.member().join("wal"))
     }
@@ -114,7 +116,7 @@ impl EtcdDir {
         Tail::open_end(&dir, 0).ok()?.only_members().ok()?
     }
 
-    pub(super) fn state_of(&self, seal: &Seal) -> Result<SealState> {
+    pub(super) fn state_of(&self, seal: &Seal, auth: &EtcdAuth) -> Result<SealState> {
         let read = || Tail::open_end(&self.log_dir(), seal.index)?.unfenced_changes();
         let changes = match beside_etcd(read) {
             Err(MigrateError::Refused(_)) => {
@@ -128,6 +130,12 @@ impl EtcdDir {
             match change {
                 UnfencedChange::Cleared(Signal::Fence(fence)) if fence == seal.fence => {
                     return Ok(SealState::Broken("the switch was undone".to_owned()));
+                }
+                UnfencedChange::Auth { sender, change } => {
+                    if auth.is_changed_by(&sender, &change)? {
+                        let why = "etcd's users or roles have changed";
+                        return Ok(SealState::Broken(why.to_owned()));
+                    }
                 }
                 UnfencedChange::Other(what) => {
                     return Ok(SealState::Broken(format!("etcd's {what} have changed")));
@@ -164,7 +172,7 @@ impl EtcdDir {
 }
 
 /// Reads etcd's log, up to three times. A running etcd may be writing a record or removing a file.
-fn beside_etcd<T>(read: impl Fn() -> Result<T>) -> Result<T> {
+pub(super) fn beside_etcd<T>(read: impl Fn() -> Result<T>) -> Result<T> {
     read().or_else(|_| read()).or_else(|_| read())
 }
 

@@ -5,7 +5,7 @@
 //! | `member` | the member of etcd, and after the takeover that of Varve |
 //! | `member.move` | the [`LiveCopy`], until the takeover |
 //! | `member.etcd` | the member of etcd, after the takeover |
-//! | `member.undo` | the member of Varve, while etcd gets its place back |
+//! | `member.undo` | the member of Varve, from an undo until etcd takes writes again |
 //!
 //! `varve-etcd move` fills the copy, and seals it while etcd is [fenced](Signal). The node then
 //! [takes over](EtcdDir::take_over) at its start. It makes the copy itself if `etcdutl snapshot restore` has
@@ -15,18 +15,25 @@
 //! - A host runs etcd or Varve, and both clusters have the same members. So only one has a quorum.
 //! - A node takes over only if the log of its stopped etcd has no end of the fence, committed or not. A
 //!   quorum has each committed entry, so Varve gets no quorum if etcd has taken a write since the seal.
-//! - The same holds on the way back: a member with a write of Varve does not [give way](EtcdDir::give_back).
+//! - The same holds on the way back: a member with a write of Varve does not [give way](EtcdDir::give_way).
+//!   The end of the fence decides an undo. Until then each host can return to Varve with all its files.
 //! - The new cluster's id depends on the whole copy, so unequal copies refuse each other.
 //! - Each step follows from what is on the disk, so the next run continues after a crash.
 
 mod copy;
 mod directory;
+mod log_review;
 mod record;
+mod room;
 mod takeover;
+mod trial;
 mod undo;
 
 pub use self::copy::{FencedState, LiveCopy};
 pub use self::directory::{EtcdDir, SealState};
+pub use self::log_review::LogReview;
+pub use self::room::RESERVE_BYTES;
+pub use self::undo::GivenWay;
 pub use crate::etcd::signal::Signal;
 pub use crate::etcd::wal::EtcdIdentity;
 pub use crate::import::leases::Leases;

@@ -4,17 +4,20 @@
 //! 2. Rename `member` to `member.etcd`, and move etcd's log out of the way.
 //! 3. Give the copy its leases, users and members, a log and a member file.
 //! 4. Rename the copy to `member`.
+//!
+//! After an undo that has not lifted the fence, `member.undo` returns in the same way.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use varve_engine::disk::psync::create_dirs;
 use varve_engine::mvcc::{SnapshotSource, Store};
-use varve_raft::{Joining, Loaded, Member, Membership};
+use varve_raft::{Joining, Loaded, MEMBER_FILE, Member, Membership};
 
 use super::copy::{LiveCopy, clear};
 use super::directory::{EtcdDir, SealState, remove};
 use super::record::{MoveRecord, Seal};
+use super::undo::UNDONE_LOG;
 use crate::bbolt::Database;
 use crate::error::{Result, io_failed, refuse};
 use crate::etcd::wal;
@@ -25,10 +28,14 @@ impl EtcdDir {
     /// Makes the directory Varve's if it has a sealed copy, or a restored etcd that has never run. Returns
     /// lines for the node's log. It leaves any other directory alone.
     pub fn take_over(&self, engine: &'static str) -> Result<Vec<String>> {
-        if self.undone().exists() {
+        let mut notes = Vec::new();
+        if self.undone().exists() && !self.is_of_etcd() {
             refuse!("`varve-etcd move undo` was interrupted: run it again");
         }
-        let mut notes = Vec::new();
+        if self.may_return() {
+            self.take_back(engine)?;
+            notes.push("the undo has not lifted etcd's fence, so Varve goes on".to_owned());
+        }
         if self.is_of_etcd() {
             self.copy_if_restored(engine, &mut notes)?;
         } else if self.member().exists() {
@@ -39,7 +46,7 @@ impl EtcdDir {
         }
         let _lock = self.lock_copy()?;
         if self.is_of_etcd() {
-            self.set_etcd_aside(engine)?;
+            self.set_etcd_aside(&self.copy(), engine)?;
         }
         let record = MoveRecord::read(&self.copy())?;
         if let Some(record) = record.filter(|record| record.is_taken)
@@ -56,12 +63,33 @@ impl EtcdDir {
         Ok(notes)
     }
 
+    /// Returns whether the member is etcd's, and [`EtcdDir::take_over`] may replace it.
+    pub fn awaits_takeover(&self) -> bool {
+        self.is_of_etcd()
+            && (self.copy().exists() || self.may_return() || self.restored_members().is_some())
+    }
+
     /// Returns whether the member has replaced a running etcd.
     pub fn has_moved(&self) -> bool {
-        let record = MoveRecord::read(&self.member()).ok().flatten();
-        record
-            .and_then(|it| it.seal)
-            .is_some_and(|seal| seal.fence != 0)
+        is_of_move(&self.member())
+    }
+
+    fn may_return(&self) -> bool {
+        !self.copy().exists() && is_of_move(&self.undone())
+    }
+
+    /// Reverts an undo. The member gets its log back, which has its votes.
+    fn take_back(&self, engine: &str) -> Result<()> {
+        self.set_etcd_aside(&self.undone(), engine)?;
+        if !self.undone().join(MEMBER_FILE).exists() {
+            // The undo has followed an interrupted takeover.
+            return Ok(put_in_place(&self.undone(), &self.copy())?);
+        }
+        if let Some((dir, kept)) = self.outer_log() {
+            move_etcds_log(dir, &kept)?;
+            move_varves_log(&dir.join(UNDONE_LOG), dir)?;
+        }
+        Ok(put_in_place(&self.undone(), &self.member())?)
     }
 
     fn copy_if_restored(&self, engine: &'static str, notes: &mut Vec<String>) -> Result<()> {
@@ -69,22 +97,26 @@ impl EtcdDir {
             return Ok(());
         };
         let database = Database::open(&self.database())?;
-        let (mut copy, found) = LiveCopy::load(self, engine, &database, clear(self)?)?;
+        let (mut copy, found) = LiveCopy::load(self, engine, &database, clear(self)?, &|| Ok(()))?;
         notes.extend(found);
         // The log has one entry for each member.
         copy.seal_with(0, members.len() as u64, leases::read(&database)?, members)
             .map(drop)
     }
 
-    fn set_etcd_aside(&self, engine: &str) -> Result<()> {
+    /// Makes room for the copy in the directory `sealed`.
+    fn set_etcd_aside(&self, sealed: &Path, engine: &str) -> Result<()> {
         if self.is_in_use() {
             refuse!("etcd still runs with it: stop that first");
         }
         // Its lock keeps etcd from starting.
         let _database = Database::open(&self.database())?;
-        let record = MoveRecord::read(&self.copy())?;
-        let state = match record.as_ref().and_then(|record| record.seal.as_ref()) {
-            Some(seal) => self.state_of(seal)?,
+        let record = MoveRecord::read(sealed)?;
+        let state = match record
+            .as_ref()
+            .and_then(|it| it.seal.as_ref().zip(Some(&it.auth)))
+        {
+            Some((seal, auth)) => self.state_of(seal, auth)?,
             None => SealState::Broken("no switch has sealed it".to_owned()),
         };
         if let SealState::Broken(why) = state {
@@ -100,7 +132,11 @@ impl EtcdDir {
             );
         };
         record.is_taken = true;
-        record.write(&self.copy())?;
+        record.write(sealed)?;
+        if sealed != self.undone() {
+            // A newer copy is valid, so an undo that was left unfinished is of no use.
+            self.remove_undone()?;
+        }
         make_room(&self.kept())?;
         if let Some((_, kept)) = self.outer_log() {
             make_room(&kept)?;
@@ -122,7 +158,10 @@ impl EtcdDir {
             move_etcds_log(dir, &kept)?;
             config.wal_dir = Some(dir.to_owned());
         }
-        remove_varves_log(&config.wal_dir.clone().unwrap_or(self.copy().join("wal")))?;
+        let log_dir = config.wal_dir.clone().unwrap_or(self.copy().join("wal"));
+        varves_log(&log_dir)?
+            .iter()
+            .try_for_each(|file| remove(file))?;
         config.join = Some(Joining {
             // This keeps the half that shows the founders, so etcd's flags still fit.
             cluster_id: record.etcd.cluster_id ^ u64::from(seal.digest),
@@ -153,6 +192,7 @@ fn membership(seal: &Seal) -> Membership {
             id: member.id,
             name: member.name.clone(),
             peer_urls: member.peer_urls.clone(),
+            client_urls: member.client_urls.clone(),
             is_learner: member.is_learner,
             ..Member::default()
         });
@@ -172,15 +212,31 @@ fn make_room(kept: &Path) -> Result<()> {
 }
 
 pub(super) fn move_etcds_log(from: &Path, to: &Path) -> Result<()> {
+    move_files(wal::log_files(from)?, to)
+}
+
+pub(super) fn move_varves_log(from: &Path, to: &Path) -> Result<()> {
+    move_files(varves_log(from)?, to)
+}
+
+fn move_files(files: Vec<PathBuf>, to: &Path) -> Result<()> {
     create_dirs(to).map_err(io_failed("create", to))?;
-    for file in wal::log_files(from)? {
+    for file in files {
         put_in_place(&file, &to.join(file.file_name().unwrap_or_default()))?;
     }
     Ok(())
 }
 
-pub(super) fn remove_varves_log(dir: &Path) -> Result<()> {
-    let files = new_member::log_files(dir).map_err(io_failed("read", dir))?;
-    let mut own = files.iter().filter(|file| wal::first_index(file).is_none());
-    own.try_for_each(|file| remove(file))
+fn varves_log(dir: &Path) -> Result<Vec<PathBuf>> {
+    let mut files = new_member::log_files(dir).map_err(io_failed("read", dir))?;
+    files.retain(|file| wal::first_index(file).is_none());
+    Ok(files)
+}
+
+/// Returns whether a directory has a copy that a switch has sealed, or a member that was one.
+fn is_of_move(dir: &Path) -> bool {
+    let record = MoveRecord::read(dir).ok().flatten();
+    record
+        .and_then(|it| it.seal)
+        .is_some_and(|seal| seal.fence != 0)
 }

@@ -2,7 +2,7 @@
 //!
 //! 1. Compare the stopped member of Varve with its seal, and rename it to `member.undo`.
 //! 2. Put etcd's log back, and rename `member.etcd` to `member`.
-//! 3. Remove `member.undo`.
+//! 3. Once etcd takes writes again, remove `member.undo`.
 
 use std::fs::{File, TryLockError};
 
@@ -12,37 +12,88 @@ use varve_raft::{Auth, stored_auth, stored_members};
 use varve_types::MAX_LEASE_TTL;
 
 use super::directory::{EtcdDir, remove};
-use super::record::MoveRecord;
-use super::takeover::{move_etcds_log, remove_varves_log};
+use super::record::{self, MoveRecord};
+use super::takeover::{move_etcds_log, move_varves_log};
 use crate::Source;
 use crate::error::{Result, io_failed, refuse};
+use crate::etcd::wal::EtcdIdentity;
 use crate::new_member::put_in_place;
 
+/// The directory below a `--wal-dir` that has the log of `member.undo`.
+pub(super) const UNDONE_LOG: &str = "varve";
+
+const HAS_WRITES: &str = "Varve has taken writes, which etcd lacks. Start Varve again on all hosts, also on \
+    those that have gone back. `varve export` then leads to etcd with these writes";
+
+/// The outcome of [`EtcdDir::give_way`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum GivenWay {
+    /// The directory was Varve's, and is etcd's now.
+    Now,
+    /// It was etcd's already.
+    Before,
+    /// It stays Varve's, whose log ends with entries that may be writes. They are none if a quorum of the other
+    /// hosts can lift etcd's fence.
+    NotYet {
+        /// This host's member of etcd.
+        etcd: EtcdIdentity,
+        /// The client URLs of the other members.
+        others: Vec<String>,
+    },
+}
+
 impl EtcdDir {
-    /// Makes the directory etcd's again. Returns whether it was Varve's.
+    /// Makes the directory etcd's again, and removes Varve's files. Returns whether it was Varve's.
+    #[deprecated(note = "use `give_way`, and `remove_undone` once etcd serves")]
     pub fn give_back(&self) -> Result<bool> {
+        let outcome = self.give_way(false)?;
+        if let GivenWay::NotYet { .. } = outcome {
+            refuse!("the log of Varve ends with entries that may be writes");
+        }
+        self.remove_undone()?;
+        Ok(outcome == GivenWay::Now)
+    }
+
+    /// Makes the directory etcd's again, and keeps Varve's files. `is_decided` says that the fence is lifted.
+    pub fn give_way(&self, is_decided: bool) -> Result<GivenWay> {
         if self.wal_dir.is_none() && self.kept().exists() && !self.kept().join("wal").exists() {
             refuse!("this etcd had a --wal-dir: give it here, too");
         }
-        if !self.undone().exists() {
-            if self.is_of_etcd() {
-                return Ok(false);
-            }
-            self.set_varve_aside()?;
+        if self.is_of_etcd() {
+            return Ok(GivenWay::Before);
         }
-        if !self.member().exists() {
-            if let Some((dir, kept)) = self.outer_log().filter(|(_, kept)| kept.exists()) {
-                remove_varves_log(dir)?;
-                move_etcds_log(&kept, dir)?;
-                remove(&kept)?;
-            }
-            put_in_place(&self.kept(), &self.member())?;
+        if !self.undone().exists()
+            && let Some(doubt) = self.set_varve_aside(is_decided)?
+        {
+            return Ok(doubt);
         }
-        remove(&self.undone())?;
-        Ok(true)
+        if let Some((dir, kept)) = self.outer_log().filter(|(_, kept)| kept.exists()) {
+            move_varves_log(dir, &dir.join(UNDONE_LOG))?;
+            move_etcds_log(&kept, dir)?;
+            remove(&kept)?;
+        }
+        put_in_place(&self.kept(), &self.member())?;
+        Ok(GivenWay::Now)
     }
 
-    fn set_varve_aside(&self) -> Result<()> {
+    /// Removes the files that [`EtcdDir::give_way`] has kept.
+    pub fn remove_undone(&self) -> Result<()> {
+        if !self.is_of_etcd() {
+            refuse!(
+                "{} is not etcd's, so Varve's files stay",
+                self.path.display()
+            );
+        }
+        // No record may outlive its store.
+        remove(&self.undone().join(record::FILE))?;
+        if let Some((dir, _)) = self.outer_log() {
+            remove(&dir.join(UNDONE_LOG))?;
+        }
+        remove(&self.undone())
+    }
+
+    /// Renames the member of Varve, or returns why that must wait.
+    fn set_varve_aside(&self, is_decided: bool) -> Result<Option<GivenWay>> {
         let path = self.path.display();
         if !self.kept().exists() {
             refuse!("{path} has no files of etcd to go back to");
@@ -52,7 +103,8 @@ impl EtcdDir {
             if MoveRecord::read(&self.copy())?.is_none_or(|record| !record.is_taken) {
                 refuse!("{path} has lost its member, so nothing shows that Varve took no write");
             }
-            return Ok(put_in_place(&self.copy(), &self.undone())?);
+            put_in_place(&self.copy(), &self.undone())?;
+            return Ok(None);
         }
         let lock = File::open(self.member().join(LOCK_FILE));
         if lock.is_ok_and(|it| matches!(it.try_lock_shared(), Err(TryLockError::WouldBlock))) {
@@ -67,18 +119,21 @@ impl EtcdDir {
         // Its lock keeps the node from starting.
         let opened = source.open(scratch.path())?;
         let record = MoveRecord::read(&self.member())?;
-        if !record.map_or(Ok(false), |it| is_unchanged(&opened.store.view(), &it))? {
-            refuse!(
-                "Varve has taken writes, which etcd lacks. `varve export` leads back with them"
-            );
+        let Some(record) = &record else {
+            refuse!("{HAS_WRITES}");
+        };
+        if !is_unchanged(&opened.store.view(), record)? {
+            refuse!("{HAS_WRITES}");
         }
-        if opened.left_out > 0 {
-            refuse!(
-                "the log of Varve ends with entries that may be writes. Start its members, stop them \
-                 with SIGTERM, and try again"
-            );
+        if opened.left_out > 0 && !is_decided {
+            let etcd = record.etcd;
+            let members = record.seal.iter().flat_map(|seal| &seal.members);
+            let others = members.filter(|member| member.id != etcd.member_id);
+            let others = others.flat_map(|it| it.client_urls.clone()).collect();
+            return Ok(Some(GivenWay::NotYet { etcd, others }));
         }
-        Ok(put_in_place(&self.member(), &self.undone())?)
+        put_in_place(&self.member(), &self.undone())?;
+        Ok(None)
     }
 }
 

@@ -146,7 +146,7 @@ impl Acceptor {
     }
 
     /// Returns the socket of a connection that is refused.
-    async fn handshake(
+    pub(super) async fn handshake(
         self: &Arc<Self>,
         mut socket: TcpStream,
         protocols: &[&str],

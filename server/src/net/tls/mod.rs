@@ -15,6 +15,7 @@ mod identity;
 mod self_signed;
 #[cfg(test)]
 mod tests;
+pub(crate) mod trial;
 
 pub(crate) use acceptor::{Acceptor, BUFFER_BYTES, HTTP1_FIRST, linger, open};
 pub(crate) use dialer::Dialer;

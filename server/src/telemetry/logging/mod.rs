@@ -43,13 +43,7 @@ impl std::panic::RefUnwindSafe for Log {}
 impl Log {
     /// Starts to log everything from `level` on, and panics.
     pub fn start(level: LogLevel, options: &LogOptions) -> Result<Self, LogError> {
-        let queues = options.outputs.iter().map(|output| {
-            OutputQueue::start(output, options).map_err(|source| LogError {
-                output: output.to_string(),
-                source,
-            })
-        });
-        let outputs = Outputs(queues.collect::<Result<_, _>>()?);
+        let outputs = start_outputs(options)?;
         let level = match level {
             LogLevel::Debug => LevelFilter::DEBUG,
             LogLevel::Info => LevelFilter::INFO,
@@ -78,6 +72,21 @@ impl Log {
         }));
         Ok(Self(outputs))
     }
+
+    /// Fails if an output cannot be opened. Writes nothing.
+    pub(crate) fn try_outputs(options: &LogOptions) -> Result<(), LogError> {
+        start_outputs(options).map(drop)
+    }
+}
+
+fn start_outputs(options: &LogOptions) -> Result<Outputs, LogError> {
+    let queues = options.outputs.iter().map(|output| {
+        OutputQueue::start(output, options).map_err(|source| LogError {
+            output: output.to_string(),
+            source,
+        })
+    });
+    Ok(Outputs(queues.collect::<Result<_, _>>()?))
 }
 
 impl Drop for Log {

@@ -13,6 +13,7 @@ const MANUAL: &str = include_str!("../../../../docs/migration.md");
 /// Stands in for systemd.
 const SYSTEMCTL: &str = "#!/bin/sh
 case $1 in
+  show) echo MainPID=$(cat pid) ;;
   kill) kill -s KILL $(cat pid) ;;
   stop) kill $(cat pid); flock var/lib/etcd/member/lock true ;;
   *) usr/bin/etcd $FLAGS >>n1.log 2>&1 & echo $! >pid ;;
@@ -72,6 +73,15 @@ impl Host {
         wait_until(script, || self.shell(script).end().is_ok());
     }
 
+    /// Runs the two blocks of a move with systemd. The first one ends before the switch.
+    fn prepare_and_switch(&self) {
+        let [prepare, switch] = blocks("With systemd")[..] else {
+            panic!("two blocks")
+        };
+        self.shell(prepare).succeeds_with("ready: ");
+        self.repeat(switch);
+    }
+
     /// Runs the two blocks of a move. The second one gets these variables.
     fn follow(&self, heading: &str, variables: &str) {
         let [copy, switch] = blocks(heading)[..] else {
@@ -99,7 +109,7 @@ fn the_commands_for_systemd_move_undo_and_move_again() {
     let runs_varve = || host.cluster.members[0].get("/metrics").1.contains("varve_");
     host.must("systemctl start etcd");
     host.repeat("etcdctl put first 1");
-    host.follow("With systemd", "");
+    host.prepare_and_switch();
     host.cluster.members[0].wait_for_log("took over from etcd");
     host.repeat("etcdctl get first");
     assert!(runs_varve());
@@ -109,7 +119,7 @@ fn the_commands_for_systemd_move_undo_and_move_again() {
     );
     host.must("etcdctl put second 2");
     assert!(!runs_varve());
-    host.follow("With systemd", "");
+    host.follow("Step by step", "");
     host.repeat("etcdctl put third 3");
     assert_eq!(host.must("etcdctl get a z --print-value-only"), "1\n2\n3\n");
     assert!(runs_varve());

@@ -1,7 +1,11 @@
 //! `varve-etcd move`, and other meetings with a real etcd. The variable `ETCD` names its program.
 
 mod manual;
+mod random;
+mod rehearsal;
 mod site;
+mod switch;
+mod undo;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -40,7 +40,11 @@ impl Running {
         });
     }
 
-    fn has_ended(&mut self) -> bool {
+    pub(super) fn signal(&self, name: &str) {
+        assert!(send_signal(&self.process.0, name));
+    }
+
+    pub(super) fn has_ended(&mut self) -> bool {
         self.process.0.try_wait().unwrap().is_some()
     }
 
@@ -82,16 +86,24 @@ pub(super) struct Site {
 
 impl Site {
     pub(super) fn start(count: usize, flags: &[&str]) -> Option<Self> {
-        let etcd = etcd_program()?;
-        let cluster = Cluster::prepare(count, flags);
-        let mut site = Self { cluster, etcd };
+        let mut site = Self::prepare(count, flags)?;
         site.start_etcd();
         Some(site)
     }
 
+    pub(super) fn prepare(count: usize, flags: &[&str]) -> Option<Self> {
+        let etcd = etcd_program()?;
+        let cluster = Cluster::prepare(count, flags);
+        Some(Self { cluster, etcd })
+    }
+
+    pub(super) fn spawn_etcd(&mut self, index: usize) {
+        self.cluster.spawn_etcd(index, &self.etcd);
+    }
+
     pub(super) fn start_etcd(&mut self) {
         for index in 0..self.cluster.members.len() {
-            self.cluster.spawn_etcd(index, &self.etcd);
+            self.spawn_etcd(index);
         }
         wait_until("etcd serves", || self.try_ctl("endpoint health").is_ok());
     }
@@ -113,7 +125,10 @@ impl Site {
     }
 
     pub(super) fn spawn_ctl(&self, line: &str) -> Running {
-        let endpoints = self.cluster.endpoints().join(",");
+        self.spawn_ctl_at(&self.cluster.endpoints().join(","), line)
+    }
+
+    pub(super) fn spawn_ctl_at(&self, endpoints: &str, line: &str) -> Running {
         let line = format!("--endpoints={endpoints} --command-timeout=20s {line}");
         self.run(&self.etcd.with_file_name("etcdctl"), &line)
     }
@@ -153,17 +168,30 @@ impl Site {
         self.on_host(index, "copy")
     }
 
+    /// Starts a copy on each host, and waits until all are ready.
+    pub(super) fn ready_copies(&self) -> Vec<Running> {
+        let hosts = 0..self.cluster.members.len();
+        let copies: Vec<_> = hosts.map(|index| self.copy(index)).collect();
+        copies.iter().for_each(|copy| copy.wait_for(super::READY));
+        copies
+    }
+
     /// Begins a switch just after a copy that was ready has been paused.
     pub(super) fn fence_without(&self, copy: &Running) -> Running {
+        self.fence_for(copy, "1m")
+    }
+
+    /// The same with this timeout.
+    pub(super) fn fence_for(&self, copy: &Running, timeout: &str) -> Running {
         let mut fencing = None;
         wait_until("the fence stands", || {
-            assert!(send_signal(&copy.process.0, "STOP"));
-            let mut switch = self.tool(0, "switch --timeout 1m");
+            copy.signal("STOP");
+            let mut switch = self.tool(0, &format!("switch --timeout {timeout}"));
             wait_until("it begins", || {
                 switch.has_ended() || switch.output().contains("refuses writes")
             });
             if switch.has_ended() {
-                assert!(send_signal(&copy.process.0, "CONT"));
+                copy.signal("CONT");
             } else {
                 fencing = Some(switch);
             }
@@ -174,12 +202,17 @@ impl Site {
 
     /// Switches once the copies are ready, and starts Varve.
     pub(super) fn switch(&mut self, copies: impl IntoIterator<Item = Running>) {
+        self.decide(copies);
+        self.start_varve();
+    }
+
+    /// Switches once the copies are ready, and leaves etcd running.
+    pub(super) fn decide(&self, copies: impl IntoIterator<Item = Running>) {
         wait_until("the switch", || {
             self.tool(0, "switch --timeout 20s").end().is_ok()
         });
         copies
             .into_iter()
             .for_each(|copy| copy.succeeds_with("switched at"));
-        self.start_varve();
     }
 }

@@ -1,0 +1,161 @@
+//! Rehearses the node's start in a process of its own, which takes the place of etcd: its flags, its user and
+//! its view of the files. It prints one line for each finding.
+
+use std::process::Command;
+
+use varve::config::{self, Called, Config, Invocation};
+use varve::lifecycle::rehearsal::{self, Findings};
+use varve_migrate::in_place::EtcdDir;
+
+use super::arguments::{OWN_PROGRAM, RehearsalArgs, flag};
+use super::check::megabytes;
+use super::error::{Result, refuse};
+use super::process::{Process, file_id};
+
+const PROBLEM: &str = "problem: ";
+const NOTE: &str = "note: ";
+
+/// Runs that process, and returns its findings.
+pub(super) fn start(args: &RehearsalArgs) -> Result<Findings> {
+    let dir = args.host.dir();
+    let mut command = Command::new(OWN_PROGRAM);
+    command.args(["move", "rehearse"]);
+    command.arg(flag("data-dir", std::path::absolute(&dir.path)?));
+    if let Some(path) = dir.wal_dir {
+        command.arg(flag("wal-dir", std::path::absolute(path)?));
+    }
+    command.arg(flag("data-bytes", args.data_bytes.to_string()));
+    command.args(args.engine.iter().map(|it| flag("engine", it)));
+    command.args(args.own_url.iter().map(|it| flag("own-url", it)));
+    command.args(args.other_url.iter().map(|it| flag("other-url", it)));
+    let output = command.arg("--").args(&args.host.flags).output()?;
+    if !output.status.success() {
+        let said = String::from_utf8_lossy(&output.stderr);
+        refuse!(
+            "the rehearsal of Varve's start has failed ({}): {}",
+            output.status,
+            said.trim()
+        );
+    }
+    let said = String::from_utf8_lossy(&output.stdout);
+    let of_kind = |kind| {
+        let lines = said.lines().filter_map(|line| line.strip_prefix(kind));
+        lines.map(str::to_owned).collect()
+    };
+    Ok(Findings {
+        problems: of_kind(PROBLEM),
+        notes: of_kind(NOTE),
+    })
+}
+
+/// The main function of that process.
+pub(super) fn run(args: &RehearsalArgs) -> Result<()> {
+    let mut found = Findings::default();
+    rehearse(args, &mut found)?;
+    for (kind, texts) in [(NOTE, found.notes), (PROBLEM, found.problems)] {
+        for text in texts {
+            println!("{kind}{}", text.replace('\n', " "));
+        }
+    }
+    Ok(())
+}
+
+fn rehearse(args: &RehearsalArgs, found: &mut Findings) -> Result<()> {
+    let dir = args.host.dir();
+    let files = files_of(&dir);
+    let Some(config) = settings(&dir, &args.host.flags, found)? else {
+        return Ok(());
+    };
+    found.notes.extend_from_slice(&config.warnings);
+    check_quota(args.data_bytes, config.quota_bytes, found);
+    let engine = config.engine.name();
+    if let Some(wanted) = args.engine.as_ref().filter(|it| *it != engine) {
+        let why =
+            format!("the flags name engine {engine}, and the copy {wanted}: give both the same");
+        found.problems.push(why);
+    }
+    let named = EtcdDir {
+        path: config.data_dir.clone(),
+        wal_dir: config.wal_dir.clone(),
+    };
+    if files_of(&named) != files {
+        let why = "with these flags and etcd's user, Varve would not find etcd's files: give the move and the \
+                   flags the same --data-dir and --wal-dir";
+        found.problems.push(why.to_owned());
+        return Ok(());
+    }
+    let runtime = tokio::runtime::Runtime::new()?;
+    let of_start = runtime.block_on(rehearsal::run(&config, &args.own_url, &args.other_url));
+    found.problems.extend(of_start.problems);
+    found.notes.extend(of_start.notes);
+    Ok(())
+}
+
+fn files_of(dir: &EtcdDir) -> [Option<(u64, u64)>; 2] {
+    [file_id(&dir.database()), file_id(&dir.log_dir())]
+}
+
+/// Takes the place of etcd, and reads the settings there. `given` replaces etcd's flags if it names a data
+/// directory or a config file, and else is added to them.
+fn settings(dir: &EtcdDir, given: &[String], found: &mut Findings) -> Result<Option<Config>> {
+    let mut flags = Vec::new();
+    let mut variables = Vec::new();
+    let is_addition = !given.iter().any(|it| names_files(it));
+    if let Some(etcd) = Process::with_file(&dir.database()) {
+        if is_addition {
+            flags.extend(etcd.command_line()?.into_iter().skip(1));
+            variables = etcd.variables()?;
+        }
+        if !etcd.imitate()? {
+            let why = "the start is tried outside of etcd's container or sandbox, which only root may enter";
+            found.notes.push(why.to_owned());
+        }
+    } else if given.is_empty() {
+        let why = "the start is not tried, because etcd's process is not visible: give its flags after --";
+        found.notes.push(why.to_owned());
+        found
+            .problems
+            .extend(dir.try_takeover().err().map(|it| it.to_string()));
+        return Ok(None);
+    } else if is_addition {
+        flags.push(format!("--data-dir={}", dir.path.display()));
+        flags.extend(
+            dir.wal_dir
+                .iter()
+                .map(|it| format!("--wal-dir={}", it.display())),
+        );
+    }
+    flags.extend_from_slice(given);
+    let why = match config::load_as(Called::Etcd, &flags, variables.into_iter()) {
+        Ok(Invocation::Run(config)) => return Ok(Some(*config)),
+        Ok(Invocation::Print(_)) => "they start no node".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    let problem = format!("Varve refuses the flags, so give others after --: {why}");
+    found.problems.push(problem);
+    Ok(None)
+}
+
+fn names_files(flag: &str) -> bool {
+    let name = flag.split('=').next().unwrap_or_default();
+    name.starts_with('-') && ["data-dir", "config-file"].contains(&name.trim_start_matches('-'))
+}
+
+/// Compares the most that the data can count with the quota, where 0 means none.
+fn check_quota(bytes: u64, quota: u64, found: &mut Findings) {
+    let counts = format!(
+        "the data counts up to {} of a quota of {}",
+        megabytes(bytes),
+        megabytes(quota)
+    );
+    let advice = format!("give Varve --quota-backend-bytes={}", 2 * bytes);
+    if (1..bytes).contains(&quota) {
+        found
+            .problems
+            .push(format!("{counts}: {advice}, and name that flag after --"));
+    } else if (1..2 * bytes).contains(&quota) {
+        found.notes.push(format!(
+            "{counts}, so old revisions may be compacted early. To keep them, {advice}"
+        ));
+    }
+}

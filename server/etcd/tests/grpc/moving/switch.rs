@@ -1,0 +1,117 @@
+//! Changes and faults that meet a switch.
+
+use super::READY;
+use super::site::Site;
+use crate::client::post;
+use crate::common::http::send_as;
+use crate::common::wait_until;
+
+#[test]
+#[ignore = "needs etcd"]
+fn the_first_member_list_has_all_client_urls() {
+    let Some(mut site) = Site::start(3, &[]) else {
+        return;
+    };
+    site.decide(site.ready_copies());
+    (site.cluster.members.iter_mut()).for_each(|member| member.kill());
+    site.cluster.spawn(0);
+    site.cluster.members[0].wait_for_log("took over from etcd");
+    let list = post(&site.cluster.members[0], "cluster/member/list", "{}").body();
+    for endpoint in site.cluster.endpoints() {
+        assert!(list.contains(&endpoint), "{list}");
+    }
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn copies_are_equal_although_a_compaction_has_cut_a_transaction() {
+    let Some(mut site) = Site::start(2, &[]) else {
+        return;
+    };
+    let both = r#"{"success":[{"request_put":{"key":"YQ=="}},{"request_put":{"key":"Yg=="}}]}"#;
+    assert_eq!(post(&site.cluster.members[0], "kv/txn", both).status, 200);
+    site.ctl("put a 2");
+    let early = site.copy(0);
+    early.wait_for(READY);
+    site.spawn_ctl_at(&site.cluster.members[1].endpoint(), "compact --physical 3")
+        .succeeds_with("compacted");
+    // Otherwise the snapshot may still have the history.
+    site.ctl("defrag");
+    site.switch([early, site.copy(1)]);
+    site.ctl("put c 1");
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn a_key_of_the_v2_api_that_comes_during_the_copy_ends_the_switch() {
+    let Some(site) = Site::start(1, &["--enable-v2"]) else {
+        return;
+    };
+    let copy = site.copy(0);
+    copy.wait_for(READY);
+    let port = site.cluster.members[0].client_port;
+    let form = ("application/x-www-form-urlencoded", "value=1");
+    assert_eq!(send_as(port, "PUT", "/v2/keys/_hidden", form).status, 201);
+    assert!(site.tool(0, "switch --timeout 1m").end().is_err());
+    copy.fails_with("the v2 API has got 1 key");
+    site.ctl("put later 1");
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn a_lease_whose_id_is_granted_again_has_its_new_time() {
+    let Some(mut site) = Site::start(1, &[]) else {
+        return;
+    };
+    let lease = |path: &str, body: &str| {
+        assert_eq!(post(&site.cluster.members[0], path, body).status, 200);
+    };
+    lease("lease/grant", r#"{"ID":7,"TTL":100}"#);
+    let copies = site.ready_copies();
+    copies[0].signal("STOP");
+    lease("lease/revoke", r#"{"ID":7}"#);
+    lease("lease/grant", r#"{"ID":7,"TTL":900}"#);
+    copies[0].signal("CONT");
+    site.switch(copies);
+    assert!(site.ctl("lease timetolive 7").contains("TTL(900s)"));
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn only_a_change_of_users_that_takes_effect_breaks_a_seal() {
+    let Some(mut site) = Site::start(1, &[]) else {
+        return;
+    };
+    site.ctl("user add app:secret");
+    site.decide(site.ready_copies());
+    for refused in [
+        "user add app:other",
+        "user delete none",
+        "user grant-role app none",
+    ] {
+        assert!(site.try_ctl(refused).is_err());
+    }
+    site.cluster.members[0].kill();
+    site.cluster.spawn(0);
+    site.cluster.wait_healthy();
+
+    let mut site = Site::start(1, &[]).unwrap();
+    site.decide(site.ready_copies());
+    site.ctl("role add new");
+    site.cluster.members[0].kill();
+    site.cluster.spawn(0);
+    site.cluster.members[0].wait_for_log("users or roles have changed");
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn a_switch_that_loses_its_member_lifts_the_fence_at_another() {
+    let Some(mut site) = Site::start(3, &[]) else {
+        return;
+    };
+    let copies = site.ready_copies();
+    let switch = site.fence_for(&copies[0], "2s");
+    site.cluster.members[0].kill();
+    switch.fails_with("so etcd takes writes again");
+    wait_until("it does", || site.try_ctl("put later 1").is_ok());
+}

@@ -1,0 +1,39 @@
+//! Keeps a copy from filling the disk of the running etcd, which would die of that.
+
+use std::path::Path;
+
+use super::copy::clear;
+use super::directory::EtcdDir;
+use crate::error::{MigrateError, Result, io_failed};
+
+/// The space that a copy leaves free. etcd needs 64 MB for each new file of its log, and the copy may grow by
+/// about as much between two looks. Once etcd has ended, it holds the first two segments of Varve's log.
+pub const RESERVE_BYTES: u64 = 160_000_000;
+
+impl EtcdDir {
+    /// Returns the free space of the data directory.
+    pub fn free_bytes(&self) -> Result<u64> {
+        free_bytes(&self.path)
+    }
+
+    /// Fails if less than [`RESERVE_BYTES`] are free. Whatever writes to the copy calls it first.
+    pub fn expect_room(&self) -> Result<()> {
+        let free_bytes = self.free_bytes()?;
+        if free_bytes < RESERVE_BYTES {
+            let path = self.path.clone();
+            return Err(MigrateError::NoRoom { path, free_bytes });
+        }
+        Ok(())
+    }
+
+    /// Gives the space of the copy back.
+    pub fn empty_copy(&self) -> Result<()> {
+        clear(self).map(drop)
+    }
+}
+
+pub(super) fn free_bytes(dir: &Path) -> Result<u64> {
+    let space = rustix::fs::statvfs(dir).map_err(std::io::Error::from);
+    let space = space.map_err(io_failed("find the free space of", dir))?;
+    Ok(space.f_bavail.saturating_mul(space.f_frsize))
+}
