@@ -124,11 +124,10 @@ impl Replica {
             }
             MessageType::MsgTimeoutNow if self.health.is_stalled() => return,
             MessageType::MsgHeartbeatResponse => return self.raft.heartbeat_answered(message),
-            MessageType::MsgRequestPreVote => {
-                self.raft.candidate_stands();
-                if !self.quick_election.yields_to(&mut self.raft, &message) {
-                    return;
-                }
+            MessageType::MsgRequestPreVote
+                if !self.quick_election.yields_to(&mut self.raft, &message) =>
+            {
+                return;
             }
             MessageType::MsgRequestVote => {
                 return self.quick_election.vote(&mut self.raft, message);
@@ -149,7 +148,9 @@ impl Replica {
                 return;
             }
             MessageType::MsgAppend | MessageType::MsgHeartbeat => {
-                self.raft.heartbeat_arrived();
+                if !message.entries.is_empty() {
+                    self.raft.entries_arrived();
+                }
                 self.leaders_commit = self.leaders_commit.max(message.commit);
             }
             MessageType::MsgAppendResponse => return self.raft.append_answered(message),

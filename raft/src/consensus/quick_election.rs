@@ -11,7 +11,7 @@
 //! member then refuses the vote, and stands itself. If all this fails, the usual timeouts follow.
 //!
 //! A member that starts and hears no leader does the same. The others may still be starting, so it repeats its
-//! request until its first election timeout.
+//! request until its first election timeout. Later, it asks again when a member with a shorter log appears.
 
 use std::cmp::Reverse;
 
@@ -35,6 +35,8 @@ pub(super) struct QuickElection {
     /// Whether this member could be a candidate when the election began: it was a voter and had no reason to
     /// refuse leadership.
     is_fit: bool,
+    /// Whether this member has known no leader since its start.
+    is_first: bool,
     /// Whether this member is about to ask for pre-votes.
     pub(super) is_due: bool,
     /// How often this member has seen its leader go down.
@@ -47,21 +49,31 @@ impl QuickElection {
         Self {
             term,
             until: election_ticks,
+            is_first: true,
             ..Self::default()
         }
     }
 
     /// Lets a member that has just started ask for pre-votes, if it `is_fit`.
     pub(super) fn tick(&mut self, raft: &RaftNode, is_fit: bool) {
+        self.is_first &= raft.leader() == INVALID_ID;
+        if !self.is_first {
+            return;
+        }
+        self.is_fit = is_fit;
         let interval = raft.settings.heartbeat_ticks;
-        let is_first = raft.tick == FIRST_ELECTION_HEARTBEATS * interval;
-        let is_unanswered = raft.role() == StateRole::PreCandidate
-            && raft.tick < raft.settings.election_ticks
-            && raft.tick.is_multiple_of(interval);
-        if (is_first || is_unanswered) && self.is_running(raft) {
-            self.is_fit = is_fit;
+        let has_listened = raft.tick == FIRST_ELECTION_HEARTBEATS * interval;
+        let is_unanswered =
+            raft.role() == StateRole::PreCandidate && raft.tick.is_multiple_of(interval);
+        if (has_listened || is_unanswered) && self.is_running(raft) {
             self.is_due = is_fit;
         }
+    }
+
+    fn begin(&mut self, raft: &RaftNode) {
+        self.term = raft.term();
+        self.until = raft.tick + raft.settings.election_tenths(QUICK_ELECTION_TENTHS);
+        self.is_due = self.is_fit;
     }
 
     /// Forgets the leader, if member `id` is that. If it `is_fit`, this member becomes a candidate.
@@ -75,10 +87,8 @@ impl QuickElection {
         }
         tracing::warn!("the process of leader {id:x} is down, so the election begins at once");
         raft.forget_leader();
-        self.term = raft.term();
-        self.until = raft.tick + raft.settings.election_tenths(QUICK_ELECTION_TENTHS);
         self.is_fit = is_fit;
-        self.is_due = is_fit;
+        self.begin(raft);
         self.count += 1;
     }
 
@@ -104,14 +114,18 @@ impl QuickElection {
             raft.ask_for_vote_again(request.from);
             return false;
         }
+        let log = (raft.whole_log().last_term(), raft.last_index());
+        let is_shorter = (request.log_term, request.index) < log;
+        if self.is_first && is_shorter && !is_candidate && !self.is_running(raft) {
+            self.begin(raft);
+        }
         let stands = self.is_due || raft.role() == StateRole::PreCandidate;
         if !stands || !self.is_running(raft) || request.term != self.term + 1 {
             return true;
         }
-        let log = raft.whole_log();
         let place = |id| Reverse(elections::place(raft, id));
-        let own = (log.last_term(), log.last_index(), place(raft.own_id()));
-        let precedes = (request.log_term, request.index, place(request.from)) > own;
+        let own = (log, place(raft.own_id()));
+        let precedes = ((request.log_term, request.index), place(request.from)) > own;
         self.is_due = !precedes;
         if precedes {
             raft.withdraw();

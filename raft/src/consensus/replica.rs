@@ -383,6 +383,12 @@ impl Replica {
         }
     }
 
+    /// Lets a member that has just started wait for its election timeout, as one that has run for long.
+    #[cfg(test)]
+    pub(crate) fn skip_first_election(&mut self) {
+        self.quick_election = QuickElection::default();
+    }
+
     /// Returns how many deadlines of leases this member has got from a leader.
     #[cfg(feature = "simulation")]
     pub(crate) fn learned_deadlines(&self) -> u64 {

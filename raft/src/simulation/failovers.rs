@@ -37,11 +37,11 @@ impl World {
         let Some(leader) = self.leader().filter(|_| is_ready) else {
             return;
         };
-        match self.rng.below(6) {
+        match self.rng.below(7) {
             0 | 1 => self.kill_leader(leader),
             2 => self.slow_leader(leader),
-            3 if id != leader => self.cut_link(leader, id),
-            4 => self.isolate(id),
+            3 | 4 if id != leader => self.cut_link(leader, id),
+            5 => self.isolate(id),
             _ => self.isolate(leader),
         }
     }

@@ -220,6 +220,11 @@ impl SimNode {
         &self.parts.core.replica
     }
 
+    #[cfg(test)]
+    pub(super) fn replica_mut(&mut self) -> &mut Replica {
+        &mut self.parts.core.replica
+    }
+
     /// Puts an input into the core's queue.
     pub(super) fn input(&self, input: TurnInput) {
         self.handle.shared.input(input);

@@ -130,10 +130,10 @@ fn slow_disks_make_no_other_leader() {
 
 #[test]
 fn stuck_disks_make_another_leader_in_time() {
-    let report = runs(Profile::StuckDisks, 30);
+    let report = runs(Profile::StuckDisks, 40);
     at_least(&report, &[("disk stuck", 20), ("put done", 300)]);
     // Each run elects one leader at its start. The others are elected because of a stuck disk.
-    at_least(&report, &[("terms led", 30 + 15)]);
+    at_least(&report, &[("terms led", 40 + 15)]);
 }
 
 #[test]
@@ -166,7 +166,7 @@ fn no_member_starves_beside_floods_at_others() {
 
 #[test]
 fn single_failures_fail_no_write_at_other_members() {
-    let report = runs(Profile::Failovers, 20);
+    let report = runs(Profile::Failovers, 30);
     let least = [
         ("leader killed", 4),
         ("slow leader", 3),

@@ -6,6 +6,7 @@ use raft::eraftpb::{Entry, Message, MessageType};
 use varve_types::{ClusterVersion, Command, LeaseGrantRequest, LeaseRevokeRequest, opcode};
 
 use super::durability::{deliver, member_of_three, message};
+use super::member::Member;
 use super::stalls::{Follower, Leader, STALLED, WORKS, answer, put, report, sent};
 use crate::consensus::io::{TurnInput, TurnOutput};
 use crate::log::entry;
@@ -370,4 +371,47 @@ fn first_campaigns(hears: bool) -> Vec<usize> {
 fn a_member_that_starts_waits_for_no_election_timeout() {
     assert_eq!(first_campaigns(false), [4, 6, 8, 10, 12, 14, 16, 18]);
     assert_eq!(first_campaigns(true), [0; 0]);
+}
+
+/// Returns a member that has waited 10 s for its first leader.
+fn lonely_member() -> (Member, u64, u64) {
+    let (mut member, own, [other, _]) = member_of_three();
+    for _ in 0..200 {
+        member.step(TurnInput::Tick);
+        member.settle();
+    }
+    (member, own, other)
+}
+
+#[test]
+fn a_member_that_started_long_ago_stands_when_a_shorter_log_appears() {
+    let (mut member, own, other) = lonely_member();
+    let kind = MessageType::MsgRequestPreVote;
+    let output = deliver(&mut member, &message(kind, other, own, 2));
+    assert_eq!(sent(&output, kind).len(), 2);
+}
+
+#[test]
+fn a_leader_does_not_count_the_time_before_its_election() {
+    let (mut member, own, other) = lonely_member();
+    deliver(
+        &mut member,
+        &message(MessageType::MsgRequestPreVoteResponse, other, own, 2),
+    );
+    member.settle();
+    let bytes = wire::encode(&message(MessageType::MsgRequestVoteResponse, other, own, 2));
+    for from in member
+        .replica
+        .raft
+        .membership
+        .voters()
+        .map(|it| it.id)
+        .collect::<Vec<_>>()
+    {
+        member.step(report(from, WORKS));
+    }
+    member.step(TurnInput::Peer { from: other, bytes });
+    member.step(TurnInput::Tick);
+    member.settle();
+    assert!(member.replica.status().is_leader);
 }

@@ -2,16 +2,20 @@
 
 use std::time::Duration;
 
-use raft::eraftpb::{Message, MessageType};
+use raft::eraftpb::MessageType;
 
-use super::durability::{deliver, message};
 use super::stalls::{Follower, Leader, grant, sent};
 use crate::consensus::io::TurnInput;
 
-/// Returns after how many ticks a follower stands for election, while its leader's messages take this long.
-fn ticks_until_campaign(seconds: u64) -> Option<usize> {
+/// Returns after how many ticks a follower stands for election, while its leader's messages take this long. Every
+/// fifth second, one of them ends with an entry if it `has_entries`.
+fn ticks_until_campaign(seconds: u64, has_entries: bool) -> Option<usize> {
     let mut follower = Follower::new();
-    (0..400).position(|_| {
+    (0..400).position(|tick| {
+        if has_entries && tick % 100 == 0 {
+            assert!(follower.offer(1));
+            follower.member.settle();
+        }
         let bytes = TurnInput::Arriving(follower.leader, Duration::from_secs(seconds));
         follower.member.step(bytes);
         follower.member.step(TurnInput::Tick);
@@ -21,34 +25,13 @@ fn ticks_until_campaign(seconds: u64) -> Option<usize> {
 
 #[test]
 fn arriving_bytes_stand_in_for_heartbeats_only_on_a_link_that_can_serve() {
-    assert_eq!(ticks_until_campaign(7), None);
-    assert!(ticks_until_campaign(8).is_some_and(|ticks| ticks <= 40));
-}
-
-/// Returns whether a follower supports another candidate, after only bytes have come from its leader for `ticks`.
-fn supports_candidate_after(ticks: usize) -> bool {
-    let mut follower = Follower::new();
-    for _ in 0..ticks {
-        let bytes = TurnInput::Arriving(follower.leader, Duration::from_secs(5));
-        follower.member.step(bytes);
-        follower.member.step(TurnInput::Tick);
-        follower.member.settle();
-    }
-    let kind = MessageType::MsgRequestPreVote;
-    let request = Message {
-        index: 10,
-        log_term: 2,
-        ..message(kind, follower.other, follower.own, 3)
-    };
-    let output = deliver(&mut follower.member, &request);
-    let answers = sent(&output, MessageType::MsgRequestPreVoteResponse);
-    answers.iter().any(|answer| !answer.reject)
+    assert_eq!(ticks_until_campaign(7, true), None);
+    assert!(ticks_until_campaign(8, true).is_some_and(|ticks| ticks <= 40));
 }
 
 #[test]
-fn arriving_bytes_are_no_reason_to_refuse_a_candidate() {
-    assert!(!supports_candidate_after(19));
-    assert!(supports_candidate_after(20));
+fn a_backlog_without_entries_keeps_no_leader_for_ever() {
+    assert!(ticks_until_campaign(5, false).is_some_and(|ticks| (140..=180).contains(&ticks)));
 }
 
 impl Leader {

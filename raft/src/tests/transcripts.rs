@@ -98,7 +98,9 @@ impl Scenario {
         };
         let mut host = Host::new(&first_members().0, member, &plan, 1, join);
         host.start(&plan, self.now).unwrap();
-        let node = host.node.take().unwrap();
+        let mut node = host.node.take().unwrap();
+        // With the usual timeouts, one candidate stands at a time, which is easier to follow.
+        node.replica_mut().skip_first_election();
         let actor = Actor {
             name: name.to_owned(),
             is_disk_hanging: false,

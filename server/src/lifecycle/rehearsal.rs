@@ -12,12 +12,12 @@ use crate::net::socket::BoundSocket;
 use crate::net::tls::trial;
 use crate::telemetry::logging::Log;
 
-/// What a rehearsal has found.
+/// The result of a rehearsal.
 #[derive(Debug, Default)]
 pub struct Findings {
     /// The reasons why the node would not start, or not serve.
     pub problems: Vec<String>,
-    /// What else the operator should know.
+    /// Further remarks for the operator.
     pub notes: Vec<String>,
 }
 

@@ -140,6 +140,9 @@ impl Leadership {
         }
         if raft.is_leader() {
             self.watch_replication(raft);
+        } else {
+            // The next tick may follow a won election before `leader_changed` does.
+            self.replicated_at = raft.tick;
         }
         if self.peers.has_failing_voter(raft) {
             self.note_outage(raft);

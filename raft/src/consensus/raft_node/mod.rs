@@ -8,6 +8,7 @@ mod driver;
 mod interventions;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -98,8 +99,8 @@ pub(crate) struct RaftNode {
     heard: BTreeMap<u64, u64>,
     /// The last tick at which a message was arriving that takes longer than a heartbeat interval.
     long_message_at: Option<u64>,
-    /// The last tick at which a whole heartbeat or append arrived.
-    heartbeat_at: u64,
+    /// The ticks in which the leader's bytes have kept arriving without completing an append.
+    credit: Option<Range<u64>>,
     /// Members that the transport has failed to reach since they were last heard of.
     unreachable: BTreeSet<u64>,
     /// The unreachable members whose host has refused a connection.
@@ -165,7 +166,7 @@ impl RaftNode {
             outbox: Vec::new(),
             heard: BTreeMap::new(),
             long_message_at: None,
-            heartbeat_at: 0,
+            credit: None,
             unreachable: BTreeSet::new(),
             down: BTreeSet::new(),
             announcement: Announcement::default(),
@@ -324,23 +325,23 @@ impl RaftNode {
             return;
         }
         self.note_active(id);
-        if id == self.leader() {
+        if id == self.leader() && self.extend_credit() {
             self.restart_election_timer();
         }
     }
 
-    /// Notes that a whole heartbeat or append has arrived.
-    pub(super) fn heartbeat_arrived(&mut self) {
-        self.heartbeat_at = self.tick;
+    /// Returns whether the leader's bytes still count. If they bring no entries for the time of a request, they are
+    /// a backlog of heartbeats, whose sender may have stepped down.
+    fn extend_credit(&mut self) -> bool {
+        let is_recent = |it: &Range<u64>| self.tick < it.end + self.settings.election_ticks;
+        let start = (self.credit.take().filter(is_recent)).map_or(self.tick, |it| it.start);
+        self.credit = Some(start..self.tick);
+        self.tick - start <= self.settings.request_timeout_ticks
     }
 
-    /// Notes that another member stands for election. Arriving bytes are no reason to refuse it: they may be
-    /// the backlog of a leader that has long stepped down.
-    pub(super) fn candidate_stands(&mut self) {
-        let is_overdue = self.heartbeat_at + self.settings.election_ticks <= self.tick;
-        if is_overdue && !self.is_leader() {
-            self.forget_leader();
-        }
+    /// Notes that an append with entries has arrived.
+    pub(super) fn entries_arrived(&mut self) {
+        self.credit = None;
     }
 
     /// Notes that a member cannot be reached.

@@ -281,9 +281,12 @@ impl Follower<'_> {
         let sealed = self.seal(fence, index);
         if sealed.as_ref().is_err_and(|error| !error.is_temporary()) {
             let alarms = self.etcd.alarms()?;
-            if alarms.fence() == Some(fence) && !alarms.is_decided() {
+            if alarms.fence() == Some(fence) {
                 self.etcd.lift_fence()?;
                 say!("this copy cannot switch, so etcd takes writes again");
+                if alarms.is_decided() {
+                    say!("any host that has started Varve needs `varve-etcd move undo`");
+                }
             }
         }
         sealed

@@ -5,7 +5,7 @@
 //! page asks for fewer.
 
 /// Bits by which the shared prefix shrinks after a page that was not full.
-const WIDENING_BITS: usize = 2;
+const WIDENING_BITS: usize = 4;
 
 /// The range of the next page.
 pub(super) struct PageRange {

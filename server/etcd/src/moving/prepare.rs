@@ -1,20 +1,23 @@
 //! `move prepare`: the whole move of a host on which systemd runs etcd.
 //!
 //! It puts this program beside etcd's, copies the member, and after the switch renames the program and restarts
-//! the unit. A second process does all that, so that it outlives the terminal.
+//! the unit. A second process does all that, so that it outlives the terminal. It holds a lock on its log.
 
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::io::{Read, Seek, SeekFrom};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::thread::sleep;
 
+use tempfile::TempPath;
 use varve::config::Called;
 use varve_engine::backend;
+use varve_migrate::in_place::{LiveCopy, RESERVE_BYTES, SealState};
 
 use super::arguments::{Access, HostArgs, OWN_PROGRAM, PrepareArgs};
+use super::check::megabytes;
 use super::copy::{self, READY};
 use super::error::{Result, refuse, say};
 use super::process::{Process, file_id};
@@ -22,17 +25,29 @@ use crate::tuning::SIGNAL_POLL_INTERVAL;
 
 pub(super) fn run(access: &Access, args: &PrepareArgs) -> Result<()> {
     let unit = Unit::find(&args.unit)?;
+    let path = unit.host.data_dir.join("move.log");
+    let log = File::options().create(true).append(true).open(&path)?;
+    if let Err(TryLockError::WouldBlock) = log.try_lock() {
+        let said = fs::read_to_string(&path)?;
+        let last = said.lines().last().unwrap_or_default();
+        say!("the move of this host runs already, and has last said:\n{last}");
+        return Ok(());
+    }
     if !args.foreground {
-        return run_in_background(&unit.host.data_dir.join("move.log"));
+        log.unlock()?;
+        return run_in_background(log, &path);
     }
     let staged = unit.stage()?;
-    copy::run(access, &unit.host, backend::default_name())?;
-    unit.replace(&staged)
+    loop {
+        copy::run(access, &unit.host, backend::default_name())?;
+        if unit.pause_if_sealed()? {
+            return unit.replace(staged);
+        }
+    }
 }
 
-/// Runs this command again with its output in `log`, and shows that until the copy is ready.
-fn run_in_background(log: &Path) -> Result<()> {
-    let output = File::options().create(true).append(true).open(log)?;
+/// Runs this command again with its `output` in the file `log`, and shows that until the copy is ready.
+fn run_in_background(output: File, log: &Path) -> Result<()> {
     let mut unread = File::open(log)?;
     unread.seek(SeekFrom::End(0))?;
     let mut child = Command::new(OWN_PROGRAM)
@@ -72,8 +87,9 @@ fn run_in_background(log: &Path) -> Result<()> {
 /// A unit of systemd whose main process is etcd.
 struct Unit<'n> {
     name: &'n str,
-    process: Process,
     program: PathBuf,
+    /// The file that the process runs. Another one may have its name by now.
+    running: Option<(u64, u64)>,
     host: HostArgs,
 }
 
@@ -105,37 +121,107 @@ impl<'n> Unit<'n> {
             .to_str()
             .and_then(|it| it.strip_suffix(" (deleted)"));
         let program = former.map_or(program.clone(), PathBuf::from);
+        if file_id(&program) != file_id(&process.view_of(&program)) {
+            refuse!(
+                "unit {name} has its own view of {}, so it cannot be replaced from here: use `varve-etcd move copy`",
+                program.display()
+            );
+        }
+        if process.shares_program() {
+            say!(
+                "note: another process runs {}, and must move before it restarts",
+                program.display()
+            );
+        }
+        let running = file_id(&process.program());
         Ok(Self {
             name,
-            process,
             program,
+            running,
             host,
         })
     }
 
-    /// Keeps etcd's program for an undo, and puts this one beside it. Returns the path of that.
-    fn stage(&self) -> Result<PathBuf> {
-        install(
-            &self.process.program(),
-            &self.program.with_added_extension("former"),
-        )?;
-        let staged = self.program.with_added_extension("varve");
-        install(OWN_PROGRAM.as_ref(), &staged)?;
+    /// Puts this program beside etcd's, until the returned path is dropped.
+    fn stage(&self) -> Result<TempPath> {
+        let path = self
+            .program
+            .with_added_extension(format!("for-{}", self.name));
+        let mut own = File::open(OWN_PROGRAM)?;
+        let needed = own.metadata()?.len() + RESERVE_BYTES;
+        let shares_disk = self.folder().metadata()?.dev() == self.host.data_dir.metadata()?.dev();
+        if shares_disk && self.host.dir().free_bytes()? < needed {
+            let needed = megabytes(needed);
+            let dir = self.host.data_dir.display();
+            refuse!(
+                "Varve's program and a reserve for etcd need {needed} on the disk of {dir}: make room"
+            );
+        }
+        let staged = TempPath::try_from_path(&path)?;
+        let mut copy = || {
+            let mut file = File::create(&path)?;
+            std::io::copy(&mut own, &mut file)?;
+            file.set_permissions(PermissionsExt::from_mode(0o755))?;
+            file.sync_all()
+        };
+        copy().or_else(|error| refuse!("cannot write {}: {error}", path.display()))?;
+        say!(
+            "after the switch, Varve becomes {}, and etcd's program {}",
+            self.program.display(),
+            self.former().display()
+        );
         Ok(staged)
     }
 
-    fn replace(&self, staged: &Path) -> Result<()> {
-        fs::rename(staged, &self.program)?;
-        File::open(self.program.parent().unwrap_or(Path::new("/")))?.sync_all()?;
-        // An orderly stop of all members would take seconds. etcd may have ended by itself.
-        let _ = systemctl(&["kill", "--signal=KILL", "--", self.name]);
+    fn folder(&self) -> &Path {
+        self.program.parent().unwrap_or(Path::new("/"))
+    }
+
+    fn former(&self) -> PathBuf {
+        self.program.with_added_extension("former")
+    }
+
+    /// Returns whether the seal still holds. etcd is paused then, so that it cannot break it any more.
+    fn pause_if_sealed(&self) -> Result<bool> {
+        self.signal("STOP");
+        let copy = LiveCopy::open(&self.host.dir(), backend::default_name());
+        let state = copy.and_then(|copy| copy.map_or(Ok(None), |it| it.seal_state()));
+        let holds = matches!(state, Ok(Some(SealState::Agreed | SealState::Pending)));
+        if !holds {
+            self.signal("CONT");
+        }
+        state?;
+        Ok(holds)
+    }
+
+    fn replace(&self, staged: TempPath) -> Result<()> {
+        if let Err(error) = self.install(staged) {
+            self.signal("CONT");
+            refuse!(
+                "cannot replace {}: {error}. Run this again, or `varve-etcd move undo`",
+                self.program.display()
+            );
+        }
+        // An orderly stop of all members would take seconds.
+        self.signal("KILL");
         systemctl(&["restart", "--", self.name])?;
-        say!(
-            "unit {} runs Varve now. etcd's program stays in {}.former",
-            self.name,
-            self.program.display()
-        );
+        say!("unit {} has started Varve", self.name);
         Ok(())
+    }
+
+    fn install(&self, staged: TempPath) -> std::io::Result<()> {
+        // Otherwise an earlier run, or that of another unit, has replaced it.
+        if file_id(&self.program) == self.running || !self.former().exists() {
+            let _ = fs::remove_file(self.former());
+            fs::hard_link(&self.program, self.former())?;
+        }
+        staged.persist(&self.program)?;
+        File::open(self.folder())?.sync_all()
+    }
+
+    fn signal(&self, name: &str) {
+        // etcd may have ended by itself.
+        let _ = systemctl(&["kill", &format!("--signal={name}"), "--", self.name]);
     }
 }
 
@@ -155,21 +241,6 @@ fn files_of(process: &Process) -> Option<HostArgs> {
         data_dir,
         flags: Vec::new(),
     })
-}
-
-/// Copies a program, completely and durably or not at all.
-fn install(from: &Path, to: &Path) -> Result<()> {
-    let copy = || {
-        let mut file = tempfile::NamedTempFile::new_in(to.parent().unwrap_or(Path::new("/")))?;
-        std::io::copy(&mut File::open(from)?, file.as_file_mut())?;
-        file.as_file()
-            .set_permissions(PermissionsExt::from_mode(0o755))?;
-        file.as_file().sync_all()?;
-        file.persist(to).map_err(|it| it.error)
-    };
-    copy()
-        .map(drop)
-        .or_else(|error: std::io::Error| refuse!("cannot write {}: {error}", to.display()))
 }
 
 /// Returns its output.

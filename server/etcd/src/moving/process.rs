@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 
 use rustix::process::{Gid, Uid, chroot, fchdir, geteuid};
 use rustix::thread::{
-    move_into_link_name_space, set_thread_groups, set_thread_res_gid, set_thread_res_uid,
+    CapabilitySet, capabilities, move_into_link_name_space, set_capabilities,
+    set_keep_capabilities, set_thread_groups, set_thread_res_gid, set_thread_res_uid,
 };
 
 /// Holds its directory in `/proc`.
@@ -51,6 +52,20 @@ impl Process {
         self.0.join("exe")
     }
 
+    /// Returns whether another process runs the same program.
+    pub(super) fn shares_program(&self) -> bool {
+        let own = file_id(&self.program());
+        let all = fs::read_dir("/proc").into_iter().flatten().flatten();
+        let mut others = all.map(|it| Self(it.path())).filter(|it| it.0 != self.0);
+        others.any(|it| file_id(&it.program()) == own)
+    }
+
+    /// Returns a path to the file that it finds at the absolute `path`.
+    pub(super) fn view_of(&self, path: &Path) -> PathBuf {
+        let relative = path.strip_prefix("/").unwrap_or(path);
+        self.0.join("root").join(relative)
+    }
+
     /// Returns the name of its program, and its flags.
     pub(super) fn command_line(&self) -> io::Result<Vec<String>> {
         self.words("cmdline")
@@ -77,17 +92,8 @@ impl Process {
         let directory = File::open(self.0.join("cwd"))?;
         let is_inside = self.enter().is_ok();
         fchdir(directory)?;
-        if let (Some(&user), Some(&group)) =
-            (ids(&status, "Uid:").get(1), ids(&status, "Gid:").get(1))
-            && geteuid().is_root()
-            && user != 0
-        {
-            let groups = ids(&status, "Groups:").into_iter().map(Gid::from_raw);
-            set_thread_groups(&Vec::from_iter(groups))?;
-            let group = Gid::from_raw(group);
-            set_thread_res_gid(group, group, group)?;
-            let user = Uid::from_raw(user);
-            set_thread_res_uid(user, user, user)?;
+        if geteuid().is_root() {
+            take_rights(&status)?;
         }
         Ok(is_inside)
     }
@@ -112,9 +118,28 @@ impl Process {
     }
 }
 
-/// Returns the numbers in a line of a process's `status`. For users and groups, the second one gives the rights.
-fn ids(status: &str, name: &str) -> Vec<u32> {
-    let line = status.lines().find_map(|line| line.strip_prefix(name));
-    let words = line.unwrap_or_default().split_whitespace();
-    words.filter_map(|word| word.parse().ok()).collect()
+/// Takes the user, the groups and the capabilities with which a program would start in the process of `status`.
+fn take_rights(status: &str) -> io::Result<()> {
+    let words = |name| {
+        let line = status.lines().find_map(|line| line.strip_prefix(name));
+        line.unwrap_or_default().split_whitespace()
+    };
+    let ids = |name| words(name).filter_map(|word| word.parse::<u32>().ok());
+    // The second id of each line is the effective one.
+    let Some((user, group)) = ids("Uid:").nth(1).zip(ids("Gid:").nth(1)) else {
+        return Ok(());
+    };
+    if user != 0 {
+        set_keep_capabilities(true)?;
+        set_thread_groups(&Vec::from_iter(ids("Groups:").map(Gid::from_raw)))?;
+        let group = Gid::from_raw(group);
+        set_thread_res_gid(group, group, group)?;
+        let user = Uid::from_raw(user);
+        set_thread_res_uid(user, user, user)?;
+    }
+    let kept = words(if user == 0 { "CapEff:" } else { "CapAmb:" }).next();
+    let kept = kept.and_then(|bits| u64::from_str_radix(bits, 16).ok());
+    let mut sets = capabilities(None)?;
+    sets.effective = sets.permitted & CapabilitySet::from_bits_retain(kept.unwrap_or(0));
+    Ok(set_capabilities(None, sets)?)
 }

@@ -14,6 +14,7 @@ use super::process::{Process, file_id};
 
 const PROBLEM: &str = "problem: ";
 const NOTE: &str = "note: ";
+const HOW_TO_CHANGE: &str = "Restart etcd with other flags, or name Varve's after `move copy --`";
 
 /// Runs that process, and returns its findings.
 pub(super) fn start(args: &RehearsalArgs) -> Result<Findings> {
@@ -131,7 +132,7 @@ fn settings(dir: &EtcdDir, given: &[String], found: &mut Findings) -> Result<Opt
         Ok(Invocation::Print(_)) => "they start no node".to_owned(),
         Err(error) => error.to_string(),
     };
-    let problem = format!("Varve refuses the flags, so give others after --: {why}");
+    let problem = format!("Varve refuses the flags: {why}. {HOW_TO_CHANGE}");
     found.problems.push(problem);
     Ok(None)
 }
@@ -152,7 +153,7 @@ fn check_quota(bytes: u64, quota: u64, found: &mut Findings) {
     if (1..bytes).contains(&quota) {
         found
             .problems
-            .push(format!("{counts}: {advice}, and name that flag after --"));
+            .push(format!("{counts}: {advice}. {HOW_TO_CHANGE}"));
     } else if (1..2 * bytes).contains(&quota) {
         found.notes.push(format!(
             "{counts}, so old revisions may be compacted early. To keep them, {advice}"

@@ -291,11 +291,16 @@ impl LiveCopy {
 
 /// Gives a copy that root has made to the user that runs etcd.
 fn give_to_etcd(dir: &EtcdDir) -> Result<()> {
+    give_to_owner_of(&dir.database(), &dir.copy())
+}
+
+/// Gives `path` and all in it to the owner of `model`, if this is root.
+pub(super) fn give_to_owner_of(model: &Path, path: &Path) -> Result<()> {
     if !rustix::process::geteuid().is_root() {
         return Ok(());
     }
-    let given = fs::metadata(dir.database()).and_then(|etcd| give_to(&etcd, &dir.copy()));
-    given.map_err(io_failed("change the owner of", &dir.copy()))
+    let given = fs::metadata(model).and_then(|model| give_to(&model, path));
+    given.map_err(io_failed("change the owner of", path))
 }
 
 fn checksum(part: &impl serde::Serialize) -> u32 {

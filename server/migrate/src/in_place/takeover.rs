@@ -14,7 +14,7 @@ use varve_engine::disk::psync::create_dirs;
 use varve_engine::mvcc::{SnapshotSource, Store};
 use varve_raft::{Joining, Loaded, MEMBER_FILE, Member, Membership};
 
-use super::copy::{LiveCopy, clear};
+use super::copy::{LiveCopy, clear, give_to_owner_of};
 use super::directory::{EtcdDir, SealState, remove};
 use super::record::{MoveRecord, Seal};
 use super::undo::UNDONE_LOG;
@@ -29,7 +29,7 @@ impl EtcdDir {
     /// lines for the node's log. It leaves any other directory alone.
     pub fn take_over(&self, engine: &'static str) -> Result<Vec<String>> {
         let mut notes = Vec::new();
-        if self.undone().exists() && !self.is_of_etcd() {
+        if self.undone().exists() && self.kept().exists() && !self.member().exists() {
             refuse!("`varve-etcd move undo` was interrupted: run it again");
         }
         if self.may_return() {
@@ -75,7 +75,7 @@ impl EtcdDir {
     }
 
     fn may_return(&self) -> bool {
-        !self.copy().exists() && is_of_move(&self.undone())
+        self.is_of_etcd() && !self.copy().exists() && is_of_move(&self.undone())
     }
 
     /// Reverts an undo. The member gets its log back, which has its votes.
@@ -220,7 +220,11 @@ pub(super) fn move_varves_log(from: &Path, to: &Path) -> Result<()> {
 }
 
 fn move_files(files: Vec<PathBuf>, to: &Path) -> Result<()> {
-    create_dirs(to).map_err(io_failed("create", to))?;
+    if let Some(first) = files.first().filter(|_| !to.exists()) {
+        create_dirs(to).map_err(io_failed("create", to))?;
+        // Root runs an undo, and the node must be able to revert it.
+        give_to_owner_of(first, to)?;
+    }
     for file in files {
         put_in_place(&file, &to.join(file.file_name().unwrap_or_default()))?;
     }

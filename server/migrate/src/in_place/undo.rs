@@ -62,6 +62,9 @@ impl EtcdDir {
         if self.is_of_etcd() {
             return Ok(GivenWay::Before);
         }
+        if !self.kept().exists() {
+            refuse!("{} has no files of etcd to go back to", self.path.display());
+        }
         if !self.undone().exists()
             && let Some(doubt) = self.set_varve_aside(is_decided)?
         {
@@ -95,9 +98,6 @@ impl EtcdDir {
     /// Renames the member of Varve, or returns why that must wait.
     fn set_varve_aside(&self, is_decided: bool) -> Result<Option<GivenWay>> {
         let path = self.path.display();
-        if !self.kept().exists() {
-            refuse!("{path} has no files of etcd to go back to");
-        }
         if !self.member().exists() {
             let _lock = self.lock_copy()?;
             if MoveRecord::read(&self.copy())?.is_none_or(|record| !record.is_taken) {

@@ -73,9 +73,13 @@ impl Log {
         Ok(Self(outputs))
     }
 
-    /// Fails if an output cannot be opened. Writes nothing.
+    /// Fails if an output cannot be opened. Writes nothing. It skips `/dev`, whose links to standard output
+    /// differ for each process.
     pub(crate) fn try_outputs(options: &LogOptions) -> Result<(), LogError> {
-        start_outputs(options).map(drop)
+        let mut options = options.clone();
+        let is_device = |it: &Output| matches!(it, Output::File(path) if path.starts_with("/dev"));
+        options.outputs.retain(|it| !is_device(it));
+        start_outputs(&options).map(drop)
     }
 }
 

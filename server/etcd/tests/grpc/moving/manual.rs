@@ -14,7 +14,7 @@ const MANUAL: &str = include_str!("../../../../docs/migration.md");
 const SYSTEMCTL: &str = "#!/bin/sh
 case $1 in
   show) echo MainPID=$(cat pid) ;;
-  kill) kill -s KILL $(cat pid) ;;
+  kill) signal=${2#--signal}; signal=${signal#=}; kill -s ${signal:-$3} $(cat pid) ;;
   stop) kill $(cat pid); flock var/lib/etcd/member/lock true ;;
   *) usr/bin/etcd $FLAGS >>n1.log 2>&1 & echo $! >pid ;;
 esac
@@ -79,6 +79,7 @@ impl Host {
             panic!("two blocks")
         };
         self.shell(prepare).succeeds_with("ready: ");
+        self.shell(prepare).succeeds_with("runs already");
         self.repeat(switch);
     }
 
@@ -157,4 +158,20 @@ fn the_commands_for_kubeadm_move_a_member_with_mutual_tls() {
         host.must(&format!("{variables} etcdctl get a z --print-value-only")),
         "1\n2\n"
     );
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn a_prepared_host_keeps_etcd_if_its_seal_breaks_at_the_last_moment() {
+    let Some(mut host) = Host::new() else { return };
+    host.cluster.flags.push("--enable-v2".to_owned());
+    host.must("systemctl start etcd");
+    host.repeat("etcdctl put first 1");
+    // The client comes just before etcd is paused.
+    let late = "[ _$2 != _--signal=STOP ] || ETCDCTL_API=2 ETCDCTL_ENDPOINTS=http://$ETCDCTL_ENDPOINTS etcdctl set k v";
+    host.must(&format!("sed -i '1a {late}' usr/bin/systemctl"));
+    host.prepare_and_switch();
+    host.repeat("grep 'the v2 API has got 1 key' /var/lib/etcd/move.log");
+    host.must("etcdctl put second 2; cmp $ETCD /usr/bin/etcd");
+    assert_eq!(host.must("ls usr/bin"), "etcd\netcdctl\nsystemctl\n");
 }

@@ -1,4 +1,4 @@
-//! What would keep Varve from serving is found while etcd still serves.
+//! The check finds each obstacle to Varve while etcd still serves.
 
 use std::fs::{self, File};
 use std::path::PathBuf;
