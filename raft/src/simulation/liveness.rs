@@ -21,9 +21,9 @@ use crate::responder::{Proposal, Responder};
 /// The time in which the quorum must have caught up, and have left a degraded leader.
 const SETTLE_US: Micros = 10 * SECOND;
 const OBSERVED_US: Micros = 18 * SECOND;
-/// The longest time without a completed write. A crawling leader may still commit an old entry after 7 s,
-/// and steps down 7 s after that. Then comes an election.
-const MAX_GAP_US: Micros = 17 * SECOND;
+/// The longest time without a completed write. A crawling leader steps down after 7 s. Two frames of 7 s may still
+/// be on their way then, whose heartbeats keep a follower from voting. The election takes up to 3 s.
+const MAX_GAP_US: Micros = 24 * SECOND;
 /// A leader may notice only late that its disk is full or slow. With five members, so may the next one.
 const MAX_NEW_TERMS: u64 = 2;
 /// The longest life of a lease of [`LEASE_TTL`] seconds: 3 s for long messages, and a late change of the leader.

@@ -136,8 +136,31 @@ fn attempt(
         surveyed: (Instant::now(), newest),
         is_ready: false,
     };
-    while !follower.turn()? {}
-    Ok(follower.copy.view().revision())
+    loop {
+        match follower.turn() {
+            Ok(false) => {}
+            Ok(true) => return Ok(follower.copy.view().revision()),
+            Err(error) => {
+                if !error.is_temporary() && follower.copy.vote().is_none() {
+                    give_up_switch(etcd)?;
+                }
+                return Err(error);
+            }
+        }
+    }
+}
+
+/// Lifts the fence of a switch for which this copy cannot vote. Nobody else would do so after the decision.
+fn give_up_switch(etcd: &Etcd) -> Result<()> {
+    let alarms = etcd.alarms()?;
+    if alarms.fence().is_some_and(|it| it != SNAPSHOT_FENCE) {
+        etcd.lift_fence()?;
+        say!("this copy cannot switch, so etcd takes writes again");
+        if alarms.is_decided() {
+            say!("any host that has started Varve needs `varve-etcd move undo`");
+        }
+    }
+    Ok(())
 }
 
 /// Returns the state of the copy's seal, if it has one that holds. Removes any other.
@@ -200,7 +223,7 @@ impl Follower<'_> {
         if !self.comparison.is_done() {
             self.comparison.step(self.etcd, &self.copy.view())?;
         } else if let Some(fence) = alarms.fence().filter(|it| *it != SNAPSHOT_FENCE)
-            && self.seal_or_give_up(fence, status.raft_applied_index)?
+            && self.seal(fence, status.raft_applied_index)?
         {
             return Ok(false);
         }
@@ -274,22 +297,6 @@ impl Follower<'_> {
         let oldest = etcd.oldest_revision(view.compacted().max(1), view.revision())?;
         drop(view);
         Ok(self.copy.compact(oldest)?)
-    }
-
-    /// Like [`Self::seal`], but lifts the fence if this copy cannot vote. etcd need not wait for the timeout then.
-    fn seal_or_give_up(&mut self, fence: u32, index: u64) -> Result<bool> {
-        let sealed = self.seal(fence, index);
-        if sealed.as_ref().is_err_and(|error| !error.is_temporary()) {
-            let alarms = self.etcd.alarms()?;
-            if alarms.fence() == Some(fence) {
-                self.etcd.lift_fence()?;
-                say!("this copy cannot switch, so etcd takes writes again");
-                if alarms.is_decided() {
-                    say!("any host that has started Varve needs `varve-etcd move undo`");
-                }
-            }
-        }
-        sealed
     }
 
     /// Brings the copy to the last state of the fenced etcd, and seals it. Returns whether the fence holds.

@@ -14,7 +14,7 @@ use std::thread::sleep;
 use tempfile::TempPath;
 use varve::config::Called;
 use varve_engine::backend;
-use varve_migrate::in_place::{LiveCopy, RESERVE_BYTES, SealState};
+use varve_migrate::in_place::RESERVE_BYTES;
 
 use super::arguments::{Access, HostArgs, OWN_PROGRAM, PrepareArgs};
 use super::check::megabytes;
@@ -30,7 +30,10 @@ pub(super) fn run(access: &Access, args: &PrepareArgs) -> Result<()> {
     if let Err(TryLockError::WouldBlock) = log.try_lock() {
         let said = fs::read_to_string(&path)?;
         let last = said.lines().last().unwrap_or_default();
-        say!("the move of this host runs already, and has last said:\n{last}");
+        if !last.starts_with(READY) {
+            refuse!("the move of this host runs already, but is not ready: {last}");
+        }
+        say!("the move of this host runs already, and is {last}");
         return Ok(());
     }
     if !args.foreground {
@@ -88,8 +91,7 @@ fn run_in_background(output: File, log: &Path) -> Result<()> {
 struct Unit<'n> {
     name: &'n str,
     program: PathBuf,
-    /// The file that the process runs. Another one may have its name by now.
-    running: Option<(u64, u64)>,
+    process: Process,
     host: HostArgs,
 }
 
@@ -133,38 +135,37 @@ impl<'n> Unit<'n> {
                 program.display()
             );
         }
-        let running = file_id(&process.program());
         Ok(Self {
             name,
             program,
-            running,
+            process,
             host,
         })
     }
 
-    /// Puts this program beside etcd's, until the returned path is dropped.
+    /// Keeps etcd's program for an undo. Puts this one beside it, until the returned path is dropped.
     fn stage(&self) -> Result<TempPath> {
-        let path = self
-            .program
-            .with_added_extension(format!("for-{}", self.name));
-        let mut own = File::open(OWN_PROGRAM)?;
-        let needed = own.metadata()?.len() + RESERVE_BYTES;
+        let running = self.process.program();
+        let needed = fs::metadata(OWN_PROGRAM)?.len() + running.metadata()?.len() + RESERVE_BYTES;
         let shares_disk = self.folder().metadata()?.dev() == self.host.data_dir.metadata()?.dev();
         if shares_disk && self.host.dir().free_bytes()? < needed {
             let needed = megabytes(needed);
             let dir = self.host.data_dir.display();
             refuse!(
-                "Varve's program and a reserve for etcd need {needed} on the disk of {dir}: make room"
+                "both programs and a reserve for etcd need {needed} on the disk of {dir}: make room"
             );
         }
-        let staged = TempPath::try_from_path(&path)?;
-        let mut copy = || {
-            let mut file = File::create(&path)?;
-            std::io::copy(&mut own, &mut file)?;
-            file.set_permissions(PermissionsExt::from_mode(0o755))?;
-            file.sync_all()
+        let path = self
+            .program
+            .with_added_extension(format!("for-{}", self.name));
+        let copy = |from: &Path| {
+            let copied = copy_program(from, &path);
+            copied.or_else(|error| refuse!("cannot write {}: {error}", path.display()))
         };
-        copy().or_else(|error| refuse!("cannot write {}: {error}", path.display()))?;
+        copy(&running)?
+            .persist(self.former())
+            .map_err(|it| it.error)?;
+        let staged = copy(OWN_PROGRAM.as_ref())?;
         say!(
             "after the switch, Varve becomes {}, and etcd's program {}",
             self.program.display(),
@@ -183,15 +184,13 @@ impl<'n> Unit<'n> {
 
     /// Returns whether the seal still holds. etcd is paused then, so that it cannot break it any more.
     fn pause_if_sealed(&self) -> Result<bool> {
+        say!("pausing etcd. Should this be the last line, run `varve-etcd move prepare` again");
         self.signal("STOP");
-        let copy = LiveCopy::open(&self.host.dir(), backend::default_name());
-        let state = copy.and_then(|copy| copy.map_or(Ok(None), |it| it.seal_state()));
-        let holds = matches!(state, Ok(Some(SealState::Agreed | SealState::Pending)));
-        if !holds {
+        let holds = self.host.dir().is_sealed();
+        if !matches!(holds, Ok(true)) {
             self.signal("CONT");
         }
-        state?;
-        Ok(holds)
+        Ok(holds?)
     }
 
     fn replace(&self, staged: TempPath) -> Result<()> {
@@ -210,19 +209,26 @@ impl<'n> Unit<'n> {
     }
 
     fn install(&self, staged: TempPath) -> std::io::Result<()> {
-        // Otherwise an earlier run, or that of another unit, has replaced it.
-        if file_id(&self.program) == self.running || !self.former().exists() {
-            let _ = fs::remove_file(self.former());
-            fs::hard_link(&self.program, self.former())?;
-        }
         staged.persist(&self.program)?;
         File::open(self.folder())?.sync_all()
     }
 
     fn signal(&self, name: &str) {
-        // etcd may have ended by itself.
-        let _ = systemctl(&["kill", &format!("--signal={name}"), "--", self.name]);
+        if let Err(error) = systemctl(&["kill", &format!("--signal={name}"), "--", self.name]) {
+            // etcd may have ended by itself.
+            say!("note: {error}");
+        }
     }
+}
+
+/// Copies a program durably. The copy is removed when the returned path is dropped.
+fn copy_program(from: &Path, to: &Path) -> std::io::Result<TempPath> {
+    let copy = TempPath::try_from_path(to)?;
+    let mut file = File::create(to)?;
+    std::io::copy(&mut File::open(from)?, &mut file)?;
+    file.set_permissions(PermissionsExt::from_mode(0o755))?;
+    file.sync_all()?;
+    Ok(copy)
 }
 
 /// Returns the directories of the database and the log that a process of etcd has open.

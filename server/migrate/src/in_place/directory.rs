@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use varve_engine::disk::psync::create_dirs;
 use varve_raft::layout::{LOCK_FILE, Layout, MEMBER_DIR};
 
-use super::record::Seal;
+use super::record::{MoveRecord, Seal};
 use crate::error::{MigrateError, Result, io_failed, refuse};
 use crate::etcd::members::Member;
 use crate::etcd::signal::Signal;
@@ -114,6 +114,22 @@ impl EtcdDir {
         let dir = self.log_dir();
         log_files(&dir).ok().filter(|files| files.len() == 1)?;
         Tail::open_end(&dir, 0).ok()?.only_members().ok()?
+    }
+
+    /// Returns whether the copy has a seal that nothing in etcd's log breaks.
+    pub fn is_sealed(&self) -> Result<bool> {
+        let Some(MoveRecord {
+            seal: Some(seal),
+            auth,
+            ..
+        }) = MoveRecord::read(&self.copy())?
+        else {
+            return Ok(false);
+        };
+        Ok(!matches!(
+            self.state_of(&seal, &auth)?,
+            SealState::Broken(_)
+        ))
     }
 
     pub(super) fn state_of(&self, seal: &Seal, auth: &EtcdAuth) -> Result<SealState> {

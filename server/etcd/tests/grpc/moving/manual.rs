@@ -173,5 +173,5 @@ fn a_prepared_host_keeps_etcd_if_its_seal_breaks_at_the_last_moment() {
     host.prepare_and_switch();
     host.repeat("grep 'the v2 API has got 1 key' /var/lib/etcd/move.log");
     host.must("etcdctl put second 2; cmp $ETCD /usr/bin/etcd");
-    assert_eq!(host.must("ls usr/bin"), "etcd\netcdctl\nsystemctl\n");
+    host.repeat("test ! -e /usr/bin/etcd.for-etcd");
 }
