@@ -48,7 +48,8 @@ enum Ailment {
     Crawls,
     Mute,
     Deaf,
-    /// All its links are cut and restored in turn, each for this many beats.
+    /// All its links are cut and restored in turn, each for this many tenths of a beat. A period of whole
+    /// seconds could hit each repetition of a message, for ever.
     Flaps(u64),
     FullStore,
     FullLog,
@@ -64,8 +65,8 @@ impl Ailment {
         Self::Crawls,
         Self::Mute,
         Self::Deaf,
-        Self::Flaps(2),
-        Self::Flaps(7),
+        Self::Flaps(21),
+        Self::Flaps(70),
         Self::FullStore,
         Self::FullLog,
         Self::SlowDisk,
@@ -180,7 +181,9 @@ impl World {
             Ailment::Crawls => crawl(&both),
             Ailment::Mute => self.network.cut(&out),
             Ailment::Deaf => self.network.cut(&back),
-            Ailment::Flaps(beats) if (beat / beats).is_multiple_of(2) => self.network.cut(&both),
+            Ailment::Flaps(tenths) if (10 * beat / tenths).is_multiple_of(2) => {
+                self.network.cut(&both)
+            }
             Ailment::Flaps(_) => {}
             Ailment::FullStore | Ailment::FullLog => self.with_host(id, |host| {
                 host.repair_disk();

@@ -82,10 +82,9 @@ fn only_a_change_of_users_that_takes_effect_breaks_a_seal() {
     let Some(mut site) = Site::start(1, &[]) else {
         return;
     };
-    site.ctl("user add app:secret");
     site.decide(site.ready_copies());
     for refused in [
-        "user add app:other",
+        "role delete none",
         "user delete none",
         "user grant-role app none",
     ] {
