@@ -164,18 +164,23 @@ impl Round {
     fn try_switch(&mut self) -> bool {
         let host = self.host();
         let mut switch = self.site.tool(host, "switch --timeout 20s");
-        let is_killed = self.rng.chance(20);
+        let is_killed = self.rng.chance(40);
         for _ in 0..self.rng.below(30) {
             if !switch.has_ended() {
                 self.transaction();
             }
         }
-        if is_killed {
+        if is_killed && switch.output().contains("refuses writes") && !switch.has_ended() {
             self.copies[host] = None;
             return false;
         }
         let outcome = switch.end();
-        let is_early = |said: &String| said.contains("no copy is ready");
+        // A copy that must load a new snapshot lifts the fence.
+        let is_early = |said: &String| {
+            ["no copy is ready", "the fence is gone"]
+                .iter()
+                .any(|it| said.contains(it))
+        };
         assert!(outcome.as_ref().err().is_none_or(is_early), "{outcome:?}");
         outcome.is_ok()
     }
