@@ -337,6 +337,7 @@ impl RaftNode {
         let start = (self.credit.take().filter(is_recent)).map_or(self.tick, |it| it.start);
         self.credit = Some(start..self.tick);
         self.tick - start <= self.settings.request_timeout_ticks
+            || is_on(Mutation::CrawlingLeaderLeads)
     }
 
     /// Notes that an append with entries has arrived.
