@@ -105,6 +105,8 @@ pub enum Mutation {
     CrawlingLeaderLeads,
     /// No lease ends for as long as long messages arrive at the leader.
     LeasesHeldForEver,
+    /// A leader stays although it loses its quorum again and again.
+    FlappingLeaderLeads,
     /// A vacuum that is requested during a step of another gets that step's result, and truncates at page 0.
     VacuumReplaced,
 }
@@ -113,7 +115,7 @@ impl Mutation {
     /// The deliberately injected bugs that the simulation must detect, each with its command-line name. Other
     /// injected bugs are left to the B+tree's model and crash tests, to `tests/mvcc/agreement.rs`
     /// (`BudgetHalved`), and to `tests/mvcc/hardships.rs` (large kernel pages, corruption, full disks).
-    pub const ALL: [(&'static str, Self); 38] = [
+    pub const ALL: [(&'static str, Self); 39] = [
         ("ack-before-sync", Self::AckBeforeSync),
         ("vote-not-persisted", Self::VoteNotPersisted),
         ("term-forgotten", Self::TermForgotten),
@@ -152,6 +154,7 @@ impl Mutation {
         ("leases-age-without-quorum", Self::LeasesAgeWithoutQuorum),
         ("crawling-leader-leads", Self::CrawlingLeaderLeads),
         ("leases-held-for-ever", Self::LeasesHeldForEver),
+        ("flapping-leader-leads", Self::FlappingLeaderLeads),
     ];
 
     /// The deliberately injected bugs that show only after a power loss on real files, each with its name.

@@ -113,6 +113,18 @@ pub(crate) const CUT_LINK_PACE: HandOverPace = HandOverPace { wait: 10, rest: 20
 
 const _: () = assert!(3 * REPORT_ELECTION_TENTHS <= CUT_LINK_PACE.wait);
 
+/// Number of times that a leader must lose touch with its quorum within [`LAPSE_WINDOW_ELECTION_TENTHS`] for its
+/// links to count as flapping. One or two short outages are no reason for another.
+pub(crate) const FLAPPING_LAPSES: usize = 3;
+
+/// Time in which the lapses of a leader's quorum add up, in tenths of an election timeout or of 1 s, whichever is
+/// longer.
+pub(crate) const LAPSE_WINDOW_ELECTION_TENTHS: u64 = 100;
+
+/// Time for which flapping links count as broken, in the same unit. It is long, because a member learns only as
+/// the leader whether they still flap.
+pub(crate) const FLAPPING_ELECTION_TENTHS: u64 = 600;
+
 /// Delay and cooldown of a leadership transfer to a member with a faster disk or a higher priority. Both
 /// can be long, because all members serve meanwhile.
 pub(crate) const PREFERENCE_PACE: HandOverPace = HandOverPace {

@@ -243,9 +243,9 @@ fn find_mutations(arguments: &Arguments, name: &str) -> bool {
             Mutation::VoteNotPersisted | Mutation::TermForgotten => {
                 arguments.profile.or(Some(Profile::Disks))
             }
-            Mutation::CrawlingLeaderLeads | Mutation::LeasesHeldForEver => {
-                arguments.profile.or(Some(Profile::Degraded))
-            }
+            Mutation::CrawlingLeaderLeads
+            | Mutation::LeasesHeldForEver
+            | Mutation::FlappingLeaderLeads => arguments.profile.or(Some(Profile::Degraded)),
             Mutation::LateWriteIgnored => arguments.profile.or(Some(Profile::Single)),
             Mutation::CutLinkIgnored => arguments.profile.or(Some(Profile::Failovers)),
             Mutation::ContextRepeated => arguments.profile.or(Some(Profile::Pauses)),

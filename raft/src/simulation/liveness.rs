@@ -6,6 +6,7 @@
 //!
 //! - each member of the quorum completes a write at least once in [`MAX_GAP_US`];
 //! - at most [`MAX_NEW_TERMS`] further leaders are elected;
+//! - a member whose links flap does not lead all the time;
 //! - a lease that nobody renews ends within [`MAX_LEASE_US`].
 
 use std::collections::BTreeMap;
@@ -99,6 +100,7 @@ impl World {
             self.beat(&mut trial);
         }
         let terms = self.invariants.terms_led();
+        let first_leader = self.leader();
         let grants = Inbox::default();
         let mut granted_at = None;
         while self.schedule.now() < start + OBSERVED_US {
@@ -120,6 +122,10 @@ impl World {
         }
         let has_settled = self.invariants.terms_led() <= terms + MAX_NEW_TERMS;
         self.demand(&trial, has_settled, "leadership does not settle");
+        let ailment = first_leader.and_then(|id| trial.ailments.get(&id));
+        let has_stayed = self.invariants.terms_led() == terms && self.leader() == first_leader;
+        let flaps_on = has_stayed && matches!(ailment, Some(Ailment::Flaps(_)));
+        self.demand(&trial, !flaps_on, "a leader whose links flap stays");
         self.count("quorum served beside degraded members");
     }
 

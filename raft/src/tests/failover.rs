@@ -315,6 +315,31 @@ fn a_leader_that_commits_nothing_steps_down_only_for_members_that_work() {
     assert_eq!(ticks_until_step_down(Some(STALLED)), None);
 }
 
+/// Returns how often a leader offers its place, if it hears its followers for 2 s and then not for half a second,
+/// this many times. The followers report this condition.
+fn offers_after_lapses(lapses: usize, condition: u8) -> u64 {
+    let mut leader = upgraded_leader();
+    let heard = [true; 40];
+    let silent = [false; 10];
+    let mut ticks = [&heard[..], &silent].concat().repeat(lapses);
+    ticks.extend(heard);
+    for is_heard in ticks {
+        for from in leader.followers.into_iter().filter(|_| is_heard) {
+            leader.member.step(report(from, condition));
+        }
+        leader.member.step(TurnInput::Tick);
+        leader.member.settle();
+    }
+    leader.member.replica.status().hand_overs
+}
+
+#[test]
+fn a_leader_hands_over_when_it_loses_its_quorum_for_the_third_time() {
+    assert_eq!(offers_after_lapses(2, WORKS), 0);
+    assert_eq!(offers_after_lapses(3, WORKS), 1);
+    assert_eq!(offers_after_lapses(3, STALLED), 0);
+}
+
 #[test]
 fn a_leader_stays_while_its_quorum_catches_up() {
     let mut former = Follower::new();

@@ -12,6 +12,7 @@
 //! 4. A leader that gets no entry to a quorum for the time of a request steps down, if the others could do
 //!    without it. Its links may carry heartbeats, but hardly more. An offer would not get through them.
 
+mod flapping;
 mod peers;
 mod policy;
 mod report;
@@ -30,6 +31,7 @@ use crate::tuning::{
     CUT_LINK_PACE, DAMAGE_PACE, HandOverPace, LEADERLESS_ELECTION_TENTHS, MAX_APPLY_GAP,
     OFFER_ELECTION_TENTHS, PREFERENCE_PACE, REPORT_ELECTION_TENTHS, WATCH_RESUME_PERIOD,
 };
+use flapping::Flapping;
 use peers::Peers;
 use policy::{Candidate, Reason};
 use report::{Condition, Report};
@@ -38,6 +40,7 @@ use report::{Condition, Report};
 #[derive(Default)]
 pub(super) struct Leadership {
     peers: Peers,
+    flapping: Flapping,
     /// Whether damage was found in this member's files.
     pub(super) is_damaged: bool,
     /// Whether this member's disk is full, so that it lives on its reserves.
@@ -140,6 +143,7 @@ impl Leadership {
         }
         if raft.is_leader() {
             self.watch_replication(raft);
+            self.flapping.watch(raft, self.do_others_serve(raft));
         } else {
             // The next tick may follow a won election before `leader_changed` does.
             self.replicated_at = raft.tick;
@@ -175,7 +179,7 @@ impl Leadership {
     fn act(&mut self, raft: &mut RaftNode, health: &Health) {
         let own = Report {
             condition: self.condition(raft, health),
-            links: self.peers.links(raft),
+            links: self.steady_links(raft),
             write_micros: health.write_micros(),
             priority: raft.settings.leader_priority,
             applied: raft.applied,
@@ -186,6 +190,13 @@ impl Leadership {
         if raft.is_leader() && !raft.is_alone() {
             self.lead(raft, health, &own);
         }
+    }
+
+    fn steady_links(&self, raft: &RaftNode) -> u8 {
+        if self.flapping.is_on(raft) && !is_on(Mutation::FlappingLeaderLeads) {
+            return 0;
+        }
+        self.peers.links(raft)
     }
 
     fn condition(&self, raft: &RaftNode, health: &Health) -> Condition {

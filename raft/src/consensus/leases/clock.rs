@@ -7,9 +7,7 @@
 use varve_engine::mutations::{Mutation, is_on};
 
 use crate::consensus::raft_node::RaftNode;
-use crate::tuning::{
-    LEASE_GRACE_ELECTION_TENTHS, LEASE_HOLD_ELECTION_TENTHS, LEASE_SILENCE_HEARTBEATS,
-};
+use crate::tuning::{LEASE_GRACE_ELECTION_TENTHS, LEASE_HOLD_ELECTION_TENTHS};
 
 /// Counts the ticks in which this member was in touch with a quorum.
 #[derive(Default)]
@@ -37,8 +35,7 @@ impl LeaseClock {
     /// Advances by one tick, except during an outage and in the grace period after a long one.
     pub(super) fn tick(&mut self, raft: &RaftNode) {
         let settings = &raft.settings;
-        let silence = LEASE_SILENCE_HEARTBEATS * settings.heartbeat_ticks;
-        let silence = silence.min(settings.election_ticks);
+        let silence = settings.silence_ticks();
         if !raft.hears_quorum(silence) && !is_on(Mutation::LeasesAgeWithoutQuorum) {
             return;
         }

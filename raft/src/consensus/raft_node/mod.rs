@@ -25,8 +25,8 @@ use crate::log::RaftLog;
 use crate::log::entry;
 use crate::membership::Membership;
 use crate::tuning::{
-    MAX_APPENDS_IN_FLIGHT, MAX_PROMOTION_LAG, MAX_TERM_STEP, MIN_ISOLATION_UNIT_MICROS,
-    STEP_ASIDE_ELECTION_TENTHS,
+    LEASE_SILENCE_HEARTBEATS, MAX_APPENDS_IN_FLIGHT, MAX_PROMOTION_LAG, MAX_TERM_STEP,
+    MIN_ISOLATION_UNIT_MICROS, STEP_ASIDE_ELECTION_TENTHS,
 };
 
 /// Settings of a replica, in ticks and bytes.
@@ -61,6 +61,11 @@ impl Settings {
     /// Converts `tenths` of an election timeout to ticks, rounded up.
     pub(super) fn election_tenths(&self, tenths: u64) -> u64 {
         (self.election_ticks * tenths).div_ceil(10)
+    }
+
+    /// Returns after how many silent ticks a leader has lost touch with its quorum, or a follower with its leader.
+    pub(super) fn silence_ticks(&self) -> u64 {
+        (LEASE_SILENCE_HEARTBEATS * self.heartbeat_ticks).min(self.election_ticks)
     }
 
     /// Converts `tenths` of an election timeout to ticks, rounded up, for the isolation timeouts. The

@@ -1,0 +1,43 @@
+//! Notices that a leader loses its quorum again and again, each time too briefly for an election.
+//!
+//! All writes wait during such a lapse, and leases do not age. So the leader reports no links for a while, and
+//! the policy moves leadership to a member that has some. If the links of all members flap, each of them hands
+//! over once, and then they are equal.
+
+use std::collections::VecDeque;
+
+use crate::consensus::raft_node::RaftNode;
+use crate::tuning::{FLAPPING_ELECTION_TENTHS, FLAPPING_LAPSES, LAPSE_WINDOW_ELECTION_TENTHS};
+
+/// The lapses of a member's quorum while it led.
+#[derive(Default)]
+pub(super) struct Flapping {
+    is_in_lapse: bool,
+    /// The ticks at which the recent lapses began.
+    lapses: VecDeque<u64>,
+    /// The tick until which this member's links count as broken.
+    until: u64,
+}
+
+impl Flapping {
+    /// Observes one tick of a leader. A lapse counts only if it is `avoidable`: the others could do without
+    /// this member.
+    pub(super) fn watch(&mut self, raft: &RaftNode, avoidable: bool) {
+        let settings = &raft.settings;
+        let was_in_lapse = self.is_in_lapse;
+        self.is_in_lapse = !raft.hears_quorum(settings.silence_ticks());
+        if was_in_lapse || !self.is_in_lapse || !avoidable {
+            return;
+        }
+        let window = settings.isolation_tenths(LAPSE_WINDOW_ELECTION_TENTHS);
+        self.lapses.retain(|at| raft.tick < at + window);
+        self.lapses.push_back(raft.tick);
+        if self.lapses.len() >= FLAPPING_LAPSES {
+            self.until = raft.tick + settings.isolation_tenths(FLAPPING_ELECTION_TENTHS);
+        }
+    }
+
+    pub(super) fn is_on(&self, raft: &RaftNode) -> bool {
+        raft.tick < self.until
+    }
+}
