@@ -94,6 +94,8 @@ pub mod backend;
 pub mod btree;
 #[doc(hidden)]
 pub mod buckets;
+#[doc(hidden)]
+pub mod compression;
 pub mod db;
 pub mod disk;
 mod forward;

@@ -249,6 +249,49 @@ pub(crate) const LOAD_BATCH_BYTES: usize = 4 << 20;
 /// for changed pages.
 pub(crate) const LOAD_CHECKPOINT_BYTES: usize = 64 << 20;
 
+// ---- Compression (`papers/value-compression.md`) ----
+
+/// Minimum length of a value that is stored as a delta. The shortest delta of a record takes about 55 bytes.
+pub(crate) const MIN_DELTA_BYTES: usize = 192;
+
+/// Maximum length of a value that is stored as a delta, and so of a base. It is above etcd's limit for a request.
+/// Longer values get LZ4.
+pub(crate) const MAX_BASE_BYTES: usize = 2 << 20;
+
+/// A value becomes a new base if each delta is longer than this share of it, plus [`DELTA_SLACK_BYTES`]. A lower share
+/// makes more bases, which take time and cache. A higher one makes each later version longer.
+pub(crate) const DELTA_PERCENT: usize = 15;
+
+/// About the bytes that a new base takes besides its content.
+pub(crate) const DELTA_SLACK_BYTES: usize = 48;
+
+/// Number of similar bases that are tried for a value, after that of the value which it replaces.
+pub(crate) const SIMILAR_BASES: usize = 2;
+
+/// Compression counts as failed unless it shrinks its input to this share. Less is not worth the time.
+pub(crate) const MAX_COMPRESSED_PERCENT: usize = 67;
+
+/// Memory for decoded bases in each store.
+pub(crate) const BASE_CACHE_BYTES: usize = 64 << 20;
+
+/// The level of zstd for bases, links and snapshot files. It is the fastest one with entropy coding.
+pub(crate) const ZSTD_LEVEL: i32 = 1;
+
+/// After each run of this many failed attempts at compression, one more input is skipped between two attempts.
+pub(crate) const COMPRESSION_FAILURES_PER_SKIP: u32 = 8;
+
+/// Maximum number of inputs that are skipped between two attempts at compression.
+pub(crate) const MAX_COMPRESSION_SKIPS: u32 = 127;
+
+/// Bytes of bases below which no sweep begins by itself, unless the disk is full.
+pub(crate) const MIN_SWEEP_BYTES: u64 = 256 << 10;
+
+/// A sweep reads all values, so it begins by itself only if it could free the store's size divided by this.
+pub(crate) const SWEEP_STORE_DIVISOR: u64 = 32;
+
+/// Values or bases that a step of a sweep reads, besides two for each put since the step before.
+pub(crate) const SWEEP_STEP_ENTRIES: usize = 512;
+
 // ---- Large deletions ----
 
 /// Idle time after which the hashes and sizes precomputed for an expected large range deletion are discarded,

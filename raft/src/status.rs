@@ -63,6 +63,7 @@ pub(crate) struct ReplicaStatus {
     pub(crate) repeated_proposals: u64,
     pub(crate) quick_elections: u64,
     pub(crate) hand_overs: u64,
+    pub(crate) log_saved_bytes: u64,
     /// Whether this member has lost touch with its cluster.
     pub(crate) is_isolated: bool,
     /// Whether this member or another voter was recently cut off, stalled or stopped: see

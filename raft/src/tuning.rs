@@ -113,6 +113,10 @@ pub(crate) const CUT_LINK_PACE: HandOverPace = HandOverPace { wait: 10, rest: 20
 
 const _: () = assert!(3 * REPORT_ELECTION_TENTHS <= CUT_LINK_PACE.wait);
 
+/// Delay and cooldown of a leadership transfer away from a leader whose links flap. The offer must leave before the
+/// next cut.
+pub(crate) const FLAPPING_PACE: HandOverPace = HandOverPace { wait: 0, rest: 10 };
+
 /// Number of times that a leader must lose touch with its quorum within [`LAPSE_WINDOW_ELECTION_TENTHS`] for its
 /// links to count as flapping. One or two short outages are no reason for another.
 pub(crate) const FLAPPING_LAPSES: usize = 3;

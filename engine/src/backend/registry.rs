@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
-use super::compressed::{self, Compression};
+use super::compressed::{self, Compression, Method};
 use super::library::{self, Library};
 use super::memory::{self, Memory};
 use super::{Backend, BackendError, Database, Result, Settings, Wrapped};
@@ -199,8 +199,8 @@ fn loaded(name: &str) -> Option<Library> {
 pub struct Options {
     /// Options of the B+tree.
     pub btree: btree::Options,
-    /// How new long values are stored. Compressed and uncompressed ones are always
-    /// readable.
+    /// How new long values are stored. The setting [`compressed::DELTAS`] comes before it. Values
+    /// in any form are always readable.
     pub compression: Compression,
 }
 
@@ -232,10 +232,8 @@ pub fn open_store(
     path: &Path,
     options: &Options,
 ) -> Result<Arc<dyn Backend>> {
-    compressed::wrap(
-        open_uncompressed(name, disk, path, options)?,
-        options.compression,
-    )
+    let method = Method::of(name, options.compression)?;
+    compressed::wrap_as(open_uncompressed(name, disk, path, options)?, method, None)
 }
 
 /// Opens a store like [`open_store`], but leaves [`compressed::wrap`] to the caller.

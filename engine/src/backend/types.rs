@@ -226,6 +226,14 @@ pub struct ValueStats {
     pub moved_bytes: u64,
     /// Number of puts since the store was opened that updated a leaf in place instead of copying it.
     pub updates_in_place: u64,
+    /// Whether new values are stored as [deltas](super::compressed).
+    pub stores_deltas: bool,
+    /// Number of values since the store was opened that were stored as deltas.
+    pub deltas: u64,
+    /// Stored bytes of the bases of all deltas.
+    pub base_bytes: u64,
+    /// Number of bases since the store was opened that were removed, because no value needed them.
+    pub removed_bases: u64,
 }
 
 /// The result of an integrity check.

@@ -2,6 +2,7 @@
 //! other ones.
 
 use super::page::{MAX_INLINE_ENTRY_BYTES, MAX_SHORT_BYTES, PAGE_BYTES};
+use crate::backend::compressed::DELTAS;
 use crate::backend::names::BTREE;
 use crate::backend::{Result, Settings};
 use crate::tuning::{
@@ -41,11 +42,14 @@ impl Thresholds {
         "gc_pace",
         "gc_step_kib",
         "waiting_mib",
+        DELTAS,
     ];
 
     /// Fails on an unknown setting, or a value out of range.
     pub(crate) fn of(settings: &Settings) -> Result<Self> {
         settings.check_names(BTREE, Self::NAMES)?;
+        // This one is for the layer in front of the tree.
+        settings.switch(DELTAS)?;
         let mut thresholds = Self::default();
         let inline = MAX_SHORT_BYTES as u64..=MAX_INLINE_ENTRY_BYTES as u64;
         if let Some(bytes) = settings.number("inline_bytes", inline)? {

@@ -12,12 +12,10 @@ use super::directory::store_path;
 use super::error::{DbError, Result};
 use super::identity;
 use super::options::Options;
-use super::recovery::{raise_kv_format, with_compression};
+use super::recovery::{needs_new_format, with_compression};
 use super::table::Span;
-use crate::backend::{
-    self, Applied, Backend, Compression, MAX_TREES, PackedEntries, Snapshot, TreeId, compressed,
-    memory,
-};
+use crate::backend::compressed::{self, Method};
+use crate::backend::{self, Applied, Backend, MAX_TREES, PackedEntries, Snapshot, TreeId, memory};
 use crate::disk::psync::PsyncDisk;
 use crate::tuning::{LOAD_BATCH_BYTES, LOAD_CHECKPOINT_BYTES};
 use crate::wal::{Identity, Wal, WalConfig};
@@ -58,7 +56,7 @@ fn fill(state: &dyn Snapshot, dir: &Path, options: &Options, identity: Identity)
     let name = backend::named(&options.engine)?;
     let copy = backend::open_uncompressed(name, &*disk, &store_path(dir, name), &options.backend)?;
     let mut tag = None;
-    if identity == identity::KV && options.backend.compression != Compression::None {
+    if identity == identity::KV && options.method()? != Method::Plain {
         tag = Some(compressed::create_tag(&*copy)?);
     }
     let copy = with_compression(copy, options, identity, tag)?;
@@ -69,23 +67,21 @@ fn fill(state: &dyn Snapshot, dir: &Path, options: &Options, identity: Identity)
     let wal_dir = dir.join("wal");
     let config = WalConfig::default();
     let (mut wal, _) = Wal::open_growing(disk, &wal_dir, config, identity, &mut |_, _, _| {})?;
-    if tag.is_some() {
-        raise_kv_format(&mut wal)?;
+    if needs_new_format(&*copy, options, tag)? {
+        wal.raise_format_for_compression()?;
     }
     Ok(())
 }
 
 fn copy_tree(state: &dyn Snapshot, tree: TreeId, copy: &dyn Backend) -> Result<()> {
-    let mut entries = Span::whole(tree).entries(state).peekable();
+    let mut entries = Span::of_values(tree).entries(state).peekable();
     let mut new_bytes = 0;
     while entries.peek().is_some() {
         let mut part = PackedEntries::default();
         while part.bytes() < LOAD_BATCH_BYTES
             && let Some((key, value)) = entries.next().transpose()?
         {
-            if !compressed::is_mark(tree, &key) {
-                part.push(&key, &value);
-            }
+            part.push(&key, &value);
         }
         let mut batch = copy.begin()?;
         batch.append(tree, &Vec::from_iter(part.iter()))?;

@@ -406,7 +406,7 @@ impl KvSnapshot {
     }
 
     /// Returns the number of entries in `range`, and their bytes. The B+tree needs O(log n) for
-    /// it. The bytes are those before compression, so a map that has ever had compression scans the range.
+    /// it. The bytes are those before compression, so a map that has ever had a compressed value scans the range.
     ///
     /// # Errors
     /// Those [of reads](super::DbError#errors-of-reads).

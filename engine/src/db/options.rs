@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::backend;
+use crate::backend::compressed::Method;
 use crate::mvcc::Limits;
 use crate::wal::WalConfig;
 
@@ -12,10 +13,13 @@ use crate::wal::WalConfig;
 pub struct Options {
     /// The storage engine, one of [`backend::names`], and perhaps its [`backend::Settings`]. `memory` keeps
     /// its data only in the log, which therefore grows without end, and is replayed completely at each open.
+    ///
+    /// `btree:deltas=true` stores each value as its [difference](backend::compressed) from a similar one.
     pub engine: String,
     /// The options of the storage engine. Compression concerns only new values, and may differ at each open.
-    /// Once a `Kv` has had it, [`sums`](super::KvSnapshot::sums) scans its range, and releases up to 0.3.0
-    /// cannot read the map. A backup that is made with compression off is free of both.
+    /// Once a store has compressed values, the sums of a range ([`Kv`](super::KvSnapshot::sums),
+    /// [`Db`](crate::mvcc::View::live_sums)) take a scan. Releases up to 0.3.0 cannot read a `Kv` that has had
+    /// compression, or a `Db` that has had deltas. A backup that is made without compression is free of all that.
     pub backend: backend::Options,
     /// The directory of the log. The default is `wal` in the store's directory. A relative path
     /// begins at the working directory of the open.
@@ -37,6 +41,13 @@ pub struct Options {
     pub scrub_interval: Duration,
     /// The limit on the number of compares and operations in a transaction.
     pub limits: Limits,
+}
+
+impl Options {
+    /// Returns how new values are stored. Fails if the engine's setting for that is invalid.
+    pub(super) fn method(&self) -> backend::Result<Method> {
+        Method::of(&self.engine, self.backend.compression)
+    }
 }
 
 impl Default for Options {

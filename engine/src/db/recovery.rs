@@ -25,8 +25,8 @@ use super::identity;
 use super::options::Options;
 use super::second_pass::SecondPass;
 use super::unapplied::WithoutUnapplied;
-use crate::backend::compressed::{self, Tag};
-use crate::backend::{Backend, Compression};
+use crate::backend::Backend;
+use crate::backend::compressed::{self, Method, Tag};
 use crate::disk::Disk;
 use crate::wal::{Case, Identity, Lsn, Wal, WalError, inspect};
 
@@ -63,6 +63,7 @@ pub(super) fn open<S: BatchStore>(
     if identity == identity::KV {
         tag = kv_tag(&*backend, directory, options)?;
     }
+    let is_new_format = needs_new_format(&*backend, options, tag)?;
     let mut backend = with_compression(backend, options, identity, tag)?;
     let unapplied = Arc::default();
     if disk.is_frozen() {
@@ -79,8 +80,8 @@ pub(super) fn open<S: BatchStore>(
         let disk = Arc::clone(disk);
         let config = options.wal.clone();
         let (mut wal, recovered) = Wal::open_growing(disk, wal_dir, config, identity, visit)?;
-        if tag.is_some() {
-            raise_kv_format(&mut wal)?;
+        if is_new_format {
+            wal.raise_format_for_compression()?;
         }
         Ok((Some(wal), recovered))
     };
@@ -119,8 +120,8 @@ pub(super) fn open<S: BatchStore>(
 /// Returns the tag of a `Kv` that may have compressed values. Creates it at the first open that asks for
 /// compression and can write.
 fn kv_tag(backend: &dyn Backend, directory: &Directory, options: &Options) -> Result<Option<Tag>> {
-    let tag = compressed::read_tag(backend, &directory.path)?;
-    let is_wanted = options.backend.compression != Compression::None;
+    let tag = compressed::read_tag(backend)?;
+    let is_wanted = options.method()? != Method::Plain;
     if tag.is_some() || !is_wanted || directory.disk.is_frozen() {
         return Ok(tag);
     }
@@ -155,14 +156,19 @@ fn begin_compression(
         recovered.case,
         recovered.truncated_bytes
     );
-    raise_kv_format(&mut wal)?;
+    wal.raise_format_for_compression()?;
     Ok(Some(compressed::create_tag(backend)?))
 }
 
-/// Makes releases that know no tags refuse the log. Each open of the log of a `Kv` with a tag needs this.
-pub(super) fn raise_kv_format(wal: &mut Wal) -> Result<()> {
-    wal.raise_format_for_compressed_kv()?;
-    Ok(())
+/// Returns whether the store has or gets values that releases up to 0.3.0 cannot read. Each open of its log must then
+/// raise the format, so that they refuse it.
+pub(super) fn needs_new_format(
+    backend: &dyn Backend,
+    options: &Options,
+    tag: Option<Tag>,
+) -> Result<bool> {
+    let has_deltas = compressed::has_had_bases(&*backend.snapshot()?)?;
+    Ok(tag.is_some() || has_deltas || options.method()? == Method::Delta)
 }
 
 /// Puts compression in front of `backend`, if the store needs it. `tag` is that of a `Kv`.
@@ -172,12 +178,10 @@ pub(super) fn with_compression(
     identity: Identity,
     tag: Option<Tag>,
 ) -> Result<Arc<dyn Backend>> {
-    let compression = options.backend.compression;
-    match tag {
-        Some(tag) => Ok(compressed::wrap_tagged(backend, compression, tag)),
-        None if identity == identity::KV => Ok(backend),
-        None => Ok(compressed::wrap(backend, compression)?),
+    if identity == identity::KV && tag.is_none() {
+        return Ok(backend);
     }
+    Ok(compressed::wrap_as(backend, options.method()?, tag)?)
 }
 
 /// Fails if the log belongs to another kind of store.

@@ -13,16 +13,18 @@ use varve_types::{KeyRange, MAX_KEY_BYTES};
 use super::batch::check_key;
 use super::error::{DbError, Result};
 use super::keys::Keys;
-use crate::backend::{BackendError, Direction, Read, TreeId, Visitor, first_key, successor};
+use crate::backend::{
+    BackendError, Direction, Read, TreeId, Visitor, compressed, first_key, successor,
+};
 
 /// The tree (keyspace) that holds the default table: all keys that are written without a table name.
 pub(super) const UNNAMED: TreeId = TreeId(0);
-/// The tree (keyspace) that all named tables share. It also holds the mark of
+/// The tree (keyspace) that all named tables share. It also holds the entries of
 /// [`crate::backend::compressed`].
 pub(super) const NAMED: TreeId = TreeId(7);
 
 /// Maximum length of a table name, in bytes. The length is the first byte of each stored key, so the limit
-/// keeps all keys sorted before the marker key that records the use of compression.
+/// keeps all keys sorted before the entries of the compression.
 pub(super) const MAX_NAME_BYTES: u8 = 64;
 
 /// Maximum number of keys that an iterator reads at a time.
@@ -120,6 +122,14 @@ impl Span {
             prefix_bytes: 0,
             start: Vec::new(),
             end: None,
+        }
+    }
+
+    /// Returns all keys of `tree`, except those in which compression describes its own store.
+    pub(super) fn of_values(tree: TreeId) -> Self {
+        Self {
+            end: compressed::own_keys(tree).map(<[u8]>::to_vec),
+            ..Self::whole(tree)
         }
     }
 

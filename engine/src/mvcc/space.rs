@@ -61,7 +61,7 @@ impl SpaceQuery<'_> {
 
 impl View {
     /// Calls `visit` for the lines of `query` until it returns `Break`. A line takes
-    /// O(log n) on the B+tree.
+    /// O(log n) on the B+tree, unless the store has compressed values: see [`View::live_sums`].
     ///
     /// # Errors
     /// Those [of the store](crate::mvcc::MvccError#errors-of-the-store).

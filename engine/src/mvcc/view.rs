@@ -20,7 +20,7 @@ use super::record::{LogEntry, VersionRecord};
 use super::reply::PreviousValues;
 use super::state::MvccState;
 use super::{LATEST, META, long_keys, txn};
-use crate::backend::{Applied, Direction, Read, Snapshot};
+use crate::backend::{ALL_KEYS, Applied, Direction, MAX_TREES, Read, Snapshot, TreeId, compressed};
 
 /// Approximate cost of counting one key that exceeds the storage engine's key length limit, as a multiple of
 /// the cost of reading an ordinary key.
@@ -289,12 +289,30 @@ impl View {
         range::count(self.read(), at, range)
     }
 
-    /// Returns number and size of the live keys of `range`, in O(log n) on the B+tree.
+    /// Returns the bytes of all keys, values and history as the engine holds them, without the overhead of its pages.
+    /// Compression makes them fewer than [`View::bytes_in_use`]. It takes O(log n) on the B+tree.
+    ///
+    /// # Errors
+    /// Those [of the store](crate::mvcc::MvccError#errors-of-the-store).
+    pub fn stored_bytes(&self) -> Result<u64> {
+        let mut bytes = 0;
+        for tree in (0..MAX_TREES as u8).map(TreeId) {
+            bytes += self.snapshot.sums(tree, ALL_KEYS)?.bytes;
+        }
+        Ok(bytes)
+    }
+
+    /// Returns number and size of the live keys of `range`, in O(log n) on the B+tree. The size is that before
+    /// compression, so a store with compressed values scans the range. [`View::count`] never does.
     ///
     /// # Errors
     /// Those [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn live_sums(&self, range: KeyRange<'_>) -> Result<LiveSums> {
-        let sums = range_sums(self.read(), LATEST, range)?;
+        let read = self.read();
+        let mut sums = range_sums(read, LATEST, range)?;
+        if sums.entries > 0 && compressed::is_marked(read)? {
+            sums = compressed::plain_sums(read, LATEST, range.bounds())?;
+        }
         Ok(LiveSums {
             keys: sums.entries,
             bytes: sums.bytes,

@@ -212,9 +212,9 @@ impl Wal {
         self.raise_format_to(NEWEST_VERSION)
     }
 
-    /// Like [`Wal::raise_format`], to the format of a `Kv` that may have compressed values.
-    pub(crate) fn raise_format_for_compressed_kv(&mut self) -> Result<bool> {
-        self.raise_format_to(super::segment::COMPRESSED_KV_VERSION)
+    /// Like [`Wal::raise_format`], to the format of an embedded store whose compressed values 0.3.0 cannot read.
+    pub(crate) fn raise_format_for_compression(&mut self) -> Result<bool> {
+        self.raise_format_to(super::segment::COMPRESSED_VERSION)
     }
 
     fn raise_format_to(&mut self, version: u32) -> Result<bool> {

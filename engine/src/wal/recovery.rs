@@ -32,8 +32,8 @@ use super::error::{Result, WalError};
 use super::record::{self, Flaw, KIND_SEAL};
 use super::scan::{self, ScanWindow};
 use super::segment::{
-    COMPRESSED_KV_VERSION, HEADER_BYTES, NEWEST_VERSION, Segment, SegmentFile, SegmentHeader,
-    VERSION, number_of, read_header, segment_path,
+    COMPRESSED_VERSION, HEADER_BYTES, NEWEST_VERSION, Segment, SegmentFile, SegmentHeader, VERSION,
+    number_of, read_header, segment_path,
 };
 use super::types::{Case, FIRST_LSN, Identity, Lsn};
 use crate::disk::{self, AlignedBuf, Disk, OpenMode};
@@ -191,7 +191,7 @@ fn check_owner(path: &Path, header: Option<SegmentHeader>, identity: Identity) -
     };
     let version = header.version;
     let found = header.identity;
-    let (case, message) = if version > NEWEST_VERSION && version != COMPRESSED_KV_VERSION {
+    let (case, message) = if version > NEWEST_VERSION && version != COMPRESSED_VERSION {
         let message = format!(
             "format {version} is newer than this program's {NEWEST_VERSION}; run a newer varve"
         );

@@ -28,14 +28,14 @@ pub(super) const VERSION: u32 = 1;
 /// The first WAL format version that allows record payloads above 4 MiB.
 pub(super) const LONG_RECORDS_VERSION: u32 = 2;
 /// The highest version that this program reads: see [`Wal::raise_format`](super::Wal::raise_format).
-pub(super) const NEWEST_VERSION: u32 = 4;
+pub(super) const NEWEST_VERSION: u32 = 5;
 // An earlier release takes a cluster version that it does not know for damage. So each needs a format of its own.
 const _: () = assert!(NEWEST_VERSION + 1 >= varve_types::ClusterVersion::NEWEST.0 as u32);
 
-/// The format of the log of a `Kv` that may have compressed values. It lies apart from the formats of nodes,
-/// which go on counting from [`NEWEST_VERSION`].
-pub(super) const COMPRESSED_KV_VERSION: u32 = 100;
-const _: () = assert!(NEWEST_VERSION < COMPRESSED_KV_VERSION);
+/// The format of the log of an embedded store whose compressed values 0.3.0 cannot read. It lies apart from the
+/// formats of nodes, which go on counting from [`NEWEST_VERSION`].
+pub(super) const COMPRESSED_VERSION: u32 = 100;
+const _: () = assert!(NEWEST_VERSION < COMPRESSED_VERSION);
 
 const MAGIC: [u8; 8] = *b"VARVEWAL";
 

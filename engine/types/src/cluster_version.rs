@@ -12,6 +12,7 @@ use std::fmt;
 /// | 3 | 8597b81 | the version is part of the membership; previous values count before compression; a negative revision in a transaction is compacted; keys of 16 KiB; requests of 32 MiB |
 /// | 4 | 0.2.0 | each entry has the leader's time; a transaction whose reply would be cut is refused; proposals are bound to a term; announcements and reports between members |
 /// | 5 | 0.3.0 | a member answers the bytes of long messages, so silence shows a dead connection; the key of tokens is random, and each member checks the end of all tokens in the log |
+/// | 6 | 0.4.0 | links between members and snapshot files are compressed |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClusterVersion(pub u8);
 
@@ -39,8 +40,10 @@ impl ClusterVersion {
     /// and each member checks their revocation. Members also send keepalives while receiving long messages,
     /// so that dead peer connections are detected sooner.
     pub const FIFTH: Self = Self(5);
+    /// The first version with compressed links between members, and compressed snapshot files.
+    pub const SIXTH: Self = Self(6);
     /// The highest cluster version that this release supports.
-    pub const NEWEST: Self = Self::FIFTH;
+    pub const NEWEST: Self = Self::SIXTH;
 
     /// Returns the name of the role that keeps a cluster from rising above this version.
     pub fn hold_role(self) -> String {

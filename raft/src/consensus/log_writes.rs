@@ -19,7 +19,7 @@ use super::io::{LogWrite, TurnOutput};
 use super::raft_node::RaftNode;
 use crate::error::RaftError;
 use crate::log::RaftLog;
-use crate::log::record::{self, Marker};
+use crate::log::record::{self, EntryCompressor, Marker};
 use crate::snapshot::incoming::LoadedStore;
 use crate::tuning::{GROUP_TARGET_BYTES, MAX_MESSAGES_PER_LOG_WRITE, SPARE_GROUPS};
 
@@ -76,6 +76,8 @@ pub(crate) struct LogWrites {
     bytes: usize,
     next_ticket: u64,
     spare: Vec<Group>,
+    /// `None` if entries are written as they are.
+    compressor: Option<EntryCompressor>,
     /// Log writes that wait for [`LogWrites::take`] to pass them on to the log writer.
     submitted: Vec<LogWrite>,
     /// Messages that may now be sent, because the writes that they waited for are durable.
@@ -100,6 +102,16 @@ impl LogWrites {
             durable,
             ..Self::default()
         }
+    }
+
+    /// Compresses the entries from now on.
+    pub(crate) fn compress(&mut self) {
+        self.compressor.get_or_insert_default();
+    }
+
+    /// Returns the bytes that compression has kept out of the log.
+    pub(super) fn saved_bytes(&self) -> u64 {
+        self.compressor.as_ref().map_or(0, |it| it.saved_bytes)
     }
 
     /// Returns how many writes are out.
@@ -236,7 +248,10 @@ impl LogWrites {
                 };
                 self.submit(part, full);
             }
-            let offset = record::push_entry(group, entry)?;
+            let offset = match &mut self.compressor {
+                Some(compressor) => compressor.push(group, entry)?,
+                None => record::push_entry(group, entry)?,
+            };
             write.entries.push((entry.index, entry.term, offset));
         }
         Ok(())

@@ -5,6 +5,7 @@
 //! | 1 entry | `index u64, term u64, type u8, 7 zero bytes`, data |
 //! | 2 hard state | `term u64, vote u64, commit u64` |
 //! | 3 marker | `index u64, term u64, store u64, flags u8, 7 zero bytes`, membership |
+//! | 4 compressed entry | as kind 1, but with `length of the data u32` and an LZ4 block in place of the data |
 //!
 //! A later record replaces earlier ones:
 //!
@@ -15,9 +16,12 @@
 //!   another member, from a backup or from the first start. Then the marker also removes all
 //!   entries after its index.
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 use protobuf::ProtobufEnum;
 use raft::eraftpb::{Entry, EntryType, HardState};
+use varve_engine::compression::Backoff;
 use varve_engine::wal::{Group, Lsn};
 use varve_types::{DecodeError, Reader};
 
@@ -27,9 +31,14 @@ use crate::membership::Membership;
 pub(crate) const KIND_ENTRY: u8 = 1;
 pub(crate) const KIND_HARD_STATE: u8 = 2;
 pub(crate) const KIND_MARKER: u8 = 3;
+pub(crate) const KIND_COMPRESSED_ENTRY: u8 = 4;
 
 /// Bytes of an entry record before its data.
 pub(crate) const ENTRY_HEADER_BYTES: usize = 24;
+
+/// The lengths of the data that are compressed. Shorter data saves too little of its block of 4 KiB, and longer data
+/// would delay heartbeats.
+const COMPRESSED_BYTES: RangeInclusive<usize> = 1 << 10..=4 << 20;
 
 const FLAG_RESET: u8 = 1;
 
@@ -58,13 +67,46 @@ pub(crate) enum LogRecord {
     Marker(Marker),
 }
 
-/// Adds an entry to `group` and returns the offset of its record.
-pub(crate) fn push_entry(group: &mut Group, entry: &Entry) -> Result<u64, RaftError> {
+fn entry_header(entry: &Entry) -> [u8; ENTRY_HEADER_BYTES] {
     let mut header = [0; ENTRY_HEADER_BYTES];
     header[..8].copy_from_slice(&entry.index.to_le_bytes());
     header[8..16].copy_from_slice(&entry.term.to_le_bytes());
     header[16] = entry.get_entry_type() as u8;
-    Ok(group.push(KIND_ENTRY, &[&header, &entry.data])?)
+    header
+}
+
+/// Adds an entry to `group` and returns the offset of its record.
+pub(crate) fn push_entry(group: &mut Group, entry: &Entry) -> Result<u64, RaftError> {
+    Ok(group.push(KIND_ENTRY, &[&entry_header(entry), &entry.data])?)
+}
+
+/// Compresses each entry alone, because a follower may need any one of them. Under load, an entry has many values.
+#[derive(Default)]
+pub(crate) struct EntryCompressor {
+    backoff: Backoff,
+    buffer: Vec<u8>,
+    /// The bytes that it has kept out of the log.
+    pub(crate) saved_bytes: u64,
+}
+
+impl EntryCompressor {
+    /// Like [`push_entry`], but compresses the entry if that pays.
+    pub(crate) fn push(&mut self, group: &mut Group, entry: &Entry) -> Result<u64, RaftError> {
+        let data = &entry.data[..];
+        if !COMPRESSED_BYTES.contains(&data.len()) || !self.backoff.admits(data) {
+            return push_entry(group, entry);
+        }
+        let most = lz4_flex::block::get_maximum_output_size(data.len());
+        self.buffer.resize(most.max(self.buffer.len()), 0);
+        let written = lz4_flex::block::compress_into(data, &mut self.buffer).ok();
+        let Some(written) = written.filter(|it| self.backoff.judge(data.len(), *it)) else {
+            return push_entry(group, entry);
+        };
+        let length = (data.len() as u32).to_le_bytes();
+        self.saved_bytes += (data.len() - length.len() - written) as u64;
+        let parts = [&entry_header(entry), &length[..], &self.buffer[..written]];
+        Ok(group.push(KIND_COMPRESSED_ENTRY, &parts)?)
+    }
 }
 
 /// Adds a hard state to `group`.
@@ -88,12 +130,15 @@ pub(crate) fn decode(lsn: Lsn, kind: u8, payload: Bytes) -> Result<LogRecord, Ra
     let wrap = |source| RaftError::Record { lsn, kind, source };
     match kind {
         KIND_ENTRY => decode_entry(payload).map(LogRecord::Entry).map_err(wrap),
+        KIND_COMPRESSED_ENTRY => decode_compressed_entry(payload)
+            .map(LogRecord::Entry)
+            .map_err(wrap),
         KIND_HARD_STATE => decode_hard_state(&payload)
             .map(LogRecord::HardState)
             .map_err(wrap),
         KIND_MARKER => decode_marker(&payload).map(LogRecord::Marker).map_err(wrap),
         _ => Err(RaftError::Version(format!(
-            "the log record at {lsn} has kind {kind}, this version reads kinds 1 to 3"
+            "the log record at {lsn} has kind {kind}, this version reads kinds 1 to 4"
         ))),
     }
 }
@@ -108,6 +153,22 @@ fn decode_entry(payload: Bytes) -> Result<Entry, DecodeError> {
     entry.set_entry_type(entry_type(&mut reader)?);
     reader.take(7, "padding")?;
     entry.data = payload.slice(ENTRY_HEADER_BYTES..);
+    Ok(entry)
+}
+
+fn decode_compressed_entry(payload: Bytes) -> Result<Entry, DecodeError> {
+    let mut entry = decode_entry(payload)?;
+    let mut reader = Reader::new(&entry.data);
+    let length = reader.u32("length of the data")? as usize;
+    if !COMPRESSED_BYTES.contains(&length) {
+        return Err(reader.error("length of the data"));
+    }
+    let mut data = vec![0; length];
+    let written = lz4_flex::block::decompress_into(&entry.data[size_of::<u32>()..], &mut data);
+    if written.ok() != Some(length) {
+        return Err(reader.error("compressed data"));
+    }
+    entry.data = data.into();
     Ok(entry)
 }
 

@@ -77,7 +77,7 @@ pub(crate) fn task(
 ) -> Maintenance {
     let covered = Position {
         applied: shared.current.load().backend.durable().index,
-        log_end: shared.wal_stats.end_lsn.load(Ordering::Relaxed),
+        log_end: uncompressed_end(&shared),
     };
     let policy = CheckpointPolicy {
         log_bytes: config.checkpoint_bytes,
@@ -92,6 +92,12 @@ pub(crate) fn task(
         comparison_interval: config.corrupt_check_time,
     };
     UpkeepTask::new(owner, jobs, schedule)
+}
+
+/// Returns where the log would end without compression. The time of crash recovery follows that length.
+fn uncompressed_end(shared: &Shared) -> u64 {
+    let saved = shared.metrics.log_saved_bytes.load(Ordering::Relaxed);
+    shared.wal_stats.end_lsn.load(Ordering::Relaxed) + saved
 }
 
 impl StoreOwner for NodeOwner {
@@ -129,7 +135,7 @@ impl StoreOwner for NodeOwner {
         }
         let position = Position {
             applied: shared.metrics.applied_index.load(Ordering::Relaxed),
-            log_end: shared.wal_stats.end_lsn.load(Ordering::Relaxed),
+            log_end: uncompressed_end(shared),
         };
         let backend = Arc::clone(&shared.current.load().backend);
         self.expect_jobs(&*backend, position.applied);

@@ -116,6 +116,8 @@ pub struct Metrics {
     /// Leadership transfers that this member started because another was healthier, faster or of higher
     /// priority.
     pub hand_overs: AtomicU64,
+    /// Bytes that compression has kept out of the log.
+    pub log_saved_bytes: AtomicU64,
     /// Whether this member refuses requests because it has lost touch with its cluster.
     pub is_isolated: AtomicBool,
     /// Reads that timed out or were refused.

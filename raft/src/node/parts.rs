@@ -83,13 +83,16 @@ impl Parts {
         let replayed = started.replayed.log.last();
         let unapplied = started.replayed.log.cached_commands_after(applied);
         started.store.backend().expect_writes(unapplied);
-        let replica = Replica::new(
+        let mut replica = Replica::new(
             settings,
             started.replayed,
             Arc::clone(&started.membership),
             applied,
             LeaseTable::of_store(&started.store.view())?,
         )?;
+        if started.store.backend().value_stats().stores_deltas {
+            replica.writes.compress();
+        }
         let core = Arc::clone(&shared);
         let (log, log_queue) = LogWriter::new(started.wal, LOG_IDLE_TIMEOUT, move |completion| {
             core.input(persisted(completion));

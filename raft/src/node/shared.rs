@@ -232,6 +232,7 @@ impl Shared {
         set(&metrics.early_commits, status.early_commits);
         set(&metrics.proposals_repeated, status.repeated_proposals);
         set(&metrics.quick_elections, status.quick_elections);
+        set(&metrics.log_saved_bytes, status.log_saved_bytes);
         set(&metrics.hand_overs, status.hand_overs);
         set(&metrics.state_checks, status.state_checks);
         set(&metrics.state_mismatches, status.state_mismatches);

@@ -2,6 +2,7 @@
 
 use std::hash::Hash;
 
+use varve_engine::disk::sim::Rng;
 use varve_types::ApiError;
 
 use super::event::Event;
@@ -184,13 +185,19 @@ impl World {
         }
     }
 
-    /// Returns the value of the next operation. A few are long enough to be compressed.
+    /// Returns the value of the next operation. Some resemble those of their time, and a few are long enough for LZ4.
     fn choose_value(&mut self) -> Vec<u8> {
         let number = self.operations.len() as u64;
         let mut value = number.to_be_bytes().to_vec();
         if self.has_bulky_values() {
             let length = self.rng.below(4_000);
             value.extend((0..length).map(|_| self.rng.below(256) as u8));
+            return value;
+        }
+        if self.rng.chance(15) {
+            let mut text = Rng::new(number / 50 + self.rng.below(2));
+            let length = 200 + self.rng.below(1_200);
+            value.extend((0..length).map(|_| text.below(16) as u8));
             return value;
         }
         let long = if self.rng.below(40) == 0 { 6_000 } else { 160 };

@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use varve_engine::backend::compressed::{self, Compression};
-use varve_engine::backend::{Backend, Direction};
+use varve_engine::backend::{self, Backend, Direction};
 use varve_engine::btree::{self, Btree};
 use varve_engine::disk::sim::{Fault, FaultOn, Rng};
 use varve_engine::disk::{Disk, SimDisk};
@@ -146,15 +146,16 @@ impl Host {
         }
     }
 
-    /// Starts the member from its disk. Each start decides anew whether it compresses values.
+    /// Starts the member from its disk. Each start decides anew how it compresses values.
     pub(super) fn start(&mut self, plan: &RunPlan, now: Instant) -> Result<(), RaftError> {
         self.lives += 1;
         self.had_disk_fault = self.has_disk_fault;
         let life = self.seed ^ self.lives.wrapping_mul(0x9E37_79B9_7F4A_7C15);
         let incarnation = Rng::new(life).next_u64() >> 1;
-        self.config.open_store = self.compressing(match incarnation % 2 {
-            0 => Compression::None,
-            _ => Compression::Lz4,
+        self.config.open_store = self.compressing(match incarnation % 4 {
+            0 => |engine| compressed::wrap(engine, Compression::None),
+            1 => |engine| compressed::wrap(engine, Compression::Lz4),
+            _ => compressed::wrap_with_deltas,
         });
         let clock = Arc::clone(&self.clock);
         let node = SimNode::start(&self.config, plan, self.lives, incarnation, clock, now)?;
@@ -165,13 +166,13 @@ impl Host {
         Ok(())
     }
 
-    fn compressing(&self, compression: Compression) -> StoreOpener {
+    fn compressing(&self, wrap: Wrap) -> StoreOpener {
         let open = opener(&self.engine, Arc::clone(&self.config.disk));
         let opened = self.opened.clone();
         Arc::new(move |path| {
             let engine = open(path)?;
             opened.push(Arc::downgrade(&engine));
-            compressed::wrap(engine, compression)
+            wrap(engine)
         })
     }
 
@@ -309,6 +310,9 @@ pub(super) fn drifted(plan: &RunPlan, rng: &mut Rng) -> Micros {
     let percent = 100 - plan.drift_percent + rng.below(2 * plan.drift_percent + 1);
     plan.tick_us * percent / 100
 }
+
+/// Puts compression in front of an engine.
+type Wrap = fn(Arc<dyn Backend>) -> backend::Result<Arc<dyn Backend>>;
 
 /// The tag byte that starts a stored value if it is LZ4-compressed.
 const LZ4: u8 = 128;

@@ -11,7 +11,7 @@
 
 use std::collections::BTreeMap;
 
-use varve_types::{Command, LeaseGrantRequest};
+use varve_types::{ClusterVersion, Command, LeaseGrantRequest};
 
 use super::inbox::Inbox;
 use super::network::Link;
@@ -100,7 +100,12 @@ impl World {
             self.beat(&mut trial);
         }
         let terms = self.invariants.terms_led();
-        let first_leader = self.leader();
+        // Below cluster version 4, no leader hands over.
+        let has_reports = |id: &u64| {
+            self.node(*id)
+                .is_some_and(|it| it.members().cluster_version() >= ClusterVersion::FOURTH)
+        };
+        let first_leader = self.leader().filter(has_reports);
         let grants = Inbox::default();
         let mut granted_at = None;
         while self.schedule.now() < start + OBSERVED_US {

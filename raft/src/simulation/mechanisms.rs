@@ -65,6 +65,9 @@ const GAUGED: &[(&str, Profiles, Gauge)] = &[
     ("leader's clock went back", ANY, |node| has_unknown_time(node).into()),
     ("value updated in place", ANY, |node| node.machine().backend().value_stats().updates_in_place),
     ("values swept", ANY, |node| node.machine().backend().value_stats().moved_bytes),
+    ("value stored as a delta", ANY, |node| node.machine().backend().value_stats().deltas),
+    ("unused base removed", ANY, |node| node.machine().backend().value_stats().removed_bases),
+    ("log entry compressed", ANY, |node| get(&node.metrics().log_saved_bytes)),
     ("long key stored", ANY, |node| node.view().count(KeyRange::Between(b"x07", b"x08"), 0).unwrap_or(0) as u64),
     ("vacuum", ANY, |node| node.machine().backend().vacuums().into()),
 ];

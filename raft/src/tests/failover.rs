@@ -322,7 +322,7 @@ fn offers_after_lapses(lapses: usize, condition: u8) -> u64 {
     let heard = [true; 40];
     let silent = [false; 10];
     let mut ticks = [&heard[..], &silent].concat().repeat(lapses);
-    ticks.extend(heard);
+    ticks.extend(&heard[..5]);
     for is_heard in ticks {
         for from in leader.followers.into_iter().filter(|_| is_heard) {
             leader.member.step(report(from, condition));

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use varve_client::url_list::plain;
-use varve_engine::backend::{self, Options};
+use varve_engine::backend::{self, Compression, Options, compressed};
 use varve_engine::disk::psync::PsyncDisk;
 use varve_engine::disk::psync::create_dirs;
 use varve_engine::wal::MAX_KIND;
@@ -164,7 +164,13 @@ impl NewMember {
 /// Returns the settings with which a tool opens the files of a member in `directory`.
 pub(crate) fn offline_config(directory: &Path, engine: &'static str) -> Config {
     let open_store = move |path: &Path| {
-        backend::open_store(engine, &PsyncDisk::new(), path, &Options::default())
+        let store =
+            backend::open_uncompressed(engine, &PsyncDisk::new(), path, &Options::default())?;
+        // As a node does by default.
+        if compressed::deltas_setting(engine)? == Some(false) {
+            return compressed::wrap(store, Compression::None);
+        }
+        compressed::wrap_with_deltas(store)
     };
     Config::new(directory, Arc::new(PsyncDisk::new()), Arc::new(open_store))
 }

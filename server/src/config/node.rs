@@ -112,6 +112,11 @@ pub struct Config {
     /// Whether fsync is skipped, so that a power loss can destroy the data (`--unsafe-no-fsync`).
     pub unsafe_no_fsync: bool,
     pub value_compression: Compression,
+    /// Whether new values are stored as deltas, and the log is compressed (`--value-compression delta`). It counts
+    /// only while `value_compression` is `None`.
+    pub value_deltas: bool,
+    /// Whether this member compresses what it sends to the others (`--peer-compression zstd`).
+    pub peer_compression: bool,
     pub workers: u16,
     pub watch_progress_interval: Duration,
     pub log_level: LogLevel,

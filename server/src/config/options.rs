@@ -233,6 +233,10 @@ settings! {
         |config, text| config.discovery.dns = address(text.trim())?;
     Clustering "strict-reconfig-check" = "true" => strict_reconfig_check: boolean,
         "Refuse membership changes that would lose the quorum.";
+    Clustering "peer-compression" = "zstd",
+        "Compression of what this member sends to the others: zstd or none. With zstd, the lengths\n\
+         on a link show how much values resemble each other, also with TLS.",
+        |config, text| config.peer_compression = word(text, &[("zstd", true), ("none", false)])?;
     Clustering "auto-heal" = "true" => auto_heal: boolean,
         "If this member's log or store is damaged, move the files aside and let the\n\
          cluster replace it by a fresh member on this node. If false, exit with an error.";
@@ -451,11 +455,13 @@ settings! {
         ])?;
     Storage "unsafe-no-fsync" = "false" => unsafe_no_fsync: boolean,
         "Do not wait until writes are on the disk. Only for tests: a power loss destroys the data.";
-    Storage "value-compression" = "none",
-        "Compression of new values of 1 KiB and more: none or lz4.\n\
+    Storage "value-compression" = "delta",
+        "How new values are stored: delta (as their difference from a similar value, and with a\n\
+         compressed log), lz4 (each value of 1 KiB and more alone), or none.\n\
          Existing values stay readable, and members may differ.",
-        |config, text| config.value_compression =
-            word(text, &[("none", Compression::None), ("lz4", Compression::Lz4)])?;
+        |config, text| (config.value_deltas, config.value_compression) = word(text, &[
+            ("delta", (true, Compression::None)), ("lz4", (false, Compression::Lz4)), ("none", (false, Compression::None)),
+        ])?;
     Storage "scrub-interval" = "24h" => scrub_interval: duration,
         "Time in which the node verifies all its files once in the background. 0 to disable.";
     Process "workers" = "2" => workers: positive,

@@ -52,6 +52,7 @@ impl RunningNode {
             ports.dialer.clone(),
             config.snapshot_rate_limit_mib << 20,
             raft.election_timeout,
+            config.peer_compression,
         );
         let healed_from = varve_raft::healed_from(&raft);
         let damaged_sets = count_damaged_sets(&raft)?;

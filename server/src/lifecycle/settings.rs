@@ -112,7 +112,12 @@ pub(super) fn raft_config(
         InitialCluster::single("", join(&config.advertise_peer_urls))
     };
     let trace = Some(config.engine_trace.clone()).filter(|it| !it.path.as_os_str().is_empty());
-    let mut open_store = storage.recording_opener(config.engine, config.value_compression, trace);
+    let mut open_store = storage.recording_opener(
+        config.engine,
+        config.value_compression,
+        config.value_deltas,
+        trace,
+    );
     if config.memory_mlock {
         let open = open_store;
         open_store = Arc::new(move |path| open(path).inspect(|store| store.lock_in_memory()));

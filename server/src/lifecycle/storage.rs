@@ -51,15 +51,16 @@ impl Storage {
 
     /// Returns a function that opens stores of `engine`.
     pub fn opener(&self, engine: Engine, compression: Compression) -> StoreOpener {
-        self.recording_opener(engine, compression, None)
+        self.recording_opener(engine, compression, false, None)
     }
 
     /// Returns a function that opens stores of `engine`, and records the calls of the first store if there is
-    /// a `trace`.
+    /// a `trace`. The engine's own setting for deltas counts first, then `compression`, then `deltas`.
     pub(super) fn recording_opener(
         &self,
         engine: Engine,
         compression: Compression,
+        deltas: bool,
         trace: Option<TraceOptions>,
     ) -> StoreOpener {
         let disk = Arc::clone(&self.disk);
@@ -72,6 +73,10 @@ impl Storage {
             )?;
             if let Some(trace) = &trace {
                 store = RECORDER.record(store, trace);
+            }
+            let by_flag = deltas && compression == Compression::None;
+            if compressed::deltas_setting(engine.with_settings())?.unwrap_or(by_flag) {
+                return compressed::wrap_with_deltas(store);
             }
             compressed::wrap(store, compression)
         })

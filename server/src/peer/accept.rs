@@ -274,7 +274,7 @@ impl PeerPort {
                 continue;
             };
             receipts.end_frame();
-            add(&counters.received_bytes, frame.body.len() as u64);
+            add(&counters.received_bytes, reader.take_received_bytes());
             add(&self.shared.metrics.peer_received_frames, 1);
             let messages = match PeerFrame::decode(frame.header.opcode, &frame.body)? {
                 PeerFrame::Messages(messages) => messages,

@@ -11,6 +11,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use varve_client::tls::Stream;
+use varve_engine::compression::Unpacker;
 use varve_protocol::peer::{self, Channel, PeerFrame, PeerHello, Refusal};
 use varve_protocol::{
     DEFAULT_PEER_LIMIT, Decoder, FrameError, OwnedFrame, RequestError, Step, opcode,
@@ -19,7 +20,7 @@ use varve_raft::identity::have_same_founders;
 use varve_raft::{MAX_URL_BYTES, Membership};
 use varve_types::ClusterVersion;
 
-use super::{MAX_NEWCOMERS, TransportState};
+use super::{MAX_NEWCOMERS, TransportState, compression};
 use crate::VERSION;
 use crate::config::Url;
 use crate::members::peer_client::{self, PeerAnswer};
@@ -27,6 +28,8 @@ use crate::net::tls::MemberCertificate;
 use crate::tuning::{PEER_ACK_TIMEOUT, PEER_KEEPALIVE_IDLE, PEER_KEEPALIVE_INTERVAL, PEER_TIMEOUT};
 
 const READ_BYTES: usize = 64 << 10;
+/// Bytes that a reader decompresses before it lets the other tasks of its thread run.
+const UNPACKED_BYTES_PER_TURN: usize = 1 << 20;
 /// Maximum size in bytes of a peer's handshake message. A peer that has not identified itself cannot make
 /// this node buffer more.
 const HELLO_LIMIT: usize = 4 << 10;
@@ -102,11 +105,19 @@ pub(super) struct FrameReader<R> {
     stream: R,
     decoder: Decoder,
     buffer: BytesMut,
+    /// `None` before the handshake has ended. Compressed frames are unexpected then.
+    unpacker: Option<Unpacker>,
+    /// The bytes that were decompressed since other tasks last had a turn.
+    unpacked_bytes: usize,
+    received_bytes: u64,
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
     pub(super) fn new(stream: R) -> Self {
-        Self::with_limit(stream, DEFAULT_PEER_LIMIT)
+        Self {
+            unpacker: Some(Unpacker::default()),
+            ..Self::with_limit(stream, DEFAULT_PEER_LIMIT)
+        }
     }
 
     fn with_limit(stream: R, limit: usize) -> Self {
@@ -114,6 +125,9 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             stream,
             decoder: Decoder::new(limit),
             buffer: BytesMut::new(),
+            unpacker: None,
+            unpacked_bytes: 0,
+            received_bytes: 0,
         }
     }
 
@@ -132,6 +146,11 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// Waits for the next frame or the end of the stream, but also returns after each read that completes no
     /// frame.
     pub(super) async fn next_arrival(&mut self) -> Result<Arrival, PeerError> {
+        // One read may hold thousands of frames of some MiB each. The replica must get its turn to take them.
+        if self.unpacked_bytes >= UNPACKED_BYTES_PER_TURN {
+            tokio::task::yield_now().await;
+            self.unpacked_bytes = 0;
+        }
         if let Some(frame) = self.take_frame()? {
             return Ok(Arrival::Frame(frame));
         }
@@ -150,10 +169,21 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         let Some(mut frame) = self.decoder.next_owned(&mut self.buffer)? else {
             return Ok(None);
         };
-        if frame.body.len() < READ_BYTES {
+        self.received_bytes += frame.body.len() as u64;
+        if let Some(unpacker) = &mut self.unpacker
+            && frame.header.opcode == opcode::PEER_COMPRESSED
+        {
+            frame = compression::unpack(unpacker, frame)?;
+            self.unpacked_bytes += frame.body.len();
+        } else if frame.body.len() < READ_BYTES {
             frame.body = Bytes::copy_from_slice(&frame.body);
         }
         Ok(Some(frame))
+    }
+
+    /// Returns the bytes of all bodies since the last call, as they have arrived.
+    pub(super) fn take_received_bytes(&mut self) -> u64 {
+        std::mem::take(&mut self.received_bytes)
     }
 
     /// Returns the stream, to write to it.

@@ -13,6 +13,7 @@ use varve_protocol::peer::{Channel, MessagesWriter, Refusal};
 use varve_types::ClusterVersion;
 
 use super::TransportState;
+use super::compression::FramePacker;
 use super::handshake::{PeerError, connect};
 use super::liveness::{self, Pings, ping_ticks};
 use super::thread::adopt;
@@ -208,6 +209,7 @@ impl PeerLink {
         pings: &Pings,
     ) -> Result<(), PeerError> {
         let mut out = Vec::new();
+        let mut packer = FramePacker::default();
         let mut ticks = ping_ticks();
         self.wake.notify_one();
         loop {
@@ -225,12 +227,17 @@ impl PeerLink {
             shared.check_follows(follows)?;
             let mut messages = queued.messages.iter();
             while push_frame(&mut messages, &mut out) {
+                let frame = shared.packed(&mut packer, &out);
                 let started = Instant::now();
-                output.write_all(&out).await?;
+                output.write_all(frame).await?;
                 output.flush().await?;
-                add(&self.peer.sent_bytes, out.len() as u64);
+                add(&self.peer.sent_bytes, frame.len() as u64);
                 add(&shared.metrics.peer_sent_frames, 1);
                 shared.metrics.peer_times.note(to, Some(started.elapsed()));
+                // A short compressed frame never fills the socket, so its write gives the replica no turn.
+                if frame.len() < out.len() && out.len() >= FRAME_BYTES {
+                    tokio::task::yield_now().await;
+                }
                 out.clear();
             }
             out.shrink_to(4 * FRAME_BYTES);

@@ -17,6 +17,7 @@
 //!   a member that cannot follow.
 
 mod accept;
+mod compression;
 mod handshake;
 mod link;
 mod liveness;
@@ -43,6 +44,7 @@ use crate::net::tls::Dialer;
 use crate::telemetry::log_limit::LogLimit;
 use crate::telemetry::metrics::Metrics;
 use crate::tuning::WARNING_INTERVAL;
+use compression::FramePacker;
 use handshake::PeerError;
 use link::PeerLink;
 use pace::SendPace;
@@ -69,6 +71,8 @@ pub(crate) struct TransportState {
     snapshot_pace: SendPace,
     /// The Raft election timeout (`--election-timeout`).
     election_timeout: Duration,
+    /// Whether this member compresses what it sends, once the cluster version allows it (`--peer-compression`).
+    may_compress: bool,
     /// Peer URLs of connecting members that are not in the membership yet.
     newcomers: Mutex<HashMap<u64, Vec<String>>>,
     /// The latest reverse connection from each member, by member id. A member opens one in case this node
@@ -111,6 +115,15 @@ impl TransportState {
         };
         let checked = check_follows(follows, &node.members());
         checked.map_err(|error| PeerError::Refused(Refusal::Other(error.to_string())))
+    }
+
+    /// Returns the bytes to send for `frame` on the connection that has `packer`.
+    fn packed<'f>(&self, packer: &'f mut FramePacker, frame: &'f [u8]) -> &'f [u8] {
+        let is_due = |node: &NodeHandle| node.members().cluster_version() >= ClusterVersion::SIXTH;
+        if self.may_compress && self.node.get().is_some_and(is_due) {
+            return packer.pack(frame);
+        }
+        frame
     }
 
     fn newcomers(&self) -> MutexGuard<'_, HashMap<u64, Vec<String>>> {
@@ -163,6 +176,7 @@ impl Peers {
         dialer: Dialer,
         snapshot_bytes_per_second: u64,
         election_timeout: Duration,
+        may_compress: bool,
     ) -> Self {
         Self {
             shared: Arc::new(TransportState {
@@ -175,6 +189,7 @@ impl Peers {
                 log_limit: LogLimit::new(WARNING_INTERVAL),
                 snapshot_pace: SendPace::new(snapshot_bytes_per_second),
                 election_timeout,
+                may_compress,
                 newcomers: Mutex::default(),
                 offered: Mutex::default(),
                 changes: watch::Sender::new(0),

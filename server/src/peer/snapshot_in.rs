@@ -73,7 +73,7 @@ pub(super) async fn receive(
                 let Some(frame) = frame else {
                     return Err(std::io::Error::from(std::io::ErrorKind::UnexpectedEof).into());
                 };
-                add(&counters.received_bytes, frame.body.len() as u64);
+                add(&counters.received_bytes, reader.take_received_bytes());
                 match PeerFrame::decode(frame.header.opcode, &frame.body)? {
                     PeerFrame::SnapshotChunk(chunk) if chunk.sequence == expected => {
                         expected += 1;

@@ -16,6 +16,7 @@ use varve_protocol::peer::{
 use varve_raft::{SnapshotAnnouncement, SnapshotOutcome, SnapshotStream};
 
 use super::TransportState;
+use super::compression::FramePacker;
 use super::handshake::{FrameReader, PeerError, connect, write};
 use crate::telemetry::metrics::{Peer, add};
 use crate::tuning::{
@@ -111,7 +112,9 @@ struct Sender<'s> {
     taken: u64,
     bytes: u64,
     started: Instant,
+    /// The next frame.
     out: Vec<u8>,
+    packer: FramePacker,
 }
 
 impl<'s> Sender<'s> {
@@ -153,12 +156,14 @@ impl<'s> Sender<'s> {
             bytes: 0,
             started: Instant::now(),
             out: Vec::new(),
+            packer: FramePacker::default(),
         }
     }
 
     async fn flush(&mut self) -> Result<(), PeerError> {
-        write(self.reader.stream(), &self.out, SNAPSHOT_PART_TIMEOUT).await?;
-        add(&self.counters.sent_bytes, self.out.len() as u64);
+        let frame = self.shared.packed(&mut self.packer, &self.out);
+        write(self.reader.stream(), frame, SNAPSHOT_PART_TIMEOUT).await?;
+        add(&self.counters.sent_bytes, frame.len() as u64);
         self.out.clear();
         Ok(())
     }

@@ -137,7 +137,8 @@ impl Guarded {
         Ok((self.own_header(), Empty))
     }
 
-    /// Returns how much space the keys take at this member. Some engines scan all keys for it.
+    /// Returns how much space the keys take at this member. With compressed values, and in some engines, that
+    /// scans all keys.
     pub(crate) async fn space(&self, request: SpaceRequest<'_>) -> Answer<SpaceResponse> {
         let read = |view: &View| space(view, &request).map_err(|it| self.wire_error(&it, view));
         self.read_long(&Request::Space(request), true, read).await

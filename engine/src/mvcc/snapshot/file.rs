@@ -4,10 +4,15 @@
 //! covers the fields before it. Then `length u32 | chunk` follows for each chunk,
 //! little-endian. The checksum of a chunk also detects a wrong length. The file ends with
 //! the last chunk.
+//!
+//! In format 2, the top bit of a length marks a [packed](Packer) chunk. The first and the last chunk are never packed.
 
 use std::io::{self, Read, Seek, SeekFrom, Write};
 
-use super::{BODY_AT, KIND_END, ORDER, SnapshotCheck, SnapshotInfo, is_intact, refused};
+use super::{
+    BODY_AT, KIND_END, KIND_ENTRIES, ORDER, SnapshotCheck, SnapshotInfo, is_intact, refused,
+};
+use crate::compression::{Packer, Unpacker};
 use crate::mvcc::error::MvccError;
 use crate::mvcc::times::TimeMark;
 use crate::mvcc::upgrade::StreamUpgrade;
@@ -15,6 +20,9 @@ use crate::mvcc::{META, TIMES};
 
 pub(super) const MAGIC: [u8; 8] = *b"varvsnap";
 pub(super) const FORMAT: u32 = 1;
+/// The format of a file that may have packed chunks.
+pub(super) const COMPRESSED_FORMAT: u32 = 2;
+const IS_PACKED: u32 = 1 << 31;
 pub(super) const HEADER_BYTES: usize = 16;
 pub(super) const LENGTH_BYTES: usize = 4;
 
@@ -44,7 +52,9 @@ pub enum SnapshotFileError {
     #[error("it is not a snapshot of varve, or its first {HEADER_BYTES} bytes are damaged")]
     NotASnapshot,
     /// This version does not know the format.
-    #[error("it has format {0}, this version reads format {FORMAT}; use the version that wrote it")]
+    #[error(
+        "it has format {0}, this version reads formats {FORMAT} and {COMPRESSED_FORMAT}; use the version that wrote it"
+    )]
     Format(u32),
     /// The content is not damaged, but cannot be loaded.
     #[error(transparent)]
@@ -96,6 +106,8 @@ pub struct SnapshotFileWriter<W> {
     offset: u64,
     check: SnapshotCheck,
     upgrade: StreamUpgrade,
+    /// `None` in a file of format 1.
+    packer: Option<Packer>,
 }
 
 impl<W: Write> SnapshotFileWriter<W> {
@@ -104,13 +116,26 @@ impl<W: Write> SnapshotFileWriter<W> {
     /// # Errors
     /// [`SnapshotFileError::Io`] if `output` fails.
     pub fn new(output: W) -> Result<Self, SnapshotFileError> {
+        Self::begin(output, FORMAT)
+    }
+
+    /// Writes the header of a compressed file to `output`. Releases up to 0.3.0 cannot read such a file.
+    ///
+    /// # Errors
+    /// [`SnapshotFileError::Io`] if `output` fails.
+    pub fn compressed(output: W) -> Result<Self, SnapshotFileError> {
+        Self::begin(output, COMPRESSED_FORMAT)
+    }
+
+    fn begin(output: W, format: u32) -> Result<Self, SnapshotFileError> {
         let mut writer = Self {
             output,
             offset: 0,
             check: SnapshotCheck::default(),
             upgrade: StreamUpgrade::default(),
+            packer: (format == COMPRESSED_FORMAT).then(Packer::default),
         };
-        writer.write(&header_of(FORMAT))?;
+        writer.write(&header_of(format))?;
         Ok(writer)
     }
 
@@ -148,6 +173,14 @@ impl<W: Write> SnapshotFileWriter<W> {
         let length = u32::try_from(chunk.len()).unwrap_or(u32::MAX);
         if length > MAX_CHUNK_BYTES {
             return Err(SnapshotFileError::Length { offset, length });
+        }
+        let mut packed = Vec::new();
+        if let Some(packer) = &mut self.packer
+            && chunk.get(BODY_AT - 1) == Some(&KIND_ENTRIES)
+            && packer.pack(chunk, &mut packed)
+        {
+            self.write(&(packed.len() as u32 | IS_PACKED).to_le_bytes())?;
+            return self.write(&packed);
         }
         self.write(&length.to_le_bytes())?;
         self.write(chunk)
@@ -196,6 +229,8 @@ pub struct SnapshotFileReader<R> {
     length: u64,
     offset: u64,
     upgrade: StreamUpgrade,
+    /// `None` in a file of format 1.
+    unpacker: Option<Unpacker>,
 }
 
 impl<R: Read> SnapshotFileReader<R> {
@@ -210,6 +245,7 @@ impl<R: Read> SnapshotFileReader<R> {
             length,
             offset: 0,
             upgrade: StreamUpgrade::default(),
+            unpacker: None,
         };
         if length < HEADER_BYTES as u64 {
             return Err(SnapshotFileError::NotASnapshot);
@@ -221,9 +257,11 @@ impl<R: Read> SnapshotFileReader<R> {
             return Err(SnapshotFileError::NotASnapshot);
         }
         match format {
-            FORMAT => Ok(reader),
-            other => Err(SnapshotFileError::Format(other)),
+            FORMAT => {}
+            COMPRESSED_FORMAT => reader.unpacker = Some(Unpacker::default()),
+            other => return Err(SnapshotFileError::Format(other)),
         }
+        Ok(reader)
     }
 
     /// Returns the length of the file.
@@ -262,13 +300,22 @@ impl<R: Read> SnapshotFileReader<R> {
         let offset = self.offset;
         let mut length = [0; LENGTH_BYTES];
         self.fill(&mut length)?;
-        let length = u32::from_le_bytes(length);
+        let mut length = u32::from_le_bytes(length);
+        let is_packed = self.unpacker.is_some() && length & IS_PACKED != 0;
+        if is_packed {
+            length -= IS_PACKED;
+        }
         self.check_left(offset, length.into())?;
         if length > MAX_CHUNK_BYTES {
             return Err(SnapshotFileError::Length { offset, length });
         }
         chunk.resize(length as usize, 0);
         self.fill(chunk)?;
+        if let Some(unpacker) = self.unpacker.as_mut().filter(|_| is_packed) {
+            let source = refused("a compressed chunk is invalid");
+            let unpacked = unpacker.unpack(chunk);
+            *chunk = unpacked.ok_or(SnapshotFileError::Chunk { offset, source })?;
+        }
         Ok(true)
     }
 

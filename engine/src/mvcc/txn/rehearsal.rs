@@ -11,6 +11,7 @@ use std::ops::{Bound, ControlFlow};
 use varve_types::{ApiError, KeyRange, KeyValue, PutRequest, RangeRequest, RequestOp, TxnRequest};
 
 use super::{Path, check_path};
+use crate::backend::compressed::MAX_RATIO;
 use crate::backend::{Read, break_if, is_empty};
 use crate::mvcc::LATEST;
 use crate::mvcc::budget::StepBudget;
@@ -19,9 +20,6 @@ use crate::mvcc::error::{MvccError, Result};
 use crate::mvcc::range::{OnBreak, RangeCursor, ReadAt};
 use crate::mvcc::reply::PreviousValues;
 use crate::mvcc::state::MvccState;
-
-/// Upper bound of the compression ratio: a value's length divided by its stored bytes.
-const MAX_COMPRESSION: u64 = 256;
 
 /// Refuses a transaction whose ranges would read more than its budget, or return `room` bytes or more.
 pub(super) fn check_ranges(
@@ -76,7 +74,7 @@ fn is_clearly_small(
             RequestOp::Range(request) if !is_free(request) => {
                 let sums = range_sums(read, LATEST, request.range())?;
                 let most =
-                    sums.bytes * MAX_COMPRESSION + sums.entries * KeyValue::LEAST_SIZE as u64;
+                    sums.bytes * MAX_RATIO as u64 + sums.entries * KeyValue::LEAST_SIZE as u64;
                 has_ranges = true;
                 is_plain &= request.revision <= 0;
                 keys = keys.saturating_add(sums.entries + 1);

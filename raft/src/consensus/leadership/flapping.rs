@@ -12,7 +12,8 @@ use crate::tuning::{FLAPPING_ELECTION_TENTHS, FLAPPING_LAPSES, LAPSE_WINDOW_ELEC
 /// The lapses of a member's quorum while it led.
 #[derive(Default)]
 pub(super) struct Flapping {
-    is_in_lapse: bool,
+    /// Whether the other voters were a working quorum at some time since the last lapse.
+    have_others_served: bool,
     /// The ticks at which the recent lapses began.
     lapses: VecDeque<u64>,
     /// The tick until which this member's links count as broken.
@@ -20,13 +21,14 @@ pub(super) struct Flapping {
 }
 
 impl Flapping {
-    /// Observes one tick of a leader. A lapse counts only if it is `avoidable`: the others could do without
-    /// this member.
-    pub(super) fn watch(&mut self, raft: &RaftNode, avoidable: bool) {
+    /// Observes one tick of a leader. A lapse counts only if the others could have done without this member.
+    pub(super) fn watch(&mut self, raft: &RaftNode, others_serve: bool) {
         let settings = &raft.settings;
-        let was_in_lapse = self.is_in_lapse;
-        self.is_in_lapse = !raft.hears_quorum(settings.silence_ticks());
-        if was_in_lapse || !self.is_in_lapse || !avoidable {
+        if raft.hears_quorum(settings.silence_ticks()) {
+            self.have_others_served |= others_serve;
+            return;
+        }
+        if !std::mem::take(&mut self.have_others_served) {
             return;
         }
         let window = settings.isolation_tenths(LAPSE_WINDOW_ELECTION_TENTHS);

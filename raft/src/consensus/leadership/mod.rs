@@ -28,8 +28,9 @@ use super::raft_node::RaftNode;
 use super::rule::Rule;
 use crate::membership::Member;
 use crate::tuning::{
-    CUT_LINK_PACE, DAMAGE_PACE, HandOverPace, LEADERLESS_ELECTION_TENTHS, MAX_APPLY_GAP,
-    OFFER_ELECTION_TENTHS, PREFERENCE_PACE, REPORT_ELECTION_TENTHS, WATCH_RESUME_PERIOD,
+    CUT_LINK_PACE, DAMAGE_PACE, FLAPPING_PACE, HandOverPace, LEADERLESS_ELECTION_TENTHS,
+    MAX_APPLY_GAP, OFFER_ELECTION_TENTHS, PREFERENCE_PACE, REPORT_ELECTION_TENTHS,
+    WATCH_RESUME_PERIOD,
 };
 use flapping::Flapping;
 use peers::Peers;
@@ -282,6 +283,7 @@ impl Leadership {
         let HandOverPace { wait, rest } = match reason {
             Reason::Stalled | Reason::Leaves => return true,
             Reason::Impaired => DAMAGE_PACE,
+            Reason::CutLink if self.flapping.is_on(raft) => FLAPPING_PACE,
             Reason::CutLink => CUT_LINK_PACE,
             Reason::SlowDisk | Reason::Priority => PREFERENCE_PACE,
         };

@@ -26,7 +26,7 @@ pub(super) struct Comparison {
 
 impl Comparison {
     pub(super) fn new(view: &View) -> Result<Self> {
-        let keys = view.live_sums(KeyRange::From(b"\0"))?.keys;
+        let keys = view.count(KeyRange::From(b"\0"), 0)? as u64;
         Ok(Self {
             revision: view.revision(),
             next: Some("\0".into()),

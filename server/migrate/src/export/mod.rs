@@ -80,7 +80,7 @@ impl Export {
             .mode(FILE_MODE)
             .open(&path)
             .map_err(&failed)?;
-        let keys = view.live_sums(KeyRange::From(b"\0"))?.keys;
+        let keys = view.count(KeyRange::From(b"\0"), 0)? as u64;
         let revisions = view.revision() - view.compacted().max(1);
         let job = ExportJob {
             directory: scratch.path(),

@@ -146,7 +146,7 @@ impl Import {
                 };
                 notes.append(&mut loader.notes);
                 let view = loader.store.view();
-                keys = view.live_sums(KeyRange::From(b"\0"))?.keys;
+                keys = view.count(KeyRange::From(b"\0"), 0)? as u64;
                 leases = view.leases()?.len();
                 notes.extend(quota_note(view.live_bytes(), database.bytes()));
                 let mut snapshot = SnapshotSource::new(view).info();

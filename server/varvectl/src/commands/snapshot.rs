@@ -21,8 +21,8 @@ use crate::failure::{CtlError, EXIT_INTERRUPTED, Outcome, bail, bail_args, exit_
 use crate::output::{note, say, to_stderr, to_stdout};
 use crate::printer::{Printer, SnapshotStatus};
 use crate::restore::{
-    DEFAULT_BUMP, FILE_MODE, RestoreOptions, base_of, check_chain, download, open_snapshot,
-    outline, restore, verify,
+    DEFAULT_BUMP, FILE_MODE, RestoreOptions, base_of, check_chain, download, may_compress,
+    open_snapshot, outline, restore, verify,
 };
 use crate::settings::Settings;
 
@@ -119,7 +119,10 @@ pub(crate) async fn fetch(
         Some(base) => client.snapshot_since(endpoint, base).await?,
     };
     let first = snapshot.next().await.map_err(|error| advise(error, base))?;
-    download(&mut snapshot, &first.unwrap_or_default(), file, interrupted).await
+    let first = first.unwrap_or_default();
+    let hello = client.hello(endpoint).await;
+    let is_compressed = hello.is_ok_and(|it| may_compress(&it.body));
+    download(&mut snapshot, &first, file, is_compressed, interrupted).await
 }
 
 /// Explains why a node refuses to continue `base`.

@@ -40,6 +40,11 @@ pub(super) fn storage(page: &mut Page, service: &Service) {
             "Bytes of values that the sweep or a vacuum has stored again.";
         counter "varve_store_updates_in_place_total" = values.updates_in_place,
             "Puts that copied no leaf.";
+        counter "varve_store_deltas_total" = values.deltas,
+            "Values that were stored as their difference from a base.";
+        gauge "varve_store_base_bytes" = values.base_bytes, "Stored bytes of the bases of all deltas.";
+        counter "varve_store_removed_bases_total" = values.removed_bases,
+            "Bases that were removed, because no value needed them.";
         gauge "etcd_server_quota_backend_bytes" = quota,
             "Current backend storage quota size in bytes. -1 for none.";
         gauge "varve_quota_used_bytes" = in_use,
@@ -78,6 +83,8 @@ pub(super) fn log(page: &mut Page, service: &Service) {
             "Records per group commit.";
         histogram "varve_wal_batch_bytes" = Powers(vec![&stats.batch_bytes], 1.0),
             "Bytes per group commit.";
+        counter "varve_wal_saved_bytes_total" = service.node.metrics().log_saved_bytes,
+            "Bytes that compression has kept out of the log.";
         gauge "varve_wal_segments" = stats.segments, "Segments of the log.";
         counter "etcd_disk_wal_write_bytes_total" = stats.end_lsn,
             "Total number of bytes written in WAL.";
@@ -89,11 +96,14 @@ pub(super) fn log(page: &mut Page, service: &Service) {
 pub(super) fn store(page: &mut Page, service: &Service) {
     let view = service.node.view();
     // O(log n) on the B+tree. Errors of the store are reported elsewhere.
-    let sums = view.live_sums(KeyRange::From(b"")).ok();
+    let keys = view.count(KeyRange::From(b""), 0).ok();
     metrics! { page:
-        gauge "etcd_debugging_mvcc_keys_total" = sums.map(|sums| sums.keys),
+        gauge "etcd_debugging_mvcc_keys_total" = keys,
             "Total number of keys.";
-        gauge "varve_live_bytes" = sums.map(|sums| sums.bytes), "Bytes of live keys and values.";
+        gauge "varve_live_bytes" = view.live_bytes(),
+            "Bytes of live keys and values before compression, as the quota counts them.";
+        gauge "varve_store_stored_bytes" = view.stored_bytes().ok(),
+            "Bytes of keys, values and history after compression. Compare with varve_quota_used_bytes.";
         gauge "etcd_debugging_mvcc_current_revision" = view.revision(),
             "The current revision of store.";
         gauge "etcd_debugging_mvcc_compact_revision" = view.compacted(),

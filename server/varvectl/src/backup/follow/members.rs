@@ -6,6 +6,7 @@ use varve_protocol::{SnapshotBase, StatusResponse};
 
 use super::transfer::{Setback, Transfer};
 use crate::failure::{CtlError, Outcome};
+use crate::restore::may_compress;
 use crate::settings::Settings;
 use crate::tuning::BACKUP_SILENCE_TIMEOUT;
 
@@ -14,6 +15,8 @@ pub(super) struct Members {
     clients: Vec<(String, Client)>,
     /// Whether the endpoint in use has answered since the backup process switched to it.
     is_connected: bool,
+    /// Whether the cluster version allowed compressed files when the member was last asked.
+    may_compress: bool,
     /// The last completed snapshot stream from the endpoint in use. The next snapshot reuses its connection.
     finished: Option<Snapshot>,
 }
@@ -31,6 +34,7 @@ impl Members {
         Ok(Self {
             clients,
             is_connected: false,
+            may_compress: false,
             finished: None,
         })
     }
@@ -55,7 +59,7 @@ impl Members {
         let (endpoint, client) = &self.clients[0];
         if !self.is_connected {
             // This may take long, and its error names the cause, such as an unknown certificate.
-            client.hello(endpoint).await?;
+            self.may_compress = may_compress(&client.hello(endpoint).await?.body);
             self.is_connected = true;
         }
         let status = timeout(BACKUP_SILENCE_TIMEOUT, async {
@@ -66,22 +70,24 @@ impl Members {
         Ok(answered?)
     }
 
-    pub(super) async fn full_snapshot(&self) -> Result<Transfer, Setback> {
+    pub(super) async fn full_snapshot(&mut self) -> Result<Transfer, Setback> {
         let (endpoint, client) = &self.clients[0];
+        // The cluster version may have risen.
+        self.may_compress = may_compress(&client.hello(endpoint).await?.body);
         let opened = timeout(client.config().command_timeout, client.snapshot(endpoint)).await;
-        Transfer::begin(opened.map_err(|_| Setback::Silence)??).await
+        Transfer::begin(opened.map_err(|_| Setback::Silence)??, self.may_compress).await
     }
 
     pub(super) async fn changes_since(&mut self, base: SnapshotBase) -> Result<Transfer, Setback> {
         if let Some(finished) = self.finished.take()
             && let Some(snapshot) = finished.reopen_since(base).await
         {
-            return Transfer::begin(snapshot).await;
+            return Transfer::begin(snapshot, self.may_compress).await;
         }
         let (endpoint, client) = &self.clients[0];
         let opening = client.snapshot_since(endpoint, base);
         let opened = timeout(client.config().command_timeout, opening).await;
-        Transfer::begin(opened.map_err(|_| Setback::Silence)??).await
+        Transfer::begin(opened.map_err(|_| Setback::Silence)??, self.may_compress).await
     }
 
     pub(super) fn reuse(&mut self, finished: Snapshot) {

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use serde_json::json;
-use varve_engine::backend::{Backend, Compression, compressed};
+use varve_engine::backend::{Backend, compressed};
 use varve_engine::btree::inspect::Inspector;
 use varve_engine::btree::{Btree, Options};
 use varve_engine::disk::frozen::FrozenDisk;
@@ -78,8 +78,11 @@ fn check_store(target: &InspectTarget, has_revisions: bool, note: &mut Note<'_>)
             }
         }
     }
-    let checked = Btree::open(&FrozenDisk::new(), path, Options { map_bytes: 0 })
-        .and_then(|store| Ok((store.check()?, store)));
+    let opened = Btree::open(&FrozenDisk::new(), path, Options { map_bytes: 0 });
+    let checked = opened.and_then(|store| {
+        let store = compressed::wrap_to_check(Arc::new(store), has_revisions)?;
+        Ok((store.check()?, store))
+    });
     let (report, store) = match checked {
         Ok(checked) => checked,
         Err(error) => {
@@ -91,27 +94,32 @@ fn check_store(target: &InspectTarget, has_revisions: bool, note: &mut Note<'_>)
     let entries = counted(report.entries, "entry");
     note("store", Ok(format!("{pages}, {entries}")));
     if has_revisions {
-        let checked = check_revisions(Arc::new(store));
+        let checked = check_revisions(store);
         note("revisions", checked.map_err(|error| error.to_string()));
     }
     Ok(())
 }
 
 fn check_revisions(store: Arc<dyn Backend>) -> Result<String, MvccError> {
-    let plain = compressed::wrap(store, Compression::None)?;
-    if is_outdated(&*plain)? {
+    if is_outdated(&*store)? {
         return Ok("an earlier release wrote them; the next start upgrades and checks them".into());
     }
-    let store = Store::open(plain)?;
-    let view = store.view();
+    let base_bytes = store.value_stats().base_bytes;
+    let view = Store::open(store)?.view();
     let report = view.check()?;
-    Ok(format!(
+    let mut said = format!(
         "revision {}, {}, {} deleted, {}",
         view.revision(),
         counted(report.live, "live key"),
         report.dead,
         counted(report.changes, "change")
-    ))
+    );
+    if base_bytes > 0 {
+        let plain = view.bytes_in_use();
+        let stored = view.stored_bytes()?;
+        said += &format!("; {plain} bytes are stored as {stored}, of which {base_bytes} are bases");
+    }
+    Ok(said)
 }
 
 fn check_log(dir: &Path) -> Result<String, String> {

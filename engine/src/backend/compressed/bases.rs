@@ -1,0 +1,190 @@
+//! Bases: the values that deltas refer to. They lie in tree 7, and many values share one.
+//!
+//! ```text
+//! key    100, id (u64, big-endian)
+//! value  id of the parent or 0, length, crc32c (u32) of the base, zstd frame
+//! ```
+//!
+//! The frame holds the base, or its delta from the parent.
+//!
+//! Invariants:
+//! 1. A base never changes, and an open store never gives its id to another. So the cache serves all states.
+//! 2. A parent has a lower id than its child, and a base has at most [`MAX_ANCESTORS`] ancestors. That bounds the
+//!    work of a read, however often its key was updated.
+
+use std::cell::RefCell;
+use std::sync::Arc;
+
+use quick_cache::sync::{Cache, DefaultLifecycle};
+use quick_cache::{OptionsBuilder, Weighter};
+use rustc_hash::FxBuildHasher;
+use zstd::zstd_safe::{CCtx, DCtx, compress_bound};
+
+use super::{OWN_TREE, corrupt, delta, form};
+use crate::backend::{Read, Result};
+use crate::tuning::{BASE_CACHE_BYTES, MAX_BASE_BYTES, ZSTD_LEVEL};
+use crate::varint;
+
+/// The number of a base. They count from 1.
+pub(super) type BaseId = u64;
+
+/// The first byte of the keys of bases.
+const PREFIX: u8 = 100;
+const MAX_ANCESTORS: u8 = 4;
+/// The cache has this many parts with a lock each. The longest base takes a quarter of one.
+const CACHE_SHARDS: usize = BASE_CACHE_BYTES / MAX_BASE_BYTES / 4;
+/// The memory of a cached base besides its bytes.
+const CACHED_OVERHEAD_BYTES: u64 = 128;
+
+thread_local! {
+    static DECOMPRESSOR: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
+}
+
+/// A base in memory.
+#[derive(Clone)]
+pub(super) struct Base {
+    pub(super) id: BaseId,
+    pub(super) bytes: Arc<[u8]>,
+    /// The crc32c of its bytes.
+    pub(super) checksum: u32,
+    ancestors: u8,
+}
+
+pub(super) fn key_of(id: BaseId) -> [u8; 9] {
+    let mut key = [PREFIX; 9];
+    key[1..].copy_from_slice(&id.to_be_bytes());
+    key
+}
+
+pub(super) fn id_of(key: &[u8]) -> Option<BaseId> {
+    let id = key.strip_prefix(&[PREFIX])?.try_into().ok()?;
+    Some(BaseId::from_be_bytes(id))
+}
+
+/// Returns the id of the parent, or 0, from the first bytes of a stored base.
+pub(super) fn parent_of(mut stored: &[u8]) -> Option<BaseId> {
+    varint::take(&mut stored)
+}
+
+impl Base {
+    /// Makes a base of `value`, and returns its stored form too. `parent` comes with the delta from it.
+    pub(super) fn new(
+        id: BaseId,
+        value: &[u8],
+        parent: Option<(&Self, &[u8])>,
+        compressor: &mut CCtx<'_>,
+    ) -> Option<(Self, Vec<u8>)> {
+        let base = Self {
+            id,
+            bytes: value.into(),
+            checksum: crc32c::crc32c(value),
+            ancestors: parent.map_or(0, |(parent, _)| parent.ancestors + 1),
+        };
+        debug_assert!(base.ancestors <= MAX_ANCESTORS);
+        let content = parent.map_or(value, |(_, delta)| delta);
+        let mut frame = Vec::with_capacity(compress_bound(content.len()));
+        compressor.compress(&mut frame, content, ZSTD_LEVEL).ok()?;
+        let mut stored = Vec::new();
+        varint::put(&mut stored, parent.map_or(0, |(parent, _)| parent.id));
+        varint::put(&mut stored, value.len() as u64);
+        stored.extend_from_slice(&base.checksum.to_le_bytes());
+        stored.extend_from_slice(&frame);
+        Some((base, stored))
+    }
+
+    pub(super) fn may_be_parent(&self) -> bool {
+        self.ancestors < MAX_ANCESTORS
+    }
+
+    /// Returns `None` if `stored` is invalid. A delta in it is never longer than the base.
+    fn decode(id: BaseId, mut stored: &[u8], parent: Option<&Self>) -> Option<Self> {
+        varint::take(&mut stored)?;
+        let (length, rest) = form::split_length(stored)?;
+        let (checksum, frame) = rest.split_first_chunk()?;
+        let mut bytes = Vec::with_capacity(length);
+        let unpacked = DECOMPRESSOR.with_borrow_mut(|it| it.decompress(&mut bytes, frame));
+        unpacked.ok()?;
+        if let Some(parent) = parent {
+            let delta = std::mem::take(&mut bytes);
+            delta::apply(&parent.bytes, &delta, length, &mut bytes)?;
+        }
+        let checksum = u32::from_le_bytes(*checksum);
+        let is_intact = bytes.len() == length && crc32c::crc32c(&bytes) == checksum;
+        is_intact.then(|| Self {
+            id,
+            bytes: bytes.into(),
+            checksum,
+            ancestors: parent.map_or(0, |parent| parent.ancestors + 1),
+        })
+    }
+}
+
+#[derive(Clone)]
+struct ByMemory;
+
+impl Weighter<BaseId, Base> for ByMemory {
+    fn weight(&self, _: &BaseId, base: &Base) -> u64 {
+        base.bytes.len() as u64 + CACHED_OVERHEAD_BYTES
+    }
+}
+
+/// The bases that were used lately, decoded.
+pub(super) struct BaseCache(Cache<BaseId, Base, ByMemory, FxBuildHasher>);
+
+impl Default for BaseCache {
+    fn default() -> Self {
+        let options = OptionsBuilder::new()
+            .shards(CACHE_SHARDS)
+            .weight_capacity(BASE_CACHE_BYTES as u64)
+            .estimated_items_capacity(BASE_CACHE_BYTES / 4096)
+            .build()
+            .expect("the options are constants");
+        let lifecycle = DefaultLifecycle::default();
+        Self(Cache::with_options(
+            options,
+            ByMemory,
+            FxBuildHasher,
+            lifecycle,
+        ))
+    }
+}
+
+impl BaseCache {
+    /// Returns a base that a value in `read` refers to. Fails if it is missing or damaged.
+    pub(super) fn get(&self, read: &(impl Read + ?Sized), id: BaseId) -> Result<Base> {
+        self.load(read, id, MAX_ANCESTORS)
+    }
+
+    fn load(&self, read: &(impl Read + ?Sized), id: BaseId, most_ancestors: u8) -> Result<Base> {
+        if let Some(base) = self.0.get(&id) {
+            return Ok(base);
+        }
+        let stored = read.get(OWN_TREE, &key_of(id))?;
+        let stored = stored.ok_or_else(|| corrupt(format!("base {id} is missing")))?;
+        let invalid = || corrupt(format!("base {id} is invalid"));
+        let parent = match parent_of(&stored) {
+            Some(0) => None,
+            Some(parent) if parent < id && most_ancestors > 0 => {
+                Some(self.load(read, parent, most_ancestors - 1)?)
+            }
+            _ => return Err(invalid()),
+        };
+        let base = Base::decode(id, &stored, parent.as_ref());
+        let base = base.filter(|it| it.ancestors <= MAX_ANCESTORS);
+        let base = base.ok_or_else(invalid)?;
+        self.insert(base.clone());
+        Ok(base)
+    }
+
+    pub(super) fn insert(&self, base: Base) {
+        self.0.insert(base.id, base);
+    }
+
+    pub(super) fn remove(&self, id: BaseId) {
+        self.0.remove(&id);
+    }
+
+    pub(super) fn contains(&self, id: BaseId) -> bool {
+        self.0.contains_key(&id)
+    }
+}

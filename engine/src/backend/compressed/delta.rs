@@ -1,0 +1,223 @@
+//! The difference between two similar byte strings: what to copy from a *base*, and what is new.
+//!
+//! ```text
+//! delta    literal (copy literal)*
+//! literal  length, bytes
+//! copy     2 * length + is_moved, and if it is moved, its distance (zigzag)
+//! ```
+//!
+//! Numbers are LEB128. A copy that is not moved begins as far behind the previous one in the base as the literal
+//! between them is long. That is the case when a field has only changed its content.
+//!
+//! LZ4 and zstd can also compress against a base. They take two to three times as long for it
+//! (`papers/value-compression.md`).
+
+use crate::varint;
+
+/// The bytes that are compared at once, and the distance between the indexed places of a base.
+pub(super) const WORD_BYTES: usize = 8;
+/// The search takes longer steps after each run of this many bytes without a match.
+const PATIENCE_BYTES: usize = 64;
+
+/// Computes deltas. It keeps its memory from one to the next.
+#[derive(Default)]
+pub(super) struct Differ {
+    /// A hash table of places in the base, by the word that begins there.
+    places: Vec<u32>,
+}
+
+pub(super) fn hash(word: u64) -> u64 {
+    word.wrapping_mul(0x9e37_79b9_7f4a_7c15)
+}
+
+fn word_at(bytes: &[u8], at: usize) -> Option<u64> {
+    Some(u64::from_le_bytes(*bytes.get(at..)?.first_chunk()?))
+}
+
+/// Returns the length of the common beginning of both.
+fn common_length(one: &[u8], other: &[u8]) -> usize {
+    let words = one.as_chunks().0.iter().zip(other.as_chunks().0);
+    let mut length = 0;
+    for (one, other) in words {
+        let difference = u64::from_le_bytes(*one) ^ u64::from_le_bytes(*other);
+        if difference != 0 {
+            return length + difference.trailing_zeros() as usize / 8;
+        }
+        length += WORD_BYTES;
+    }
+    let rest = one[length..].iter().zip(&other[length..]);
+    length + rest.take_while(|(one, other)| one == other).count()
+}
+
+impl Differ {
+    /// Replaces `out` by a delta from `base` to `value`, whose first `head` bytes are a literal. Returns false if it
+    /// would be longer than `limit`.
+    pub(super) fn diff(
+        &mut self,
+        base: &[u8],
+        value: &[u8],
+        head: usize,
+        limit: usize,
+        out: &mut Vec<u8>,
+    ) -> bool {
+        let shift = self.index(base);
+        out.clear();
+        // The ends of the last copy, in the value and in the base.
+        let mut done = 0;
+        let mut source_done = 0;
+        let mut at = head;
+        while let Some(word) = word_at(value, at) {
+            let unmatched = at - done;
+            if out.len() + unmatched > limit {
+                return false;
+            }
+            let mut source = source_done + unmatched;
+            // A copy that is not moved takes so few bytes that half a word pays for it.
+            if word_at(base, source).is_none_or(|it| it as u32 != word as u32) {
+                source = self.places[(hash(word) >> shift) as usize] as usize;
+                if word_at(base, source) != Some(word) {
+                    // An odd step meets each indexed place in turn.
+                    at += 1 + 2 * (unmatched / PATIENCE_BYTES);
+                    continue;
+                }
+            }
+            while at > done.max(head) && source > 0 && base[source - 1] == value[at - 1] {
+                at -= 1;
+                source -= 1;
+            }
+            let length = common_length(&base[source..], &value[at..]);
+            let distance = source as i64 - (source_done + at - done) as i64;
+            put_literal(out, &value[done..at]);
+            put_copy(out, length, distance);
+            at += length;
+            done = at;
+            source_done = source + length;
+        }
+        put_literal(out, &value[done..]);
+        out.len() <= limit
+    }
+
+    /// Fills the table with the places of `base`. Returns the shift that makes a slot of a hash.
+    fn index(&mut self, base: &[u8]) -> u32 {
+        let (words, _) = base.as_chunks::<WORD_BYTES>();
+        let slots = (2 * words.len()).next_power_of_two().max(2);
+        let shift = u64::BITS - slots.ilog2();
+        self.places.clear();
+        self.places.resize(slots, 0);
+        // The first of equal words has the most bytes behind it.
+        for (number, word) in words.iter().enumerate().rev() {
+            let slot = hash(u64::from_le_bytes(*word)) >> shift;
+            self.places[slot as usize] = (number * WORD_BYTES) as u32;
+        }
+        shift
+    }
+}
+
+/// Replaces `out` by the delta from `value` to itself, whose first `head` bytes are a literal.
+pub(super) fn identity(value: &[u8], head: usize, out: &mut Vec<u8>) {
+    out.clear();
+    put_literal(out, &value[..head]);
+    put_copy(out, value.len() - head, 0);
+    put_literal(out, &[]);
+}
+
+fn put_literal(out: &mut Vec<u8>, bytes: &[u8]) {
+    varint::put(out, bytes.len() as u64);
+    out.extend_from_slice(bytes);
+}
+
+fn put_copy(out: &mut Vec<u8>, length: usize, distance: i64) {
+    varint::put(out, 2 * length as u64 + u64::from(distance != 0));
+    if distance != 0 {
+        varint::put(out, (distance << 1 ^ distance >> 63) as u64);
+    }
+}
+
+/// Appends the value that `delta` makes of `base`. Fails unless it has exactly `length` bytes, and never appends more.
+pub(super) fn apply(base: &[u8], mut delta: &[u8], length: usize, out: &mut Vec<u8>) -> Option<()> {
+    out.reserve(length);
+    let mut left = length;
+    let mut source = 0_usize;
+    loop {
+        let literal = varint::take_usize(&mut delta)?;
+        left = left.checked_sub(literal)?;
+        out.extend_from_slice(varint::take_bytes(&mut delta, literal)?);
+        if delta.is_empty() {
+            return (left == 0).then_some(());
+        }
+        source += literal;
+        let number = varint::take_usize(&mut delta)?;
+        if number % 2 == 1 {
+            let zigzag = varint::take(&mut delta)?;
+            let distance = (zigzag >> 1) as i64 ^ -((zigzag & 1) as i64);
+            source = source.checked_add_signed(distance.try_into().ok()?)?;
+        }
+        let copy = base.get(source..)?.get(..number / 2)?;
+        left = left.checked_sub(copy.len())?;
+        out.extend_from_slice(copy);
+        source += copy.len();
+    }
+}
+
+/// Returns the first bytes of the value, as far as the beginning of its delta tells them without the base.
+pub(super) fn head(mut delta: &[u8]) -> Option<&[u8]> {
+    let length = varint::take_usize(&mut delta)?;
+    Some(&delta[..length.min(delta.len())])
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn diff(base: &[u8], value: &[u8], head: usize) -> Vec<u8> {
+        let mut delta = Vec::new();
+        assert!(Differ::default().diff(base, value, head, usize::MAX, &mut delta));
+        delta
+    }
+
+    #[test]
+    fn a_changed_and_a_moved_field_are_golden() {
+        let base = b"name: frontend-1, phase: Pending, image: example/frontend";
+        let value = b"name: frontend-2, phase: Ready, image: example/frontend";
+        let expected = b"\x04name\x16\x012\x12\x05Ready\x33\x04\x00";
+        assert_eq!(diff(base, value, 4), expected);
+        assert_eq!(head(expected), Some(&b"name"[..]));
+        assert_eq!(head(&expected[..3]), Some(&b"na"[..]));
+        let mut out = Vec::new();
+        assert!(!Differ::default().diff(base, value, 4, expected.len() - 1, &mut out));
+    }
+
+    proptest! {
+        #[test]
+        fn each_edit_comes_back_and_costs_little(
+            base in vec(any::<u8>(), 0..3000),
+            edits in vec((0..3000_usize, 0..50_usize, vec(any::<u8>(), 0..20)), 0..5),
+            head in 0..50_usize,
+        ) {
+            let mut value = base.clone();
+            for (at, removed, added) in &edits {
+                let at = value.len().min(*at);
+                value.splice(at..value.len().min(at + removed), added.iter().copied());
+            }
+            let delta = diff(&base, &value, head);
+            prop_assert!(delta.len() <= head + 100 * (edits.len() + 1));
+            let mut out = Vec::new();
+            prop_assert!(apply(&base, &delta, value.len(), &mut out).is_some());
+            prop_assert_eq!(out, value);
+        }
+
+        #[test]
+        fn any_bytes_give_no_more_than_their_length(
+            delta in vec(prop_oneof![0..8_u8, any::<u8>()], 0..40),
+            length in 0..100_usize,
+        ) {
+            let mut out = Vec::new();
+            let is_valid = apply(&[7; 50], &delta, length, &mut out).is_some();
+            prop_assert!(out.len() <= length);
+            prop_assert!(!is_valid || out.len() == length);
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! The forms in which a value is stored.
+//!
+//! | first byte | meaning |
+//! |---|---|
+//! | below 128, or no byte at all | the value itself |
+//! | 128 | the length of the value, then an LZ4 block of it |
+//! | 129 | the value itself follows; its first byte is 128 or more |
+//! | 130 | a length `n` (u16), `n` bytes of the value, then the stored form of the rest |
+//! | 131 | the length of the value, the id of a base, a checksum (u32), then a [delta](super::delta) from that base |
+//!
+//! Numbers without a width are LEB128. The checksum is the crc32c of the base, continued over the delta. So a
+//! wrong base is noticed like a damaged delta.
+//!
+//! Invariant: no form decodes to more than [`MAX_PLAIN_BYTES`] besides the bytes that it holds as they are.
+
+use super::bases::{Base, BaseId};
+use super::{MAX_PLAIN_BYTES, MIN_PLAIN_BYTES, delta};
+use crate::varint;
+
+const LZ4: u8 = 128;
+pub(super) const ESCAPED: u8 = 129;
+const HEADED: u8 = 130;
+const DELTA: u8 = 131;
+
+/// Maximum size in bytes of the LEB128 length field of a compressed value: enough for [`MAX_PLAIN_BYTES`].
+/// A longer field means corruption.
+const MAX_LENGTH_BYTES: usize = MAX_PLAIN_BYTES.ilog2() as usize / 7 + 1;
+/// A value is stored as an LZ4 block only if that saves at least its length divided by this.
+const MIN_SAVED_DIVISOR: usize = 8;
+
+/// A stored value without its heads.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Body<'s> {
+    Plain(&'s [u8]),
+    Lz4 { length: usize, block: &'s [u8] },
+    Delta(Delta<'s>),
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Delta<'s> {
+    pub(super) length: usize,
+    pub(super) base: BaseId,
+    checksum: u32,
+    pub(super) bytes: &'s [u8],
+}
+
+/// Returns whether `stored` begins with the byte of a form.
+pub(super) fn is_encoded(stored: &[u8]) -> bool {
+    matches!(stored.first(), Some(LZ4..))
+}
+
+/// Passes the heads of a stored value to `visit`, and returns the rest. `stored` may be only its first bytes. Returns
+/// `None` if they are invalid, or too few.
+pub(super) fn parse(mut stored: &[u8], mut visit: impl FnMut(&[u8])) -> Option<Body<'_>> {
+    while let [HEADED, rest @ ..] = stored {
+        let (length, rest) = rest.split_first_chunk()?;
+        let (head, rest) = rest.split_at_checked(u16::from_le_bytes(*length).into())?;
+        visit(head);
+        stored = rest;
+    }
+    match stored {
+        [] | [..LZ4, ..] => Some(Body::Plain(stored)),
+        [ESCAPED, value @ ..] => Some(Body::Plain(value)),
+        [LZ4, rest @ ..] => {
+            let (length, block) = split_length(rest)?;
+            (length >= MIN_PLAIN_BYTES).then_some(Body::Lz4 { length, block })
+        }
+        [DELTA, rest @ ..] => {
+            let (length, mut rest) = split_length(rest)?;
+            let base = varint::take(&mut rest)?;
+            let (checksum, bytes) = rest.split_first_chunk()?;
+            Some(Body::Delta(Delta {
+                length,
+                base,
+                checksum: u32::from_le_bytes(*checksum),
+                bytes,
+            }))
+        }
+        _ => None,
+    }
+}
+
+/// Reads the length of a value, and returns the bytes behind it too.
+pub(super) fn split_length(bytes: &[u8]) -> Option<(usize, &[u8])> {
+    let mut rest = bytes;
+    let length = varint::take_usize(&mut rest)?;
+    let is_valid = bytes.len() - rest.len() <= MAX_LENGTH_BYTES && length <= MAX_PLAIN_BYTES;
+    is_valid.then_some((length, rest))
+}
+
+/// Returns what goes before a stored value, so that it reads as if `head` began it.
+pub(super) fn headed(head: &[u8]) -> Option<Vec<u8>> {
+    let length = u16::try_from(head.len()).ok()?;
+    Some([&[HEADED][..], &length.to_le_bytes(), head].concat())
+}
+
+/// Returns `prefix` and `value` as an LZ4 block, or `None` if that saves too little.
+pub(super) fn lz4(prefix: &[u8], value: &[u8]) -> Option<Vec<u8>> {
+    let length = value.len();
+    if !(MIN_PLAIN_BYTES..=MAX_PLAIN_BYTES).contains(&length) {
+        return None;
+    }
+    let mut out = [prefix, &[LZ4]].concat();
+    varint::put(&mut out, length as u64);
+    let start = out.len();
+    out.resize(start + lz4_flex::block::get_maximum_output_size(length), 0);
+    let written = lz4_flex::block::compress_into(value, &mut out[start..]).ok()?;
+    out.truncate(start + written);
+    (out.len() <= length - length / MIN_SAVED_DIVISOR).then_some(out)
+}
+
+/// Appends the `length` bytes of an LZ4 block.
+pub(super) fn unpack_lz4(block: &[u8], length: usize, out: &mut Vec<u8>) -> Option<()> {
+    let start = out.len();
+    out.resize(start + length, 0);
+    let written = lz4_flex::block::decompress_into(block, &mut out[start..]).ok()?;
+    (written == length).then_some(())
+}
+
+/// Returns `prefix` and the form of a value of `length` bytes that `delta` makes of `base`.
+pub(super) fn of_delta(prefix: &[u8], length: usize, base: &Base, delta: &[u8]) -> Vec<u8> {
+    let most_before = 1 + MAX_LENGTH_BYTES + 10 + size_of::<u32>();
+    let mut out = Vec::with_capacity(prefix.len() + most_before + delta.len());
+    out.extend_from_slice(prefix);
+    out.push(DELTA);
+    varint::put(&mut out, length as u64);
+    varint::put(&mut out, base.id);
+    out.extend_from_slice(&crc32c::crc32c_append(base.checksum, delta).to_le_bytes());
+    out.extend_from_slice(delta);
+    out
+}
+
+impl Delta<'_> {
+    /// Appends the value. Fails if the delta is damaged, or was made for another base.
+    pub(super) fn apply(&self, base: &Base, out: &mut Vec<u8>) -> Option<()> {
+        if crc32c::crc32c_append(base.checksum, self.bytes) != self.checksum {
+            return None;
+        }
+        delta::apply(&base.bytes, self.bytes, self.length, out)
+    }
+}

@@ -1,0 +1,56 @@
+//! The mark of a store that has encoded values. It also counts the bytes of the bases.
+//!
+//! Its value is `next id u64, kept u64, added u64`. Releases up to 0.3.0 wrote it empty.
+
+use super::bases::BaseId;
+use super::{OWN_TREE, corrupt};
+use crate::backend::{Batch, Read, Result};
+
+pub(super) const KEY: &[u8] = b"compressed values";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Ledger {
+    /// No base has this id or a higher one.
+    pub(super) next_id: BaseId,
+    /// The stored bytes of the bases that the last sweep has kept.
+    pub(super) kept_bytes: u64,
+    /// The stored bytes of the bases that are newer than the start of that sweep.
+    pub(super) added_bytes: u64,
+}
+
+impl Default for Ledger {
+    fn default() -> Self {
+        Self {
+            next_id: 1,
+            kept_bytes: 0,
+            added_bytes: 0,
+        }
+    }
+}
+
+impl Ledger {
+    /// Returns `None` if the store has never had an encoded value.
+    pub(super) fn load(read: &(impl Read + ?Sized)) -> Result<Option<Self>> {
+        let Some(stored) = read.get(OWN_TREE, KEY)? else {
+            return Ok(None);
+        };
+        match stored.as_chunks() {
+            ([], []) => Ok(Some(Self::default())),
+            (&[next_id, kept_bytes, added_bytes], []) => Ok(Some(Self {
+                next_id: u64::from_le_bytes(next_id),
+                kept_bytes: u64::from_le_bytes(kept_bytes),
+                added_bytes: u64::from_le_bytes(added_bytes),
+            })),
+            _ => Err(corrupt("the mark of compressed values is invalid")),
+        }
+    }
+
+    pub(super) fn store(&self, batch: &mut dyn Batch) -> Result<()> {
+        let fields = [self.next_id, self.kept_bytes, self.added_bytes].map(u64::to_le_bytes);
+        batch.put(OWN_TREE, KEY, fields.as_flattened())
+    }
+
+    pub(super) fn base_bytes(&self) -> u64 {
+        self.kept_bytes.saturating_add(self.added_bytes)
+    }
+}

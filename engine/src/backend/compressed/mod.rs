@@ -1,0 +1,452 @@
+//! Compression of values, in front of any engine.
+//!
+//! The layers above give and get plain values. So state hashes, the quota, snapshots and replies do not depend on
+//! the setting of a member. There are two methods:
+//!
+//! - *Deltas* ([`wrap_with_deltas`]). Real values resemble their former versions, and other values of their kind. A
+//!   value is stored as its difference from a *base*, which many values share. A read copies some pieces of a cached
+//!   base. A base is compressed with zstd, and is removed once no value needs it.
+//! - [LZ4](Compression::Lz4), for each long value alone.
+//!
+//! | module | subject |
+//! |---|---|
+//! | `form` | the bytes of a stored value |
+//! | `delta` | computes and applies a difference |
+//! | `bases` | the bytes of a base, and the cache |
+//! | `encoder`, `similarity` | choose the base of a value |
+//! | `sweep`, `ledger` | remove the bases that no value needs |
+//! | `read`, `write` | a snapshot and a batch behind this layer |
+//!
+//! A store that was written without this layer is read unchanged: the revisioned store begins no
+//! value with 128 or more, except its numbers in trees 4 and 6, which have 8 bytes. Trees 0 and 7 are never
+//! compressed. With its first encoded value, a store gets a mark in tree 7. Without the mark, readers bypass this layer.
+//!
+//! A `Kv` has values of any bytes in trees 0 and 7, so no first byte is free. It has a random
+//! `Tag` instead. A stored value that begins with the tag goes on with a form, and any other is
+//! the value itself. No value from before the tag begins with it, so none needs a conversion.
+//!
+//! Invariants:
+//! 1. A state has the base of each of its values, and all ancestors of that base.
+//! 2. No value is more than 256 times as long as its stored form.
+//! 3. Damaged bytes in a base or a delta give an error, never a wrong value.
+
+mod bases;
+mod delta;
+mod encoder;
+mod form;
+#[doc(hidden)]
+pub mod fuzz;
+mod ledger;
+mod read;
+mod similarity;
+mod sweep;
+#[cfg(test)]
+mod tests;
+mod write;
+
+use std::hash::{BuildHasher, RandomState};
+use std::ops::{Bound, ControlFlow};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use super::names::BTREE;
+use super::{
+    Applied, Backend, BackendError, Batch, Bounds, CheckReport, CheckpointReason, Damage,
+    Direction, MAX_TREES, Read, Result, ScrubStep, Settings, Snapshot, Stats, Sums, TreeId,
+    VacuumExtent, ValueStats,
+};
+use crate::forward::forward;
+use crate::threads::{Mutex, lock};
+use bases::BaseCache;
+use ledger::Ledger;
+use read::Compressed;
+use sweep::Signs;
+use write::{CompressedBatch, Writer};
+
+/// How single values are compressed. Deltas are turned on by [`DELTAS`] or [`wrap_with_deltas`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Compression {
+    /// Values are stored uncompressed.
+    #[default]
+    None,
+    /// LZ4, for values of [`MIN_PLAIN_BYTES`] or more.
+    Lz4,
+}
+
+/// The setting of the B+tree that stores new values as deltas: `btree:deltas=true`.
+pub const DELTAS: &str = "deltas";
+
+/// Minimum length of a value for LZ4. A shorter block compresses badly.
+pub const MIN_PLAIN_BYTES: usize = 1024;
+/// Maximum length of a value to compress.
+pub const MAX_PLAIN_BYTES: usize = 8 << 20;
+/// Upper bound of a value's length divided by its stored bytes. So the sums of a tree bound the size of a reply.
+pub(crate) const MAX_RATIO: usize = 256;
+/// The first bytes of a record that a delta holds as they are. They have its revisions and its hash, so a compare or
+/// an update needs no base for them.
+const PEEKED_BYTES: usize = 40;
+
+const NAME: &str = "compression";
+
+/// The tree of the MVCC metadata, which is never compressed.
+const PLAIN_TREE: TreeId = TreeId(0);
+/// The tree in which this layer has its own entries: the mark, the tag and the bases.
+const OWN_TREE: TreeId = TreeId(MAX_TREES as u8 - 1);
+/// No key of the layers above begins with this byte or a higher one in [`OWN_TREE`].
+const OWN_KEYS: &[u8] = b"c";
+const TAG_KEY: &[u8] = b"compression tag";
+
+/// The random bytes with which each encoded value of one `Kv` begins.
+pub(crate) type Tag = [u8; 16];
+
+/// How new values are stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Method {
+    Plain,
+    Lz4,
+    Delta,
+}
+
+impl From<Compression> for Method {
+    fn from(compression: Compression) -> Self {
+        match compression {
+            Compression::None => Self::Plain,
+            Compression::Lz4 => Self::Lz4,
+        }
+    }
+}
+
+impl Method {
+    /// Returns the method for the engine `name`, whose setting [`DELTAS`] comes before `compression`.
+    pub(crate) fn of(name: &str, compression: Compression) -> Result<Self> {
+        if deltas_setting(name)? == Some(true) {
+            return Ok(Self::Delta);
+        }
+        Ok(compression.into())
+    }
+}
+
+/// Returns the setting [`DELTAS`] of the engine `name`, if it is the B+tree and has one.
+///
+/// # Errors
+///
+/// `Setting` if it is neither true nor false.
+pub fn deltas_setting(name: &str) -> Result<Option<bool>> {
+    match Settings::split(name) {
+        (BTREE, settings) => settings.switch(DELTAS),
+        _ => Ok(None),
+    }
+}
+
+/// Puts compression in front of `backend`, if it is on now or was on before.
+///
+/// # Errors
+///
+/// The engine's, when the mark is read.
+pub fn wrap(backend: Arc<dyn Backend>, compression: Compression) -> Result<Arc<dyn Backend>> {
+    wrap_as(backend, compression.into(), None)
+}
+
+/// Puts compression in front of `backend`, which stores new values as deltas. Releases up to 0.3.0 cannot read those.
+///
+/// # Errors
+///
+/// The engine's, when the mark is read.
+pub fn wrap_with_deltas(backend: Arc<dyn Backend>) -> Result<Arc<dyn Backend>> {
+    wrap_as(backend, Method::Delta, None)
+}
+
+/// Puts compression in front of the store of a node or a `Db`, which `has_revisions`, or of that of a `Kv`. Its
+/// [check](Backend::check) then decodes all values.
+///
+/// # Errors
+///
+/// The engine's, when the mark is read.
+pub fn wrap_to_check(backend: Arc<dyn Backend>, has_revisions: bool) -> Result<Arc<dyn Backend>> {
+    match read_tag(&*backend)? {
+        None if !has_revisions => Ok(backend),
+        tag => wrap_as(backend, Method::Plain, tag),
+    }
+}
+
+/// Puts compression in front of a revisioned store, or of a `Kv` that has `tag`.
+pub(crate) fn wrap_as(
+    inner: Arc<dyn Backend>,
+    method: Method,
+    tag: Option<Tag>,
+) -> Result<Arc<dyn Backend>> {
+    let is_marked = is_marked(&*inner.snapshot()?)?;
+    if !is_marked && method == Method::Plain && tag.is_none() {
+        return Ok(inner);
+    }
+    Ok(Arc::new(Engine {
+        inner,
+        layer: Layer::new(Codec { method, tag }),
+        is_marked: is_marked.into(),
+        writer: Mutex::default(),
+        sweeps: Mutex::default(),
+    }))
+}
+
+/// Returns whether a store may have encoded values.
+pub(crate) fn is_marked(read: &(impl Read + ?Sized)) -> Result<bool> {
+    Ok(read.get(OWN_TREE, ledger::KEY)?.is_some())
+}
+
+/// Returns whether a store has ever had deltas.
+pub(crate) fn has_had_bases(read: &(impl Read + ?Sized)) -> Result<bool> {
+    Ok(Ledger::load(read)?.is_some_and(|ledger| ledger.next_id > 1))
+}
+
+/// Returns the sums of the plain entries within `bounds`. It reads the beginning of each value.
+pub(crate) fn plain_sums(
+    read: &(impl Read + ?Sized),
+    tree: TreeId,
+    bounds: Bounds<'_>,
+) -> Result<Sums> {
+    let mut sums = Sums::default();
+    read.peek_scan(tree, bounds, Direction::Forward, &mut |key, value| {
+        sums.entries += 1;
+        sums.bytes += (key.len() + value.length) as u64;
+        ControlFlow::Continue(())
+    })?;
+    Ok(sums)
+}
+
+/// Returns the tag of a `Kv`, or `None` if it has never been opened with compression.
+pub(crate) fn read_tag(backend: &dyn Backend) -> Result<Option<Tag>> {
+    let snapshot = backend.snapshot()?;
+    let stored = snapshot.get(OWN_TREE, TAG_KEY)?;
+    let tag = stored.map(|it| Tag::try_from(&*it).map_err(|_| corrupt("the tag is invalid")));
+    tag.transpose()
+}
+
+/// Gives a `Kv` without a tag a new one. It is durable no later than the first value that needs it.
+pub(crate) fn create_tag(backend: &dyn Backend) -> Result<Tag> {
+    let random = RandomState::new();
+    let tag: Tag = std::array::from_fn(|index| random.hash_one(index) as u8);
+    let applied = backend.snapshot()?.applied();
+    let mut batch = backend.begin()?;
+    batch.put(OWN_TREE, TAG_KEY, &tag)?;
+    batch.publish(applied)?;
+    Ok(tag)
+}
+
+/// Returns the key from which on `tree` has the entries of this layer, if it has any.
+pub(crate) fn own_keys(tree: TreeId) -> Option<&'static [u8]> {
+    (tree == OWN_TREE).then_some(OWN_KEYS)
+}
+
+/// Returns the bounds of `tree` without the entries of this layer.
+fn bounds_of_values(tree: TreeId) -> Bounds<'static> {
+    let end = own_keys(tree).map_or(Bound::Unbounded, Bound::Excluded);
+    (Bound::Unbounded, end)
+}
+
+fn corrupt(what: impl std::fmt::Display) -> BackendError {
+    BackendError::corrupt(NAME, format!("{what}; restore the store from a backup"))
+}
+
+/// The way in which one store encodes its values.
+#[derive(Clone, Copy)]
+struct Codec {
+    method: Method,
+    /// The tag of a `Kv`. A revisioned store has none.
+    tag: Option<Tag>,
+}
+
+impl Codec {
+    /// Returns whether no value of `tree` is encoded.
+    fn skips(&self, tree: TreeId) -> bool {
+        self.tag.is_none() && matches!(tree, PLAIN_TREE | OWN_TREE)
+    }
+
+    /// Returns the bytes before each form.
+    fn prefix(&self) -> &[u8] {
+        self.tag.as_ref().map_or(&[], |tag| tag)
+    }
+
+    /// Returns how many bytes of a value a peek must show.
+    fn peeked_bytes(&self) -> usize {
+        self.tag.map_or(PEEKED_BYTES, |_| 0)
+    }
+
+    /// Returns the form in `stored`, or `None` if that is the value itself.
+    fn encoded<'v>(&self, tree: TreeId, stored: &'v [u8]) -> Option<&'v [u8]> {
+        if let Some(tag) = &self.tag {
+            return stored.strip_prefix(tag);
+        }
+        // The time of a revision and the time to live of a lease may begin with any byte.
+        let is_number = || matches!(tree.0, 4 | 6) && stored.len() == 8;
+        (form::is_encoded(stored) && !self.skips(tree) && !is_number()).then_some(stored)
+    }
+}
+
+/// The state that the snapshots and batches of a store share.
+struct Layer {
+    codec: Codec,
+    cache: BaseCache,
+    counters: Counters,
+}
+
+/// Events since the store was opened.
+#[derive(Default)]
+struct Counters {
+    deltas: AtomicU64,
+    removed_bases: AtomicU64,
+}
+
+impl Layer {
+    fn new(codec: Codec) -> Arc<Self> {
+        Arc::new(Self {
+            codec,
+            cache: BaseCache::default(),
+            counters: Counters::default(),
+        })
+    }
+}
+
+/// The state of sweeps that other threads than the writer may see.
+#[derive(Default)]
+struct Sweeps {
+    /// Whether a sweep is to begin. One that is under way does not count, because it may miss recent deletions.
+    is_requested: bool,
+    /// Whether the engine's vacuum of all free space is to follow the requested sweep.
+    then_vacuum: bool,
+    is_running: bool,
+    /// The entries that were deleted since the last sweep began.
+    deleted: u64,
+    /// The values that the last sweep has read.
+    values: u64,
+}
+
+/// An engine whose users see only plain values.
+struct Engine {
+    inner: Arc<dyn Backend>,
+    layer: Arc<Layer>,
+    /// Set before the first state with the mark is published.
+    is_marked: AtomicBool,
+    writer: Mutex<Writer>,
+    sweeps: Mutex<Sweeps>,
+}
+
+impl Engine {
+    fn in_front_of<T>(&self, inner: T) -> Compressed<T> {
+        let layer = Arc::clone(&self.layer);
+        Compressed { inner, layer }
+    }
+
+    /// Returns a state with a cache of its own, so that its reads find the damage of each base.
+    fn uncached(&self) -> Result<Compressed<Arc<dyn Snapshot>>> {
+        Ok(Compressed {
+            inner: self.inner.scrub_snapshot()?,
+            layer: Layer::new(self.layer.codec),
+        })
+    }
+
+    /// Returns the ledger of the newest state. Others report an error in reading it.
+    fn ledger(&self) -> Ledger {
+        let ledger = self.inner.snapshot().and_then(|it| Ledger::load(&*it));
+        ledger.ok().flatten().unwrap_or_default()
+    }
+
+    fn wants_sweep(&self) -> bool {
+        let Sweeps {
+            deleted, values, ..
+        } = *lock(&self.sweeps);
+        let signs = || Signs {
+            ledger: self.ledger(),
+            used_bytes: self.inner.stats().used_bytes,
+            lacks_room: self.inner.lacks_room(),
+            deleted,
+            values,
+        };
+        self.is_marked.load(Ordering::SeqCst) && signs().call_for_sweep()
+    }
+}
+
+impl Backend for Engine {
+    fn snapshot(&self) -> Result<Arc<dyn Snapshot>> {
+        let inner = self.inner.snapshot()?;
+        if !self.is_marked.load(Ordering::SeqCst) {
+            return Ok(inner);
+        }
+        Ok(Arc::new(self.in_front_of(inner)))
+    }
+
+    fn scrub_snapshot(&self) -> Result<Arc<dyn Snapshot>> {
+        Ok(Arc::new(self.uncached()?))
+    }
+
+    fn begin(&self) -> Result<Box<dyn Batch + '_>> {
+        Ok(Box::new(CompressedBatch::begin(self)?))
+    }
+
+    fn check(&self) -> Result<CheckReport> {
+        let report = self.inner.check();
+        if self.is_marked.load(Ordering::SeqCst) {
+            self.uncached()?.check_values()?;
+        }
+        report
+    }
+
+    fn value_stats(&self) -> ValueStats {
+        let counters = &self.layer.counters;
+        ValueStats {
+            stores_deltas: self.layer.codec.method == Method::Delta,
+            base_bytes: self.ledger().base_bytes(),
+            deltas: counters.deltas.load(Ordering::Relaxed),
+            removed_bases: counters.removed_bases.load(Ordering::Relaxed),
+            ..self.inner.value_stats()
+        }
+    }
+
+    fn wants_vacuum(&self, idle: bool) -> bool {
+        self.inner.wants_vacuum(idle) || self.wants_sweep()
+    }
+
+    fn start_vacuum(&self, extent: VacuumExtent) {
+        let (needs_sweep, starts_now) = match extent {
+            VacuumExtent::All if self.ledger().base_bytes() > 0 => (true, false),
+            VacuumExtent::Spare { idle } if self.wants_sweep() => {
+                (true, self.inner.wants_vacuum(idle))
+            }
+            _ => (false, true),
+        };
+        if starts_now {
+            self.inner.start_vacuum(extent);
+        }
+        if needs_sweep {
+            let mut sweeps = lock(&self.sweeps);
+            sweeps.is_requested = true;
+            sweeps.then_vacuum |= extent == VacuumExtent::All;
+        }
+    }
+
+    fn vacuums(&self) -> bool {
+        let Sweeps {
+            is_requested,
+            is_running,
+            ..
+        } = *lock(&self.sweeps);
+        is_requested || is_running || self.inner.vacuums()
+    }
+
+    forward! { inner:
+        fn name(&self) -> &'static str;
+        fn checkpoint(&self) -> Result<Applied>;
+        fn durable(&self) -> Applied;
+        fn hurry(&self);
+        fn lock_in_memory(&self);
+        fn expect_writes(&self, count: u64);
+        fn wants_checkpoint(&self, has_time: bool) -> bool;
+        fn checkpoint_reason(&self, has_time: bool) -> Option<CheckpointReason>;
+        fn lacks_room(&self) -> bool;
+        fn truncate_step(&self, max_bytes: u64) -> Result<bool>;
+        fn stats(&self) -> Stats;
+        fn scrub_step(&self, budget_bytes: u64) -> ScrubStep;
+        fn scrub_position(&self) -> Vec<u8>;
+        fn resume_scrub(&self, position: &[u8]);
+        fn damage(&self) -> Damage;
+    }
+}

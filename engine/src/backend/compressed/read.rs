@@ -1,0 +1,268 @@
+//! Reads through the layer: the caller sees only plain values.
+
+use std::borrow::Cow;
+use std::ops::{ControlFlow, Deref};
+use std::sync::Arc;
+
+use super::bases::{self, BaseId};
+use super::form::{self, Body};
+use super::{Codec, Layer, OWN_TREE, Tag, bounds_of_values, corrupt, delta};
+use crate::backend::{
+    Applied, BackendError, Bounds, Direction, MAX_TREES, Peek, PeekVisitor, Read, Result, Snapshot,
+    Sums, TreeId, Visitor,
+};
+
+/// The number of keys that the error of a check lists.
+const MAX_NAMED_KEYS: usize = 20;
+
+/// A snapshot or a batch of an engine, behind the layer.
+pub(super) struct Compressed<T> {
+    pub(super) inner: T,
+    pub(super) layer: Arc<Layer>,
+}
+
+/// Meaning of the first bytes of a stored value.
+enum Glimpse<'s> {
+    /// The value is stored as it is.
+    AsItIs,
+    /// The body behind the heads, and the number of its bytes that are not in view.
+    Encoded(Body<'s>, usize),
+    /// The bytes are too few, or invalid.
+    Unclear,
+}
+
+fn name_of(tree: TreeId, key: &[u8]) -> String {
+    format!("tree {}, key {:?}", tree.0, String::from_utf8_lossy(key))
+}
+
+fn damaged(tree: TreeId, key: &[u8]) -> BackendError {
+    let name = name_of(tree, key);
+    corrupt(format!("{name}: the compressed value is invalid"))
+}
+
+/// Ends a scan whose visitor has failed, and keeps the error in `failed`.
+fn break_on_error(flow: Result<ControlFlow<()>>, failed: &mut Result<()>) -> ControlFlow<()> {
+    flow.unwrap_or_else(|error| {
+        *failed = Err(error);
+        ControlFlow::Break(())
+    })
+}
+
+impl<T: Deref<Target: Read>> Compressed<T> {
+    pub(super) fn codec(&self) -> &Codec {
+        &self.layer.codec
+    }
+
+    /// Replaces `out` by the value of `key`, whose form is `encoded`.
+    fn decode(&self, tree: TreeId, key: &[u8], encoded: &[u8], out: &mut Vec<u8>) -> Result<()> {
+        out.clear();
+        let decoded = match form::parse(encoded, |head| out.extend_from_slice(head)) {
+            Some(Body::Plain(rest)) => {
+                out.extend_from_slice(rest);
+                Some(())
+            }
+            Some(Body::Lz4 { length, block }) => form::unpack_lz4(block, length, out),
+            Some(Body::Delta(delta)) => {
+                let base = self.layer.cache.get(&*self.inner, delta.base)?;
+                delta.apply(&base, out)
+            }
+            None => None,
+        };
+        decoded.ok_or_else(|| damaged(tree, key))
+    }
+
+    /// Parses the first bytes of a stored value, and passes its heads to `visit`.
+    fn glimpse<'s>(
+        &self,
+        tree: TreeId,
+        stored: &'s Peek<'_>,
+        visit: impl FnMut(&[u8]),
+    ) -> Glimpse<'s> {
+        let hidden = stored.length - stored.bytes.len();
+        if hidden > 0 && stored.bytes.len() < size_of::<Tag>() {
+            return Glimpse::Unclear;
+        }
+        let Some(encoded) = self.codec().encoded(tree, &stored.bytes) else {
+            return Glimpse::AsItIs;
+        };
+        match form::parse(encoded, visit) {
+            // The byte of the next form is not in view.
+            Some(Body::Plain([])) if hidden > 0 => Glimpse::Unclear,
+            Some(body) => Glimpse::Encoded(body, hidden),
+            None => Glimpse::Unclear,
+        }
+    }
+
+    /// Returns the base of the value of `key`, if it has one. `stored` may be only its beginning.
+    pub(super) fn base_of(
+        &self,
+        tree: TreeId,
+        key: &[u8],
+        stored: &Peek<'_>,
+    ) -> Result<Option<BaseId>> {
+        match self.glimpse(tree, stored, |_| ()) {
+            Glimpse::Encoded(Body::Delta(delta), _) => Ok(Some(delta.base)),
+            Glimpse::Encoded(..) | Glimpse::AsItIs => Ok(None),
+            Glimpse::Unclear if stored.is_whole() => Err(damaged(tree, key)),
+            Glimpse::Unclear => {
+                let whole = self.inner.get(tree, key)?.unwrap_or_default();
+                self.base_of(tree, key, &Peek::whole(whole))
+            }
+        }
+    }
+
+    /// Returns whether the value of `key` is stored as it is, as far as its beginning tells.
+    pub(super) fn is_as_it_is(&self, tree: TreeId, stored: &Peek<'_>) -> bool {
+        matches!(self.glimpse(tree, stored, |_| ()), Glimpse::AsItIs)
+    }
+
+    /// Replaces `out` by the beginning of a value, without its base if possible. Returns the value's length, or
+    /// `None` if `stored` is the value itself.
+    fn uncover(
+        &self,
+        tree: TreeId,
+        key: &[u8],
+        stored: &Peek<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<Option<usize>> {
+        out.clear();
+        let (beginning, length) = match self.glimpse(tree, stored, |it| out.extend_from_slice(it)) {
+            Glimpse::AsItIs => return Ok(None),
+            Glimpse::Encoded(Body::Plain(bytes), hidden) => (Some(bytes), bytes.len() + hidden),
+            Glimpse::Encoded(Body::Lz4 { length, .. }, _) => (Some(&[][..]), length),
+            Glimpse::Encoded(Body::Delta(delta), _) => (delta::head(delta.bytes), delta.length),
+            Glimpse::Unclear => (None, 0),
+        };
+        let needed = self.codec().peeked_bytes().min(length);
+        match beginning.filter(|it| (needed..=length).contains(&it.len())) {
+            Some(beginning) => {
+                let length = out.len() + length;
+                out.extend_from_slice(beginning);
+                Ok(Some(length))
+            }
+            None => {
+                *out = self.get(tree, key)?.unwrap_or_default().into_owned();
+                Ok(Some(out.len()))
+            }
+        }
+    }
+
+    /// Decodes all values. One damaged base costs several of them, so the error lists their keys.
+    pub(super) fn check_values(&self) -> Result<()> {
+        let mut out = Vec::new();
+        let mut count = 0;
+        let mut names = Vec::new();
+        let mut cause = None;
+        for tree in (0..MAX_TREES as u8).map(TreeId) {
+            let bounds = bounds_of_values(tree);
+            (self.inner).scan(tree, bounds, Direction::Forward, &mut |key, stored| {
+                if let Some(encoded) = self.codec().encoded(tree, stored)
+                    && let Err(error) = self.decode(tree, key, encoded, &mut out)
+                {
+                    cause.get_or_insert(error);
+                    count += 1;
+                    names.extend((count <= MAX_NAMED_KEYS).then(|| name_of(tree, key)));
+                }
+                ControlFlow::Continue(())
+            })?;
+        }
+        match cause {
+            Some(cause) if cause.is_damage() => Err(BackendError::corrupt(
+                super::NAME,
+                format!(
+                    "{count} values cannot be read, among them {}. The first cause: {cause}",
+                    names.join("; ")
+                ),
+            )),
+            cause => cause.map_or(Ok(()), Err),
+        }
+    }
+}
+
+impl<T: Deref<Target: Read>> Read for Compressed<T> {
+    fn get(&self, tree: TreeId, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>> {
+        let found = self.inner.get(tree, key)?;
+        let Some(encoded) = found.as_ref().and_then(|it| self.codec().encoded(tree, it)) else {
+            return Ok(found);
+        };
+        let mut value = Vec::new();
+        self.decode(tree, key, encoded, &mut value)?;
+        Ok(Some(Cow::Owned(value)))
+    }
+
+    fn scan(
+        &self,
+        tree: TreeId,
+        bounds: Bounds<'_>,
+        direction: Direction,
+        visit: &mut Visitor<'_>,
+    ) -> Result<()> {
+        let mut value = Vec::new();
+        let mut failed = Ok(());
+        self.inner
+            .scan(tree, bounds, direction, &mut |key, stored| {
+                let Some(encoded) = self.codec().encoded(tree, stored) else {
+                    return visit(key, stored);
+                };
+                let decoded = self.decode(tree, key, encoded, &mut value);
+                break_on_error(decoded.map(|()| visit(key, &value)), &mut failed)
+            })?;
+        failed
+    }
+
+    fn peek(&self, tree: TreeId, key: &[u8]) -> Result<Option<Peek<'_>>> {
+        let Some(stored) = self.inner.peek(tree, key)? else {
+            return Ok(None);
+        };
+        let mut bytes = Vec::new();
+        let length = self.uncover(tree, key, &stored, &mut bytes)?;
+        let bytes = Cow::Owned(bytes);
+        Ok(Some(length.map_or(stored, |length| Peek { bytes, length })))
+    }
+
+    fn peek_scan(
+        &self,
+        tree: TreeId,
+        bounds: Bounds<'_>,
+        direction: Direction,
+        visit: &mut PeekVisitor<'_>,
+    ) -> Result<()> {
+        let mut bytes = Vec::new();
+        let mut failed = Ok(());
+        (self.inner).peek_scan(tree, bounds, direction, &mut |key, stored| {
+            let length = self.uncover(tree, key, &stored, &mut bytes);
+            let bytes = Cow::Borrowed(&bytes[..]);
+            let plain = length.map(|it| it.map_or(stored, |length| Peek { bytes, length }));
+            break_on_error(plain.map(|plain| visit(key, plain)), &mut failed)
+        })?;
+        failed
+    }
+
+    /// Counts stored bytes in a revisioned store. The user of a `Kv` gets plain bytes, which takes a scan.
+    fn sums(&self, tree: TreeId, bounds: Bounds<'_>) -> Result<Sums> {
+        match self.codec().tag {
+            Some(_) => super::plain_sums(self, tree, bounds),
+            None => self.inner.sums(tree, bounds),
+        }
+    }
+}
+
+impl Snapshot for Compressed<Arc<dyn Snapshot>> {
+    fn applied(&self) -> Applied {
+        self.inner.applied()
+    }
+
+    fn may_wait(&self, get: Option<(TreeId, &[u8])>) -> bool {
+        let needs_cold_base = |(tree, key)| {
+            let stored = self.inner.peek(tree, key).ok()??;
+            let Glimpse::Encoded(Body::Delta(delta), _) = self.glimpse(tree, &stored, |_| ())
+            else {
+                return None;
+            };
+            let place = (OWN_TREE, &bases::key_of(delta.base)[..]);
+            Some(!self.layer.cache.contains(delta.base) && self.inner.may_wait(Some(place)))
+        };
+        self.inner.may_wait(get)
+            || self.inner.may_wait(None) && get.and_then(needs_cold_base) == Some(true)
+    }
+}

@@ -1,0 +1,89 @@
+//! Finds the bases that resemble a value, by their content.
+//!
+//! A *sketch* has, for each of a few lanes, the least hash of the words in a value's first KiB. Two values share about
+//! as large a part of their sketches as of their words (MinHash: Broder, "On the resemblance and containment of
+//! documents", 1997). The index is only a hint, and lives in memory.
+
+use super::bases::BaseId;
+use super::delta::{WORD_BYTES, hash};
+
+const LANES: usize = 16;
+/// Objects of one kind differ most at their end, where Kubernetes has the status.
+const SKETCHED_BYTES: usize = 1024;
+/// The expected number of words in a value that are low enough to compete for a lane. The test for the others is a
+/// branch that the processor predicts.
+const CONTENDERS: u64 = 3 * LANES as u64;
+/// The index remembers the last few thousand bases, in 1 MiB.
+const SLOT_BITS: u32 = 16;
+
+/// Stands in the index for a value that became no base.
+const REJECTED: BaseId = BaseId::MAX;
+/// The lanes that a value must share with rejected ones to count as their sibling. One or two happen by chance.
+const SIBLING_LANES: usize = LANES / 4;
+
+/// The least hash of each lane, or `u32::MAX`.
+pub(super) struct Sketch([u32; LANES]);
+
+impl Sketch {
+    pub(super) fn of(value: &[u8]) -> Self {
+        let part = &value[..value.len().min(SKETCHED_BYTES)];
+        let low = (CONTENDERS << 32) / (part.len() as u64).max(CONTENDERS);
+        let mut least = [u32::MAX; LANES];
+        for word in part.windows(WORD_BYTES).filter_map(<[u8]>::first_chunk) {
+            let rank = hash(u64::from_le_bytes(*word)) >> 32;
+            if rank < low {
+                let lane = &mut least[rank as usize % LANES];
+                *lane = (rank as u32).min(*lane);
+            }
+        }
+        Self(least)
+    }
+
+    fn hashes(&self) -> impl Iterator<Item = u32> {
+        self.0.into_iter().filter(|least| *least != u32::MAX)
+    }
+}
+
+/// For each hash of a sketch, the last base that had it.
+#[derive(Default)]
+pub(super) struct Index(Vec<(u32, BaseId)>);
+
+fn slot_of(least: u32) -> usize {
+    (hash(least.into()) >> (u64::BITS - SLOT_BITS)) as usize
+}
+
+impl Index {
+    pub(super) fn add(&mut self, sketch: &Sketch, id: BaseId) {
+        self.0.resize(1 << SLOT_BITS, (u32::MAX, 0));
+        for least in sketch.hashes() {
+            self.0[slot_of(least)] = (least, id);
+        }
+    }
+
+    /// Notes a value that compresses too badly alone to become a base.
+    pub(super) fn add_rejected(&mut self, sketch: &Sketch) {
+        self.add(sketch, REJECTED);
+    }
+
+    /// Returns whether a value resembles a rejected one. Then a base would pay after all.
+    pub(super) fn has_rejected_sibling(&self, sketch: &Sketch) -> bool {
+        self.hits(sketch).filter(|id| *id == REJECTED).count() >= SIBLING_LANES
+    }
+
+    /// Returns the bases that share lanes with `sketch`, the one with the most first. They may be gone.
+    pub(super) fn bases_like(&self, sketch: &Sketch) -> impl Iterator<Item = BaseId> + use<> {
+        let mut hits: Vec<_> = self.hits(sketch).filter(|id| *id != REJECTED).collect();
+        hits.sort_unstable();
+        let runs = hits.chunk_by(|one, other| one == other);
+        let mut votes: Vec<_> = runs.map(|run| (run.len(), run[0])).collect();
+        votes.sort_unstable();
+        votes.into_iter().rev().map(|(_, id)| id)
+    }
+
+    fn hits(&self, sketch: &Sketch) -> impl Iterator<Item = BaseId> {
+        sketch.hashes().filter_map(|least| {
+            let (known, id) = *self.0.get(slot_of(least))?;
+            (known == least).then_some(id)
+        })
+    }
+}

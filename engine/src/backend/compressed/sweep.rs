@@ -1,0 +1,200 @@
+//! Removes the bases that no value needs any more: mark and sweep, in steps between the writes.
+//!
+//! A sweep first reads the beginning of each value, and marks its base. Meanwhile the writer marks each base that it
+//! uses, and that of each value which it moves. Then the sweep visits the bases from the newest to the oldest. It
+//! removes one without a mark, and marks the parent of any other. Counting references instead would write a counter
+//! for each put, and one wrong count would lose values.
+//!
+//! Invariants:
+//! 1. A base is removed only after all values were read without meeting it. Damage therefore ends a sweep.
+//! 2. Marks only grow, and the [`Place`] advances only with a published batch. So a dropped batch loses nothing.
+//! 3. Each tree ends at the key that was its last when the sweep reached it, and a step reads more entries than were
+//!    put since the one before. So a sweep ends under any load.
+
+use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::ops::ControlFlow;
+
+use rustc_hash::FxHashMap;
+
+use super::bases::{self, BaseId};
+use super::ledger::Ledger;
+use super::read::Compressed;
+use super::{OWN_TREE, corrupt};
+use crate::backend::{Batch, Direction, MAX_TREES, Result, TreeId, break_if, first_key};
+use crate::tuning::{MIN_SWEEP_BYTES, SWEEP_STORE_DIVISOR};
+
+/// The bases that a sweep must keep, as bits for 64 ids each.
+#[derive(Default)]
+pub(super) struct Marks(FxHashMap<u64, u64>);
+
+impl Marks {
+    pub(super) fn add(&mut self, id: BaseId) {
+        *self.0.entry(id / 64).or_default() |= 1 << (id % 64);
+    }
+
+    fn has(&self, id: BaseId) -> bool {
+        let bits = self.0.get(&(id / 64));
+        bits.is_some_and(|bits| bits >> (id % 64) & 1 == 1)
+    }
+}
+
+/// The progress of a sweep.
+#[derive(Clone)]
+pub(super) struct Place {
+    /// The tree whose values come next. The bases follow after the last one.
+    tree: u8,
+    /// The last key that was read in this tree, and the one at which it ends.
+    span: Option<(Vec<u8>, Vec<u8>)>,
+    /// The bases from this id on were visited, or are newer than the sweep.
+    bases_from: BaseId,
+    /// The ledger at the start.
+    before: Ledger,
+    kept_bytes: u64,
+    /// The number of values that were read.
+    pub(super) values: u64,
+}
+
+/// The signs that a store has bases to remove.
+pub(super) struct Signs {
+    pub(super) ledger: Ledger,
+    pub(super) used_bytes: u64,
+    pub(super) lacks_room: bool,
+    /// The entries that were deleted since the last sweep began.
+    pub(super) deleted: u64,
+    /// The values that the last sweep has read.
+    pub(super) values: u64,
+}
+
+impl Signs {
+    /// Returns whether the bases have grown by half, or half of the values are gone. So the writes pay for each sweep.
+    pub(super) fn call_for_sweep(&self) -> bool {
+        let least = MIN_SWEEP_BYTES.max(self.used_bytes / SWEEP_STORE_DIVISOR);
+        let has_grown = self.ledger.added_bytes >= least.max(self.ledger.kept_bytes / 2);
+        let has_shrunk = self.deleted > self.values / 2 && self.ledger.base_bytes() >= least;
+        let makes_room = self.lacks_room && self.deleted > 0 && self.ledger.base_bytes() > 0;
+        has_grown || has_shrunk || makes_room
+    }
+}
+
+type Store<'b> = Compressed<Box<dyn Batch + 'b>>;
+
+impl Place {
+    pub(super) fn new(ledger: &Ledger) -> Self {
+        Self {
+            tree: 0,
+            span: None,
+            bases_from: ledger.next_id,
+            before: *ledger,
+            kept_bytes: 0,
+            values: 0,
+        }
+    }
+
+    pub(super) fn is_end(&self) -> bool {
+        self.bases_from == 0
+    }
+
+    /// Visits up to `budget` values and bases. Returns the bases that the caller must remove in this batch.
+    pub(super) fn step(
+        &mut self,
+        store: &Store<'_>,
+        marks: &mut Marks,
+        mut budget: usize,
+    ) -> Result<Vec<BaseId>> {
+        while budget > 0 && usize::from(self.tree) < MAX_TREES {
+            self.mark(store, marks, &mut budget)?;
+        }
+        match budget {
+            0 => Ok(Vec::new()),
+            _ => self.find_unmarked(store, marks, budget),
+        }
+    }
+
+    /// Ends the sweep early. All bases count as kept, so that the next one is not due at once.
+    pub(super) fn give_up(&mut self) {
+        self.kept_bytes = self.before.base_bytes();
+        self.bases_from = 0;
+    }
+
+    /// Enters the result of a sweep that has ended.
+    pub(super) fn settle(&self, ledger: &mut Ledger) {
+        ledger.kept_bytes = self.kept_bytes;
+        ledger.added_bytes = ledger.added_bytes.saturating_sub(self.before.added_bytes);
+    }
+
+    /// Marks the bases of the next values in the current tree.
+    fn mark(&mut self, store: &Store<'_>, marks: &mut Marks, budget: &mut usize) -> Result<()> {
+        let tree = TreeId(self.tree);
+        let (after, last) = match self.span.take() {
+            Some((after, last)) => (Some(after), Some(last)),
+            None if store.codec().skips(tree) => (None, None),
+            None => {
+                let bounds = super::bounds_of_values(tree);
+                (
+                    None,
+                    first_key(&*store.inner, tree, bounds, Direction::Backward)?,
+                )
+            }
+        };
+        if let Some(last) = last {
+            let bounds = (
+                after.as_deref().map_or(Unbounded, Excluded),
+                Included(&last[..]),
+            );
+            let mut failed = Ok(());
+            (store.inner).peek_scan(tree, bounds, Direction::Forward, &mut |key, stored| {
+                match store.base_of(tree, key, &stored) {
+                    Ok(Some(base)) => marks.add(base),
+                    Ok(None) => {}
+                    Err(error) => {
+                        failed = Err(error);
+                        return ControlFlow::Break(());
+                    }
+                }
+                self.values += 1;
+                *budget -= 1;
+                self.span = (*budget == 0).then(|| (key.to_vec(), last.clone()));
+                break_if(*budget == 0)
+            })?;
+            failed?;
+        }
+        if self.span.is_none() {
+            self.tree += 1;
+        }
+        Ok(())
+    }
+
+    /// Returns the bases without a mark among the next ones.
+    fn find_unmarked(
+        &mut self,
+        store: &Store<'_>,
+        marks: &mut Marks,
+        budget: usize,
+    ) -> Result<Vec<BaseId>> {
+        let first = bases::key_of(0);
+        let end = bases::key_of(self.bases_from);
+        let bounds = (Included(&first[..]), Excluded(&end[..]));
+        let mut found = Vec::new();
+        (store.inner).peek_scan(OWN_TREE, bounds, Direction::Backward, &mut |key, stored| {
+            let ids = bases::id_of(key).zip(bases::parent_of(&stored.bytes));
+            found.push((ids, stored.length));
+            break_if(found.len() == budget)
+        })?;
+        let is_last = found.len() < budget;
+        let mut unmarked = Vec::new();
+        for (ids, length) in found {
+            let (id, parent) = ids.ok_or_else(|| corrupt("a base is invalid"))?;
+            if marks.has(id) {
+                marks.add(parent);
+                self.kept_bytes += length as u64;
+            } else {
+                unmarked.push(id);
+            }
+            self.bases_from = id;
+        }
+        if is_last {
+            self.bases_from = 0;
+        }
+        Ok(unmarked)
+    }
+}

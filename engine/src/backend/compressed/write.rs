@@ -1,0 +1,341 @@
+//! A batch behind the layer: it encodes values, stores their bases, and does the steps of a sweep.
+
+use std::borrow::Cow;
+use std::sync::atomic::Ordering;
+
+use super::bases::{self, BaseId};
+use super::encoder::{Choice, Encoder, Request};
+use super::form::{self, ESCAPED};
+use super::ledger::Ledger;
+use super::read::Compressed;
+use super::sweep::{Marks, Place};
+use super::{Engine, MAX_RATIO, Method, OWN_TREE};
+use crate::backend::{
+    Applied, Batch, Bounds, Direction, Entry, Keep, Peek, PeekVisitor, Read, Result, Sums, TreeId,
+    VacuumExtent, Visitor, put_with_copy,
+};
+use crate::compression::looks_random;
+use crate::forward::forward;
+use crate::threads::{MutexGuard, lock};
+use crate::tuning::{MAX_BASE_BYTES, MIN_DELTA_BYTES, SWEEP_STEP_ENTRIES};
+
+/// The state that passes from one batch to the next.
+#[derive(Default)]
+pub(super) struct Writer {
+    encoder: Encoder,
+    /// The ids below this were given to bases, perhaps in batches that were dropped.
+    next_id: BaseId,
+    sweep: Option<Sweep>,
+}
+
+/// A sweep that is under way.
+struct Sweep {
+    /// Its progress as of the last published batch.
+    place: Place,
+    marks: Marks,
+    /// The values that were put since its last step.
+    puts: usize,
+    /// Whether the engine's vacuum of all free space is to follow.
+    then_vacuum: bool,
+}
+
+pub(super) struct CompressedBatch<'b> {
+    store: Compressed<Box<dyn Batch + 'b>>,
+    engine: &'b Engine,
+    writer: MutexGuard<'b, Writer>,
+    /// `None` while the store has never had an encoded value.
+    ledger: Option<Ledger>,
+    stored_ledger: Option<Ledger>,
+    /// The progress of the sweep, if this batch has done a step.
+    place: Option<Place>,
+    deleted: u64,
+    removed_bases: u64,
+}
+
+impl<'b> CompressedBatch<'b> {
+    pub(super) fn begin(engine: &'b Engine) -> Result<Self> {
+        let inner = engine.inner.begin()?;
+        let ledger = Ledger::load(&*inner)?;
+        Ok(Self {
+            store: engine.in_front_of(inner),
+            engine,
+            writer: lock(&engine.writer),
+            ledger,
+            stored_ledger: ledger,
+            place: None,
+            deleted: 0,
+            removed_bases: 0,
+        })
+    }
+
+    /// Returns the stored form of a value of `tree`. `former` tells the base of the value that it replaces.
+    fn encode<'v>(
+        &mut self,
+        tree: TreeId,
+        value: &'v [u8],
+        former: impl FnOnce(&Self) -> Option<BaseId>,
+    ) -> Result<Cow<'v, [u8]>> {
+        if let Some(sweep) = &mut self.writer.sweep {
+            sweep.puts += 1;
+        }
+        let codec = &self.engine.layer.codec;
+        let compressed = match codec.method {
+            _ if value.len() < MIN_DELTA_BYTES || codec.skips(tree) => None,
+            Method::Plain => None,
+            Method::Delta if looks_random(&value[codec.peeked_bytes()..]) => None,
+            Method::Delta if value.len() <= MAX_BASE_BYTES => self.as_delta(value, former(self))?,
+            Method::Delta | Method::Lz4 => form::lz4(codec.prefix(), value),
+        };
+        let escaped = || [codec.prefix(), &[ESCAPED], value].concat();
+        match compressed.or_else(|| codec.encoded(tree, value).map(|_| escaped())) {
+            Some(stored) => {
+                self.ledger.get_or_insert_default();
+                Ok(Cow::Owned(stored))
+            }
+            None => Ok(Cow::Borrowed(value)),
+        }
+    }
+
+    /// Returns `value` as a delta, and stores its base if that is new.
+    fn as_delta(&mut self, value: &[u8], former: Option<BaseId>) -> Result<Option<Vec<u8>>> {
+        let layer = &self.engine.layer;
+        let mut ledger = self.ledger.unwrap_or_default();
+        let request = Request {
+            value,
+            head: (layer.codec.peeked_bytes()).max(value.len().div_ceil(MAX_RATIO)),
+            former,
+            new_id: ledger.next_id.max(self.writer.next_id),
+        };
+        let read = &*self.store.inner;
+        // The cache may outlast a base. A base that cannot be read must not fail the put.
+        let find = |id| {
+            if Some(id) != former {
+                read.peek(OWN_TREE, &bases::key_of(id)).ok()??;
+            }
+            layer.cache.get(read, id).ok()
+        };
+        let Some(Choice { base, to_store }) = self.writer.encoder.encode(&request, find) else {
+            return Ok(None);
+        };
+        let delta = self.writer.encoder.delta();
+        let stored = form::of_delta(layer.codec.prefix(), value.len(), &base, delta);
+        self.mark(Some(base.id));
+        if let Some(bytes) = to_store {
+            self.writer.next_id = base.id + 1;
+            let key = bases::key_of(base.id);
+            self.store.inner.put(OWN_TREE, &key, &bytes)?;
+            self.mark(bases::parent_of(&bytes));
+            ledger.next_id = self.writer.next_id;
+            ledger.added_bytes += bytes.len() as u64;
+            self.ledger = Some(ledger);
+            layer.cache.insert(base);
+        }
+        layer.counters.deltas.fetch_add(1, Ordering::Relaxed);
+        Ok(Some(stored))
+    }
+
+    /// Keeps the running sweep from removing a base.
+    fn mark(&mut self, base: Option<BaseId>) {
+        if let Some((sweep, base)) = self.writer.sweep.as_mut().zip(base) {
+            sweep.marks.add(base);
+        }
+    }
+
+    /// Returns the base of the value of `key`, if it has one and can be read.
+    fn former_base(&self, tree: TreeId, key: &[u8]) -> Option<BaseId> {
+        self.ledger?;
+        let stored = self.store.inner.peek(tree, key).ok()??;
+        self.store.base_of(tree, key, &stored).ok()?
+    }
+
+    /// Returns whether the value of `key` is encoded, and its base.
+    fn examine(&self, tree: TreeId, key: &[u8]) -> Result<(bool, Option<BaseId>)> {
+        if self.ledger.is_some()
+            && let Some(stored) = self.store.inner.peek(tree, key)?
+            && !self.store.is_as_it_is(tree, &stored)
+        {
+            return Ok((true, self.store.base_of(tree, key, &stored)?));
+        }
+        Ok((false, None))
+    }
+
+    /// Begins a sweep if one is requested, and none is under way.
+    fn begin_sweep(&mut self) {
+        let mut sweeps = lock(&self.engine.sweeps);
+        if self.writer.sweep.is_some() || !std::mem::take(&mut sweeps.is_requested) {
+            return;
+        }
+        sweeps.is_running = true;
+        sweeps.deleted = 0;
+        self.writer.sweep = Some(Sweep {
+            place: Place::new(&self.ledger.unwrap_or_default()),
+            marks: Marks::default(),
+            puts: 0,
+            then_vacuum: std::mem::take(&mut sweeps.then_vacuum),
+        });
+    }
+}
+
+impl Read for CompressedBatch<'_> {
+    forward! { store:
+        fn get(&self, tree: TreeId, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>>;
+        fn scan(&self, tree: TreeId, bounds: Bounds<'_>, direction: Direction, visit: &mut Visitor<'_>) -> Result<()>;
+        fn peek(&self, tree: TreeId, key: &[u8]) -> Result<Option<Peek<'_>>>;
+        fn peek_scan(&self, tree: TreeId, bounds: Bounds<'_>, direction: Direction, visit: &mut PeekVisitor<'_>) -> Result<()>;
+    }
+
+    fn sums(&self, tree: TreeId, bounds: Bounds<'_>) -> Result<Sums> {
+        match self.ledger {
+            Some(_) => self.store.sums(tree, bounds),
+            None => self.store.inner.sums(tree, bounds),
+        }
+    }
+}
+
+impl Batch for CompressedBatch<'_> {
+    fn put(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> Result<()> {
+        let stored = self.encode(tree, value, |it| it.former_base(tree, key))?;
+        self.store.inner.put(tree, key, &stored)
+    }
+
+    fn put_near(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> Result<()> {
+        let stored = self.encode(tree, value, |_| None)?;
+        self.store.inner.put_near(tree, key, &stored)
+    }
+
+    fn append(&mut self, tree: TreeId, entries: &[Entry<'_>]) -> Result<()> {
+        let mut values = Vec::with_capacity(entries.len());
+        for (_, value) in entries {
+            values.push(self.encode(tree, value, |_| None)?);
+        }
+        let keys = entries.iter().map(|(key, _)| *key);
+        let stored = Vec::from_iter(keys.zip(values.iter().map(|value| &**value)));
+        self.store.inner.append(tree, &stored)
+    }
+
+    /// Moves the old value as it is stored, in the trees of records and changes.
+    fn put_and_keep(
+        &mut self,
+        tree: TreeId,
+        key: &[u8],
+        value: &[u8],
+        keep: Keep<'_>,
+    ) -> Result<()> {
+        let can_move = [tree, keep.tree].iter().all(|it| matches!(it.0, 1..=3))
+            && self.store.codec().tag.is_none();
+        let (is_encoded, former) = self.examine(tree, key)?;
+        let needs_form = is_encoded || form::is_encoded(keep.head);
+        let headed = needs_form.then(|| form::headed(keep.head)).flatten();
+        if !can_move || needs_form && headed.is_none() {
+            return put_with_copy(self, tree, key, value, keep);
+        }
+        if needs_form {
+            self.ledger.get_or_insert_default();
+        }
+        self.mark(former);
+        let stored = self.encode(tree, value, |_| former)?;
+        let head = headed.as_deref().unwrap_or(keep.head);
+        let keep = Keep { head, ..keep };
+        self.store.inner.put_and_keep(tree, key, &stored, keep)
+    }
+
+    fn delete(&mut self, tree: TreeId, key: &[u8]) -> Result<bool> {
+        let existed = self.store.inner.delete(tree, key)?;
+        self.deleted += u64::from(existed);
+        Ok(existed)
+    }
+
+    fn delete_range(&mut self, tree: TreeId, bounds: Bounds<'_>) -> Result<u64> {
+        let count = self.store.inner.delete_range(tree, bounds)?;
+        self.deleted += count;
+        Ok(count)
+    }
+
+    fn vacuum_step(&mut self) -> Result<bool> {
+        self.begin_sweep();
+        let Some(sweep) = &mut self.writer.sweep else {
+            return self.store.inner.vacuum_step();
+        };
+        let mut place = self.place.take().unwrap_or_else(|| sweep.place.clone());
+        let budget = SWEEP_STEP_ENTRIES + 2 * std::mem::take(&mut sweep.puts);
+        let unmarked = match place.step(&self.store, &mut sweep.marks, budget) {
+            Err(error) if error.is_damage() => {
+                tracing::warn!("keeping the bases that no value may need: {error}");
+                place.give_up();
+                Vec::new()
+            }
+            unmarked => unmarked?,
+        };
+        self.store.inner.use_reserve();
+        for id in unmarked {
+            self.store.inner.delete(OWN_TREE, &bases::key_of(id))?;
+            self.store.layer.cache.remove(id);
+            self.removed_bases += 1;
+        }
+        let has_ended = place.is_end();
+        self.place = Some(place);
+        Ok(!has_ended)
+    }
+
+    fn publish(self: Box<Self>, applied: Applied) -> Result<()> {
+        let Self {
+            mut store,
+            engine,
+            mut writer,
+            mut ledger,
+            stored_ledger,
+            place,
+            deleted,
+            removed_bases,
+        } = *self;
+        let ended = place.as_ref().filter(|it| it.is_end());
+        if let Some((place, ledger)) = ended.zip(ledger.as_mut()) {
+            place.settle(ledger);
+        }
+        if let Some(ledger) = ledger.filter(|it| Some(*it) != stored_ledger) {
+            ledger.store(&mut *store.inner)?;
+            engine.is_marked.store(true, Ordering::SeqCst);
+        }
+        store.inner.publish(applied)?;
+        let counters = &engine.layer.counters;
+        (counters.removed_bases).fetch_add(removed_bases, Ordering::Relaxed);
+        if deleted > 0 {
+            lock(&engine.sweeps).deleted += deleted;
+        }
+        if let Some(place) = ended {
+            // The vacuum begins before the sweep ends, so that nobody sees a gap.
+            if writer.sweep.take().is_some_and(|sweep| sweep.then_vacuum) {
+                engine.inner.start_vacuum(VacuumExtent::All);
+            }
+            let mut sweeps = lock(&engine.sweeps);
+            sweeps.is_running = false;
+            sweeps.values = place.values;
+        } else if let Some((sweep, place)) = writer.sweep.as_mut().zip(place) {
+            sweep.place = place;
+        }
+        Ok(())
+    }
+
+    fn read_ahead(&mut self, tree: TreeId, keys: &[&[u8]], whole: bool) {
+        // The beginning of an LZ4 block is known only after its decompression. A `Kv` needs no beginnings.
+        let codec = self.store.codec();
+        let whole = whole || codec.method == Method::Lz4 && codec.tag.is_none();
+        self.store.inner.read_ahead(tree, keys, whole);
+    }
+
+    fn keeps_without_copy(&self, length: usize) -> bool {
+        self.store.inner.keeps_without_copy(length)
+    }
+
+    fn prefetch(&self, tree: TreeId, keys: &[&[u8]]) {
+        self.store.inner.prefetch(tree, keys);
+    }
+
+    fn reserve(&mut self, bytes: usize) -> Result<()> {
+        self.store.inner.reserve(bytes)
+    }
+
+    fn use_reserve(&mut self) {
+        self.store.inner.use_reserve();
+    }
+}

@@ -1,0 +1,95 @@
+//! Keeps values that do not compress, such as encrypted ones, from costing time.
+
+use crate::tuning::{COMPRESSION_FAILURES_PER_SKIP, MAX_COMPRESSED_PERCENT, MAX_COMPRESSION_SKIPS};
+
+const SAMPLES: usize = 64;
+/// So many random bytes have 57 different values on average, and fewer than 50 once in 1,000 times. Base64 has 41.
+const RANDOM_DISTINCT: u32 = 50;
+
+/// Returns whether a sample of `bytes` is as varied as random ones are. It takes constant time.
+pub(crate) fn looks_random(bytes: &[u8]) -> bool {
+    let step = (bytes.len() / SAMPLES).max(1);
+    let mut seen = [false; 256];
+    for byte in bytes.iter().step_by(step).take(SAMPLES) {
+        seen[usize::from(*byte)] = true;
+    }
+    seen.into_iter().map(u32::from).sum::<u32>() >= RANDOM_DISTINCT
+}
+
+/// Makes attempts at compression rarer while they fail. One success ends that.
+#[derive(Debug, Clone, Default)]
+pub struct Backoff {
+    /// The failures since the last success.
+    failures: u32,
+    /// The inputs to pass over before the next attempt.
+    skips: u32,
+}
+
+impl Backoff {
+    /// Returns whether the next input is to be left as it is, without an attempt.
+    pub(crate) fn skips(&mut self) -> bool {
+        let skips = self.skips > 0;
+        self.skips = self.skips.saturating_sub(1);
+        skips
+    }
+
+    /// Returns whether an attempt to compress `input` is to be made.
+    pub fn admits(&mut self, input: &[u8]) -> bool {
+        !self.skips() && !looks_random(input)
+    }
+
+    /// Notes the lengths before and after an attempt. Returns whether it has saved enough.
+    pub fn judge(&mut self, plain: usize, compressed: usize) -> bool {
+        let has_paid = compressed <= plain * MAX_COMPRESSED_PERCENT / 100;
+        self.note(has_paid);
+        has_paid
+    }
+
+    /// Notes whether an attempt has saved enough.
+    pub(crate) fn note(&mut self, has_paid: bool) {
+        self.failures = self.failures.saturating_add(1);
+        if has_paid {
+            self.failures = 0;
+        }
+        self.skips = (self.failures / COMPRESSION_FAILURES_PER_SKIP).min(MAX_COMPRESSION_SKIPS);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::random;
+
+    #[test]
+    fn random_bytes_look_so_and_random_text_does_not() {
+        let mut state = 1;
+        let mut count_of = |length: usize, symbols: u64| {
+            let mut byte = |_| (random::next(&mut state) % symbols) as u8;
+            let mut value = || Vec::from_iter((0..length).map(&mut byte));
+            (0..1000).filter(|_| looks_random(&value())).count()
+        };
+        for length in [150, 10_000] {
+            assert!(count_of(length, 256) >= 990);
+            assert!(count_of(length, 64) <= 5);
+        }
+    }
+
+    #[test]
+    fn failures_make_attempts_rare_but_never_end_them() {
+        let mut backoff = Backoff::default();
+        let mut attempts_in = |inputs: u32, has_paid: bool| {
+            let mut attempts = 0;
+            for _ in 0..inputs {
+                if !backoff.skips() {
+                    backoff.note(has_paid);
+                    attempts += 1;
+                }
+            }
+            attempts
+        };
+        assert_eq!(attempts_in(8, false), 8);
+        attempts_in(100_000, false);
+        assert_eq!(attempts_in(10 * (MAX_COMPRESSION_SKIPS + 1), false), 10);
+        assert!(attempts_in(1000, true) >= 1000 - MAX_COMPRESSION_SKIPS);
+    }
+}
