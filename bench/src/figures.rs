@@ -5,6 +5,7 @@ use serde_json::Value;
 use crate::plot::{Axis, Estimate, Plot};
 use crate::summary;
 use crate::table::grouped;
+use crate::workload::corpus::Corpus;
 
 /// Returns a number, or NaN if there is none. A plot leaves NaN out.
 pub(crate) fn number(value: &Value) -> f64 {
@@ -49,10 +50,13 @@ pub(crate) fn settings(run: &Value) -> String {
         format!("{keys} keys, ")
     };
     let size = run["value_size"].to_string().replace('"', "");
+    let values = if Corpus::is_name(&size) {
+        "real values".to_owned()
+    } else {
+        format!("{size}-byte values")
+    };
     let seconds = &run["seconds"];
-    format!(
-        "{clients} clients on {conns} connections, {keys}{size}-byte values, {seconds} s a run."
-    )
+    format!("{clients} clients on {conns} connections, {keys}{values}, {seconds} s a run.")
 }
 
 /// Returns the plots of the rate and of the latency over time, each with the end of its file's name.

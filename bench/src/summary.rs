@@ -331,10 +331,10 @@ pub(crate) fn print_shape(shape: &LoadShape) {
         None => format!("{:.1} s", shape.duration.as_secs_f64()),
     };
     println!(
-        "{} clients on {} connections, {}-byte values, {} keys{keys}, {length} after {:.1} s of warm-up{rate}{compaction}",
+        "{} clients on {} connections, {}, {} keys{keys}, {length} after {:.1} s of warm-up{rate}{compaction}",
         shape.clients,
         shape.conns,
-        shape.value_size,
+        shape.value_size.describe(),
         grouped(f64::from(shape.keys)),
         shape.warmup.as_secs_f64()
     );

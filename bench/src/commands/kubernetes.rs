@@ -21,7 +21,7 @@ use crate::table::{Table, grouped};
 use crate::usage::{require, some, some_time};
 use crate::workload::description::OpMix;
 use crate::workload::shape::LoadShape;
-use crate::workload::value::MIN_VALUE_SIZE;
+use crate::workload::value::{MIN_VALUE_SIZE, ValueSize};
 
 /// The load generator's flags for reads and writes of Kubernetes objects. An API server has 61 connections,
 /// one for each type of resource.
@@ -59,6 +59,10 @@ impl KubernetesArgs {
     fn parts(&self) -> [Vec<Load>; 2] {
         let part = |ops: &[OpMix], flags: &str| {
             let mut shape = LoadShape::of(&format!("{flags} --value-size {}", self.value_size));
+            shape.value_size = self
+                .whole
+                .values
+                .map_or(shape.value_size, ValueSize::of_corpus);
             shape.duration = self.duration;
             shape.warmup = self.duration / 8;
             series::compared(ops, &shape, true)

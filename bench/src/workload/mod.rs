@@ -7,9 +7,10 @@
 //! - [`slots`] has the clients of a thread. [`counts`] and [`timeline`] keep their latencies.
 //! - [`value`] makes values that prove which write they belong to, and [`ledger`] keeps the newest
 //!   known write of each key. Every answer is checked against both. [`range`] checks the keys of a
-//!   long answer, and [`deliveries`] the events of watchers.
+//!   long answer, and [`deliveries`] the events of watchers. [`corpus`] has real values.
 
 pub(crate) mod choice;
+pub(crate) mod corpus;
 pub(crate) mod counts;
 pub(crate) mod deliveries;
 pub(crate) mod description;

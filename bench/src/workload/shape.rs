@@ -40,9 +40,15 @@ pub(crate) struct LoadShape {
     /// Connections that the clients share evenly.
     #[arg(long, default_value_t = 100, value_parser = some::<usize>)]
     pub(crate) conns: usize,
-    /// Bytes of each value, or a range such as 100-10000. Sizes in a range are log-uniform: here, those up
-    /// to 1000 are as frequent as those above.
-    #[arg(long, value_name = "BYTES", default_value = "256")]
+    /// Bytes of each random value, or a range such as 100-10000. Sizes in a range are log-uniform: here, those up
+    /// to 1000 are as frequent as those above. Or real values: `objects` for generated ones like those of Kubernetes, or a
+    /// file with the output of `etcdctl watch "" --prefix --rev 1 -w json`.
+    #[arg(
+        long,
+        visible_alias = "values",
+        value_name = "BYTES",
+        default_value = "256"
+    )]
     pub(crate) value_size: ValueSize,
     /// The protocol of the measured operations.
     #[arg(long, value_enum, default_value_t = Protocol::Own)]

@@ -4,6 +4,9 @@
 //! write, the tag is a hash of key and sequence, and the filler follows from the tag. So a value
 //! alone shows its key and its write, and any changed bit is found. The sequence also determines the
 //! length. A value below 16 bytes has 5 bytes of the sequence and 3 of the tag.
+//!
+//! A real value is `sequence u64 | tag u64 | number of the write to its key u32 | version`, with a version from a
+//! [`Corpus`]. Its tag covers that number too.
 
 use std::fmt::{self, Display, Formatter};
 use std::ops::RangeInclusive;
@@ -11,6 +14,7 @@ use std::str::FromStr;
 
 use serde::{Serialize, Serializer};
 
+use super::corpus::Corpus;
 use super::ranks::{LengthDistribution, Lengths};
 use crate::random::{fraction, hash};
 
@@ -20,17 +24,21 @@ pub(crate) const MIN_VALUE_SIZE: usize = 8;
 const MAX_RECORD_SIZE: usize = 16 << 20;
 /// Minimum bytes of a value that has all bits of its sequence number and checksum.
 const FULL_HEAD_BYTES: usize = 16;
+/// Bytes of a real value before its version.
+const REAL_HEAD_BYTES: usize = FULL_HEAD_BYTES + size_of::<u32>();
 /// Number of bits of the sequence number in a value below [`FULL_HEAD_BYTES`].
 const SHORT_SEQUENCE_BITS: u32 = 40;
 
 /// The sizes of values: one size, or a range of them. In a range the logarithms are uniform, so that
-/// 100 to 1,000 bytes are as frequent as 1,000 to 10,000.
+/// 100 to 1,000 bytes are as frequent as 1,000 to 10,000. Real values have the sizes of their corpus.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct ValueSize {
     pub(crate) least: usize,
     pub(crate) most: usize,
     /// The number of fields and their lengths, if the size is their sum instead of log-uniform.
     fields: Option<(u32, Lengths)>,
+    /// The source of real values. Without it, they are random.
+    pub(crate) corpus: Option<&'static Corpus>,
 }
 
 impl ValueSize {
@@ -53,6 +61,7 @@ impl ValueSize {
                 least: least.clamp(MIN_VALUE_SIZE, most),
                 most,
                 fields: Some((count, Lengths::new(distribution, lengths))),
+                corpus: None,
             },
         })
     }
@@ -65,7 +74,41 @@ impl ValueSize {
         }
     }
 
-    /// Returns the size of the value of one write.
+    /// Returns the sizes of real values.
+    pub(crate) fn of_corpus(corpus: &'static Corpus) -> Self {
+        Self {
+            // A log may compress all but these bytes.
+            least: FULL_HEAD_BYTES,
+            most: REAL_HEAD_BYTES + corpus.lengths().max().unwrap_or(0),
+            fields: None,
+            corpus: Some(corpus),
+        }
+    }
+
+    /// Describes the values for a heading.
+    pub(crate) fn describe(self) -> String {
+        match self.corpus {
+            Some(corpus) => format!(
+                "real values of {:.0} bytes on average ({})",
+                self.mean(),
+                corpus.name
+            ),
+            None => format!("{self}-byte values"),
+        }
+    }
+
+    /// Replaces `out` by the value of the next write to `key`.
+    pub(crate) fn fill(&self, out: &mut Vec<u8>, key: u32, sequence: u64) {
+        let Some(corpus) = self.corpus else {
+            return fill(out, self.of(sequence), key, sequence);
+        };
+        let write = corpus.next_write(key);
+        out.clear();
+        out.extend_from_slice(&real_head(key, sequence, write));
+        corpus.version(key, write).push_to(out);
+    }
+
+    /// Returns the size of the random value of one write.
     pub(crate) fn of(&self, sequence: u64) -> usize {
         let Self { least, most, .. } = *self;
         if least == most {
@@ -83,6 +126,9 @@ impl ValueSize {
     /// Returns the mean size of many writes.
     pub(crate) fn mean(self) -> f64 {
         const WRITES: u64 = 10_000;
+        if let Some(corpus) = self.corpus {
+            return REAL_HEAD_BYTES as f64 + corpus.mean_length();
+        }
         (0..WRITES).map(|write| self.of(write)).sum::<usize>() as f64 / WRITES as f64
     }
 }
@@ -93,6 +139,7 @@ impl From<usize> for ValueSize {
             least: size,
             most: size,
             fields: None,
+            corpus: None,
         }
     }
 }
@@ -101,24 +148,30 @@ impl FromStr for ValueSize {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
+        if Corpus::is_name(text) {
+            return Corpus::named(text).map(Self::of_corpus);
+        }
         let (least, most) = text.split_once('-').unwrap_or((text, text));
         match (least.parse(), most.parse()) {
             (Ok(least), Ok(most)) if (MIN_VALUE_SIZE..=most).contains(&least) => Ok(Self {
                 least,
                 most,
                 fields: None,
+            corpus: None,
             }),
             (Ok(_), Ok(_)) => Err(format!(
                 "the smallest size must be at least {MIN_VALUE_SIZE}, because each value has a sequence number and a checksum, and at most the largest"
             )),
-            _ => Err("expected bytes such as 256, or a range such as 100-10000".to_owned()),
+            _ => Err("expected bytes such as 256, a range such as 100-10000, `objects`, or the path of a recording".to_owned()),
         }
     }
 }
 
 impl Display for ValueSize {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        if self.least == self.most {
+        if let Some(corpus) = self.corpus {
+            f.write_str(&corpus.name)
+        } else if self.least == self.most {
             write!(f, "{}", self.least)
         } else {
             write!(f, "{}-{}", self.least, self.most)
@@ -127,7 +180,7 @@ impl Display for ValueSize {
 }
 
 impl Serialize for ValueSize {
-    /// Writes one size as a number, and a range as text.
+    /// Writes one size as a number, and a range or a corpus as text.
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         if self.least == self.most {
             serializer.serialize_u64(self.least as u64)
@@ -139,6 +192,21 @@ impl Serialize for ValueSize {
 
 fn tag(key: u32, sequence: u64) -> u64 {
     hash(hash(u64::from(key)) ^ sequence)
+}
+
+fn real_head(key: u32, sequence: u64, write: u32) -> [u8; REAL_HEAD_BYTES] {
+    let mut head = [0; REAL_HEAD_BYTES];
+    head[..8].copy_from_slice(&sequence.to_le_bytes());
+    head[8..16].copy_from_slice(&hash(tag(key, sequence) ^ u64::from(write)).to_le_bytes());
+    head[16..].copy_from_slice(&write.to_le_bytes());
+    head
+}
+
+/// Returns whether `value` is the real value of a write to `key`.
+fn is_real(value: &[u8], corpus: &Corpus, key: u32, sequence: u64) -> Option<bool> {
+    let (head, version) = value.split_first_chunk::<REAL_HEAD_BYTES>()?;
+    let write = u32::from_le_bytes(*head.last_chunk()?);
+    Some(*head == real_head(key, sequence, write) && corpus.version(key, write).is(version))
 }
 
 /// Returns word `index` of the filler. It does not compress.
@@ -177,6 +245,11 @@ pub(super) fn sequence_of(value: &[u8]) -> Option<u64> {
 /// Returns the sequence in `value`. Fails unless every byte is as this program wrote it to `key`.
 pub(crate) fn check(value: &[u8], sizes: ValueSize, key: u32) -> Result<u64, String> {
     let sequence = sequence_of(value).ok_or_else(|| format!("only {} bytes", value.len()))?;
+    if let Some(corpus) = sizes.corpus {
+        let is_right = is_real(value, corpus, key, sequence) == Some(true);
+        let wrong = || format!("the value of no write to this key (sequence {sequence})");
+        return is_right.then_some(sequence).ok_or_else(wrong);
+    }
     let size = sizes.of(sequence);
     if value.len() != size {
         return Err(format!("{} bytes instead of {size}", value.len()));
@@ -208,10 +281,12 @@ mod tests {
 
     #[test]
     fn any_changed_bit_shows() {
-        for sizes in ["8", "15", "16", "17", "24", "31", "256", "16-300"] {
+        for sizes in [
+            "8", "15", "16", "17", "24", "31", "256", "16-300", "objects",
+        ] {
             let sizes: ValueSize = sizes.parse().unwrap();
             let mut value = Vec::new();
-            fill(&mut value, sizes.of(1234), 7, 1234);
+            sizes.fill(&mut value, 7, 1234);
             assert!((sizes.least..=sizes.most).contains(&value.len()));
             assert_eq!(check(&value, sizes, 7), Ok(1234));
             assert!(check(&value, sizes, 8).is_err(), "another key's value");

@@ -21,7 +21,7 @@ use varve_etcd_api::{
 };
 use varve_types::KeyRange;
 
-use super::objects::{ChangeSum, ObjectKind, ObjectWrite, Objects};
+use super::objects::{ChangeSum, Contents, ObjectKind, ObjectWrite, Objects, is_whole};
 use crate::drivers::balancer::Balancer;
 use crate::drivers::etcd::{COMPACT, RANGE, TXN, WATCH, framed, next_chunk, next_events};
 use crate::tuning::{
@@ -43,12 +43,13 @@ pub(super) struct ClusterSize {
     objects: [usize; 3],
     writes_per_second: [f64; 3],
     servers: usize,
+    contents: Contents,
 }
 
 impl ClusterSize {
     /// Returns the load of a Kubernetes cluster with `nodes` nodes. `papers/control-plane.md` has the
     /// sources.
-    pub(super) fn new(nodes: u32, is_full_size: bool) -> Self {
+    pub(super) fn new(nodes: u32, is_full_size: bool, contents: Contents) -> Self {
         let count = nodes as usize;
         let nodes = f64::from(nodes);
         let (pods, seconds, servers) = if is_full_size {
@@ -60,12 +61,14 @@ impl ClusterSize {
             objects: [count, count, count * pods],
             writes_per_second: [nodes / 10.0, nodes / 300.0, nodes / seconds],
             servers,
+            contents,
         }
     }
 
     pub(super) fn bytes_per_second(&self) -> f64 {
-        let bytes =
-            |kind: ObjectKind| self.writes_per_second[kind as usize] * kind.value_bytes() as f64;
+        let bytes = |kind: ObjectKind| {
+            self.writes_per_second[kind as usize] * self.contents.mean_bytes(kind)
+        };
         ObjectKind::ALL.map(bytes).iter().sum()
     }
 }
@@ -106,7 +109,8 @@ impl ApiServers {
         let latencies = Histogram::new_with_max(3_600_000_000, 2).map_err(|it| it.to_string())?;
         let mut all = Self {
             model,
-            objects: ObjectKind::ALL.map(|it| Objects::new(it, model.objects[it as usize]).into()),
+            objects: ObjectKind::ALL
+                .map(|it| Objects::new(it, model.objects[it as usize], model.contents).into()),
             resources: (0..model.servers).map(resources).collect(),
             endpoints,
             revision: Cell::new(0),
@@ -347,7 +351,7 @@ async fn list_pods(endpoints: &[String]) -> Outcome {
                 page.merge(input.split_to(length).freeze())
                     .map_err(|it| it.to_string())?;
                 if let Some(pod) = page.kvs.pop() {
-                    missing -= i64::from(pod.value.len() == ObjectKind::Pod.value_bytes());
+                    missing -= i64::from(is_whole(&pod.value));
                     request.key = [&pod.key[..], b"\0"].concat().into();
                 }
             }

@@ -9,11 +9,12 @@ use clap::Args;
 use serde::Serialize;
 use serde_json::json;
 use tokio::time::{sleep, sleep_until};
-use varve_harness::Result;
 use varve_harness::duration::parse_duration;
 use varve_harness::interrupt::unless_interrupted;
+use varve_harness::{Error, Result};
 
 use self::load::{ApiServers, ClusterSize};
+use self::objects::Contents;
 use crate::cluster::{Cluster, SpawnArgs};
 use crate::drivers::system::{System, TargetKind};
 use crate::drivers::{Admin, Chore};
@@ -24,6 +25,7 @@ use crate::size::Size;
 use crate::table::Table;
 use crate::tuning::FINAL_HEALTH_TIMEOUT;
 use crate::usage::require;
+use crate::workload::corpus::Corpus;
 
 /// The p99 latency of updates of Kubernetes Lease objects, in milliseconds, at which a trial fails as too
 /// slow.
@@ -52,6 +54,10 @@ pub(crate) struct ControlPlaneArgs {
     /// The stores to benchmark (etcd or varve-etcd), each as NAME, or as NAME=PATH to choose its executable.
     #[arg(default_values = ["etcd", "varve-etcd"], value_name = "SYSTEM")]
     pub(crate) systems: Vec<System>,
+    /// Use real values, except in the measurements of watches: `objects` for generated ones, or a file with the
+    /// output of `etcdctl watch "" --prefix --rev 1 -w json`.
+    #[arg(long, value_name = "CORPUS", value_parser = Corpus::named)]
+    pub(crate) values: Option<&'static Corpus>,
     /// Search for the largest Kubernetes cluster that passes, starting from the sizes of --cluster-nodes.
     #[arg(long, requires = "cluster_nodes")]
     search: bool,
@@ -99,7 +105,9 @@ pub(crate) async fn run(
     let rule = "--duration must span four compactions, at least 500ms apart";
     let allowed = Duration::from_millis(500)..=time / 4;
     require(allowed.contains(&compact_every), rule)?;
-    let parameters = json!({"nodes": members, "seconds": time.as_secs_f64(), "compact_seconds": compact_every.as_secs_f64()});
+    let contents = Contents::of(args.values).map_err(Error::Usage)?;
+    let values = args.values.map(|corpus| &corpus.name);
+    let parameters = json!({"nodes": members, "values": values, "seconds": time.as_secs_f64(), "compact_seconds": compact_every.as_secs_f64()});
     let mut runner = Runner::new(Some(spawn), output, parameters)?;
     let mut trials = Vec::new();
     runner.spawn.has_tls = true;
@@ -117,7 +125,13 @@ pub(crate) async fn run(
             };
             unless_interrupted(async {
                 let mut cluster = runner.start(&program, members).await?;
-                let measured = trial.measure(&mut cluster, time, compact_every, args.kill_member);
+                let measured = trial.measure(
+                    &mut cluster,
+                    contents,
+                    time,
+                    compact_every,
+                    args.kill_member,
+                );
                 trial.failure = measured.await.err();
                 Ok(())
             })
@@ -162,12 +176,13 @@ impl Trial {
     async fn measure(
         &mut self,
         cluster: &mut Cluster,
+        contents: Contents,
         time: Duration,
         compact_every: Duration,
         kills: bool,
     ) -> std::result::Result<(), String> {
         let members = cluster.endpoints().len();
-        let model = ClusterSize::new(self.cluster_nodes, members > 1);
+        let model = ClusterSize::new(self.cluster_nodes, members > 1, contents);
         let servers = ApiServers::fill(model, cluster.endpoints()).await?;
         let mut settled_bytes = 0;
         let mut cpu = cluster.cpu_nanos();

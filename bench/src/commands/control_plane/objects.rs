@@ -6,6 +6,7 @@ use bytes::{Buf, BufMut, Bytes};
 use varve_etcd_api::{Compare, CompareField, Enum, Event, RequestOp, TxnRequest};
 
 use crate::random::{Random, hash};
+use crate::workload::corpus::Corpus;
 
 /// Writes in the life of a pod: it is created, updated three times and deleted.
 const POD_WRITES: u32 = 5;
@@ -15,6 +16,9 @@ const RANDOM_BYTES: usize = 64;
 /// Size in bytes of the pregenerated data from which object values are sliced at random offsets. The buffer
 /// is one value longer, so that every slice fits.
 const TEXT_BYTES: usize = 1 << 20;
+
+/// Bytes at the start of each value: its slot, the time at which its write was due, and its length.
+const HEAD_BYTES: usize = 4 + 8 + 4;
 
 /// A type of object.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -31,9 +35,37 @@ impl ObjectKind {
         ["/registry/leases/", "/registry/minions/", "/registry/pods/"][self as usize]
     }
 
-    pub(super) fn value_bytes(self) -> usize {
+    fn value_bytes(self) -> usize {
         [500, 30_000, 10_000][self as usize]
     }
+}
+
+/// The real values of each [`ObjectKind`], or none for those of one size that resemble no other.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Contents([Option<&'static Corpus>; 3]);
+
+impl Contents {
+    /// Fails if `corpus` lacks a kind.
+    pub(super) fn of(corpus: Option<&Corpus>) -> Result<Self, String> {
+        let mut contents = Self::default();
+        for (kind, part) in ObjectKind::ALL.into_iter().zip(&mut contents.0) {
+            // A cluster may have another prefix than /registry.
+            let folder = kind.prefix().trim_start_matches("/registry");
+            let found = corpus.map(|it| it.with_keys(folder)).transpose()?;
+            *part = found.map(|it| &*Box::leak(Box::new(it)));
+        }
+        Ok(contents)
+    }
+
+    pub(super) fn mean_bytes(self, kind: ObjectKind) -> f64 {
+        self.0[kind as usize].map_or(kind.value_bytes() as f64, Corpus::mean_length)
+    }
+}
+
+/// Returns whether a value is as long as it says.
+pub(super) fn is_whole(value: &[u8]) -> bool {
+    let head = value.first_chunk::<HEAD_BYTES>();
+    head.is_some_and(|head| head.ends_with(&(value.len() as u32).to_be_bytes()))
 }
 
 /// The place of one object. A deleted pod leaves it to one with another name.
@@ -79,13 +111,14 @@ pub(super) struct Objects {
     turn: usize,
     random: Random,
     text: Vec<u8>,
+    corpus: Option<&'static Corpus>,
     /// The count and checksum of the acknowledged writes, for comparison with the watch events.
     pub(super) written: ChangeSum,
 }
 
 impl Objects {
     /// Plans `count` objects, none of which exists yet.
-    pub(super) fn new(kind: ObjectKind, count: usize) -> Self {
+    pub(super) fn new(kind: ObjectKind, count: usize, contents: Contents) -> Self {
         let mut random = Random::new(kind as u64);
         let byte = |at: usize| match at % 128 {
             ..RANDOM_BYTES => random.next_u64() as u8,
@@ -108,6 +141,7 @@ impl Objects {
             turn: 0,
             random,
             text,
+            corpus: contents.0[kind as usize],
             written: ChangeSum::default(),
         }
     }
@@ -144,11 +178,19 @@ impl Objects {
             write.request_delete_range.get_or_insert_default().key = key.clone();
             state.deleted = due;
         } else {
-            let mut value = Vec::with_capacity(self.kind.value_bytes());
-            value.put_u32(slot as u32);
-            value.put_u64(due.as_micros() as u64);
-            let text = &self.text[self.random.below(TEXT_BYTES as u32) as usize..];
-            value.put_slice(&text[value.len()..self.kind.value_bytes()]);
+            let mut value = vec![0; HEAD_BYTES];
+            if let Some(corpus) = self.corpus {
+                let write = corpus.next_write(slot as u32);
+                corpus.version(slot as u32, write).push_to(&mut value);
+            } else {
+                let text = &self.text[self.random.below(TEXT_BYTES as u32) as usize..];
+                value.put_slice(&text[HEAD_BYTES..self.kind.value_bytes()]);
+            }
+            let length = value.len() as u32;
+            let mut head = &mut value[..HEAD_BYTES];
+            head.put_u32(slot as u32);
+            head.put_u64(due.as_micros() as u64);
+            head.put_u32(length);
             let put = write.request_put.get_or_insert_default();
             put.key = key.clone();
             put.value = value.into();
@@ -181,7 +223,6 @@ impl Objects {
     pub(super) fn see(&self, event: &Event, seen: &mut ChangeSum) -> Option<Duration> {
         let new = event.kv.as_ref()?;
         let old = event.prev_kv.as_ref();
-        let is_whole = |value: &[u8]| value.len() == self.kind.value_bytes();
         let is_deletion = new.version == 0;
         let mut value = &(if is_deletion { old? } else { new }).value[..];
         if !is_whole(value) || old.is_some_and(|old| !is_whole(&old.value)) {
@@ -206,7 +247,7 @@ mod tests {
 
     #[test]
     fn a_lost_event_or_previous_value_changes_the_sum() {
-        let mut pods = Objects::new(ObjectKind::Pod, 1);
+        let mut pods = Objects::new(ObjectKind::Pod, 1, Contents::default());
         let mut events = Vec::<Event>::new();
         for revision in 2..8 {
             let write = pods.begin(0, Duration::ZERO);

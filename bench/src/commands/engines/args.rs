@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use clap::{Args, value_parser};
 use itertools::Itertools;
+use varve_engine::backend::Settings;
+use varve_engine::backend::compressed::DELTAS;
 use varve_harness::duration::parse_duration;
 use varve_harness::{Error, Result};
 
@@ -86,8 +88,15 @@ impl StepArgs {
 #[derive(Debug, Clone, Args)]
 pub(crate) struct DataArgs {
     /// Size of each value in bytes. Operation mixes (--op) also accept a range such as 100-10000, for a
-    /// random size per write.
-    #[arg(long, value_name = "BYTES", default_value = "256")]
+    /// random size per write. Or real values: `objects` for generated ones like those of Kubernetes, or a
+    /// file with the output of `etcdctl watch "" --prefix --rev 1 -w json`. Then Varve stores deltas, and RocksDB uses
+    /// LZ4 and zstd, unless their settings say otherwise.
+    #[arg(
+        long,
+        visible_alias = "values",
+        value_name = "BYTES",
+        default_value = "256"
+    )]
     pub(crate) value_size: ValueSize,
     /// Number of operations per committed batch. In a mixed workload, reads count toward it as well as
     /// writes.
@@ -118,7 +127,7 @@ impl DataArgs {
         let bytes = self.batch.saturating_mul(self.value_size.least + 64);
         let rule = "--batch times --value-size must be below 4 MiB";
         require(bytes <= MAX_BATCH_BYTES, rule)?;
-        let rule = "a range as --value-size needs `engines --op`";
+        let rule = "a range as --value-size, and real values, need `engines --op`";
         require(self.value_size.least == self.value_size.most, rule)
     }
 }
@@ -274,7 +283,9 @@ impl EnginesArgs {
 
     /// Returns the mixes to measure, or none for the usual steps.
     pub(super) fn mixes(&self) -> Vec<Description> {
-        let needs_mix = self.step.settle.is_some() || !self.properties.is_empty();
+        let needs_mix = self.step.settle.is_some()
+            || !self.properties.is_empty()
+            || self.data.value_size.corpus.is_some();
         let usual = if self.properties.have_operations() {
             OpMix::Workload
         } else {
@@ -330,13 +341,39 @@ impl EnginesArgs {
         }
         names.extend(self.engine.iter().map(|engine| format!("varve-{engine}")));
         names.extend(self.baseline.clone());
-        names.into_iter().unique().collect()
+        names
+            .iter()
+            .map(|name| self.compressing(name))
+            .unique()
+            .collect()
+    }
+
+    /// Returns the name of an engine with its usual compression, if the values are real and the name sets none.
+    fn compressing(&self, name: &str) -> String {
+        let (engine, mut settings) = Settings::split(name);
+        let usual: &[(&str, &str)] = match engine {
+            "btree" | "varve-btree" => &[(DELTAS, "true")],
+            "rocksdb" => &[
+                ("compression", "kLZ4Compression"),
+                ("bottommost_compression", "kZSTD"),
+            ],
+            _ => &[],
+        };
+        let is_set = |(name, _): (&str, &str)| {
+            [DELTAS, "options_file"].contains(&name) || name.contains("compression")
+        };
+        if self.data.value_size.corpus.is_none() || settings.iter().any(is_set) {
+            return name.to_owned();
+        }
+        usual
+            .iter()
+            .for_each(|(name, value)| settings.set(name, value));
+        format!("{engine}{settings}")
     }
 
     pub(super) fn baseline(&self) -> String {
-        self.baseline
-            .clone()
-            .unwrap_or_else(|| self.names().remove(0))
+        let named = self.baseline.as_deref().map(|name| self.compressing(name));
+        named.unwrap_or_else(|| self.names().remove(0))
     }
 
     /// Returns the rows of the tables. Those that are compared are neighbours.

@@ -117,21 +117,28 @@ impl Values {
     /// Appends the value of key `number` after update `round`. Round 0 is the load.
     pub fn push(&self, number: u32, round: u32, out: &mut Vec<u8>) {
         out.extend_from_slice(&Self::head(number, round));
-        out.extend_from_slice(self.rest(number, round));
+        match self.sizes.corpus {
+            Some(corpus) => corpus.version(number, round).push_to(out),
+            None => out.extend_from_slice(self.rest(number, round)),
+        }
     }
 
     /// Returns key `number` with its value of the load.
     pub(super) fn entry(&self, number: u32) -> (Key, Vec<u8>) {
-        let mut value = Vec::with_capacity(self.size());
+        let mut value = Vec::with_capacity(self.sizes.least);
         self.push(number, 0, &mut value);
         (key(number), value)
     }
 
     /// Returns whether `value` is the value of key `number` after update `round`.
     pub fn is(&self, number: u32, round: u32, value: &[u8]) -> bool {
-        value.split_at_checked(MIN_VALUE_SIZE).is_some_and(|parts| {
-            parts.0 == Self::head(number, round) && parts.1 == self.rest(number, round)
-        })
+        let is_rest = |rest: &[u8]| match self.sizes.corpus {
+            Some(corpus) => corpus.version(number, round).is(rest),
+            None => rest == self.rest(number, round),
+        };
+        value
+            .strip_prefix(&Self::head(number, round))
+            .is_some_and(is_rest)
     }
 
     /// Returns the number and the round at the start of `value`.

@@ -129,10 +129,11 @@ fn parameters(args: &EnginesArgs) -> Value {
 
 /// Describes the load.
 fn settings(args: &EnginesArgs) -> String {
-    let kind = if args.data.compressible {
-        "compressible"
-    } else {
-        "random"
+    let size = args.data.value_size;
+    let values = match size.corpus {
+        Some(_) => size.describe(),
+        None if args.data.compressible => format!("compressible values of {size} bytes"),
+        None => format!("random values of {size} bytes"),
     };
     let batch = grouped(args.data.batch as f64);
     let load = if args.mixes().is_empty() {
@@ -148,10 +149,9 @@ fn settings(args: &EnginesArgs) -> String {
         .step_time
         .map(|time| format!(" Steps after the load end after {time:?}."));
     format!(
-        "Keys of {} bytes, {kind} values of {} bytes, {load}{} An engine that takes cache_mib gets {} \
+        "Keys of {} bytes, {values}, {load}{} An engine that takes cache_mib gets {} \
          unless its name sets it; Varve and SQLite checkpoint after {} MiB of log.",
         args.properties.common().key_bytes,
-        args.data.value_size,
         time.unwrap_or_default(),
         args.budget(0).cache_mib,
         args.data.store.checkpoint_log_mib,

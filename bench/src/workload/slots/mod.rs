@@ -203,8 +203,8 @@ impl Worker {
             OpKind::Put { .. } | OpKind::Update { .. } => {
                 slot.sequence = self.sequence;
                 self.sequence += self.sequence_step;
-                let size = self.value_size.of(slot.sequence);
-                value::fill(&mut self.value, size, slot.key, slot.sequence);
+                self.value_size
+                    .fill(&mut self.value, slot.key, slot.sequence);
                 self.ledger.issued(slot.key);
             }
             OpKind::Delete => self.ledger.deletion_issued(slot.key),

@@ -1,0 +1,194 @@
+//! Real values: the versions of objects, from a [`recording`] or from the generator of [`objects`].
+//!
+//! All versions lie on a *tape*, object after object. Each key starts at another place, and each of its writes takes
+//! the next version. So each recorded change is written equally often, and as many writes begin a new object as in the
+//! recording.
+//!
+//! A load has more keys and writes than the tape. Repeating its bytes would let a store keep them only once. So each
+//! further *copy* of the tape has its bytes exchanged, and resembles no other. That is harder for a store than one
+//! large cluster, whose objects all resemble each other.
+
+mod objects;
+mod recording;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use parking_lot::Mutex;
+
+use crate::random::hash;
+
+/// The name of the generated corpus.
+const OBJECTS: &str = "objects";
+/// Keys whose numbers differ by a multiple of this share their count of writes.
+const COUNTED_KEYS: usize = 1 << 20;
+
+/// The versions of each key, oldest first.
+type History = BTreeMap<Vec<u8>, Vec<Vec<u8>>>;
+
+/// The versions of some objects.
+pub(crate) struct Corpus {
+    /// The argument that has named it.
+    pub(crate) name: String,
+    history: History,
+    /// Each version, with its number within its object.
+    tape: Vec<(Vec<u8>, u32)>,
+    /// The distance between the starts of two keys. So a copy has about as many keys as there are objects.
+    stride: u64,
+    writes: Vec<AtomicU32>,
+}
+
+impl std::fmt::Debug for Corpus {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.name)
+    }
+}
+
+impl PartialEq for Corpus {
+    fn eq(&self, other: &Self) -> bool {
+        self.name == other.name
+    }
+}
+
+/// One version in one copy of the tape.
+#[derive(Clone, Copy)]
+pub(crate) struct Version<'c> {
+    bytes: &'c [u8],
+    mask: u8,
+    shift: u8,
+}
+
+impl Version<'_> {
+    pub(crate) fn len(self) -> usize {
+        self.bytes.len()
+    }
+
+    fn bytes(self) -> impl Iterator<Item = u8> {
+        let exchanged = move |byte: &u8| (byte ^ self.mask).wrapping_add(self.shift);
+        self.bytes.iter().map(exchanged)
+    }
+
+    pub(crate) fn push_to(self, out: &mut Vec<u8>) {
+        out.extend(self.bytes());
+    }
+
+    pub(crate) fn is(self, value: &[u8]) -> bool {
+        // Without an early end, the compiler compares many bytes at once.
+        let pairs = self.bytes().zip(value);
+        value.len() == self.len() && pairs.fold(0, |found, (one, other)| found | (one ^ other)) == 0
+    }
+}
+
+impl Corpus {
+    /// Returns the generated corpus, or that of a file. A process reads each file once.
+    pub(crate) fn named(name: &str) -> Result<&'static Self, String> {
+        static LOADED: Mutex<Vec<&Corpus>> = Mutex::new(Vec::new());
+        let mut loaded = LOADED.lock();
+        if let Some(corpus) = loaded.iter().find(|it| it.name == name) {
+            return Ok(corpus);
+        }
+        let history = match name {
+            OBJECTS => objects::generate(),
+            path => recording::read_file(Path::new(path))?,
+        };
+        let corpus = Box::leak(Box::new(Self::of(name, history)?));
+        loaded.push(corpus);
+        Ok(corpus)
+    }
+
+    /// Returns whether `text` is meant as the name of a corpus.
+    pub(crate) fn is_name(text: &str) -> bool {
+        text == OBJECTS || text.contains(['/', '.']) || Path::new(text).is_file()
+    }
+
+    fn of(name: &str, history: History) -> Result<Self, String> {
+        let numbered = |versions: &Vec<Vec<u8>>| Vec::from_iter(versions.iter().cloned().zip(0..));
+        let tape = Vec::from_iter(history.values().flat_map(numbered));
+        if tape.is_empty() {
+            return Err(format!("{name} has no put"));
+        }
+        Ok(Self {
+            name: name.to_owned(),
+            stride: tape.len().div_ceil(history.len()) as u64,
+            history,
+            tape,
+            writes: Vec::from_iter((0..COUNTED_KEYS).map(|_| AtomicU32::new(0))),
+        })
+    }
+
+    /// Returns the objects whose keys contain `part`. Fails if there are none.
+    pub(crate) fn with_keys(&self, part: &str) -> Result<Self, String> {
+        let has_part = |key: &[u8]| key.windows(part.len()).any(|it| it == part.as_bytes());
+        let mut history = self.history.clone();
+        history.retain(|key, _| has_part(key));
+        Self::of(&format!("{} under {part}", self.name), history)
+    }
+
+    /// Returns the number of the next write to `key`, counted from 0.
+    pub(crate) fn next_write(&self, key: u32) -> u32 {
+        self.writes[key as usize % COUNTED_KEYS].fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Returns what a write to `key` puts.
+    pub(crate) fn version(&self, key: u32, write: u32) -> Version<'_> {
+        let length = self.tape.len() as u64;
+        let start = u64::from(key) * self.stride;
+        let (bytes, number) = &self.tape[((start + u64::from(write)) % length) as usize];
+        // Each key passes each object in turn. The one that reaches it next must get another copy.
+        let began = i64::from(write) - i64::from(*number);
+        let round = began.div_euclid(self.stride as i64);
+        let [mask, shift, ..] = hash(hash(start / length) ^ round as u64).to_le_bytes();
+        Version { bytes, mask, shift }
+    }
+
+    /// Returns the length of each version.
+    pub(crate) fn lengths(&self) -> impl ExactSizeIterator<Item = usize> {
+        self.tape.iter().map(|(bytes, _)| bytes.len())
+    }
+
+    pub(crate) fn mean_length(&self) -> f64 {
+        self.lengths().sum::<usize>() as f64 / self.tape.len() as f64
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashSet;
+
+    use super::*;
+
+    fn value(corpus: &Corpus, key: u32, write: u32) -> Vec<u8> {
+        Vec::from_iter(corpus.version(key, write).bytes())
+    }
+
+    #[test]
+    fn a_key_gets_the_versions_of_one_object_in_one_copy_and_no_value_comes_twice() {
+        let versions = |object: u8| {
+            (0..=object)
+                .map(|it| vec![0, 1, 2, 3, 200, object, it])
+                .collect()
+        };
+        let history = (0..7)
+            .map(|object| (vec![object], versions(object)))
+            .collect();
+        let corpus = Corpus::of("test", history).unwrap();
+        // The third object begins at place 3.
+        let values = [3, 4, 5].map(|write| value(&corpus, 0, write));
+        assert!(values.iter().all(|it| it[..6] == values[0][..6]));
+        assert!(values[0] != values[1] && corpus.version(0, 3).is(&values[0]));
+        assert!(!corpus.version(0, 3).is(&values[1]) && !corpus.version(0, 3).is(&values[0][..6]));
+        let all = (0..21).flat_map(|key| (0..12).map(move |write| (key, write)));
+        let different: HashSet<_> = all.map(|(key, write)| value(&corpus, key, write)).collect();
+        assert_eq!(different.len(), 21 * 12);
+    }
+
+    #[test]
+    fn a_part_has_only_its_keys() {
+        let corpus = Corpus::named(OBJECTS).unwrap();
+        let leases = corpus.with_keys("/leases/").unwrap();
+        assert!(leases.lengths().all(|length| length < 1000));
+        let refusal = corpus.with_keys("/none/").unwrap_err();
+        assert_eq!(refusal, "objects under /none/ has no put");
+    }
+}
