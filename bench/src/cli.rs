@@ -394,9 +394,12 @@ mod tests {
         let properties = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&properties, "readproportion=0.5").unwrap();
         for mut line in lines {
-            // The parser reads a file of properties, which the user has to bring.
+            // The parser reads files of properties and of values, which the user has to bring.
             if let Some(flag) = line.iter().position(|word| word == "-P") {
                 line[flag + 1] = properties.path().display().to_string();
+            }
+            if let Some(flag) = line.iter().position(|word| word == "--values") {
+                line[flag + 1] = "objects".to_owned();
             }
             let parsed = grouped_help()
                 .no_binary_name(true)

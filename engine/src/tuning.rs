@@ -251,7 +251,7 @@ pub(crate) const LOAD_CHECKPOINT_BYTES: usize = 64 << 20;
 
 // ---- Compression (`papers/value-compression.md`) ----
 
-/// Minimum length of a value that is stored as a delta. The shortest delta of a record takes about 55 bytes.
+/// Minimum length of a value that is stored as a delta. A shorter one gains too few bytes for the time.
 pub(crate) const MIN_DELTA_BYTES: usize = 192;
 
 /// Maximum length of a value that is stored as a delta, and so of a base. It is above etcd's limit for a request.
@@ -260,7 +260,7 @@ pub(crate) const MAX_BASE_BYTES: usize = 2 << 20;
 
 /// A value becomes a new base if each delta is longer than this share of it, plus [`DELTA_SLACK_BYTES`]. A lower share
 /// makes more bases, which take time and cache. A higher one makes each later version longer.
-pub(crate) const DELTA_PERCENT: usize = 15;
+pub(crate) const DELTA_PERCENT: usize = 12;
 
 /// About the bytes that a new base takes besides its content.
 pub(crate) const DELTA_SLACK_BYTES: usize = 48;

@@ -1,11 +1,14 @@
 //! The bodies of the fuzz targets for a replica's own formats. Reading must not panic, and a valid input is the
 //! same after it was written and read again.
 
-use varve_engine::wal::Identity;
+use bytes::Bytes;
+use raft::eraftpb::Entry;
+use varve_engine::wal::{Group, Identity};
 use varve_types::{Access, AuthChange, Command, Permission, PutRequest, Reader, push_command};
 
 use crate::auth::Auth;
 use crate::log::entry;
+use crate::log::record::{self, EntryCompressor, KIND_COMPRESSED_ENTRY, LogRecord};
 use crate::log::summary::{self, LogSummary};
 use crate::membership::Membership;
 use crate::membership::change::Tagged;
@@ -112,6 +115,31 @@ pub fn records() -> Vec<Vec<u8>> {
     push_command(&mut commands, put.opcode(), &body);
     let entry = entry::encode(2, 1, [(&commands[..], 1)].into_iter(), commands.len());
     vec![users, members(), entry.into()]
+}
+
+/// Decodes `data` as the record of a compressed entry. Returns whether it is one.
+///
+/// # Panics
+///
+/// If the entry is longer than any that is compressed.
+pub fn read_compressed_entry(data: &[u8]) -> bool {
+    let decoded = record::decode(0, KIND_COMPRESSED_ENTRY, Bytes::copy_from_slice(data));
+    if let Ok(LogRecord::Entry(entry)) = &decoded {
+        assert!(entry.data.len() <= 4 << 20);
+    }
+    decoded.is_ok()
+}
+
+/// Returns a valid input of [`read_compressed_entry`].
+pub fn compressed_entry() -> Vec<u8> {
+    let entry = Entry {
+        data: "phase: Pending; ".repeat(100).into(),
+        ..Entry::default()
+    };
+    let mut group = Group::new();
+    let pushed = EntryCompressor::default().push(&mut group, &entry);
+    let record = pushed.ok().and(group.iter().next());
+    record.map_or(Vec::new(), |(_, _, payload)| payload.to_vec())
 }
 
 fn members() -> Vec<u8> {

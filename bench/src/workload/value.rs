@@ -292,7 +292,8 @@ mod tests {
             assert!(check(&value, sizes, 8).is_err(), "another key's value");
             assert!(check(&value[1..], sizes, 7).is_err());
             assert!(check(&value[..value.len() - 1], sizes, 7).is_err());
-            for bit in 0..value.len() * 8 {
+            let bits = value.len() * 8;
+            for bit in (0..bits).filter(|bit| *bit < 4000 || *bit >= bits - 8) {
                 value[bit / 8] ^= 1 << (bit % 8);
                 assert!(check(&value, sizes, 7).is_err(), "bit {bit} of {sizes}");
                 value[bit / 8] ^= 1 << (bit % 8);

@@ -100,7 +100,9 @@ impl ClientTask {
     /// Chooses the next request. Its value depends on the number that the record gives it.
     fn choose(&mut self) -> impl FnOnce(u64) -> Action + use<> {
         let key = self.key();
-        let padding = self.rng.below(100) as usize;
+        // The long ones are stored as deltas, and compress the log.
+        let most = if self.rng.chance(10) { 2000 } else { 100 };
+        let padding = self.rng.below(most) as usize;
         let value = move |number: u64| {
             let mut value = number.to_be_bytes().to_vec();
             value.resize(8 + padding, b'.');

@@ -23,7 +23,8 @@ use super::table::{self, Entries, OwnedEntry, Prefix};
 use super::transaction::Transaction;
 use super::turn::Turns;
 use crate::backend::{
-    Backend, CheckReport, Direction, Lookahead, Snapshot, Stats, Sums, TreeId, Upkeep, Visitor,
+    Backend, CheckReport, Direction, Lookahead, Snapshot, Stats, Sums, TreeId, Upkeep, ValueStats,
+    Visitor,
 };
 use crate::btree;
 use crate::disk::Disk;
@@ -309,6 +310,11 @@ impl Kv {
     /// Returns the sizes of the store.
     pub fn stats(&self) -> Stats {
         self.store.gate().backend().stats()
+    }
+
+    /// Returns statistics of the value log and of deltas.
+    pub fn value_stats(&self) -> ValueStats {
+        self.store.gate().backend().value_stats()
     }
 
     /// Returns the log's metrics.

@@ -21,7 +21,9 @@ use super::open_store::{self, OpenStore};
 use super::options::Options;
 use super::pending::Pending;
 use super::table::NAMED;
-use crate::backend::{Backend, Damage, Direction, Lookahead, ScrubStats, Stats, TreeId, Upkeep};
+use crate::backend::{
+    Backend, Damage, Direction, Lookahead, ScrubStats, Stats, TreeId, Upkeep, ValueStats,
+};
 use crate::btree;
 use crate::disk::Disk;
 use crate::mvcc::{
@@ -368,6 +370,11 @@ impl Db {
     /// Returns the sizes of the store.
     pub fn stats(&self) -> Stats {
         self.store.gate().backend().stats()
+    }
+
+    /// Returns statistics of the value log and of deltas.
+    pub fn value_stats(&self) -> ValueStats {
+        self.store.gate().backend().value_stats()
     }
 
     /// Returns the damage that reads and the scrub found in the store since it was opened, and

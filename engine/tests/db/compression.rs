@@ -1,16 +1,19 @@
-//! A `Kv` with compression gives the same answers as one without, in less space.
+//! An embedded store with compression gives the same answers as one without, in less space.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::path::Path;
 
 use varve_engine::backend::conformance::Random;
-use varve_engine::backend::{self, Applied, BackendError, Compression, TreeId};
-use varve_engine::db::{DbError, Kv, Options};
+use varve_engine::backend::{self, Applied, Compression, TreeId};
+use varve_engine::db::{Db, DbError, Kv, Options};
+use varve_engine::disk::SimDisk;
 use varve_engine::disk::psync::PsyncDisk;
 use varve_engine::wal::inspect::{self, Item};
 
 const MARK: &[u8] = b"compressed values";
+const TAG_KEY: &[u8] = b"compression tag";
+const DELTAS: &str = "btree:deltas=true";
 const TAG: &[u8; 16] = b"0123456789abcdef";
 const TABLES: [&str; 2] = ["", "named"];
 
@@ -107,7 +110,7 @@ fn a_kv_gives_the_same_answers_however_compression_is_switched() {
         let folder = tempfile::tempdir().unwrap();
         let mut dir = folder.path().to_owned();
         if engine == "btree" && seed == 1 {
-            store_raw(&dir, &[(7, MARK, &[&[1], &TAG[..]].concat())]);
+            store_raw(&dir, &[(7, TAG_KEY, TAG)]);
         }
         let mut model = Model::default();
         for round in 0..8 {
@@ -115,6 +118,9 @@ fn a_kv_gives_the_same_answers_however_compression_is_switched() {
             let compression = [Compression::None, Compression::Lz4][random.below(2)];
             let mut options = options(compression);
             options.engine = engine.to_owned();
+            if engine == "btree" && random.below(2) == 0 {
+                options.engine = DELTAS.to_owned();
+            }
             if engine == "btree" && round > 0 {
                 let kv = Kv::open_read_only(&dir, options.clone()).unwrap();
                 assert_holds(&kv, &model, &context);
@@ -122,6 +128,9 @@ fn a_kv_gives_the_same_answers_however_compression_is_switched() {
             let kv = Kv::open(&dir, options).unwrap();
             assert_holds(&kv, &model, &context);
             change(&kv, &mut model, random);
+            if round % 2 == 1 {
+                kv.vacuum().unwrap();
+            }
             assert_holds(&kv, &model, &context);
             if engine != "memory" && round % 3 == 2 {
                 dir = folder.path().join(format!("backup-{round}"));
@@ -177,7 +186,7 @@ fn values_from_before_the_compression_are_never_decoded() {
         assert_holds(&kv, &model, &format!("{compression:?}"));
         kv.close().unwrap();
     }
-    assert_eq!(read_raw(dir, 7, MARK).unwrap().len(), 17);
+    assert_eq!(read_raw(dir, 7, TAG_KEY).unwrap().len(), 16);
 }
 
 #[test]
@@ -186,10 +195,13 @@ fn golden_bytes() {
     let dir = folder.path();
     // Form 128, the length 1024, and an LZ4 block: a literal, a match of 1018 bytes, and 5 literals.
     let block = b"\x80\x80\x08\x1fa\x01\0\xff\xff\xff\xea\x50aaaaa";
-    let mark = [&[1], &TAG[..]].concat();
     store_raw(
         dir,
-        &[(7, MARK, &mark), (0, b"old", &[&TAG[..], block].concat())],
+        &[
+            (7, MARK, &[]),
+            (7, TAG_KEY, TAG),
+            (0, b"old", &[&TAG[..], block].concat()),
+        ],
     );
     let kv = Kv::open(dir, options(Compression::Lz4)).unwrap();
     assert_eq!(kv.get(b"old").unwrap().unwrap(), [b'a'; 1024]);
@@ -201,18 +213,6 @@ fn golden_bytes() {
     assert_eq!(stored(b"long")[..19], *b"0123456789abcdef\x80\x80\x08");
     assert_eq!(stored(b"short"), b"\x80abc");
     assert_eq!(stored(b"tag"), b"0123456789abcdef\x810123456789abcdef");
-    assert_eq!(read_raw(dir, 7, MARK).unwrap(), mark);
-}
-
-#[test]
-fn an_unknown_format_of_compression_is_refused_as_a_version() {
-    let folder = tempfile::tempdir().unwrap();
-    store_raw(folder.path(), &[(7, MARK, &[2; 17])]);
-    let refusal = Kv::open(folder.path(), options(Compression::None)).unwrap_err();
-    assert!(matches!(
-        refusal,
-        DbError::Backend(BackendError::Version { .. })
-    ));
 }
 
 /// Returns the format of the newest segment of the log in `dir`. Release 0.3.0 refuses those above 4.
@@ -268,4 +268,66 @@ fn an_open_that_is_refused_leaves_the_format_of_the_log() {
     let refusal = Kv::open(&dir, options(Compression::Lz4)).unwrap_err();
     assert!(matches!(refusal, DbError::Inconsistent { .. }), "{refusal}");
     assert_eq!(log_format(dir.path()), 1);
+}
+
+fn with_deltas() -> Options {
+    Options {
+        engine: DELTAS.to_owned(),
+        ..super::options()
+    }
+}
+
+#[test]
+fn the_log_keeps_earlier_releases_out_once_a_db_has_had_deltas() {
+    let dir = tempfile::tempdir().unwrap();
+    let rounds = [
+        (options(Compression::Lz4), 1),
+        (with_deltas(), 100),
+        (options(Compression::None), 100),
+    ];
+    for (options, format) in rounds {
+        let db = Db::open(&dir, options).unwrap();
+        for key in 0..3 {
+            db.put(&[key], &[7; 100_000]).unwrap();
+        }
+        db.close().unwrap();
+        assert_eq!(log_format(dir.path()), format);
+    }
+}
+
+/// Returns the value that revision `number` writes. It resembles those of the revisions around it.
+fn object(number: i64) -> Vec<u8> {
+    let mut text = Random::new(number as u64 / 7);
+    let mut value = Vec::from_iter((0..3000).map(|_| text.below(16) as u8));
+    value.extend(number.to_le_bytes());
+    value
+}
+
+#[test]
+fn no_power_loss_parts_a_delta_from_its_base() {
+    let disk = SimDisk::recording();
+    let db = super::db_with(&disk, with_deltas()).unwrap();
+    let mut acknowledged = Vec::new();
+    for number in 2..120 {
+        db.put(&[number as u8 % 5], &object(number)).unwrap();
+        acknowledged.push(disk.op_count());
+        if number % 25 == 0 {
+            db.compact(number - 3).unwrap();
+            while db.view().compaction_pending() {
+                std::thread::yield_now();
+            }
+            db.vacuum().unwrap();
+        }
+    }
+    let stats = db.value_stats();
+    assert!(stats.deltas > 100 && stats.removed_bases > 5, "{stats:?}");
+    drop(db);
+    for prefix in acknowledged[0]..disk.op_count() {
+        let db = super::db_with(&disk.crash(prefix, prefix as u64), with_deltas()).unwrap();
+        db.check().unwrap();
+        let revision = db.revision();
+        assert!(revision > acknowledged.partition_point(|at| *at <= prefix) as i64);
+        let newest = super::value(&db, &[revision as u8 % 5]);
+        assert_eq!(newest, Some(object(revision)), "after {prefix} operations");
+    }
 }

@@ -32,7 +32,13 @@ struct Member {
 }
 
 impl Member {
-    fn new(engine: &str, compression: Compression, is_slow: bool, limits: CommandLimits) -> Self {
+    /// Without `compression`, it stores deltas.
+    fn new(
+        engine: &str,
+        compression: Option<Compression>,
+        is_slow: bool,
+        limits: CommandLimits,
+    ) -> Self {
         let disk = SimDisk::new();
         let dir = tempfile::tempdir().unwrap();
         disk.create_dir(dir.path()).unwrap();
@@ -41,7 +47,11 @@ impl Member {
             ..registry::Options::default()
         };
         let backend = registry::open(engine, &disk, dir.path(), &options).unwrap();
-        let mut store = Store::open(compressed::wrap(backend, compression).unwrap()).unwrap();
+        let backend = match compression {
+            Some(compression) => compressed::wrap(backend, compression),
+            None => compressed::wrap_with_deltas(backend),
+        };
+        let mut store = Store::open(backend.unwrap()).unwrap();
         store.limit_commands(limits);
         store.limit_deletions(DeletionLimits {
             piece_keys: 2,
@@ -77,8 +87,19 @@ fn members(limits: CommandLimits) -> Vec<Member> {
     let mut members = Vec::new();
     for (number, engine) in registry::names().into_iter().enumerate() {
         let is_slow = number % 2 == 1;
-        members.push(Member::new(engine, Compression::None, is_slow, limits));
-        members.push(Member::new(engine, Compression::Lz4, !is_slow, limits));
+        members.push(Member::new(
+            engine,
+            Some(Compression::None),
+            is_slow,
+            limits,
+        ));
+        members.push(Member::new(
+            engine,
+            Some(Compression::Lz4),
+            !is_slow,
+            limits,
+        ));
+        members.push(Member::new(engine, None, is_slow, limits));
     }
     members
 }
@@ -105,7 +126,12 @@ fn run(
 ) -> Result<(), TestCaseError> {
     let mut members = members(limits);
     members.iter_mut().for_each(|it| it.version = version);
-    let mut unlimited = Member::new("memory", Compression::None, false, CommandLimits::default());
+    let mut unlimited = Member::new(
+        "memory",
+        Some(Compression::None),
+        false,
+        CommandLimits::default(),
+    );
     let mut apply = |members: &mut [Member], command: &Command<'_>, upkeep| {
         let first = members[0].apply(command, upkeep);
         // A reply is whole, or its command is refused and has no effect.

@@ -57,6 +57,7 @@ fn stores_with_and_without_agree_on_everything() {
         ("/plain", "btree", none),
         ("/lz4", "btree", lz4),
         ("/memory", "memory", lz4),
+        ("/deltas", "btree:deltas=true", none),
     ];
     let mut random = Random::new(31);
     for round in 0..4 {
@@ -94,16 +95,26 @@ fn stores_with_and_without_agree_on_everything() {
             assert_eq!(db.range(&request).expect("a range"), answer);
             db.check().expect("whole");
         }
+        let sums = stores[0]
+            .view()
+            .live_sums(KeyRange::From(b""))
+            .expect("sums");
+        assert!(
+            stores
+                .iter()
+                .all(|db| db.view().live_sums(KeyRange::From(b"")).expect("sums") == sums)
+        );
         exchange(&stores[0], &stores[1]);
         let sizes: Vec<u64> = stores.iter().map(|db| db.stats().used_bytes).collect();
         if round == 0 {
-            assert!(sizes[1] < sizes[0], "{sizes:?}");
+            assert!(sizes[1] < sizes[0] && sizes[3] < sizes[0], "{sizes:?}");
         }
         for db in stores {
             db.close().expect("closed");
         }
         // Swap the settings: each store must read the values that it has.
         (kinds[0].2, kinds[1].2) = (kinds[1].2, kinds[0].2);
+        kinds[3].1 = ["btree", "btree:deltas=true"][round % 2];
     }
 }
 

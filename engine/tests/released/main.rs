@@ -9,10 +9,11 @@ use std::path::Path;
 use flate2::read::GzDecoder;
 use tar::Archive;
 use varve_engine::db::{Db, Kv, Options, WriteBatch};
+use varve_engine::mvcc::{SnapshotFileReader, SnapshotFileWriter, SnapshotSource};
 use varve_engine::wal::WalConfig;
 use varve_types::{KeyRange, KeyValue};
 
-const RELEASES: [&str; 3] = ["9d6d053", "6837613", "store-3"];
+const RELEASES: [&str; 4] = ["9d6d053", "6837613", "store-3", "deltas-1"];
 
 fn options() -> Options {
     Options {
@@ -73,10 +74,20 @@ fn fill_kv(kv: &Kv) {
 #[ignore = "writes the fixture of a release"]
 fn write_a_fixture() {
     let folder = tempfile::tempdir().unwrap().keep();
-    let db = Db::open(folder.join("db"), options()).unwrap();
-    let kv = Kv::open(folder.join("kv"), options()).unwrap();
+    let options = Options {
+        engine: "btree:deltas=true".to_owned(),
+        ..options()
+    };
+    let db = Db::open(folder.join("db"), options.clone()).unwrap();
+    let kv = Kv::open(folder.join("kv"), options).unwrap();
     fill(&db);
     fill_kv(&kv);
+    let mut source = SnapshotSource::new(db.view());
+    let mut writer = SnapshotFileWriter::compressed(Vec::new()).unwrap();
+    while let Some(chunk) = source.next_chunk(20_000).unwrap() {
+        writer.push(&chunk).unwrap();
+    }
+    std::fs::write(folder.join("snapshot"), writer.finish().unwrap().0).unwrap();
     println!("{}", folder.display());
     std::mem::forget((db, kv));
 }
@@ -117,6 +128,14 @@ fn stores_of_earlier_releases_open_whole() {
             let is_read_only = old.checkpoint().is_err();
             old.close().unwrap();
             assert_eq!(tree() == released, is_read_only);
+        }
+        if release == "deltas-1" {
+            let file = std::fs::read(path.join("snapshot")).unwrap();
+            let reader = SnapshotFileReader::new(&file[..], file.len() as u64).unwrap();
+            assert_eq!(
+                reader.verify().unwrap().info().unwrap().hash,
+                new.view().hash()
+            );
         }
         compare_kv(
             &path.join("kv"),

@@ -22,7 +22,9 @@ const VACUUM_STAGES: [&str; 6] = [
 const VACUUM_END: &str = "vacuum: finished";
 
 /// The other lines that an exploration must see.
-const LINES: [&str; 12] = [
+const LINES: [&str; 14] = [
+    "sweep of bases: removed",
+    "sweep of bases: finished",
     "vacuum: started for Spare",
     "vacuum: started for All",
     "vacuum: replacing",

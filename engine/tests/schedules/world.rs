@@ -67,6 +67,8 @@ impl World {
         options.backend.btree.map_bytes = 1 << 28;
         if random.chance(15) {
             options.backend.compression = Compression::Lz4;
+        } else if random.chance(20) {
+            options.engine = "btree:deltas=true".to_owned();
         }
         options.checkpoint_log_bytes = 64 << 10 << random.below(7);
         options.max_log_bytes = 2 * options.checkpoint_log_bytes;

@@ -205,7 +205,7 @@ impl LogWrites {
     pub(super) fn submit(&mut self, mut write: PendingWrite, group: Group) {
         write.ticket = self.next_ticket;
         self.next_ticket += 1;
-        write.bytes = size_of::<PendingWrite>() + group.bytes();
+        write.bytes += size_of::<PendingWrite>() + group.bytes();
         self.bytes += write.bytes;
         self.submitted.push(LogWrite {
             ticket: write.ticket,
@@ -244,14 +244,18 @@ impl LogWrites {
                 let part = PendingWrite {
                     entries: std::mem::take(&mut write.entries),
                     replaces: write.replaces,
+                    bytes: std::mem::take(&mut write.bytes),
                     ..PendingWrite::default()
                 };
                 self.submit(part, full);
             }
+            let saved = self.saved_bytes();
             let offset = match &mut self.compressor {
                 Some(compressor) => compressor.push(group, entry)?,
                 None => record::push_entry(group, entry)?,
             };
+            // The cache holds the whole entry until it is durable.
+            write.bytes += (self.saved_bytes() - saved) as usize;
             write.entries.push((entry.index, entry.term, offset));
         }
         Ok(())

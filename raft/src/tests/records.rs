@@ -6,7 +6,7 @@ use varve_engine::wal::Group;
 
 use super::membership;
 use crate::error::RaftError;
-use crate::log::record::{self, LogRecord, Marker};
+use crate::log::record::{self, EntryCompressor, LogRecord, Marker};
 
 fn only_record(group: &Group) -> (u8, Vec<u8>) {
     let mut records = group.iter();
@@ -39,6 +39,37 @@ fn an_entry_is_golden_and_round_trips() {
         record::decode(0, kind, payload.into()).unwrap(),
         LogRecord::Entry(entry)
     );
+}
+
+#[test]
+fn a_compressed_entry_is_golden_and_has_the_length_that_it_says() {
+    let entry = Entry {
+        index: 2,
+        term: 3,
+        data: vec![b'a'; 1024].into(),
+        ..Entry::default()
+    };
+    let mut group = Group::new();
+    let mut compressor = EntryCompressor::default();
+    compressor.push(&mut group, &entry).unwrap();
+    let (kind, payload) = only_record(&group);
+    assert_eq!(compressor.saved_bytes as usize, 24 + 1024 - payload.len());
+    let head = [
+        [2, 3, 0].map(u64::to_le_bytes).as_flattened(),
+        &[0, 4, 0, 0],
+    ]
+    .concat();
+    assert_eq!((kind, &payload[..28]), (4, &head[..]));
+    // A literal, a match of 1018 bytes, and 5 literals.
+    let golden = [&head[..], b"\x1fa\x01\0\xff\xff\xff\xea\x50aaaaa"].concat();
+    for mut payload in [payload, golden] {
+        let decoded = record::decode(0, 4, payload.clone().into());
+        assert_eq!(decoded.unwrap(), LogRecord::Entry(entry.clone()));
+        for length in [0, 1023, 1025, u32::MAX] {
+            payload[24..28].copy_from_slice(&length.to_le_bytes());
+            assert!(record::decode(0, 4, payload.clone().into()).is_err());
+        }
+    }
 }
 
 #[test]

@@ -25,6 +25,7 @@ mod time;
 use std::path::PathBuf;
 
 use tempfile::TempDir;
+use varve_engine::backend::compressed::fuzz as compressed;
 use varve_engine::mvcc::fuzz as snapshots;
 use varve_raft::fuzz as replica;
 
@@ -56,7 +57,20 @@ pub const TARGETS: &[Target] = &[
     }),
     target("page", varve_engine::btree::fuzz::decode, store::page_seeds),
     target("value_segments", store::value_segments, store::no_changes),
+    target(
+        "compressed_value",
+        compressed::read_values,
+        compressed::seeds,
+    ),
+    target(
+        "compressed_stream",
+        store::compressed_stream,
+        store::stream_seeds,
+    ),
     target("wal_record", store::wal_record, store::wal_seeds),
+    target("compressed_entry", replica::read_compressed_entry, || {
+        vec![replica::compressed_entry()]
+    }),
     target("log_summary", replica::read_summary, || {
         vec![replica::summary()]
     }),

@@ -8,6 +8,7 @@ use std::sync::LazyLock;
 use varve_engine::backend::{Applied, Backend, Direction, Result, TreeId};
 use varve_engine::btree::page::PAGE_BYTES;
 use varve_engine::btree::{Btree, Options};
+use varve_engine::compression::{Packer, Unpacker};
 use varve_engine::disk::{Disk, OpenMode, SimDisk};
 use varve_engine::wal::record::{
     GroupScan, MAX_GROUP_BYTES, decode_group, decode_header, decode_record,
@@ -161,4 +162,31 @@ pub(crate) fn wal_seeds() -> Vec<Vec<u8>> {
         *b"a record",
     ];
     vec![fields.concat()]
+}
+
+/// Reads the pieces of a compressed link or snapshot file, each behind its length of one byte.
+pub(crate) fn compressed_stream(mut data: &[u8]) -> bool {
+    let mut unpacker = Unpacker::default();
+    while let Some((length, rest)) = data.split_first() {
+        let (packed, rest) = rest.split_at(rest.len().min((*length).into()));
+        let Some(piece) = unpacker.unpack(packed) else {
+            return false;
+        };
+        assert!(piece.len() <= 4 << 20 && packed.starts_with(&(piece.len() as u32).to_le_bytes()));
+        data = rest;
+    }
+    true
+}
+
+pub(crate) fn stream_seeds() -> Vec<Vec<u8>> {
+    let mut packer = Packer::default();
+    let mut stream = Vec::new();
+    for number in 0..3 {
+        let piece = format!("phase: Pending, restarts: {number}; ").repeat(20);
+        let mut packed = Vec::new();
+        assert!(packer.pack(piece.as_bytes(), &mut packed));
+        stream.push(packed.len() as u8);
+        stream.extend(packed);
+    }
+    vec![stream]
 }

@@ -97,7 +97,7 @@ async fn a_restart_of_the_only_member_gives_a_lease_its_full_time() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_gets_a_snapshot_instead_of_a_damaged_entry() {
     const MARK: &str = "the record that decays";
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start(3, &["--value-compression=none"]);
     let leader = cluster.leader().await;
     let [behind, lost] = [1, 2].map(|step| (leader + step) % 3);
     cluster.members[behind].signal("TERM");

@@ -3,6 +3,7 @@
 pub(crate) mod ageing;
 mod auto_compaction;
 mod backup;
+mod compression;
 mod corruption;
 mod dashboards;
 mod degraded;

@@ -6,15 +6,20 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use crate::common::{self, Cluster, Member, put, run_varvectl};
-use varve_types::{CompactionRequest, DeleteRangeRequest, KeyValue, RangeRequest};
+use varve_engine::random;
+use varve_types::{CompactionRequest, DeleteRangeRequest, KeyValue, PutRequest, RangeRequest};
 
 /// Writes more than one window of credit, and also overwrites, deletes and compacts keys.
 async fn fill(member: &Member) {
     let client = member.client();
-    let value = "v".repeat(40_000);
+    let mut seed = 1;
     for number in 0..200 {
         let key = format!("key{number:03}");
-        put(&client, &key, &format!("{number}{value}"))
+        // One in ten compresses.
+        let mask = if number % 10 == 0 { 1 } else { u8::MAX };
+        let value = Vec::from_iter((0..40_000).map(|_| random::next(&mut seed) as u8 & mask));
+        client
+            .put(&PutRequest::new(key.as_bytes(), &value))
             .await
             .unwrap();
         put(&client, "counter", &number.to_string()).await.unwrap();

@@ -14,12 +14,12 @@ use crate::common::http::{Answer, begin_as};
 use crate::common::{Cluster, Member, run_varvectl, wait_for_version};
 
 const FIRST_RELEASE: &str = "HTTP/1.0 404 Not Found\r\n\r\n404 page not found\n";
-const SECOND_RELEASE: &str = "HTTP/1.0 200 OK\r\n\r\nearly-compaction";
+pub(super) const SECOND_RELEASE: &str = "HTTP/1.0 200 OK\r\n\r\nearly-compaction";
 /// It has never run.
-const ABSENT: &str = "";
+pub(super) const ABSENT: &str = "";
 
 /// Listens at a peer port, and gives the present `answer` to the question for features.
-fn stand_in(port: u16, answer: Arc<Mutex<&'static str>>) {
+pub(super) fn stand_in(port: u16, answer: Arc<Mutex<&'static str>>) {
     std::thread::spawn(move || {
         let listener = TcpListener::bind(("127.0.0.1", port)).unwrap();
         for mut stream in listener.incoming().flatten() {
@@ -55,7 +55,7 @@ async fn welcomes_the_third(cluster: &Cluster) -> bool {
     stream.write_all(&bytes).unwrap();
     let length = stream.read(&mut answer).unwrap();
     let answer = String::from_utf8_lossy(&answer[..length]);
-    let is_welcome = answer.contains(concat!(env!("CARGO_PKG_VERSION"), "+cluster.5"));
+    let is_welcome = answer.contains(concat!(env!("CARGO_PKG_VERSION"), "+cluster.6"));
     assert!(is_welcome || answer.contains("cannot follow"), "{answer}");
     is_welcome
 }
@@ -102,7 +102,7 @@ async fn the_version_rises_as_far_as_members_and_operator_allow() {
         let (out, error, _) = run_varvectl(&[&start, words].concat());
         out + &error
     };
-    let shown = |state| format!("cluster version {state}\n{endpoint} follows up to version 5\n");
+    let shown = |state| format!("cluster version {state}\n{endpoint} follows up to version 6\n");
 
     // That release would refuse the transaction when it applies it.
     assert_eq!(
@@ -134,12 +134,12 @@ async fn the_version_rises_as_far_as_members_and_operator_allow() {
         "{errors:?}"
     );
     assert!(ctl(&["release"]).contains(", not held\n"));
-    wait_for_version(&cluster.members[..2], 5);
+    wait_for_version(&cluster.members[..2], 6);
     assert_eq!(put_beyond_old_limits(&cluster.members[0]).await, [""; 0]);
     becomes(SECOND_RELEASE);
     assert!(!welcomes_the_third(&cluster).await, "however late it comes");
-    assert!(ctl(&["hold", "2"]).contains("has risen to 5 already"));
-    assert_eq!(ctl(&[]), shown("5, not held"));
+    assert!(ctl(&["hold", "2"]).contains("has risen to 6 already"));
+    assert_eq!(ctl(&[]), shown("6, not held"));
 }
 
 #[tokio::test]

@@ -48,7 +48,7 @@ fn files(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 
 #[test]
 fn inspection_shows_and_checks_files_without_changing_them() {
-    let mut cluster = Cluster::start(1, &[]);
+    let mut cluster = Cluster::start(1, &["--value-compression=none"]);
     cluster.wait_healthy();
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {

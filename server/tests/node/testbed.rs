@@ -59,6 +59,7 @@ async fn a_trace_has_sizes_but_no_values_and_is_never_overwritten() {
         let flags = [
             &*format!("--engine-trace={}", file.display()),
             &format!("--engine-trace-hide-keys={hides_keys}"),
+            "--value-compression=none",
         ];
         let mut cluster = Cluster::start(1, &flags);
         put(&cluster.client(), "/secret/name", &"v".repeat(5000))

@@ -152,6 +152,10 @@ impl Load {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let mut revisions = [0; OBJECTS_OF_A_WRITER];
         let mut value = noise(writer.into(), POD_BYTES);
+        if writer < WRITERS / 2 {
+            // Each version resembles the one before, and drifts away from its base.
+            value.iter_mut().for_each(|byte| *byte %= 16);
+        }
         loop {
             for (slot, revision) in revisions.iter_mut().enumerate() {
                 ticks.tick().await;

@@ -5,16 +5,21 @@
 
 use zstd::zstd_safe::CCtx;
 
+use super::PEEKED_BYTES;
 use super::bases::{Base, BaseId};
 use super::delta::{self, Differ};
 use super::similarity::{Index, Sketch};
 use crate::compression::Backoff;
-use crate::tuning::{DELTA_PERCENT, DELTA_SLACK_BYTES, MAX_COMPRESSED_PERCENT, SIMILAR_BASES};
+use crate::tuning::{
+    DELTA_PERCENT, DELTA_SLACK_BYTES, MAX_COMPRESSED_PERCENT, MIN_DELTA_BYTES, SIMILAR_BASES,
+};
 
 /// A base is tried only if it is at most this many times as long as the value. A delta takes time for all of its base.
 const MAX_LENGTH_FACTOR: usize = 4;
 
-/// A value that is to be stored.
+const _: () = assert!(PEEKED_BYTES < MIN_DELTA_BYTES);
+
+/// A value that is to be stored. It has at least [`MIN_DELTA_BYTES`].
 pub(super) struct Request<'v> {
     pub(super) value: &'v [u8],
     /// The number of its first bytes that must be readable without the base.
@@ -62,7 +67,7 @@ impl Encoder {
         if request.former.is_none() && self.backoff.skips() {
             return None;
         }
-        let sketch = Sketch::of(&request.value[request.head..]);
+        let sketch = Sketch::of(&request.value[PEEKED_BYTES..]);
         let mut similar = self.index.bases_like(&sketch).take(SIMILAR_BASES);
         let choice = similar.find_map(|id| {
             let is_tried = Some(id) == request.former;

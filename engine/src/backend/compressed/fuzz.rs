@@ -54,14 +54,15 @@ pub fn seeds() -> Vec<Vec<u8>> {
     (0..PLACES).map(seed).collect()
 }
 
-/// Replaces a value or a base of the sample store by the rest of `data`, and reads all values.
+/// Replaces a value or a base of the sample store by the rest of `data`, and reads all values. Returns whether
+/// all could be read.
 ///
 /// # Panics
 ///
 /// If a value exceeds the bound, or a changed base gives a wrong value.
-pub fn read_values(data: &[u8]) {
+pub fn read_values(data: &[u8]) -> bool {
     let Some((number, bytes)) = data.split_first() else {
-        return;
+        return false;
     };
     let (tree, key) = place((*number).into());
     let damaged = sample().and_then(|engine| {
@@ -71,9 +72,11 @@ pub fn read_values(data: &[u8]) {
         wrap_with_deltas(engine)?.snapshot()
     });
     let damaged = damaged.expect("a store");
+    let mut is_valid = true;
     for (number, expected) in (0..).zip(values()) {
         let peeked = damaged.peek(TREE, &[number]);
         let Ok(Some(value)) = damaged.get(TREE, &[number]) else {
+            is_valid = false;
             continue;
         };
         assert!(value.len() <= MAX_PLAIN_BYTES + bytes.len());
@@ -81,4 +84,5 @@ pub fn read_values(data: &[u8]) {
         let peeked = peeked.ok().flatten().expect("the beginning of a value");
         assert!(peeked.length == value.len() && value.starts_with(&peeked.bytes));
     }
+    is_valid
 }

@@ -82,9 +82,11 @@ pub const MIN_PLAIN_BYTES: usize = 1024;
 pub const MAX_PLAIN_BYTES: usize = 8 << 20;
 /// Upper bound of a value's length divided by its stored bytes. So the sums of a tree bound the size of a reply.
 pub(crate) const MAX_RATIO: usize = 256;
-/// The first bytes of a record that a delta holds as they are. They have its revisions and its hash, so a compare or
-/// an update needs no base for them.
+/// The least number of bytes that a peek shows in a revisioned store. A long record has its revisions and its hash in
+/// them, so its delta holds them as they are. A compare or an update then needs no base.
 const PEEKED_BYTES: usize = 40;
+/// A shorter record has no hash, and is always read whole.
+const LONG_RECORD_BYTES: usize = 1024;
 
 const NAME: &str = "compression";
 
@@ -269,6 +271,15 @@ impl Codec {
     /// Returns how many bytes of a value a peek must show.
     fn peeked_bytes(&self) -> usize {
         self.tag.map_or(PEEKED_BYTES, |_| 0)
+    }
+
+    /// Returns how many of its first bytes the delta of a value of `length` bytes holds as they are.
+    fn head_bytes(&self, length: usize) -> usize {
+        let least = length.div_ceil(MAX_RATIO);
+        if length < LONG_RECORD_BYTES {
+            return least;
+        }
+        least.max(self.peeked_bytes())
     }
 
     /// Returns the form in `stored`, or `None` if that is the value itself.

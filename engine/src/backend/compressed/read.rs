@@ -133,7 +133,8 @@ impl<T: Deref<Target: Read>> Compressed<T> {
             Glimpse::Encoded(Body::Delta(delta), _) => (delta::head(delta.bytes), delta.length),
             Glimpse::Unclear => (None, 0),
         };
-        let needed = self.codec().peeked_bytes().min(length);
+        let missing = self.codec().peeked_bytes().saturating_sub(out.len());
+        let needed = missing.min(length);
         match beginning.filter(|it| (needed..=length).contains(&it.len())) {
             Some(beginning) => {
                 let length = out.len() + length;
@@ -141,7 +142,11 @@ impl<T: Deref<Target: Read>> Compressed<T> {
                 Ok(Some(length))
             }
             None => {
-                *out = self.get(tree, key)?.unwrap_or_default().into_owned();
+                let encoded = self.codec().encoded(tree, &stored.bytes);
+                match encoded.filter(|_| stored.is_whole()) {
+                    Some(encoded) => self.decode(tree, key, encoded, out)?,
+                    None => *out = self.get(tree, key)?.unwrap_or_default().into_owned(),
+                }
                 Ok(Some(out.len()))
             }
         }

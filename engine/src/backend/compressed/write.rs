@@ -9,7 +9,7 @@ use super::form::{self, ESCAPED};
 use super::ledger::Ledger;
 use super::read::Compressed;
 use super::sweep::{Marks, Place};
-use super::{Engine, MAX_RATIO, Method, OWN_TREE};
+use super::{Engine, Method, OWN_TREE, PEEKED_BYTES};
 use crate::backend::{
     Applied, Batch, Bounds, Direction, Entry, Keep, Peek, PeekVisitor, Read, Result, Sums, TreeId,
     VacuumExtent, Visitor, put_with_copy,
@@ -82,7 +82,7 @@ impl<'b> CompressedBatch<'b> {
         let compressed = match codec.method {
             _ if value.len() < MIN_DELTA_BYTES || codec.skips(tree) => None,
             Method::Plain => None,
-            Method::Delta if looks_random(&value[codec.peeked_bytes()..]) => None,
+            Method::Delta if looks_random(&value[PEEKED_BYTES..]) => None,
             Method::Delta if value.len() <= MAX_BASE_BYTES => self.as_delta(value, former(self))?,
             Method::Delta | Method::Lz4 => form::lz4(codec.prefix(), value),
         };
@@ -102,7 +102,7 @@ impl<'b> CompressedBatch<'b> {
         let mut ledger = self.ledger.unwrap_or_default();
         let request = Request {
             value,
-            head: (layer.codec.peeked_bytes()).max(value.len().div_ceil(MAX_RATIO)),
+            head: layer.codec.head_bytes(value.len()),
             former,
             new_id: ledger.next_id.max(self.writer.next_id),
         };
@@ -299,10 +299,14 @@ impl Batch for CompressedBatch<'_> {
         store.inner.publish(applied)?;
         let counters = &engine.layer.counters;
         (counters.removed_bases).fetch_add(removed_bases, Ordering::Relaxed);
+        if removed_bases > 0 {
+            tracing::debug!("sweep of bases: removed {removed_bases}");
+        }
         if deleted > 0 {
             lock(&engine.sweeps).deleted += deleted;
         }
         if let Some(place) = ended {
+            tracing::debug!("sweep of bases: finished after {} values", place.values);
             // The vacuum begins before the sweep ends, so that nobody sees a gap.
             if writer.sweep.take().is_some_and(|sweep| sweep.then_vacuum) {
                 engine.inner.start_vacuum(VacuumExtent::All);

@@ -21,8 +21,11 @@ fn filled() -> Bench {
 }
 
 fn file_of(bench: &Bench) -> Vec<u8> {
+    written_by(SnapshotFileWriter::new(Vec::new()).unwrap(), bench)
+}
+
+fn written_by(mut writer: SnapshotFileWriter<Vec<u8>>, bench: &Bench) -> Vec<u8> {
     let mut source = SnapshotSource::new(bench.view());
-    let mut writer = SnapshotFileWriter::new(Vec::new()).unwrap();
     while let Some(chunk) = source.next_chunk(100).unwrap() {
         writer.push(&chunk).unwrap();
     }
@@ -42,6 +45,31 @@ fn load(file: &[u8]) -> Result<Bench, SnapshotFileError> {
     sink.finish()
         .map_err(|source| SnapshotFileError::Chunk { offset: 0, source })?;
     Ok(Bench::on(target))
+}
+
+#[test]
+fn a_compressed_file_is_shorter_and_no_damage_gives_other_content() {
+    let mut bench = filled();
+    for number in 0..10 {
+        bench.put(&format!("pod{number}"), &"phase: Pending; ".repeat(100));
+    }
+    let plain = file_of(&bench);
+    let mut file = written_by(SnapshotFileWriter::compressed(Vec::new()).unwrap(), &bench);
+    assert_eq!(file[..12], *b"varvsnap\x02\0\0\0");
+    assert!(file.len() < plain.len() / 4);
+    assert_eq!(file_of(&load(&file).unwrap()), plain);
+    let reader = SnapshotFileReader::new(std::io::Cursor::new(&file), file.len() as u64);
+    assert!(reader.unwrap().outline().unwrap().info().is_some());
+    for at in 0..file.len() {
+        assert!(verify(&file[..at]).is_err(), "cut at {at}");
+        file[at] ^= 1 << (at % 8);
+        // Some bits of zstd have no effect.
+        assert!(
+            load(&file).ok().is_none_or(|it| file_of(&it) == plain),
+            "{at}"
+        );
+        file[at] ^= 1 << (at % 8);
+    }
 }
 
 #[test]

@@ -18,8 +18,8 @@ use crate::commands::engines::stores::interface::cache_bytes;
 const OPTIONS_FILE: &str = "options_file";
 /// Maximum bytes that are read of an OPTIONS file.
 const MAX_FILE_BYTES: u64 = 4 << 20;
-/// The options that RocksDB's "Setup Options and Basic Tuning" recommends, except compression, which no
-/// other engine here has.
+/// The options that RocksDB's "Setup Options and Basic Tuning" recommends, except compression, which
+/// random values would not repay.
 const USUAL: &str = "compression=kNoCompression;max_background_jobs=6;bytes_per_sync=1048576;\
     level_compaction_dynamic_level_bytes=true;block_based_table_factory={filter_policy=bloomfilter:10:false}";
 /// The options that override an OPTIONS file, which may have the folders and the order of another database.

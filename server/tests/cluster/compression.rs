@@ -1,0 +1,125 @@
+//! Values that resemble each other take little room in stores, logs, links and snapshots.
+
+use std::fs;
+use std::sync::{Arc, Mutex};
+
+use varve_client::Client;
+use varve_engine::random;
+use varve_types::PutRequest;
+
+use super::versions::{ABSENT, SECOND_RELEASE, stand_in};
+use crate::common::{Cluster, Member, run_varvectl, wait_for_version};
+
+const VALUES: usize = 200;
+const VALUE_BYTES: usize = 4000;
+const PUT_BYTES: f64 = (VALUES * VALUE_BYTES) as f64;
+
+/// Puts values that compress to a third alone, and far better together.
+async fn put_objects(client: &Client, mut seed: u64) {
+    let words = (0..VALUE_BYTES / 16)
+        .map(|_| format!("\"phase\": \"{:04x}\",", random::next(&mut seed) as u16));
+    let mut value = String::from_iter(words).into_bytes();
+    for number in 0..VALUES {
+        value[100..108].copy_from_slice(&number.to_le_bytes());
+        let key = format!("pod{}", number % 50);
+        client
+            .put(&PutRequest::new(key.as_bytes(), &value))
+            .await
+            .unwrap();
+    }
+}
+
+/// Returns the bytes that `member` has sent to all others.
+fn sent_bytes(member: &Member) -> f64 {
+    let (_, page) = member.get("/metrics");
+    let lines = page
+        .lines()
+        .filter(|it| it.starts_with("etcd_network_peer_sent_bytes_total"));
+    lines
+        .map(|it| it.rsplit(' ').next().unwrap().parse::<f64>().unwrap())
+        .sum()
+}
+
+/// Returns the bytes that the leader sends for each byte of some values.
+async fn cost_of_links(cluster: &Cluster, seed: u64) -> f64 {
+    let leader = &cluster.members[cluster.leader().await];
+    let before = sent_bytes(leader);
+    put_objects(&leader.client(), seed).await;
+    cluster.assert_same_state().await;
+    (sent_bytes(leader) - before) / PUT_BYTES
+}
+
+fn varvectl(member: &Member, arguments: &[&str]) -> String {
+    let endpoints = format!("--endpoints={}", member.endpoint());
+    let (output, errors, code) = run_varvectl(&[&[&*endpoints], arguments].concat());
+    assert_eq!(code, Some(0), "{errors}");
+    output
+}
+
+/// Returns the format and the length of a snapshot file.
+fn snapshot_of(cluster: &Cluster, name: &str) -> (u8, f64) {
+    let path = cluster.path().join(name);
+    for action in ["save", "status"] {
+        varvectl(
+            &cluster.members[0],
+            &["snapshot", action, path.to_str().unwrap()],
+        );
+    }
+    let file = fs::read(path).unwrap();
+    (file[8], file.len() as f64)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn similar_values_are_small_everywhere_and_return_after_a_crash() {
+    let mut cluster = Cluster::start(3, &[]);
+    assert!(cost_of_links(&cluster, 1).await < 0.5);
+    for member in &cluster.members {
+        assert_eq!(member.metric("varve_store_deltas_total"), VALUES as f64);
+        assert!(member.metric("varve_store_stored_bytes") < PUT_BYTES / 10.0);
+        assert!(member.metric("varve_quota_used_bytes") > PUT_BYTES);
+        assert!(member.metric("varve_wal_saved_bytes_total") > PUT_BYTES / 3.0);
+    }
+    let (format, bytes) = snapshot_of(&cluster, "snapshot");
+    assert!(format == 2 && bytes < PUT_BYTES / 10.0, "{format}, {bytes}");
+
+    cluster.members[1].kill();
+    cluster.spawn(1);
+    cluster.wait_healthy();
+    cluster.assert_same_state().await;
+    assert!(cluster.members[1].signal("TERM").success());
+    let directory = cluster.members[1].data_dir.to_str().unwrap();
+    let (check, ..) = run_varvectl(&["inspect", "check", directory]);
+    assert!(
+        check.contains("are bases") && check.contains("no damage"),
+        "{check}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn flags_turn_each_compression_off() {
+    let cluster = Cluster::start(3, &["--value-compression=none", "--peer-compression=none"]);
+    assert!(cost_of_links(&cluster, 1).await > 2.0);
+    for name in ["varve_store_deltas_total", "varve_wal_saved_bytes_total"] {
+        assert_eq!(cluster.members[0].metric(name), 0.0);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_held_cluster_sends_and_saves_only_what_the_last_release_reads() {
+    let mut cluster = Cluster::prepare(3, &[]);
+    let third = Arc::new(Mutex::new(SECOND_RELEASE));
+    stand_in(cluster.members[2].peer_port, Arc::clone(&third));
+    cluster.spawn(0);
+    cluster.spawn(1);
+    cluster.wait_healthy();
+    varvectl(&cluster.members[0], &["cluster-version", "hold", "5"]);
+    *third.lock().unwrap() = ABSENT;
+    wait_for_version(&cluster.members[..2], 5);
+    assert!(cost_of_links(&cluster, 1).await > 1.0);
+    assert_eq!(snapshot_of(&cluster, "held").0, 1);
+
+    varvectl(&cluster.members[0], &["cluster-version", "release"]);
+    wait_for_version(&cluster.members[..2], 6);
+    assert!(cost_of_links(&cluster, 2).await < 0.5);
+    assert_eq!(snapshot_of(&cluster, "released").0, 2);
+}
