@@ -20,7 +20,7 @@ use super::error::Result;
 use super::record::VersionRecord;
 use super::state::MvccState;
 use super::txn::Path;
-use crate::backend::{Read, break_if};
+use crate::backend::{Read, break_if, compressed};
 
 /// Size of a reply so far, and the room that is left.
 #[derive(Debug)]
@@ -119,10 +119,14 @@ impl<'a> PreviousValues<'a> {
         Ok(bytes)
     }
 
-    /// Returns their size as this member stores them, which compression makes smaller.
+    /// Returns their size as those releases store them: LZ4 makes it smaller, but deltas do not.
     fn stored_size(&self, read: &dyn Read) -> Result<usize> {
+        let has_deltas = compressed::has_had_bases(read)?;
         self.ranges.iter().try_fold(0, |bytes, range| {
-            let sums = range_sums(read, LATEST, *range)?;
+            let mut sums = range_sums(read, LATEST, *range)?;
+            if has_deltas && sums.entries > 0 {
+                sums = compressed::plain_sums(read, LATEST, range.bounds())?;
+            }
             Ok(bytes + sums.bytes as usize + sums.entries as usize * KeyValue::LEAST_SIZE)
         })
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use crossbeam::channel;
+use varve_engine::mvcc::Store;
 use varve_engine::pipeline::Applier;
 use varve_engine::wal::{Completion, LogWriter, WalConfig};
 
@@ -15,6 +16,8 @@ use crate::consensus::raft_node::Settings;
 use crate::consensus::replica::Replica;
 use crate::data_dir::{self, Started, meta};
 use crate::error::RaftError;
+use crate::log::replay::Replayed;
+use crate::membership::Membership;
 use crate::node::applier::AppliedMember;
 use crate::node::clock::WallClock;
 use crate::node::core::{Core, Outlets};
@@ -81,18 +84,8 @@ impl Parts {
         log_start(&started, applied);
         let reader = started.wal.reader();
         let replayed = started.replayed.log.last();
-        let unapplied = started.replayed.log.cached_commands_after(applied);
-        started.store.backend().expect_writes(unapplied);
-        let mut replica = Replica::new(
-            settings,
-            started.replayed,
-            Arc::clone(&started.membership),
-            applied,
-            LeaseTable::of_store(&started.store.view())?,
-        )?;
-        if started.store.backend().value_stats().stores_deltas {
-            replica.writes.compress();
-        }
+        let membership = Arc::clone(&started.membership);
+        let replica = new_replica(settings, started.replayed, membership, &started.store)?;
         let core = Arc::clone(&shared);
         let (log, log_queue) = LogWriter::new(started.wal, LOG_IDLE_TIMEOUT, move |completion| {
             core.input(persisted(completion));
@@ -147,6 +140,24 @@ impl Parts {
 fn recover_loading(config: &Config, started: &Started) -> Result<Loading, RaftError> {
     let current = started.replayed.marker.store;
     Loading::recover(&started.files, current, config.snapshot_checkpoint_bytes)
+}
+
+/// Returns the replica that goes on from `store`. Its log is compressed if the store has deltas.
+fn new_replica(
+    settings: Settings,
+    replayed: Replayed,
+    membership: Arc<Membership>,
+    store: &Store,
+) -> Result<Replica, RaftError> {
+    let applied = store.view().applied().index;
+    let unapplied = replayed.log.cached_commands_after(applied);
+    store.backend().expect_writes(unapplied);
+    let leases = LeaseTable::of_store(&store.view())?;
+    let mut replica = Replica::new(settings, replayed, membership, applied, leases)?;
+    if store.backend().value_stats().stores_deltas {
+        replica.writes.compress();
+    }
+    Ok(replica)
 }
 
 fn log_start(started: &Started, applied: u64) {

@@ -155,7 +155,7 @@ fn data_directories_and_snapshots_of_earlier_releases_open_whole() {
             assert!(member.starts_with("varve 1\n"), "{member}");
             assert_eq!(
                 log_format(&path(name)),
-                4,
+                5,
                 "earlier releases must refuse it"
             );
         }
@@ -164,7 +164,7 @@ fn data_directories_and_snapshots_of_earlier_releases_open_whole() {
         let length = file.len() as u64;
         let open = || SnapshotFileReader::new(Cursor::new(&file), length).unwrap();
         let restored = restore(&config(&path("restored")), &mut open()).unwrap();
-        assert_eq!(log_format(&path("restored")), 4);
+        assert_eq!(log_format(&path("restored")), 5);
         assert_eq!(open().outline().unwrap().info(), Some(restored.snapshot));
         let (node, view) = release.open(&path("restored"), release.snapshot);
         compare(&view);
@@ -189,7 +189,7 @@ fn the_directories_of_later_releases_open_whole_and_get_the_newest_format() {
         let (node, _) = release.open(folder.path(), release.killed);
         assert_eq!(node.handle().members().cluster_version().0, version);
         node.shutdown().unwrap();
-        assert_eq!(log_format(folder.path()), 4);
+        assert_eq!(log_format(folder.path()), 5);
     }
 }
 

@@ -127,7 +127,7 @@ impl DataArgs {
         let bytes = self.batch.saturating_mul(self.value_size.least + 64);
         let rule = "--batch times --value-size must be below 4 MiB";
         require(bytes <= MAX_BATCH_BYTES, rule)?;
-        let rule = "a range as --value-size, and real values, need `engines --op`";
+        let rule = "a range or real values as --value-size needs `engines --op`";
         require(self.value_size.least == self.value_size.most, rule)
     }
 }

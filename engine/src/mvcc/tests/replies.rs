@@ -121,6 +121,21 @@ fn previous_values_count_with_their_length_before_compression() {
 }
 
 #[test]
+fn deltas_decide_as_a_release_of_version_2_without_compression() {
+    let backend = Engine::new(crate::btree::NAME).backend();
+    let mut bench = Bench::on(compressed::wrap_with_deltas(backend).unwrap());
+    bench.put("k", &"v".repeat(1 << 20));
+    let command = Command::Txn(TxnRequest {
+        success: vec![RequestOp::DeleteRange(delete_all(true)); 66],
+        ..TxnRequest::default()
+    });
+    let mut txn = bench.store.begin(BatchOptions::default()).unwrap();
+    txn.follow(varve_types::ClusterVersion::SECOND);
+    let reply = txn.apply_silent(&command).unwrap();
+    assert_eq!(reply.result, Err(ApiError::PreviousValuesTooLarge));
+}
+
+#[test]
 fn the_error_names_the_limit() {
     let text = ApiError::PreviousValuesTooLarge.to_string();
     assert!(text.starts_with(&ApiError::RequestTooLarge.to_string()));

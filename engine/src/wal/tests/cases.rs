@@ -345,7 +345,7 @@ fn a_raised_format_stays_with_the_newest_segment() {
     assert!(!wal.raise_format().unwrap());
     commit(&mut wal, &[&[7; SEGMENT_BYTES as usize]]);
     let header = segment::read_header(&*file(&disk, &segment(2))).unwrap();
-    assert_eq!(header.unwrap().version, 4);
+    assert_eq!(header.unwrap().version, 5);
 }
 
 #[test]
@@ -383,9 +383,9 @@ fn older_version() {
 
 #[test]
 fn newer_version() {
-    let message = refused(&with_version(5), IDENTITY, Case::NewerVersion);
+    let message = refused(&with_version(6), IDENTITY, Case::NewerVersion);
     assert!(
-        message.contains("format 5 is newer than this program's 4"),
+        message.contains("format 6 is newer than this program's 5"),
         "{message}"
     );
 }
