@@ -78,6 +78,13 @@ pub(crate) const FREEING_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(2);
 /// Minimum time before a checkpoint that only frees pages, as a multiple of the last checkpoint's
 /// duration. Such checkpoints then use at most a sixteenth of the disk's time.
 pub(crate) const FREEING_CHECKPOINT_FACTOR: u32 = 16;
+/// A busy store makes a checkpoint that only frees pages once these pages are at most this many times as long as the
+/// log, plus [`FREEING_CHECKPOINT_SLACK_BYTES`]. It writes about as many pages, so this bounds write amplification.
+pub(crate) const FREEING_CHECKPOINT_LOG_FACTOR: u64 = 2;
+/// Bytes of replaced pages for which a checkpoint need not wait for the log.
+pub(crate) const FREEING_CHECKPOINT_SLACK_BYTES: u64 = 16 << 20;
+/// Maximum time for which such a checkpoint waits for the log.
+pub(crate) const FREEING_CHECKPOINT_PATIENCE: Duration = Duration::from_secs(30);
 /// Base limit on freed pages that await a checkpoint to become reusable: 64 MiB. A busy store checkpoints
 /// above `limit + 2 * used_pages` such pages, or above `limit / 2 + used_pages / 12` in the value log.
 pub(crate) const MAX_WAITING_PAGES: u64 = scaled(16_384, 64);
@@ -271,8 +278,11 @@ pub(crate) const SIMILAR_BASES: usize = 2;
 /// Compression counts as failed unless it shrinks its input to this share. Less is not worth the time.
 pub(crate) const MAX_COMPRESSED_PERCENT: usize = 67;
 
-/// Memory for decoded bases in each store.
+/// Maximum memory for decoded bases in each store.
 pub(crate) const BASE_CACHE_BYTES: usize = 64 << 20;
+
+/// Decoded bases take at most the memory of the machine or container divided by this.
+pub(crate) const BASE_CACHE_MEMORY_DIVISOR: u64 = 16;
 
 /// The level of zstd for bases, links and snapshot files. It is the fastest one with entropy coding.
 pub(crate) const ZSTD_LEVEL: i32 = 1;
@@ -288,6 +298,12 @@ pub(crate) const MIN_SWEEP_BYTES: u64 = 256 << 10;
 
 /// A sweep reads all values, so it begins by itself only if it could free the store's size divided by this.
 pub(crate) const SWEEP_STORE_DIVISOR: u64 = 32;
+
+/// An idle store sweeps once the dropped values are as long as its bases, divided by this.
+pub(crate) const IDLE_SWEEP_DIVISOR: u64 = 8;
+
+/// Maximum number of puts that one step of a sweep makes up for. The next batch waits for the step.
+pub(crate) const MAX_SWEEP_STEP_PUTS: usize = 8192;
 
 /// Values or bases that a step of a sweep reads, besides two for each put since the step before.
 pub(crate) const SWEEP_STEP_ENTRIES: usize = 512;

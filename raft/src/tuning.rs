@@ -121,11 +121,15 @@ pub(crate) const FLAPPING_PACE: HandOverPace = HandOverPace { wait: 0, rest: 10 
 /// links to count as flapping. One or two short outages are no reason for another.
 pub(crate) const FLAPPING_LAPSES: usize = 3;
 
+/// Minimum silence of a leader's quorum that counts as a lapse, in tenths of an election timeout or of 1 s, whichever
+/// is longer. With a short heartbeat interval, jitter would count otherwise.
+pub(crate) const LAPSE_ELECTION_TENTHS: u64 = 3;
+
 /// Time in which the lapses of a leader's quorum add up, in tenths of an election timeout or of 1 s, whichever is
 /// longer.
 pub(crate) const LAPSE_WINDOW_ELECTION_TENTHS: u64 = 100;
 
-/// Time for which flapping links count as broken, in the same unit. It is long, because a member learns only as
+/// Time for which a member whose links have flapped reports one less, in the same unit. It is long, because a member learns only as
 /// the leader whether they still flap.
 pub(crate) const FLAPPING_ELECTION_TENTHS: u64 = 600;
 

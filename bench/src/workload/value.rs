@@ -157,7 +157,7 @@ impl FromStr for ValueSize {
                 least,
                 most,
                 fields: None,
-            corpus: None,
+                corpus: None,
             }),
             (Ok(_), Ok(_)) => Err(format!(
                 "the smallest size must be at least {MIN_VALUE_SIZE}, because each value has a sequence number and a checksum, and at most the largest"

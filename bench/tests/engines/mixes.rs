@@ -29,6 +29,17 @@ fn each_mix_runs_on_values_of_changing_length() {
 }
 
 #[test]
+fn real_values_are_stored_as_deltas_and_checked() {
+    let folder = tempfile::tempdir().unwrap();
+    let flags = "btree --op ycsb-a --values objects --duration 20ms";
+    let printed = succeed(folder.path(), &format!("{SMALL} {flags}"));
+    assert!(
+        printed.contains("real values of") && printed.contains("btree:deltas=true"),
+        "{printed}"
+    );
+}
+
+#[test]
 fn an_engine_that_keeps_old_values_is_caught() {
     let folder = tempfile::tempdir().unwrap();
     let ignored = "if (is_at(old, at, it->key) && it->key.length > 1) continue;\nif (is_at(old";

@@ -7,7 +7,10 @@
 use std::time::{Duration, Instant};
 
 use crate::backend::{Backend, CheckpointPace, CheckpointReason};
-use crate::tuning::{ENGINE_CHECKPOINT_INTERVAL, ENTRIES_CHECKPOINT_INTERVAL};
+use crate::tuning::{
+    ENGINE_CHECKPOINT_INTERVAL, ENTRIES_CHECKPOINT_INTERVAL, FREEING_CHECKPOINT_LOG_FACTOR,
+    FREEING_CHECKPOINT_PATIENCE, FREEING_CHECKPOINT_SLACK_BYTES,
+};
 use crate::wal::Lsn;
 
 /// Number of restart points (recovery positions between checkpoints) per [`CheckpointPolicy::log_bytes`] of
@@ -102,7 +105,17 @@ impl Checkpointer {
         } else if entries > 0 && is_long && log_bytes >= backend.stats().checkpoint_bytes {
             Some(CheckpointReason::LongLog)
         } else if since >= ENGINE_CHECKPOINT_INTERVAL || is_awaited {
-            backend.checkpoint_reason(entries == 0 || self.pace.has_time(now))
+            let is_paid = || {
+                let allowed =
+                    FREEING_CHECKPOINT_SLACK_BYTES + FREEING_CHECKPOINT_LOG_FACTOR * log_bytes;
+                since >= FREEING_CHECKPOINT_PATIENCE || backend.stats().checkpoint_bytes <= allowed
+            };
+            match backend.checkpoint_reason(entries == 0 || self.pace.has_time(now)) {
+                Some(CheckpointReason::HeldPages) if entries > 0 && !is_paid() => {
+                    backend.checkpoint_reason(false)
+                }
+                reason => reason,
+            }
         } else {
             None
         }
@@ -177,6 +190,35 @@ mod tests {
         store.checkpoint().unwrap();
         assert!(!add(120, 1));
         assert!(add(10, 1));
+    }
+
+    #[test]
+    fn a_checkpoint_that_rewrites_all_leaves_to_free_them_waits_for_the_log_or_half_a_minute() {
+        let options = Options { map_bytes: 1 << 28 };
+        let store = Btree::open(&SimDisk::new(), Path::new("/store"), options).unwrap();
+        for (index, step) in [(1, 1), (2, 10)] {
+            store.checkpoint().unwrap();
+            let mut batch = store.begin().unwrap();
+            for key in (0..500_000_u32).step_by(step) {
+                batch.put(TreeId(0), &key.to_be_bytes(), &[0; 64]).unwrap();
+            }
+            batch.publish(Applied { term: 1, index }).unwrap();
+        }
+        drop(store.begin());
+        let policy = CheckpointPolicy {
+            log_bytes: u64::MAX,
+            entries: u64::MAX,
+            interval: Duration::MAX,
+        };
+        let reason = |seconds, log_end| {
+            let start = Instant::now();
+            let at = |applied, log_end| Position { applied, log_end };
+            let now = start + Duration::from_secs(seconds);
+            Checkpointer::new(policy, start, at(1, 0)).reason(now, at(2, log_end), &store, false)
+        };
+        assert_eq!(reason(29, 4 << 20), None);
+        assert_eq!(reason(30, 4 << 20), Some(CheckpointReason::HeldPages));
+        assert_eq!(reason(2, 16 << 20), Some(CheckpointReason::HeldPages));
     }
 
     #[test]

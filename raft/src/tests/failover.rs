@@ -316,8 +316,8 @@ fn a_leader_that_commits_nothing_steps_down_only_for_members_that_work() {
 }
 
 /// Returns how often a leader offers its place, if it hears its followers for 2 s and then not for half a second,
-/// this many times. The followers report this condition.
-fn offers_after_lapses(lapses: usize, condition: u8) -> u64 {
+/// this many times. The followers report this condition, and so many links.
+fn offers_after_lapses(lapses: usize, condition: u8, links: u8) -> u64 {
     let mut leader = upgraded_leader();
     let heard = [true; 40];
     let silent = [false; 10];
@@ -325,7 +325,10 @@ fn offers_after_lapses(lapses: usize, condition: u8) -> u64 {
     ticks.extend(&heard[..5]);
     for is_heard in ticks {
         for from in leader.followers.into_iter().filter(|_| is_heard) {
-            leader.member.step(report(from, condition));
+            let bytes = [&[wire::REPORT, condition, 1, links][..], &[0; 20]]
+                .concat()
+                .into();
+            leader.member.step(TurnInput::Peer { from, bytes });
         }
         leader.member.step(TurnInput::Tick);
         leader.member.settle();
@@ -335,9 +338,14 @@ fn offers_after_lapses(lapses: usize, condition: u8) -> u64 {
 
 #[test]
 fn a_leader_hands_over_when_it_loses_its_quorum_for_the_third_time() {
-    assert_eq!(offers_after_lapses(2, WORKS), 0);
-    assert_eq!(offers_after_lapses(3, WORKS), 1);
-    assert_eq!(offers_after_lapses(3, STALLED), 0);
+    assert_eq!(offers_after_lapses(2, WORKS, 2), 0);
+    assert_eq!(offers_after_lapses(3, WORKS, 2), 1);
+    assert_eq!(offers_after_lapses(3, STALLED, 2), 0);
+    assert_eq!(
+        offers_after_lapses(3, WORKS, 1),
+        0,
+        "the others do not reach each other"
+    );
 }
 
 #[test]

@@ -420,7 +420,7 @@ settings! {
          or 16 MiB in a cluster of one member.";
     Storage "snapshot-rate-limit-mib" = "0",
         "Maximum rate (in MiB per second) of all snapshots to other members together.\n\
-         0 means no limit.",
+         It counts bytes before compression. 0 means no limit.",
         |config, text| config.snapshot_rate_limit_mib = number::<u32>(text)?.into();
     Storage "experimental-initial-corrupt-check" = "false" => initial_corrupt_check: boolean,
         "Verify the whole store and log before serving. A damaged store is not served.";

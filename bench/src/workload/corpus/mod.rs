@@ -5,7 +5,7 @@
 //! recording.
 //!
 //! A load has more keys and writes than the tape. Repeating its bytes would let a store keep them only once. So each
-//! further *copy* of the tape has its bytes exchanged, and resembles no other. That is harder for a store than one
+//! further *copy* of the tape has its bytes exchanged in one of millions of ways. That is harder for a store than one
 //! large cluster, whose objects all resemble each other.
 
 mod objects;
@@ -56,6 +56,8 @@ impl PartialEq for Corpus {
 pub(crate) struct Version<'c> {
     bytes: &'c [u8],
     mask: u8,
+    /// It is odd, so that no two bytes become the same.
+    factor: u8,
     shift: u8,
 }
 
@@ -65,7 +67,11 @@ impl Version<'_> {
     }
 
     fn bytes(self) -> impl Iterator<Item = u8> {
-        let exchanged = move |byte: &u8| (byte ^ self.mask).wrapping_add(self.shift);
+        let exchanged = move |byte: &u8| {
+            (byte ^ self.mask)
+                .wrapping_mul(self.factor)
+                .wrapping_add(self.shift)
+        };
         self.bytes.iter().map(exchanged)
     }
 
@@ -138,8 +144,13 @@ impl Corpus {
         // Each key passes each object in turn. The one that reaches it next must get another copy.
         let began = i64::from(write) - i64::from(*number);
         let round = began.div_euclid(self.stride as i64);
-        let [mask, shift, ..] = hash(hash(start / length) ^ round as u64).to_le_bytes();
-        Version { bytes, mask, shift }
+        let [mask, factor, shift, ..] = hash(hash(start / length) ^ round as u64).to_le_bytes();
+        Version {
+            bytes,
+            mask,
+            factor: factor | 1,
+            shift,
+        }
     }
 
     /// Returns the length of each version.

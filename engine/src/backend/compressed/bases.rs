@@ -22,7 +22,8 @@ use zstd::zstd_safe::{CCtx, DCtx, compress_bound};
 
 use super::{OWN_TREE, corrupt, delta, form};
 use crate::backend::{Read, Result};
-use crate::tuning::{BASE_CACHE_BYTES, MAX_BASE_BYTES, ZSTD_LEVEL};
+use crate::disk::recent_memory_bytes;
+use crate::tuning::{BASE_CACHE_BYTES, BASE_CACHE_MEMORY_DIVISOR, MAX_BASE_BYTES, ZSTD_LEVEL};
 use crate::varint;
 
 /// The number of a base. They count from 1.
@@ -31,8 +32,8 @@ pub(super) type BaseId = u64;
 /// The first byte of the keys of bases.
 const PREFIX: u8 = 100;
 const MAX_ANCESTORS: u8 = 4;
-/// The cache has this many parts with a lock each. The longest base takes a quarter of one.
-const CACHE_SHARDS: usize = BASE_CACHE_BYTES / MAX_BASE_BYTES / 4;
+/// The least size of a part of the cache. Each has its own lock, and must hold the longest base beside others.
+const SHARD_BYTES: usize = 2 * MAX_BASE_BYTES;
 /// The memory of a cached base besides its bytes.
 const CACHED_OVERHEAD_BYTES: u64 = 128;
 
@@ -48,6 +49,8 @@ pub(super) struct Base {
     /// The crc32c of its bytes.
     pub(super) checksum: u32,
     ancestors: u8,
+    /// The stored bytes of this base and its ancestors.
+    chain_bytes: usize,
 }
 
 pub(super) fn key_of(id: BaseId) -> [u8; 9] {
@@ -74,30 +77,44 @@ impl Base {
         parent: Option<(&Self, &[u8])>,
         compressor: &mut CCtx<'_>,
     ) -> Option<(Self, Vec<u8>)> {
-        let base = Self {
-            id,
-            bytes: value.into(),
-            checksum: crc32c::crc32c(value),
-            ancestors: parent.map_or(0, |(parent, _)| parent.ancestors + 1),
-        };
-        debug_assert!(base.ancestors <= MAX_ANCESTORS);
+        let checksum = crc32c::crc32c(value);
         let content = parent.map_or(value, |(_, delta)| delta);
         let mut frame = Vec::with_capacity(compress_bound(content.len()));
         compressor.compress(&mut frame, content, ZSTD_LEVEL).ok()?;
         let mut stored = Vec::new();
         varint::put(&mut stored, parent.map_or(0, |(parent, _)| parent.id));
         varint::put(&mut stored, value.len() as u64);
-        stored.extend_from_slice(&base.checksum.to_le_bytes());
+        stored.extend_from_slice(&checksum.to_le_bytes());
         stored.extend_from_slice(&frame);
-        Some((base, stored))
+        let parent = parent.map(|(parent, _)| parent);
+        Some((Self::of(id, value, checksum, stored.len(), parent), stored))
     }
 
-    pub(super) fn may_be_parent(&self) -> bool {
-        self.ancestors < MAX_ANCESTORS
+    fn of(
+        id: BaseId,
+        bytes: &[u8],
+        checksum: u32,
+        stored_bytes: usize,
+        parent: Option<&Self>,
+    ) -> Self {
+        Self {
+            id,
+            bytes: bytes.into(),
+            checksum,
+            ancestors: parent.map_or(0, |parent| parent.ancestors + 1),
+            chain_bytes: stored_bytes + parent.map_or(0, |parent| parent.chain_bytes),
+        }
+    }
+
+    /// Returns whether this may be the parent of a base of `length` bytes, to which `delta` leads. The child keeps all
+    /// its ancestors alive, so together they must be shorter than the child alone would be.
+    pub(super) fn may_be_parent(&self, length: usize, delta: &[u8]) -> bool {
+        self.ancestors < MAX_ANCESTORS && self.chain_bytes + delta.len() < length
     }
 
     /// Returns `None` if `stored` is invalid. A delta in it is never longer than the base.
     fn decode(id: BaseId, mut stored: &[u8], parent: Option<&Self>) -> Option<Self> {
+        let stored_bytes = stored.len();
         varint::take(&mut stored)?;
         let (length, rest) = form::split_length(stored)?;
         let (checksum, frame) = rest.split_first_chunk()?;
@@ -110,12 +127,7 @@ impl Base {
         }
         let checksum = u32::from_le_bytes(*checksum);
         let is_intact = bytes.len() == length && crc32c::crc32c(&bytes) == checksum;
-        is_intact.then(|| Self {
-            id,
-            bytes: bytes.into(),
-            checksum,
-            ancestors: parent.map_or(0, |parent| parent.ancestors + 1),
-        })
+        is_intact.then(|| Self::of(id, &bytes, checksum, stored_bytes, parent))
     }
 }
 
@@ -133,12 +145,14 @@ pub(super) struct BaseCache(Cache<BaseId, Base, ByMemory, FxBuildHasher>);
 
 impl Default for BaseCache {
     fn default() -> Self {
+        let share = recent_memory_bytes() / BASE_CACHE_MEMORY_DIVISOR;
+        let bytes = (share as usize).clamp(SHARD_BYTES, BASE_CACHE_BYTES);
         let options = OptionsBuilder::new()
-            .shards(CACHE_SHARDS)
-            .weight_capacity(BASE_CACHE_BYTES as u64)
-            .estimated_items_capacity(BASE_CACHE_BYTES / 4096)
+            .shards(1 << (bytes / SHARD_BYTES).ilog2())
+            .weight_capacity(bytes as u64)
+            .estimated_items_capacity(bytes / 4096)
             .build()
-            .expect("the options are constants");
+            .expect("both capacities are set");
         let lifecycle = DefaultLifecycle::default();
         Self(Cache::with_options(
             options,

@@ -108,7 +108,10 @@ impl Encoder {
     fn new_base(&mut self, request: &Request<'_>, sketch: &Sketch) -> Option<Choice> {
         let value = request.value;
         let has_sibling = self.best.is_some() || self.index.has_rejected_sibling(sketch);
-        let parent = self.best.take().filter(Base::may_be_parent);
+        let parent = self
+            .best
+            .take()
+            .filter(|it| it.may_be_parent(value.len(), &self.shortest));
         let parent = parent.as_ref().map(|base| (base, &self.shortest[..]));
         let compressor = self.compressor.get_or_insert_with(CCtx::create);
         let (base, stored) = Base::new(request.new_id, value, parent, compressor)?;

@@ -1,6 +1,6 @@
-//! The mark of a store that has encoded values. It also counts the bytes of the bases.
+//! The mark of a store that has encoded values. It also has the counts that decide when a sweep is due.
 //!
-//! Its value is `next id u64, kept u64, added u64`. Releases up to 0.3.0 wrote it empty.
+//! Its value is `next id u64, kept u64, added u64, dropped u64`. Releases up to 0.3.0 wrote it empty.
 
 use super::bases::BaseId;
 use super::{OWN_TREE, corrupt};
@@ -16,6 +16,8 @@ pub(super) struct Ledger {
     pub(super) kept_bytes: u64,
     /// The stored bytes of the bases that are newer than the start of that sweep.
     pub(super) added_bytes: u64,
+    /// The plain bytes of the values that were deleted or overwritten since that start.
+    pub(super) dropped_bytes: u64,
 }
 
 impl Default for Ledger {
@@ -24,6 +26,7 @@ impl Default for Ledger {
             next_id: 1,
             kept_bytes: 0,
             added_bytes: 0,
+            dropped_bytes: 0,
         }
     }
 }
@@ -36,17 +39,24 @@ impl Ledger {
         };
         match stored.as_chunks() {
             ([], []) => Ok(Some(Self::default())),
-            (&[next_id, kept_bytes, added_bytes], []) => Ok(Some(Self {
+            (&[next_id, kept_bytes, added_bytes, dropped_bytes], []) => Ok(Some(Self {
                 next_id: u64::from_le_bytes(next_id),
                 kept_bytes: u64::from_le_bytes(kept_bytes),
                 added_bytes: u64::from_le_bytes(added_bytes),
+                dropped_bytes: u64::from_le_bytes(dropped_bytes),
             })),
             _ => Err(corrupt("the mark of compressed values is invalid")),
         }
     }
 
     pub(super) fn store(&self, batch: &mut dyn Batch) -> Result<()> {
-        let fields = [self.next_id, self.kept_bytes, self.added_bytes].map(u64::to_le_bytes);
+        let fields = [
+            self.next_id,
+            self.kept_bytes,
+            self.added_bytes,
+            self.dropped_bytes,
+        ]
+        .map(u64::to_le_bytes);
         batch.put(OWN_TREE, KEY, fields.as_flattened())
     }
 

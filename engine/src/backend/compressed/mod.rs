@@ -60,7 +60,6 @@ use crate::threads::{Mutex, lock};
 use bases::BaseCache;
 use ledger::Ledger;
 use read::Compressed;
-use sweep::Signs;
 use write::{CompressedBatch, Writer};
 
 /// How single values are compressed. Deltas are turned on by [`DELTAS`] or [`wrap_with_deltas`].
@@ -325,10 +324,6 @@ struct Sweeps {
     /// Whether the engine's vacuum of all free space is to follow the requested sweep.
     then_vacuum: bool,
     is_running: bool,
-    /// The entries that were deleted since the last sweep began.
-    deleted: u64,
-    /// The values that the last sweep has read.
-    values: u64,
 }
 
 /// An engine whose users see only plain values.
@@ -361,18 +356,11 @@ impl Engine {
         ledger.ok().flatten().unwrap_or_default()
     }
 
-    fn wants_sweep(&self) -> bool {
-        let Sweeps {
-            deleted, values, ..
-        } = *lock(&self.sweeps);
-        let signs = || Signs {
-            ledger: self.ledger(),
-            used_bytes: self.inner.stats().used_bytes,
-            lacks_room: self.inner.lacks_room(),
-            deleted,
-            values,
-        };
-        self.is_marked.load(Ordering::SeqCst) && signs().call_for_sweep()
+    fn wants_sweep(&self, is_idle: bool) -> bool {
+        let ledger = self.ledger();
+        let may_free = ledger.base_bytes().min(ledger.dropped_bytes) > 0;
+        let used_bytes = || self.inner.stats().used_bytes;
+        may_free && (self.inner.lacks_room() || sweep::is_due(&ledger, used_bytes(), is_idle))
     }
 }
 
@@ -413,13 +401,13 @@ impl Backend for Engine {
     }
 
     fn wants_vacuum(&self, idle: bool) -> bool {
-        self.inner.wants_vacuum(idle) || self.wants_sweep()
+        self.inner.wants_vacuum(idle) || self.wants_sweep(idle)
     }
 
     fn start_vacuum(&self, extent: VacuumExtent) {
         let (needs_sweep, starts_now) = match extent {
             VacuumExtent::All if self.ledger().base_bytes() > 0 => (true, false),
-            VacuumExtent::Spare { idle } if self.wants_sweep() => {
+            VacuumExtent::Spare { idle } if self.wants_sweep(idle) => {
                 (true, self.inner.wants_vacuum(idle))
             }
             _ => (false, true),

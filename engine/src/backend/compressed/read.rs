@@ -5,7 +5,7 @@ use std::ops::{ControlFlow, Deref};
 use std::sync::Arc;
 
 use super::bases::{self, BaseId};
-use super::form::{self, Body};
+use super::form::{self, Body, Delta};
 use super::{Codec, Layer, OWN_TREE, Tag, bounds_of_values, corrupt, delta};
 use crate::backend::{
     Applied, BackendError, Bounds, Direction, MAX_TREES, Peek, PeekVisitor, Read, Result, Snapshot,
@@ -111,6 +111,14 @@ impl<T: Deref<Target: Read>> Compressed<T> {
         }
     }
 
+    /// Returns the delta that the beginning of a stored value shows.
+    pub(super) fn delta_in<'s>(&self, tree: TreeId, stored: &'s Peek<'_>) -> Option<Delta<'s>> {
+        match self.glimpse(tree, stored, |_| ()) {
+            Glimpse::Encoded(Body::Delta(delta), _) => Some(delta),
+            _ => None,
+        }
+    }
+
     /// Returns whether the value of `key` is stored as it is, as far as its beginning tells.
     pub(super) fn is_as_it_is(&self, tree: TreeId, stored: &Peek<'_>) -> bool {
         matches!(self.glimpse(tree, stored, |_| ()), Glimpse::AsItIs)
@@ -152,15 +160,15 @@ impl<T: Deref<Target: Read>> Compressed<T> {
         }
     }
 
-    /// Decodes all values. One damaged base costs several of them, so the error lists their keys.
+    /// Decodes all values. One damaged base costs several of them, so the error lists their keys. The engine's own
+    /// check reports the values that it cannot read itself.
     pub(super) fn check_values(&self) -> Result<()> {
         let mut out = Vec::new();
         let mut count = 0;
         let mut names = Vec::new();
         let mut cause = None;
         for tree in (0..MAX_TREES as u8).map(TreeId) {
-            let bounds = bounds_of_values(tree);
-            (self.inner).scan(tree, bounds, Direction::Forward, &mut |key, stored| {
+            let visit = &mut |key: &[u8], stored: &[u8]| {
                 if let Some(encoded) = self.codec().encoded(tree, stored)
                     && let Err(error) = self.decode(tree, key, encoded, &mut out)
                 {
@@ -169,13 +177,22 @@ impl<T: Deref<Target: Read>> Compressed<T> {
                     names.extend((count <= MAX_NAMED_KEYS).then(|| name_of(tree, key)));
                 }
                 ControlFlow::Continue(())
-            })?;
+            };
+            let bounds = bounds_of_values(tree);
+            // A scan cannot pass damage, but it can come from the other end.
+            if self
+                .inner
+                .scan(tree, bounds, Direction::Forward, visit)
+                .is_err()
+            {
+                let _ = self.inner.scan(tree, bounds, Direction::Backward, visit);
+            }
         }
         match cause {
             Some(cause) if cause.is_damage() => Err(BackendError::corrupt(
                 super::NAME,
                 format!(
-                    "{count} values cannot be read, among them {}. The first cause: {cause}",
+                    "at least {count} values cannot be read, among them {}. The first cause: {cause}",
                     names.join("; ")
                 ),
             )),
@@ -260,10 +277,7 @@ impl Snapshot for Compressed<Arc<dyn Snapshot>> {
     fn may_wait(&self, get: Option<(TreeId, &[u8])>) -> bool {
         let needs_cold_base = |(tree, key)| {
             let stored = self.inner.peek(tree, key).ok()??;
-            let Glimpse::Encoded(Body::Delta(delta), _) = self.glimpse(tree, &stored, |_| ())
-            else {
-                return None;
-            };
+            let delta = self.delta_in(tree, &stored)?;
             let place = (OWN_TREE, &bases::key_of(delta.base)[..]);
             Some(!self.layer.cache.contains(delta.base) && self.inner.may_wait(Some(place)))
         };

@@ -8,8 +8,8 @@
 //! Invariants:
 //! 1. A base is removed only after all values were read without meeting it. Damage therefore ends a sweep.
 //! 2. Marks only grow, and the [`Place`] advances only with a published batch. So a dropped batch loses nothing.
-//! 3. Each tree ends at the key that was its last when the sweep reached it, and a step reads more entries than were
-//!    put since the one before. So a sweep ends under any load.
+//! 3. Each tree ends at the key that was its last when the sweep reached it, and the steps read more entries than
+//!    are put meanwhile. So a sweep ends under any load.
 
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::ops::ControlFlow;
@@ -21,7 +21,7 @@ use super::ledger::Ledger;
 use super::read::Compressed;
 use super::{OWN_TREE, corrupt};
 use crate::backend::{Batch, Direction, MAX_TREES, Result, TreeId, break_if, first_key};
-use crate::tuning::{MIN_SWEEP_BYTES, SWEEP_STORE_DIVISOR};
+use crate::tuning::{IDLE_SWEEP_DIVISOR, MIN_SWEEP_BYTES, SWEEP_STORE_DIVISOR};
 
 /// The bases that a sweep must keep, as bits for 64 ids each.
 #[derive(Default)]
@@ -50,30 +50,17 @@ pub(super) struct Place {
     /// The ledger at the start.
     before: Ledger,
     kept_bytes: u64,
-    /// The number of values that were read.
-    pub(super) values: u64,
 }
 
-/// The signs that a store has bases to remove.
-pub(super) struct Signs {
-    pub(super) ledger: Ledger,
-    pub(super) used_bytes: u64,
-    pub(super) lacks_room: bool,
-    /// The entries that were deleted since the last sweep began.
-    pub(super) deleted: u64,
-    /// The values that the last sweep has read.
-    pub(super) values: u64,
-}
-
-impl Signs {
-    /// Returns whether the bases have grown by half, or half of the values are gone. So the writes pay for each sweep.
-    pub(super) fn call_for_sweep(&self) -> bool {
-        let least = MIN_SWEEP_BYTES.max(self.used_bytes / SWEEP_STORE_DIVISOR);
-        let has_grown = self.ledger.added_bytes >= least.max(self.ledger.kept_bytes / 2);
-        let has_shrunk = self.deleted > self.values / 2 && self.ledger.base_bytes() >= least;
-        let makes_room = self.lacks_room && self.deleted > 0 && self.ledger.base_bytes() > 0;
-        has_grown || has_shrunk || makes_room
-    }
+/// Returns whether a sweep is worth its time, in a store that uses so many bytes.
+pub(super) fn is_due(ledger: &Ledger, used_bytes: u64, is_idle: bool) -> bool {
+    let bases = ledger.base_bytes();
+    let dropped = ledger.dropped_bytes;
+    let least = MIN_SWEEP_BYTES.max(used_bytes / SWEEP_STORE_DIVISOR);
+    let has_grown = ledger.added_bytes >= least.max(ledger.kept_bytes / 2);
+    let has_turned_over = dropped >= used_bytes.max(bases);
+    let has_time = is_idle && dropped >= bases / IDLE_SWEEP_DIVISOR;
+    bases.min(dropped) >= least && (has_grown || has_turned_over || has_time)
 }
 
 type Store<'b> = Compressed<Box<dyn Batch + 'b>>;
@@ -86,7 +73,6 @@ impl Place {
             bases_from: ledger.next_id,
             before: *ledger,
             kept_bytes: 0,
-            values: 0,
         }
     }
 
@@ -120,6 +106,9 @@ impl Place {
     pub(super) fn settle(&self, ledger: &mut Ledger) {
         ledger.kept_bytes = self.kept_bytes;
         ledger.added_bytes = ledger.added_bytes.saturating_sub(self.before.added_bytes);
+        ledger.dropped_bytes = ledger
+            .dropped_bytes
+            .saturating_sub(self.before.dropped_bytes);
     }
 
     /// Marks the bases of the next values in the current tree.
@@ -151,7 +140,6 @@ impl Place {
                         return ControlFlow::Break(());
                     }
                 }
-                self.values += 1;
                 *budget -= 1;
                 self.span = (*budget == 0).then(|| (key.to_vec(), last.clone()));
                 break_if(*budget == 0)

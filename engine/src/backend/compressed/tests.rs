@@ -193,6 +193,47 @@ fn a_read_needs_few_bases_however_long_its_key_has_drifted() {
 }
 
 #[test]
+fn a_base_and_its_ancestors_are_no_longer_than_its_value() {
+    let bench = Bench::new(Method::Delta);
+    let mut value = noise(10_000, 32, 0);
+    for round in 0..12 {
+        let at = 2000 + round % 2 * 4000;
+        value[at..at + 4000].copy_from_slice(&noise(4000, 32, round as u64 + 1));
+        bench.put(b"key", &value);
+        bench.vacuum();
+        assert!((1..10_000).contains(&bench.store.value_stats().base_bytes));
+    }
+}
+
+#[test]
+fn a_few_long_values_that_go_make_a_sweep_due_also_after_a_restart() {
+    let ways: [fn(&mut dyn Batch, &[u8]); 3] = [
+        |batch, key| assert!(batch.delete(NEWEST, key).unwrap()),
+        |batch, key| batch.put(NEWEST, key, b"short").unwrap(),
+        |batch, key| {
+            let bounds = (Bound::Included(key), Bound::Included(key));
+            assert_eq!(batch.delete_range(NEWEST, bounds).unwrap(), 1);
+        },
+    ];
+    for remove in ways {
+        let bench = Bench::new(Method::Delta);
+        for key in 0..1000_u16 {
+            let length = if key < 4 { 200_000 } else { 9 };
+            bench.put(&key.to_be_bytes(), &noise(length, 16, key.into()));
+        }
+        assert!(!bench.store.wants_vacuum(true));
+        for key in 0..4_u16 {
+            change(&*bench.store, |batch| remove(batch, &key.to_be_bytes()));
+        }
+        let bench = bench.reopened();
+        assert!(bench.store.wants_vacuum(true));
+        bench.store.start_vacuum(VacuumExtent::Spare { idle: true });
+        bench.finish_vacuum();
+        assert_eq!(bench.bases(), 0);
+    }
+}
+
+#[test]
 fn numbers_stay_as_they_are_whatever_their_first_byte() {
     use crate::mvcc::{LEASES, TIMES};
     for (tree, number) in [(LEASES, 129_i64), (LEASES, 200), (TIMES, 1_800_000_128)] {
@@ -271,7 +312,7 @@ fn golden_bytes() {
         [&[0, 0xd0, 0x0f], &checksum.to_le_bytes()[..]].concat()
     );
     assert_eq!(zstd::decode_all(&base[7..]).unwrap(), [7; 2000]);
-    let ledger = [2, 0, base.len() as u64].map(u64::to_le_bytes).concat();
+    let ledger = [2, 0, base.len() as u64, 0].map(u64::to_le_bytes).concat();
     assert_eq!(bench.stored(OWN_TREE, b"compressed values"), ledger);
 }
 

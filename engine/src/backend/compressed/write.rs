@@ -5,19 +5,22 @@ use std::sync::atomic::Ordering;
 
 use super::bases::{self, BaseId};
 use super::encoder::{Choice, Encoder, Request};
-use super::form::{self, ESCAPED};
+use super::form::{self, Delta, ESCAPED};
 use super::ledger::Ledger;
 use super::read::Compressed;
 use super::sweep::{Marks, Place};
 use super::{Engine, Method, OWN_TREE, PEEKED_BYTES};
 use crate::backend::{
     Applied, Batch, Bounds, Direction, Entry, Keep, Peek, PeekVisitor, Read, Result, Sums, TreeId,
-    VacuumExtent, Visitor, put_with_copy,
+    VacuumExtent, Visitor, break_if, put_with_copy,
 };
 use crate::compression::looks_random;
 use crate::forward::forward;
 use crate::threads::{MutexGuard, lock};
-use crate::tuning::{MAX_BASE_BYTES, MIN_DELTA_BYTES, SWEEP_STEP_ENTRIES};
+use crate::tuning::{MAX_BASE_BYTES, MAX_SWEEP_STEP_PUTS, MIN_DELTA_BYTES, SWEEP_STEP_ENTRIES};
+
+/// The deletion of a range reads this many of its values, and takes the others to be like them.
+const MAX_SAMPLED_VALUES: u64 = 4096;
 
 /// The state that passes from one batch to the next.
 #[derive(Default)]
@@ -33,7 +36,7 @@ struct Sweep {
     /// Its progress as of the last published batch.
     place: Place,
     marks: Marks,
-    /// The values that were put since its last step.
+    /// The puts that its steps have yet to make up for.
     puts: usize,
     /// Whether the engine's vacuum of all free space is to follow.
     then_vacuum: bool,
@@ -48,7 +51,6 @@ pub(super) struct CompressedBatch<'b> {
     stored_ledger: Option<Ledger>,
     /// The progress of the sweep, if this batch has done a step.
     place: Option<Place>,
-    deleted: u64,
     removed_bases: u64,
 }
 
@@ -63,17 +65,16 @@ impl<'b> CompressedBatch<'b> {
             ledger,
             stored_ledger: ledger,
             place: None,
-            deleted: 0,
             removed_bases: 0,
         })
     }
 
-    /// Returns the stored form of a value of `tree`. `former` tells the base of the value that it replaces.
+    /// Returns the stored form of a value of `tree`. `former` is the base of the value that it replaces.
     fn encode<'v>(
         &mut self,
         tree: TreeId,
         value: &'v [u8],
-        former: impl FnOnce(&Self) -> Option<BaseId>,
+        former: Option<BaseId>,
     ) -> Result<Cow<'v, [u8]>> {
         if let Some(sweep) = &mut self.writer.sweep {
             sweep.puts += 1;
@@ -83,7 +84,7 @@ impl<'b> CompressedBatch<'b> {
             _ if value.len() < MIN_DELTA_BYTES || codec.skips(tree) => None,
             Method::Plain => None,
             Method::Delta if looks_random(&value[PEEKED_BYTES..]) => None,
-            Method::Delta if value.len() <= MAX_BASE_BYTES => self.as_delta(value, former(self))?,
+            Method::Delta if value.len() <= MAX_BASE_BYTES => self.as_delta(value, former)?,
             Method::Delta | Method::Lz4 => form::lz4(codec.prefix(), value),
         };
         let escaped = || [codec.prefix(), &[ESCAPED], value].concat();
@@ -141,11 +142,25 @@ impl<'b> CompressedBatch<'b> {
         }
     }
 
-    /// Returns the base of the value of `key`, if it has one and can be read.
-    fn former_base(&self, tree: TreeId, key: &[u8]) -> Option<BaseId> {
-        self.ledger?;
+    fn may_have_delta(&self, tree: TreeId) -> bool {
+        self.ledger.is_some_and(|it| it.base_bytes() > 0) && !self.store.codec().skips(tree)
+    }
+
+    fn count_dropped(&mut self, bytes: u64) {
+        if let Some(ledger) = &mut self.ledger {
+            ledger.dropped_bytes = ledger.dropped_bytes.saturating_add(bytes);
+        }
+    }
+
+    /// Counts the value of `key` as dropped, and returns its base, if it is a delta and can be read.
+    fn drop_value(&mut self, tree: TreeId, key: &[u8]) -> Option<BaseId> {
+        if !self.may_have_delta(tree) {
+            return None;
+        }
         let stored = self.store.inner.peek(tree, key).ok()??;
-        self.store.base_of(tree, key, &stored).ok()?
+        let Delta { base, length, .. } = self.store.delta_in(tree, &stored)?;
+        self.count_dropped(length as u64);
+        Some(base)
     }
 
     /// Returns whether the value of `key` is encoded, and its base.
@@ -166,7 +181,6 @@ impl<'b> CompressedBatch<'b> {
             return;
         }
         sweeps.is_running = true;
-        sweeps.deleted = 0;
         self.writer.sweep = Some(Sweep {
             place: Place::new(&self.ledger.unwrap_or_default()),
             marks: Marks::default(),
@@ -194,19 +208,20 @@ impl Read for CompressedBatch<'_> {
 
 impl Batch for CompressedBatch<'_> {
     fn put(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> Result<()> {
-        let stored = self.encode(tree, value, |it| it.former_base(tree, key))?;
+        let former = self.drop_value(tree, key);
+        let stored = self.encode(tree, value, former)?;
         self.store.inner.put(tree, key, &stored)
     }
 
     fn put_near(&mut self, tree: TreeId, key: &[u8], value: &[u8]) -> Result<()> {
-        let stored = self.encode(tree, value, |_| None)?;
+        let stored = self.encode(tree, value, None)?;
         self.store.inner.put_near(tree, key, &stored)
     }
 
     fn append(&mut self, tree: TreeId, entries: &[Entry<'_>]) -> Result<()> {
         let mut values = Vec::with_capacity(entries.len());
         for (_, value) in entries {
-            values.push(self.encode(tree, value, |_| None)?);
+            values.push(self.encode(tree, value, None)?);
         }
         let keys = entries.iter().map(|(key, _)| *key);
         let stored = Vec::from_iter(keys.zip(values.iter().map(|value| &**value)));
@@ -233,21 +248,34 @@ impl Batch for CompressedBatch<'_> {
             self.ledger.get_or_insert_default();
         }
         self.mark(former);
-        let stored = self.encode(tree, value, |_| former)?;
+        let stored = self.encode(tree, value, former)?;
         let head = headed.as_deref().unwrap_or(keep.head);
         let keep = Keep { head, ..keep };
         self.store.inner.put_and_keep(tree, key, &stored, keep)
     }
 
     fn delete(&mut self, tree: TreeId, key: &[u8]) -> Result<bool> {
-        let existed = self.store.inner.delete(tree, key)?;
-        self.deleted += u64::from(existed);
-        Ok(existed)
+        self.drop_value(tree, key);
+        self.store.inner.delete(tree, key)
     }
 
     fn delete_range(&mut self, tree: TreeId, bounds: Bounds<'_>) -> Result<u64> {
+        let mut sampled = 0;
+        let mut bytes = 0;
+        if self.may_have_delta(tree) {
+            // The deletion itself reports the damage that matters to it.
+            let _ =
+                (self.store.inner).peek_scan(tree, bounds, Direction::Forward, &mut |_, stored| {
+                    sampled += 1;
+                    bytes += self
+                        .store
+                        .delta_in(tree, &stored)
+                        .map_or(0, |it| it.length as u64);
+                    break_if(sampled == MAX_SAMPLED_VALUES)
+                });
+        }
         let count = self.store.inner.delete_range(tree, bounds)?;
-        self.deleted += count;
+        self.count_dropped(bytes.div_ceil(sampled.max(1)).saturating_mul(count));
         Ok(count)
     }
 
@@ -257,7 +285,9 @@ impl Batch for CompressedBatch<'_> {
             return self.store.inner.vacuum_step();
         };
         let mut place = self.place.take().unwrap_or_else(|| sweep.place.clone());
-        let budget = SWEEP_STEP_ENTRIES + 2 * std::mem::take(&mut sweep.puts);
+        let puts = sweep.puts.min(MAX_SWEEP_STEP_PUTS);
+        sweep.puts -= puts;
+        let budget = SWEEP_STEP_ENTRIES + 2 * puts;
         let unmarked = match place.step(&self.store, &mut sweep.marks, budget) {
             Err(error) if error.is_damage() => {
                 tracing::warn!("keeping the bases that no value may need: {error}");
@@ -285,7 +315,6 @@ impl Batch for CompressedBatch<'_> {
             mut ledger,
             stored_ledger,
             place,
-            deleted,
             removed_bases,
         } = *self;
         let ended = place.as_ref().filter(|it| it.is_end());
@@ -302,18 +331,13 @@ impl Batch for CompressedBatch<'_> {
         if removed_bases > 0 {
             tracing::debug!("sweep of bases: removed {removed_bases}");
         }
-        if deleted > 0 {
-            lock(&engine.sweeps).deleted += deleted;
-        }
-        if let Some(place) = ended {
-            tracing::debug!("sweep of bases: finished after {} values", place.values);
+        if ended.is_some() {
+            tracing::debug!("sweep of bases: finished");
             // The vacuum begins before the sweep ends, so that nobody sees a gap.
             if writer.sweep.take().is_some_and(|sweep| sweep.then_vacuum) {
                 engine.inner.start_vacuum(VacuumExtent::All);
             }
-            let mut sweeps = lock(&engine.sweeps);
-            sweeps.is_running = false;
-            sweeps.values = place.values;
+            lock(&engine.sweeps).is_running = false;
         } else if let Some((sweep, place)) = writer.sweep.as_mut().zip(place) {
             sweep.place = place;
         }

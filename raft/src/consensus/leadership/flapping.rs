@@ -1,13 +1,15 @@
 //! Notices that a leader loses its quorum again and again, each time too briefly for an election.
 //!
-//! All writes wait during such a lapse, and leases do not age. So the leader reports no links for a while, and
-//! the policy moves leadership to a member that has some. If the links of all members flap, each of them hands
-//! over once, and then they are equal.
+//! All writes wait during such a lapse, and leases do not age. So for a while the leader reports one link less than it
+//! has. The policy then moves leadership to a member with as many links, but not to one with fewer. If the links of all
+//! members flap, each of them hands over once, and then they are equal.
 
 use std::collections::VecDeque;
 
 use crate::consensus::raft_node::RaftNode;
-use crate::tuning::{FLAPPING_ELECTION_TENTHS, FLAPPING_LAPSES, LAPSE_WINDOW_ELECTION_TENTHS};
+use crate::tuning::{
+    FLAPPING_ELECTION_TENTHS, FLAPPING_LAPSES, LAPSE_ELECTION_TENTHS, LAPSE_WINDOW_ELECTION_TENTHS,
+};
 
 /// The lapses of a member's quorum while it led.
 #[derive(Default)]
@@ -16,7 +18,7 @@ pub(super) struct Flapping {
     have_others_served: bool,
     /// The ticks at which the recent lapses began.
     lapses: VecDeque<u64>,
-    /// The tick until which this member's links count as broken.
+    /// The tick until which this member's links count as flapping.
     until: u64,
 }
 
@@ -24,7 +26,8 @@ impl Flapping {
     /// Observes one tick of a leader. A lapse counts only if the others could have done without this member.
     pub(super) fn watch(&mut self, raft: &RaftNode, others_serve: bool) {
         let settings = &raft.settings;
-        if raft.hears_quorum(settings.silence_ticks()) {
+        let least = settings.isolation_tenths(LAPSE_ELECTION_TENTHS);
+        if raft.hears_quorum(settings.silence_ticks().max(least)) {
             self.have_others_served |= others_serve;
             return;
         }

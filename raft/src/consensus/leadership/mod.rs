@@ -194,10 +194,8 @@ impl Leadership {
     }
 
     fn steady_links(&self, raft: &RaftNode) -> u8 {
-        if self.flapping.is_on(raft) && !is_on(Mutation::FlappingLeaderLeads) {
-            return 0;
-        }
-        self.peers.links(raft)
+        let flaps = self.flapping.is_on(raft) && !is_on(Mutation::FlappingLeaderLeads);
+        self.peers.links(raft).saturating_sub(flaps.into())
     }
 
     fn condition(&self, raft: &RaftNode, health: &Health) -> Condition {

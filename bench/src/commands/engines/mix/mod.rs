@@ -17,7 +17,7 @@ use super::data::Values;
 use super::flame::profiled;
 use super::measure::{open_store, touch_memory};
 use super::results::{Case, Outcome};
-use super::stores::{BenchStore, Change, Snapshot};
+use super::stores::{BenchStore, Change, Snapshot, fitting};
 use super::timeline::{Progress, Timeline};
 use super::workers::{Latencies, StepQueue};
 use super::wrong_answer;
@@ -174,7 +174,7 @@ impl Client<'_> {
             key: &buffer[start..middle],
             value: (middle < end).then(|| &buffer[middle..end]),
         });
-        store.commit(&changes.collect::<Vec<_>>())
+        fitting(&changes.collect::<Vec<_>>()).try_for_each(|part| store.commit(part))
     }
 }
 

@@ -6,6 +6,7 @@ use varve_engine::disk::memory_bytes;
 use varve_harness::{Error, Result};
 
 use super::budget::cache_mib_of;
+use crate::commands::engines::args::MAX_BATCH_BYTES;
 use crate::commands::engines::data::Key;
 use crate::tuning::ENGINE_POLL_INTERVAL;
 
@@ -163,6 +164,22 @@ pub(super) fn write_in_batches(
         });
         write(&changes.collect::<Vec<_>>())?;
     }
+}
+
+/// Cuts `changes` into parts that each fit into a record of Varve's log. Only values of very different sizes need that.
+pub(crate) fn fitting<'c, 'a>(
+    mut changes: &'c [Change<'a>],
+) -> impl Iterator<Item = &'c [Change<'a>]> {
+    const OVERHEAD_BYTES: usize = 32;
+    std::iter::from_fn(move || {
+        let mut bytes = 0;
+        let fits = |change: &&Change<'_>| {
+            bytes += OVERHEAD_BYTES + change.key.len() + change.value.map_or(0, <[u8]>::len);
+            bytes < MAX_BATCH_BYTES
+        };
+        let count = changes.iter().take_while(fits).count().max(1);
+        changes.split_off(..count)
+    })
 }
 
 /// Waits for an engine's own threads.

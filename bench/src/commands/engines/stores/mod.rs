@@ -23,7 +23,7 @@ use super::c_engines;
 use super::identity::Identity;
 
 pub(crate) use self::budget::Budget;
-pub(crate) use self::interface::{BenchStore, MAX_THREADS, NOT_DURABLE};
+pub(crate) use self::interface::{BenchStore, MAX_THREADS, NOT_DURABLE, fitting};
 pub use self::interface::{Change, Reads, Snapshot, Sorted, Store, StoreArgs};
 
 /// Opens a store in a folder.

@@ -13,7 +13,7 @@ use varve_types::KeyRange;
 
 use super::interface::{
     AnySorted, BenchStore, Change, Reads, Snapshot, Sorted, Store, StoreArgs, any_sorted, failed,
-    wait_while, write_in_batches,
+    fitting, wait_while, write_in_batches,
 };
 
 const DURABILITY: &str = "log synced";
@@ -205,6 +205,7 @@ impl BenchStore for RevisionedStore {
         write_in_batches(entries, &mut |changes| {
             changes
                 .chunks(1000)
+                .flat_map(fitting)
                 .try_for_each(|changes| self.write(changes))
         })?;
         self.finish()
