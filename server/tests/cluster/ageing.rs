@@ -11,7 +11,7 @@ use varve_client::{Lock, Session};
 use varve_engine::btree::inspect::{Inspector, Payload};
 use varve_engine::btree::page::PAGE_BYTES;
 use varve_engine::disk::frozen::FrozenDisk;
-use varve_types::{CompactionRequest, PutRequest};
+use varve_types::{ClusterVersion, CompactionRequest, PutRequest};
 
 use crate::common::damage::{files, flip};
 use crate::common::fill::insist;
@@ -54,7 +54,7 @@ async fn a_scrub_ends_although_restarts_are_more_frequent() {
 async fn a_lease_ends_while_three_members_are_killed_in_turn() {
     const TTL: Duration = Duration::from_secs(8);
     let mut cluster = Cluster::start(3, &[]);
-    wait_for_version(&cluster.members, 5);
+    wait_for_version(&cluster.members, ClusterVersion::NEWEST.0);
     let client = cluster.client();
     let asked = Instant::now();
     let lease = client
@@ -81,7 +81,7 @@ async fn a_lease_ends_while_three_members_are_killed_in_turn() {
 async fn a_restart_of_the_only_member_gives_a_lease_its_full_time() {
     const TTL: i64 = 600;
     let mut cluster = Cluster::start(1, &[]);
-    wait_for_version(&cluster.members, 5);
+    wait_for_version(&cluster.members, ClusterVersion::NEWEST.0);
     let client = cluster.client();
     let lease = client.lease_grant(TTL, 0).await.unwrap().body.id;
     sleep(Duration::from_secs(5)).await;

@@ -9,7 +9,7 @@ use crate::common::damage::{
     wait_healed,
 };
 use crate::common::load::{Load, assert_nothing_lost};
-use crate::common::{self, Cluster, client, put, run_to_end, wait_until};
+use crate::common::{self, Cluster, PLAIN, client, put, run_to_end, wait_until};
 
 /// All members lose power, the log of one is damaged, and all start with their usual
 /// flags. Returns the damaged member and the time until it voted again.
@@ -118,7 +118,7 @@ fn read_at(cluster: &Cluster, index: usize, key: &str) -> Command {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn a_page_found_damaged_while_serving_heals() {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start(3, &[PLAIN]);
     fill(&cluster).await;
     let index = (cluster.leader().await + 1) % 3;
     let former = known(&cluster, index).await.id;
@@ -169,7 +169,7 @@ async fn a_page_found_damaged_while_serving_heals() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn two_damaged_members_heal_one_after_the_other() {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start(3, &[PLAIN]);
     fill(&cluster).await;
     let damaged = [0, 1];
     let former = [known(&cluster, 0).await.id, known(&cluster, 1).await.id];
@@ -208,7 +208,7 @@ async fn two_damaged_members_heal_one_after_the_other() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn a_damaged_leader_lets_a_healthy_member_lead() {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start(3, &[PLAIN]);
     fill(&cluster).await;
     for member in &mut cluster.members {
         let _ = member.signal("TERM");

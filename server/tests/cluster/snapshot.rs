@@ -5,7 +5,7 @@ use std::io::Write;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::common::{self, Cluster, Member, put, run_varvectl};
+use crate::common::{self, Cluster, Member, PLAIN, put, run_varvectl};
 use varve_engine::random;
 use varve_types::{CompactionRequest, DeleteRangeRequest, KeyValue, PutRequest, RangeRequest};
 
@@ -220,7 +220,7 @@ async fn a_damaged_snapshot_is_refused() {
 #[ignore = "slow"]
 async fn a_client_that_reads_nothing_holds_no_pages_for_long() {
     const BEHIND: &str = "varve_store_oldest_reader_states";
-    let cluster = Cluster::start(1, &["--slow-snapshot-timeout=20s"]);
+    let cluster = Cluster::start(1, &["--slow-snapshot-timeout=20s", PLAIN]);
     let member = &cluster.members[0];
     let client = member.client();
     let value = "v".repeat(100_000);

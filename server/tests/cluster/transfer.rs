@@ -20,6 +20,9 @@ const MIB: f64 = (1 << 20) as f64;
 /// chunks of 1 MiB in transfer and the allocator's overhead.
 const MAX_MEMORY: usize = 64 << 20;
 
+/// The receiver also caches the bases that it stores.
+const BASE_CACHE_BYTES: usize = 64 << 20;
+
 /// Writes `mebibytes` MiB of distinct values.
 async fn fill(member: &Member, mebibytes: usize) {
     const WRITERS: usize = 8;
@@ -151,7 +154,8 @@ async fn a_killed_receiver_resumes_and_memory_is_bounded() {
         most_behind.saturating_sub(fresh) >> 20,
     );
     assert!(most < before + MAX_MEMORY, "{before} to {most}");
-    assert!(most_behind < fresh + MAX_MEMORY, "{fresh} to {most_behind}");
+    let allowed = fresh + MAX_MEMORY + BASE_CACHE_BYTES;
+    assert!(most_behind < allowed, "{fresh} to {most_behind}");
 
     cluster.members[behind].kill();
     cluster.spawn(behind);
@@ -214,7 +218,7 @@ fn cutting_proxy(from: TcpListener, to: u16, after: usize) -> Arc<AtomicUsize> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn a_broken_transfer_resumes_at_the_last_chunk() {
-    let mut cluster = Cluster::prepare(3, &FLAGS);
+    let mut cluster = Cluster::prepare(3, &[&FLAGS[..], &["--peer-compression=none"]].concat());
     // The other members reach this one through the proxy.
     let proxy = TcpListener::bind(("127.0.0.1", cluster.members[2].peer_port)).unwrap();
     let port = free_port();

@@ -34,6 +34,9 @@ pub const PATIENCE: Duration = Duration::from_secs(30);
 /// The program of the package under test: `varve` or `varve-etcd`.
 pub const NODE: &str = env!(concat!("CARGO_BIN_EXE_", env!("CARGO_PKG_NAME")));
 
+/// The flag for a test that needs its values in the files as they are, with their full length.
+pub const PLAIN: &str = "--value-compression=none";
+
 /// Returns a free port that this process uses only once. It is below the range that Linux
 /// uses for outgoing connections (from 32768), which could take it before the node starts
 /// or while it is down.

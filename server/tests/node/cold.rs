@@ -6,12 +6,12 @@ use rustix::fs::{Advice, fadvise};
 use varve_engine::disk::{self, OpenMode};
 
 use crate::cluster::ageing::assert_that_locks_start_no_threads;
-use crate::common::{Cluster, all, get, put};
+use crate::common::{Cluster, PLAIN, all, get, put};
 
 #[tokio::test]
 #[ignore = "needs temporary files on a disk"]
 async fn values_from_the_disk_are_fetched_beside_the_sockets() {
-    let mut cluster = Cluster::start(1, &["--scrub-interval=0"]);
+    let mut cluster = Cluster::start(1, &["--scrub-interval=0", PLAIN]);
     let pairs =
         Vec::from_iter((1000..2000).map(|it| (it.to_string(), it.to_string().repeat(5000))));
     let client = cluster.client();

@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
 
 use crate::common::fill::{VALUE_BYTES, fill, insist, patient_client};
-use crate::common::{self, Cluster};
+use crate::common::{self, Cluster, PLAIN};
 use varve_client::RawConnection;
 use varve_protocol::{Flags, Request};
 use varve_types::{PutRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest};
@@ -50,7 +50,7 @@ async fn scan(endpoint: String, pause: Duration) -> usize {
 #[ignore = "slow"]
 async fn full_scans_at_one_time_add_little_memory() {
     let keys = mib() * MIB / VALUE_BYTES;
-    let mut cluster = Cluster::start(1, &[]);
+    let mut cluster = Cluster::start(1, &[PLAIN]);
     let endpoint = cluster.members[0].endpoint();
     fill(&endpoint, keys, name).await;
     // A new process has no memory that the scans could reuse.

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::common::fill::{VALUE_BYTES, fill, insist, patient_client};
-use crate::common::{self, Cluster};
+use crate::common::{self, Cluster, PLAIN};
 use varve_client::Client;
 use varve_types::{CompactionRequest, DeleteRangeRequest, RangeRequest};
 
@@ -72,7 +72,7 @@ fn quarter(number: usize) -> String {
 #[ignore = "slow"]
 async fn free_space_is_returned_automatically_while_reads_continue() {
     const KEYS: usize = 140_000;
-    let cluster = Cluster::start(1, &[]);
+    let cluster = Cluster::start(1, &[PLAIN]);
     let endpoint = cluster.members[0].endpoint();
     fill(&endpoint, KEYS, quarter).await;
     let client = patient_client(&endpoint);

@@ -168,7 +168,8 @@ impl Place {
             found.push((ids, stored.length));
             break_if(found.len() == budget)
         })?;
-        let is_last = found.len() < budget;
+        // An engine may count the pages of one batch as free only at the next. So the last step removes nothing.
+        let is_last = found.is_empty();
         let mut unmarked = Vec::new();
         for (ids, length) in found {
             let (id, parent) = ids.ok_or_else(|| corrupt("a base is invalid"))?;

@@ -27,9 +27,15 @@ async fn changes_are_saved_while_a_full_snapshot_waits_for_the_disk() {
     let cluster = Cluster::start(1, &["--value-compression=none"]);
     let follower = Follower::start(&cluster, "");
     let client = cluster.client();
-    for key in ["a", "b", "c"] {
-        let revision = put(&client, key, &"v".repeat(1 << 20)).await.unwrap();
-        await_saved(&cluster, revision);
+    let mut seed = 1;
+    for key in [b"a", b"b", b"c"] {
+        let value =
+            Vec::from_iter((0..1 << 20).map(|_| varve_engine::random::next(&mut seed) as u8));
+        let request = varve_types::PutRequest::new(key, &value);
+        await_saved(
+            &cluster,
+            client.put(&request).await.unwrap().header.revision,
+        );
     }
     drop(follower);
     // Only files of over 2 MiB have such syncs.
