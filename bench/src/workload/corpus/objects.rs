@@ -2,7 +2,6 @@
 //!
 //! An object is a list of fields. Objects of one kind have the same names of fields. Those of one *family*, such as
 //! the pods of a deployment, also share most contents. An update changes a few fields, and adds some.
-//! `papers/value-compression.md` compares the result with a recording.
 
 use super::History;
 use crate::random::Random;
