@@ -265,12 +265,15 @@ pub(crate) const MIN_DELTA_BYTES: usize = 192;
 /// Longer values get LZ4.
 pub(crate) const MAX_BASE_BYTES: usize = 2 << 20;
 
-/// A value becomes a new base if each delta is longer than this share of it, plus [`DELTA_SLACK_BYTES`]. A lower share
+/// A value becomes a new base if each delta is longer than this share of it, plus one of the slacks below. A lower share
 /// makes more bases, which take time and cache. A higher one makes each later version longer.
 pub(crate) const DELTA_PERCENT: usize = 12;
 
 /// About the bytes that a new base takes besides its content.
-pub(crate) const DELTA_SLACK_BYTES: usize = 48;
+pub(crate) const UPDATE_SLACK_BYTES: usize = 64;
+
+/// A base of its own pays only if a value is updated, and many never are, such as the events of Kubernetes.
+pub(crate) const FIRST_VERSION_SLACK_BYTES: usize = 224;
 
 /// Number of similar bases that are tried for a value, after that of the value which it replaces.
 pub(crate) const SIMILAR_BASES: usize = 2;
@@ -279,7 +282,7 @@ pub(crate) const SIMILAR_BASES: usize = 2;
 pub(crate) const MAX_COMPRESSED_PERCENT: usize = 67;
 
 /// Maximum memory for decoded bases in each store.
-pub(crate) const BASE_CACHE_BYTES: usize = 64 << 20;
+pub(crate) const BASE_CACHE_BYTES: usize = 256 << 20;
 
 /// Decoded bases take at most the memory of the machine or container divided by this.
 pub(crate) const BASE_CACHE_MEMORY_DIVISOR: u64 = 16;

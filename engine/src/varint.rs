@@ -4,6 +4,7 @@
 const MAX_BYTES: usize = 10;
 
 /// Appends `value`.
+#[inline]
 pub(crate) fn put(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);
@@ -13,12 +14,18 @@ pub(crate) fn put(out: &mut Vec<u8>, mut value: u64) {
 }
 
 /// Takes an integer off the front of `input`. Returns `None` if there is no valid one.
+#[inline]
 pub(crate) fn take(input: &mut &[u8]) -> Option<u64> {
-    let (first, rest) = input.split_first()?;
-    if *first < 0x80 {
-        *input = rest;
-        return Some(u64::from(*first));
-    }
+    let (value, rest) = match *input {
+        [low @ ..0x80, rest @ ..] => (u64::from(*low), rest),
+        [low, high @ ..0x80, rest @ ..] => (u64::from(low & 0x7f) | u64::from(*high) << 7, rest),
+        _ => return take_long(input),
+    };
+    *input = rest;
+    Some(value)
+}
+
+fn take_long(input: &mut &[u8]) -> Option<u64> {
     let mut value = 0u64;
     for (at, byte) in input.iter().enumerate().take(MAX_BYTES) {
         let bits = u64::from(byte & 0x7f);

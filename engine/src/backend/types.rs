@@ -136,6 +136,18 @@ pub(crate) fn break_if(is_done: bool) -> ControlFlow<()> {
     ControlFlow::Continue(())
 }
 
+/// Ends a scan whose visitor has failed, and keeps the error in `failed`.
+#[inline]
+pub(crate) fn break_on_error<E>(
+    flow: std::result::Result<ControlFlow<()>, E>,
+    failed: &mut std::result::Result<(), E>,
+) -> ControlFlow<()> {
+    flow.unwrap_or_else(|error| {
+        *failed = Err(error);
+        ControlFlow::Break(())
+    })
+}
+
 /// Number and size of the entries in a range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Sums {

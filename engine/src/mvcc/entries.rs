@@ -8,7 +8,7 @@ use super::error::{MvccError, Result};
 use super::keys::Revision;
 use super::record::{LogEntry, VersionRecord};
 use super::{LATEST, LOG};
-use crate::backend::{Bounds, Direction, Peek, Read, Sums, TreeId};
+use crate::backend::{Bounds, Direction, Peek, Read, Sums, TreeId, break_on_error};
 
 /// Decodes `bytes`, the value of `key` in `tree`.
 pub(super) fn decode<'a>(tree: TreeId, key: &[u8], bytes: &'a [u8]) -> Result<VersionRecord<'a>> {
@@ -102,22 +102,11 @@ pub(super) fn scan(
     direction: Direction,
     visit: &mut EntryVisitor<'_>,
 ) -> Result<()> {
-    let mut failed = None;
+    let mut failed = Ok(());
     read.scan(tree, bounds, direction, &mut |key, value| {
         break_on_error(visit(key, value), &mut failed)
     })?;
-    failed.map_or(Ok(()), Err)
-}
-
-/// Breaks off a scan whose visitor failed, and stores the error in `failed`.
-fn break_on_error(
-    flow: Result<ControlFlow<()>>,
-    failed: &mut Option<MvccError>,
-) -> ControlFlow<()> {
-    flow.unwrap_or_else(|error| {
-        *failed = Some(error);
-        ControlFlow::Break(())
-    })
+    failed
 }
 
 /// Called for each entry of a tree with what [`Read::peek`] returns, until it returns
@@ -133,11 +122,11 @@ pub(super) fn peek_scan(
     direction: Direction,
     visit: &mut PeekVisitor<'_>,
 ) -> Result<()> {
-    let mut failed = None;
+    let mut failed = Ok(());
     read.peek_scan(tree, bounds, direction, &mut |key, found| {
         break_on_error(visit(key, found), &mut failed)
     })?;
-    failed.map_or(Ok(()), Err)
+    failed
 }
 
 /// Calls `visit` for the live keys of `range` like [`peek_scan`].

@@ -12,22 +12,32 @@
 //! LZ4 and zstd can also compress against a base. They take two to three times as long for it
 //! (`papers/value-compression.md`).
 
+use crate::tuning::MAX_BASE_BYTES;
 use crate::varint;
 
 /// The bytes that are compared at once, and the distance between the indexed places of a base.
 pub(super) const WORD_BYTES: usize = 8;
 /// The search takes longer steps after each run of this many bytes without a match.
-const PATIENCE_BYTES: usize = 64;
+const PATIENCE_BYTES: usize = 128;
+/// The bytes that a processor compares in one step, with its vector registers.
+const STRIDE_BYTES: usize = 32;
+/// The bits of a slot that hold the number of a word in the base.
+const NUMBER_MASK: u32 = (MAX_BASE_BYTES / WORD_BYTES).next_power_of_two() as u32 - 1;
 
 /// Computes deltas. It keeps its memory from one to the next.
 #[derive(Default)]
 pub(super) struct Differ {
-    /// A hash table of places in the base, by the word that begins there.
-    places: Vec<u32>,
+    /// A hash table of the words of the base. Above its number, a slot has bits of the word's hash. They spare most
+    /// failing searches a look at the base.
+    slots: Vec<u32>,
 }
 
 pub(super) fn hash(word: u64) -> u64 {
     word.wrapping_mul(0x9e37_79b9_7f4a_7c15)
+}
+
+fn short_hash(word: u64) -> u32 {
+    (hash(word) >> 32) as u32
 }
 
 fn word_at(bytes: &[u8], at: usize) -> Option<u64> {
@@ -36,8 +46,13 @@ fn word_at(bytes: &[u8], at: usize) -> Option<u64> {
 
 /// Returns the length of the common beginning of both.
 fn common_length(one: &[u8], other: &[u8]) -> usize {
-    let words = one.as_chunks().0.iter().zip(other.as_chunks().0);
-    let mut length = 0;
+    let strides = one.as_chunks::<STRIDE_BYTES>().0.iter();
+    let equal = strides
+        .zip(other.as_chunks().0)
+        .take_while(|it| it.0 == it.1);
+    let mut length = equal.count() * STRIDE_BYTES;
+    let words = one[length..].as_chunks().0.iter();
+    let words = words.zip(other[length..].as_chunks().0);
     for (one, other) in words {
         let difference = u64::from_le_bytes(*one) ^ u64::from_le_bytes(*other);
         if difference != 0 {
@@ -60,28 +75,21 @@ impl Differ {
         limit: usize,
         out: &mut Vec<u8>,
     ) -> bool {
-        let shift = self.index(base);
+        self.index(base);
         out.clear();
         // The ends of the last copy, in the value and in the base.
         let mut done = 0;
         let mut source_done = 0;
-        let mut at = head;
-        while let Some(word) = word_at(value, at) {
-            let unmatched = at - done;
-            if out.len() + unmatched > limit {
-                return false;
-            }
-            let mut source = source_done + unmatched;
-            // A copy that is not moved takes so few bytes that half a word pays for it.
-            if word_at(base, source).is_none_or(|it| it as u32 != word as u32) {
-                source = self.places[(hash(word) >> shift) as usize] as usize;
-                if word_at(base, source) != Some(word) {
-                    // An odd step meets each indexed place in turn.
-                    at += 1 + 2 * (unmatched / PATIENCE_BYTES);
-                    continue;
-                }
-            }
-            while at > done.max(head) && source > 0 && base[source - 1] == value[at - 1] {
+        let mut from = head.min(value.len());
+        while let Some(room) = limit.checked_sub(out.len()) {
+            let rest = &value[from..];
+            let reach = &rest[..rest.len().min(room.saturating_add(WORD_BYTES))];
+            let unmoved = source_done + from - done;
+            let Some((skipped, mut source)) = self.find(base, reach, unmoved) else {
+                break;
+            };
+            let mut at = from + skipped;
+            while at > from && source > 0 && base[source - 1] == value[at - 1] {
                 at -= 1;
                 source -= 1;
             }
@@ -89,27 +97,63 @@ impl Differ {
             let distance = source as i64 - (source_done + at - done) as i64;
             put_literal(out, &value[done..at]);
             put_copy(out, length, distance);
-            at += length;
-            done = at;
+            done = at + length;
             source_done = source + length;
+            from = done;
+        }
+        if out.len() + value.len() - done > limit {
+            return false;
         }
         put_literal(out, &value[done..]);
         out.len() <= limit
     }
 
-    /// Fills the table with the places of `base`. Returns the shift that makes a slot of a hash.
-    fn index(&mut self, base: &[u8]) -> u32 {
+    fn index(&mut self, base: &[u8]) {
         let (words, _) = base.as_chunks::<WORD_BYTES>();
-        let slots = (2 * words.len()).next_power_of_two().max(2);
-        let shift = u64::BITS - slots.ilog2();
-        self.places.clear();
-        self.places.resize(slots, 0);
+        let mask = (2 * words.len()).next_power_of_two() - 1;
+        self.slots.clear();
+        self.slots.resize(mask + 1, 0);
+        let slots = &mut self.slots[..=mask];
         // The first of equal words has the most bytes behind it.
         for (number, word) in words.iter().enumerate().rev() {
-            let slot = hash(u64::from_le_bytes(*word)) >> shift;
-            self.places[slot as usize] = (number * WORD_BYTES) as u32;
+            let hash = short_hash(u64::from_le_bytes(*word));
+            slots[hash as usize & mask] = hash & !NUMBER_MASK | number as u32;
         }
-        shift
+    }
+
+    /// Returns the place of the first word of `bytes` that the base has too, and its place there. `unmoved` is where
+    /// `bytes` begins in the base if nothing has moved.
+    #[inline(never)] // Apart from its caller, the loop keeps all its variables in registers.
+    fn find(&self, base: &[u8], bytes: &[u8], unmoved: usize) -> Option<(usize, usize)> {
+        let mask = self.slots.len().checked_sub(1)?;
+        let look_up = |word: u64| {
+            let hash = short_hash(word);
+            let slot = self.slots[hash as usize & mask];
+            let source = (slot & NUMBER_MASK) as usize * WORD_BYTES;
+            (slot ^ hash <= NUMBER_MASK && word_at(base, source) == Some(word)).then_some(source)
+        };
+        let mut at = 0;
+        let in_place = base.get(unmoved..).unwrap_or_default();
+        while at < PATIENCE_BYTES
+            && let Some(known) = word_at(in_place, at)
+        {
+            let word = word_at(bytes, at)?;
+            // A copy that is not moved takes so few bytes that half a word pays for it.
+            if word as u32 == known as u32 {
+                return Some((at, unmoved + at));
+            }
+            if let Some(source) = look_up(word) {
+                return Some((at, source));
+            }
+            at += 1;
+        }
+        loop {
+            if let Some(source) = look_up(word_at(bytes, at)?) {
+                return Some((at, source));
+            }
+            // An odd step meets each indexed place in turn.
+            at += 1 + 2 * (at / PATIENCE_BYTES);
+        }
     }
 }
 
@@ -121,11 +165,13 @@ pub(super) fn identity(value: &[u8], head: usize, out: &mut Vec<u8>) {
     put_literal(out, &[]);
 }
 
+#[inline]
 fn put_literal(out: &mut Vec<u8>, bytes: &[u8]) {
     varint::put(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
 }
 
+#[inline]
 fn put_copy(out: &mut Vec<u8>, length: usize, distance: i64) {
     varint::put(out, 2 * length as u64 + u64::from(distance != 0));
     if distance != 0 {

@@ -11,7 +11,8 @@ use super::delta::{self, Differ};
 use super::similarity::{Index, Sketch};
 use crate::compression::Backoff;
 use crate::tuning::{
-    DELTA_PERCENT, DELTA_SLACK_BYTES, MAX_COMPRESSED_PERCENT, MIN_DELTA_BYTES, SIMILAR_BASES,
+    DELTA_PERCENT, FIRST_VERSION_SLACK_BYTES, MAX_COMPRESSED_PERCENT, MIN_DELTA_BYTES,
+    SIMILAR_BASES, UPDATE_SLACK_BYTES,
 };
 
 /// A base is tried only if it is at most this many times as long as the value. A delta takes time for all of its base.
@@ -28,6 +29,17 @@ pub(super) struct Request<'v> {
     pub(super) former: Option<BaseId>,
     /// The id that it gets if it becomes a base.
     pub(super) new_id: BaseId,
+}
+
+impl Request<'_> {
+    /// Returns the length up to which a delta is better than a new base.
+    fn short_delta_bytes(&self) -> usize {
+        let slack = match self.former {
+            Some(_) => UPDATE_SLACK_BYTES,
+            None => FIRST_VERSION_SLACK_BYTES,
+        };
+        self.head + slack + self.value.len() * DELTA_PERCENT / 100
+    }
 }
 
 /// The base from which [`Encoder::delta`] leads to the value.
@@ -86,10 +98,9 @@ impl Encoder {
     /// Chooses `base` if its delta is short enough. Otherwise keeps it in mind as a parent.
     fn attempt(&mut self, base: Base, request: &Request<'_>) -> Option<Choice> {
         let Request { value, head, .. } = *request;
-        let enough = head + DELTA_SLACK_BYTES + value.len() * DELTA_PERCENT / 100;
         let limit = match self.best {
             Some(_) => self.shortest.len(),
-            None => enough.max(value.len() / 2),
+            None => value.len() / 2,
         };
         let is_best = base.bytes.len() <= MAX_LENGTH_FACTOR * value.len()
             && (self.differ).diff(&base.bytes, value, head, limit, &mut self.attempt);
@@ -97,7 +108,7 @@ impl Encoder {
             return None;
         }
         std::mem::swap(&mut self.shortest, &mut self.attempt);
-        if self.shortest.len() > enough {
+        if self.shortest.len() > request.short_delta_bytes() {
             self.best = Some(base);
             return None;
         }

@@ -9,7 +9,7 @@ use super::form::{self, Body, Delta};
 use super::{Codec, Layer, OWN_TREE, Tag, bounds_of_values, corrupt, delta};
 use crate::backend::{
     Applied, BackendError, Bounds, Direction, MAX_TREES, Peek, PeekVisitor, Read, Result, Snapshot,
-    Sums, TreeId, Visitor,
+    Sums, TreeId, Visitor, break_on_error,
 };
 
 /// The number of keys that the error of a check lists.
@@ -38,14 +38,6 @@ fn name_of(tree: TreeId, key: &[u8]) -> String {
 fn damaged(tree: TreeId, key: &[u8]) -> BackendError {
     let name = name_of(tree, key);
     corrupt(format!("{name}: the compressed value is invalid"))
-}
-
-/// Ends a scan whose visitor has failed, and keeps the error in `failed`.
-fn break_on_error(flow: Result<ControlFlow<()>>, failed: &mut Result<()>) -> ControlFlow<()> {
-    flow.unwrap_or_else(|error| {
-        *failed = Err(error);
-        ControlFlow::Break(())
-    })
 }
 
 impl<T: Deref<Target: Read>> Compressed<T> {

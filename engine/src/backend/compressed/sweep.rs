@@ -12,7 +12,6 @@
 //!    are put meanwhile. So a sweep ends under any load.
 
 use std::ops::Bound::{Excluded, Included, Unbounded};
-use std::ops::ControlFlow;
 
 use rustc_hash::FxHashMap;
 
@@ -20,7 +19,9 @@ use super::bases::{self, BaseId};
 use super::ledger::Ledger;
 use super::read::Compressed;
 use super::{OWN_TREE, corrupt};
-use crate::backend::{Batch, Direction, MAX_TREES, Result, TreeId, break_if, first_key};
+use crate::backend::{
+    Batch, Direction, MAX_TREES, Result, TreeId, break_if, break_on_error, first_key,
+};
 use crate::tuning::{IDLE_SWEEP_DIVISOR, MIN_SWEEP_BYTES, SWEEP_STORE_DIVISOR};
 
 /// The bases that a sweep must keep, as bits for 64 ids each.
@@ -132,17 +133,15 @@ impl Place {
             );
             let mut failed = Ok(());
             (store.inner).peek_scan(tree, bounds, Direction::Forward, &mut |key, stored| {
-                match store.base_of(tree, key, &stored) {
-                    Ok(Some(base)) => marks.add(base),
-                    Ok(None) => {}
-                    Err(error) => {
-                        failed = Err(error);
-                        return ControlFlow::Break(());
+                let flow = store.base_of(tree, key, &stored).map(|base| {
+                    if let Some(base) = base {
+                        marks.add(base);
                     }
-                }
-                *budget -= 1;
-                self.span = (*budget == 0).then(|| (key.to_vec(), last.clone()));
-                break_if(*budget == 0)
+                    *budget -= 1;
+                    self.span = (*budget == 0).then(|| (key.to_vec(), last.clone()));
+                    break_if(*budget == 0)
+                });
+                break_on_error(flow, &mut failed)
             })?;
             failed?;
         }
