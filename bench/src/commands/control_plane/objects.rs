@@ -10,12 +10,9 @@ use crate::workload::corpus::Corpus;
 
 /// Writes in the life of a pod: it is created, updated three times and deleted.
 const POD_WRITES: u32 = 5;
-/// Number of random bytes in each 128 bytes of a value. It gives the LZ4 compression ratio of real
+/// The first half of each run of so many bytes in a value is random. That gives the LZ4 compression ratio of real
 /// Kubernetes objects.
-const RANDOM_BYTES: usize = 64;
-/// Size in bytes of the pregenerated data from which object values are sliced at random offsets. The buffer
-/// is one value longer, so that every slice fits.
-const TEXT_BYTES: usize = 1 << 20;
+const PERIOD_BYTES: usize = 128;
 
 /// Bytes at the start of each value: its slot, the time at which its write was due, and its length.
 const HEAD_BYTES: usize = 4 + 8 + 4;
@@ -60,6 +57,17 @@ impl Contents {
     pub(super) fn mean_bytes(self, kind: ObjectKind) -> f64 {
         self.0[kind as usize].map_or(kind.value_bytes() as f64, Corpus::mean_length)
     }
+}
+
+/// Returns a value whose random half occurs in no other.
+fn half_random(length: usize, random: &mut Random) -> Vec<u8> {
+    let mut value = Vec::from_iter((0..length).map(|at| (at % PERIOD_BYTES) as u8));
+    for period in value.chunks_mut(PERIOD_BYTES) {
+        for word in period.as_chunks_mut().0.iter_mut().take(PERIOD_BYTES / 16) {
+            *word = random.next_u64().to_le_bytes();
+        }
+    }
+    value
 }
 
 /// Returns whether a value is as long as it says.
@@ -110,7 +118,6 @@ pub(super) struct Objects {
     slots: Vec<ObjectSlot>,
     turn: usize,
     random: Random,
-    text: Vec<u8>,
     corpus: Option<&'static Corpus>,
     /// The count and checksum of the acknowledged writes, for comparison with the watch events.
     pub(super) written: ChangeSum,
@@ -119,12 +126,6 @@ pub(super) struct Objects {
 impl Objects {
     /// Plans `count` objects, none of which exists yet.
     pub(super) fn new(kind: ObjectKind, count: usize, contents: Contents) -> Self {
-        let mut random = Random::new(kind as u64);
-        let byte = |at: usize| match at % 128 {
-            ..RANDOM_BYTES => random.next_u64() as u8,
-            fixed => fixed as u8,
-        };
-        let text = (0..TEXT_BYTES + kind.value_bytes()).map(byte).collect();
         let mut slots = vec![ObjectSlot::default(); count];
         if kind == ObjectKind::Pod {
             // Equally many pods are at each stage of their lives, and as many are deleted.
@@ -139,8 +140,7 @@ impl Objects {
             kind,
             slots,
             turn: 0,
-            random,
-            text,
+            random: Random::new(kind as u64),
             corpus: contents.0[kind as usize],
             written: ChangeSum::default(),
         }
@@ -183,8 +183,7 @@ impl Objects {
                 let write = corpus.next_write(slot as u32);
                 corpus.version(slot as u32, write).push_to(&mut value);
             } else {
-                let text = &self.text[self.random.below(TEXT_BYTES as u32) as usize..];
-                value.put_slice(&text[HEAD_BYTES..self.kind.value_bytes()]);
+                value = half_random(self.kind.value_bytes(), &mut self.random);
             }
             let length = value.len() as u32;
             let mut head = &mut value[..HEAD_BYTES];

@@ -39,6 +39,9 @@ pub(super) struct Findings {
     pub(super) faults: BTreeMap<String, String>,
     pub(super) restarts: usize,
     pub(super) scrubs: u64,
+    /// The values that were stored as deltas, and the bases that sweeps have removed.
+    pub(super) deltas: u64,
+    pub(super) removed_bases: u64,
     /// For each injected bit flip, the time until the member detected it, in days of its accelerated clock.
     pub(super) days_to_find: Vec<f64>,
 }
@@ -51,6 +54,8 @@ struct Readings {
     most_threads: usize,
     scrubs: u64,
     scrubbed_at: Duration,
+    deltas: u64,
+    removed_bases: u64,
 }
 
 pub(super) struct Keeper<'a> {
@@ -219,8 +224,13 @@ impl<'a> Keeper<'a> {
         for (series, value) in page.lines().filter_map(|line| line.rsplit_once(' ')) {
             let value: u64 = value.parse().unwrap_or(0);
             let readings = &mut self.readings[member];
-            if series == "varve_scrub_passes_total" {
-                let new = value.saturating_sub(std::mem::replace(&mut readings.scrubs, value));
+            let growth = |last: &mut u64| value.saturating_sub(std::mem::replace(last, value));
+            if series == "varve_store_deltas_total" {
+                self.findings.deltas += growth(&mut readings.deltas);
+            } else if series == "varve_store_removed_bases_total" {
+                self.findings.removed_bases += growth(&mut readings.removed_bases);
+            } else if series == "varve_scrub_passes_total" {
+                let new = growth(&mut readings.scrubs);
                 self.findings.scrubs += new;
                 if new > 0 {
                     readings.scrubbed_at = now;

@@ -147,6 +147,10 @@ fn publish(findings: Findings, runner: &mut Runner) -> Result<()> {
         findings.restarts, findings.scrubs
     );
     println!(
+        "{} values stored as deltas, {} bases removed",
+        findings.deltas, findings.removed_bases
+    );
+    println!(
         "{} flipped bits found, after at most {slowest:.1} days",
         findings.days_to_find.len()
     );
@@ -160,7 +164,14 @@ fn publish(findings: Findings, runner: &mut Runner) -> Result<()> {
     faults.iter().for_each(|fault| println!("- {fault}"));
     runner.is_right &= faults.is_empty();
     runner.keep("tables", json!(table.rows))?;
-    runner.keep("runs", json!({ "faults": faults, "days_to_find": findings.days_to_find, "scrubs": findings.scrubs }))
+    let run = json!({
+        "faults": faults,
+        "days_to_find": findings.days_to_find,
+        "scrubs": findings.scrubs,
+        "deltas": findings.deltas,
+        "removed_bases": findings.removed_bases,
+    });
+    runner.keep("runs", run)
 }
 
 #[cfg(test)]
@@ -190,6 +201,7 @@ mod tests {
         let mut faults = list(&run["faults"]).iter().filter_map(|it| it.as_str());
         assert!(faults.all(is_of_load), "{run:#}");
         assert!(run["scrubs"].as_u64() >= Some(2), "{run:#}");
+        assert!(run["deltas"].as_u64() >= Some(100), "{run:#}");
         assert!(!list(&run["days_to_find"]).is_empty(), "{run:#}");
     }
 }
