@@ -3,6 +3,7 @@
 use crate::tuning::{COMPRESSION_FAILURES_PER_SKIP, MAX_COMPRESSED_PERCENT, MAX_COMPRESSION_SKIPS};
 
 const SAMPLES: usize = 64;
+const SAMPLED_RUNS: usize = 4;
 /// So many random bytes have 57 different values on average, and fewer than 50 once in 1,000 times. Base64 has 41.
 const RANDOM_DISTINCT: u32 = 50;
 
@@ -14,6 +15,14 @@ pub(crate) fn looks_random(bytes: &[u8]) -> bool {
         seen[usize::from(*byte)] = true;
     }
     seen.into_iter().map(u32::from).sum::<u32>() >= RANDOM_DISTINCT
+}
+
+/// Returns whether a few short runs of a piece with many values all look random. A sample across values of different
+/// kinds would be as varied as random bytes.
+fn all_values_look_random(piece: &[u8]) -> bool {
+    let parts = piece.chunks_exact((piece.len() / SAMPLED_RUNS).max(SAMPLES));
+    let mut runs = parts.map(|part| &part[(part.len() - SAMPLES) / 2..][..SAMPLES]);
+    piece.len() >= SAMPLES && runs.all(looks_random)
 }
 
 /// Makes attempts at compression rarer while they fail. One success ends that.
@@ -35,7 +44,7 @@ impl Backoff {
 
     /// Returns whether an attempt to compress `input` is to be made.
     pub fn admits(&mut self, input: &[u8]) -> bool {
-        !self.skips() && !looks_random(input)
+        !self.skips() && !all_values_look_random(input)
     }
 
     /// Notes the lengths before and after an attempt. Returns whether it has saved enough.
@@ -72,6 +81,19 @@ mod tests {
             assert!(count_of(length, 256) >= 990);
             assert!(count_of(length, 64) <= 5);
         }
+    }
+
+    #[test]
+    fn a_piece_is_admitted_unless_all_its_values_are_random() {
+        let mut state = 1;
+        let mut admits = |symbols_of: fn(u64) -> u64| {
+            let mut byte = |value| (value * 8 + random::next(&mut state) % symbols_of(value)) as u8;
+            let piece = Vec::from_iter((0..64_000).map(|at| byte(at / 1000)));
+            Backoff::default().admits(&piece)
+        };
+        assert!(admits(|_| 8), "each value has a few symbols of its own");
+        assert!(admits(|value| if value < 32 { 256 } else { 8 }));
+        assert!(!admits(|_| 256));
     }
 
     #[test]
