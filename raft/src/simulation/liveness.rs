@@ -100,12 +100,13 @@ impl World {
             self.beat(&mut trial);
         }
         let terms = self.invariants.terms_led();
-        // Below cluster version 4, no leader hands over.
+        // A member below cluster version 4 sends no reports. Then only the leader hears it, and so keeps more links
+        // than any other. A member whose store is full may never apply that version.
         let has_reports = |id: &u64| {
             self.node(*id)
                 .is_some_and(|it| it.members().cluster_version() >= ClusterVersion::FOURTH)
         };
-        let first_leader = self.leader().filter(has_reports);
+        let first_leader = self.leader().filter(|_| self.hosts.keys().all(has_reports));
         let grants = Inbox::default();
         let mut granted_at = None;
         while self.schedule.now() < start + OBSERVED_US {

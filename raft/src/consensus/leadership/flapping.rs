@@ -2,7 +2,7 @@
 //!
 //! All writes wait during such a lapse, and leases do not age. So for a while the leader reports one link less than it
 //! has. The policy then moves leadership to a member with as many links, but not to one with fewer. If the links of all
-//! members flap, each of them hands over once, and then they are equal.
+//! members flap, each of them hands over once, and then they are equal until those reports expire.
 
 use std::collections::VecDeque;
 
