@@ -32,6 +32,8 @@ pub(super) type BaseId = u64;
 /// The first byte of the keys of bases.
 const PREFIX: u8 = 100;
 const MAX_ANCESTORS: u8 = 4;
+/// A base is tried only if it is at most this many times as long as the value. A delta takes time for all of its base.
+const MAX_LENGTH_FACTOR: usize = 4;
 /// The least size of a part of the cache. Each has its own lock, and must hold the longest base beside others.
 const SHARD_BYTES: usize = 2 * MAX_BASE_BYTES;
 /// The memory of a cached base besides its bytes.
@@ -110,6 +112,12 @@ impl Base {
     /// its ancestors alive, so together they must be shorter than the child alone would be.
     pub(super) fn may_be_parent(&self, length: usize, delta: &[u8]) -> bool {
         self.ancestors < MAX_ANCESTORS && self.chain_bytes + delta.len() < length
+    }
+
+    /// Returns whether a value of `length` bytes may refer to this base. It may become the only one that does, and must
+    /// then take little more space than it would alone.
+    pub(super) fn may_serve(&self, length: usize) -> bool {
+        self.bytes.len() <= MAX_LENGTH_FACTOR * length && self.chain_bytes <= length + length / 4
     }
 
     /// Returns `None` if `stored` is invalid. A delta in it is never longer than the base.

@@ -15,9 +15,6 @@ use crate::tuning::{
     SIMILAR_BASES, UPDATE_SLACK_BYTES,
 };
 
-/// A base is tried only if it is at most this many times as long as the value. A delta takes time for all of its base.
-const MAX_LENGTH_FACTOR: usize = 4;
-
 const _: () = assert!(PEEKED_BYTES < MIN_DELTA_BYTES);
 
 /// A value that is to be stored. It has at least [`MIN_DELTA_BYTES`].
@@ -102,7 +99,7 @@ impl Encoder {
             Some(_) => self.shortest.len(),
             None => value.len() / 2,
         };
-        let is_best = base.bytes.len() <= MAX_LENGTH_FACTOR * value.len()
+        let is_best = base.may_serve(value.len())
             && (self.differ).diff(&base.bytes, value, head, limit, &mut self.attempt);
         if !is_best {
             return None;

@@ -206,6 +206,16 @@ fn a_base_and_its_ancestors_are_no_longer_than_its_value() {
 }
 
 #[test]
+fn a_value_that_shrinks_does_not_keep_a_base_that_is_larger_than_itself() {
+    let bench = Bench::new(Method::Delta);
+    let long = noise(200_000, 16, 1);
+    bench.put(b"key", &long);
+    bench.put(b"key", &long[..51_000]);
+    bench.vacuum();
+    assert!(bench.store.value_stats().base_bytes < 51_000);
+}
+
+#[test]
 fn a_few_long_values_that_go_make_a_sweep_due_also_after_a_restart() {
     let ways: [fn(&mut dyn Batch, &[u8]); 3] = [
         |batch, key| assert!(batch.delete(NEWEST, key).unwrap()),
@@ -343,7 +353,7 @@ fn a_length_beyond_the_bound_or_of_more_than_four_bytes_is_damage() {
 fn no_damage_of_a_delta_or_a_base_gives_a_wrong_value() {
     let bench = Bench::on(Arc::new(Memory::new()), Method::Delta);
     let value = [noise(300, 16, 1), noise(200, 16, 2)].concat();
-    bench.put(b"parent", &value[..300]);
+    bench.put(b"key", &value[..300]);
     bench.put(b"key", &value);
     assert_eq!(
         bases::parent_of(&bench.stored(OWN_TREE, &bases::key_of(2))),
