@@ -399,6 +399,13 @@ pub(crate) const PEER_RECEIPT_INTERVAL: Duration = Duration::from_millis(1500);
 /// that peer is still arriving.
 pub(crate) const PEER_ARRIVAL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// The compression of one link takes at most the time of the replica's thread divided by this. That thread bounds the
+/// rate of writes.
+pub(crate) const LINK_PACKING_DIVISOR: u32 = 10;
+
+/// The time whose share the compression of a link may spend in advance.
+pub(crate) const LINK_PACKING_BURST: Duration = Duration::from_secs(2);
+
 /// Timeout for TCP acknowledgements of sent bytes, after which a peer's host counts as dead.
 pub(crate) const PEER_ACK_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -2,11 +2,14 @@
 //!
 //! Each frame can refer to earlier ones. So an update of an object costs about its change, although it travels alone.
 
+use std::time::Instant;
+
 use bytes::Bytes;
 use varve_engine::compression::{Packer, Unpacker};
 use varve_protocol::{Flags, HEADER_SIZE, OwnedFrame, begin_frame, finish_frame, opcode};
 
 use super::handshake::PeerError;
+use crate::tuning::{LINK_PACKING_BURST, LINK_PACKING_DIVISOR};
 
 /// A shorter body goes as it is. Heartbeats and acknowledgements are shorter.
 const MIN_BODY_BYTES: usize = 256;
@@ -18,19 +21,38 @@ const OPCODE_AT: usize = 3;
 pub(super) struct FramePacker {
     packer: Packer,
     out: Vec<u8>,
+    /// The time until which the packing so far has used up its share, or `None` if it has no limit.
+    spent_until: Option<Instant>,
 }
 
 impl FramePacker {
+    /// Returns a packer for the replica's thread. Under a high load it lets frames go as they are, so that it takes
+    /// only a share of that thread's time.
+    pub(super) fn paced() -> Self {
+        Self {
+            spent_until: Some(Instant::now()),
+            ..Self::default()
+        }
+    }
+
     /// Returns the bytes to send for `frame`: a compressed frame, or itself.
     pub(super) fn pack<'f>(&'f mut self, frame: &'f [u8]) -> &'f [u8] {
         let body = &frame[HEADER_SIZE..];
         if body.len() < MIN_BODY_BYTES {
             return frame;
         }
+        let started = Instant::now();
+        if self.spent_until > Some(started + LINK_PACKING_BURST) {
+            return frame;
+        }
         self.out.clear();
         let start = begin_frame(&mut self.out, opcode::PEER_COMPRESSED, Flags::NONE, 0);
         self.out.push(frame[OPCODE_AT]);
-        if !self.packer.pack(body, &mut self.out) {
+        let is_packed = self.packer.pack(body, &mut self.out);
+        if let Some(until) = &mut self.spent_until {
+            *until = started.max(*until) + started.elapsed() * LINK_PACKING_DIVISOR;
+        }
+        if !is_packed {
             return frame;
         }
         finish_frame(&mut self.out, start);
@@ -56,6 +78,18 @@ mod tests {
 
     use super::*;
     use crate::peer::handshake::FrameReader;
+
+    #[test]
+    fn a_paced_packer_rests_after_its_share_of_the_time_and_then_goes_on() {
+        let mut frame = Vec::new();
+        let write = |out: &mut Vec<u8>| out.extend_from_slice(&[1; 100_000]);
+        encode_frame(&mut frame, opcode::SNAPSHOT_CHUNK, Flags::NONE, 0, write);
+        let mut packer = FramePacker::paced();
+        assert!(packer.pack(&frame).len() < frame.len());
+        assert!((0..1_000_000).any(|_| packer.pack(&frame) == frame));
+        packer.spent_until = Some(Instant::now());
+        assert!(packer.pack(&frame).len() < frame.len());
+    }
 
     #[tokio::test]
     async fn compressed_and_other_frames_arrive_in_order() {

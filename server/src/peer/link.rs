@@ -209,7 +209,7 @@ impl PeerLink {
         pings: &Pings,
     ) -> Result<(), PeerError> {
         let mut out = Vec::new();
-        let mut packer = FramePacker::default();
+        let mut packer = FramePacker::paced();
         let mut ticks = ping_ticks();
         self.wake.notify_one();
         loop {
