@@ -97,6 +97,7 @@ pub use usage::{always_grows, may_grow};
 pub use validate::{MAX_KEY_BYTES, least_version, validate, validate_range, validate_read_txn};
 pub use versions::KeyVersionVisitor;
 pub use view::{LiveSums, View};
+pub use write::OperationCounts;
 
 /// The store's own state, and records of the layers above.
 pub const META: TreeId = TreeId(0);

@@ -22,7 +22,7 @@ use super::state::MvccState;
 use super::times::{TimeMark, date};
 use super::validate::check_shape;
 use super::view::View;
-use super::write::{BatchWriter, Scratch};
+use super::write::{BatchWriter, OperationCounts, Scratch};
 use super::{LATEST, META, compaction, long_keys, txn, upgrade};
 use crate::activity::Activity;
 use crate::backend::{Applied, Backend, Lookahead, Upkeep};
@@ -281,6 +281,7 @@ impl Store {
             version: ClusterVersion::NEWEST,
             as_etcd: false,
             put_bytes: 0,
+            counts: OperationCounts::default(),
         };
         Ok(WriteTxn {
             writer,
@@ -352,6 +353,11 @@ impl WriteTxn<'_> {
     /// Returns the revision of the last command.
     pub fn revision(&self) -> i64 {
         self.writer.state.revision
+    }
+
+    /// Returns the operations of the commands so far.
+    pub fn operation_counts(&self) -> OperationCounts {
+        self.writer.counts
     }
 
     /// Skips `count` revisions. This is only for a store that is not in use yet. The
@@ -467,10 +473,13 @@ impl WriteTxn<'_> {
     }
 
     fn apply_within(&mut self, command: &Command<'_>, mut budget: ReplyBudget) -> Result<Reply> {
+        let steps_before = self.writer.counts.steps();
         let outcome = check_shape(command, self.writer.version)
             .map_err(MvccError::from)
             .and_then(|()| self.perform(command, &mut budget));
         self.reply_bytes += budget.used;
+        let counts = &mut self.writer.counts;
+        counts.transactions += u64::from(counts.steps() > steps_before + 1);
         let result = match outcome {
             Ok(response) => Ok(response),
             Err(MvccError::Api(error)) => Err(error),

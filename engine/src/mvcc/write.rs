@@ -174,6 +174,29 @@ pub(super) struct BatchWriter<'b> {
     pub(super) as_etcd: bool,
     /// Bytes of the keys and values that the batch has put.
     pub(super) put_bytes: u64,
+    pub(super) counts: OperationCounts,
+}
+
+/// The operations of a batch, also those inside transactions, as etcd's metrics count them.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct OperationCounts {
+    /// Puts.
+    pub puts: u64,
+    /// Deletions of a key or a range, whatever they found. Each key of a revoked or expired lease counts as one.
+    pub deletions: u64,
+    /// Reads of a key or a range.
+    pub ranges: u64,
+    /// Compares of transactions.
+    pub compares: u64,
+    /// Commands that had several puts, deletions or reads.
+    pub transactions: u64,
+}
+
+impl OperationCounts {
+    pub(super) fn steps(&self) -> u64 {
+        self.puts + self.deletions + self.ranges
+    }
 }
 
 impl BatchWriter<'_> {
@@ -262,6 +285,7 @@ impl BatchWriter<'_> {
         let prepared = self.prepare_version(put, special, modified, budget)?;
         let logged = self.store_version(put.key, modified, prepared.old_place)?;
         self.count_change(logged, prepared.hash, prepared.usage);
+        self.counts.puts += 1;
         if prepared.old_lease != prepared.new_lease {
             self.move_key(put.key, prepared.old_lease, prepared.new_lease)?;
         }

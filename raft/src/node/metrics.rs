@@ -81,8 +81,18 @@ pub struct Metrics {
     pub leases_revoked: AtomicU64,
     /// Leases that ended because they were not renewed.
     pub leases_expired: AtomicU64,
+    /// Those of them that expired while this member led.
+    pub leases_expired_as_leader: AtomicU64,
     /// Bytes of keys and values that were put.
     pub put_bytes: AtomicU64,
+    /// Applied puts, also those inside transactions.
+    pub store_puts: AtomicU64,
+    /// Applied deletions of a key or a range, also those inside transactions and those of leases.
+    pub store_deletions: AtomicU64,
+    /// Compares and reads inside applied transactions.
+    pub store_ranges: AtomicU64,
+    /// Applied commands that had several puts, deletions or reads.
+    pub store_transactions: AtomicU64,
     /// The number of batches of committed entries that were applied to the store.
     pub batches_applied: AtomicU64,
     /// Leader changes that this member saw.

@@ -62,6 +62,7 @@ impl Notices {
         add(&metrics.early_compactions, self.early_compactions);
         if metrics.is_leader.load(Ordering::Relaxed) {
             add(&metrics.promotions, self.promotions);
+            add(&metrics.leases_expired_as_leader, self.expired);
         }
         for ttl in self.granted {
             metrics.lease_ttls.record(ttl);

@@ -10,7 +10,7 @@ use std::time::Instant;
 use arc_swap::ArcSwap;
 use varve_engine::backend::{Applied, Lookahead};
 use varve_engine::mutations::{Mutation, is_on};
-use varve_engine::mvcc::{Published, WriteTxn};
+use varve_engine::mvcc::{OperationCounts, Published, WriteTxn};
 use varve_engine::wal::WalReader;
 
 use crate::auth::Auth;
@@ -63,6 +63,7 @@ pub(super) struct BatchWork {
     pub(super) commands: u64,
     pub(super) operations: Operations,
     pub(super) put_bytes: u64,
+    pub(super) in_store: OperationCounts,
 }
 
 impl<'a> OpenBatch<'a> {
@@ -143,12 +144,14 @@ impl<'a> OpenBatch<'a> {
             txn.put_meta(meta::AUTH, &bytes)?;
             newest_auth.store(Arc::clone(auth));
         }
+        let in_store = txn.operation_counts();
         let store = txn.publish(position_to_store(self.before, self.last))?;
         let work = BatchWork {
             started: self.started,
             commands: batch.commands,
             operations: batch.operations,
             put_bytes: store.put_bytes,
+            in_store,
         };
         Ok(PublishedBatch {
             store,

@@ -257,13 +257,18 @@ impl StateMachine {
         let commands = work.commands;
         let metrics = &self.metrics;
         let took = ended - work.started;
-        metrics
-            .commands_applied
-            .fetch_add(commands, Ordering::Relaxed);
-        metrics
-            .put_bytes
-            .fetch_add(work.put_bytes, Ordering::Relaxed);
-        metrics.batches_applied.fetch_add(1, Ordering::Relaxed);
+        let in_store = &work.in_store;
+        for (counter, count) in [
+            (&metrics.batches_applied, 1),
+            (&metrics.commands_applied, commands),
+            (&metrics.put_bytes, work.put_bytes),
+            (&metrics.store_puts, in_store.puts),
+            (&metrics.store_deletions, in_store.deletions),
+            (&metrics.store_ranges, in_store.ranges + in_store.compares),
+            (&metrics.store_transactions, in_store.transactions),
+        ] {
+            counter.fetch_add(count, Ordering::Relaxed);
+        }
         metrics.apply_duration.observe(took);
         let each = took.div_f64(commands.max(1) as f64);
         for (histograms, counts) in metrics.operations.iter().zip(&work.operations) {

@@ -62,6 +62,7 @@ pub async fn txn(gate: &Gate, message: TxnRequest) -> Answer<TxnResponse> {
     let written = {
         let txn = message.request()?;
         if txn.is_read_only() {
+            gate.node().metrics.count_read_txn(&txn);
             let answered = counted(&gate.node().metrics, Kind::Txn);
             let read = Box::pin(read_txn(gate, &txn)).await;
             answered(read.is_ok());

@@ -1,6 +1,5 @@
 //! Puts a node together: its threads, the replica, the service and its tasks.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use tokio::task::JoinSet;
@@ -13,7 +12,7 @@ use super::ports::Ports;
 use super::settings::{client_memory, cluster_links, http_settings, identity, request_limits};
 use super::storage::Storage;
 use super::{agreement, auto_compaction, force_new_cluster, formation, founder, quota, restored};
-use crate::config::{Config, PortTls};
+use crate::config::Config;
 use crate::history::watch::{Feed, Hub};
 use crate::login::Login;
 use crate::peer::{CoreThread, Peers, RuntimeThread};
@@ -78,7 +77,7 @@ impl RunningNode {
         let service = Arc::new(Service {
             identity,
             http,
-            certificates: certificates(config),
+            certificates: ports.certificates(),
             lifecycle: Lifecycle::new(healed_from, damaged_sets, former_fields),
             cluster,
             node: handle,
@@ -107,12 +106,6 @@ impl RunningNode {
             created: None,
         })
     }
-}
-
-fn certificates(config: &Config) -> Vec<(&'static str, PathBuf)> {
-    let ports = [("client", &config.tls.clients), ("peer", &config.tls.peers)];
-    let file = |(name, port): (_, &PortTls)| Some((name, port.files.cert.clone()?));
-    ports.into_iter().filter_map(file).collect()
 }
 
 /// Opens the data directory, and runs the replica on its thread.

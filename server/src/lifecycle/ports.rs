@@ -12,7 +12,7 @@ use crate::config::{Config, Port, Scheme, Url};
 use crate::frontend::client_port::{ClientPort, Protocols};
 use crate::net::admission::{Admission, MAX_METRICS_CLIENTS};
 use crate::net::socket::BoundSocket;
-use crate::net::tls::{Acceptor, Dialer};
+use crate::net::tls::{Acceptor, Certificates, Dialer};
 use crate::peer::{PeerPort, Peers};
 use crate::runtime::task::boxed;
 use crate::service::Service;
@@ -80,6 +80,16 @@ impl Ports {
             metrics: listen("metrics", &config.listen_metrics_urls, metrics)?,
             dialer,
         })
+    }
+
+    pub(crate) fn certificates(&self) -> Certificates {
+        let clients = self.clients.iter().chain(&self.http).chain(&self.metrics);
+        let acceptor = |listener: &Listener| listener.tls.clone();
+        Certificates {
+            clients: clients.filter_map(acceptor).collect(),
+            members: self.members.iter().filter_map(acceptor).collect(),
+            dialer: self.dialer.clone(),
+        }
     }
 
     /// Starts the tasks that accept other members. They have a thread of their own, so busy clients do

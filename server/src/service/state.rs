@@ -38,8 +38,7 @@ pub struct Service {
     pub identity: Identity,
     /// The HTTP frontend's settings, and the rate limiters for its warnings.
     pub http: HttpSettings,
-    /// The TLS certificate files in use, as (port name, path), for the certificate expiry metric.
-    pub(crate) certificates: Vec<(&'static str, PathBuf)>,
+    pub(crate) certificates: crate::net::tls::Certificates,
     /// The member's lifecycle state: whether it is ready, stalled or stopping, and whether it replaced a
     /// corrupt member.
     pub lifecycle: Lifecycle,

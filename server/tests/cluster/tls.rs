@@ -406,3 +406,51 @@ async fn a_cluster_can_make_its_own_certificates() {
     let client = client(&cluster, &Connector::new(anyone).unwrap());
     put(&client, "a", "1").await.unwrap();
 }
+
+#[test]
+fn the_metrics_have_the_expiry_of_the_certificates_in_use() {
+    let folder = tempfile::tempdir().unwrap();
+    let cert = |line: &str| {
+        let dir = ["cert", "--force", "--dir", folder.path().to_str().unwrap()];
+        let (_, error, code) =
+            run_varvectl(&Vec::from_iter(dir.into_iter().chain(line.split(' '))));
+        assert_eq!(code, Some(0), "{error}");
+    };
+    let path = |name: &str| folder.path().join(name);
+    cert("ca --days 30");
+    cert("member n=127.0.0.11 --days 2");
+    cert("member new=127.0.0.11 --days 365");
+    let files = TlsFiles {
+        cert: Some(path("n.pem")),
+        key: Some(path("n-key.pem")),
+        ca: Some(path("ca.pem")),
+        crl: None,
+    };
+    let mut cluster = Cluster::prepare(1, &[]);
+    encrypt(&mut cluster, 1);
+    certify(&mut cluster.members[0], &files);
+    cluster.spawn(0);
+    cluster.wait_healthy();
+    let member = &cluster.members[0];
+    let days = |labels: &str| {
+        let end = member.metric(&format!(
+            "varve_certificate_expiry_timestamp_seconds{{{labels}}}"
+        ));
+        let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs_f64();
+        ((end - now) / 86_400.0).round() as i64
+    };
+    let own = r#"port="client""#;
+    assert_eq!([own, r#"port="peer""#].map(days), [2, 2]);
+    assert_eq!(days(r#"port="client",of="authority""#), 30);
+
+    std::fs::rename(path("new.pem"), path("n.pem")).unwrap();
+    wait_until("the node refuses a certificate without its key", || {
+        assert_eq!(days(own), 2);
+        member
+            .log()
+            .contains("still using the earlier certificates")
+    });
+    assert_eq!(days(own), 2);
+    std::fs::rename(path("new-key.pem"), path("n-key.pem")).unwrap();
+    wait_until("the metric follows", || days(own) == 365);
+}

@@ -175,3 +175,33 @@ fn the_console_tells_a_new_user_the_next_step() {
     assert!(!advice.contains("member remove"), "{advice}");
     assert_eq!(browser.errors, [""; 0]);
 }
+
+#[test]
+#[ignore = "needs Chromium"]
+fn the_console_outlasts_many_streams_and_notices_a_silent_node() {
+    let cluster = Cluster::start(1, &[]);
+    let member = &cluster.members[0];
+    let url = format!("http://{}/", member.endpoint());
+    let Some(mut browser) = Browser::open(&url) else {
+        return;
+    };
+    browser.wait_for(".health", "Healthy");
+    // The watches of twelve tabs. A browser's limit of connections is for all its tabs together.
+    browser.evaluate("for (let tab = 0; tab < 12; tab++) watch('other', '', () => {})");
+    member.wait_for_metric("etcd_debugging_mvcc_watcher_total", 13.0..);
+    put(member, "greeting", "hello");
+    browser.wait_for("#entries a", "greeting");
+
+    member.send_signal("STOP");
+    browser.wait_for("body.stale .health", "does not answer");
+    member.send_signal("CONT");
+    browser.wait_for("body:not(.stale) .health", "Healthy");
+
+    // As behind a proxy that passes no WebSockets on.
+    browser.evaluate("openSocket = async () => null; follow('')");
+    wait_until("the change arrives over HTTP", || {
+        put(member, "greeting", "again");
+        browser.evaluate("feed.events.length") != 0
+    });
+    assert_eq!(browser.errors, [""; 0]);
+}

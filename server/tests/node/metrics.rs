@@ -112,3 +112,43 @@ async fn slow_requests_are_logged_with_their_stages() {
     member.wait_for_metric("varve_slow_requests_total", 3.0..);
     member.wait_for_log("\"msg\":\"slow request\"");
 }
+
+/// The expected counts are those of etcd 3.5.30 for the same requests.
+#[test]
+fn each_member_counts_the_operations_inside_transactions() {
+    let cluster = Cluster::start(3, &[]);
+    let asked = &cluster.members[0];
+    let names = ["put", "delete", "txn", "range"].map(|it| format!("etcd_mvcc_{it}_total"));
+    let before = asked.metric(&names[3]);
+    let compare = r#""compare":[{"key":"YQ==","target":"MOD","result":"LESS","mod_revision":99}]"#;
+    let [put_a, put_b] =
+        ["YQ==", "Yg=="].map(|key| format!(r#"{{"request_put":{{"key":"{key}"}}}}"#));
+    let delete = r#"{"request_delete_range":{"key":"YQ==","range_end":"eg=="}}"#;
+    let read = r#"{"request_range":{"key":"YQ=="}}"#;
+    for success in [&put_a, &format!("{put_a},{put_b}"), delete, read] {
+        let txn = format!(r#"{{{compare},"success":[{success}]}}"#);
+        assert_eq!(post(asked, "/v3/kv/txn", &txn), 200);
+    }
+    for member in &cluster.members {
+        for (name, count) in names.iter().zip([3.0, 1.0, 1.0]) {
+            member.wait_for_metric(name, count..=count);
+        }
+    }
+    asked.wait_for_metric(&names[3], before + 5.0..=before + 5.0);
+}
+
+#[test]
+fn an_expired_lease_counts_as_revoked_at_each_member_and_as_expired_at_one() {
+    let cluster = Cluster::start(3, &[]);
+    assert_eq!(
+        post(&cluster.members[0], "/v3/lease/grant", r#"{"TTL":1}"#),
+        200
+    );
+    let expired = |member: &Member| {
+        member.wait_for_metric("etcd_debugging_lease_revoked_total", 1.0..=1.0);
+        member.metric("etcd_debugging_server_lease_expired_total") as u64
+    };
+    wait_until("the leader has counted it", || {
+        cluster.members.iter().map(expired).sum::<u64>() == 1
+    });
+}

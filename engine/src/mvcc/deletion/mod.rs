@@ -78,6 +78,7 @@ impl BatchWriter<'_> {
         prev_kv: bool,
         budget: &mut ReplyBudget,
     ) -> Result<DeleteRangeResponse> {
+        self.counts.deletions += 1;
         let prev_kv = prev_kv && budget.wanted;
         let first_sub = self.changes;
         let mut prev_kvs = Vec::new();

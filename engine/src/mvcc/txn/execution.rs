@@ -56,6 +56,7 @@ fn execute(
     budget: &mut ReplyBudget,
 ) -> Result<TxnResponse> {
     let (succeeded, ops) = next_branch(txn, steps);
+    writer.counts.compares += txn.compare.len() as u64;
     let mut responses = Vec::new();
     if budget.wanted {
         responses.reserve(ops.len());
@@ -74,6 +75,7 @@ fn execute(
             // Without a reply, reads can be skipped.
             RequestOp::Range(_) if !budget.wanted => continue,
             RequestOp::Range(request) => {
+                writer.counts.ranges += 1;
                 let at = ReadAt::new(request.revision, &writer.state, writer.wrote())?;
                 ResponseOp::Range(read_within(&*writer.batch, at, request, budget)?)
             }

@@ -90,6 +90,13 @@ impl Connector {
         }))
     }
 
+    /// Returns the chain of certificates that the next connection shows, which may be empty. It may read their files.
+    pub fn certificates(&self) -> Vec<CertificateDer<'static>> {
+        let config = self.config.get();
+        let own = config.client_auth_cert_resolver.resolve(&[], &[]);
+        own.map(|own| own.cert.clone()).unwrap_or_default()
+    }
+
     /// Performs the handshake. `host` is the server's name or address, which its certificate must
     /// hold. There is no time limit.
     ///

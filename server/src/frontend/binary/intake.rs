@@ -146,6 +146,7 @@ impl Connection {
                 return Err(ApiError::RequestTooLarge.into());
             }
             Request::Txn(txn) => {
+                self.service.metrics.count_read_txn(txn);
                 to.push_read(frame, Kind::Txn, txn.is_serializable());
                 return Ok(());
             }

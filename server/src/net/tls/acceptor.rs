@@ -11,10 +11,11 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::server::{NoServerSessionStorage, ResolvesServerCert};
 use tokio_rustls::rustls::sign::SingleCertAndKey;
 use tokio_rustls::rustls::{CertificateError, Error, ServerConfig};
-use varve_client::tls::files::ReloadCell;
+use varve_client::tls::files::{ReloadCell, certificates};
 use varve_client::tls::{Stream, TlsError, TlsPolicy, Trust, explain};
 use varve_raft::layout::FIXTURES;
 
+use super::expiry::Expiry;
 use super::identity::{AllowedNames, ClientVerifier, common_name};
 use super::self_signed::SelfSigned;
 use crate::config::{Called, Config, Port, PortTls, Url};
@@ -35,7 +36,7 @@ const PLAIN_TEXT_REPLY: &[u8] = b"HTTP/1.0 400 Bad Request\r\nContent-Type: text
 
 /// Performs the TLS handshakes of a port. It reads its files again when they change.
 pub(crate) struct Acceptor {
-    config: ReloadCell<ServerConfig>,
+    config: ReloadCell<(ServerConfig, Expiry)>,
     /// Whether the common name of a client's certificate is taken as its user name.
     names_users: bool,
     /// The name of the flag that sets this port's trusted CAs, for error messages.
@@ -89,6 +90,11 @@ impl Acceptor {
             ca_flag,
             log_limits: std::array::from_fn(|_| LogLimit::new(WARNING_INTERVAL)),
         }))
+    }
+
+    /// Returns when the certificates of the next handshake expire. It may read their files.
+    pub(super) fn expiry(&self) -> Expiry {
+        self.config.get().1
     }
 
     /// Returns the user whom the client's certificate names. As in etcd, this needs
@@ -163,7 +169,7 @@ impl Acceptor {
         let here = Arc::clone(self);
         // The files may be on a disk that hangs.
         let mut config = match tokio::task::spawn_blocking(move || here.config.get()).await {
-            Ok(config) => Arc::unwrap_or_clone(config),
+            Ok(loaded) => loaded.0.clone(),
             Err(error) => return Err((io::Error::other(error), socket)),
         };
         config.alpn_protocols = protocols.iter().map(|name| (*name).into()).collect();
@@ -190,13 +196,16 @@ fn server_config(
     settings: &PortTls,
     policy: &TlsPolicy,
     self_signed: Option<Arc<SelfSigned>>,
-) -> Result<ServerConfig, TlsError> {
+) -> Result<(ServerConfig, Expiry), TlsError> {
     let provider = policy.provider();
+    // A self-signed certificate renews itself.
+    let mut chain = Vec::new();
     let own: Arc<dyn ResolvesServerCert> = if let Some(own) = self_signed {
         own
     } else {
         let own = settings.files.identity(&provider)?;
         let own = own.ok_or_else(|| Error::General("no certificate is set".to_owned()))?;
+        chain.clone_from(&own.cert);
         Arc::new(SingleCertAndKey::from(own))
     };
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
@@ -216,7 +225,8 @@ fn server_config(
     // A resumed session would skip the check of the client's certificate, which may have expired.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
-    Ok(config)
+    let authorities = settings.files.ca.as_deref().map(certificates).transpose()?;
+    Ok((config, Expiry::of(&chain, &authorities.unwrap_or_default())))
 }
 
 /// Takes a new connection of a port, and performs the handshake if the port has `tls`. It offers

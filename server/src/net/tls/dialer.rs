@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use tokio::net::TcpStream;
+use tokio_rustls::rustls::pki_types::CertificateDer;
 use varve_client::tls::files::certificates;
 use varve_client::tls::{ClientTls, Connector, Stream, TlsError, TlsFiles};
 
@@ -58,6 +59,12 @@ impl Dialer {
             address: Some(address),
             ..self.clone()
         }
+    }
+
+    /// Returns the chain that this member shows on its next connection.
+    pub(super) fn certificates(&self) -> Vec<CertificateDer<'static>> {
+        let chain = self.tls.as_ref().map(|tls| tls.certificates());
+        chain.unwrap_or_default()
     }
 
     /// Connects to a member. With TLS, the member's certificate must name the URL's host. There is

@@ -8,7 +8,7 @@
 
 mod acceptor;
 mod dialer;
-pub(crate) mod expiry;
+mod expiry;
 #[cfg(test)]
 mod forms;
 mod identity;
@@ -19,4 +19,5 @@ pub(crate) mod trial;
 
 pub(crate) use acceptor::{Acceptor, BUFFER_BYTES, HTTP1_FIRST, linger, open};
 pub(crate) use dialer::Dialer;
+pub(crate) use expiry::Certificates;
 pub(crate) use identity::MemberCertificate;

@@ -70,6 +70,8 @@ pub struct Metrics {
     /// Number of single-key reads whose value was not in memory, and was read from the disk on a blocking
     /// thread.
     pub cold_reads: AtomicU64,
+    /// Compares and reads of the transactions that only read.
+    pub(crate) read_txn_ranges: AtomicU64,
     /// Number of connections that broke with a watch stream (index 0) or a lease keep-alive stream (index 1).
     pub broken_streams: [AtomicU64; 2],
     /// Durations of range reads from the store. Each chunk of a large range counts separately.
@@ -146,6 +148,12 @@ impl Metrics {
     /// Returns the reasons why learners did not get their vote, and how often.
     pub fn failed_promotions(&self) -> BTreeMap<String, u64> {
         self.failed_promotions.lock().clone()
+    }
+
+    /// Counts the reads of a transaction that only reads, as if its compares succeeded.
+    pub(crate) fn count_read_txn(&self, txn: &varve_types::TxnRequest<'_>) {
+        let ranges = txn.compare.len() + txn.success.len();
+        (self.read_txn_ranges).fetch_add(ranges as u64, Ordering::Relaxed);
     }
 
     /// Returns how many requests of a kind were received.

@@ -55,7 +55,7 @@ function summary(changes, bounds) {
 }
 
 async function loadMembers() {
-  const newest = await call('varve/load');
+  const newest = await call('varve/load', {}, LOAD_PATIENCE_MS);
   if (load) samples.push(measure(load, newest));
   while (samples[0]?.time < Date.now() - CHART_MS) samples.shift();
   newest.members.sort((a, b) => (a.name ?? '').localeCompare(b.name ?? '', 'en', { numeric: true }));

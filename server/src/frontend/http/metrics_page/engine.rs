@@ -4,8 +4,8 @@ use varve_types::KeyRange;
 
 use super::labels::info;
 use crate::service::Service;
-use crate::telemetry::metrics::get;
 use crate::telemetry::metrics::text::{Page, Powers, Samples};
+use crate::telemetry::metrics::{Kind, get};
 
 pub(super) fn storage(page: &mut Page, service: &Service) {
     let backend = service.node.backend();
@@ -121,6 +121,27 @@ pub(super) fn store(page: &mut Page, service: &Service) {
     }
 }
 
+/// Each member applies all writes, and serves only the reads of its own clients.
+pub(super) fn operations(page: &mut Page, service: &Service) {
+    let server = &service.metrics;
+    let replica = service.node.metrics();
+    let ranges = server.requests(Kind::Range)
+        + server.requests(Kind::SerializableRange)
+        + get(&server.read_txn_ranges)
+        + get(&replica.store_ranges);
+    for (name, total) in [
+        ("put", get(&replica.store_puts)),
+        ("range", ranges),
+        ("txn", get(&replica.store_transactions)),
+        ("delete", get(&replica.store_deletions)),
+    ] {
+        for prefix in ["etcd_mvcc", "etcd_debugging_mvcc"] {
+            let help = format!("Total number of {name}s seen by this member.");
+            page.counter(&format!("{prefix}_{name}_total"), &help, total);
+        }
+    }
+}
+
 pub(super) fn maintenance(page: &mut Page, service: &Service) {
     let server = &service.metrics;
     let replica = service.node.metrics();
@@ -154,9 +175,10 @@ pub(super) fn maintenance(page: &mut Page, service: &Service) {
             "Bucketed histogram of db compaction total duration.";
         counter "etcd_debugging_lease_granted_total" = replica.leases_granted,
             "The total number of granted leases.";
-        counter "etcd_debugging_lease_revoked_total" = replica.leases_revoked,
+        counter "etcd_debugging_lease_revoked_total" =
+            get(&replica.leases_revoked) + get(&replica.leases_expired),
             "The total number of revoked leases.";
-        counter "etcd_debugging_server_lease_expired_total" = replica.leases_expired,
+        counter "etcd_debugging_server_lease_expired_total" = replica.leases_expired_as_leader,
             "The total number of expired leases.";
         histogram "etcd_debugging_lease_ttl_total" = Powers(vec![&replica.lease_ttls], 1.0),
             "Bucketed histogram of lease TTLs.";

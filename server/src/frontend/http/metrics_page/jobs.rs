@@ -5,7 +5,6 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use varve_engine::job::JobStatus;
 
 use super::labels::each;
-use crate::net::tls::expiry;
 use crate::service::Service;
 use crate::telemetry::metrics::text::Page;
 
@@ -21,11 +20,13 @@ pub(super) fn jobs(page: &mut Page, service: &Service) {
     jobs.extend(service.node.scrub_stats().map(|it| ("scrub", it.job())));
     // Prometheus uses the label `job` itself.
     let label = |name| format!("task=\"{name}\"");
-    let certificates = service
-        .certificates
-        .iter()
-        .filter_map(|(port, path)| Some((format!("port=\"{port}\""), expiry::of_file(path)?)));
-    let certificates: Vec<_> = certificates.collect();
+    let mut certificates = Vec::new();
+    for (port, expiry) in service.certificates.expiries() {
+        let own = format!("port=\"{port}\"");
+        let authority = format!("{own},of=\"authority\"");
+        certificates.extend(expiry.own.map(|time| (own, time)));
+        certificates.extend(expiry.authority.map(|time| (authority, time)));
+    }
     metrics! { page:
         gauge "varve_job_last_completion_timestamp_seconds" =
             each(&jobs, |(name, job)| (label(name), job.completed().map_or(0, unix_seconds))),
@@ -34,7 +35,7 @@ pub(super) fn jobs(page: &mut Page, service: &Service) {
             each(&jobs, |(name, job)| (label(name), job.overdue().as_secs())),
             "Time since a background job should have completed, or 0 if it is on time or has no work.";
         gauge "varve_certificate_expiry_timestamp_seconds" = certificates,
-            "When the first certificate in --cert-file or --peer-cert-file expires.";
+            "When the certificate that a port uses expires. With of='authority', when its CA does.";
     }
 }
 

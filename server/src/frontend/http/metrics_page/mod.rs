@@ -4,8 +4,8 @@
 use self::labels::each;
 use crate::members::StandbyNotice;
 use crate::service::Service;
+use crate::telemetry::metrics::Kind;
 use crate::telemetry::metrics::text::Page;
-use crate::telemetry::metrics::{Kind, Method};
 
 /// Adds metrics to a page: type, name, value and help of each. Name and help are format strings.
 macro_rules! metrics {
@@ -36,6 +36,7 @@ pub(super) fn render(service: &Service) -> String {
     engine::scrub(&mut page, service);
     jobs::jobs(&mut page, service);
     server::counters(&mut page, &service.metrics);
+    engine::operations(&mut page, service);
     requests(&mut page, service);
     calls::calls(&mut page, service);
     calls::checks(&mut page, service);
@@ -56,18 +57,6 @@ pub(super) fn render_standby(notice: &StandbyNotice) -> String {
 fn requests(page: &mut Page, service: &Service) {
     let metrics = &service.metrics;
     let (used, limit) = service.memory.usage();
-    for (method, name) in [
-        (Method::Put, "put"),
-        (Method::Range, "range"),
-        (Method::Txn, "txn"),
-        (Method::DeleteRange, "delete"),
-    ] {
-        let total: u64 = method.kinds().iter().map(|it| metrics.requests(*it)).sum();
-        for prefix in ["etcd_mvcc", "etcd_debugging_mvcc"] {
-            let help = format!("Total number of {name}s seen by this member.");
-            page.counter(&format!("{prefix}_{name}_total"), &help, total);
-        }
-    }
     let label = |kind: Kind| format!("kind=\"{}\"", kind.label());
     metrics! { page:
         counter "varve_requests_total" = each(Kind::ALL, |it| (label(it), metrics.requests(it))),
