@@ -50,7 +50,9 @@ impl FramePacker {
         self.out.push(frame[OPCODE_AT]);
         let is_packed = self.packer.pack(body, &mut self.out);
         if let Some(until) = &mut self.spent_until {
-            *until = started.max(*until) + started.elapsed() * LINK_PACKING_DIVISOR;
+            // A pause of the whole process must not count for minutes.
+            let spent = (started.elapsed() * LINK_PACKING_DIVISOR).min(LINK_PACKING_BURST);
+            *until = started.max(*until) + spent;
         }
         if !is_packed {
             return frame;
