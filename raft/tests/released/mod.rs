@@ -193,6 +193,30 @@ fn the_directories_of_later_releases_open_whole_and_get_the_newest_format() {
     }
 }
 
+/// The directory of 4a24efe, upgraded, with one more put that is only in a compressed entry of the log.
+#[test]
+fn a_directory_with_a_compressed_log_opens_whole() {
+    let release = Release {
+        commit: "log-5",
+        ..RELEASES[2]
+    };
+    let folder = tempfile::tempdir().unwrap();
+    Archive::new(release.file("killed.tar"))
+        .unpack(&folder)
+        .unwrap();
+    assert_eq!(log_format(folder.path()), 5);
+    let (_node, view) = release.open(folder.path(), (393, 339));
+    let request = RangeRequest {
+        key: b"zz",
+        ..RangeRequest::default()
+    };
+    let found = view.range(&request).unwrap();
+    assert_eq!(
+        found.kvs[0].value[..],
+        b"a long value\n".repeat(231)[..3000]
+    );
+}
+
 /// Each step is durable when it returns, so a process that is killed leaves one of these states.
 #[test]
 #[ignore = "slow"]
