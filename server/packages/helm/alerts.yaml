@@ -2,6 +2,44 @@
 groups:
   - name: varve
     rules:
+      # A dead member exports nothing. So these two rules know a cluster by the name of its job, or by its metrics of
+      # the last day.
+      - alert: VarveMemberIsDown
+        expr: up == 0 and on (job) (up{job=~"varve|etcd"} or last_over_time(etcd_server_has_leader[1d]))
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: Member {{ $labels.instance }} does not answer Prometheus.
+      - alert: VarveHasNoQuorum
+        expr: group by (job) (up{job=~"varve|etcd"} or last_over_time(etcd_server_has_leader[1d])) unless on (job) etcd_server_has_leader == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: No member of {{ $labels.job }} reports a leader. The cluster serves no writes, or Prometheus cannot reach it.
+      # Before cluster version 4, a follower is connected to the leader only.
+      - alert: VarveLacksAPeer
+        expr: varve_active_peers < on (job, instance) (count by (job, instance) (etcd_network_known_peers) - 1) unless on (job, instance) varve_cluster_version{cluster_version=~"[123]"}
+        for: 3m
+        labels:
+          severity: warning
+        annotations:
+          summary: Member {{ $labels.instance }} is not connected to all other members. See `varvectl top`.
+      - alert: VarveLosesPeerMessages
+        expr: sum by (job, instance, To) (increase(etcd_network_peer_sent_failures_total[3m])) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: Member {{ $labels.instance }} keeps losing messages to member {{ $labels.To }}.
+      - alert: VarveRequestsFail
+        expr: sum by (job, instance) (rate(grpc_server_handled_total{grpc_service=~"etcdserverpb.*", grpc_type="unary", grpc_code=~"Unknown|ResourceExhausted|Internal|Unavailable|DataLoss|DeadlineExceeded"}[3m])) / sum by (job, instance) (rate(grpc_server_handled_total{grpc_service=~"etcdserverpb.*", grpc_type="unary"}[3m])) > 0.05
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: Over 5 % of the requests to member {{ $labels.instance }} fail, and not by a fault of their clients.
       - alert: VarveHasNoLeader
         expr: etcd_server_has_leader == 0
         for: 1m
@@ -117,7 +155,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: Member {{ $labels.instance }} has a {{ $labels.port }} certificate that expires within 14 days.
+          summary: Member {{ $labels.instance }} has a {{ $labels.port }} certificate {{ with $labels.of }}{{ . }} {{ end }}that expires within 14 days.
       - alert: VarveVersionsDiffer
         expr: count by (job) (count by (job, server_version) (varve_server_version)) > 1
         for: 1d

@@ -44,6 +44,11 @@ podMonitor:
   enabled: false
   labels: {}
 
+# A ConfigMap with Varve's dashboard. Grafana's sidecar finds it by these labels.
+dashboard:
+  enabled: false
+  labels: {grafana_dashboard: "1"}
+
 # A continuous backup, in the folder `varve` of the volume RELEASE-backup. That outlives the release.
 backup:
   enabled: false

@@ -14,6 +14,16 @@ const BACKUP_UNIT: &str = include_str!("../system/varve-backup.service");
 /// The content of `etcd.conf`, the settings file that the node's systemd unit reads.
 const SETTINGS: &str = include_str!("../system/etcd.conf");
 
+/// The rules for Prometheus and the dashboard for Grafana.
+const MONITORING: [(&str, &str); 3] = [
+    ("alerts.yaml", include_str!("../helm/alerts.yaml")),
+    (
+        "backup-alerts.yaml",
+        include_str!("../../docs/backup-alerts.yaml"),
+    ),
+    ("dashboard.json", include_str!("../helm/dashboard.json")),
+];
+
 /// A file, link or folder of a package.
 pub(crate) struct PackageEntry {
     /// The path in the package, without a leading slash.
@@ -86,12 +96,21 @@ pub(crate) fn programs(release: &Release, folder: &str) -> Vec<PackageEntry> {
     ]
 }
 
+fn monitoring(folder: &str) -> Vec<PackageEntry> {
+    let files = MONITORING.map(|(name, text)| PackageEntry::file(format!("{folder}/{name}"), text));
+    let mut entries = vec![PackageEntry::folder(folder, 0o755)];
+    entries.extend(files);
+    entries
+}
+
 /// Returns the files that the Debian package and the rpm install.
 pub(crate) fn installed(release: &Release) -> Result<Vec<PackageEntry>> {
     const UNITS: &str = "usr/lib/systemd/system";
     const DOCS: &str = "usr/share/doc/varve";
     let mut files = docs(DOCS)?;
     files.extend(programs(release, "usr/bin"));
+    // Some systems install no documentation.
+    files.extend(monitoring("usr/share/varve"));
     files.extend([
         PackageEntry::file(format!("{UNITS}/etcd.service"), UNIT),
         PackageEntry::file(format!("{UNITS}/varve-backup.service"), BACKUP_UNIT),
@@ -108,6 +127,7 @@ pub(crate) fn installed(release: &Release) -> Result<Vec<PackageEntry>> {
 pub(crate) fn unpacked(release: &Release, folder: &str) -> Result<Vec<PackageEntry>> {
     let mut files = docs(folder)?;
     files.extend(programs(release, folder));
+    files.extend(monitoring(&format!("{folder}/monitoring")));
     files.extend([
         PackageEntry::file(format!("{folder}/system/etcd.service"), UNIT),
         PackageEntry::file(format!("{folder}/system/varve-backup.service"), BACKUP_UNIT),

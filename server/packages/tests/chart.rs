@@ -6,7 +6,7 @@ use varve_testing::skip;
 
 /// Values that switch on all parts.
 const ALL: &str = "tlsSecret=certs,backup.enabled=true,backup.userSecret=root,restore.claim=old,\
-    podMonitor.enabled=true,podMonitor.labels.release=prometheus,userId=auto,priorityClassName=high,\
+    dashboard.enabled=true,podMonitor.enabled=true,podMonitor.labels.release=prometheus,userId=auto,priorityClassName=high,\
     nodeSelector.disk=fast,tolerations[0].operator=Exists,imagePullSecrets[0].name=pull,\
     podAnnotations.a=b,serviceAnnotations.c=d,flags={--listen-peer-urls=https://0.0.0.0:2390}";
 
@@ -93,7 +93,9 @@ fn each_value_reaches_each_of_its_places() {
     assert!(!all.contains("runAsUser") && !all.contains("fsGroup:"));
     for text in [
         "--initial-cluster=varve-0=https://varve-0.varve-members.shop.svc:2390",
-        r#"expr: (varve_alarms > 0) and on (job) up{job="shop/varve"}"#,
+        r#"expr: (varve_alarms > 0) and on (job) last_over_time(up{job="shop/varve"}[1d])"#,
+        r#"deployment="varve-backup"} == 0"#,
+        r#"grafana_dashboard":"1""#,
         "value: https://$(POD_NAME).varve-members.$(POD_NAMESPACE).svc:2379",
         r#"annotations: {"c":"d"}"#,
     ] {
@@ -115,7 +117,9 @@ fn neither_the_number_of_members_nor_old_values_change_a_pod() {
         usual
     );
     assert_eq!(
-        members("userId=null,backup=null,restore=null,podMonitor=null,affinity=null"),
+        members(
+            "userId=null,backup=null,restore=null,podMonitor=null,dashboard=null,affinity=null"
+        ),
         usual
     );
 }

@@ -1,4 +1,4 @@
-//! etcd's public dashboards and alert rules, asked by a real Prometheus.
+//! Varve's and etcd's dashboards and alert rules, asked by a real Prometheus.
 //!
 //! `dashboards.txt` lists what they ask for.
 
@@ -10,6 +10,29 @@ use crate::common::{Cluster, free_port, get, http, put, run_varvectl, wait_until
 
 const QUERIES: &str = include_str!("dashboards.txt");
 const ALERTS: &str = include_str!("../../packages/helm/alerts.yaml");
+const DASHBOARD: &str = include_str!("../../packages/helm/dashboard.json");
+
+/// Returns the expression of an alert.
+fn rule(name: &str) -> &'static str {
+    let (_, rest) = ALERTS.split_once(&format!("alert: {name}\n")).unwrap();
+    let line = rest.lines().next().unwrap();
+    line.trim().strip_prefix("expr: ").unwrap()
+}
+
+/// Returns the queries of Varve's dashboard, as Grafana sends them.
+fn panel_queries() -> Vec<String> {
+    let filled = DASHBOARD
+        .replace("$job", "etcd")
+        .replace("$__rate_interval", "1m");
+    let dashboard: Value = serde_json::from_str(&filled).unwrap();
+    let panels = dashboard["panels"].as_array().unwrap().iter();
+    let targets = panels
+        .filter_map(|panel| panel["targets"].as_array())
+        .flatten();
+    targets
+        .map(|it| it["expr"].as_str().unwrap().to_owned())
+        .collect()
+}
 
 struct Prometheus {
     process: Child,
@@ -109,7 +132,7 @@ async fn dashboards_and_alert_rules_find_their_data() {
     }
     // With few entries between checkpoints, there are some.
     let flags = ["--metrics", "extensive", "--snapshot-count", "100"];
-    let cluster = Cluster::start(3, &flags);
+    let mut cluster = Cluster::start(3, &flags);
     let watch = ("application/json", r#"{"create_request":{"key":"aw=="}}"#);
     let _watch = http::send_as(cluster.members[0].client_port, "POST", "/v3/watch", watch);
     let prometheus = Prometheus::start(&cluster);
@@ -131,7 +154,11 @@ async fn dashboards_and_alert_rules_find_their_data() {
         .filter_map(|line| line.trim().strip_prefix("expr: "))
     {
         let mut words = rule.split(|it: char| !it.is_ascii_lowercase() && it != '_');
-        let metric = words.find(|word| word.starts_with("varve_") || word.starts_with("etcd_"));
+        let metric = words.find(|word| {
+            ["varve_", "etcd_", "grpc_"]
+                .iter()
+                .any(|it| word.starts_with(it))
+        });
         // These members have no certificates, and may lack io_uring.
         if !rule.contains("certificate") && !rule.contains("fallback") {
             assert!(page.contains(metric.unwrap()), "{rule}");
@@ -150,4 +177,21 @@ async fn dashboards_and_alert_rules_find_their_data() {
             assert!(firing.is_empty(), "{name} fires: {firing:?}");
         }
     }
+    for query in panel_queries() {
+        wait_until(&query, || !prometheus.ask(&query).is_empty());
+    }
+
+    let wait_for = |name: &str, series: usize| {
+        wait_until(name, || prometheus.ask(rule(name)).len() == series);
+    };
+    cluster.members[0].kill();
+    wait_for("VarveMemberIsDown", 1);
+    wait_for("VarveLacksAPeer", 2);
+    wait_for("VarveHasNoQuorum", 0);
+    cluster.members[1].kill();
+    wait_for("VarveHasNoQuorum", 1);
+    wait_for("VarveIsIsolated", 1);
+    cluster.members[2].kill();
+    wait_for("VarveMemberIsDown", 3);
+    wait_for("VarveHasNoQuorum", 1);
 }
