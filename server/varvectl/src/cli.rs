@@ -8,6 +8,7 @@ use crate::arguments::{
     TxnArgs, WatchArgs,
 };
 use crate::commands::auth::AuthCommand;
+use crate::commands::bundle::BundleCommand;
 use crate::commands::cert::CertArgs;
 use crate::commands::check::CheckCommand;
 use crate::commands::cluster_version::ClusterVersionArgs;
@@ -105,6 +106,9 @@ pub(crate) enum CtlCommand {
     /// Commands for checking properties of the cluster
     #[command(subcommand)]
     Check(CheckCommand),
+    /// Sets up a cluster with mutual TLS on several hosts
+    #[command(subcommand)]
+    Bundle(BundleCommand),
     /// Creates a certificate authority, and certificates for members and clients
     #[command(subcommand_required = true, arg_required_else_help = true)]
     Cert(CertArgs),
@@ -121,7 +125,7 @@ impl CtlCommand {
     /// Returns whether the command works without a node, and so without its certificates.
     pub(crate) fn is_local(&self) -> bool {
         match self {
-            Self::Cert(_) | Self::Completion(_) | Self::Inspect(_) => true,
+            Self::Bundle(_) | Self::Cert(_) | Self::Completion(_) | Self::Inspect(_) => true,
             Self::Options | Self::Version => true,
             Self::Snapshot(command) => !matches!(
                 command,

@@ -8,6 +8,7 @@
 //! `etcdutl`, and then has their names and defaults.
 
 mod arguments;
+mod authority;
 mod backup;
 mod called;
 mod cli;

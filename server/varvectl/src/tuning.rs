@@ -52,6 +52,15 @@ pub(crate) const BACKUP_CLOCK_TRUST_TIME: Duration = Duration::from_secs(60);
 
 // Other commands.
 
+/// Time between two looks of `bundle install` at its node.
+pub(crate) const BUNDLE_POLL_INTERVAL: Duration = Duration::from_millis(300);
+
+/// Time after which a host counts as silent for `bundle install`. It allows two lost attempts to connect.
+pub(crate) const BUNDLE_REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Difference between the clocks of two hosts above which `bundle install` warns.
+pub(crate) const BUNDLE_CLOCK_SKEW_SECONDS: i64 = 10;
+
 /// Time by which new certificates are backdated, to tolerate clock skew.
 pub(crate) const CERTIFICATE_CLOCK_SKEW: Duration = Duration::from_secs(60 * 60);
 

@@ -3,34 +3,23 @@
 //! The authority is `ca.pem` with `ca-key.pem`. Its certificates are `NAME.pem` with
 //! `NAME-key.pem`, and `crl.pem` lists the revoked ones.
 
-use std::fmt::Display;
-use std::fs;
-use std::io::{self, Write};
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use clap::{Args, Subcommand};
 use rcgen::{
-    BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName,
-    DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose,
-    PKCS_ECDSA_P256_SHA256, RevocationReason, RevokedCertParams, SerialNumber, date_time_ymd,
+    CertificateRevocationListParams, KeyIdMethod, RevocationReason, RevokedCertParams,
+    SerialNumber, date_time_ymd,
 };
-use varve_client::tls::{TlsFiles, TlsPolicy, files};
-use varve_migrate::output::Output;
+use varve_client::tls::{TlsFiles, files};
 use x509_parser::prelude::{FromDer, X509Certificate};
 use x509_parser::revocation_list::CertificateRevocationList;
 
-use crate::failure::{CtlError, EXIT_IO, Outcome, bail, bail_args, failed};
-use crate::go_format::hex;
+use crate::authority::{
+    AUTHORITY_DAYS, Authority, DAY, Holder, KeyFiles, PUBLIC_MODE, in_file, write,
+};
+use crate::failure::{Outcome, bail, failed};
 use crate::output::say;
-use crate::tuning::CERTIFICATE_CLOCK_SKEW;
-
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-const AUTHORITY_DAYS: u32 = 3650;
-const CERTIFICATE_DAYS: u32 = 365;
-const KEY_MODE: u32 = 0o600;
-const PUBLIC_MODE: u32 = 0o644;
 
 /// Arguments of `cert`.
 #[derive(Debug, Args)]
@@ -74,76 +63,36 @@ enum CertCommand {
 
 pub(super) fn run(args: &CertArgs) -> Outcome {
     match &args.command {
-        CertCommand::Ca => args.create_authority(),
-        CertCommand::Member { members } => {
-            let parsed = members.iter().map(|member| parse_member(member));
-            let parsed = parsed.collect::<Result<Vec<_>, _>>()?;
-            let usages = vec![
-                ExtendedKeyUsagePurpose::ServerAuth,
-                ExtendedKeyUsagePurpose::ClientAuth,
-            ];
-            args.create(&parsed, &usages)
+        CertCommand::Ca => {
+            args.check_free("ca")?;
+            Authority::create(&args.dir, args.days)
         }
-        CertCommand::Client { users } => {
-            let users = users.iter().map(|user| (user.clone(), Vec::new()));
-            let usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-            args.create(&users.collect::<Vec<_>>(), &usages)
-        }
+        CertCommand::Member { members } => args.create(members, Holder::member),
+        CertCommand::Client { users } => args.create(users, Holder::user),
         CertCommand::Revoke { certificates } => args.revoke(certificates),
     }
 }
 
 impl CertArgs {
-    fn create_authority(&self) -> Outcome {
-        let (cert, key) = self.paths("ca");
-        self.check_free(&[&cert, &key])?;
-        let pair = generate_key()?;
-        let mut params = self.params("", AUTHORITY_DAYS);
-        // Two authorities need two names, or the revocation list of one spoils the other.
-        let name = format!("Varve CA {}", hex(&params.key_identifier(&pair)[..4]));
-        params.distinguished_name.push(DnType::CommonName, name);
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let pem = params.self_signed(&pair).map_err(failed)?.pem();
-        fs::create_dir_all(&self.dir).map_err(|error| unwritable(&self.dir, &error))?;
-        write(&key, &pair.serialize_pem(), KEY_MODE)?;
-        write(&cert, &pem, PUBLIC_MODE)?;
-        report(&cert, "certificate authority", &params)
-    }
-
-    /// Creates certificates for names with their hosts.
-    fn create(&self, all: &[(String, Vec<String>)], usages: &[ExtendedKeyUsagePurpose]) -> Outcome {
-        let authority = self.authority()?;
-        for (name, _) in all {
-            check_name(name)?;
-            let (cert, key) = self.paths(name);
-            self.check_free(&[&cert, &key])?;
+    /// Creates all certificates, or none if a name is wrong or taken.
+    fn create(&self, texts: &[String], parse: fn(&str) -> Outcome<Holder>) -> Outcome {
+        let holders = texts
+            .iter()
+            .map(|text| parse(text))
+            .collect::<Outcome<Vec<_>>>()?;
+        let authority = Authority::open(&self.dir)?;
+        for holder in &holders {
+            self.check_free(&holder.name)?;
         }
-        for (name, hosts) in all {
-            let mut params = self.params(name, CERTIFICATE_DAYS);
-            let named = CertificateParams::new(hosts.clone()).map_err(failed)?;
-            params.subject_alt_names = named.subject_alt_names;
-            params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-            params.extended_key_usages = usages.to_vec();
-            params.use_authority_key_identifier_extension = true;
-            let pair = generate_key()?;
-            let signed = params.signed_by(&pair, &authority).map_err(failed)?;
-            let (cert, key) = self.paths(name);
-            write(&key, &pair.serialize_pem(), KEY_MODE)?;
-            write(&cert, &signed.pem(), PUBLIC_MODE)?;
-            let holder = if hosts.is_empty() {
-                format!("user {name}")
-            } else {
-                format!("member {name} at {}", hosts.join(", "))
-            };
-            report(&cert, &holder, &params)?;
+        for holder in &holders {
+            authority.certify(holder, &KeyFiles::of(&self.dir, &holder.name), self.days)?;
         }
         Ok(())
     }
 
     fn revoke(&self, certificates: &[PathBuf]) -> Outcome {
-        let authority = self.authority()?;
-        let (own_file, _) = self.paths("ca");
+        let authority = Authority::open(&self.dir)?;
+        let own_file = KeyFiles::of(&self.dir, "ca").cert;
         let own = files::certificates(&own_file).map_err(failed)?;
         let own = X509Certificate::from_der(&own[0]);
         let (_, own) = own.map_err(|error| in_file(&own_file, &error))?;
@@ -187,55 +136,23 @@ impl CertArgs {
             revoked_certs: revoked,
             key_identifier_method: KeyIdMethod::Sha256,
         };
-        let pem = list.signed_by(&authority).and_then(|list| list.pem());
+        let pem = list
+            .signed_by(&authority.issuer)
+            .and_then(|list| list.pem());
         write(&path, &pem.map_err(failed)?, PUBLIC_MODE)?;
         let path = path.display();
         say!("{path}: revoked certificates: {count}")
     }
 
-    /// Reads the authority.
-    fn authority(&self) -> Outcome<Issuer<'static, KeyPair>> {
-        let (cert, key) = self.paths("ca");
-        if !cert.exists() {
-            let dir = self.dir.display();
-            bail!("{dir} has no certificate authority: create one with `cert ca`");
-        }
-        // Checks that both belong together.
-        let files = TlsFiles {
-            cert: Some(cert.clone()),
-            key: Some(key.clone()),
-            ..TlsFiles::default()
-        };
-        let provider = TlsPolicy::default().provider();
-        files.identity(&provider).map_err(failed)?;
-        let text = |path: &Path| fs::read_to_string(path).map_err(|error| in_file(path, &error));
-        let pair = KeyPair::from_pem(&text(&key)?).map_err(|error| in_file(&key, &error))?;
-        Issuer::from_ca_cert_pem(&text(&cert)?, pair).map_err(|error| in_file(&cert, &error))
-    }
-
-    fn paths(&self, name: &str) -> (PathBuf, PathBuf) {
-        let file = |ending| self.dir.join(format!("{name}{ending}"));
-        (file(".pem"), file("-key.pem"))
-    }
-
-    fn check_free(&self, paths: &[&Path]) -> Outcome {
-        match paths.iter().find(|path| path.exists()) {
+    fn check_free(&self, name: &str) -> Outcome {
+        let KeyFiles { cert, key } = KeyFiles::of(&self.dir, name);
+        match [cert, key].iter().find(|path| path.exists()) {
             Some(path) if !self.force => {
                 let path = path.display();
                 Err(failed(format!("{path} exists: use --force to replace it")))
             }
             _ => Ok(()),
         }
-    }
-
-    fn params(&self, name: &str, days: u32) -> CertificateParams {
-        let mut params = CertificateParams::default();
-        params.distinguished_name = DistinguishedName::new();
-        params.distinguished_name.push(DnType::CommonName, name);
-        let now = date_time_ymd(1970, 1, 1) + UNIX_EPOCH.elapsed().unwrap_or_default();
-        params.not_before = now - CERTIFICATE_CLOCK_SKEW;
-        params.not_after = now + DAY * self.days.unwrap_or(days);
-        params
     }
 }
 
@@ -259,59 +176,4 @@ fn revoked_before(path: &Path) -> Outcome<Vec<RevokedCertParams>> {
         }
     }
     Ok(revoked)
-}
-
-/// Parses `NAME=HOST,HOST`, or a name that is also the host.
-fn parse_member(text: &str) -> Outcome<(String, Vec<String>)> {
-    let (name, hosts) = text.split_once('=').unwrap_or((text, text));
-    let hosts: Vec<_> = hosts.split(',').map(str::to_owned).collect();
-    let is_name = |host: &str| {
-        let fits = |c: char| c.is_ascii_alphanumeric() || "-_.*".contains(c);
-        !host.is_empty() && host.chars().all(fits)
-    };
-    let mut wrong = hosts.iter();
-    match wrong.find(|host| !is_name(host) && host.parse::<IpAddr>().is_err()) {
-        Some(host) => bail_args!(
-            "{host:?} is no host: expected a name or an address, without scheme and port"
-        ),
-        None => Ok((name.to_owned(), hosts)),
-    }
-}
-
-/// Refuses names whose files would be elsewhere, or those of something else.
-fn check_name(name: &str) -> Outcome {
-    let is_reserved = ["", "ca", "crl"].contains(&name) || name.ends_with("-key");
-    if is_reserved || name.starts_with('.') || name.contains(['/', '\0']) {
-        bail_args!("{name:?} cannot be the name of a certificate's file");
-    }
-    Ok(())
-}
-
-/// Creates a key of the kind that is fastest in a handshake.
-fn generate_key() -> Outcome<KeyPair> {
-    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(failed)
-}
-
-/// Writes a file completely or not at all, so that a running node never reads half of it.
-fn write(path: &Path, text: &str, mode: u32) -> Outcome {
-    let finish = || {
-        let output = Output::create(path, mode)?;
-        output.file().write_all(text.as_bytes())?;
-        output.finish()
-    };
-    finish().map_err(|error| unwritable(path, &error))
-}
-
-fn report(cert: &Path, holder: &str, params: &CertificateParams) -> Outcome {
-    let cert = cert.display();
-    let end = params.not_after.date();
-    say!("{cert}: {holder}, valid until {end}")
-}
-
-fn in_file(path: &Path, error: &dyn Display) -> CtlError {
-    failed(format!("{}: {error}", path.display()))
-}
-
-fn unwritable(path: &Path, error: &io::Error) -> CtlError {
-    CtlError::new(EXIT_IO, format!("cannot write {}: {error}", path.display()))
 }

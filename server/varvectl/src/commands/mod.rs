@@ -2,6 +2,7 @@
 
 mod alarm;
 pub(crate) mod auth;
+pub(crate) mod bundle;
 pub(crate) mod cert;
 pub(crate) mod check;
 pub(crate) mod cluster_version;
@@ -91,6 +92,7 @@ async fn dispatch(command: CtlCommand, settings: &Settings) -> Outcome {
         CtlCommand::Role(args) => role::run(&args, settings).await,
         CtlCommand::MakeMirror(args) => make_mirror::run(&args, settings).await,
         CtlCommand::Check(args) => check::run(&args, settings).await,
+        CtlCommand::Bundle(args) => bundle::run(&args).await,
         CtlCommand::Cert(args) => cert::run(&args),
         CtlCommand::Completion(args) => completion::run(&args),
         CtlCommand::Options => options::run(),

@@ -1,0 +1,208 @@
+//! Waits for a member that was just installed, and names what keeps it from serving.
+
+use std::io::ErrorKind;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use jiff::Timestamp;
+use jiff::fmt::rfc2822::DateTimeParser;
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+use varve_client::http::{HttpClient, HttpError, HttpReply, Method};
+use varve_client::tls::{ClientTls, Connector, TlsFiles};
+
+use super::install::{journal, systemctl};
+use super::settings::Place;
+use super::{AUTHORITY, INSTALLED, MEMBER};
+use crate::authority::KeyFiles;
+use crate::failure::{Outcome, bail, failed};
+use crate::output::{note, say};
+use crate::tuning::{BUNDLE_CLOCK_SKEW_SECONDS, BUNDLE_POLL_INTERVAL, BUNDLE_REQUEST_TIMEOUT};
+
+/// The node of this host is asked on loopback, because it may not reach its own address behind NAT.
+const OWN_CLIENT_PORT: &str = "https://127.0.0.1:2379";
+const OWN_PEER_PORT: &str = "https://127.0.0.1:2380";
+
+/// The state of the other hosts.
+#[derive(Default)]
+struct Survey {
+    /// The hosts that are up, and refuse connections. Their bundles are not installed yet.
+    awaited: Vec<String>,
+    /// Faults that will not pass by themselves.
+    faults: Vec<String>,
+    /// Findings that keep no member from serving.
+    remarks: Vec<String>,
+    /// The clusters of the hosts that have data.
+    clusters: Vec<(String, String)>,
+}
+
+/// Succeeds once the member is ready, or waits only for hosts without a node.
+pub(super) async fn wait(place: &Place, limit: Duration) -> Outcome {
+    let name = &place.name;
+    let http = client()?;
+    let started = Instant::now();
+    loop {
+        sleep(BUNDLE_POLL_INTERVAL).await;
+        let state = systemctl("show --value --property=SubState")?;
+        if ["failed", "dead", "auto-restart"].contains(&state.trim()) && !is_starting()? {
+            bail!(
+                "the node of {name} does not run. Its log ends with:\n{}",
+                journal().trim_end()
+            );
+        }
+        let is_late = started.elapsed() >= limit;
+        let readiness = get(&http, OWN_CLIENT_PORT, "/readyz").await;
+        // Each port takes new certificates at its own time.
+        if readiness.as_ref().is_ok_and(|reply| reply.status == 200)
+            && let Ok(members) = get(&http, OWN_PEER_PORT, "/members").await
+            && let Some(cluster) = cluster_of(&members)
+        {
+            return report_ready(place, &cluster, &http).await;
+        }
+        if readiness.is_err() && !is_late {
+            continue;
+        }
+        let survey = Survey::of(place, &http).await;
+        let is_early = survey.clusters.is_empty() && !survey.awaited.is_empty();
+        if is_early && survey.faults.is_empty() && readiness.is_ok() {
+            survey.print();
+            let awaited = survey.awaited.join(", ");
+            return say!(
+                "{name} waits for {awaited}. Install the bundles there, or open that port if you have."
+            );
+        }
+        // No cluster forms until all hosts answer.
+        if is_late || survey.clusters.is_empty() && !survey.faults.is_empty() {
+            survey.print();
+            let why = readiness.map_or_else(|error| error.to_string(), |reply| reason(&reply));
+            bail!("{name} runs, but is not ready: {why}");
+        }
+    }
+}
+
+/// Returns whether systemd has yet to carry out the start.
+fn is_starting() -> Outcome<bool> {
+    Ok(!systemctl("show --value --property=Job")?.trim().is_empty())
+}
+
+/// Fails if another host has a fault, because the cluster then has less redundancy than it seems.
+async fn report_ready(place: &Place, own: &str, http: &HttpClient) -> Outcome {
+    let name = &place.name;
+    let mut survey = Survey::of(place, http).await;
+    for url in &survey.awaited {
+        let advice = "install its bundle, start its node, or open that port";
+        survey
+            .remarks
+            .push(format!("{url} refuses connections: {advice}"));
+    }
+    for (url, other) in survey.clusters.iter().filter(|(_, other)| other != own) {
+        let advice = "stop the wrong one, and move its data away";
+        survey.faults.push(format!(
+            "{name} is in cluster {own}, but {url} is in {other}: {advice}"
+        ));
+    }
+    survey.print();
+    say!("{name} serves cluster {own} at {}", place.client_url)?;
+    if !survey.faults.is_empty() {
+        bail!("{name} does not work together with all other hosts");
+    }
+    Ok(())
+}
+
+impl Survey {
+    async fn of(place: &Place, http: &HttpClient) -> Self {
+        let mut survey = Self::default();
+        for url in &place.others {
+            survey.add(url, http).await;
+        }
+        survey
+    }
+
+    async fn add(&mut self, url: &str, http: &HttpClient) {
+        let advice = "check that address, and that no firewall closes the port";
+        let connection = TcpStream::connect(url.trim_start_matches("https://"));
+        match timeout(BUNDLE_REQUEST_TIMEOUT, connection).await {
+            Ok(Ok(_)) => {}
+            Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => {
+                return self.awaited.push(url.to_owned());
+            }
+            Ok(Err(error)) => return self.faults.push(format!("{url}: {error}: {advice}")),
+            Err(_) => return self.faults.push(format!("{url} does not answer: {advice}")),
+        }
+        let reply = match get(http, url, "/members").await {
+            Ok(reply) => reply,
+            // A node that is between two stages of its start answers late.
+            Err(error @ HttpError::Timeout { .. }) => return self.remarks.push(error.to_string()),
+            Err(error) => return self.faults.push(error.to_string()),
+        };
+        if let Some(ahead) = seconds_ahead(&reply).filter(|it| it.abs() > BUNDLE_CLOCK_SKEW_SECONDS)
+        {
+            let side = if ahead > 0 { "ahead of" } else { "behind" };
+            let seconds = ahead.abs();
+            (self.remarks).push(format!(
+                "the clock at {url} is {seconds} s {side} this host's: run NTP on both"
+            ));
+        }
+        match cluster_of(&reply) {
+            Some(cluster) => self.clusters.push((url.to_owned(), cluster)),
+            // Only the other side sees that this host's port is closed.
+            None => self.remarks.push(format!("{url} says: {}", reason(&reply))),
+        }
+        let clients = url.replace(":2380", ":2379");
+        if let Err(error) = get(http, &clients, "/version").await {
+            self.remarks
+                .push(format!("{error}: clients need that port"));
+        }
+    }
+
+    fn print(&self) {
+        for line in self.remarks.iter().chain(&self.faults) {
+            note!("{line}");
+        }
+    }
+}
+
+/// Returns a client with the installed certificate of the member.
+fn client() -> Outcome<HttpClient> {
+    let folder = Path::new(INSTALLED);
+    let KeyFiles { cert, key } = KeyFiles::of(folder, MEMBER);
+    let files = TlsFiles {
+        cert: Some(cert),
+        key: Some(key),
+        ca: Some(folder.join(AUTHORITY)),
+        crl: None,
+    };
+    let options = ClientTls {
+        files,
+        ..ClientTls::default()
+    };
+    let mut http = HttpClient::new(BUNDLE_REQUEST_TIMEOUT);
+    http.tls = Some(Connector::new(options).map_err(failed)?);
+    Ok(http)
+}
+
+async fn get(http: &HttpClient, url: &str, path: &str) -> Result<HttpReply, HttpError> {
+    http.send(Method::GET, &format!("{url}{path}"), "", String::new())
+        .await
+}
+
+/// Returns the cluster of a node that has listed its members.
+fn cluster_of(reply: &HttpReply) -> Option<String> {
+    let id = reply.header("x-etcd-cluster-id");
+    id.filter(|_| reply.status == 200).map(str::to_owned)
+}
+
+fn seconds_ahead(reply: &HttpReply) -> Option<i64> {
+    let time = DateTimeParser::new().parse_timestamp(reply.header("date")?);
+    Some(time.ok()?.as_second() - Timestamp::now().as_second())
+}
+
+/// Returns the reason in a reply of `/readyz` or `/members`.
+fn reason(reply: &HttpReply) -> String {
+    let json: serde_json::Value = serde_json::from_slice(&reply.body).unwrap_or_default();
+    if let Some(message) = json["message"].as_str() {
+        return message.to_owned();
+    }
+    let text = String::from_utf8_lossy(&reply.body);
+    Vec::from_iter(text.lines().filter_map(|line| line.strip_prefix("[-]"))).join("; ")
+}

@@ -1,0 +1,125 @@
+//! The settings of a bundle: variables for the node, as systemd reads them.
+
+use std::path::Path;
+
+use super::{AUTHORITY, INSTALLED, MEMBER};
+use crate::authority::{Holder, in_file};
+use crate::failure::Outcome;
+
+/// Returns the URL at which others reach a port of a member.
+fn url(member: &Holder, port: u16) -> String {
+    let host = &member.hosts[0];
+    if host.contains(':') {
+        return format!("https://[{host}]:{port}");
+    }
+    format!("https://{host}:{port}")
+}
+
+pub(super) fn client_url(member: &Holder) -> String {
+    url(member, 2379)
+}
+
+pub(super) fn peer_url(member: &Holder) -> String {
+    url(member, 2380)
+}
+
+/// Returns the settings of `member`, which is one of `all`.
+pub(super) fn render(member: &Holder, all: &[Holder]) -> String {
+    let name = &member.name;
+    let client_url = client_url(member);
+    let own_url = peer_url(member);
+    let all_urls = Vec::from_iter(all.iter().map(peer_url)).join(",");
+    let count = all.len();
+    format!(
+        r#"# Written by `varvectl bundle create`, which replaces changes. Other settings belong in /etc/etcd/etcd.conf.
+ETCD_NAME="{name}"
+ETCD_JOIN="{all_urls}"
+ETCD_EXPECT="{count}"
+
+ETCD_LISTEN_CLIENT_URLS="https://0.0.0.0:2379"
+ETCD_ADVERTISE_CLIENT_URLS="{client_url}"
+ETCD_CERT_FILE="{INSTALLED}/{MEMBER}.pem"
+ETCD_KEY_FILE="{INSTALLED}/{MEMBER}-key.pem"
+ETCD_TRUSTED_CA_FILE="{INSTALLED}/{AUTHORITY}"
+ETCD_CLIENT_CERT_AUTH="true"
+
+ETCD_LISTEN_PEER_URLS="https://0.0.0.0:2380"
+ETCD_INITIAL_ADVERTISE_PEER_URLS="{own_url}"
+ETCD_PEER_CERT_FILE="{INSTALLED}/{MEMBER}.pem"
+ETCD_PEER_KEY_FILE="{INSTALLED}/{MEMBER}-key.pem"
+ETCD_PEER_TRUSTED_CA_FILE="{INSTALLED}/{AUTHORITY}"
+ETCD_PEER_CLIENT_CERT_AUTH="true"
+"#
+    )
+}
+
+/// Returns the value of a variable in the text of an environment file, unless it is empty.
+pub(super) fn variable<'t>(text: &'t str, name: &str) -> Option<&'t str> {
+    let mut lines = text.lines().rev().filter_map(|line| line.split_once('='));
+    let (_, value) = lines.find(|(key, _)| key.trim() == name)?;
+    Some(value.trim().trim_matches(['"', '\''])).filter(|it| !it.is_empty())
+}
+
+/// The place of a member in its cluster.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Place {
+    pub(super) name: String,
+    pub(super) client_url: String,
+    pub(super) peer_url: String,
+    /// The peer URLs of the other hosts.
+    pub(super) others: Vec<String>,
+}
+
+impl Place {
+    /// Reads the `text` of the settings in the file `path`.
+    pub(super) fn parse(text: &str, path: &Path) -> Outcome<Self> {
+        let value = |name: &str| {
+            let missing = || {
+                in_file(
+                    path,
+                    &format!("{name} is missing: run `varvectl bundle create` again"),
+                )
+            };
+            variable(text, name).ok_or_else(missing)
+        };
+        let peer_url = value("ETCD_INITIAL_ADVERTISE_PEER_URLS")?;
+        let all = value("ETCD_JOIN")?.split(',').map(str::trim);
+        Ok(Self {
+            name: value("ETCD_NAME")?.to_owned(),
+            client_url: value("ETCD_ADVERTISE_CLIENT_URLS")?.to_owned(),
+            peer_url: peer_url.to_owned(),
+            others: all
+                .filter(|url| *url != peer_url)
+                .map(str::to_owned)
+                .collect(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn settings_are_read_back_also_after_an_editor_and_never_half() {
+        let all = ["a=10.0.0.1", "b=fd00::2,b.example"].map(|it| Holder::member(it).unwrap());
+        let text = render(&all[1], &all);
+        let parse = |text: &str| Place::parse(text, Path::new("file"));
+        let place = Place {
+            name: "b".to_owned(),
+            client_url: "https://[fd00::2]:2379".to_owned(),
+            peer_url: "https://[fd00::2]:2380".to_owned(),
+            others: vec!["https://10.0.0.1:2380".to_owned()],
+        };
+        for text in [
+            text.clone(),
+            text.replace('\n', " \r\n"),
+            text.replace('"', ""),
+            text.replace('=', " = "),
+        ] {
+            assert_eq!(parse(&text).unwrap(), place);
+        }
+        let last_needed = text.find("ETCD_INITIAL_ADVERTISE").unwrap();
+        assert!((0..last_needed).all(|end| parse(&text[..end]).is_err()));
+    }
+}

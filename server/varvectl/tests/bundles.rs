@@ -1,0 +1,95 @@
+//! The folders that `varvectl bundle create` writes.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+/// Runs `bundle create` in a directory. Returns all that it prints, as an error if it fails.
+fn create(directory: &Path, line: &str) -> Result<String, String> {
+    let mut varvectl = Command::new(env!("CARGO_BIN_EXE_varvectl"));
+    varvectl.args(["bundle", "create"]).args(line.split(' '));
+    let output = varvectl.current_dir(directory).output().unwrap();
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    if output.status.success() {
+        Ok(text)
+    } else {
+        Err(text)
+    }
+}
+
+/// Returns the files that a run writes.
+fn written(directory: &Path, line: &str) -> Vec<String> {
+    let text = create(directory, line).unwrap();
+    let paths = text
+        .lines()
+        .filter_map(|line| line.strip_prefix("cluster/"));
+    paths
+        .map(|it| it.split(':').next().unwrap().to_owned())
+        .collect()
+}
+
+#[test]
+fn a_run_writes_only_the_files_that_differ_from_its_list() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path();
+    let list = "a=10.0.0.1 b=FD00:0::2,B.example";
+    assert_eq!(written(path, list).len(), 9);
+    assert_eq!(create(path, list).unwrap(), "cluster is up to date.\n");
+    let bundle = fs::read_dir(path.join("cluster/a")).unwrap();
+    let mut names = Vec::from_iter(bundle.map(|it| it.unwrap().file_name()));
+    names.sort();
+    assert_eq!(
+        names,
+        ["ca.pem", "member-key.pem", "member.conf", "member.pem"]
+    );
+
+    let list = "a=10.0.0.1,a.example b=FD00:0::2,B.example";
+    assert_eq!(written(path, list), ["a/member.pem"]);
+    fs::remove_file(path.join("cluster/b/member-key.pem")).unwrap();
+    assert_eq!(written(path, list), ["b/member.pem"]);
+    let renewed = written(path, &format!("{list} --renew"));
+    assert_eq!(renewed, ["root.pem", "a/member.pem", "b/member.pem"]);
+
+    let moved = create(path, "a=10.0.0.1,a.example b=10.0.0.2").unwrap();
+    assert!(
+        moved.contains("b at https://[FD00:0::2]:2380 is no longer listed"),
+        "{moved}"
+    );
+    fs::remove_file(path.join("cluster/ca.pem")).unwrap();
+    let refusal = create(path, list).unwrap_err();
+    assert!(refusal.contains("put it back"), "{refusal}");
+}
+
+#[test]
+fn a_list_that_cannot_work_is_refused_before_any_file_is_written() {
+    let folder = tempfile::tempdir().unwrap();
+    for (list, reason) in [
+        ("a=10.0.0.1 a=10.0.0.2", "two members have the name a"),
+        ("a=fd00::1 b=fd00:0::1", "two members are at"),
+        ("a=127.0.0.1 b=10.0.0.2", "cannot reach a at 127.0.0.1"),
+        ("a=0.0.0.0", "cannot reach a"),
+        ("a=10.0.0.256", "cannot reach a"),
+        ("a=10.0.0.1:2380", "without scheme and port"),
+        ("root=10.0.0.1", "reserved"),
+        ("a\"b=10.0.0.1", "cannot name a member"),
+        ("../a=10.0.0.1", "cannot be the name"),
+    ] {
+        let refusal = create(folder.path(), list).unwrap_err();
+        assert!(refusal.contains(reason), "{list}: {refusal}");
+    }
+    assert!(!folder.path().join("cluster").exists());
+}
+
+#[test]
+fn the_variables_of_a_client_keep_an_odd_folder_as_text() {
+    let folder = tempfile::tempdir().unwrap();
+    let odd = folder.path().join("it's $(a) `b`");
+    fs::create_dir(&odd).unwrap();
+    create(&odd, "a=10.0.0.1").unwrap();
+    let script = r#". cluster/client.env && test -f "$ETCDCTL_KEY""#;
+    let shell = Command::new("sh")
+        .args(["-c", script])
+        .current_dir(odd)
+        .status();
+    assert!(shell.unwrap().success());
+}
