@@ -86,7 +86,7 @@ impl KeyFiles {
     }
 }
 
-/// A member with its hosts, or a user, who has none.
+/// A member with its hosts, or a user without any.
 #[derive(Debug, Clone)]
 pub(crate) struct Holder {
     pub(crate) name: String,
