@@ -99,7 +99,7 @@ fn check_certificate(folder: &Path) -> Outcome {
     )
 }
 
-/// Fails unless the member's address is one of this host, and one that others can reach.
+/// Fails unless the member's address is one of this host.
 fn check_address(place: &Place) -> Outcome {
     let Place { name, peer_url, .. } = place;
     let authority = peer_url.trim_start_matches("https://");
