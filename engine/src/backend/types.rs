@@ -256,6 +256,9 @@ pub struct ValueStats {
     /// Number of deltas whose base was searched for before the put, as
     /// [`Batch::expect_puts`](super::Batch::expect_puts) allows.
     pub planned_deltas: u64,
+    /// Number of values that [`Batch::put_copy`](super::Batch::put_copy) copied in their compressed
+    /// form, without compressing them again.
+    pub copied_forms: u64,
     /// Stored bytes of the bases of all deltas.
     pub base_bytes: u64,
     /// An estimate of the part of `base_bytes` that no value needs any more.

@@ -22,18 +22,13 @@ pub(super) fn task<T>(
     queue: Receiver<()>,
     directory: Directory,
 ) -> UpkeepTask<DbOwner<T>> {
-    let policy = CheckpointPolicy {
-        log_bytes: u64::MAX,
-        entries: u64::MAX,
-        interval: Duration::MAX,
-    };
     // An embedded store uses the LSN of a batch as its applied index.
     let applied = gate.backend().durable().index;
     let covered = Position {
         applied,
         log_end: applied,
     };
-    let schedule = Checkpointer::new(policy, threads::now(), covered);
+    let schedule = Checkpointer::new(CheckpointPolicy::ONLY_ON_REQUEST, threads::now(), covered);
     UpkeepTask::new(DbOwner(gate, directory), queue, schedule)
 }
 

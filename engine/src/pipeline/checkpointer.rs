@@ -29,6 +29,15 @@ pub struct CheckpointPolicy {
     pub interval: Duration,
 }
 
+impl CheckpointPolicy {
+    /// No thresholds, for an owner that decides by itself when to request a checkpoint.
+    pub const ONLY_ON_REQUEST: Self = Self {
+        log_bytes: u64::MAX,
+        entries: u64::MAX,
+        interval: Duration::MAX,
+    };
+}
+
 /// The progress of a store and its log.
 #[derive(Debug, Clone, Copy)]
 pub struct Position {

@@ -68,6 +68,7 @@ const GAUGED: &[(&str, Profiles, Gauge)] = &[
     ("values swept", ANY, |node| node.machine().backend().value_stats().moved_bytes),
     ("value stored as a delta", ANY, |node| node.machine().backend().value_stats().deltas),
     ("base searched ahead of its put", ANY, |node| node.machine().backend().value_stats().planned_deltas),
+    ("deleted value copied in compressed form", ANY, |node| node.machine().backend().value_stats().copied_forms),
     ("unused base removed", ANY, |node| node.machine().backend().value_stats().removed_bases),
     ("log entry compressed", ANY, |node| get(&node.metrics().log_saved_bytes)),
     ("long key stored", ANY, |node| node.view().count(KeyRange::Between(b"x07", b"x08"), 0).unwrap_or(0) as u64),

@@ -313,11 +313,12 @@ struct Layer {
     counters: Counters,
 }
 
-/// Counts of stored deltas and removed bases since the store was opened.
+/// The counts for [`ValueStats`] since the store was opened.
 #[derive(Default)]
 struct Counters {
     deltas: AtomicU64,
     planned_deltas: AtomicU64,
+    copied_forms: AtomicU64,
     removed_bases: AtomicU64,
 }
 
@@ -417,6 +418,7 @@ impl Backend for Engine {
             dead_base_bytes: ledger.base_bytes().min(ledger.dropped_bytes),
             deltas: counters.deltas.load(Ordering::Relaxed),
             planned_deltas: counters.planned_deltas.load(Ordering::Relaxed),
+            copied_forms: counters.copied_forms.load(Ordering::Relaxed),
             removed_bases: counters.removed_bases.load(Ordering::Relaxed),
             ..self.inner.value_stats()
         }

@@ -116,9 +116,14 @@ impl<T: Deref<Target: Read>> Compressed<T> {
         }
     }
 
-    /// Returns whether the beginning of a stored value is too short to show its encoding.
-    pub(super) fn is_unclear(&self, tree: TreeId, stored: &Peek<'_>) -> bool {
-        matches!(self.glimpse(tree, stored, |_| ()), Glimpse::Unclear)
+    /// Returns the uncompressed length of a value that is a delta, and 0 for any other. Returns
+    /// `None` if the peeked bytes are too few to show the encoding.
+    pub(super) fn peeked_delta_length(&self, tree: TreeId, stored: &Peek<'_>) -> Option<usize> {
+        match self.glimpse(tree, stored, |_| ()) {
+            Glimpse::Encoded(Body::Delta(delta), _) => Some(delta.length),
+            Glimpse::Encoded(..) | Glimpse::AsItIs => Some(0),
+            Glimpse::Unclear => None,
+        }
     }
 
     /// Returns the delta in the peeked bytes of a stored value, or `None` if they do not show a

@@ -211,23 +211,20 @@ impl<'b> CompressedBatch<'b> {
     /// Estimates the uncompressed bytes of the deltas in a range. Ignores errors, which the
     /// deletion of the range reports if they matter.
     fn delta_bytes_in(&self, tree: TreeId, bounds: Bounds<'_>) -> u64 {
-        let length_of = |key: &[u8], stored: &Peek<'_>| {
-            let delta = self.store.delta_of(tree, key, stored).ok().flatten();
-            delta.map_or(0, |(_, length)| length as u64)
-        };
         let mut bytes = 0;
         let mut unclear = 0_u64;
         let mut sample = 0;
         let visit = &mut |key: &[u8], stored: Peek<'_>| {
-            if self.store.is_unclear(tree, &stored) {
-                if unclear.is_multiple_of(SAMPLING_STRIDE) {
-                    sample = length_of(key, &stored);
-                }
-                unclear += 1;
-                bytes += sample;
-            } else {
-                bytes += length_of(key, &stored);
+            if let Some(length) = self.store.peeked_delta_length(tree, &stored) {
+                bytes += length as u64;
+                return ControlFlow::Continue(());
             }
+            if unclear.is_multiple_of(SAMPLING_STRIDE) {
+                let delta = self.store.delta_of(tree, key, &stored).ok().flatten();
+                sample = delta.map_or(0, |(_, length)| length as u64);
+            }
+            unclear += 1;
+            bytes += sample;
             ControlFlow::Continue(())
         };
         let _ = (self.store.inner).peek_scan(tree, bounds, Direction::Forward, visit);
@@ -318,6 +315,8 @@ impl Batch for CompressedBatch<'_> {
             stored.extend_from_slice(&encoded);
             self.mark(base);
             self.count_put();
+            let counters = &self.engine.layer.counters;
+            counters.copied_forms.fetch_add(1, Ordering::Relaxed);
             return self.store.inner.put_near(tree, key, &stored);
         }
         self.put_near(tree, key, value)

@@ -23,6 +23,12 @@ pub(crate) mod signal;
 pub(crate) mod snapshot;
 pub(crate) mod wal;
 
+use prost::Message;
+use varve_etcd_api::AlarmMember;
+
+use crate::bbolt::Database;
+use crate::error::Result;
+
 /// The names of etcd's bbolt buckets, and of the fixed keys in them.
 pub(crate) mod bucket {
     pub(crate) const KEY: &[u8] = b"key";
@@ -47,6 +53,14 @@ pub(crate) mod bucket {
     pub(crate) const CONF_STATE: &[u8] = b"confState";
     pub(crate) const SCHEDULED_COMPACTION: &[u8] = b"scheduledCompactRev";
     pub(crate) const FINISHED_COMPACTION: &[u8] = b"finishedCompactRev";
+}
+
+/// Returns the active alarms in etcd's database.
+pub(crate) fn alarms(database: &Database) -> Result<Vec<AlarmMember>> {
+    let entries = database.entries(bucket::ALARM)?;
+    let decode =
+        |key: &[u8]| AlarmMember::decode(key).map_err(|_| database.damaged("an invalid alarm"));
+    entries.iter().map(|(key, _)| decode(key)).collect()
 }
 
 const SEPARATOR: u8 = b'_';

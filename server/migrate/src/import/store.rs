@@ -5,7 +5,7 @@ use std::sync::Arc;
 use prost::Message;
 use varve_engine::backend::{Applied, Backend};
 use varve_engine::mvcc::{BatchOptions, Reply, Store, WriteTxn};
-use varve_etcd_api::{AlarmMember, AlarmRequest, Enum, KeyValue};
+use varve_etcd_api::{AlarmRequest, Enum, KeyValue};
 use varve_raft::Membership;
 use varve_types::{
     Action, Alarm, AlarmAction, AlarmKind, ApiError, Command, CompactionRequest,
@@ -17,7 +17,7 @@ use crate::error::{MigrateError, Result};
 use crate::etcd::requests::ReplayedReads;
 use crate::etcd::signal::Signal;
 use crate::etcd::wal::Tail;
-use crate::etcd::{ChangeKey, bucket};
+use crate::etcd::{self, ChangeKey, bucket};
 use crate::progress;
 
 /// The applied Raft term and index of an imported store. The new cluster's log begins after it.
@@ -46,15 +46,13 @@ pub(crate) struct Loader<'d> {
 impl<'d> Loader<'d> {
     pub(crate) fn new(backend: &Arc<dyn Backend>, database: &'d Database) -> Result<Self> {
         let mut alarms = Membership::default();
-        for (key, _) in database.entries(bucket::ALARM)? {
-            let raised = AlarmMember::decode(&key[..]).ok().and_then(|alarm| {
-                let request = AlarmRequest {
-                    action: Enum::of(AlarmAction::Activate),
-                    member_id: alarm.member_id,
-                    alarm: alarm.alarm,
-                };
-                request.request().filter(|request| request.kind.is_some())
-            });
+        for alarm in etcd::alarms(database)? {
+            let request = AlarmRequest {
+                action: Enum::of(AlarmAction::Activate),
+                member_id: alarm.member_id,
+                alarm: alarm.alarm,
+            };
+            let raised = request.request().filter(|request| request.kind.is_some());
             let raised = raised.ok_or_else(|| database.damaged("an unknown alarm"))?;
             // This fails only if there are too many alarms.
             let _ = alarms.alarm(&raised);

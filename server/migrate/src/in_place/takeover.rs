@@ -10,10 +10,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use prost::Message;
 use varve_engine::disk::psync::create_dirs;
 use varve_engine::mvcc::{SnapshotSource, Store};
-use varve_etcd_api::AlarmMember;
 use varve_raft::{Joining, Loaded, MEMBER_FILE, Member, Membership};
 
 use super::copy::{LiveCopy, clear, config_of, give_to_owner_of};
@@ -23,7 +21,7 @@ use super::undo::UNDONE_LOG;
 use crate::bbolt::Database;
 use crate::error::{Result, io_failed, refuse};
 use crate::etcd::signal::Signal;
-use crate::etcd::{bucket, wal};
+use crate::etcd::{alarms, wal};
 use crate::import::leases;
 use crate::new_member::{self, put_in_place};
 
@@ -207,9 +205,7 @@ impl EtcdDir {
 /// Returns whether etcd's database has the write fence with this id.
 fn has_fence(database: &Database, fence: u32) -> Result<bool> {
     let id = Signal::Fence(fence).member_id();
-    let is_fence = |key: &[u8]| AlarmMember::decode(key).is_ok_and(|it| it.member_id == id);
-    let alarms = database.entries(bucket::ALARM)?;
-    Ok(alarms.iter().any(|(key, _)| is_fence(key)))
+    Ok(alarms(database)?.iter().any(|it| it.member_id == id))
 }
 
 fn membership(seal: &Seal) -> Membership {

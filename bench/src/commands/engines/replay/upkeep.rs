@@ -18,14 +18,6 @@ use varve_harness::{Error, Result};
 
 use crate::tuning::REPLAY_CHECKPOINT_CHECK_INTERVAL;
 
-/// A checkpoint policy without size or time triggers. Only the engine or the replay can request a
-/// checkpoint. The replay does its own scheduling, because it must wait while one is overdue.
-const ONLY_ON_REQUEST: CheckpointPolicy = CheckpointPolicy {
-    log_bytes: u64::MAX,
-    entries: u64::MAX,
-    interval: Duration::MAX,
-};
-
 /// An engine with its maintenance.
 pub(super) struct Maintained<'b> {
     pub(super) backend: &'b dyn Backend,
@@ -57,7 +49,8 @@ pub(super) fn with_upkeep<'b, T>(
         is_requested: Cell::new(false),
     };
     let (checkpoints, requests) = bounded(0);
-    let schedule = Checkpointer::new(ONLY_ON_REQUEST, Instant::now(), start);
+    // The replay requests its own checkpoints, because it must wait while one is overdue.
+    let schedule = Checkpointer::new(CheckpointPolicy::ONLY_ON_REQUEST, Instant::now(), start);
     std::thread::scope(|scope| {
         let thread = scope.spawn(|| pipeline::run(&mut UpkeepTask::new(owner, requests, schedule)));
         let result = work(Maintained {

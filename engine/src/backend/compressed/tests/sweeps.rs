@@ -1,0 +1,252 @@
+//! Tests of the sweep of unused bases.
+
+use std::collections::BTreeMap;
+
+use super::*;
+use crate::backend::Original;
+use crate::tuning::SWEEP_STEP_ENTRIES;
+
+#[test]
+fn removing_a_few_long_values_makes_a_sweep_of_bases_due_even_after_a_restart() {
+    let ways: [fn(&mut dyn Batch, &[u8]); 4] = [
+        |batch, key| batch.append(NEWEST, &[(key, b"short")]).unwrap(),
+        |batch, key| assert!(batch.delete(NEWEST, key).unwrap()),
+        |batch, key| batch.put(NEWEST, key, b"short").unwrap(),
+        |batch, key| {
+            let bounds = (Bound::Included(key), Bound::Included(key));
+            assert_eq!(batch.delete_range(NEWEST, bounds).unwrap(), 1);
+        },
+    ];
+    for remove in ways {
+        let bench = Bench::new(Method::Delta);
+        for key in 0..1000_u16 {
+            let length = if key < 4 { 200_000 } else { 9 };
+            bench.put(&key.to_be_bytes(), &noise(length, 16, key.into()));
+        }
+        assert!(!bench.store.wants_vacuum(true));
+        for key in 0..4_u16 {
+            change(&*bench.store, |batch| remove(batch, &key.to_be_bytes()));
+        }
+        let bench = bench.reopened();
+        assert!(bench.store.wants_vacuum(true));
+        bench.store.start_vacuum(VacuumExtent::Spare { idle: true });
+        bench.finish_vacuum();
+        assert_eq!(bench.bases(), 0);
+    }
+}
+
+#[test]
+fn growing_bases_make_a_sweep_due_however_few_bytes_were_counted_as_dropped() {
+    let bench = Bench::new(Method::Delta);
+    for key in 0..4 {
+        bench.put(&[key], &noise(200_000, 16, key.into()));
+    }
+    bench.put(b"short", &object(9, 0));
+    assert!(!bench.store.wants_vacuum(false));
+    bench.put(b"short", b"");
+    assert!(bench.store.wants_vacuum(false));
+}
+
+#[test]
+fn a_sweep_that_finds_a_corrupt_value_stops_and_removes_no_delta_base() {
+    let bench = Bench::new(Method::Delta);
+    bench.put(b"key", &object(0, 0));
+    let whole = bench.stored(NEWEST, b"key");
+    change(&*bench.engine, |batch| {
+        batch.put(NEWEST, b"key", &whole[..2]).unwrap()
+    });
+    bench.vacuum();
+    assert_eq!(bench.bases(), 1);
+    assert!(bench.store.value_stats().base_bytes > 0);
+}
+
+/// Returns a store whose running sweep has passed the key "a", but has not reached "z". Only "z"
+/// uses the base of object kind 1, and no value uses that of kind 0.
+fn in_the_middle_of_a_sweep() -> Bench {
+    let bench = Bench::new(Method::Delta);
+    bench.put(b"z", &object(0, 0));
+    bench.put(b"z", &object(1, 0));
+    change(&*bench.store, |batch| {
+        for number in 0..2 * SWEEP_STEP_ENTRIES as u32 {
+            batch
+                .put(NEWEST, &[&b"m"[..], &number.to_be_bytes()].concat(), b"")
+                .unwrap();
+        }
+    });
+    bench.store.start_vacuum(VacuumExtent::All);
+    bench.step();
+    bench
+}
+
+#[test]
+fn a_sweep_keeps_a_base_that_a_put_uses_for_an_already_scanned_key() {
+    let mut child = object(0, 0);
+    child.extend(noise(1000, 16, 9));
+    for value in [object(0, 1), child] {
+        let bench = in_the_middle_of_a_sweep();
+        bench.put(b"a", &value);
+        bench.finish_vacuum();
+        assert_eq!(bench.store.value_stats().removed_bases, 0);
+        assert_eq!(bench.reopened().get(b"a").unwrap(), value);
+    }
+}
+
+#[test]
+fn a_sweep_keeps_the_base_of_a_value_that_moves_to_an_already_scanned_key() {
+    let bench = in_the_middle_of_a_sweep();
+    let keep = Keep {
+        tree: NEWEST,
+        key: b"a",
+        head: b"",
+    };
+    change(&*bench.store, |batch| {
+        batch.put_and_keep(NEWEST, b"z", b"", keep).unwrap()
+    });
+    bench.finish_vacuum();
+    assert_eq!(bench.bases(), 1);
+    assert_eq!(bench.reopened().get(b"a").unwrap(), object(1, 0));
+}
+
+#[test]
+fn a_sweep_keeps_the_base_of_a_value_that_is_copied_to_an_already_scanned_key() {
+    let bench = in_the_middle_of_a_sweep();
+    let value = [b"head", &object(1, 0)[..]].concat();
+    let original = Original {
+        tree: NEWEST,
+        key: b"z",
+        length: value.len() - 4,
+    };
+    let stored = bench.stored(NEWEST, b"z");
+    change(&*bench.store, |batch| {
+        batch.put_copy(NEWEST, b"a", &value, original).unwrap();
+        batch.delete(NEWEST, b"z").unwrap();
+    });
+    bench.finish_vacuum();
+    assert!(bench.stored(NEWEST, b"a").ends_with(&stored));
+    assert_eq!(bench.reopened().get(b"a").unwrap(), value);
+}
+
+#[test]
+fn a_sweep_keeps_the_base_of_a_value_whose_deletion_was_aborted() {
+    let bench = in_the_middle_of_a_sweep();
+    let mut dropped = bench.store.begin().unwrap();
+    dropped.delete(NEWEST, b"z").unwrap();
+    dropped.vacuum_step().unwrap();
+    dropped.vacuum_step().unwrap();
+    drop(dropped);
+    bench.finish_vacuum();
+    assert_eq!(bench.reopened().get(b"z").unwrap(), object(1, 0));
+}
+
+#[test]
+fn a_vacuum_requested_during_a_sweep_of_bases_runs_another_sweep() {
+    let bench = in_the_middle_of_a_sweep();
+    bench.put(b"a", &object(2, 0));
+    change(&*bench.store, |batch| {
+        batch.delete_range(NEWEST, ALL_KEYS).unwrap();
+    });
+    bench.vacuum();
+    assert_eq!(
+        (bench.bases(), bench.store.value_stats().base_bytes),
+        (0, 0)
+    );
+}
+
+#[test]
+fn the_number_of_delta_bases_stays_bounded_under_steady_writes() {
+    let bench = Bench::new(Method::Delta);
+    let mut most = 0;
+    for round in 0..60_u32 {
+        change(&*bench.store, |batch| {
+            for key in 0..100_u8 {
+                let value = object(u64::from(round) << 8 | u64::from(key), 0);
+                batch.put(NEWEST, &[key], &value).unwrap();
+                // New keys keep appearing ahead of the sweep.
+                batch
+                    .put(HISTORY, &[&round.to_be_bytes()[..], &[key]].concat(), b"")
+                    .unwrap();
+            }
+        });
+        if !bench.store.vacuums() && bench.store.wants_vacuum(false) {
+            bench
+                .store
+                .start_vacuum(VacuumExtent::Spare { idle: false });
+        }
+        bench.step();
+        bench.store.checkpoint().unwrap();
+        most = bench.bases().max(most);
+    }
+    assert!(most < 2000, "{most}");
+}
+
+#[test]
+fn random_changes_and_sweeps_lose_no_value() {
+    let mut removed = 0;
+    for seed in 0..20 {
+        let mut rng = Rng::new(seed);
+        let mut bench = Bench::new(Method::Delta);
+        let mut model = BTreeMap::<(TreeId, [u8; 2]), Vec<u8>>::new();
+        for round in 0..150 {
+            let mut changed = model.clone();
+            let mut batch = bench.store.begin().unwrap();
+            for _ in 0..rng.below(40) {
+                let key = (rng.below(800) as u16).to_be_bytes();
+                let mut value = object(round / 10 + rng.below(3), rng.next_u64());
+                value.truncate(200 + rng.below(1800) as usize);
+                match rng.below(8) {
+                    0 => _ = batch.vacuum_step().unwrap(),
+                    1 => {
+                        let tree = [NEWEST, HISTORY][rng.below(2) as usize];
+                        batch
+                            .delete_range(
+                                tree,
+                                (
+                                    Bound::Included(&key),
+                                    Bound::Included(&[key[0], key[1] | 15]),
+                                ),
+                            )
+                            .unwrap();
+                        changed.retain(|it, _| {
+                            !((tree, key)..=(tree, [key[0], key[1] | 15])).contains(it)
+                        });
+                    }
+                    2..5 => {
+                        let to = (rng.below(800) as u16).to_be_bytes();
+                        let keep = Keep {
+                            tree: HISTORY,
+                            key: &to,
+                            head: b"head",
+                        };
+                        batch.put_and_keep(NEWEST, &key, &value, keep).unwrap();
+                        let old = changed.insert((NEWEST, key), value).unwrap_or_default();
+                        changed.insert((HISTORY, to), [b"head", &old[..]].concat());
+                    }
+                    _ => {
+                        batch.put(NEWEST, &key, &value).unwrap();
+                        changed.insert((NEWEST, key), value);
+                    }
+                }
+            }
+            if rng.chance(80) {
+                batch.publish(Applied::default()).unwrap();
+                model = changed;
+            } else {
+                drop(batch);
+            }
+            bench.store.start_vacuum(VacuumExtent::All);
+            if rng.chance(5) {
+                removed += bench.store.value_stats().removed_bases;
+                bench = bench.reopened();
+                bench.store.check().unwrap();
+            }
+        }
+        let read = bench.reopened().store.snapshot().unwrap();
+        for ((tree, key), value) in &model {
+            assert!(
+                *read.get(*tree, key).unwrap().unwrap() == **value,
+                "seed {seed}"
+            );
+        }
+    }
+    assert!(removed > 100, "{removed}");
+}
