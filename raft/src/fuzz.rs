@@ -63,7 +63,8 @@ pub fn read_record(data: &[u8]) -> bool {
     let members = Membership::decode(&mut Reader::new(data)).inspect(|members| {
         let mut bytes = Vec::new();
         members.encode(&mut bytes);
-        // The encoding omits the quota's flags if there is no quota.
+        // Compare two encodings rather than the memberships, because the encoding omits the quota's
+        // flags if there is no quota.
         let mut again = Vec::new();
         if let Ok(members) = Membership::decode(&mut Reader::new(&bytes)) {
             members.encode(&mut again);

@@ -73,7 +73,7 @@ pub(crate) const LONG_PROBE_BYTES: u64 = 64 << 10;
 /// dropped, which Raft tolerates.
 pub(crate) const MAX_QUEUED_PEER_BYTES: usize = 256 << 20;
 
-// Who leads. These times are in tenths of an election timeout.
+// Leadership. These times are in tenths of an election timeout.
 
 /// Length of the fast election phase after the leader's process dies, in tenths of an election timeout. All
 /// followers campaign at once, so in this phase a candidate yields to one with a longer log or, on a tie, an
@@ -130,7 +130,8 @@ pub(crate) const FLAPPING_LAPSES: usize = 3;
 /// interval, jitter would count otherwise.
 pub(crate) const LAPSE_ELECTION_TENTHS: u64 = 4;
 
-// While a long append travels, a leader hears only the reports of its followers.
+// A lapse must be longer than the report interval: while a long append is in transit, a leader
+// hears only the health reports of its followers.
 const _: () = assert!(LAPSE_ELECTION_TENTHS > REPORT_ELECTION_TENTHS);
 
 /// Time window in which a leader's brief losses of its quorum are counted to detect flapping links,

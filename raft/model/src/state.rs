@@ -170,7 +170,8 @@ impl State {
                     member.acknowledged[term] = 0;
                 }
                 // Forget a read request of an earlier term, unless that term's leader could answer
-                // it stale. Other leaders are checked against the member's latest request.
+                // it with a stale index. Other leaders are checked against the member's latest
+                // request.
                 let may_fail = leader_commit.is_some_and(|commit| member.must_see[term] > commit);
                 if term < member.term && !may_fail {
                     member.must_see[term] = 0;

@@ -97,7 +97,7 @@ impl Replica {
         let has_forwarded = !self.backpressure.forwarded.is_empty();
         for (_, message) in self.backpressure.forwarded.drain(..) {
             if !may_take(&self.raft, &message) {
-                continue; // its member proposes it again
+                continue; // the sender proposes it again
             }
             if let Err(error) = self.raft.step_proposal(message) {
                 tracing::debug!("a forwarded proposal was dropped: {error}");

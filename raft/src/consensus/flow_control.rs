@@ -88,7 +88,8 @@ impl RaftNode {
             let slots = (matched + 1..=answer.index).map_while(|index| self.log().slot(index));
             slots.map(|slot| u64::from(slot.bytes)).sum()
         } else {
-            0 // It may have had these entries before.
+            // The follower may have had these entries already, so they say nothing about the link.
+            0
         };
         let period = self.tick * self.settings.tick_micros / APPEND_WINDOW_HALF_LIFE_MICROS;
         let flow = self.flows.entry(answer.from).or_default();
@@ -103,8 +104,8 @@ impl RaftNode {
         if log.has_at_most(has.max(matched) + 1, (window as u64) << 20) {
             return Some(MAX_APPENDS_IN_FLIGHT);
         }
-        // raft-rs merges the appends into one message, and the transport drops a message that is
-        // too long.
+        // Allow only one append in flight if a very long entry is coming. raft-rs merges the
+        // appends into one message, and the transport drops a message that is too long.
         let mut coming = (next_idx..)
             .map_while(|index| log.slot(index))
             .take(MAX_APPENDS_IN_FLIGHT);

@@ -172,7 +172,8 @@ impl LogWrites {
             T::MsgRequestPreVote | T::MsgRequestPreVoteResponse => true,
             T::MsgRequestVote => voted(message.from),
             T::MsgRequestVoteResponse if !message.reject => voted(message.to),
-            // A later leader may have replaced the entries since.
+            // Check the acknowledged entries only in the current term, because a later leader may
+            // have replaced them since.
             T::MsgAppendResponse if !message.reject && term == self.newest.term => {
                 let slot = log.slot(message.index);
                 term <= durable.term && slot.is_none_or(|slot| slot.lsn != 0)
@@ -257,7 +258,8 @@ impl LogWrites {
                 Some(compressor) => compressor.push(group, entry)?,
                 None => record::push_entry(group, entry)?,
             };
-            // The cache holds the whole entry until it is durable.
+            // Count the uncompressed size, because the cache holds the whole entry until it is
+            // durable.
             write.bytes += (self.saved_bytes() - saved) as usize;
             write.entries.push((entry.index, entry.term, offset));
         }

@@ -83,7 +83,7 @@ pub(super) fn check(raft: &RaftNode, message: &Message) -> Result<(), &'static s
             }
             Ok(())
         }
-        // The leader saw this member acknowledge up to `commit`.
+        // A heartbeat's commit index never exceeds the index that this member has acknowledged.
         T::MsgHeartbeat if message.commit > last_index => Err(
             "this member has acknowledged entries that its log does not hold: the log has lost \
              synced data; replace this member",

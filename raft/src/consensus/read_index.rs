@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_for_another_member_or_from_before_a_restart_are_ignored() {
+    fn read_index_replies_for_another_member_or_from_before_a_restart_are_ignored() {
         let (mut reads, errors) = new();
         reads.push(reader(&errors), 0);
         let context = reads.ask(0);

@@ -19,7 +19,7 @@ impl Replica {
         }
         if self.raft.is_leader() {
             if !self.raft.has_committed_in_term() {
-                return; // the leader does not know yet what was committed before it
+                return; // the leader does not know the commits of earlier terms yet
             }
             if self.raft.is_alone() || is_on(Mutation::StaleRead) {
                 return self.reads.index_without_round(self.raft.read_index());

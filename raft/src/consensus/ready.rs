@@ -123,7 +123,8 @@ impl Replica {
     fn durable(&mut self, mut write: PendingWrite) {
         let is_newly_settled = self.writes.release(self.raft.log(), &mut write);
         if is_newly_settled && self.raft.is_leader() {
-            self.raft.broadcast_commit(); // now the others may learn of the change
+            // Other members may learn of the membership change, because its commit is durable.
+            self.raft.broadcast_commit();
         }
         if let Some(number) = write.ready {
             self.raft.on_persist_ready(number);
@@ -223,7 +224,8 @@ pub(crate) fn mend_appends(raft: &RaftNode, messages: &mut Vec<Message>) {
         let term = raft.whole_log().term(first - 1).unwrap_or(0);
         message.index = first - 1;
         message.log_term = term;
-        term != 0 // else it counts as lost
+        // Drop the append if that term is unknown. Raft treats it as a lost message.
+        term != 0
     });
 }
 

@@ -423,7 +423,8 @@ impl Reconfiguration {
                 continue;
             }
             let mut members = (*raft.membership).clone();
-            let _ = members.change(&waiting.change); // it may be gone already
+            // Ignore the error: the membership may already lack this member.
+            let _ = members.change(&waiting.change);
             waiting.responder.respond(Ok(members.into()));
         }
         true
@@ -500,7 +501,8 @@ fn judge_strictly(raft: &RaftNode, change: &Change, after: &Membership) -> Resul
             if !has_started_quorum {
                 return Err(ApiError::NotEnoughStarted);
             }
-            // A member that is down does not count towards the present quorum.
+            // Skip this check when removing a member that is down, because it does not count
+            // towards the present quorum.
             if raft.is_connected(id) && connected < 1 + voters / 2 {
                 return Err(ApiError::Unhealthy);
             }

@@ -224,7 +224,7 @@ impl Replica {
             TurnInput::HandOver => self.raft.step_aside(),
             TurnInput::Damaged => self.leadership.is_damaged = true,
             TurnInput::LogFailed(error) => return Err(error),
-            TurnInput::Stop => {} // the core ends instead
+            TurnInput::Stop => {} // the core handles this input by exiting
         }
         Ok(())
     }

@@ -63,7 +63,8 @@ impl SnapshotInstall {
                 self.accepted = Some(loaded);
                 self.is_recording = true;
             } else {
-                self.discard.push(loaded); // it came too late
+                // raft-rs ignored the snapshot, because it arrived too late.
+                self.discard.push(loaded);
             }
         }
     }

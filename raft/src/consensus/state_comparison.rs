@@ -174,7 +174,7 @@ impl StateComparison {
                 self.unclear_rounds = 0;
                 None
             }
-            None => None, // without answers nothing is known
+            None => None, // no other member answered, so there is no verdict
         };
         self.checks += 1;
         self.rounds.push_back(round);
@@ -278,7 +278,7 @@ impl StateComparison {
                 members
             }
             RoundVerdict::Unclear { is_final: true } => vec![0],
-            // More answers may come.
+            // Raise no alarm yet, because more answers may come.
             RoundVerdict::Same | RoundVerdict::Unclear { is_final: false } => Vec::new(),
         };
         let alarms = suspects.into_iter();

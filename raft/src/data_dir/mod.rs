@@ -328,8 +328,8 @@ mod tests {
     use super::*;
     use crate::data_dir::member_file::tests::owner;
 
-    /// Opens a directory that has only this member file, with flags that no longer say how the
-    /// member started.
+    /// Opens a directory that has only this member file, with flags that differ from those of the
+    /// member's first start.
     fn open_after_crash(owner: &Owner) -> Started {
         let disk: Arc<dyn Disk> = Arc::new(SimDisk::new());
         disk.create_dir(Path::new("/data")).unwrap();

@@ -63,8 +63,8 @@ pub(super) fn compare_flags(
              list {listed}"
         ));
     }
-    // Without cluster flags, a member of a multi-member cluster trusts its stored URLs over the
-    // flags.
+    // Warn of different peer URLs only if `--initial-cluster` names this member, or if it is the
+    // only member. Otherwise trust the stored URLs over the flags.
     if *urls != own.peer_urls && (meant.is_some() || count == 1) {
         differences.push(format!(
             "Its peer URL stays {}; to change it, run `member update {:x} --peer-urls {wanted}`",

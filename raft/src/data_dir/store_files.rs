@@ -126,7 +126,8 @@ impl StoreFiles {
     /// Disposes of a replaced store. A small store is removed at once, and any other is queued for
     /// [`StoreFiles::remove_step`]. Readers that have the store open can continue.
     pub(crate) fn retire(&self, number: u64, backend: Arc<dyn Backend>) -> Result<(), RaftError> {
-        // Other engines may open or create files until their last reader has gone.
+        // Only a small B+tree or a memory store is removed at once. Other engines may open or
+        // create files until their last reader has finished.
         let is_small = match backend.name() {
             btree::NAME => backend.stats().file_bytes <= SMALL_STORE_BYTES,
             name => name == memory::NAME,
@@ -151,7 +152,8 @@ impl StoreFiles {
         let Some(Retired { number, backend }) = unused else {
             return false;
         };
-        // Other engines may not count their readers, and may use several files.
+        // Truncate only B+tree files. Other engines may not count their readers, and may use
+        // several files.
         let is_tree = backend.is_none_or(|it| it.name() == btree::NAME);
         // If the truncation fails, the removal may still work.
         if is_tree && self.shorten(number, bytes).unwrap_or(false) {

@@ -379,7 +379,7 @@ impl RaftLog {
     fn fetch_later(&self, low: u64, high: u64, max_bytes: u64, context: GetEntriesContext) {
         let mut fetches = self.fetches.borrow_mut();
         if fetches.waiting.contains_key(&low) {
-            return; // the first request will wake raft-rs up
+            return; // the pending fetch of these entries will wake raft-rs up
         }
         let positions = self.positions(low, high, max_bytes);
         fetches.waiting.insert(low, context);

@@ -164,7 +164,7 @@ impl Membership {
 
     /// Returns whether this member was removed.
     pub fn is_removed(&self, id: u64) -> bool {
-        // Most calls ask about a present member.
+        // Check the current members first: most calls ask about one, and `removed` can be long.
         !self.members.contains_key(&id) && self.removed.contains(&id)
     }
 

@@ -113,7 +113,7 @@ mod tests {
         members.alarm(&raise).unwrap();
         assert_eq!(members.due_alarm(0, false), None, "an operator raised it");
         members.alarm(&end).unwrap();
-        // A removed member has no alarms.
+        // If the quota names a member that was removed, the alarm names no member (id 0).
         members.set_quota(Quota {
             member_id: 9,
             bytes: 1000,

@@ -279,7 +279,8 @@ impl Machine for AppliedMember {
                 self.refuse_vacuums(ApiError::NoSpace);
                 return Err(error);
             }
-            // The member keeps serving until the others no longer need it, and then heals.
+            // Damage does not stop the node here. The member keeps serving until the other members
+            // can do without it, and then heals.
             Err(error) if error.is_damage() => {
                 tracing::warn!("compaction and vacuum are off, because the store is damaged");
                 self.shared.note_damage(error.to_string());
@@ -290,7 +291,8 @@ impl Machine for AppliedMember {
         };
         self.note_jobs();
         if self.state_machine.compaction_pending() {
-            return Ok(more); // a vacuum starts after it, to free that space as well
+            // A vacuum starts only after the compaction, so that it frees that space as well.
+            return Ok(more);
         }
         let is_kept = self.shared.view().compaction_pending();
         self.kept_since = is_kept.then(|| self.kept_since.unwrap_or(now));

@@ -192,7 +192,7 @@ impl<'a> ApplyBatch<'a> {
             let result = match command {
                 Ok(Command::Caller(sent_by)) => {
                     caller = Some(sent_by);
-                    continue; // it has no reply
+                    continue; // `Command::Caller` has no reply
                 }
                 Ok(Command::Auth(change)) => self.change_auth(&change),
                 Ok(Command::MemberAttributes(attributes)) => self.publish_member(attributes),

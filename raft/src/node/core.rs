@@ -133,7 +133,9 @@ impl Core {
                 }
             }
             TurnInput::Tick => {
-                self.replica.raft.time = (self.clock)(); // It may end leases.
+                // Update the time, because a tick may append timestamped entries that expire
+                // leases.
+                self.replica.raft.time = (self.clock)();
                 self.replica.set_lacks_space(self.shared.lacks_space());
                 let now = self.replica.raft.tick;
                 let expired = self.offers.extract_if(|_, (_, until)| *until <= now);

@@ -133,7 +133,9 @@ impl StoreOwner for NodeOwner {
         shared.loading.expire(&shared.files);
         if shared.known_damage().first.is_some() {
             shared.remember_damage();
-            shared.observers.wake(); // readers and the scrub tell only the storage engine
+            // Wake the observers here, because readers and the scrub report damage only to the
+            // storage engine.
+            shared.observers.wake();
         }
         let position = Position {
             applied: shared.metrics.applied_index.load(Ordering::Relaxed),

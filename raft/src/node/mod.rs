@@ -93,7 +93,8 @@ impl Node {
         transport: Box<dyn Transport>,
         watchers: Box<dyn Watchers>,
     ) -> Result<Self, RaftError> {
-        let wake_core = Arc::new(|| {}); // the thread waits at the core's queue
+        // The core's own thread blocks on the input queue, so it needs no wake-up.
+        let wake_core = Arc::new(|| {});
         let (core, node) = Self::start_with_core(config, transport, watchers, wake_core)?;
         spawn("varve-core", &node.handle.shared, move |_| core.run())?;
         Ok(node)
@@ -189,7 +190,7 @@ impl Node {
         let _ = threads.core.recv();
         let panicked = |_| RaftError::Stopped("a thread panicked".to_owned());
         let tasks = threads.tasks.into_iter().map(JoinHandle::join);
-        let tasks: Vec<_> = tasks.collect(); // waits for all of them, also after a panic
+        let tasks: Vec<_> = tasks.collect(); // joins all threads, even if one has panicked
         threads.log.join().map_err(panicked)?;
         tasks
             .into_iter()

@@ -49,7 +49,7 @@ pub fn open_stopped(config: &Config) -> Result<(Store, u64), RaftError> {
     let mut machine = StateMachine::new(store, members, reader.clone(), watchers, auth, metrics);
     for index in unapplied {
         let Some(slot) = replayed.log.slot(index) else {
-            continue; // the log ends before it
+            continue; // the log ends before this index
         };
         let entry = log::read_entry(&reader, slot.lsn, index)?;
         let change = change_in(&entry).map(|tagged| ToChange {

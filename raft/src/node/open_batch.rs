@@ -74,7 +74,8 @@ impl<'a> OpenBatch<'a> {
         before: Applied,
         started: Instant,
     ) -> Self {
-        txn.use_reserve(); // An entry cannot be refused any more.
+        // The batch may use the reserved disk space, because committed entries cannot be refused.
+        txn.use_reserve();
         Self {
             txn,
             batch,

@@ -116,7 +116,7 @@ impl World {
         let client = self.client_of[number];
         let awaited = self.clients[client].waits_for;
         let Some((_, member)) = awaited.filter(|(waits, _)| *waits == number) else {
-            return; // the client has given up on it
+            return; // the client has abandoned this operation
         };
         if let Outcome::Failed(what) = &outcome {
             let had_bit_rot = self.hosts.get(&member).is_none_or(|host| host.has_bit_rot);

@@ -32,7 +32,8 @@ impl World {
             self.require(checked);
             let checked = self.callers.check_sent(id, &message);
             self.require(checked);
-            // A repeated proposal would be applied twice. Real transports deliver it once.
+            // Never duplicate a proposal, because it would be applied twice. Real transports
+            // deliver it at most once.
             may_repeat = message.get_msg_type() != MessageType::MsgPropose;
             let is_heartbeat = message.get_msg_type() == MessageType::MsgHeartbeat;
             if is_heartbeat && !message.context.is_empty() {

@@ -66,7 +66,8 @@ impl World {
             .node(id)
             .is_some_and(|node| node.replica().status().hand_overs > 0)
         {
-            return; // it rests
+            // This leader has handed over before, and may still be in its cooldown.
+            return;
         }
         self.count_fault("slow leader");
         let factor = SLOW_SYNC_US / self.plan.sync_us;

@@ -170,7 +170,7 @@ impl World {
             8 => self.disk_error(id),
             9 if self.rng.chance(50) => {
                 self.count_fault("log full");
-                // The log takes a while to reach the end of its last segment.
+                // Keep the fault for 10 s, because the log takes a while to fill its last segment.
                 self.with_faulty_disk_for(id, 10 * SECOND, host::Host::fill_log);
             }
             9 => {

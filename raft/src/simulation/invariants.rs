@@ -146,7 +146,7 @@ impl Invariants {
         let from = (*seen + 1).max(log.first());
         for index in from..=commit {
             let Some(term) = log.term_at(index) else {
-                continue; // the log does not hold it yet, or not any more
+                continue; // the entry is not appended yet, or already truncated
             };
             let now = node.replica().raft.term();
             let (known, _) = *self.committed.entry(index).or_insert((term, now));
@@ -251,7 +251,7 @@ impl Invariants {
         let view = node.view();
         let index = view.applied().index;
         if index == 0 {
-            // A joining member knows only what the others told it, until its first snapshot comes.
+            // Skip a joining member: it has no replicated state until its first snapshot arrives.
             return Ok(());
         }
         let members = node.members();

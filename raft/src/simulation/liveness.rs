@@ -106,9 +106,9 @@ impl World {
             self.beat(&mut trial);
         }
         let terms = self.invariants.terms_led();
-        // A member below cluster version 4 sends no reports. Only the leader then hears from it, so
-        // the leader has more links than any other member. A member whose store is full may never
-        // apply that version.
+        // Expect a flapping leader to hand over only if all members send reports. A member below
+        // cluster version 4 sends none. Only the leader then hears from it, so the leader has more
+        // links than any other member. A member whose store is full may never apply that version.
         let has_reports = |id: &u64| {
             self.node(*id)
                 .is_some_and(|it| it.members().cluster_version() >= ClusterVersion::FOURTH)

@@ -50,7 +50,7 @@ struct SimConnection {
 pub(super) enum Entry {
     /// The connection is not throttled, so the message is sent at once.
     Leaves(Packet),
-    /// The message is queued. [`Network::carry`] must be called.
+    /// The message is queued on an idle throttled connection, so [`Network::carry`] must be called.
     IsFirst,
     IsQueued,
 }

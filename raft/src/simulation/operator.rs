@@ -167,8 +167,8 @@ impl World {
         }
         let choice = match self.seed % VERSION_SEEDS {
             _ if self.plan.profile == Profile::Failovers => 7,
-            // At cluster version 4, a deposed leader's reads wait for its announced durable index,
-            // which hides stale reads.
+            // Half of these runs do not upgrade. From cluster version 4 on, a deposed leader's
+            // reads wait for its announced durable index, which hides stale reads.
             _ if self.plan.profile == Profile::Pauses && self.seed.is_multiple_of(2) => return,
             0 => return,
             2 | 5 => self.rng.below(8),

@@ -187,7 +187,8 @@ impl RunPlan {
     /// Adjusts the random parameters for a fault profile that targets one kind of bug.
     fn sharpened(self) -> Self {
         match self.profile {
-            // Else all clients would wait at the paused member, and none would write elsewhere.
+            // Use a short request timeout. Otherwise all clients would wait at the paused member,
+            // and none would write elsewhere.
             Profile::Pauses => Self {
                 request_timeout_us: 300_000,
                 ..self

@@ -45,7 +45,7 @@ fn pace(profile: Profile) -> Option<(Micros, Micros)> {
     match profile {
         Profile::Crowded => Some((10_000, 200_000)),
         Profile::Fair | Profile::SlowDisks => Some((200_000, 2 * SECOND)),
-        // With one tick in a heartbeat interval, the vote can split twice.
+        // Allow a longer gap: with only one tick per heartbeat interval, the vote can split twice.
         Profile::Pauses => Some((200_000, 6 * SECOND)),
         Profile::StuckDisks | Profile::FullStores | Profile::Failovers => {
             Some((200_000, 4 * SECOND))
@@ -92,7 +92,8 @@ impl World {
                 self.progress.served.insert(member, now);
                 continue;
             };
-            // After a snapshot a member cannot know what became of its writes.
+            // `TimeoutConnectionLost` is allowed, because a member that has installed a snapshot
+            // cannot know the outcome of its writes.
             let is_excused = sent < self.hosts[&member].excused_until
                 || error == ApiError::TimeoutConnectionLost;
             if self.plan.profile == Profile::Failovers && !is_excused {

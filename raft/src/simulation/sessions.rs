@@ -269,8 +269,8 @@ impl World {
         let key = queue_key(lease);
         match phase {
             ClientPhase::Grant => {
-                // One second is shorter than the time that members need to notice an outage. Real
-                // nodes grant at least two.
+                // In `BadLinks`, grant at least 2 s, as real nodes do. Members need more than a
+                // second to notice an outage.
                 let least = 1 + u64::from(self.plan.profile == Profile::BadLinks);
                 let ttl = least + self.rng.below(3);
                 let id = self.sessions.promises.begin(ttl * SECOND);
@@ -332,7 +332,8 @@ impl World {
     pub(super) fn take_session_answers(&mut self) {
         let now = self.schedule.now();
         let term = self.invariants.terms_led();
-        // With a fast clock, a lease expires early.
+        // Only this share of a time to live is guaranteed, because a fast clock expires leases
+        // early.
         let percent = 100 - self.plan.drift_percent;
         for answer in self.sessions.answers.take() {
             self.trace(|_| format!("{answer:?}"));

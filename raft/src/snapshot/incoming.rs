@@ -452,7 +452,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_store_that_cannot_be_created_leaves_no_file() {
+    fn an_incoming_snapshot_leaves_no_file_if_its_store_cannot_be_created() {
         let disk: Arc<dyn Disk> = Arc::new(SimDisk::new());
         disk.create_dir(Path::new("/data")).unwrap();
         let opening = disk.clone();

@@ -415,7 +415,7 @@ fn an_append_with_a_wrong_previous_index_is_corrected_or_dropped() {
     good.log_term = 1;
     let mut mixed = good.clone();
     mixed.index = 2;
-    mixed.log_term = 2; // from a message without entries
+    mixed.log_term = 2; // as if raft-rs had merged the entries into an empty append
     let mut before_all = good.clone();
     before_all.entries[0].index = 9;
     let mut messages = vec![good.clone(), mixed, before_all];
@@ -465,7 +465,8 @@ fn a_former_leader_forwards_proposals_under_its_own_id() {
     assert_eq!(types(&deliver(&mut member, &read)), []);
 }
 
-/// The applier can apply entries that a new snapshot already has.
+/// The applier may report a membership change after raft-rs has accepted a snapshot that contains
+/// it.
 #[test]
 fn membership_changes_that_a_snapshot_contains_are_not_applied_again() {
     let (mut member, _, others) = member_of_three();

@@ -292,8 +292,8 @@ fn a_member_that_refuses_its_vote_to_a_shorter_log_campaigns_at_once() {
     }
 }
 
-/// Returns after how many ticks a leader steps down whose followers report this condition, or whose reports wait behind
-/// long messages. They acknowledge nothing.
+/// Returns after how many ticks a leader steps down if its followers acknowledge nothing. They
+/// report `condition`. With `None`, their reports are queued behind long messages.
 fn ticks_until_step_down(condition: Option<u8>) -> Option<usize> {
     let mut leader = upgraded_leader();
     leader.propose(&put());

@@ -158,7 +158,7 @@ fn healing_resumes_after_a_crash_at_any_step() {
 
 #[test]
 fn healing_is_refused_once_three_sets_of_damaged_files_are_kept() {
-    // The disk in memory does not list directories.
+    // Use a real directory, because the simulated disk does not list directories.
     let directory = tempfile::tempdir().unwrap();
     let config = Config {
         data_dir: directory.path().to_owned(),

@@ -7,8 +7,8 @@ use raft::eraftpb::MessageType;
 use super::stalls::{Follower, Leader, grant, sent};
 use crate::consensus::io::TurnInput;
 
-/// Returns after how many ticks a follower stands for election, while its leader's messages take this long. Every
-/// fifth second, one of them ends with an entry if it `has_entries`.
+/// Returns after how many ticks a follower stands for election if each message from its leader
+/// takes `seconds` to arrive. With `has_entries`, an entry arrives every 5 s.
 fn ticks_until_campaign(seconds: u64, has_entries: bool) -> Option<usize> {
     let mut follower = Follower::new();
     (0..400).position(|tick| {

@@ -179,7 +179,7 @@ fn replay_rejects_gaps_falling_terms_a_missing_start_marker_and_a_commit_past_th
 }
 
 #[test]
-fn old_entries_leave_memory_and_are_read_from_disk() {
+fn replay_evicts_old_entries_from_the_cache_and_they_are_read_from_disk() {
     let mut replay = Replay::new(1000);
     let mut group = Group::new();
     let marker = Marker {
@@ -342,7 +342,7 @@ fn a_corrupt_or_foreign_summary_file_is_ignored() {
         bytes[at] ^= 0xff;
         file.write_at(&bytes, 0).unwrap();
         assert_eq!(file_of(2).read(), None, "byte {at}");
-        // With a right checksum, the parser must not panic either.
+        // The parser must not panic on corrupt content with a valid checksum either.
         for content in [&bytes[..bytes.len() - 4], &bytes[..at]] {
             let sealed = [content, &crc32c::crc32c(content).to_le_bytes()].concat();
             let _ = LogSummary::decode(&sealed, owner(2));

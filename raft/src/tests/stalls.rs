@@ -409,7 +409,8 @@ fn a_follower_whose_store_is_full_votes_and_stands_for_election_last() {
     };
     let output = deliver(&mut follower.member, &request);
     assert!(!sent(&output, MessageType::MsgRequestPreVoteResponse)[0].reject);
-    // A healthy member may lack entries that only this one has.
+    // The follower does campaign in the end, because the healthy members may lack entries that only
+    // it has.
     for _ in 0..10 {
         follower.member.step(TurnInput::Tick);
     }
@@ -472,7 +473,7 @@ fn a_follower_reports_no_deadline_for_a_lease_that_an_unapplied_entry_grants_aga
 
 #[test]
 fn a_follower_with_a_full_store_accepts_entries_although_the_others_are_healthy() {
-    // The leader may be unable to reach the other follower.
+    // The leader may need this follower for its quorum, because it may not reach the other one.
     let mut follower = Follower::new();
     follower.member.step(report(follower.leader, WORKS));
     follower.member.step(report(follower.other, WORKS));

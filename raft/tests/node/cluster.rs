@@ -94,7 +94,7 @@ fn a_power_loss_of_all_members_loses_no_acknowledged_write() {
 }
 
 #[test]
-fn a_member_that_missed_deleted_entries_gets_a_snapshot() {
+fn a_member_gets_a_snapshot_if_the_leader_has_truncated_the_entries_that_it_lacks() {
     let mut cluster = Cluster::start(3, |config| {
         config.snapshot_catchup_entries = 5;
         config.checkpoint_interval = Duration::from_millis(100);

@@ -152,7 +152,8 @@ fn deletions_on_a_full_disk_leave_enough_reserved_space_for_a_compaction() {
     const KEYS: usize = 40_000;
     let cluster = Cluster::start(1, |config| {
         config.wal_segment_bytes = 2 << 20;
-        // A long log would leave many spare segments, whose space the store could use.
+        // Retain no log entries: a long log would leave many spare segments, whose space the store
+        // could use.
         config.snapshot_catchup_entries = 0;
         let disk = Arc::clone(&config.disk);
         config.open_store = Arc::new(move |path: &Path| {

@@ -219,7 +219,8 @@ fn a_directory_with_a_compressed_log_opens_with_all_its_data() {
     );
 }
 
-/// Each step is durable when it returns, so a process that is killed leaves one of these states.
+/// Each upgrade step is durable when it returns, so the test covers every state that a killed
+/// process can leave.
 #[test]
 #[ignore = "slow"]
 fn a_layout_upgrade_resumes_after_each_of_its_steps() {

@@ -94,7 +94,7 @@ impl Leadership {
         self.note_outage(raft);
     }
 
-    /// Records an outage if clients of this or another member may be failing over.
+    /// Records an outage, during which clients of this or another member may be failing over.
     pub(super) fn note_outage(&mut self, raft: &RaftNode) {
         self.outage_at = Some(raft.tick);
     }
@@ -110,8 +110,8 @@ impl Leadership {
     pub(super) fn leader_changed(&mut self, raft: &RaftNode) {
         self.better = None;
         self.replicated_at = raft.tick;
-        // Without health reports, a damaged leader can find a healthy successor only by trying each
-        // member in turn.
+        // Remember earlier transfer attempts only if there are no health reports. A damaged leader
+        // can then find a healthy successor only by trying each member in turn.
         let is_blind = !raft.follows(Rule::Reports);
         self.offers
             .retain(|id, _| is_blind && raft.membership.get(*id).is_some());
@@ -154,7 +154,8 @@ impl Leadership {
             self.watch_replication(raft);
             self.flapping.watch(raft, self.do_others_serve(raft));
         } else {
-            // After a won election, the next tick may run before `leader_changed` is called.
+            // Keep this timer current while not leading, because after a won election the next tick
+            // may run before `leader_changed` resets it.
             self.replicated_at = raft.tick;
         }
         if self.peers.has_failing_voter(raft) {
@@ -314,7 +315,8 @@ fn send_reports(raft: &mut RaftNode, own: &Report) {
         .membership
         .members()
         .filter(|it| it.id != raft.own_id());
-    // A learner exchanges messages only with the leader.
+    // A follower reports that it hears every learner, because learners exchange messages only with
+    // the leader.
     let hears = |it: &Member| {
         raft.is_heard(it.id, raft.settings.election_ticks) || it.is_learner && !raft.is_leader()
     };

@@ -56,8 +56,8 @@ pub(super) fn choose(
     };
     let with_reason = |it: &Candidate| {
         let reason = reason(leader, &it.report, tick)?;
-        // A slow member would soon hand over to a faster one, and leadership would rotate among
-        // three members.
+        // Do not choose a slow member for its priority. It would soon hand over to a faster one,
+        // and leadership would rotate among three members.
         let is_futile = reason == Reason::Priority && is_slow(it);
         (!is_futile).then_some((*it, reason))
     };

@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_message_has_the_expected_bytes_and_malformed_input_is_rejected() {
+    fn a_health_report_has_the_expected_bytes_and_malformed_input_is_rejected() {
         let report = Report {
             condition: Condition::Stalled,
             links: 2,

@@ -35,7 +35,7 @@ impl Lessor {
             self.close_inquiry(raft);
         }
         let most = self.table.per_tick(LEASE_EXPIRIES_PER_SECOND);
-        // If the proposed expiry is lost, it is proposed again.
+        // Check the due leases again after a request timeout, in case the proposed expiry is lost.
         let again = now + raft.settings.request_timeout_ticks;
         let Due { mut over, unsure } = self.table.due(now, again, raft.term(), most);
         if !unsure.is_empty() {

@@ -142,7 +142,8 @@ impl Lessor {
     pub(super) fn new(settings: &Settings, mut table: LeaseTable, last: u64) -> Self {
         table.units = TickUnits {
             tick_micros: settings.tick_micros,
-            // After a process pause, a member handles queued messages before its clock catches up.
+            // Deadlines need a safety margin: after a process pause, a member handles queued
+            // messages before its clock catches up.
             delay: 2 * settings.heartbeat_ticks,
         };
         Self {
@@ -414,7 +415,8 @@ impl Lessor {
         }
         let retry = raft.settings.read_retry_ticks;
         if !raft.is_leader() && now.is_multiple_of(retry) {
-            self.unsent = 0; // the question or its answer may be lost
+            // Resend all waiting requests, because a request or its reply may have been lost.
+            self.unsent = 0;
         }
         if matches!(&self.round, Some(round) if round.sent_at + retry <= now) {
             self.send_round(raft);

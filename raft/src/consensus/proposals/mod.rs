@@ -419,7 +419,8 @@ impl Proposals {
     fn sent(&self) -> usize {
         let count = |entry: &Bytes| entry::decode(entry).map_or(0, |(header, _)| header.count);
         let packed: u32 = self.packed.iter().map(count).sum();
-        // An entry that raft-rs refused may hold proposals that have left the queue since.
+        // `unsent` may be too high: an entry that raft-rs refused may hold proposals that have left
+        // `waiting` since.
         let unsent = self.queued.len() + packed as usize;
         self.waiting.len().saturating_sub(unsent)
     }

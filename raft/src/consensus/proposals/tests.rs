@@ -177,7 +177,7 @@ fn proposals_sent_to_a_failed_leader_are_refused_once_the_next_leader_commits() 
         test.push(10, 0); // one to be committed, one to be lost
         test.proposals.next_entry().unwrap();
     }
-    test.push(10, 0); // raft-rs does not take it, for want of a leader
+    test.push(10, 0); // raft-rs refuses this one, because there is no leader
     let back = test.proposals.next_entry().unwrap();
     test.proposals.put_back(back);
     test.push(10, 0); // still queued

@@ -33,7 +33,7 @@ impl RaftNode {
     pub(crate) fn commit_announced(&mut self, announcement: Announcement) -> bool {
         debug_assert!(!self.is_leader() && announcement.term == self.term());
         let index = announcement.index.min(self.durable_index());
-        // raft-rs commits nothing unless this member's entry has that term.
+        // raft-rs commits nothing unless this member's entry at `index` has the announced term.
         (self.raw.raft.raft_log).maybe_commit(index, announcement.term)
     }
 
