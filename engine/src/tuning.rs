@@ -82,8 +82,8 @@ pub(crate) const FREEING_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(2);
 /// duration. Such checkpoints then use at most a sixteenth of the disk's time.
 pub(crate) const FREEING_CHECKPOINT_FACTOR: u32 = 16;
 /// A busy store makes a checkpoint that only frees pages once the size of these pages is at most
-/// this multiple of the log's length, plus [`FREEING_CHECKPOINT_SLACK_BYTES`]. It writes about as
-/// many pages, so this bounds write amplification.
+/// this multiple of the log's length, plus [`FREEING_CHECKPOINT_SLACK_BYTES`]. The checkpoint
+/// writes about as many pages as it frees, so this bounds write amplification.
 pub(crate) const FREEING_CHECKPOINT_LOG_FACTOR: u64 = 2;
 /// Bytes of replaced pages that a checkpoint may free without waiting for the log to grow.
 pub(crate) const FREEING_CHECKPOINT_SLACK_BYTES: u64 = 16 << 20;
@@ -151,7 +151,7 @@ pub(crate) const LEAST_ADVICE_BYTES: usize = 64 << 10;
 pub(crate) const RUN_LOOK_PAGES: u64 = 128;
 /// Minimum number of page-cache misses within `WARM_UP_MISS_WINDOW` that start a warm-up.
 pub(crate) const WARM_UP_MIN_MISSES: u64 = 64;
-/// Number of file pages (1 MiB) for each of which one more page-cache miss is needed to start a
+/// For each this many pages of the file (1 MiB), one more page-cache miss is needed to start a
 /// warm-up. On a volume of 3,000 reads a second and 125 MB/s, these misses take a 25th of the time
 /// of the warm-up.
 pub(crate) const WARM_UP_PAGES_PER_MISS: u64 = 256;
@@ -164,7 +164,8 @@ pub(crate) const WARM_UP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub(crate) const WARM_UP_FIT_PERCENT: u64 = 80;
 /// Maximum pages of one read of the warm-up: 512 KiB, or 4 ms of a volume of 125 MB/s.
 pub(crate) const WARM_UP_STEP_PAGES: u64 = 128;
-/// The warm-up's pause for each page if the kernel cannot wait for a read: a pace of 125 MB/s.
+/// The warm-up's pause for each page if it cannot wait for its reads, as before Linux 5.14: a pace
+/// of 125 MB/s.
 pub(crate) const WARM_UP_BLIND_PAGE_TIME: Duration = Duration::from_micros(33);
 /// A warm-up counts as ineffective if more than `store size / WARM_UP_LOST_DIVISOR` is missing from
 /// the page cache right after it.
@@ -319,8 +320,8 @@ pub(crate) const BASE_CACHE_BYTES: usize = 256 << 20;
 /// Decoded delta bases take at most the memory of the machine or container divided by this.
 pub(crate) const BASE_CACHE_MEMORY_DIVISOR: u64 = 16;
 
-/// The level of zstd for delta bases, links and snapshot files. It is the fastest one with entropy
-/// coding.
+/// The level of zstd for delta bases, network links and snapshot files. It is the fastest one with
+/// entropy coding.
 pub(crate) const ZSTD_LEVEL: i32 = 1;
 
 /// After each run of this many failed attempts at compression, one more input is skipped between two attempts.
@@ -337,9 +338,9 @@ pub(crate) const MIN_SWEEP_BYTES: u64 = 256 << 10;
 /// at least `store size / divisor` bytes.
 pub(crate) const SWEEP_STORE_DIVISOR: u64 = 32;
 
-/// A busy store whose delta bases do not grow sweeps them once it has dropped this many times its
-/// size. Dropped bytes count before compression, so that is about one sweep for each rewrite of the
-/// store.
+/// A busy store whose delta bases do not grow sweeps them once the bytes of dropped values reach
+/// this multiple of the store's size. Dropped bytes count before compression, so that is about one
+/// sweep for each rewrite of the store.
 pub(crate) const SWEEP_TURNOVERS: u64 = 8;
 
 /// An idle store sweeps its unused delta bases once the bytes of dropped values reach the size of
@@ -406,7 +407,7 @@ const _: () = {
     assert!(TRUNCATION_MIN_STEP_BYTES <= TRUNCATION_MAX_STEP_BYTES);
     assert!(MIN_LOG_ROOM_BYTES <= MAX_LOG_ROOM_BYTES);
     assert!(LOAD_BATCH_BYTES <= LOAD_CHECKPOINT_BYTES);
-    // Otherwise the pages that a vacuum leaves would justify the next one.
+    // The free pages that a vacuum leaves must be too few to trigger the next vacuum.
     assert!(VACUUM_SLACK_PAGES < VACUUM_MIN_SPARE_PAGES);
     // During a shutdown, a checkpoint must reach its next write-back step before the timeout
     // expires.

@@ -1,8 +1,9 @@
 //! The free space that this process can really use.
 //!
 //! `statfs` has two figures. `f_bavail` is right for ordinary users, and for everybody on most file
-//! systems. On ext4, `f_bfree` adds two reserves: one for root, 5 % by default, and one that the file
-//! system keeps for itself. A store that counted on the second would leave no room for its log.
+//! systems. On ext4, `f_bfree` adds two reserves: one for root, 5 % by default, and one that the
+//! file system keeps for itself. A store that counted on the file system's own reserve would leave
+//! no room for its log.
 
 use std::path::Path;
 

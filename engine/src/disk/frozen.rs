@@ -2,10 +2,10 @@
 //!
 //! A file that is mapped keeps its writes and its growth in private memory of this process. Writes
 //! to other files are ignored. So the code that opens, recovers, upgrades and checks a store also
-//! works on files that must not change: a backup, a damaged member, or one that is running.
+//! works on files that must not change: a backup, a damaged member, or a running member.
 //!
-//! A map that needs more addresses than the one before is a copy, and the older map no longer
-//! follows the file. So only one thread may write.
+//! If a new map needs more address space than the previous map, it is a copy, and the previous map
+//! does not see later writes. So only one thread may write.
 #![allow(unsafe_code)] // reads and writes go to the map
 
 use std::fs;

@@ -196,7 +196,8 @@ impl SystemFile {
             let error = io::Error::last_os_error();
             match error.raw_os_error() {
                 Some(libc::EINTR) => {}
-                // The file system does not support it. The sync will write everything.
+                // The file system does not support `sync_file_range`. The next sync writes the
+                // whole file.
                 Some(libc::ESPIPE | libc::ENOSYS) => {
                     self.syncs_ranges.store(false, Ordering::Relaxed);
                     return Ok(());
@@ -261,7 +262,7 @@ impl SystemFile {
                 let count = (end - at).min(ZEROES.len() as u64);
                 self.write_at(&ZEROES[..count as usize], at)?;
             }
-            // Some file systems find out only now that the disk is full.
+            // Some file systems report a full disk only when the data is written back.
             self.write_back(start, end.saturating_sub(start))
         };
         write().inspect_err(|_| {
@@ -366,7 +367,8 @@ impl File for SystemFile {
             && let Some(file) = self.direct_reads()
         {
             match read_all(file, buf, offset) {
-                // Some file systems refuse the read instead of the open.
+                // Falls back to a buffered read. Some file systems reject direct I/O only at the
+                // read, and not at the open.
                 Err((_, e)) if e.raw_os_error() == Some(libc::EINVAL) => {}
                 result => return result.map_err(|(at, e)| self.fail("read", at, e)),
             }
@@ -425,7 +427,7 @@ impl File for SystemFile {
 
     fn unlock(&self) {
         if self.is_locked {
-            // Cannot fail on a locked file.
+            // Unlocking a locked file cannot fail.
             let _ = self.file.unlock();
         }
     }

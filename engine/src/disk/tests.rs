@@ -215,7 +215,7 @@ fn the_disk_falls_back_to_psync_where_io_uring_is_forbidden() {
             assert_eq!(opened.disk.name(), "psync");
             let text = opened.fallback.unwrap();
             assert!(text.starts_with("io_uring is not available: "), "{text}");
-            // The machine itself may forbid the setup, for another reason.
+            // The reason may differ if this machine already forbids io_uring.
             assert!(text.contains(reason) || before.is_none(), "{text}");
             let mut disks = vec![opened.disk];
             disks.extend(before.map(|disk| Arc::new(disk) as Arc<dyn Disk>));

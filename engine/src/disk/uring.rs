@@ -137,7 +137,8 @@ impl File for UringFile {
         if buf.len() < self.plain_bytes {
             return self.file.write_durable(buf, offset);
         }
-        // Safe after a panic: `write` does not panic, and waits for everything that it submits.
+        // The ring is usable even if the lock is poisoned: `write` does not panic, and waits for
+        // everything that it submits.
         let mut state = lock(&self.ring);
         if matches!(*state, RingState::Unused) {
             let ring = self.file.is_locked().then(|| Ring::new(&self.file));
@@ -223,7 +224,7 @@ impl Ring {
         let ring = IoUring::builder()
             .setup_coop_taskrun()
             .build(RING_ENTRIES)
-            // Kernels before 5.19 do not know the flag.
+            // Retries without `IORING_SETUP_COOP_TASKRUN`, which kernels before 5.19 reject.
             .or_else(|_| IoUring::new(RING_ENTRIES))?;
         let direct = file.direct().map(AsRawFd::as_raw_fd);
         let files: Vec<_> = [file.fd()].into_iter().chain(direct).collect();

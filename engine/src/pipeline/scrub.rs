@@ -44,7 +44,7 @@ impl<B: Fn() -> Arc<dyn Backend>> Task for Scrub<B> {
 
     fn turn(&mut self, _now: Instant) -> Result<Next, Infallible> {
         if self.queue.try_recv() == Err(TryRecvError::Disconnected) {
-            // A read may have found damage since the last step.
+            // Before stopping, records any damage that a read has found since the last step.
             if (self.backend)().damage().first.is_some() {
                 self.scrubber.stats().remember_damage();
             }

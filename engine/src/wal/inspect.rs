@@ -83,7 +83,8 @@ pub fn walk(
             prev_crc = None;
             continue;
         };
-        // If the segment does not follow the one before, its first record fails the check.
+        // Continues the previous segment's checksum chain. If this segment is not its successor,
+        // the first record fails the chain check.
         let first = prev_crc.take().unwrap_or(header.prev_crc);
         match walk_segment(&segment, first, visit)? {
             ControlFlow::Continue(last) => prev_crc = last,

@@ -204,9 +204,9 @@ impl Wal {
         Ok((wal, recovered))
     }
 
-    /// Gives the newest segment and all later ones format 5, so that earlier releases refuse the
-    /// log before they change anything. Call it after each open. A group that is too large for
-    /// format 1 raises it to 2. Returns whether the format was lower.
+    /// Raises the newest segment and all later ones to format 5, so that earlier releases refuse
+    /// the log before they change anything. Call it after each open. A group that is too large for
+    /// format 1 raises the format to 2. Returns whether the format was lower.
     ///
     /// # Errors
     ///
@@ -261,9 +261,9 @@ impl Wal {
     /// starts a new segment. The group keeps its records, so clear it before using it again. An
     /// empty group does nothing.
     ///
-    /// A full disk may have taken some blocks of the group. The next group starts at the same
-    /// position. Blocks behind it are never taken for records, because they do not continue the
-    /// chain of checksums.
+    /// If the disk is full, some blocks of the group may have been written. The next group starts
+    /// at the same position. Leftover blocks after it are never mistaken for records, because they
+    /// do not continue the chain of checksums.
     ///
     /// # Errors
     /// After [`WalError::TooLarge`] and [`WalError::NoSpace`] the log remains usable. After any
@@ -433,7 +433,8 @@ impl Wal {
         } else if let Some(next) = self.pool.prepared() {
             lending.lend(next, 0)
         } else {
-            // Readers keep the former size. They read nothing beyond the end of the log.
+            // Readers keep a `Segment` with the old file size. That is safe, because they read
+            // nothing beyond the end of the log.
             let mut shorter = Segment::clone(&self.active);
             let lent = lending.lend(&mut shorter, self.active.offset_of(self.end));
             self.active = Arc::new(shorter);
@@ -485,9 +486,9 @@ impl Wal {
         &self.stats
     }
 
-    /// Removes all segments that end before `lsn`. Returns quickly and never fails: what cannot
-    /// be removed now is tried again at the next release. The owner of the log must check that its
-    /// store's last checkpoint needs none of them.
+    /// Removes all segments that end before `lsn`. Returns quickly and never fails: a segment that
+    /// cannot be removed now is tried again at the next release. The owner of the log must check
+    /// that its store's last checkpoint needs none of them.
     pub fn release(&mut self, lsn: Lsn) {
         let released: Vec<_> = {
             let mut segments = self.shared.write();

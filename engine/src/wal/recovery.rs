@@ -422,7 +422,8 @@ fn cut_tail(last: &Segment, walk: &LogWalk<'_>) -> Result<(Case, u64)> {
     let leftover = ScanWindow::new(last).leftover(walk.lsn)?;
     let (from, to) = match leftover.records {
         Some(records) => records,
-        // No record has this position, so these bytes can never be mistaken for one.
+        // No block after the end looks like a record at its position, so nothing needs to be
+        // zeroed.
         None if leftover.zero => return Ok((Case::CleanEnd, 0)),
         None => return Ok((Case::StaleRecords, 0)),
     };

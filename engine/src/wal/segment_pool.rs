@@ -1,8 +1,8 @@
 //! Manages the files of future and released log segments: preallocation, reuse and removal.
 //!
-//! The next segment is prepared in advance, usually by a thread. Released segments are kept to
-//! be used again, because a write to a new one also changes the file's metadata. The thread keeps as many
-//! as the log has lately needed, and at least a few.
+//! The next segment is prepared in advance, usually by a thread. Released segments are kept to be
+//! used again, because a write to a new file also changes its metadata. The thread keeps as many of
+//! these spares as the log has lately needed, and at least a few.
 //!
 //! A segment has about a quarter of the log's length, from 8 MiB to the configured size. So the unused parts
 //! of the files stay in proportion. The segments of a *growing* log begin even smaller and double, as far
@@ -80,7 +80,8 @@ impl SegmentFiles {
             && let Err(error) = self.disk.remove(&path)
             && !error.is_not_found()
         {
-            // A half-prepared segment is useless, and the space may be needed.
+            // The removal was tried because a half-prepared segment is useless, and its space may
+            // be needed.
             tracing::warn!(%error, "cannot remove a half-prepared log segment");
         }
         prepared
@@ -237,7 +238,8 @@ pub(super) fn grow(file: &dyn File, bytes: u64) -> Result<u64> {
     if length < bytes {
         file.allocate(length, bytes - length)?;
     }
-    // An earlier attempt may have failed before its sync.
+    // Syncs even if the file was long enough, because an earlier attempt may have failed before its
+    // sync.
     file.sync()?;
     Ok(length.max(bytes))
 }

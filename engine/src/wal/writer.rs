@@ -196,7 +196,8 @@ impl<T> LogWriter<T> {
                 if is_loan_wanted.swap(false, Ordering::SeqCst) {
                     self.wal.lend_room();
                 }
-                // This may have freed space, so try again at once.
+                // The release or the loan may have freed space, so a waiting group is retried at
+                // once.
                 self.retry_at = self.retry_at.map(|_| now);
             }
         }

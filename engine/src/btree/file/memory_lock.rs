@@ -1,8 +1,8 @@
 //! Keeps the pages of a store in memory, on hosts that would evict them.
 //!
 //! The lock is on a second map of the file, which nothing reads or writes. The store's own map must
-//! stay unlocked, because a checkpoint unmaps pages before it writes them back. Upkeep extends the
-//! lock as the file grows, so the writer never waits for it.
+//! stay unlocked, because a checkpoint unmaps pages before it writes them back. Background
+//! maintenance extends the lock as the file grows, so the writer never waits for it.
 
 use std::sync::Mutex;
 

@@ -6,8 +6,7 @@
 //!   [`BatchToken`].
 //! - No published state reaches a page that the open batch made, and only the writer knows its
 //!   number.
-//! - Pages below `end` lie inside the file. `end` drops only past free pages, which nobody
-//!   reads.
+//! - Pages below `end` lie inside the file. `end` decreases only by free pages, which nobody reads.
 //! - Pages below `end` lie inside the newest map. A file that outgrows its map gets a larger
 //!   one. Older maps show the same pages and stay, because readers may point into them.
 //! - A page that was in the file when it was opened is verified before its first use. Its bit
@@ -202,7 +201,7 @@ impl PageFile {
     /// Grows the file by at least `pages` pages. Fails if the disk, the address space or the file is full.
     pub(crate) fn grow(&self, pages: u64, claim: Claim) -> Result<()> {
         let _busy = Activity::FileGrowth.begin();
-        // A truncation may still be running.
+        // Taking this lock waits for a truncation that may still be running.
         let mut older_maps = lock(&self.length);
         let end = self.end();
         let bytes = PAGE_BYTES as u64;
@@ -230,7 +229,7 @@ impl PageFile {
             .map_err(disk_error)?;
         // With an earlier release or after a full disk, the file may end inside a kernel page.
         // Before Linux 6.13, ext4 loses writes to the new part of that page unless they cause a
-        // page fault.
+        // page fault, so the page is unmapped.
         if !end.is_multiple_of(LENGTH_UNIT_PAGES) && !is_on(Mutation::GrowsInsidePage) {
             let last_page = ((end - 1) * bytes) as usize;
             self.map.load().unmap_for_write_back(last_page, PAGE_BYTES);
@@ -464,8 +463,8 @@ impl PageFile {
     pub(super) fn verify(&self, number: PageNumber, run: bool) -> Result<()> {
         let kind = self.checked(number, run)?.kind();
         if matches!(kind, Some(Kind::Bitmap | Kind::Directory)) {
-            // Such a page has no slot array, and tree readers trust the slot array of any verified
-            // page.
+            // A page of the free map must not be marked as verified: it has no slot array, and tree
+            // readers trust the slot array of any verified page.
             return Err(self.damaged(number, PageDamage::WrongKind { kind }));
         }
         self.set_verified(number);
@@ -572,7 +571,7 @@ impl PageFile {
         }
     }
 
-    /// Fills in the checksum of a new page. Runs are written with theirs.
+    /// Fills in the checksum of a new page. An overflow run gets its checksum when it is written.
     pub(crate) fn fill_checksum(&self, view: StateView<'_>, number: PageNumber) -> Result<()> {
         if !self.is_verified(number) {
             return Err(self.damaged(number, "should be new, but was never written"));

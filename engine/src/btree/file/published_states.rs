@@ -7,8 +7,8 @@
 //! - A state that is neither pinned nor the newest can never be pinned again. So the pages that
 //!   only this state used are free.
 //! - The pages of a *sealed* state never change. Sealing a state seals all older ones.
-//! - Each other state gets the [`Updates`] of a batch before the first of them reaches a leaf. So a
-//!   reader that has seen any byte of a new position also finds the old one.
+//! - Each unsealed state gets the [`Updates`] of a later batch before the first update reaches a
+//!   leaf. So a reader that has seen any byte of a new position also finds the old position.
 
 use std::ops::Deref;
 use std::sync::atomic::Ordering::{Acquire, Release};

@@ -2,8 +2,9 @@
 //! otherwise by the whole segment.
 //!
 //! Invariants:
-//! - A segment gets the bits of all its 16 pages when it is begun, or verified as a whole. So a page
-//!   without its bit belongs to a segment that is unchanged since the open, or condemned.
+//! - All 16 pages of a segment are marked as verified when the segment is begun, or verified as a
+//!   whole. So an unmarked page belongs to a segment that is unchanged since the open, or that is
+//!   marked as corrupt.
 //! - Only the checksum of the whole segment reports damage. A damaged trailer is no error.
 
 use std::sync::atomic::Ordering::Relaxed;

@@ -62,7 +62,7 @@ impl<'b> WriteBatch<'b> {
             match end.and_then(|end| batch.finish(applied).map(|()| end)) {
                 // The step is retried when there is free space.
                 Err(error) if error.is_no_space() => break,
-                // After any other error, the store is read-only or damaged.
+                // Any other error finishes the GC, because the store is read-only or damaged.
                 end => store
                     .space()
                     .end_gc_step(pass, end.unwrap_or(StepEnd::Complete)),
@@ -215,7 +215,7 @@ impl<'b> WriteBatch<'b> {
     }
 
     fn note(&mut self, error: BackendError) -> BackendError {
-        // These two errors are detected before anything is changed.
+        // These two errors are detected before anything is changed, so the batch stays usable.
         let harmless = matches!(
             error,
             BackendError::KeyTooLong { .. } | BackendError::ValueTooLong { .. }

@@ -1,9 +1,10 @@
 //! Checkpoint: makes the newest published state durable.
 //!
 //! A checkpoint runs concurrently with readers and the writer. Invariants:
-//! - Before the new meta page is durable, no page of the last durable checkpoint is
-//!   overwritten, except that values follow others in the last sector of a segment. The state consists of new pages, the free map goes to free pages, and the
-//!   meta page replaces the older of the two.
+//! - Before the new meta page is durable, no page of the last durable checkpoint is overwritten,
+//!   except that new values may be appended within a segment's last written sector. The state
+//!   consists of new pages, the free map goes to free pages, and the meta page replaces the older
+//!   of the two.
 //! - The state is sealed, so no update reaches its leaves.
 //! - The meta page is written only after everything that it leads to is synced. Pages that
 //!   could not be written for lack of space are written by the next checkpoint.
@@ -106,8 +107,8 @@ pub(crate) fn checkpoint(store: &TreeStore) -> Result<Applied> {
     }
     let is_durable = make_durable(store, &meta, &new_pages, &free_map);
     if !matches!(is_durable, Ok(true)) {
-        // The file may already refer to these pages. They are not reused in that case, because the
-        // store has become read-only.
+        // Frees the pages of the new free map. If the new meta page has reached the file and refers
+        // to them, they are not reused, because the store has become read-only.
         release(store, &map_pages);
         store.space().add_unwritten(&new_pages);
         return is_durable.map(|_| last.meta.state.applied);
@@ -242,7 +243,8 @@ fn make_durable(
 }
 
 /// Writes the state of the durable `meta` to the other meta page too, so that the store survives
-/// damage to either. Returns the newer of the two. The copy needs no sync, and is left out on a full disk.
+/// damage to either. Returns the newer meta page. The copy needs no sync, and is left out on a full
+/// disk.
 pub(crate) fn copy_meta(store: &TreeStore, meta: Meta) -> Result<Meta> {
     if is_on(Mutation::OlderMetaTrusted) {
         return Ok(meta);

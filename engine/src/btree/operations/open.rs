@@ -10,8 +10,9 @@
 //! | none valid, written by another program | error: foreign |
 //!
 //! A checkpoint writes its state to both meta pages, so damage to one of them loses nothing. But an
-//! earlier release wrote only one, and a crash may come between the two. The open then writes the
-//! other. If one meta page is damaged, the open looks for the pages of a later checkpoint:
+//! earlier release wrote only one, and a crash may come between the two writes. The open then
+//! writes the second meta page. If one meta page is damaged, the open looks for the pages of a
+//! later checkpoint:
 //!
 //! | later checkpoint | result |
 //! |---|---|
@@ -162,9 +163,9 @@ fn check_other_meta(
     Ok(!is_older)
 }
 
-/// Returns whether a later checkpoint than that of `meta` was started. Such a checkpoint writes its
-/// free map to pages that were free before, and only a checkpoint fills in the checksum of a single
-/// page.
+/// Returns whether a later checkpoint than that of `meta` was started. The evidence is a page that
+/// is free in `free_map`, but has a later birth and a valid checksum. Each checkpoint writes its
+/// free map to such pages, and only a checkpoint fills in the checksum of a single page.
 fn has_later_checkpoint(page_file: &PageFile, meta: &Meta, free_map: &FreeMap) -> Result<bool> {
     if is_on(Mutation::OlderMetaTrusted) {
         return Ok(false);

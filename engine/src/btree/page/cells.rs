@@ -194,7 +194,7 @@ impl<'c> Cells<'c> {
 
     /// Returns a key that separates the cells before `split` from the others. For leaves, this is
     /// the shortest such key (Bayer and Unterauer, "Prefix B-trees", 1977). For branches it is the
-    /// key that the first child on the right loses.
+    /// key of the right half's first child, which moves to the parent.
     pub(crate) fn separator(&self, split: usize) -> Vec<u8> {
         let right = self.key(split);
         if self.is_branch() {

@@ -17,9 +17,9 @@
 //!
 //! In the first page of an overflow run, offset 8 holds the length of its content as a u32.
 //!
-//! Invariant: a published page changes in two ways only, both atomic: a leaf gets new positions until
-//! it is sealed, and then a checkpoint fills in the checksum. So only the writer may copy or read as a
-//! whole a leaf that is not sealed.
+//! Invariant: a published page changes in two ways only, both atomic: a leaf gets new positions
+//! until it is sealed, and then a checkpoint fills in the checksum. So only the writer may copy an
+//! unsealed leaf, or read it as a whole.
 #![allow(unsafe_code)] // positions change while readers use the other bytes
 
 use std::cell::UnsafeCell;

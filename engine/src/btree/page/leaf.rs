@@ -7,11 +7,13 @@
 //! | up to 16 KiB | a segment | its position, and its beginning |
 //! | longer | a run of pages | the run's first page (8 bytes), birth (8) and bytes (4), and its beginning |
 //!
-//! A longer value lies in the leaf if version 2 put it there, or if the disk was too full for a segment.
+//! A value over 64 bytes lies in the leaf if format version 2 put it there, or if the disk was too
+//! full for a segment.
 //!
-//! A *beginning* is the number of bytes that come before those in the segment or run (2 bytes), these
-//! bytes, and a copy of the first ones after them. So a long value need not be read to see how it
-//! begins, and any value can move to another entry with other bytes before it.
+//! A *beginning* has three parts: the count of the value's leading bytes that are stored only in
+//! the leaf (2 bytes), those bytes, and a copy of the first bytes in the segment or run. So a long
+//! value need not be read to see how it begins, and any value can move to another entry that
+//! prepends bytes to it.
 
 use std::ops::Range;
 

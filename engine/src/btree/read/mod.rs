@@ -131,7 +131,8 @@ impl<'v> LeafWalk<'v> {
         }
         self.until_look = LOOK_LEAVES;
         let view = self.view;
-        // Checks the last one, because the ones before it may have been requested earlier.
+        // Checks only the last leaf of the read-ahead range, because the leaves before it may have
+        // been requested earlier.
         let last = self.siblings().take(READ_AHEAD_LEAVES).last();
         if last.is_some_and(|leaf| !view.is_resident(leaf)) {
             for leaf in self.siblings().take(READ_AHEAD_LEAVES) {

@@ -7,8 +7,9 @@
 //! - freed, but perhaps still needed (`pending_free`),
 //! - part of a free map in the file.
 //!
-//! Before a free page is reused or truncated, [`Space::check_unused`] looks it up in the bitmaps of the newest
-//! state and of the durable checkpoint. So a wrong number stops the store, and destroys nothing.
+//! Before a free page is reused or truncated, [`Space::check_unused`] looks it up in the bitmaps of
+//! the newest state and of the durable checkpoint. So a wrong page number stops the store, and
+//! destroys nothing.
 
 mod free_map;
 mod free_pages;
@@ -506,7 +507,8 @@ impl Space {
         self.free.count() + live + taken + pinned + checkpointed
     }
 
-    /// Returns the pages that were freed but cannot be reused yet.
+    /// Returns the pages that the open batch has allocated, and those that were freed but cannot be
+    /// reused yet.
     pub(crate) fn pending(&self) -> impl Iterator<Item = Extent> {
         self.taken.iter().copied().chain(self.pending.extents())
     }

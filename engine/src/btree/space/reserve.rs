@@ -158,7 +158,8 @@ impl Space {
             .have_groups(page_file, self.reserved_groups(), Claim::Maintenance)
             .is_err()
         {
-            // The other half of the free space is for copies of the leaves.
+            // The moved values may take half of the free groups. The other half is for copies of
+            // the leaves.
             self.gc = GarbageCollection::plan(&self.segments, gain, self.free.whole_groups() / 2);
             self.is_gc_stuck = self.gc.is_none();
         }

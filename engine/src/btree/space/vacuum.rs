@@ -16,8 +16,8 @@ use crate::tuning::{
     VACUUM_MAX_MOVED_PAGES, VACUUM_MAX_PASSES, VACUUM_MIN_SPARE_PAGES, VACUUM_PACKING_DIVISOR,
 };
 
-/// Number of checkpoints that free the old copies of moved pages. The first one may have begun before the
-/// last of them moved.
+/// Number of checkpoints needed to free the old copies of moved pages. The first checkpoint may
+/// have begun before the last page moved.
 const CHECKPOINTS_AFTER_PASS: u32 = 2;
 
 /// The state of the vacuum.
@@ -179,8 +179,8 @@ impl Vacuum {
         let growth = space.cut_for(VacuumExtent::All).0.saturating_sub(cut.0);
         let mut next = space.end.min(cut.0 + 2 * growth);
         if self.passes > 1 {
-            // The free pages before the vacuum's truncation point may be too scattered for overflow
-            // runs and segments.
+            // Aims to truncate less, because the free pages before the old truncation point may be
+            // too scattered for overflow runs and segments.
             next = next.max(cut.0.midpoint(space.end));
         }
         self.begin_pass(space, PageNumber(next));
@@ -286,7 +286,8 @@ impl Space {
     fn has_moved_enough(&self) -> bool {
         let mut most = VACUUM_MAX_MOVED_PAGES;
         if self.vacuum.is_packing {
-            // Moved pages go to free ones, but packed leaves may make the file grow.
+            // Packing has a lower limit, because it may make the file grow. Moving only fills free
+            // pages.
             most = most.min(VACUUM_MIN_SPARE_PAGES + self.used_pages() / VACUUM_PACKING_DIVISOR);
         }
         self.new_pages.moved >= most.max(self.new_pages.count / 2)

@@ -296,7 +296,8 @@ impl Appender {
                 .resize(end.next_multiple_of(PAGE_BYTES) - start, 0);
         }
         let written = write_at(self.offset, &self.buffer);
-        // The batch may continue after a disk-full error.
+        // Removes the trailer and the padding from the buffer, because the batch may continue after
+        // a disk-full error.
         self.buffer.truncate(usize::from(tail.length) - start);
         written?;
         self.buffer.clear();

@@ -13,8 +13,8 @@
 //! - No checkpoint runs during a step, so the pages of the last checkpoint are not reused.
 //! - Checkpoints may run between two steps. A pass therefore continues at a key, not at a page,
 //!   and visits every page that was there all the time.
-//! - Each step visits at least one page of the lowest level or one long value, whatever its
-//!   budget. A tree ends at the key that was its last one when the pass reached it. So a pass
+//! - Each step visits at least one page of the lowest level or one long value, whatever its budget.
+//!   The pass leaves a tree at the key that was the tree's last when the pass entered it. So a pass
 //!   finishes even while the undo log keeps growing.
 //! - Pages below a damaged branch cannot be visited. The pass continues after them.
 

@@ -6,7 +6,8 @@
 //! Invariant: a page or value that has a checksum is verified before it moves. It may have changed since
 //! its first use, and its copy gets a new checksum.
 //!
-//! A leaf of an earlier state may have `updates`. They go into its copy, and are dropped when it is freed.
+//! A leaf of an earlier state may have pending in-place updates (`updates`). They are applied to
+//! its copy, and are dropped when the leaf is freed.
 
 use std::cell::Cell;
 

@@ -70,7 +70,8 @@ impl Edge<'_, '_, '_> {
         let leaf = writer.cursor.path.leaf();
         let page = writer.pages.page(leaf.page)?;
         let is_last = leaf.index + 1 == page.count();
-        // If the value was overwritten in place, the page is not a new one.
+        // If the put was an update in place, the leaf belongs to an earlier state, and cannot be
+        // appended to.
         let is_own = page.birth() == writer.pages.birth();
         if is_last && is_own && writer.cursor.path.is_rightmost(writer.pages.view())? {
             self.leaf = Some(leaf.page);

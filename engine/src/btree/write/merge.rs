@@ -88,7 +88,7 @@ pub(super) fn try_merge(
     let view = pages.view();
     let left = view.page(children.0.page)?;
     let right = view.page(children.1.page)?;
-    // The merged page needs at least this much. Most attempts fail this check.
+    // Checks a cheap lower bound of the merged page's size first. Most attempts fail this check.
     if left.used() + right.used() > most_bytes + right.prefix_len() {
         return Ok(false);
     }

@@ -91,7 +91,7 @@ pub(crate) fn read_ahead(pages: &BatchPages<'_>, root: &Root, keys: &[&[u8]], wh
         for (lane, key) in lanes.iter_mut().zip(keys) {
             go_down(view, lane, key);
         }
-        // Many keys share a branch.
+        // Many keys share a page, so duplicates are removed before the pages are requested.
         let mut below = lanes.clone();
         below.sort_unstable();
         below.dedup();

@@ -51,7 +51,7 @@ pub(super) fn redistribute(
     let mut branch = pages.page(parent)?.clone();
     let left = branch.child_page(left_index);
     let right = branch.child_page(left_index + 1);
-    // The new separator may be too long for the parent.
+    // Tries the new separator in a copy of the parent first, because it may not fit.
     branch.remove_cell(left_index + 1);
     let separator = cells.separator(middle);
     let placeholder = Child::default().encode();

@@ -3,8 +3,8 @@
 //! On the way down, every page from the root to the leaf becomes a page of the batch. On the
 //! way up, the sums of the branches are updated, and pages are split or merged.
 //!
-//! An update that replaces one position by another copies no leaf, unless the leaf is sealed. If the
-//! length stays, it copies no branch either.
+//! An update that replaces one position by another copies no leaf, unless the leaf is sealed. If
+//! the value's length is unchanged, it copies no branch either.
 
 use super::batch_pages::BatchPages;
 use super::split::{self, Split};
@@ -126,7 +126,8 @@ impl TreeWriter<'_, '_> {
         self.make_path_writable()?;
         let (removed, payload) = self.remove_found();
         self.insert(cell, length, removed)?;
-        // After a split the cursor is invalid, and the leaves are full enough.
+        // A smaller cell may leave the leaf underfull. An invalid cursor means that the leaf
+        // overflowed, and needs no merge.
         if payload > cell.payload.len() && self.cursor.valid {
             return self.merge_if_underfull();
         }

@@ -9,9 +9,9 @@
 //! Invariant: a step reads a value only if there is room for it, and counts all that it reads. So
 //! the writes queued after the step wait for a few MiB and one value at most.
 //!
-//! Readers are not disturbed. A page that a reader holds is not free, so the file is not
-//! truncated there. The file says nothing about a vacuum. After a crash the next vacuum starts
-//! from the beginning.
+//! Readers are not disturbed. A page that a reader holds is not free, so the file is not truncated
+//! there. A vacuum's progress is not stored in the file. After a crash the next vacuum starts from
+//! the beginning.
 
 use super::batch_pages::BatchPages;
 use super::pack;

@@ -115,7 +115,8 @@ impl SimDisk {
     }
 
     fn lock(&self) -> MutexGuard<'_, SimState> {
-        // Other threads keep running after a test thread has panicked.
+        // Ignores lock poisoning, because other threads keep running after a test thread has
+        // panicked.
         let mut state = lock(&self.state);
         state.land_late_writes(None);
         state

@@ -271,7 +271,8 @@ fn a_full_disk_at_any_step_of_preallocating_a_segment_loses_no_record() {
                 wal.commit(&mut payload_group(made)).unwrap();
                 made += 1;
             } else {
-                // The segment was in use, so its content on the disk is unknown.
+                // The fault hit a segment in use. Its content on the disk is unknown, so the log
+                // stays poisoned.
                 disk.clear_faults();
                 let again = wal.commit(&mut payload_group(made)).unwrap_err();
                 assert!(matches!(again, WalError::Latched(_)), "{again}");
