@@ -151,9 +151,9 @@ pub(crate) const LEAST_ADVICE_BYTES: usize = 64 << 10;
 pub(crate) const RUN_LOOK_PAGES: u64 = 128;
 /// Minimum number of page-cache misses within `WARM_UP_MISS_WINDOW` that start a warm-up.
 pub(crate) const WARM_UP_MIN_MISSES: u64 = 64;
-/// For each this many pages of the file (1 MiB), one more page-cache miss is needed to start a
-/// warm-up. On a volume of 3,000 reads a second and 125 MB/s, these misses take a 25th of the time
-/// of the warm-up.
+/// A larger file needs more page-cache misses to start a warm-up: one more per this many pages (1
+/// MiB). On a volume of 3,000 reads a second and 125 MB/s, these misses take a 25th of the time of
+/// the warm-up.
 pub(crate) const WARM_UP_PAGES_PER_MISS: u64 = 256;
 /// The time within which page-cache misses count toward a warm-up.
 pub(crate) const WARM_UP_MISS_WINDOW: Duration = Duration::from_secs(10);
