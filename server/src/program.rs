@@ -136,8 +136,8 @@ fn run_logged<E: Display>(
     }
     let code = if outcome.is_ok() { 0 } else { EXIT_START };
     if varve_engine::backend::has_library() {
-        // A reader may still hold a store of the engine library, whose destructors would free
-        // memory that the store uses.
+        // Exit without running the destructors of the engine library. They would free memory of a
+        // store that a reader may still hold.
         signal_hook::low_level::exit(code.into());
     }
     ExitCode::from(code)
@@ -147,7 +147,7 @@ fn run_logged<E: Display>(
 /// terminate.
 fn end_by(signal: SignalKind) {
     if std::process::id() != 1 {
-        // It only fails for unknown signals.
+        // This call fails only for unknown signals.
         let _ = emulate_default_handler(signal.as_raw_value());
     }
 }
@@ -335,7 +335,8 @@ async fn serve_until(
     };
     announce.abort();
     if let Some(found) = found {
-        // A graceful stop still transfers leadership.
+        // Although its files are unusable, the node stops gracefully, so that it transfers
+        // leadership.
         if let Err(error) = node.stop().await {
             tracing::warn!("{error}");
         }

@@ -94,7 +94,8 @@ pub(crate) fn own_load(service: &Service) -> MemberLoad {
         quota: status.db_size_quota,
         quota_used: view.bytes_in_use(),
         quota_seconds_left: match get(&metrics.quota_seconds_left) {
-            // The used part of the quota is not growing.
+            // `u64::MAX` means that the used part of the quota is not growing, which is reported as
+            // 0.
             u64::MAX => 0,
             seconds => seconds,
         },

@@ -32,7 +32,8 @@ impl RangeReply {
     /// Buffer capacity in bytes for one chunk of a range reply. A chunk fits unless its last value is long.
     pub const PIECE_CAPACITY: usize = PIECE_BYTES * 5 / 4;
 
-    /// Passes the reply to `begin`. The request counts as running until `begin` has finished.
+    /// Starts a range read, and passes its reply to `begin`. The metrics count the request as
+    /// running until `begin` has finished.
     pub async fn with<T, F: Future<Output = Result<T, Failure>>>(
         gate: &Gate,
         range: RangeRequest,

@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn conflicting_flags_are_refused_as_by_etcd() {
+    fn conflicting_discovery_flags_are_refused_as_by_etcd() {
         for (line, text) in [
             (
                 "--discovery http://a:1/x --initial-cluster default=http://localhost:2380",

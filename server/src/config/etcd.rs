@@ -194,7 +194,7 @@ mod tests {
         }
     }
 
-    /// The file has the flags of etcd 3.4.45, 3.5.33, 3.6.14 and 3.7.1.
+    /// `etcd-flags.txt` has the flags of etcd 3.4.45, 3.5.33, 3.6.14 and 3.7.1.
     #[test]
     fn every_flag_of_etcd_is_known() {
         let flags = include_str!("../../testdata/etcd-flags.txt").split_whitespace();

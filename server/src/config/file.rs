@@ -1,5 +1,5 @@
-//! Reads the config file. It is YAML or JSON and uses the names of the flags. As in etcd, those of
-//! TLS, sockets and discovery may also be in sections.
+//! Reads the config file. It is YAML or JSON, and its keys are the names of the flags. As in etcd,
+//! the keys for TLS, sockets and discovery may also be in nested sections.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -38,7 +38,7 @@ pub(super) enum JoinFlagError {
     SeveralMethods,
     #[error("--listen-peer-urls is empty")]
     NoPeerUrl,
-    /// The host in DNS gives no valid peer URL.
+    /// The host in `--join dns:///HOST` gives no valid peer URL.
     #[error("--join: {0}")]
     InvalidHost(String),
     #[error("--join: invalid port")]

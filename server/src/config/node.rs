@@ -115,7 +115,7 @@ pub struct Config {
     /// Whether new values are stored as deltas, and the log is compressed
     /// (`--value-compression delta`). It applies only if `value_compression` is `None`.
     pub value_deltas: bool,
-    /// Whether this member compresses what it sends to the others (`--peer-compression zstd`).
+    /// Whether this member compresses its traffic to other members (`--peer-compression zstd`).
     pub peer_compression: bool,
     pub workers: u16,
     pub watch_progress_interval: Duration,

@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn ineffective_or_contradictory_settings_are_refused() {
+    fn ineffective_or_contradictory_tls_settings_are_refused() {
         let https = format!("{HTTPS}https://127.0.0.1:1");
         for (line, text) in [
             (
@@ -305,7 +305,7 @@ mod tests {
         let warnings = run(&format!("{line} http://a:1")).unwrap();
         let text = "--advertise-client-urls has http://a:1, but this node listens on https://";
         assert!(warnings[0].starts_with(text), "{warnings:?}");
-        // Without certificates, a proxy may add TLS.
+        // Without certificates, an advertised `https` URL is only a warning: a proxy may add TLS.
         let line = "--initial-advertise-peer-urls https://a:1";
         assert_eq!(run(line).unwrap().len(), 1);
     }

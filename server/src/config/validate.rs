@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_use_etcds_messages() {
+    fn invalid_settings_are_rejected_with_etcds_messages() {
         for (line, text) in [
             (
                 "--election-timeout 100",

@@ -27,7 +27,8 @@ pub(super) type Answers = Vec<(u64, Option<Features>)>;
 
 /// Asks the other members for their features and settings. Returns `None` unless a quorum answers.
 pub(super) async fn ask_members(service: &Service) -> Option<Answers> {
-    // A lagging member may not know all other members, or that they have started before.
+    // Catch up with a linearizable read first. A lagging member may not know all other members, or
+    // that they have started before.
     ask(|responder| service.node.read(responder)).await.ok()?;
     let members = service.node.members();
     let others = members
@@ -170,8 +171,8 @@ async fn replace_weak_key(service: &Service) -> Result<(), Obstacle> {
     replaced.map_err(|error| Obstacle::ReplaceKey { error })
 }
 
-/// Proposes the quota that the members have in common, unless it is already set. Returns why it
-/// differs from this member's own.
+/// Proposes the quota that results from all members' settings, unless it is already set. Returns
+/// the error if that fails, or the reason why the quota differs from this member's flags.
 async fn set_quota(service: &Arc<Service>, answers: &Answers) -> Option<Obstacle> {
     let members = service.node.members();
     let own = service.cluster.wishes;

@@ -97,7 +97,7 @@ pub(crate) fn begin(
     known: Vec<String>,
     found: &str,
 ) -> Result<(), NodeError> {
-    // The rest of the message addresses an operator who repairs the files by hand.
+    // Cut off the end of the message, which addresses an operator who repairs the files by hand.
     let found = found.split(". Nothing was changed").next().unwrap_or(found);
     let refused = |why: &str| NodeError::Damaged {
         found: found.to_owned(),

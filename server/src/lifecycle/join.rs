@@ -100,7 +100,7 @@ async fn start_new(config: &Config, ports: &Ports) -> Result<FirstStart, JoinErr
         .members()
         .find(|member| member.name == config.listed_name);
     let (Some(own), count) = (own, formed.members().count()) else {
-        return Ok(FirstStart::Form); // the replica says what is wrong
+        return Ok(FirstStart::Form); // The replica reports the invalid flags at its start.
     };
     if count == 1 {
         return Ok(FirstStart::Form);
@@ -253,8 +253,9 @@ async fn join_if_listed(
     is_member.then(|| join_as_listed(&listed, &config.listed_name, report))
 }
 
-/// Checks this member's entry in the membership that a running member reports. Returns
-/// `None` if that member does not show that this one has run before.
+/// Checks this member's entry in the membership that a running member reports. Returns the plan to
+/// heal if the entry shows that this member has run before, and `None` if it does not. Fails if
+/// there is no entry.
 fn check_own_entry(own: &Member, report: &MemberReport) -> Result<Option<FirstStart>, JoinError> {
     let found = &report.cluster_id;
     let members = &report.members;

@@ -92,7 +92,8 @@ async fn examine(service: &Service, flags: &FlagUrls, has_twin: &mut bool) -> Op
     let node = &service.node;
     let presence = &service.cluster.presence;
     let has_others = || node.members().members().count() > 1;
-    // Replaying the Raft log may add members that the last checkpoint lacks.
+    // Wait until the membership is known. Replaying the Raft log may add members that the last
+    // checkpoint lacks.
     tokio::select! {
         () = node.until(has_others) => {}
         () = service.ready() => {}

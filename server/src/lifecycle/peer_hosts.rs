@@ -25,8 +25,9 @@ pub(crate) enum PeerHostError {
 
 /// Replaces the peer URLs that this member advertises by those in `--initial-cluster`.
 ///
-/// A member of a new cluster keeps its URLs if they have other addresses, and its start reports that
-/// later. For a member that joins a cluster, only the list counts, as in etcd.
+/// A member of a new cluster keeps its advertised URLs if they resolve to other addresses than the
+/// listed ones. Startup reports that mismatch later. For a member that joins a cluster, only the
+/// list counts, as in etcd.
 pub(crate) async fn use_listed_urls(config: &mut Config) -> Result<(), PeerHostError> {
     let mut members = config.initial_cluster.members();
     let own = members.find(|(name, _)| *name == config.listed_name);
@@ -44,8 +45,8 @@ pub(crate) async fn use_listed_urls(config: &mut Config) -> Result<(), PeerHostE
     Ok(())
 }
 
-/// Returns the list with the peer URLs that a running cluster has for the same addresses. A host that
-/// is unknown at the deadline matches none.
+/// Returns `list` with each member's peer URLs replaced by those that the running cluster has for
+/// the same addresses. A host that does not resolve by the deadline matches no URL.
 pub(crate) async fn with_urls_of(
     running: &Membership,
     list: &InitialCluster,

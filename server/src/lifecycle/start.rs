@@ -102,7 +102,8 @@ impl<'c> Start<'c> {
     ) -> Result<Self, NodeError> {
         let taken_ports = takeover::run(config).await?;
         let data_dir = DataDir::wait_for(&config.data_dir, config.wal_dir.as_deref()).await?;
-        // A node that cannot check users must not join a cluster.
+        // Set up logins first, because a node that cannot authenticate users must not join a
+        // cluster.
         let login = Login::new(config).map_err(|error| NodeError::Login(error.to_string()))?;
         let login = Arc::new(login);
         let storage = storage(config);

@@ -55,7 +55,7 @@ pub(crate) fn random_bytes(length: usize) -> Result<Vec<u8>, LoginError> {
 
 /// Returns the identity of a client without a password: the user in its certificate, or anonymous.
 pub(crate) fn caller_without_password(certificate_user: Option<&str>) -> Caller {
-    // No user has a longer name.
+    // A name longer than `MAX_USER_BYTES` belongs to no user, so its client is anonymous.
     let name = certificate_user.filter(|name| name.len() <= MAX_USER_BYTES);
     Caller {
         name: name.unwrap_or_default().to_owned(),

@@ -95,7 +95,8 @@ impl Passwords {
         let known = Arc::clone(&self.known);
         let password = password.to_owned();
         self.compute(move || {
-            // The same client often opens many connections at once.
+            // Check the cache again, because a client often opens many connections at once, and
+            // another of its logins may have been verified meanwhile.
             if may_match && known.contains(&proof) {
                 return true;
             }

@@ -148,8 +148,9 @@ impl Tokens {
     ) -> Result<(String, u64, bool), TokenRefusal> {
         let opened = SimpleToken::open(scope.auth.secret(), scope.cluster_id, token);
         let (content, mac) = opened.ok_or(TokenRefusal::Invalid(ApiError::InvalidAuthToken))?;
-        // Such a token is forged: a user without a password cannot log in, and an imported signing
-        // key is not secret if no user has a password.
+        // Reject a token for a user without a password if the signing key is weak. Such a token is
+        // forged: that user cannot log in, and an imported signing key is not secret if no user has
+        // a password.
         let user = scope.auth.user(&content.name);
         if user.is_some_and(|user| user.password.is_empty()) && scope.auth.has_weak_key() {
             return Err(TokenRefusal::Invalid(ApiError::InvalidAuthToken));

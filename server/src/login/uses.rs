@@ -113,7 +113,7 @@ impl Uses {
         let mut ends = self.ends.lock();
         ends.retain(|_, end| *end >= now);
         for line in list.lines() {
-            // The last line may be cut off.
+            // Skip malformed lines, because the last line may be cut off.
             if let Some((age, id)) = parse(line)
                 && let Some(left) = self.ttl.checked_sub(age.saturating_add(list_age))
                 && (ends.len() < MAX_LEARNED || ends.contains_key(&id))
@@ -211,7 +211,7 @@ mod tests {
         let [first, second, third] = [uses(), uses(), uses()];
         assert!(first.note(b"a", 0, at(0)));
         assert!(first.note(b"a", 8, at(8)));
-        // The clocks of machines differ.
+        // The clock of the second member is 500 s ahead of the others.
         second.learn(&first.list(at(12)), Duration::ZERO, at(512));
         // A member learns nothing new from uses that it reported itself.
         first.learn(&second.list(at(513)), Duration::ZERO, at(13));

@@ -76,7 +76,7 @@ pub(crate) struct Directory {
 }
 
 impl Directory {
-    /// Returns `None` without `--join`.
+    /// Creates the directory of the nodes in `--join`. Returns `None` without that flag.
     pub(crate) fn new(config: &Config) -> Option<Arc<Self>> {
         let formation = &config.formation;
         let forgets = formation.host.is_some() && !formation.forget_after.is_zero();

@@ -51,7 +51,8 @@ impl FormerCluster {
         let called = report.members.get(hello.to)?;
         let members = node.members();
         let own = members.get(node.member_id())?;
-        // The member has another id if it has healed before.
+        // Compare the peer URLs too, because this node had another member id if it has healed
+        // before.
         let is_this_node = called.id == own.id || called.peer_urls == own.peer_urls;
         let is_callers =
             report.cluster_id == hello.cluster_id && caller.peer_urls.contains(&report.url);

@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn connections_share_one_budget() {
+    fn connections_share_one_memory_budget() {
         let memory = ClientMemory::new(2 << 20);
         let mut shares: Vec<_> = (0..20).map(|_| Share::new(Arc::clone(&memory))).collect();
         assert!(shares.iter_mut().all(|share| share.cover(FREE_BYTES)));

@@ -67,7 +67,7 @@ impl Admission {
         open.last_number += 1;
         let number = open.last_number;
         open.unidentified.insert(number, None);
-        // The task may finish, and release its slot, before `spawn` returns.
+        // Unlock first, because the task may finish, and release its slot, before `spawn` returns.
         drop(open);
         let task = spawn(Slot {
             admission: Arc::clone(self),

@@ -193,7 +193,8 @@ impl PeerLink {
         let timeout = liveness::answer_timeout(follows, shared.election_timeout);
         tokio::select! {
             biased;
-            // The member may have said why it closes the connection.
+            // This branch comes first, because the member may have sent its reason for closing the
+            // connection.
             Err(error) = pings.await_answers(input, &self.peer, timeout) => Err(error),
             ended = self.send(shared, to, output, follows, &pings) => ended,
         }

@@ -71,7 +71,8 @@ pub(crate) struct TransportState {
     snapshot_pace: SendPace,
     /// The Raft election timeout (`--election-timeout`).
     election_timeout: Duration,
-    /// Whether this member compresses what it sends, once the cluster version allows it (`--peer-compression`).
+    /// Whether this member compresses outgoing frames, once the cluster version allows it
+    /// (`--peer-compression`).
     may_compress: bool,
     /// Peer URLs of connecting members that are not in the membership yet.
     newcomers: Mutex<HashMap<u64, Vec<String>>>,
@@ -139,8 +140,8 @@ impl TransportState {
         self.offered.lock().unwrap_or_else(|e| e.into_inner())
     }
 
-    /// Records that member `by` refused this one. The reason may be that this one was
-    /// removed.
+    /// Handles a refusal by member `by`. If the reason is that this member was removed, tells the
+    /// replica.
     fn refused_by(&self, by: u64, error: &PeerError) {
         if let PeerError::RefusedByPeer(Refusal::Removed { member }) = error
             && *member == self.member_id()

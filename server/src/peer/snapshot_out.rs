@@ -54,7 +54,7 @@ pub(super) async fn send(shared: &TransportState, to: u64, mut stream: Box<dyn S
         }
         Err(error) => failed(to, &error, sender.started.elapsed()).await,
     };
-    // Fails only when the process exits.
+    // Sending the outcome fails only when the process exits.
     let _ = report.send(outcome);
 }
 

@@ -121,7 +121,7 @@ impl Credentials {
             _ => ("", Err(ApiError::InvalidAuthToken.into())),
         };
         if caller.is_err() && !service.node.auth().is_enabled() {
-            return Ok(None); // It has caught up with an `auth disable`.
+            return Ok(None); // This member has applied an `auth disable` meanwhile.
         }
         if let (Err(error), Some(log)) = (&caller, &service.audit) {
             let login = Request::Authenticate(AuthenticateRequest {
@@ -212,7 +212,8 @@ impl Service {
         if let Some(caller) = self.known_user_of(token) {
             return Ok(caller);
         }
-        // This member may lag behind the one that issued the token.
+        // Catch up and check again, because this member may lag behind the one that issued the
+        // token.
         self.confirm_rights().await?;
         let open = || tokens.open(self.token_scope(&self.node.auth(), true), token);
         let has_ended = || matches!(open(), Err(TokenRefusal::Ended(_)));

@@ -1,11 +1,11 @@
 //! Redirects clients to other members whenever this member cannot serve them.
 //!
-//! [One rule](Service::sends_clients_away) decides that. Many clients take a quick error as final, so each
-//! frontend then does what makes its clients move on:
+//! [One rule](Service::sends_clients_away) decides that. Many clients take a quick error as final,
+//! so each frontend then uses the signal that makes its clients fail over:
 //!
 //! | frontend | |
 //! |---|---|
-//! | gRPC | says GOAWAY, and holds the settings of new connections back |
+//! | gRPC | sends GOAWAY, and delays the SETTINGS frame of new connections |
 //! | HTTP | closes the connection, or stays silent, in place of an error |
 //! | binary | answers with an error after which Varve's clients ask the next member |
 //!

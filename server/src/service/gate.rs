@@ -167,7 +167,8 @@ impl Gate {
     ) -> Result<&Guarded, WireError> {
         let service = &self.service;
         if matches!(similar, Request::Watch(_)) {
-            // etcd's clients abandon a watch permanently if it is refused for lack of a leader.
+            // A watch waits until this member is ready, because etcd's clients abandon a watch
+            // permanently if it is refused for lack of a leader.
             Box::pin(service.ready()).await;
         } else if service.must_confirm(similar) {
             Box::pin(service.confirm_rights()).await?;

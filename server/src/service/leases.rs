@@ -37,7 +37,8 @@ impl Service {
     /// Renews leases in one round trip between the members. No renewed lease has expired or been
     /// revoked at the revision of the reply.
     pub(crate) async fn renew(&self, ids: &[i64]) -> Answer<Vec<LeaseKeepAliveResponse>> {
-        // The leader answers once it has applied everything that is committed by now.
+        // The header is taken before the request. The leader answers once it has applied everything
+        // that is committed by now, so its answer covers the header's revision.
         let header = self.own_header();
         let times = ask(|responder| self.node.leases(ids.to_vec(), true, responder)).await?;
         self.metrics.count_renewed(&times);

@@ -102,8 +102,8 @@ impl Service {
     /// promoted to voter.
     pub fn healing(&self) -> Option<u64> {
         let known = self.node.members();
-        // Before the first snapshot arrives, the membership is the one reported by other
-        // members.
+        // The membership counts only once an entry is applied. Before the first snapshot arrives,
+        // it is the one that other members have reported.
         let votes = known
             .get(self.identity.member_id)
             .is_some_and(|own| !own.is_learner && self.node.status().applied_index > 0);

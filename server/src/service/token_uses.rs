@@ -38,7 +38,8 @@ impl Service {
             ));
         }
         while let Some(list) = asking.next().await {
-            // A member may be down, or may run a release without such lists.
+            // An error counts as an empty list: the member may be down, or may run a release
+            // without such lists.
             uses.learn(&list.unwrap_or_default(), Duration::ZERO, now);
             if is_enough() {
                 return;

@@ -328,7 +328,8 @@ impl Service {
         if self.node.is_on_reserve() && may_grow(command) {
             return Err(ApiError::NoSpace.into());
         }
-        // A deletion needs space too, and only a compaction frees space.
+        // If deletions have used up the reserve of a full disk, they are rejected too: they need
+        // space, and only a compaction frees it.
         if self.node.needs_compaction() && adds_history(command) {
             return Err(ApiError::NoSpace.into());
         }
@@ -507,7 +508,7 @@ impl Guarded {
     ) -> Result<Option<ReplyReservation>, ApiError> {
         let lacks = |version| self.node.members().cluster_version() < version;
         while steps.version.is_some_and(lacks) {
-            // Like every write, this fails if no leader is elected.
+            // Like every write, this linearizable read fails if no leader is elected.
             ask(|responder| self.node.read(responder)).await?;
             if self.node.members().quota().is_some() && steps.version.is_some_and(lacks) {
                 return Err(ApiError::NotCapable);

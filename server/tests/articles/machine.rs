@@ -15,13 +15,14 @@ use crate::common::{PATIENCE, Turn, free_port, send_signal, varvectl};
 
 /// The ports that the articles use.
 const PORTS: [u16; 9] = [2379, 2380, 2381, 2382, 2383, 2389, 2399, 2409, 4001];
-/// The folders that the articles use. `/var` comes first, because the test's folder may be there.
+/// The folders that the articles use. `/var` is replaced first, because the test's own folder may
+/// be below it.
 const FOLDERS: [&str; 4] = ["/var/", "/etc/", "/usr/", "/etcd-data"];
 /// Programs in the articles that need not be installed, each with its substitute.
 const PROGRAMS: [(&str, &str); 3] = [
     ("docker logs etcd", "cat ~/log"),
     ("journalctl -u etcd", "cat ~/log"),
-    // Python 2 sorted the fields.
+    // The keys are sorted, as in the article's output from Python 2.
     ("python -m json.tool", "python3 -m json.tool --sort-keys"),
 ];
 /// The command in the unit file of CentOS 7, with the variables from `EnvironmentFile`.
@@ -111,7 +112,8 @@ impl Site {
         let folder = tempfile::tempdir().unwrap();
         let hosts = lines.iter().zip(2..).map(|(line, number)| {
             let names: Vec<_> = line.split(' ').collect();
-            // In the article's order, because nodes sort their URLs.
+            // The free ports get the same order as the article's ports, because nodes sort their
+            // URLs.
             let mut free = PORTS.map(|_| free_port());
             free.sort_unstable();
             Host {
@@ -195,7 +197,7 @@ impl Machine {
         ] {
             symlink(program, folder.join("usr/local/bin").join(link)).unwrap();
         }
-        // For scripts that compute addresses.
+        // These `sed` rules translate the addresses that an article's scripts compute at run time.
         let rules = places.iter().map(|(from, to)| format!("s#{from}#{to}#g\n"));
         fs::write(folder.join("addresses.sed"), rules.collect::<String>()).unwrap();
         fs::write(folder.join(".curlrc"), "silent\nshow-error\nno-buffer\n").unwrap();

@@ -34,8 +34,8 @@ async fn a_new_leader_continues_auto_compaction_and_respects_the_retention() {
         assert!(started.elapsed() < PATIENCE, "no leader compacts");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    // Until the compaction, the first revision was still the current one at some time within the
-    // retention period.
+    // The first revision was current until the second put, so it must stay readable for a full
+    // retention period after that put.
     let kept = sent.elapsed();
     assert!(kept >= PERIOD, "removed after {kept:?}");
     assert!(second > first);

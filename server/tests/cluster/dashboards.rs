@@ -159,7 +159,8 @@ async fn the_queries_of_dashboards_and_alert_rules_find_their_metrics() {
                 .iter()
                 .any(|it| word.starts_with(it))
         });
-        // These members have no certificates, and may lack io_uring.
+        // Skip two kinds of rules, because these members have no certificates, and may lack
+        // io_uring.
         if !rule.contains("certificate") && !rule.contains("fallback") {
             assert!(page.contains(metric.unwrap()), "{rule}");
             assert_eq!(prometheus.ask(rule), [""; 0], "{rule}");

@@ -49,7 +49,8 @@ async fn an_isolated_member_delays_its_error_unless_the_request_requires_a_leade
         assert!(answer.status >= 500 && answer.body().contains("no leader"));
     }
 
-    // No write waits for the member's return, because its client may have left.
+    // The isolated member does not execute a held write once it is reconnected, because the client
+    // may have left.
     let long = format!(r#"{{"key":"YQ==","value":"{}"}}"#, "A".repeat(100_000));
     let mut held = begin(port, "POST", "/v3/kv/put", &long);
     assert!(is_silent(&mut held));

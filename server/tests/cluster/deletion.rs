@@ -50,7 +50,7 @@ async fn a_large_deletion_is_one_revision_and_is_applied_before_later_writes() {
     }
     assert!(applied().await >= before + 2, "it was announced");
 
-    // From `1/` up to `10`.
+    // Delete the keys from `1/` up to `10` through the JSON API, which takes them in base64.
     let body = ("application/json", r#"{"key":"MS8=","range_end":"MTA="}"#);
     let port = endpoint.rsplit(':').next().unwrap().parse().unwrap();
     let text = http::send_as(port, "POST", "/v3/kv/deleterange", body).text();

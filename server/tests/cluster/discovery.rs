@@ -67,7 +67,7 @@ async fn assert_forms(cluster: &mut Cluster) {
         list.lines().count() == cluster.members.len()
             && names.into_iter().all(|name| list.contains(&name))
     });
-    // The data directory alone is enough afterwards.
+    // A restart needs only the data directory, and no discovery.
     cluster.members[0].kill();
     cluster.spawn(0);
     cluster.wait_healthy();

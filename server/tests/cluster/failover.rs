@@ -26,7 +26,8 @@ async fn a_put_that_is_lost_with_a_killed_leader_takes_effect_once() {
     let before = put(&client, "a", "1").await.unwrap();
     cluster.members[leader].send_signal("STOP");
     let putting = tokio::spawn(async move { put(&client, "a", "2").await });
-    // On a slow machine, the election after the pause may come first.
+    // On a slow machine, a new leader may be elected and finish the put before the test sees it
+    // pending.
     wait_until("the put is on its way", || {
         let pending = cluster.members[follower].metric("etcd_server_proposals_pending");
         pending > 0.0 || putting.is_finished()

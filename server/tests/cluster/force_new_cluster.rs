@@ -90,7 +90,7 @@ async fn force_new_cluster_makes_a_single_member_cluster_that_keeps_the_data() {
 /// `--force-new-cluster` is left in the unit file of one of three healthy members.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_member_is_not_forced_out_of_a_healthy_cluster() {
+async fn force_new_cluster_is_refused_while_the_other_members_have_a_quorum() {
     let mut cluster = Cluster::start(3, &[]);
     let load = Load::start(&cluster, 4);
     load.more(100).await;
@@ -144,7 +144,7 @@ async fn old_members_keep_their_data_and_refuse_writes_while_the_forced_cluster_
     }
     assert_eq!(get(&forced, "other").await.as_deref(), Some("cluster"));
 
-    // The operator keeps the former cluster.
+    // The operator stops the forced member, and continues with the former cluster.
     cluster.members.iter_mut().for_each(Member::kill);
     [1, 2].into_iter().for_each(|index| cluster.spawn(index));
     cluster.wait_healthy();

@@ -14,8 +14,7 @@ use crate::common::{self, Cluster, PLAIN, client, put, run_to_end, wait_until};
 /// All members lose power, the log of one is damaged, and all start with their usual
 /// flags. Returns the damaged member and the time until it voted again.
 async fn power_loss_and_damage(cluster: &mut Cluster, patience: Duration) -> (usize, Duration) {
-    // A member must heal in either role, because the leader and this follower have both
-    // acknowledged writes.
+    // The leader's log is damaged, because it holds acknowledged writes.
     let index = cluster.leader().await;
     let former = known(cluster, index).await.id;
     for member in &mut cluster.members {
@@ -334,7 +333,7 @@ async fn two_damaged_members_of_three_wait_instead_of_healing() {
 /// In a cluster of two, the healthy member has no quorum, and an operator has to decide.
 /// The damaged member's messages are enough to recover everything.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_member_of_two_tells_the_operator_what_to_do() {
+async fn a_damaged_member_of_a_two_member_cluster_tells_the_operator_what_to_do() {
     let mut cluster = Cluster::start(2, &[]);
     let load = Load::start(&cluster, 4);
     load.more(300).await;

@@ -199,7 +199,7 @@ fn begins_after(data: &Path) -> u64 {
     markers.max().unwrap_or(0)
 }
 
-/// An operator may restore such a copy of the file.
+/// An operator may put an old copy of the store's file in place of the current one.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn a_member_whose_store_is_older_than_the_start_of_its_log_heals() {

@@ -99,7 +99,8 @@ async fn an_imported_member_closes_peer_connections_while_it_queries_its_peers()
     assert!(!cluster.members[0].log().contains("starting member"));
 }
 
-/// The third member's port is silent, so the leader waits for it before it replaces the key of the import.
+/// The third member's peer port does not answer, which delays the leader's replacement of the
+/// imported token signing key.
 #[tokio::test]
 async fn the_first_auth_token_after_an_import_stays_valid() {
     let commands = [

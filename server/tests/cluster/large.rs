@@ -27,7 +27,8 @@ async fn the_longest_keys_and_the_largest_request_reach_every_member() {
         "--election-timeout=3000",
     ];
     let mut cluster = Cluster::start(3, &flags);
-    // The version rises only while all members answer.
+    // Wait before a member is killed, because the cluster version rises only while all members
+    // answer.
     wait_for_version(&cluster.members, ClusterVersion::NEWEST.0);
     let leader = cluster.leader().await;
     let follower = (leader + 1) % 3;

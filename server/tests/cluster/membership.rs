@@ -348,7 +348,7 @@ async fn learners_refuse(cluster: &mut Cluster) {
 async fn unhealthy_clusters_refuse(cluster: &mut Cluster) {
     cluster.members[0].kill();
     let endpoints = serving(cluster);
-    // Three of five voters are a quorum.
+    // Adding a fifth voter is allowed, because the three running voters are a quorum of five.
     let second = peer_urls(cluster, 4);
     let add_voter = ["member", "add", "n5", &second];
     wait_until("a member is added", || {
@@ -492,7 +492,8 @@ async fn a_member_unknown_to_the_cluster_does_not_start() {
     let expected = "cannot fetch cluster info from peer urls: could not retrieve cluster \
                     information from the given URLs";
     assert!(text.contains(expected), "{text}");
-    // The node would form a second cluster.
+    // Started as a new member with its own `--initial-cluster`, the node would form a second
+    // cluster.
     cluster.members[3].joins = None;
     cluster.flags = vec!["--initial-cluster".to_owned(), urls[..4].join(",")];
     cluster.spawn(3);
@@ -541,7 +542,8 @@ async fn learners_are_promoted_once_they_have_caught_up() {
     let load = Load::start(&cluster, 4);
     load.more(200).await;
     add(&mut cluster, 2, true);
-    // A member does not join if its list of members lacks one that was added meanwhile.
+    // Wait until the learner has joined. It would not join if its member list lacked a member that
+    // was added meanwhile.
     cluster.wait_healthy();
     let name = cluster.members[1].name.clone();
     let url = cluster.members[1].peer_url();

@@ -227,7 +227,7 @@ async fn no_lease_expires_because_of_time_without_a_quorum() {
     (0..3).for_each(|index| network.set_isolated(index, true));
     sleep(TTL + Duration::from_secs(1)).await;
     (0..3).for_each(|index| network.set_isolated(index, false));
-    // The new leader has checked the lease before its holder is back.
+    // Give the new leader time to check the lease for expiry before the next keep-alive.
     while put(&client, "a", "1").await.is_err() {}
     sleep(Duration::from_millis(200)).await;
     assert_eq!(client.lease_keep_alive(7).await.unwrap().body.ttl, ttl);

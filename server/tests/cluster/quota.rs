@@ -89,7 +89,7 @@ async fn members_agree_on_the_quota_through_restarts_and_elections() {
     assert!(used[0] > f64::from(QUOTA) * 0.9 && used[0] <= f64::from(QUOTA));
     assert_eq!(used, [used[0]; 3]);
 
-    // Another leader decides in the same way, and the former one comes back.
+    // A new leader also rejects writes. Then the former leader restarts.
     let leader = cluster.leader().await;
     cluster.members[leader].kill();
     let next = cluster.leader().await;

@@ -119,7 +119,7 @@ async fn a_member_far_behind_catches_up_from_a_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_missing_quorum_is_reported() {
+async fn a_member_without_a_quorum_reports_that_it_has_no_leader() {
     let mut cluster = Cluster::start(
         3,
         &["--heartbeat-interval", "20", "--election-timeout", "200"],

@@ -63,7 +63,7 @@ async fn cluster_with_backup() -> (Cluster, std::path::PathBuf) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_of_the_former_cluster_are_refused() {
+async fn a_restored_cluster_refuses_members_of_the_former_cluster() {
     let (mut cluster, file) = cluster_with_backup().await;
     let former = cluster.client().member_list(true).await.unwrap().header;
     lose(&mut cluster, 0);

@@ -91,7 +91,7 @@ fn a_value_corrupted_on_disk_while_the_node_runs_is_detected_and_not_served() {
     assert_eq!(read.value, b"the true value");
     let passes = || member.metric("varve_scrub_passes_total");
     let before = passes();
-    // The scrub pass in progress may have begun before the put.
+    // Wait for two scrub passes, because the one in progress may have begun before the put.
     wait_until("a pass over the value", || passes() >= before + 2.0);
 
     let path = store_of(&member.files());

@@ -238,7 +238,7 @@ async fn a_stalled_snapshot_client_does_not_pin_pages_for_long() {
     }
     let before = member.anonymous_bytes();
     loop {
-        // The value is small, because the newest log entries are also in memory.
+        // The value is small, because cached log entries count towards the measured memory.
         put(&client, "k0", "v").await.unwrap();
         let behind = member.metric(BEHIND);
         most = most.max(behind);

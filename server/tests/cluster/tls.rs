@@ -337,7 +337,7 @@ async fn certificates_and_their_authority_are_replaced_under_load() {
     reloaded(&cluster, 2).await;
     replace(&old.file, &new.pem());
     reloaded(&cluster, 3).await;
-    // A broken file changes nothing.
+    // After an invalid CA file, the members keep using the earlier certificates.
     replace(&old.file, "-----BEGIN CERTIFICATE-----\n");
     wait_until_logged(&cluster, "still using the earlier certificates: ").await;
     replace(&old.file, &new.pem());
@@ -393,7 +393,7 @@ async fn unfinished_tls_handshakes_do_not_delay_other_clients() {
 }
 
 #[tokio::test]
-async fn a_cluster_can_make_its_own_certificates() {
+async fn a_cluster_works_with_self_signed_certificates_from_auto_tls() {
     let mut cluster = Cluster::prepare(3, &["--auto-tls", "--peer-auto-tls"]);
     encrypt(&mut cluster, 3);
     for index in 0..3 {

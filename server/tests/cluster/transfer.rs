@@ -54,7 +54,8 @@ async fn fill(member: &Member, mebibytes: usize) {
 async fn one_behind(mut cluster: Cluster, behind: usize, mebibytes: usize) -> (Cluster, usize) {
     cluster.members[behind].kill();
     let leader = cluster.leader().await;
-    // On a slow machine, the only checkpoint may come at the end of the writes.
+    // Count the checkpoints before the writes, because on a slow machine the only one may come at
+    // their end.
     let checkpoints = cluster.members[leader].metric(CHECKPOINTS);
     fill(&cluster.members[leader], mebibytes).await;
     put(&cluster.client(), "last", "v").await.unwrap();
@@ -219,7 +220,7 @@ fn cutting_proxy(from: TcpListener, to: u16, after: usize) -> Arc<AtomicUsize> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_broken_transfer_resumes_at_the_last_chunk() {
+async fn a_broken_snapshot_transfer_resumes_at_the_last_chunk() {
     let mut cluster = Cluster::prepare(3, &[&FLAGS[..], &["--peer-compression=none"]].concat());
     // The other members reach this one through the proxy.
     let proxy = TcpListener::bind(("127.0.0.1", cluster.members[2].peer_port)).unwrap();

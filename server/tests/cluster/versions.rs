@@ -104,7 +104,7 @@ async fn the_cluster_version_rises_as_far_as_members_and_operator_allow() {
     };
     let shown = |state| format!("cluster version {state}\n{endpoint} follows up to version 6\n");
 
-    // The earlier release would refuse the transaction when it applies it.
+    // The transaction is rejected, because the earlier release would refuse it when applying it.
     assert_eq!(
         replace_all(&cluster.members[0]).await,
         Some(ApiError::NotCapable)

@@ -16,7 +16,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 pub struct Authority {
     issuer: CertifiedIssuer<'static, KeyPair>,
     directory: PathBuf,
-    /// The file with its own certificate.
+    /// The file with the authority's own certificate.
     pub file: PathBuf,
 }
 

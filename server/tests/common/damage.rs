@@ -40,7 +40,7 @@ pub fn written(path: &Path) -> u64 {
 /// Flips bytes in the middle of a member's log, so that intact records follow.
 pub fn damage_log(cluster: &Cluster, index: usize) {
     let segments = files(&cluster.members[index].files().join("wal"), ".wal");
-    // The oldest segment. Later ones may be recycled and contain old records.
+    // Damage the oldest segment. Later ones may be recycled and contain old records.
     let segment = &segments[0];
     let end = written(segment);
     assert!(end > 64 << 10, "{} holds {end} bytes", segment.display());

@@ -264,8 +264,8 @@ impl Cluster {
         }
         cluster.wait_healthy();
         if count > 1 {
-            // Otherwise a race would decide under which cluster version the members handle a
-            // failure.
+            // Wait for the newest cluster version, so that no race decides under which version the
+            // members handle a failure.
             wait_for_version(&cluster.members, ClusterVersion::NEWEST.0);
         }
         cluster

@@ -15,8 +15,8 @@ use crate::attacker::{Attacker, Forgery, Target};
 use crate::findings;
 use crate::raft_message;
 
-/// Without TLS, a vote request with the next term costs an election. The cluster needs time
-/// between two of them to serve.
+/// Pause after each connection that poses as a member. Without TLS, a vote request with the next
+/// term causes an election, and the cluster needs time to serve between two elections.
 const PAUSE: Duration = Duration::from_secs(10);
 /// How long a member may take to answer a hello.
 const HELLO_TIME: Duration = Duration::from_secs(1);

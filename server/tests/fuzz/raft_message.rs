@@ -205,7 +205,8 @@ fn proposal(attacker: &mut Attacker) -> Vec<u8> {
         }
     }
     let mut data = vec![1];
-    // Not a member's id, because the member would take the reply for that of a client's write.
+    // The proposer's id is not that of a member, which would mistake the reply for that of a
+    // client's write.
     data.extend_from_slice(&attacker.hostile().to_le_bytes());
     data.extend_from_slice(&attacker.hostile().to_le_bytes());
     data.extend_from_slice(&1_u32.to_le_bytes());

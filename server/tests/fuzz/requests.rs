@@ -231,7 +231,7 @@ fn of_cluster(attacker: &mut Attacker) -> Request<'static> {
             Request::MemberUpdate(MemberUpdateRequest { id, peer_urls })
         }
         2 => {
-            // The members that attackers have added.
+            // Pick among the current members, which include those that attackers have added.
             let members = attacker.targets[0].handle.members();
             let ids: Vec<_> = members.members().map(|member| member.id).collect();
             let id = attacker.one_of(&ids);
@@ -434,7 +434,7 @@ pub(crate) fn may_do_harm(attacker: &Attacker, request: &Request<'_>) -> bool {
         Request::Proclaim(ProclaimRequest { leader, .. })
         | Request::Resign(ResignRequest { leader }) => is_honest(&KeyRange::One(&leader.key)),
         Request::MemberRemove(remove) => is_member(remove.id),
-        // The honest client has no password.
+        // Enabling authentication would lock out the honest client, which has no password.
         Request::AuthChange(AuthChange::Enable { .. }) => true,
         Request::Alarm(alarm) => alarm.action == AlarmAction::Activate && alarm.kind.is_some(),
         // Without its own URL a member cannot be reached.

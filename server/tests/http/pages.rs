@@ -117,7 +117,7 @@ fn a_web_page_cannot_read_data_through_dns_rebinding() {
         assert_eq!(ask_host(member, host, read).0, 200, "{host}");
     }
 
-    // A name that a member advertises.
+    // A host name is allowed once a member advertises it.
     assert_eq!(ask_host(member, "n2.example.com", read).0, 421);
     let urls = r#"{"peerURLs":["http://n2.example.com:2380"],"isLearner":true}"#;
     assert_eq!(post(member, "cluster/member/add", urls).0, 200);

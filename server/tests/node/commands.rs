@@ -122,7 +122,7 @@ fn a_user_lists_the_leases_whose_keys_it_may_read() {
 }
 
 #[test]
-fn a_key_that_is_too_long_is_named_as_the_reason() {
+fn commands_with_an_oversized_key_say_that_it_is_too_long() {
     let cluster = Cluster::start(1, &[]);
     let member = &cluster.members[0];
     let key = "k".repeat(MAX_LONG_KEY_BYTES + 1);

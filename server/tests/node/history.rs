@@ -146,7 +146,7 @@ async fn old_versions_can_be_read_by_timestamp() {
         client.history(&request).await.unwrap().body.versions
     };
     let time = history().await[0].time;
-    // The next second has begun when a version gets a later time.
+    // Write until a version gets a later timestamp, which shows that the next second has begun.
     let mut last = time;
     while last == time {
         put(&client, "k", "new").await.unwrap();

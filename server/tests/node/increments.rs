@@ -80,7 +80,7 @@ fn a_snapshot_chain_restores_keys_history_leases_and_users() {
     run(&cluster, "put a lost").unwrap();
     let of_chain = replace(&mut cluster, "full one two --bump-revision=0");
     assert_eq!(describe(&cluster), expected);
-    // Revision and ids are the same.
+    // The full snapshot restores the same revision and ids as the chain.
     assert_eq!(replace(&mut cluster, "whole --bump-revision=0"), of_chain);
 }
 

@@ -237,7 +237,7 @@ async fn locked(raw: &mut RawConnection, name: &str, lease: i64) -> Reply<LockRe
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn waiting_requests_can_be_cancelled() {
+async fn waiting_lock_and_observe_requests_can_be_cancelled() {
     let cluster = Cluster::start(1, &[]);
     let client = cluster.client();
     let mut raw = connect(&cluster).await;

@@ -46,7 +46,7 @@ async fn a_client_logs_in_after_auth_enable_and_is_rejected_after_a_password_cha
     ] {
         old.change_auth(change).await.unwrap();
     }
-    // Neither the requests nor the watch have sent credentials.
+    // The client and its watch began without a login, and keep working after `auth enable`.
     put(&old, "k", "1").await.unwrap();
     assert_eq!(next_value(&mut watch).await, b"1");
 

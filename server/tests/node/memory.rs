@@ -268,7 +268,7 @@ async fn large_reads_are_queued_and_delay_no_other_request() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn large_events_wait_for_memory() {
+async fn large_watch_events_wait_for_client_memory() {
     let events = 24;
     let value = "v".repeat(500_000);
     let node = Cluster::start(1, &["--client-memory-mib", "4"]);
@@ -373,7 +373,7 @@ fn a_node_locks_its_store_in_memory_only_if_it_is_asked_to() {
         let node = Cluster::start(1, flags);
         let member = &node.members[0];
         member.wait_for_log("ready to serve");
-        // io_uring counts its memory elsewhere.
+        // `VmLck` shows only the store's lock, because io_uring's memory is counted elsewhere.
         let is_locked = member.process_status("VmLck:") > 0;
         let is_refused = member.log().contains("continuing without the lock");
         assert_eq!(is_locked || is_refused, is_asked);

@@ -334,7 +334,7 @@ fn a_request_without_a_key_is_refused_without_a_quorum() {
                 ..RangeRequest::default()
             }),
         );
-        // Otherwise the request would fail with a timeout.
+        // The request is validated before it waits for a leader, so the error is not a timeout.
         let (_, error) = raw.error();
         assert_eq!(error.message, "etcdserver: key is not provided");
     }

@@ -154,7 +154,7 @@ async fn early_compaction_starts_only_when_no_member_runs_an_earlier_release() {
     let member = &cluster.members[0];
     wait_for_quota(member, 16 << 20);
     assert_eq!(fill(member), 15);
-    // The alert fires.
+    // The size reaches the quota, so etcd's size alert would fire.
     member.wait_for_metric(
         "etcd_mvcc_db_total_size_in_use_in_bytes",
         f64::from(16 << 20)..,
@@ -245,7 +245,7 @@ async fn etcds_compact_defrag_and_disarm_procedure_restores_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_alarm_survives_a_restart_and_is_cleared_by_a_higher_quota() {
+async fn the_nospace_alarm_survives_a_restart_and_is_cleared_by_a_higher_quota() {
     let mut cluster = Cluster::start(1, &["--quota-backend-bytes=1000000", KEEP]);
     wait_for_quota(&cluster.members[0], 1_000_000);
     let client = cluster.client();

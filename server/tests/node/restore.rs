@@ -203,7 +203,7 @@ async fn a_restored_node_started_without_its_wal_dir_names_the_missing_flag() {
 
 /// Two nodes on one machine, and one of them has the `--wal-dir` of the other.
 #[tokio::test]
-async fn the_log_of_another_member_is_left_alone() {
+async fn a_node_refuses_the_log_directory_of_another_member_and_leaves_it_intact() {
     let mut lost = Lost::node().await;
     let mut other = lost.cluster.start_another(1, &[]);
     other.members[0].kill();
@@ -232,7 +232,8 @@ async fn the_log_of_another_member_is_left_alone() {
 #[tokio::test]
 async fn a_snapshot_can_be_saved_through_symlinks_and_into_pipes() {
     let cluster = Cluster::start(1, &[]);
-    // Afterwards the node proposes nothing more, so all snapshots have the same index.
+    // Wait until the node has made its startup proposals, so that all snapshots have the same Raft
+    // index.
     let member = &cluster.members[0];
     wait_until("the start is over", || {
         member.metric("etcd_server_quota_backend_bytes") > 0.0

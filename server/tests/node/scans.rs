@@ -53,7 +53,7 @@ async fn concurrent_full_scans_add_little_memory() {
     let mut cluster = Cluster::start(1, &[PLAIN]);
     let endpoint = cluster.members[0].endpoint();
     fill(&endpoint, keys, name).await;
-    // A new process has no memory that the scans could reuse.
+    // Restart the node, so that it has no freed memory that the scans could reuse.
     cluster.members[0].signal("TERM");
     cluster.spawn(0);
     cluster.wait_healthy();

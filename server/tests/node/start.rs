@@ -213,7 +213,7 @@ async fn bootstrap_flags_are_ignored_after_the_first_start() {
 }
 
 #[test]
-fn a_copy_of_another_member_is_refused() {
+fn startup_fails_on_the_data_directory_of_another_member() {
     let mut cluster = Cluster::start(2, &[]);
     for member in &mut cluster.members {
         member.kill();

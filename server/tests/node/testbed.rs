@@ -11,7 +11,8 @@ const TEMPLATE: &str = include_str!("../../../engine/c/template.c");
 #[tokio::test(flavor = "multi_thread")]
 async fn a_c_engine_serves_requests_and_is_required_to_reopen_its_store() {
     let folder = tempfile::tempdir().unwrap();
-    // RocksDB's destructors abort a process whose database is still open.
+    // This destructor imitates those of RocksDB, which abort a process whose database is still
+    // open.
     let destructor = "__attribute__((destructor)) static void end(void) { abort(); }";
     let library = c_engine(folder.path(), "mine", &format!("{TEMPLATE}{destructor}"));
     let mut cluster = Cluster::start(1, &["--engine", library.to_str().unwrap()]);
@@ -36,7 +37,8 @@ async fn a_c_engine_serves_requests_and_is_required_to_reopen_its_store() {
     let export = ["export", "--from", data_dir, "--to", "snapshot"];
     let (code, text) = run_to_end(&export, folder.path());
     assert!(code != Some(0) && text.contains("set --engine"), "{text}");
-    // An export closes its store, so it runs the destructors.
+    // An export closes its store and runs the library's destructors, so it gets an engine without
+    // the aborting one.
     c_engine(folder.path(), "plain", TEMPLATE);
     let export = [&export[..], &["--engine", "plain.so"]].concat();
     let (code, text) = run_to_end(&export, folder.path());

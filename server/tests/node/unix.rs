@@ -133,7 +133,7 @@ async fn tls_and_the_host_whitelist_apply_to_unix_sockets() {
 }
 
 #[test]
-fn unusable_urls_are_explained() {
+fn invalid_unix_socket_urls_fail_startup_with_the_reason() {
     let cluster = Cluster::prepare(1, &[]);
     let long = format!("--listen-client-urls=unix://{}", "a".repeat(108));
     for (flag, expected) in [

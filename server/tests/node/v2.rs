@@ -179,8 +179,8 @@ fn a_v2_wait_returns_the_next_change() {
     });
 }
 
-/// Some servers have answered a ttl of 17 for 10, because their clocks differ. Here only the
-/// leader's monotonic clock matters.
+/// Some servers have reported a TTL of 17 s for a key with a TTL of 10 s, because their clocks
+/// differ. In Varve, only the leader's monotonic clock matters.
 #[test]
 fn a_v2_key_expires_after_its_ttl() {
     let cluster = Cluster::start(1, &[]);
@@ -220,7 +220,7 @@ fn a_v2_key_expires_after_its_ttl() {
 }
 
 #[test]
-fn no_concurrent_write_is_lost() {
+fn concurrent_v2_writes_lose_no_update() {
     const CLIENTS: usize = 8;
     const WRITES: usize = 25;
     let cluster = Cluster::start(1, &[]);
@@ -270,7 +270,7 @@ fn count_up(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wait_for_compacted_history_is_refused() {
+async fn a_v2_wait_for_compacted_history_is_refused() {
     let cluster = Cluster::start(1, &[]);
     let client = cluster.client();
     put(&client, "/key", "1").await.unwrap();

@@ -311,7 +311,7 @@ fn a_slow_disk_of_a_follower_does_not_slow_puts() {
         let latencies = nodes.load(&[leader, fast], 8, Duration::from_secs(3));
         latencies[latencies.len() * 99 / 100]
     };
-    p99(Duration::ZERO); // warm
+    p99(Duration::ZERO); // A warm-up run.
     let before = p99(Duration::ZERO);
     let meanwhile = p99(Duration::from_millis(100));
     println!("p99 of puts {before:?}; with a follower whose syncs take 100 ms {meanwhile:?}");

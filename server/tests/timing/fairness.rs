@@ -78,7 +78,7 @@ async fn gets_beside(
     (gets, longest)
 }
 
-/// The scans take long, and the other connection must make progress meanwhile.
+/// Checks that the scans took long, and that the other connection made progress meanwhile.
 fn assert_fair(what: &str, took: Duration, (gets, longest): (u32, Duration)) {
     println!("{what}: {took:?}, meanwhile {gets} gets, the longest {longest:?}");
     assert!(

@@ -157,7 +157,8 @@ impl Connection {
         let length = self.out.length_with(room);
         let free = self.out.length_with(SMALL);
         let share = &mut self.memory.share;
-        // Waiting does not help an event that is larger than the whole budget.
+        // An event that is larger than the whole memory budget is sent without a reservation,
+        // because waiting would not help.
         let budget_bytes = self.service.memory.usage().1;
         let may_grow = |length| {
             length <= free || others + length > budget_bytes || share.cover(others + length)

@@ -173,7 +173,8 @@ impl RequestTask {
             reply.turn = Some(self.turn().await?);
         }
         if let Request::Campaign(campaign) = request {
-            // The value must not stay in memory while the request waits.
+            // Free the request body, so that the campaign's value does not stay in memory while the
+            // request waits.
             drop(body);
             return reply.encode(service.campaign(campaign, gives_up).await);
         }

@@ -47,7 +47,8 @@ pub(super) fn answer(service: &Service, outcome: MembershipResult, what: &str) -
         Ok(members) => return list_members(service, &members),
         Err(refusal) => refusal,
     };
-    // The node repeats its request until it succeeds.
+    // A temporary refusal is only a debug line, because the requesting node retries until it
+    // succeeds.
     if status == StatusCode::SERVICE_UNAVAILABLE {
         tracing::debug!("cannot {what} yet: {message}");
     } else if let Some(suppressed) = service.http.health_log.pass() {

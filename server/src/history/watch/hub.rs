@@ -162,7 +162,7 @@ impl Hub {
         self.count.fetch_add(1, Ordering::Relaxed);
         let entry = table.watchers.vacant_entry();
         let key = entry.key();
-        // The key fits, because `max_watches` is a `u32`.
+        // The watcher's key fits into a `u32`, because `max_watches` is a `u32`.
         table.interest.insert(key as u32, &range);
         entry.insert(HubWatcher {
             range,

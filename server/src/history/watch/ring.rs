@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_batches_are_evicted() {
+    fn a_full_ring_evicts_its_oldest_event_batches() {
         let mut store = TestStore::new();
         let mut ring = Ring::default();
         assert!(ring.since(1, 10).is_none());

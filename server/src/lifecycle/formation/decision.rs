@@ -63,7 +63,8 @@ pub(super) fn decide<P: Display>(
         _ => None,
     });
     let running: Vec<_> = running.collect();
-    // Members without a leader may not know the newest changes.
+    // Only confirmed reports count, because a member without a leader may not know the newest
+    // membership changes.
     let is_confirmed =
         |(_, report): &&(&P, &MemberReport)| report.certainty == Certainty::Confirmed;
     let mut confirmed = running.iter().filter(is_confirmed);
@@ -102,7 +103,7 @@ fn without_cluster<P: Display>(
     answers: &[(P, Result<PeerAnswer, impl Display>)],
 ) -> Decision {
     let wait = |why: &str| Decision::Wait(why.to_owned());
-    // A node may have several addresses.
+    // Keyed by node id, because one node may answer at several addresses.
     let mut nodes = BTreeMap::new();
     let mut silent = Vec::new();
     for (place, answer) in answers {
@@ -496,7 +497,7 @@ mod tests {
     }
 
     #[test]
-    fn exactly_one_cluster_is_formed() {
+    fn new_nodes_form_exactly_one_cluster_despite_restarts_and_inconsistent_dns() {
         let mut formed_early = [0, 0];
         let mut splits = 0;
         for seed in 1..=500 {

@@ -85,7 +85,8 @@ pub(crate) async fn leave_if_retired(service: &Service) {
     service.send_away().await;
     let mut last = ApiError::Timeout;
     let ask = async {
-        // The cluster makes one membership change at a time, and only if it keeps a quorum.
+        // Retry the removal, because the cluster makes one membership change at a time, and only if
+        // it keeps a quorum.
         while let Err(error) = service
             .change_for(&Arc::default(), Change::Remove(node.member_id()))
             .await

@@ -165,7 +165,7 @@ async fn step(
     let (mut entries, revision) = registry.entries().await?;
     let place = entries.iter().position(|entry| entry.id == own.id);
     match place {
-        // Two members with the same URLs have the same id.
+        // Another member has registered this id. Members with the same URLs have the same id.
         Some(place) if entries[place].urls != own.urls => return Err(DiscoveryError::DuplicateId),
         Some(place) if place >= size => return Err(DiscoveryError::Full),
         Some(_) => {}

@@ -120,7 +120,7 @@ fn make(
         ] {
             let path = directory.join(name);
             let written = create_dirs(directory).and_then(|()| write(&path, &text));
-            // The node itself does not need these files.
+            // A failed write is only a warning, because the node itself does not need these files.
             if let Err(error) = written {
                 tracing::warn!("cannot write {}: {error}", path.display());
             }

@@ -20,7 +20,7 @@ const TLS: &str = "https://0.0.0.0:3";
 struct Case<'a> {
     port: Port,
     urls: &'a [&'a str],
-    /// Nothing, `cert-file` or `auto-tls`.
+    /// The flag that provides the port's certificate: `cert-file`, `auto-tls`, or empty for none.
     certificate: &'a str,
     has_ca: bool,
     /// A flag that admits only some certificates, or nothing.

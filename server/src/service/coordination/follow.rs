@@ -55,7 +55,8 @@ async fn follow(service: Guarded, keys: QueueKeys, shared: Arc<QueueState>, mut 
         let read = shared.read(&keys, &view);
         drop(permit);
         if let Err(error) = &read {
-            // The conversion reports any corruption, so that the member heals.
+            // `wire_error` is called for its side effect: it reports any corruption, so that the
+            // member heals.
             service.wire_error(error, &view);
         }
         drop(view);

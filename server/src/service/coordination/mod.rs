@@ -174,8 +174,8 @@ impl Guarded {
         let memory = self.memory.small_replies.try_acquire(value.len() / 1024)?;
         let service = self.clone();
         let keys = queue.keys.clone();
-        // The caller may cancel meanwhile. In that case, the ticket is dropped as soon as it is
-        // taken.
+        // The key is written in a separate task, because the caller may cancel meanwhile. In that
+        // case, the ticket is dropped as soon as it is taken.
         let taking = async move {
             let _held = (memory, entry);
             Ticket::take(service, &keys, lease, &value, gives_up).await

@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deletion_wakes_only_the_next_waiter() {
+    fn deleting_a_lock_key_wakes_only_its_client_and_the_next_lock_holder() {
         let mut order = with_waiting(&["a", "b", "c", "d"]);
         assert_eq!(woken(&mut order, &[put("c", 2, 2)]), ["c"]);
         let others = [put("a", 3, 3), put("b", 4, 4), put("d", 5, 5)];

@@ -152,7 +152,7 @@ impl Drop for LockQueue {
     fn drop(&mut self) {
         self.follower.abort();
         let mut open = self.service.queues.open.lock();
-        // A new queue may have taken the place of this one.
+        // Remove only a dead entry, because a new queue with this name may have replaced this one.
         if open
             .get(&self.name)
             .is_some_and(|queue| queue.strong_count() == 0)

@@ -90,7 +90,8 @@ impl Ticket {
         let view = service.node.view();
         let created = view.get(&ticket.key, |kv| kv.create_revision);
         let created = created.map_err(|error| service.wire_error(&error, &view))?;
-        // If the key has been deleted, a newer key may have the same name.
+        // Ignore a key that was created after this request's write: the request's key was deleted,
+        // and a newer key has the same name.
         let created = created.filter(|created| *created <= ticket.changed);
         ticket.created = created.ok_or(ApiError::SessionExpired)?;
         Ok(ticket)

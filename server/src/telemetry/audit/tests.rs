@@ -21,7 +21,7 @@ fn record(log: &AuditLog, request: &str) {
     log.record(&Origin::default(), request, "ok");
 }
 
-/// Returns the field of each line.
+/// Returns the field `name` of each line of an audit log file.
 fn field(path: &Path, name: &str) -> Vec<Value> {
     let text = std::fs::read_to_string(path).unwrap();
     let lines = text.lines().map(|line| {
@@ -179,7 +179,7 @@ fn a_blocked_file_delays_no_request_and_dropped_lines_are_reported() {
 }
 
 #[test]
-fn a_file_that_cannot_be_opened_fails_startup() {
+fn an_audit_log_that_cannot_be_opened_fails_startup() {
     let missing = Path::new("/no/such/directory/audit");
     let error = AuditLog::start(&options(missing)).err().unwrap();
     assert_eq!(error.kind(), ErrorKind::NotFound);

@@ -40,7 +40,7 @@ impl Journal {
         let length = (line.len() as u64).to_le_bytes();
         let message = [fields.as_bytes(), &length, line, b"\n"].concat();
         let sent = self.socket.send(&message).or_else(|_| {
-            // The journal may have been restarted.
+            // Reconnect and retry, because journald may have been restarted.
             self.socket.connect(&self.path)?;
             self.socket.send(&message)
         });

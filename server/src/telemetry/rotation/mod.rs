@@ -123,7 +123,7 @@ impl RotatingFile {
     /// Starts a new file, and removes the oldest one if there are too many.
     fn rotate(&mut self) -> io::Result<()> {
         let named = |end: &str| self.path.with_added_extension(end);
-        // If this fails, the old files stay as they are.
+        // The new file is created first, so that the old files stay as they are if that fails.
         let new = named("new");
         let full = named("full");
         let mode = self.file.metadata()?.permissions().mode() & 0o777;

@@ -161,7 +161,7 @@ fn a_broken_snapshot_chain_is_not_continued_and_starts_no_new_backup_history() {
     assert!(exists(&cluster, "backup/000002"));
     assert_eq!(keys_of(&cluster, "backup").unwrap(), "a b");
 
-    // The same holds if the last file is lost while the continuous backup runs.
+    // A new chain also begins if the last file is lost while the continuous backup runs.
     fs::remove_file(files(&cluster).pop_last().unwrap().0).unwrap();
     follower.await_line("000003 begins");
     assert_eq!(keys_of(&cluster, "backup").unwrap(), "a b");

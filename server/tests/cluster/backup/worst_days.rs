@@ -156,7 +156,7 @@ impl Day {
             context(&error)
         );
         if error.contains("`snapshot restore ") {
-            // An earlier chain may be damaged too.
+            // The advised restore may fail, because an earlier chain may be damaged too.
             if let Ok((new, _)) = restored_with_output(&self.cluster, &advice_in(&error)) {
                 assert!(
                     self.states.contains(&state(&new).await),

@@ -214,7 +214,7 @@ fn the_v2_api_has_the_same_users() {
     assert_eq!(ask(joe, "GET", "/v2/keys/d/x", "").0, 200);
     assert_eq!(ask(joe, "GET", "/v2/keys/a", "").0, 401);
     assert_eq!(ask(joe, "GET", "/v2/keys/?recursive=true", "").0, 401);
-    // The same user in the other API.
+    // The same user has the same permissions in the v3 API.
     assert_eq!(post_as(member, joe, "kv/range", r#"{"key":'/d/x'}"#).0, 200);
     assert_eq!(post_as(member, joe, "kv/range", r#"{"key":'/a'}"#).0, 403);
     // As in etcd, the role's key pattern covers the directory `/d/` with its slash, but not the key

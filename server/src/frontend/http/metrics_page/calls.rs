@@ -66,7 +66,7 @@ pub(super) fn calls(page: &mut Page, service: &Service) {
 }
 
 /// Returns the number of finished requests for each status code. Codes that never occurred are
-/// omitted, except for two, so that success and failure rates always exist.
+/// omitted, except for `OK` and `UNAVAILABLE`, so that success and failure rates always exist.
 fn handled(method: Method, counters: &MethodCounters) -> impl Iterator<Item = (String, u64)> {
     let codes = CODES.iter().zip(&counters.handled).enumerate();
     codes.filter_map(move |(number, (code, count))| {

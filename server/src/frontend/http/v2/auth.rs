@@ -192,7 +192,7 @@ async fn switch(service: &Guarded, auth: &Auth, method: &Method) -> AuthResult {
         }
         (&Method::PUT, false) => {
             if auth.role(GUEST).is_none() && auth.user(GUEST).is_none() {
-                // As in etcd, guests may use all keys until this is changed.
+                // As in etcd, guests may use all keys until an operator changes the role `guest`.
                 add_role(service, GUEST, &everything()).await?;
                 add_user(service, GUEST, String::new(), &[GUEST.to_owned()]).await?;
             }

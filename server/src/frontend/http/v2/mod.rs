@@ -65,8 +65,8 @@ pub(super) async fn answer(
     let user = peer.user(&service.http.cors, request.headers());
     let is_user = |name: &&str| service.node.auth().user(name).is_some();
     let needs_newest_users = match credentials {
-        // A write is applied only if it names the user's newest password change, and the password
-        // may have been set again to the same text.
+        // A write with a password needs up-to-date users. It is applied only if it names the user's
+        // newest password change, and the password may have been set again to the same text.
         Credentials::Password(..) => !request.method().is_safe(),
         _ => user.is_some_and(|name| !is_user(&name)) && guest(service).is_some(),
     };

@@ -78,8 +78,8 @@ pub(super) async fn write(
                 times.insert(lease, NodeEnd { at, ttl });
             }
             if write.ttl == Some(0) {
-                // A TTL of 0 expires the key at once. If this fails, the lease expires after a
-                // second.
+                // A TTL of 0 expires the key at once, by revoking its lease. If the revocation
+                // fails, the lease expires after a second.
                 let revoke = LeaseRevokeRequest { id: lease };
                 let _ = service.write(&Command::LeaseRevoke(revoke)).await;
             }

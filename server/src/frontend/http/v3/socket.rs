@@ -63,8 +63,8 @@ pub(super) async fn accept(
     peer: &Peer,
     terms: Terms,
 ) -> Reply {
-    // Clients have a timeout only for the handshake. After it, a watch would wait silently for a
-    // leader.
+    // Refuse a watch during the handshake if this member has not reached a leader yet. Clients have
+    // a timeout only for the handshake, so later the watch would wait silently.
     if Method::of_path(path) == Some(Method::Watch)
         && !service.is_ready()
         && let Err(error) = service.confirm_rights().await

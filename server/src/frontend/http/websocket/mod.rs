@@ -61,7 +61,7 @@ impl WebSocket {
         let input = Metered::new(input, service, &account, limit);
         let frames = ServerBuilder::new()
             .limits(Limits::default().max_payload_len(Some(limit)))
-            // Some clients treat each frame as a message.
+            // Never fragment outgoing messages, because some clients treat each frame as a message.
             .config(Config::default().frame_size(usize::MAX))
             .serve(tokio::io::join(input, output));
         Self {
