@@ -451,7 +451,7 @@ fn kill_again_and_again(kind: &str) {
             *number = found;
         }
         let expected: Model = models.iter().flat_map(|(_, model)| model.clone()).collect();
-        // `assert_eq!` would print megabytes.
+        // Compares with `assert!`, because a failing `assert_eq!` would print megabytes.
         assert!(store.all() == expected, "{place}: not what was written");
         compacted = told.compacted.max(compacted);
         if let Store::Db(db) = &store {

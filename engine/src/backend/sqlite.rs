@@ -200,7 +200,7 @@ impl View for SqliteView {
 }
 
 impl SqliteView {
-    /// Returns the first entries within the bounds.
+    /// Returns up to `limit` entries between `start` and `end`, in the order of `direction`.
     fn chunk(
         &self,
         start: &Bound<Vec<u8>>,

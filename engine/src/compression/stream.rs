@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_that_needs_a_larger_window_is_refused() {
+    fn a_zstd_frame_that_needs_a_window_above_1_mib_is_refused() {
         // A zstd frame: the magic number, no flags, the exponent of the window, and a block that
         // repeats one byte 5 times.
         let frame = |window_log: u8| {

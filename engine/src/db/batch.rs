@@ -145,7 +145,7 @@ impl WriteBatch {
         self.adds
     }
 
-    /// Adds the record to `group`.
+    /// Appends this batch's log record to `group`.
     pub(super) fn log(&self, group: &mut Group) -> Result<()> {
         let length = (self.bytes.len() as u32).to_le_bytes();
         let parts: &[&[u8]] = if self.tables.is_empty() {
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_records_are_refused() {
+    fn malformed_log_records_of_batches_are_refused() {
         let decode = |payload| {
             let batch = Logged {
                 lsn: 7,

@@ -197,7 +197,8 @@ impl<T> Gate<T> {
         } else {
             (waiting >= flow.room_bytes).then_some(CheckpointReason::HeldPages)
         };
-        // If the check fails, the checkpoint runs and reports the error.
+        // A checkpoint is due only if it would release some of the log. If `can_release` fails, the
+        // checkpoint runs and reports the error.
         reason.filter(|_| self.can_release(&flow).unwrap_or(true))
     }
 

@@ -288,7 +288,7 @@ impl Kv {
     /// Returns the errors of [`Db::backup`](super::Db::backup).
     pub fn backup(&self, to: impl AsRef<Path>) -> Result<()> {
         let state = self.snapshot()?.state;
-        self.check()?; // The copy gets new checksums.
+        self.check()?; // The copy's new checksums would hide any damage.
         backup::write(&*state, to.as_ref(), &self.options, identity::KV)
     }
 

@@ -180,7 +180,7 @@ impl<T: Send + 'static> OpenStore<T> {
             tracing::warn!("cannot shrink the log: {error}");
         }
         let durable = match self.gate.checkpoint() {
-            // The log has everything since the last checkpoint.
+            // Skipping the checkpoint loses nothing: the log has every write since the last one.
             Err(error) if error.is_no_space() => {
                 tracing::warn!("closing without a checkpoint: {error}");
                 return Ok(());
@@ -212,7 +212,8 @@ impl<T: Send + 'static> OpenStore<T> {
         self.scrub = None;
         let wal = self.log.take()?.join();
         for thread in self.threads.drain(..) {
-            // A thread that panicked has stopped the store.
+            // A panic is ignored here, because the thread that panicked has already stopped the
+            // store.
             let _ = thread.join();
         }
         wal.ok()

@@ -67,7 +67,7 @@ impl<T> Waiter<T> {
 
     pub(super) fn answer(self, answer: Result<T>) {
         *lock(&self.slot.answer) = Some(answer);
-        // `drop` wakes the caller.
+        // Dropping `self` here wakes the caller that waits for the answer.
     }
 }
 

@@ -96,7 +96,7 @@ pub(super) fn open<S: BatchStore>(
     let (mut store, mut replayed, error) = replay.finish();
     match error {
         Some(error) if error.is_no_space() || error.damage().is_some() => {
-            drop(wal); // It locks its segments.
+            drop(wal); // Unlocks the segments, so that the second pass can reopen the log.
             let mut second = SecondPass::new(&mut store, disk.is_frozen())?;
             (wal, _) = open_log(&mut |lsn, kind, bytes| second.visit(lsn, kind, bytes))?;
             second.result?;

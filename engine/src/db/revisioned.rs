@@ -348,7 +348,7 @@ impl Db {
     pub fn backup(&self, to: impl AsRef<Path>) -> Result<()> {
         let backend = self.store.gate().backend();
         let state = backend.snapshot()?;
-        backend.check()?; // The copy gets new checksums.
+        backend.check()?; // The copy's new checksums would hide any damage.
         backup::write(&*state, to.as_ref(), &self.options, identity::DB)
     }
 

@@ -90,7 +90,8 @@ impl<'k> Transaction<'k> {
                 self.kv.before_commit.store(Some(Arc::new(before)));
                 let published = batch.publish(applied);
                 if published.is_ok() {
-                    // No write may build on changes that a crash would undo.
+                    // A failed checkpoint stops the store, because no write may build on changes
+                    // that a crash would undo.
                     let checkpoint = gate.checkpoint();
                     checkpoint.inspect_err(|error| gate.stop(&error.to_string()))?;
                 }

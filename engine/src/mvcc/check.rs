@@ -283,7 +283,7 @@ impl Check<'_> {
             };
             rule(follows, "a revision is missing before it")?;
             if !is_compacted {
-                // Revision 1 is the empty store.
+                // Revision 1 is the empty store, so the totals before the first change are 0.
                 let first = (revision == Revision::first_of(2)).then_some(RunningSums::default());
                 let before = previous.map(|(_, sums)| sums).or(first);
                 self.change(revision, log_key, &change, before)?;
@@ -324,7 +324,7 @@ impl Check<'_> {
         let replaced = replaced.flatten();
         let version = version_at(self.read, change.key, revision)?;
         let new = version.as_ref().and_then(|version| version.record());
-        // If there is no version, the tombstone is missing.
+        // Finding no version at all means that the key's tombstone is missing.
         let reached = new.is_some_and(|new| new.modified == revision);
         rule(reached, "not reachable from the newest version of the key")?;
         let Some(new) = new else { return Ok(()) };

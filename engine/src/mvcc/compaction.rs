@@ -224,7 +224,8 @@ fn drop_replaced(
         },
     )?;
     remove_tombstones(batch, &tombstones)?;
-    // Entries that shrink in place would leave their pages mostly empty.
+    // The entries are deleted and then put again, because shrinking them in place would leave their
+    // pages mostly empty.
     for (key, _) in &stripped {
         batch.delete(UNDO_LOG, key)?;
     }

@@ -96,7 +96,7 @@ pub(super) fn has_metadata(beginning: &[u8]) -> bool {
     VersionRecord::decode(beginning).is_some_and(|record| !record.live || record.hash.is_some())
 }
 
-/// Whether the first bytes of a UNDO_LOG entry hold everything but the value.
+/// Whether the first bytes of an UNDO_LOG entry hold everything but the value.
 pub(super) fn has_all_metadata(beginning: &[u8]) -> bool {
     LogEntry::decode(beginning).is_some_and(|change| has_metadata(change.undo))
 }

@@ -233,7 +233,7 @@ pub(super) fn walk_at(
         return Ok(None);
     }
     if budget.is_of_txn() && budget.is_spent() {
-        return Ok(Some(Vec::new())); // a transaction does not continue
+        return Ok(Some(Vec::new())); // a placeholder key: a transaction never resumes a read
     }
     let direction = way.direction;
     let mut walk = OldWalk {
@@ -302,7 +302,7 @@ struct OldWalk<'r, 'v> {
     end: Option<Option<Vec<u8>>>,
 }
 
-/// Deleted keys in order.
+/// The next deleted keys that a range read at an old revision has fetched, in scan order.
 struct DeadChunk {
     keys: Vec<Vec<u8>>,
     /// The key after which the scan for deleted keys must resume, or `None` if it reached the end of the

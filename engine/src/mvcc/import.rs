@@ -138,7 +138,8 @@ impl BatchWriter<'_> {
         Ok(life == next.unwrap_or((kv.mod_revision, 1)))
     }
 
-    /// Deletes a key. Returns whether it existed. If not, the deletion is still an event.
+    /// Deletes a key, and returns whether it existed. The deletion is recorded as an event even if
+    /// the key did not exist.
     fn import_deletion(&mut self, key: &[u8]) -> Result<bool> {
         let budget = &mut ReplyBudget::new(&self.state, false, 0);
         if self

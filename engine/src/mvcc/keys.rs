@@ -45,7 +45,7 @@ impl Revision {
         key
     }
 
-    /// Reads a UNDO_LOG key. Returns `None` if it is not a revision.
+    /// Decodes an UNDO_LOG key. Returns `None` if it is not a revision.
     pub(super) fn from_log_key(key: &[u8]) -> Option<Self> {
         let key: &LogKey = key.try_into().ok()?;
         let (main, sub) = key.split_first_chunk::<8>()?;

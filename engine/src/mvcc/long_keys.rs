@@ -98,7 +98,7 @@ fn entry_of(node: u64, rest: &[u8]) -> Vec<u8> {
     [&[TAG][..], &node.to_be_bytes(), chunk, mark].concat()
 }
 
-/// Returns the bounds from `start` to `end` in `direction`.
+/// Returns the lower and upper bound of a scan that runs from `start` to `end` in `direction`.
 fn directed<'k>(start: Bound<&'k [u8]>, end: Bound<&'k [u8]>, direction: Direction) -> Bounds<'k> {
     match direction {
         Direction::Forward => (start, end),
@@ -350,7 +350,8 @@ impl Snapshot for LongKeys<Arc<dyn Snapshot>> {
 }
 
 impl LongKeys<Box<dyn Batch + '_>> {
-    /// Removes the key with `rest` below `node`, and the nodes that become empty.
+    /// Removes the key whose part below trie node `node` is `rest`, and the nodes that become
+    /// empty. Returns whether the key existed.
     fn remove(&mut self, node: u64, rest: &[u8]) -> Result<bool> {
         if rest.len() > CHUNK_BYTES {
             let Some(child) = self.child(node, rest)? else {

@@ -79,7 +79,7 @@ impl Anchors {
             varint::put(out, (modified.main - anchor.main) as u64);
             varint::put(out, u64::from(anchor.sub));
         }
-        // At most 10 anchors of at most 15 bytes.
+        // The length fits into a byte: there are at most 10 anchors of at most 15 bytes each.
         out[length_at] = (out.len() - length_at - 1) as u8;
     }
 }
@@ -405,7 +405,7 @@ mod tests {
             ..version
         };
         version.encode(None, &mut hashed).unwrap();
-        // The flag, and 16 bytes behind the lease.
+        // A stored hash sets a flag, and adds 16 bytes after the lease.
         let mut expected = b"\x0b\xac\x02\x02\x01\x02\x05\x09\x02\x01".to_vec();
         expected.extend_from_slice(&[0; 14]);
         expected.push(b'v');
@@ -486,7 +486,7 @@ mod tests {
         assert_eq!(VersionRecord::decode(b"\x00\x01\x00\x01trailing"), None);
         assert_eq!(LogEntry::decode(&[0; 16]), None);
         assert_eq!(LogEntry::decode(&[0x0e; 40]), None);
-        // No history, and a key that is too long.
+        // An entry with 0 history bytes, whose key length points past its end.
         let mut long_key = vec![0; HISTORY_AT + 1];
         long_key.push(5);
         assert_eq!(LogEntry::decode(&long_key), None);

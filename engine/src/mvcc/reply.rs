@@ -65,7 +65,7 @@ impl ReplyBudget {
         Some(kv.to_owned())
     }
 
-    /// Counts `bytes` that a range added.
+    /// Charges the `bytes` that a range read has added to the reply.
     pub(super) fn take(&mut self, bytes: usize) {
         self.range_bytes = self.range_bytes.saturating_sub(bytes);
         self.used += bytes;

@@ -245,7 +245,8 @@ impl Store {
             txn.publish(as_of).map(|_| more)
         };
         match step(added.doubled()) {
-            // A compaction step copies the pages that it changes, so a small one may still fit.
+            // On a full disk, retries with the smallest budget. A compaction step copies the pages
+            // that it changes, so a small step may still fit.
             Err(MvccError::Backend(error)) if is_compacting && error.is_no_space() => {
                 step(CompactBudget::MIN)
             }

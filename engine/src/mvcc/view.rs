@@ -98,7 +98,7 @@ impl View {
             ReadAt::Latest => return Ok(self.state.hash),
             ReadAt::Revision(revision) => revision,
         };
-        // Revision 1 is the empty store.
+        // No change is found at revision 1, which is the empty store and has the hash 0.
         let hash = newest_change(self.read(), revision, LogEntry::hash_of)?;
         Ok(hash.unwrap_or(0))
     }

@@ -187,7 +187,8 @@ fn decompress(block: &[u8], calls: &mut Vec<u8>) -> Result<(), TraceFault> {
     Ok(())
 }
 
-/// Fails, with its position, at the first call that is invalid or out of place.
+/// Validates the encoded calls. Fails with the offset of the first call that is invalid or out of
+/// order.
 fn check_calls(calls: &[u8]) -> Result<(), (usize, TraceFault)> {
     let mut rest = calls;
     let mut order = CallOrder::default();

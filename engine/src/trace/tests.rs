@@ -73,7 +73,7 @@ fn a_trace_encodes_to_its_golden_bytes() {
 }
 
 #[test]
-fn each_truncation_and_each_flipped_bit_is_an_error_at_its_block() {
+fn each_truncation_and_each_flipped_bit_of_a_trace_is_an_error_at_its_block() {
     let file = file_of(&samples().1.concat());
     let last_block = file.len() - 8;
     for at in 0..file.len() {

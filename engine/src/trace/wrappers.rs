@@ -314,8 +314,8 @@ impl Batch for Recorded<Box<dyn Batch + '_>, BatchNotes<'_>> {
     fn publish(self: Box<Self>, applied: Applied) -> Result<()> {
         let Self { mut notes, inner } = *self;
         notes.tape.begin_publication();
-        // The batch reaches the in-memory trace after the engine's lock is free, so there must be
-        // only one writer.
+        // The batch's calls are appended to the trace only after the engine has released its writer
+        // lock. Their order is therefore right only with a single writer thread.
         inner.publish(applied)?;
         notes.end = Call::Publish;
         Ok(())

@@ -33,7 +33,7 @@ fn a_store_opens_and_grows_in_8_gib_of_address_space() {
     assert!(dir.path().join("store").exists(), "{text}");
 }
 
-/// Runs in the process with the limit.
+/// Opens and grows a store. Runs in the child process whose address space is limited.
 fn open_and_grow(path: &Path) {
     let open = || Btree::open(&PsyncDisk::new(), path, Options::default());
     let first = open().expect("a new store");
@@ -84,7 +84,8 @@ fn outgrow_maps(disk: &dyn Disk, path: &Path) -> Btree {
     store
 }
 
-/// An emulator such as qemu-user 7.2 takes memory for each mapped page.
+/// The mapping must be small, because an emulator such as qemu-user 7.2 uses memory for each mapped
+/// page.
 #[test]
 fn an_empty_store_maps_little_address_space() {
     let dir = tempfile::tempdir().expect("a directory");

@@ -105,7 +105,7 @@ fn a_bulk_append_stores_the_same_entries_as_puts() {
 }
 
 #[test]
-fn an_oversized_entry_is_rejected_before_anything_is_changed() {
+fn a_bulk_append_with_an_oversized_key_is_rejected_and_changes_nothing() {
     let disk = new_disk(false);
     let store = open(&disk).expect("a new store");
     let mut batch = store.begin().expect("a batch");

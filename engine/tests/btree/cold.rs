@@ -1,5 +1,5 @@
 //! Tests of stores that are mostly absent from the page cache.
-#![allow(unsafe_code)] // taking a file out of the page cache; a map to look at
+#![allow(unsafe_code)] // to evict a file from the page cache
 
 use std::fs::File;
 use std::ops::{Bound, ControlFlow};
@@ -224,7 +224,7 @@ fn a_cold_get_reads_only_its_pages_and_a_segment_trailer() {
     if let Some(sparse) = pages_read(0)
         && rustix::param::page_size() == PAGE_BYTES
     {
-        // A branch, a leaf, the value and the segment's checksum trailer.
+        // The get reads a branch, a leaf, the value's page and the segment's checksum trailer.
         assert!(sparse <= 4, "{sparse} pages");
         assert!(pages_read(KEYS.into()) >= Some(16));
     }

@@ -316,7 +316,7 @@ fn decoding_mutated_pages_never_panics() {
             let mut mutated = bytes[page * PAGE_BYTES..].to_vec();
             mutated.truncate(3 * PAGE_BYTES);
             for _ in 0..=random.below(4) {
-                // Usually the header and the slots.
+                // Most mutations hit the page's header or its slots.
                 let limit = [32, 200, PAGE_BYTES][random.below(3)];
                 mutated[random.below(limit)] = random.number() as u8;
             }

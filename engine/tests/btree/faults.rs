@@ -114,7 +114,7 @@ fn any_failed_write_or_sync_makes_the_store_reject_further_writes() {
                 "{text}"
             );
             readable(&store, &known);
-            // The disk works again, but it may have lost data.
+            // The disk works again, but it may have lost data, so the store still rejects writes.
             disk.clear_faults();
             let refused = store.begin().map(drop).expect_err("no more batches");
             assert!(matches!(&refused, BackendError::Latched(text) if text.contains("os error 5")));
@@ -209,7 +209,7 @@ fn a_full_disk_fails_only_the_current_batch() {
     assert!(hits >= 2, "ENOSPC was hit {hits} times only");
 }
 
-/// The unwritten pages are far from those of the next batch.
+/// The pages that the full disk left unwritten lie far from those that the next batch changes.
 #[test]
 fn the_next_checkpoint_writes_the_pages_that_a_full_disk_left_unwritten() {
     let disk = new_disk(false);

@@ -92,7 +92,7 @@ fn leaves_with_large_cells_agree_with_a_sorted_map() {
             let mut batch = store.begin().expect("a batch");
             for _ in 0..30 {
                 let mut key = match random.below(8) {
-                    // A key that shares nothing with most of its leaf.
+                    // A key without the common prefix that most keys of its leaf have.
                     0 => vec![random.number() as u8],
                     _ => prefix.clone(),
                 };

@@ -33,7 +33,7 @@ fn steps_beside_a_writer(bytes: u64) -> Vec<(u64, Duration)> {
     let (end, ended) = mpsc::channel();
     let ended = Mutex::new(ended);
     hooked.write_back = Arc::new(move |length| {
-        // Shorter writes are the meta page, or the end of the file.
+        // Write-backs below 1 MiB are ignored: they cover a meta page, or the end of the file.
         if length >= MIB {
             started.send(length).expect("the test listens");
             ended.lock().unwrap().recv().expect("the test answers");

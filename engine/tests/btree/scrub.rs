@@ -54,7 +54,7 @@ fn two_hundred_flipped_bits_are_each_found_and_named_and_never_served() {
         let at = page * PAGE_BYTES + random.below(PAGE_BYTES);
         let (first, length) = named_page(&disk, page);
         if at >= first * PAGE_BYTES + length {
-            continue; // behind the value's end there is nothing
+            continue; // the bytes after the end of the value are unused
         }
         flips += 1;
         let named = format!("page {first} ");

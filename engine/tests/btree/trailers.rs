@@ -121,7 +121,7 @@ fn corruption_in_one_page_of_a_segment_leaves_its_other_pages_readable() {
 }
 
 #[test]
-fn corruption_in_a_trailer_is_harmless() {
+fn corruption_in_a_segment_trailer_leaves_all_values_readable() {
     let disk = build(200);
     let trailer = offset_of(&disk, 0) + CONTENT_BYTES;
     for at in (0..TRAILER_BYTES).step_by(3) {
@@ -197,7 +197,7 @@ fn a_trailer_covers_values_written_in_many_batches_and_across_a_reopen() {
 }
 
 #[test]
-fn a_dropped_batch_leaves_no_trace_in_a_trailer() {
+fn a_dropped_batch_does_not_affect_the_checksums_in_a_segment_trailer() {
     let disk = build(20);
     let store = open(&disk).unwrap();
     for numbers in [20..60, 60..100] {
@@ -232,7 +232,7 @@ fn a_garbage_collection_moves_only_the_intact_values_of_a_damaged_segment() {
     let disk = build(1000);
     let start = offset_of(&disk, 0);
     let store = open(&disk).unwrap();
-    // The page changes after its first read.
+    // The page is corrupted after a read has already verified it.
     assert_eq!(unreadable(&store, 0..10), []);
     flip(&disk, offset_of(&disk, 6));
     write(&store, |batch| {

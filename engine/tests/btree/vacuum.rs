@@ -191,7 +191,7 @@ fn batches_continue_while_the_file_is_truncated() {
         };
         put(0..100);
         let grower = scope.spawn(move || put(100..20_000));
-        // Time for the batch to use up the free pages, and to wait.
+        // Gives the batch time to use up the free pages and to block.
         std::thread::sleep(Duration::from_millis(100));
         assert!(!checkpoint.is_finished());
         drop(end);
@@ -431,7 +431,8 @@ fn on_a_full_disk_packing_resumes_after_checkpoints_unless_they_free_nothing() {
         let mut test = Test::new(0, 0, |_| true);
         put_values(&mut test, 1, u16::MAX, 60);
         for residue in 0..6 {
-            // In small steps, so that the file has few free pages.
+            // The keys are deleted in small batches with checkpoints between them, so that the file
+            // has few free pages.
             for part in 0..8 {
                 test.batch(|batch, model| {
                     let is_chosen =
@@ -454,7 +455,7 @@ fn on_a_full_disk_packing_resumes_after_checkpoints_unless_they_free_nothing() {
     }
 }
 
-/// A checkpoint and a shutdown wait for at most one step.
+/// With truncation in steps, a checkpoint or a shutdown waits for at most one step.
 #[test]
 fn checkpoints_do_not_truncate_the_file_if_the_caller_truncates_it_in_steps() {
     const STEP: u64 = 256 << 10;

@@ -341,7 +341,7 @@ fn unique(seed: u64, length: usize) -> Vec<u8> {
 
 #[test]
 fn a_deletion_after_a_restart_does_not_compress_the_deleted_values_again() {
-    // Few keys are deleted at once, and many in the background.
+    // A deletion of 5 keys is carried out immediately, and one of 1500 partly in the background.
     for (keys, length) in [(5, 500), (5, 2000), (1500_u16, 500), (1500, 2000)] {
         for options in [with_deltas(), options(Compression::None)] {
             let dir = tempfile::tempdir().unwrap();
@@ -392,7 +392,7 @@ fn a_range_deletion_that_begins_with_many_short_values_counts_its_bases_as_dead(
 }
 
 #[test]
-fn a_kv_that_is_opened_only_briefly_does_not_accumulate_bases() {
+fn a_kv_that_is_opened_only_briefly_does_not_accumulate_delta_bases() {
     let dir = tempfile::tempdir().unwrap();
     for round in 0..12 {
         let kv = Kv::open(&dir, with_deltas()).unwrap();
@@ -425,7 +425,8 @@ fn a_compaction_counts_the_bases_of_replaced_and_deleted_values_of_any_size_as_d
                 db.put(key, &unique(seed, length)).unwrap();
             }
             remove(&db, &keys);
-            // This sweep finds all bases in use by the history, and resets the count.
+            // The vacuum below sweeps the bases. It finds that the history uses all of them, and
+            // resets the count of dead bytes.
             while db.view().compaction_pending() {
                 std::thread::yield_now();
             }
@@ -434,7 +435,7 @@ fn a_compaction_counts_the_bases_of_replaced_and_deleted_values_of_any_size_as_d
             while db.view().compaction_pending() {
                 std::thread::yield_now();
             }
-            // A background sweep may have removed them already.
+            // All remaining bases count as dead. A background sweep may already have removed them.
             let stats = db.value_stats();
             assert!(stats.deltas >= 4, "{stats:?}");
             assert_eq!(

@@ -84,7 +84,7 @@ fn a_bulk_load_packs_its_pages_densely() {
 }
 
 #[test]
-fn unsorted_entries_are_rejected() {
+fn a_bulk_load_rejects_unsorted_entries() {
     let kv = kv_on(&SimDisk::new()).unwrap();
     for (keys, wrong) in [
         (&[&b"a"[..], b"b", b"b"][..], 2),

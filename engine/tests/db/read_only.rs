@@ -1,5 +1,5 @@
 //! A read-only store has all acknowledged writes, and changes no file.
-#![allow(unsafe_code)] // root gives up its rights
+#![allow(unsafe_code)] // to drop root's privileges with `setuid`
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -17,7 +17,7 @@ fn state(dir: &Path) -> Vec<(SystemTime, Option<Vec<u8>>, PathBuf)> {
 }
 
 #[test]
-fn an_unclosed_store_is_read_completely_and_left_unchanged() {
+fn a_read_only_open_of_an_unclosed_store_sees_all_writes_and_changes_no_file() {
     let dir = tempfile::tempdir().unwrap();
     let db = Db::open(&dir, Options::default()).unwrap();
     let first = db.put(b"key", b"checkpointed").unwrap();
@@ -106,7 +106,7 @@ fn read_only_opens_can_share_a_store_with_each_other_but_not_with_a_writer() {
 }
 
 #[test]
-fn a_missing_store_is_not_created() {
+fn a_read_only_open_does_not_create_a_missing_store() {
     let dir = tempfile::tempdir().unwrap();
     Kv::open_read_only(&dir, options()).unwrap_err();
     Kv::open_read_only(dir.path().join("missing"), options()).unwrap_err();

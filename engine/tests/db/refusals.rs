@@ -100,7 +100,7 @@ fn a_kv_and_a_db_cannot_open_each_others_files() {
 }
 
 #[test]
-fn errors_do_not_mention_a_server() {
+fn errors_of_an_embedded_store_do_not_mention_a_server() {
     let db = db_on(&SimDisk::new()).unwrap();
     let long = db.put(&[7; 1921], b"").unwrap_err();
     assert_eq!(long.api(), Some(ApiError::RequestTooLarge));
@@ -119,7 +119,7 @@ fn errors_do_not_mention_a_server() {
 }
 
 #[test]
-fn damage_is_reported_without_mentioning_members() {
+fn an_embedded_store_reports_log_damage_without_mentioning_cluster_members() {
     let disk = SimDisk::new();
     let db = db_on(&disk).unwrap();
     for number in 0..40u8 {

@@ -63,10 +63,10 @@ fn a_closed_store_has_nothing_to_replay() {
     db.check().unwrap();
 }
 
-/// Batches in a checkpoint are not replayed, because a second change would be a second
-/// revision.
+/// Batches in a checkpoint are not replayed, because applying a batch again would create further
+/// revisions.
 #[test]
-fn no_batch_is_applied_twice() {
+fn recovery_applies_no_batch_twice() {
     let disk = SimDisk::new();
     let db = db_on(&disk).unwrap();
     let mut batch = WriteBatch::new();

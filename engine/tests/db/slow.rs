@@ -143,7 +143,7 @@ fn batches_logged_during_a_checkpoint_are_kept() {
 }
 
 #[test]
-fn closing_stops_the_truncation_after_its_current_step() {
+fn closing_a_store_stops_the_truncation_of_its_file_after_the_current_step() {
     let mut disk = HookedDisk::new(SimDisk::new(), "tree.btree");
     let steps = Arc::new(AtomicU64::new(0));
     let counted = Arc::clone(&steps);

@@ -259,7 +259,7 @@ fn calls_that_would_wait_for_their_own_transaction_fail() {
     kv.checkpoint().unwrap();
     kv.check().unwrap();
     std::thread::scope(|scope| {
-        // Other threads wait for their turn.
+        // A put from another thread waits until the transaction has committed.
         scope.spawn(|| kv.put(b"key", b"second").unwrap());
         let mut table = transaction.open_table("").unwrap();
         table.put(b"key", b"first").unwrap();

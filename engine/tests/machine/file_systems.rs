@@ -1,5 +1,5 @@
 //! Stores on small file systems of other kinds, on loop devices. Only root can mount them.
-#![allow(unsafe_code)] // a store to a map that finds no space
+#![allow(unsafe_code)] // to write through a memory map on a full disk
 
 use std::fs::File;
 use std::path::Path;

@@ -135,7 +135,8 @@ fn an_uncached_value_is_read_in_the_largest_requests_that_the_volume_allows() {
         return;
     };
     for (name, values, read) in READERS {
-        // This store has written its values, so it neither verifies them nor expects a miss.
+        // The store stays open after writing its values, so it neither verifies them nor expects a
+        // page-cache miss.
         let store = volume.open();
         fill(&store);
         volume.evict();

@@ -211,9 +211,9 @@ fn the_file_size_stays_proportional_to_the_live_data_under_overwrites() {
             batch.clear();
         }
     }
-    // Each second has a revision, which is compacted after the retention time. The target is for
-    // overwriting 100 % in an hour. A short run would not see anything then, so by default this
-    // takes 16 seconds.
+    // The revision of each second is noted, and compacted after the retention time. The size target
+    // assumes that all keys are overwritten once an hour. A short run would show nothing at that
+    // pace, so the default is once in 16 seconds.
     let overwrite_seconds = variable(OVERWRITE_SECONDS, 16);
     let per_second = keys / overwrite_seconds;
     // At a faster pace, everything may be replaced between two checkpoints, and again during one:
@@ -246,7 +246,7 @@ fn the_file_size_stays_proportional_to_the_live_data_under_overwrites() {
         // A short run goes twice as fast.
         let due = Duration::from_millis(if seconds > 60 { 1000 } else { 500 } * second);
         std::thread::sleep(due.saturating_sub(started.elapsed()));
-        // By then, the effects of filling the store are gone.
+        // The size is sampled only after a warm-up, when the effects of filling the store are gone.
         let is_settled = second > if seconds > 60 { 120 } else { 8 };
         if is_settled {
             let retained = (revisions.len() as u64 + 1) * per_second * (16 + VALUE_BYTES as u64);

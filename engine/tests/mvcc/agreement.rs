@@ -2,7 +2,7 @@
 //! without compression, however far each member's maintenance has progressed.
 
 #[path = "../../src/mvcc/tests/commands.rs"]
-#[allow(dead_code)] // its queries are for the model
+#[allow(dead_code)] // only the model tests use this module's queries
 mod commands;
 
 use proptest::prelude::*;

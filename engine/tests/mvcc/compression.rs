@@ -110,7 +110,8 @@ fn stores_with_and_without_compression_agree_on_everything() {
         for db in stores {
             db.close().expect("closed");
         }
-        // Swap the settings: each store must read the values that it has.
+        // Swaps the compression settings. Each store must still read the values that it wrote with
+        // the old setting.
         (kinds[0].2, kinds[1].2) = (kinds[1].2, kinds[0].2);
         kinds[3].1 = ["btree", "btree:deltas=true"][round % 2];
     }

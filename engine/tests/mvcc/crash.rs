@@ -156,7 +156,7 @@ impl Workload {
         if index < known.logged {
             return Err(format!("entry {} is lost: {index} is the last", known.logged).into());
         }
-        // One more entry may have been in progress.
+        // One unacknowledged entry may survive, because its write was in progress at the crash.
         if index > known.logged + 1 {
             return Err(format!("entry {index} came out of nothing").into());
         }

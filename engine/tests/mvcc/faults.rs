@@ -141,7 +141,8 @@ fn run_into_an_error(
     let stats = system.wal.stats();
     disk.clear_faults();
     let Err(error) = outcome else {
-        // If the next segment cannot be prepared, there is only a warning.
+        // The workload also succeeds if the error hit the preparation of the next log segment,
+        // which only causes a warning.
         return stats.prepare_failed.load(Relaxed) == 0;
     };
     let text = error.to_string();
@@ -152,7 +153,7 @@ fn run_into_an_error(
         "{on:?} {after}: {text}"
     );
     readable(&system, model, &progress);
-    // The disk works again, but it may have lost data.
+    // The disk works again, but it may have lost data, so writes are still rejected.
     for _ in 0..2 {
         let again = progress.run(&mut system, batches).expect_err("latched");
         let again = again.to_string();
@@ -169,7 +170,7 @@ fn run_into_an_error(
 
 #[test]
 #[ignore = "slow"]
-fn an_error_at_any_call_is_reported_and_stops_the_affected_component() {
+fn a_disk_error_at_any_call_is_reported_and_stops_writes_to_the_log_or_the_store() {
     let work = workload(3);
     for on in [FaultOn::Write, FaultOn::Sync, FaultOn::Allocate] {
         let mut hits = [0; 2];
@@ -269,7 +270,7 @@ fn an_error_in_any_directory_operation_loses_nothing() {
             readable(&system, &model, &progress);
             drop(system);
             comes_back(&disk, &model, &progress);
-            // A new process continues.
+            // After a restart, the workload runs to its end.
             let (mut system, _) = System::open(&disk).expect("opens");
             progress.applied = system.index();
             progress.logged = progress.applied;

@@ -385,7 +385,7 @@ mod deliberate_bugs {
     use varve_engine::mutations::{Mutation, switch_on};
 
     #[test]
-    fn each_deliberate_bug_is_found() {
+    fn random_runs_with_disk_faults_catch_each_deliberate_bug() {
         for (bug, symptom) in [
             (Mutation::GrowsInsidePage, "is damaged"),
             (Mutation::OlderMetaTrusted, "wrong value"),

@@ -29,7 +29,7 @@ fn key(number: usize) -> Vec<u8> {
     format!("key{:02}", number * 7 % 23).into_bytes()
 }
 
-/// Some values are stored on pages of their own.
+/// Returns the value of key `number`. Every ninth is about 5,000 bytes long, too long for a leaf.
 fn value(number: usize) -> Vec<u8> {
     let length = if number.is_multiple_of(9) { 5000 } else { 9 };
     format!("{number:09}").into_bytes().repeat(length / 9)
@@ -69,7 +69,7 @@ fn fill_kv(kv: &Kv) {
     }
 }
 
-/// The stores are not closed, so the log has batches that they lack.
+/// The stores are not closed, so their logs have batches that are in no checkpoint.
 #[test]
 #[ignore = "writes the fixture of a release"]
 fn write_a_fixture() {

@@ -21,7 +21,8 @@ use varve_engine::mutations::{Mutation, switch_on};
 
 use crate::scheduler::Sleepy;
 
-/// Number of steps after which an execution counts as hanging. One takes about 100,000.
+/// Number of steps after which an execution counts as hanging. A normal execution takes about
+/// 100,000.
 const MAX_STEPS: usize = 20_000_000;
 /// Minimum number of seeds at which a run must reach every stage of the background jobs.
 const COVERING_SEEDS: u64 = 200;
@@ -47,7 +48,8 @@ fn explore(seed: u64, bug: Option<Mutation>) -> Result<usize, String> {
         world::run(seed);
         counted.store(shuttle::current::context_switches(), Ordering::Relaxed);
     };
-    // A new thread has no state of an earlier execution.
+    // Each execution runs on a new thread, so that it inherits no thread-local state from an
+    // earlier one.
     let thread = std::thread::spawn(move || Runner::new(Sleepy::new(seed), config).run(execution));
     match thread.join() {
         Ok(_) => Ok(steps.load(Ordering::Relaxed)),

@@ -29,7 +29,8 @@ pub(crate) struct Image {
 
 pub(crate) struct World {
     pub(crate) disk: SimDisk,
-    /// Calls share the lock. A caller takes it alone to close and reopen the store.
+    /// The open store. Calls take the lock in shared mode. A caller takes it exclusively to close
+    /// and reopen the store.
     pub(crate) store: RwLock<Option<Store>>,
     pub(crate) has_revisions: bool,
     /// Whether callers fill the disk for a while. Some calls may fail then.

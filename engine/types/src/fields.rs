@@ -131,7 +131,8 @@ macro_rules! message {
     };
 }
 
-/// Allows a message to be a field of another message. `least` is its shortest encoding.
+/// Allows a message to be a field of another message. `least` is the length of its shortest
+/// encoding.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! nested {

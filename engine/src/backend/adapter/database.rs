@@ -219,7 +219,7 @@ impl<D: Database> OpenDatabase<D> {
     }
 }
 
-/// Converts an error that happened during `action`.
+/// Returns a function that converts the database's error during `action` into a `BackendError`.
 fn fault(
     dir: &StoreDir,
     action: &'static str,
@@ -296,7 +296,8 @@ impl<D: Database> Commit for Wrapped<D> {
         changes.insert(APPLIED.to_vec(), Some(encode_applied(applied).to_vec()));
         let written = self.store.database.write(changes);
         written.map_err(self.store.fault("publishing"))?;
-        // The changes are written, but readers cannot see them. No later batch may build on this.
+        // If no new view can be taken, the changes are written but readers cannot see them. The
+        // store is then poisoned, so that no later batch builds on the stale view.
         let state = State::newest(&self.store);
         let state = state.map_err(|error| self.poison.set(error))?;
         *lock(&self.newest) = Arc::new(state);
@@ -322,8 +323,8 @@ impl<D: Database> Backend for Wrapped<D> {
     fn checkpoint(&self) -> Result<Applied> {
         let _running = lock(&self.checkpoint);
         self.poison.check()?;
-        // A batch that is published during the sync may become durable too. The next checkpoint
-        // records that.
+        // A batch that is published during the sync may become durable too, but only the next
+        // checkpoint records its log position.
         let newest = self.newest();
         let applied = newest.applied;
         let state = Arc::downgrade(&newest);

@@ -51,7 +51,7 @@ thread_local! {
 pub(super) struct Base {
     pub(super) id: BaseId,
     pub(super) bytes: Arc<[u8]>,
-    /// The crc32c of its bytes.
+    /// The crc32c of the decoded base.
     pub(super) checksum: u32,
     ancestors: u8,
     /// The stored bytes of this base and its ancestors.

@@ -212,7 +212,8 @@ fn take_literal<'d>(delta: &mut &'d [u8]) -> Option<&'d [u8]> {
     varint::take_bytes(delta, length)
 }
 
-/// Reads a copy, and returns its range in the base. It begins at `unmoved`, unless it is moved.
+/// Reads a copy instruction from `delta`, and returns the range of the base to copy. That range
+/// begins at `unmoved`, plus the instruction's distance if it has one.
 #[inline]
 fn take_copy(delta: &mut &[u8], unmoved: usize) -> Option<Range<usize>> {
     let number = varint::take_usize(delta)?;

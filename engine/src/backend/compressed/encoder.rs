@@ -26,9 +26,9 @@ thread_local! {
 /// A value that is to be stored. It has at least [`MIN_DELTA_BYTES`].
 pub(super) struct Request<'v> {
     pub(super) value: &'v [u8],
-    /// The number of its first bytes that must be readable without the base.
+    /// The number of leading bytes of the value that must be readable without the base.
     pub(super) head: usize,
-    /// The base of the value that it replaces.
+    /// The base of the key's old value, which this value replaces.
     pub(super) former: Option<BaseId>,
 }
 

@@ -28,7 +28,7 @@ enum Glimpse<'s> {
     /// The encoded body after any uncompressed prefixes, and the number of its bytes that the peek
     /// did not return.
     Encoded(Body<'s>, usize),
-    /// The bytes are too few, or invalid.
+    /// The peeked bytes are too few to show the encoding, or are invalid.
     Unclear,
 }
 
@@ -87,7 +87,8 @@ impl<T: Deref<Target: Read>> Compressed<T> {
         }
     }
 
-    /// Returns the base of the value of `key`, if it has one. `stored` may be only its beginning.
+    /// Returns the id of the base of `key`'s value, if that value is a delta. `stored` may hold
+    /// only the first bytes of the stored value.
     pub(super) fn base_of(
         &self,
         tree: TreeId,

@@ -61,7 +61,8 @@ pub(super) fn is_due(ledger: &Ledger, used_bytes: u64, is_idle: bool) -> bool {
     let has_grown = ledger.added_bytes >= least.max(ledger.kept_bytes / 2);
     let has_turned_over = dropped / SWEEP_TURNOVERS >= used_bytes.max(bases);
     let has_time = is_idle && dropped >= bases / IDLE_SWEEP_DIVISOR;
-    // `dropped` is an estimate. Growth is exact, so it alone bounds the unused bases.
+    // `dropped` is only an estimate. The bytes added are exact, so growth triggers a sweep as soon
+    // as anything was dropped. That bounds the space of unused bases.
     has_grown && dropped > 0 || bases.min(dropped) >= least && (has_turned_over || has_time)
 }
 

@@ -22,15 +22,17 @@ use crate::forward::forward;
 use crate::threads::{MutexGuard, lock};
 use crate::tuning::{MAX_BASE_BYTES, MAX_SWEEP_STEP_PUTS, MIN_DELTA_BYTES, SWEEP_STEP_ENTRIES};
 
-/// A range deletion reads one in this many of the values whose leaf does not show their encoding, and
-/// takes the others to be like it. Reading all would make a compaction wait for the disk.
+/// The sampling interval of a range deletion for values whose leaf does not show their encoding: it
+/// reads one in this many, and assumes that the others are alike. Reading all would make a
+/// compaction wait for the disk.
 const SAMPLING_STRIDE: u64 = 61;
 
-/// The state that passes from one batch to the next.
+/// The state of the compression layer's writer that is kept from one batch to the next.
 #[derive(Default)]
 pub(super) struct Writer {
     encoder: Encoder,
-    /// The ids below this were given to bases, perhaps in batches that were dropped.
+    /// The lowest id that a new base may get. Lower ids were already assigned, perhaps in batches
+    /// that were dropped.
     next_id: BaseId,
     sweep: Option<Sweep>,
     /// The number of puts in the last announcement that could become deltas.
@@ -39,7 +41,7 @@ pub(super) struct Writer {
     new_deltas: usize,
 }
 
-/// A sweep that is under way.
+/// A running sweep of unused bases.
 struct Sweep {
     /// The sweep's progress as of the last published batch.
     place: Place,
@@ -47,7 +49,7 @@ struct Sweep {
     /// Number of puts during the sweep that its steps have not compensated for yet. Each adds to a
     /// step's budget, so that the sweep outpaces the writes.
     puts: usize,
-    /// Whether the engine's vacuum of all free space is to follow.
+    /// Whether to start the engine's vacuum of all free space when this sweep has finished.
     then_vacuum: bool,
 }
 
@@ -186,7 +188,7 @@ impl<'b> CompressedBatch<'b> {
         }
     }
 
-    /// Lets the next steps of the running sweep make up for one more put.
+    /// Counts a put for the running sweep, whose next steps then scan more entries to keep up.
     fn count_put(&mut self) {
         if let Some(sweep) = &mut self.writer.sweep {
             sweep.puts += 1;
@@ -425,7 +427,8 @@ impl Batch for CompressedBatch<'_> {
         }
         if ended.is_some() {
             tracing::debug!("sweep of bases: finished");
-            // The vacuum starts first, so that `vacuums` is never false in between.
+            // The vacuum starts before the sweep is marked as finished, so that `vacuums` is never
+            // false between the two.
             if writer.sweep.take().is_some_and(|sweep| sweep.then_vacuum) {
                 engine.inner.start_vacuum(VacuumExtent::All);
             }

@@ -210,7 +210,8 @@ fn old_snapshot(opener: &mut Opener<'_>, _: Traits) -> Outcome {
         let whole = entries.len() == 300 && entries.iter().all(|(_, v)| v.iter().all(|b| *b == 1));
         expect("the old snapshot as it was", whole)?;
     }
-    // An engine may leave out statistics. Otherwise a store with data has a size.
+    // An engine may report no statistics. All-default statistics show that, because a store with
+    // data would otherwise have a size.
     let has_stats = backend.stats() != Stats::default();
     expect("one reader", backend.stats().readers == 1 || !has_stats)?;
     drop(old);

@@ -21,8 +21,8 @@ const TASK: &str = "VARVE_CONFORMANCE_JOB";
 /// The environment variable with which a user replaces [`DEFAULT_TIMEOUT`], in seconds.
 const TIMEOUT: &str = "VARVE_CONFORMANCE_TIMEOUT";
 
-/// Maximum time between two reports of a child process. Time in which it waits for a core or a disk
-/// counts a tenth, so that a busy machine does not fail an engine.
+/// Maximum time between two reports of a child process. Only a tenth of the time in which the child
+/// waits for a core or a disk is counted, so that a busy machine does not fail an engine.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(120);
 /// The interval at which the parent polls a child process that has sent no report.
 const POLL: Duration = Duration::from_millis(200);

@@ -30,8 +30,8 @@ pub(super) fn fail_syncs(backend: &dyn Backend, before: u64) -> Result<(), Strin
     report(DISK_FAILS);
     let next = backend.durable().index + 1;
     match history::publish(backend, next).map(|()| backend.checkpoint()) {
-        // The sync of this file follows the engine's sync, so the engine must have reported
-        // success.
+        // Only the sync of the checkpoint file has failed. That sync follows the engine's own, so
+        // the engine must have reported success.
         Ok(Err(BackendError::Io { path, .. })) if path.ends_with(NEW_CHECKPOINT) => {}
         Ok(Ok(_)) => {}
         Ok(Err(_)) | Err(_) => return Ok(()),

@@ -279,7 +279,7 @@ fn put(batch: &mut dyn Batch, model: &mut Model, tree: u8, key: &[u8], value: &[
     batch.put(TreeId(tree), key, value).map_err(failed("put"))
 }
 
-/// Reads from a batch or a snapshot.
+/// Runs a read `operation` on a batch or a snapshot, and compares the result with the model.
 fn read<R: Read + ?Sized>(engine: &R, model: &Model, operation: &Operation) -> Outcome {
     match operation {
         Operation::Get { tree, key } => get(engine, model, *tree, key),

@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn truncation_keeps_a_copy_and_older_journals_must_be_intact() -> Result<()> {
+    fn a_torn_journal_is_copied_and_cut_but_older_journals_must_be_intact() -> Result<()> {
         let temp = tempfile::tempdir().expect("temporary directory");
         let data = temp.path().join("data");
         let copy = temp.path().join(ASIDE);

@@ -89,7 +89,7 @@ impl Library {
         }
         let added = match version {
             1 => AddedMethods::default(),
-            // SAFETY: the version has this layout.
+            // SAFETY: the library declares version 2, whose table has this layout.
             _ => unsafe { (*methods.cast::<MethodsOfVersion2>()).added },
         };
         // SAFETY: all versions begin with these fields.

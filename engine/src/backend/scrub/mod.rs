@@ -240,7 +240,7 @@ impl Scrubber {
         }
         let done = self.stats.pass_bytes.load(Ordering::Relaxed);
         self.stats.total_bytes.store(total, Ordering::Relaxed);
-        // The clock may have gone back.
+        // The start of the pass is clamped to the present, because the clock may have gone back.
         self.began = self.began.min(SystemTime::now());
         let step = self.read(backend, wal, step_budget(done, total));
         let add = |counter: &AtomicU64, count| counter.fetch_add(count, Ordering::Relaxed);
@@ -253,7 +253,7 @@ impl Scrubber {
         let pause = if step.is_finished {
             self.end_pass()
         } else if self.is_rechecking || matches!(self.stage, Stage::Entries(_)) {
-            Duration::ZERO // a scan of entries holds a snapshot, and so the space of old entries
+            Duration::ZERO // an entry scan pins a snapshot, so old entries cannot be freed
         } else {
             self.pause_after(step.read_bytes, total.saturating_sub(done))
         };

@@ -229,7 +229,7 @@ impl<'s> MaskedScan<'s> {
         }
     }
 
-    /// Visits the stored entries.
+    /// Visits the stored entries within `bounds`, without applying the mask.
     fn plain(&self, bounds: Bounds<'_>, visit: &mut EntryVisitor<'_>) -> Flow {
         let mut flow = ControlFlow::Continue(());
         let mut pass = |key: &[u8], value: Peek<'_>| {
@@ -400,7 +400,8 @@ impl Snapshot for Mask<Arc<dyn Snapshot>> {
     }
 }
 
-/// Writes bypass the mask. `delete_range` keeps its default, which leaves hidden entries alone.
+/// Writes bypass the mask. `delete_range` is not forwarded: its default implementation scans
+/// through the mask, and so does not delete hidden entries.
 impl Batch for Mask<Box<dyn Batch + '_>> {
     fn publish(self: Box<Self>, applied: Applied) -> backend::Result<()> {
         self.0.publish(applied)

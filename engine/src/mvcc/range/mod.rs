@@ -295,7 +295,7 @@ impl RangeCursor {
         };
         let way = walk_for(request, direction);
         let paused_at = walk(read, at, range, after.as_deref(), way, budget, visit)?;
-        // There is nothing after a single key.
+        // A read of a single key is complete after one step, so it saves no position.
         if !matches!(range, KeyRange::One(_)) {
             self.after = broke_at.or(paused_at);
         }
@@ -389,7 +389,8 @@ pub(super) fn range(
     let (more, count) = match (end, at) {
         (Some(end), _) => (end.more, end.count),
         (None, ReadAt::Latest) => (true, count(read, at, request.range())?),
-        // Counting the rest would take as long as reading it.
+        // The count is only that of the keys seen so far. At an old revision, counting the other
+        // keys would take as long as reading them.
         (None, ReadAt::Revision(_)) => (true, cursor.seen),
     };
     Ok(Answer {

@@ -106,7 +106,7 @@ pub struct SnapshotFileWriter<W> {
     offset: u64,
     check: SnapshotCheck,
     upgrade: StreamUpgrade,
-    /// `None` in a file of format 1.
+    /// The compressor of the chunks. `None` in an uncompressed file (format 1).
     packer: Option<Packer>,
 }
 
@@ -229,7 +229,7 @@ pub struct SnapshotFileReader<R> {
     length: u64,
     offset: u64,
     upgrade: StreamUpgrade,
-    /// `None` in a file of format 1.
+    /// The decompressor of the chunks. `None` in an uncompressed file (format 1).
     unpacker: Option<Unpacker>,
 }
 

@@ -304,7 +304,8 @@ impl IncrementSink {
             compact(&**batch, state, info.compacted)?;
         }
         txn.publish(info.applied)?;
-        // Otherwise the file would grow by the history of the whole chain.
+        // Compacted history is removed after each increment. Otherwise the store's file would grow
+        // by the history of the whole chain.
         while self.store.compaction_pending() {
             let mut txn = self.store.begin(BatchOptions::default())?;
             txn.compact_step(CompactBudget::default())?;

@@ -154,7 +154,7 @@ fn compacting_at_a_mass_deletion_frees_the_pages_of_its_values() {
         bench.store.backend().checkpoint().unwrap();
         let used = bench.store.backend().stats().used_bytes;
         assert!(
-            used < KEYS * 75 + (64 << 10), // and the tail
+            used < KEYS * 75 + (64 << 10), // plus the value log's tail segment
             "{used} bytes after values of {value_bytes}"
         );
     }

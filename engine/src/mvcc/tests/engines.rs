@@ -19,7 +19,7 @@ pub(super) struct Engine {
 }
 
 impl Engine {
-    /// Creates an empty store of each kind.
+    /// Creates an empty store on each storage engine.
     pub(super) fn all() -> Vec<Self> {
         registry::names().into_iter().map(Self::new).collect()
     }

@@ -114,7 +114,8 @@ fn a_wide_range_at_an_old_revision_includes_keys_that_were_deleted_since() {
         bench.put(&format!("k{number:03}"), "v");
     }
     let before = bench.revision();
-    // Many more deleted keys than are held at a time. Some of them were created again.
+    // Deletes many more keys than a range read fetches at a time, and then creates some of them
+    // again.
     for number in (0..1000).filter(|number| number % 3 != 0) {
         bench.delete(&format!("k{number:03}"));
     }
@@ -135,8 +136,8 @@ fn a_wide_range_at_an_old_revision_includes_keys_that_were_deleted_since() {
     expected.reverse();
     let answer = bench.range(&backward).unwrap();
     assert_eq!(show(&answer.kvs), expected.join(" "));
-    // One page in each direction. There are more changes than keys, so the keys are
-    // counted.
+    // Reads one page of results in each direction. There are more changes than keys, so the count
+    // visits the keys instead of undoing the changes.
     for mut request in [forward, backward] {
         request.limit = 300;
         request.key = b"k100";

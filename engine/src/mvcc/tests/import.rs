@@ -116,7 +116,7 @@ fn an_import_with_missing_versions_is_marked_compacted_up_to_the_gap() {
 }
 
 #[test]
-fn invalid_changes_are_refused() {
+fn an_import_refuses_invalid_changes() {
     use EventKind::Put;
     let mut bench = Bench::new();
     bench.put("a", "");

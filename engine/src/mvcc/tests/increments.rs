@@ -154,7 +154,8 @@ proptest! {
                     apply_at(&mut members[1], command, time - 5);
                 }
                 Step::Compact(share) => {
-                    // Most compactions do not break the chain.
+                    // The revision is usually not above that of the last snapshot, so most
+                    // compactions do not break the chain.
                     let saved = info(&chain[chain.len() - 1]).revision;
                     let revision = saved + (share - 12).max(-2);
                     let _ = members.each_mut().map(|member| member.compact(revision));
@@ -206,7 +207,7 @@ fn the_size_of_an_increment_is_proportional_to_its_changes() {
     let puts = since(&bench, &base);
     assert!((50_000..52_000).contains(&puts.len()), "{}", puts.len());
     bench.delete_with(DeleteRangeRequest::new(b"key", b"kez"));
-    // One revision in many chunks, without the deleted values.
+    // The deletion is one revision that spans many chunks. The increment omits the deleted values.
     let deletion = save(&bench, Some(&puts), 4000).unwrap();
     assert!(deletion.len() < 25_000, "{}", deletion.len());
     let mut longest = 0;
@@ -270,7 +271,7 @@ fn an_invalid_chain_of_incremental_snapshots_is_rejected() {
 }
 
 #[test]
-fn every_flipped_bit_and_every_truncation_is_detected() {
+fn every_flipped_bit_and_every_truncation_of_an_incremental_snapshot_is_detected() {
     let file = fuzz::seed_increment();
     assert!(fuzz::read_increment(&file));
     for at in 0..file.len() {

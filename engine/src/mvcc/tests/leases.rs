@@ -73,7 +73,7 @@ fn lease_errors_match_those_of_etcd() {
     grant(&mut bench, 6, 9_000_000_000).unwrap();
 }
 
-/// Otherwise one lease could delay all other writes.
+/// Deleting all keys of a large lease in one command could delay all other writes.
 #[test]
 fn a_lease_with_very_many_keys_is_revoked_in_several_commands() {
     let mut bench = Bench::new();

@@ -25,7 +25,8 @@ fn run(engine: Engine, steps: &[Step], model: &mut Model) -> (Engine, Bench, Vec
         let applied = bench.next();
         let first = model.revision() + 1;
         let mut reopen = false;
-        // Without watchers no replaced value is read.
+        // Every other batch acts as if it had no watchers, so that its puts do not read the values
+        // that they replace.
         let is_watched = applied.index.is_multiple_of(2);
         let usual = BatchOptions::default();
         let options = BatchOptions {
@@ -33,7 +34,8 @@ fn run(engine: Engine, steps: &[Step], model: &mut Model) -> (Engine, Bench, Vec
             max_event_bytes: if is_watched { usual.max_event_bytes } else { 0 },
             ..usual
         };
-        // The events of a deletion that is written out later are not collected.
+        // Only unwatched batches defer their deletions, because the events of a deferred deletion
+        // are not collected.
         bench.store.limit_deletions(DeletionLimits {
             piece_keys: 2,
             pieces_at_once: if is_watched { u32::MAX } else { 0 },
@@ -174,7 +176,7 @@ proptest! {
             let (engine, mut bench, hashes) = run(engine, &steps, &mut model);
             verify(&bench, &model, &hashes, &queries);
 
-            // A copy is equal in every respect.
+            // A copy of the store, made by a snapshot into each engine, equals the original.
             for target in Engine::all() {
                 let info = copy(bench.view(), target.backend(), 700).unwrap();
                 prop_assert_eq!(info.hash, bench.view().hash());

@@ -178,7 +178,8 @@ fn ranges_share_the_reply_limit_with_previous_values_and_report_truncation() {
     else {
         panic!("{response:?}");
     };
-    // 2500 bytes less one previous value fit one key. The key that exceeds the limit is included.
+    // The limit of 2500 bytes, less one previous value, has room for one key. The second key
+    // exceeds the limit, but is still included.
     assert_eq!((first.kvs.len(), first.more, first.count), (2, true, 3));
     assert_eq!((second.kvs.len(), second.more, second.count), (0, true, 3));
     assert!(put.prev_kv.is_some());

@@ -84,7 +84,7 @@ fn a_snapshot_file_describes_its_content_and_loads() {
 }
 
 #[test]
-fn every_flipped_bit_and_every_truncation_is_detected() {
+fn every_flipped_bit_and_every_truncation_of_a_snapshot_file_is_detected() {
     let file = file_of(&filled());
     for at in 0..file.len() {
         for bit in [1, 0x10, 0x80] {

@@ -171,7 +171,7 @@ fn a_snapshot_cannot_be_loaded_into_a_non_empty_store() {
 }
 
 #[test]
-fn entries_out_of_order_are_refused() {
+fn a_snapshot_with_entries_out_of_order_is_refused() {
     let bench = filled();
     let chunks = chunks(&bench, 900);
     let mut sink = SnapshotSink::new(empty()).unwrap();

@@ -40,7 +40,7 @@ impl Bench {
         times.map(Option::unwrap_or_default).collect()
     }
 
-    /// Returns the revisions of the times from `first` to `last`.
+    /// Returns the newest revision at each second from `first` to `last`.
     fn revisions_at(&self, first: i64, last: i64) -> Vec<Option<i64>> {
         let view = self.view();
         let times = first..=last;

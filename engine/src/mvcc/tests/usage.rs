@@ -142,7 +142,8 @@ fn quota_compaction_spares_the_newest_revision_unless_its_history_exceeds_the_qu
     assert_eq!(bench.view().bytes_in_use(), 0);
 }
 
-/// The writer is never idle, and each long value displaces thousands of short ones.
+/// The writer is never idle, and the quota compacts thousands of short values to make room for each
+/// long one.
 #[test]
 fn history_removal_keeps_up_when_long_values_follow_short_ones() {
     const QUOTA: u64 = 4_000_000;

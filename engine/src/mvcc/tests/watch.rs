@@ -96,7 +96,7 @@ fn a_deletion_at_the_compacted_revision_is_still_seen() {
 }
 
 #[test]
-fn a_put_at_the_compacted_revision_keeps_its_value() {
+fn the_event_of_a_put_at_the_compacted_revision_keeps_its_value() {
     let mut bench = Bench::new();
     bench.put("a", "1");
     bench.put("a", "2");
@@ -165,7 +165,7 @@ fn an_event_replay_can_resume_in_the_middle_of_a_revision() {
 }
 
 #[test]
-fn a_replay_scans_a_bounded_number_of_changes() {
+fn an_event_replay_scans_a_bounded_number_of_changes() {
     let mut bench = Bench::new();
     for number in 0..100 {
         bench.put(if number == 99 { "rare" } else { "common" }, "v");

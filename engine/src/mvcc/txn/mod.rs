@@ -86,8 +86,8 @@ fn branch<'t, 'a>(txn: &'t TxnRequest<'a>, succeeded: bool) -> &'t [RequestOp<'a
     }
 }
 
-/// Takes the next of `steps` and returns the branch that it chooses. A path has a step
-/// for each transaction on it.
+/// Takes the next compare result from `steps`, and returns it with the branch of `txn` that it
+/// chooses. `steps` has one result for each transaction on the chosen path.
 fn next_branch<'t, 'a>(
     txn: &'t TxnRequest<'a>,
     steps: &mut Steps<'_>,
