@@ -31,8 +31,8 @@ fn is_repeatable(request: &Request<'_>) -> bool {
     match request {
         Request::Txn(txn) => txn.is_read_only(),
         Request::Alarm(alarm) => alarm.action == AlarmAction::Get,
-        // These requests change something, but they identify the key by its revision, or are
-        // idempotent.
+        // These requests change state, but a repeat is harmless: each is idempotent, or identifies
+        // its key by the create revision.
         Request::LeaseKeepAlive(_)
         | Request::Authenticate(_)
         | Request::Proclaim(_)

@@ -268,7 +268,7 @@ impl NodeConnection {
             .await
             .map_err(|_| ConnectionError::DialTimeout(config.dial_timeout))??;
         Ok(match stream {
-            // Avoids the lock that `split` needs.
+            // Unlike `tokio::io::split`, `into_split` needs no lock between the two halves.
             Stream::Plain(socket) => Self::over(socket.into_split(), endpoint, config),
             tls @ Stream::Tls(_) => Self::over(tokio::io::split(tls), endpoint, config),
         })

@@ -128,7 +128,8 @@ impl Endpoints {
     /// Replaces the list by the client URLs that the members publish. The configured endpoints stay
     /// at the end of the list, because some clients cannot reach the published URLs.
     pub(crate) fn replace(&self, published: Vec<Endpoint>) {
-        // Unix sockets are of no use to a client on another machine.
+        // Skip published Unix sockets, which work only on the member's machine, unless the
+        // application configured a Unix socket itself.
         let is_unix = |one: &Endpoint| crate::socket::is_unix(one.address());
         let is_local = self.given.iter().any(|slot| is_unix(&slot.endpoint));
         let published = published

@@ -145,7 +145,7 @@ impl HttpClient {
     ///
     /// # Errors
     /// [`HttpError`] if the URL is invalid, the connection fails, or the reply does not start in
-    /// time. No status is an error.
+    /// time. A reply is returned as `Ok` whatever its status code.
     pub async fn send(
         &self,
         method: Method,

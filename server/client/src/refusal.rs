@@ -20,7 +20,8 @@ pub(crate) fn is_logged_out(opcode: u8, error: &WireError) -> bool {
         // For these requests, the error about an empty user name may refer to the name in the
         // request instead of the login.
         opcode::AUTH_CHANGE | opcode::USER_GET => is_expired(error),
-        // Authentication was still disabled when the connection was opened.
+        // `UserNameEmpty` means that the connection has no login, because authentication was still
+        // disabled when it was opened.
         _ => is_expired(error) || error.api() == Some(ApiError::UserNameEmpty),
     }
 }

@@ -134,8 +134,8 @@ impl SrvLookup {
     /// scheme `https` or `http`.
     ///
     /// # Errors
-    /// Those of [`SrvLookup::targets`]. One of both kinds of records is enough, but a failed query
-    /// for those with TLS is always an error.
+    /// Those of [`SrvLookup::targets`]. Either kind of record suffices, but a failed query for the
+    /// TLS records is always an error.
     pub async fn client_targets(
         self,
         domain: &str,
@@ -150,7 +150,8 @@ impl SrvLookup {
         let plain = match secure {
             Ok(_) => plain.unwrap_or_default(),
             Err(SrvError::NotFound { .. }) => plain?,
-            // Falling back to the endpoints without TLS would send passwords in plain text.
+            // Fail if the TLS lookup failed. Falling back to the endpoints without TLS would send
+            // passwords in plain text.
             Err(error) => return Err(error),
         };
         let secure = secure.into_iter().flatten().map(|one| ("https", one));

@@ -163,7 +163,8 @@ impl V2Client {
         let members = self.members().await?;
         // A client that is configured for TLS must not send a password in plain text.
         let needs_tls = self.endpoints.iter().all(|url| is_tls(url));
-        // Unix sockets are of no use to a client on another machine.
+        // Skip published Unix sockets, which work only on the member's machine, unless the client
+        // already uses a Unix socket.
         let is_local = self.endpoints.iter().any(|url| is_unix(url));
         let urls = members.into_iter().flat_map(|one| one.client_urls);
         let urls = urls.filter(|url| is_local || !is_unix(url));

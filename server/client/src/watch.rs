@@ -88,9 +88,10 @@ impl Watch {
     /// No update is lost if the future is dropped.
     ///
     /// # Errors
-    /// `Compacted` if the start revision is: [`ClientError::compact_revision`] returns the
-    /// compacted one. Also those [of every call](crate::ClientError#errors-of-every-call). After a
-    /// broken connection the watch continues at another endpoint.
+    /// `Compacted` if the start revision has been compacted: [`ClientError::compact_revision`]
+    /// returns the compacted revision. Also those
+    /// [of every call](crate::ClientError#errors-of-every-call). After a broken connection the
+    /// watch continues at another endpoint.
     pub async fn next(&mut self) -> Option<Result<WatchUpdate, ClientError>> {
         if let Some(update) = self.early.take() {
             return Some(Ok(update));

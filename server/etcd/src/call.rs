@@ -80,8 +80,8 @@ impl Caller {
         let is = |error| is_error(&failure, error);
         let wants_to_know = self.needs_leader && is(ApiError::NoLeader);
         if self.is_login && failure.code == code::UNAVAILABLE && !wants_to_know {
-            // The client logs in before each stream, and abandons its watches if the login fails
-            // with one of etcd's messages.
+            // Change the message. etcd's client logs in before each stream, and abandons its
+            // watches if the login fails with one of etcd's exact messages.
             failure.message += ": cannot check the password";
         } else if is(ApiError::NoLeader) && self.is_stream && !self.needs_leader {
             // With the original error, the client would abandon its watches permanently.
@@ -142,7 +142,8 @@ pub(crate) fn answer<'l>(
     let encoding = headers.get("grpc-encoding").cloned();
     let time = headers.get("grpc-timeout");
     let time = time.and_then(|time| api::parse_timeout(time.as_bytes()));
-    // A client that requires a leader must be told that there is none. It reopens streams itself.
+    // A call that requires a leader is not redirected, because its client must be told that there
+    // is none. Open-ended streams are the exception, because the client reopens them itself.
     let may_move = !metadata.needs_leader || route.is_endless();
     let movable = route.method().filter(|_| may_move);
     let call = OpenCall {
@@ -363,7 +364,8 @@ async fn stream(
     let mut ended = pin!(async {
         tokio::select! {
             lost = api::leader_lost(service), if needs_leader => lost,
-            // The client resumes at another member.
+            // Close an open-ended stream with an error, so that the client resumes at another
+            // member.
             left = api::member_left(service), if route.is_endless() => left,
             else => pending().await,
         }

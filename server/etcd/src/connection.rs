@@ -73,7 +73,8 @@ async fn run(mut client: Http2Client) -> Result<(), Box<dyn Error>> {
             if !is_open {
                 return Poll::Ready(Ok::<_, Box<dyn Error>>(()));
             }
-            // A second GOAWAY must not name a later call than the first.
+            // Skip `h2`'s GOAWAY if a redirect sends its own, because a second GOAWAY must not name
+            // a later call than the first.
             if !link.turn_away.is_decided() {
                 connection.graceful_shutdown();
             }
@@ -99,7 +100,8 @@ async fn run(mut client: Http2Client) -> Result<(), Box<dyn Error>> {
             if calls.len() > running {
                 continue;
             }
-            // A client that does not read cannot pile up further calls.
+            // Send the pending output before accepting calls, so that a client that does not read
+            // cannot pile up further calls.
             ready!(send(context, is_open))?;
             while let Poll::Ready(accepted) = connection.poll_accept(context)? {
                 let Some((request, mut respond)) = accepted else {

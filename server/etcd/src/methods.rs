@@ -174,7 +174,8 @@ impl<'c> UnreadCall<'c> {
         self,
         method: impl StreamMethod<Requests<Q>, M>,
     ) -> Answering<'c> {
-        // Keep-alives are tiny, and queued ones share a round trip.
+        // Queue many keep-alives, because they are tiny and the queued ones share a round trip.
+        // Other streams queue one request.
         let is_keep_alive = self.call.map(Call::method) == Some(Method::LeaseKeepAlive);
         let capacity = if is_keep_alive { api::MAX_RENEWED } else { 1 };
         let (sender, requests) = mpsc::channel(capacity);

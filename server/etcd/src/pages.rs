@@ -32,7 +32,7 @@ pub(crate) async fn answer(
         return replies.reset(Reason::REFUSED_STREAM);
     };
     if run(link, request, &mut replies).await.is_err() {
-        // No client may mistake a partial body for a complete one.
+        // Reset the stream, so that the client cannot mistake a partial body for a complete one.
         replies.reset(Reason::INTERNAL_ERROR);
     }
 }

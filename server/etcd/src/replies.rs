@@ -162,8 +162,8 @@ impl Replies {
     pub(crate) fn end(mut self, outcome: Result<(), Failure>) {
         // The client may be gone.
         let _ = match &mut self.body {
-            // The client would mistake a status for the rest of the message. Its own deadline has
-            // passed too.
+            // Reset the stream, because the client would mistake a status for the rest of the
+            // partly sent message. The client's own deadline has passed too.
             Some(_) if self.is_inside_message => return self.reset(Reason::CANCEL),
             Some(body) => body.send_trailers(status(outcome)),
             None => (self.respond.send_response(head(status(outcome)), true)).map(drop),

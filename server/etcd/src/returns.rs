@@ -6,11 +6,12 @@
 //!
 //! | in the last second, the client's host was | a call has waited if |
 //! |---|---|
-//! | not sent away | it arrives right after the settings |
-//! | sent away | it repeats the call for which that happened: with the same message and deadline |
+//! | not redirected | it arrives right after the SETTINGS frame |
+//! | redirected | it repeats the redirected call, with the same message and deadline |
 //!
-//! A busy client has new calls right after the settings too, so only the second row is certain. After a
-//! wrong guess, calls fail that another member would have served, as they do with etcd.
+//! A busy client has new calls right after the SETTINGS frame too, so only the second row is
+//! certain. After a wrong guess, calls fail that another member would have served, as they do with
+//! etcd.
 
 use std::collections::VecDeque;
 

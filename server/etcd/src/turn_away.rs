@@ -79,8 +79,8 @@ impl TurnAway {
             Some(Method::Range | Method::RangeStream) => return Redirect::IfRefused,
             Some(method) if !may_be_served_alone(method) => return Redirect::BeforeStart,
             None | Some(Method::Alarm | Method::Defragment | Method::Snapshot) => true,
-            // GOAWAY would count all earlier calls as processed too, including one that is waiting
-            // to be redirected.
+            // While a redirect is planned, do not count this call as processed. GOAWAY would then
+            // count all earlier calls too, including the one that is waiting to be redirected.
             Some(_) => !matches!(*self.plan.lock(), Plan::Leaves(_)),
         };
         if is_kept {

@@ -75,7 +75,8 @@ impl BegunWrite {
             _ => return None,
         };
         let lacks_leader = metadata.needs_leader && api::require_leader(&link.service).is_err();
-        // Under memory pressure, a canceled call must release its memory at once.
+        // Under memory pressure the write runs as an ordinary call, because a canceled call must
+        // then release its memory at once.
         if lacks_leader || link.service.memory.is_scarce() {
             return None;
         }

@@ -37,7 +37,7 @@ fn each_fuzz_target_accepts_its_seeds_and_never_panics_on_their_mutations() {
 
 /// The files `findings/*.bin` have the name of their target before a dash.
 #[test]
-fn inputs_that_fuzzing_has_found_pass() {
+fn each_input_that_fuzzing_has_found_passes_its_fuzz_target() {
     let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/findings");
     for file in std::fs::read_dir(folder).unwrap() {
         let file = file.unwrap();

@@ -117,7 +117,8 @@ pub fn run(arguments: &[String]) -> Option<ExitCode> {
             return Some(ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(1)));
         }
     };
-    // The report must not end up in the snapshot.
+    // An export to a stream prints its report to standard error, so that the report cannot end up
+    // in the snapshot.
     let mut to_stderr = false;
     let outcome = match command {
         MigrateCommand::Import(args) => import(args),

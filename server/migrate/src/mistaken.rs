@@ -73,7 +73,7 @@ pub fn describe(path: &Path) -> Option<String> {
 
 /// Returns whether a file is a database of etcd, intact or not.
 pub fn is_of_etcd(path: &Path) -> bool {
-    // Opening a pipe could take forever.
+    // Only a regular file is opened, because opening a pipe could block forever.
     path.is_file() && start_of(path).is_some_and(|start| bbolt::is_database(&start))
 }
 

@@ -82,7 +82,8 @@ impl Output {
             .rand_bytes(0)
             .permissions(Permissions::from_mode(mode))
             .tempfile_in(parent)?;
-        // Some file systems have no locks.
+        // The lock tells other processes that the file is being written. A failure is ignored,
+        // because some file systems have no locks.
         let _ = file.as_file().try_lock();
         Ok(Self::File(file, path))
     }

@@ -59,7 +59,8 @@ impl Builder {
 
     /// Builds all programs, and returns their folder.
     pub(crate) fn release(&self) -> Result<PathBuf> {
-        // In one build, `varve` would get the features that `varve-etcd` asks of shared dependencies.
+        // Build `varve-etcd` separately. In a single build, `varve` would get the features that
+        // `varve-etcd` asks of shared dependencies.
         for programs in [["--bin=varve", "--bin=varvectl"], VARVE_ETCD] {
             run(self.build("release", true).args(programs))?;
         }
@@ -97,7 +98,8 @@ impl Builder {
             Some(platform) => cargo.args(["build", &format!("--target={platform}")]),
             None => cargo.arg("build"),
         };
-        // Zig's linker would drop the function names together with the debug information.
+        // Turn off Cargo's stripping, because Zig's linker would drop the function names together
+        // with the debug information.
         if self.zig_platform.is_some() {
             cargo.env(
                 format!("CARGO_PROFILE_{}_STRIP", profile.to_uppercase()),

@@ -110,7 +110,8 @@ pub(crate) fn installed(release: &Release) -> Result<Vec<PackageEntry>> {
     const DOCS: &str = "usr/share/doc/varve";
     let mut files = docs(DOCS)?;
     files.extend(programs(release, "usr/bin"));
-    // Some systems install no documentation.
+    // The monitoring files are outside the documentation folder, because some systems install no
+    // documentation.
     files.extend(monitoring("usr/share/varve"));
     files.extend([
         PackageEntry::file(format!("{UNITS}/etcd.service"), UNIT),

@@ -72,7 +72,7 @@ pub(crate) fn archive(release: &Release, busybox: Option<&Path>) -> Result<Vec<u
         PackageEntry::file(name, config),
         PackageEntry::file("layer.tar.gz", archive::gzip(&layer)?),
     ];
-    // Not compressed as a whole, because podman 4 would refuse that.
+    // The outer archive is not compressed, because podman 4 would refuse it.
     archive::tar(&files, release.time)
 }
 

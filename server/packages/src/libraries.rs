@@ -14,7 +14,7 @@ const RESOLVERS: [&str; 2] = ["libnss_dns.so.2", "libnss_files.so.2"];
 struct Folder {
     architecture: Architecture,
     on_this_machine: PathBuf,
-    /// A folder that the dynamic loader of this glibc searches.
+    /// The libraries' folder in the image. It is one that this glibc's dynamic loader searches.
     in_image: PathBuf,
 }
 

@@ -28,7 +28,8 @@ struct File {
 
 type Files = BTreeMap<String, File>;
 
-/// Returns the name and the contents of a package with `program`.
+/// Writes a package with `program` in place of each of Varve's programs. Returns its name and
+/// contents.
 fn write(format: &str, program: &str) -> (String, Vec<u8>) {
     let folder = tempfile::tempdir().unwrap();
     let output = folder.path().join("output");

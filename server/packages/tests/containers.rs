@@ -152,7 +152,7 @@ fn engine() -> Option<&'static Engine> {
 
 #[test]
 #[ignore = "needs docker or podman"]
-fn etcd_s_command_line_works_in_a_container() {
+fn the_image_runs_a_node_with_etcds_command_line() {
     let Some(engine) = engine() else { return };
     let node = Container::start(
         engine,

@@ -62,7 +62,8 @@ fn main() {
 async fn run(cli: CtlCli) -> CtlResult {
     let is_local = cli.command.is_local();
     if cli.global.timeout.is_some() && !is_local && Called::now() != Called::Etcdutl {
-        // The user expects this flag to limit the request, so it must not be ignored.
+        // Reject `--timeout` instead of ignoring it, because the user expects it to limit the
+        // request.
         return Err(failed("unknown flag: --timeout"));
     }
     let settings = Settings::new(cli.global, is_local).await?;
@@ -88,7 +89,7 @@ fn start<C: FromArgMatches>(
         .build()
         .map_err(|error| failed(format!("cannot start: {error}")))?;
     let outcome = runtime.block_on(run(cli));
-    // A read of standard input may still block a thread.
+    // Do not wait for the runtime's threads, because one may still be blocked on standard input.
     runtime.shutdown_background();
     outcome
 }

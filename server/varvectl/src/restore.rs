@@ -48,7 +48,7 @@ pub(crate) fn of_file<E: Display>(path: &Path) -> impl Fn(E) -> CtlError {
 /// Opens the snapshot file at `path`. If it is another kind of file, the error gives advice.
 pub(crate) fn open_snapshot(path: &Path) -> CtlResult<SnapshotFileReader<io::BufReader<File>>> {
     let unopened = |error| failed(format!("open {}: {error}", path.display()));
-    // Opening a pipe could take forever.
+    // Reject anything but a regular file first, because opening a pipe could block forever.
     if !path.is_file()
         && let Some(what) = mistaken::describe(path)
     {

@@ -140,7 +140,7 @@ fn set_get_and_ls_print_what_etcdctl_prints() {
 #[test]
 fn exec_watch_tells_the_command_what_has_changed() {
     let server = Server::start(&[
-        // A server that ends the wait without a change.
+        // An empty reply: the server ends the long poll without a change.
         (200, ""),
         (
             200,

@@ -170,7 +170,8 @@ async fn keep_alive(
                 // clock too.
                 () = sleep_until(known_end, clock) => return,
             };
-            // Other clients may already have seen the lease expire.
+            // A reply after the known expiry does not count, because other clients may already have
+            // seen the lease expire.
             if clock() >= known_end {
                 return;
             }
@@ -240,7 +241,7 @@ mod tests {
         let client = Client::new(&[endpoint], patient).unwrap();
         let (end, _known_end) = watch::channel(Duration::from_secs(900));
         let keeping = tokio::spawn(async move { keep_alive(&client, 7, end, clock).await });
-        // The task reads the clock once before it sleeps.
+        // Let the keep-alive task read the clock and go to sleep before the clock jumps.
         tokio::task::yield_now().await;
         SECONDS.store(300, Ordering::Relaxed);
         let mut renewal = silent.accept().await.unwrap().0;

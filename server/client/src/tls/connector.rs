@@ -113,7 +113,8 @@ impl Connector {
             None => parse_name(host).map_err(io::Error::other)?,
         };
         let config = Arc::clone(&self.config);
-        // Reloading the certificate files blocks if their disk hangs.
+        // Get the configuration on a blocking thread, because reloading the certificate files
+        // blocks if their disk hangs.
         let config = tokio::task::spawn_blocking(move || config.get()).await?;
         let connector = TlsConnector::from(config);
         match connector.connect(name, socket).await {

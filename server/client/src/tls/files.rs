@@ -52,8 +52,8 @@ impl TlsFiles {
     /// neither is set.
     ///
     /// # Errors
-    /// [`TlsError`] if only one of both is set, if a file cannot be used, or if they do not belong
-    /// together.
+    /// [`TlsError`] if only one of the two files is set, if a file cannot be used, or if the key
+    /// does not match the certificate.
     pub fn identity(
         &self,
         provider: &CryptoProvider,

@@ -105,7 +105,8 @@ fn attempt(
     identity: EtcdIdentity,
 ) -> Result<i64> {
     let mut earlier = LiveCopy::open(dir, engine)?;
-    // This step does not need etcd, which has no quorum once other hosts have switched.
+    // Check for a decided switch before connecting to etcd, which has no quorum once other hosts
+    // have switched.
     if let Some(copy) = &mut earlier
         && valid_seal(copy)? == Some(SealState::Agreed)
     {
@@ -367,8 +368,8 @@ impl Follower<'_> {
                     "etcd has changed since the switch, and still refuses writes: run `varve-etcd move undo`"
                 );
             }
-            // If the copy was sealed again, the decision lies before the part of etcd's log that
-            // the new seal covers.
+            // Any valid seal suffices, not only an `Agreed` one. If the copy was sealed again, the
+            // decision lies before the part of etcd's log that the new seal covers.
             return Ok(valid_seal(&mut self.copy)?.is_some());
         }
         sleep(SIGNAL_POLL_INTERVAL);

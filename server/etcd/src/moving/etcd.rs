@@ -200,7 +200,8 @@ impl Etcd {
         request: impl Message,
     ) -> Result<R> {
         let (reply, mut call) = self.start(method, request).await?;
-        // A call that is dropped before its end is reset, and HTTP/2 limits the number of resets.
+        // Read the call to its end. A call that is dropped earlier is reset, and HTTP/2 limits the
+        // number of resets.
         soon(call.next::<()>()).await?;
         Ok(reply)
     }

@@ -177,7 +177,8 @@ mod tests {
 
     use super::*;
 
-    /// Sends one fragment, lets the work finish, and then stays silent.
+    /// A fake watch that sends one fragment, lets the work of `Spool::during` finish, and then
+    /// stays silent.
     struct CutWatch(Option<Sender<()>>);
 
     impl Messages for CutWatch {

@@ -78,7 +78,8 @@ impl Channel {
         let mut head = Request::post(format!("{}://localhost/etcdserverpb.{method}", self.scheme))
             .header(CONTENT_TYPE, GRPC)
             .header(TE, "trailers")
-            // A member without a leader would keep the call waiting.
+            // This header makes a member without a leader fail the call instead of keeping it
+            // waiting.
             .header("hasleader", "true");
         if let Some(token) = token {
             head = head.header("token", token);

@@ -9,8 +9,9 @@
 //! | [`undo`] | once, or on each host that Varve has taken over | lets etcd take writes again |
 //! | [`snapshot`] | once | fences etcd and saves its last state, for a move to other hosts |
 //!
-//! The commands meet only in etcd: a copy that is ready keeps a lease alive, and the steps of the switch are
-//! alarms. None writes a key. [`varve_migrate::in_place`] has the files, and the invariants.
+//! The commands communicate only through etcd: a copy that is ready keeps a lease alive, and the
+//! steps of the switch are alarms. No command writes a key. [`varve_migrate::in_place`] describes
+//! the files and the invariants.
 
 mod arguments;
 mod check;

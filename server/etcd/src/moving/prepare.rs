@@ -145,8 +145,8 @@ impl<'n> Unit<'n> {
         })
     }
 
-    /// Keeps etcd's program for an undo. Places this program next to it, until the returned path is
-    /// dropped.
+    /// Saves a copy of etcd's executable for an undo, and copies this executable into the same
+    /// folder. The second copy is removed when the returned path is dropped.
     fn stage(&self) -> Result<TempPath> {
         let running = self.process.program();
         let needed = fs::metadata(OWN_PROGRAM)?.len() + running.metadata()?.len() + RESERVE_BYTES;
@@ -205,7 +205,7 @@ impl<'n> Unit<'n> {
                 self.program.display()
             );
         }
-        // An orderly stop of all members would take seconds.
+        // Kill etcd, because a graceful shutdown of all members would take seconds.
         self.signal("KILL");
         systemctl(&["restart", "--", self.name])?;
         say!("unit {} has started Varve", self.name);
@@ -219,7 +219,7 @@ impl<'n> Unit<'n> {
 
     fn signal(&self, name: &str) {
         if let Err(error) = systemctl(&["kill", &format!("--signal={name}"), "--", self.name]) {
-            // etcd may have exited by itself.
+            // A failed signal is only reported, because etcd may have exited by itself.
             say!("note: {error}");
         }
     }

@@ -105,7 +105,7 @@ impl Process {
             file_id(&self.0.join(name)) != file_id(&Path::new("/proc/self").join(name))
         };
         let open = |name| File::open(self.0.join(name));
-        // Afterwards, `/proc` may be a different mount.
+        // Open all files before entering a namespace, where `/proc` may be a different mount.
         let spaces = ["ns/net", "ns/mnt"].into_iter().filter(differs).map(open);
         let spaces = spaces.collect::<io::Result<Vec<_>>>()?;
         let root = open("root")?;

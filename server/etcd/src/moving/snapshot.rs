@@ -16,7 +16,7 @@ pub(super) fn run(access: &Access, to: &Path) -> Result<()> {
     let etcd = Etcd::connect(access, None)?;
     let output = snapshot_file(to)?;
     let users = || match etcd.auth_status() {
-        // etcd 3.4 does not report this.
+        // etcd 3.4 does not report its auth status, so changes of its users go unchecked.
         Err(MoveError::Refused(_)) => Ok(None),
         status => status,
     };

@@ -36,7 +36,7 @@ pub(super) fn run(access: &Access, timeout: Option<Duration>) -> Result<()> {
     }
     let is_new = alarms.fence().is_none();
     if is_new {
-        // An interrupted undo may have left other signals.
+        // There is no fence, but clear any other signals that an interrupted undo has left.
         etcd.lift_fence()?;
         if alarms.has_others {
             refuse!("etcd has an alarm of its own: see `etcdctl alarm list`. Nothing was changed");
@@ -49,7 +49,8 @@ pub(super) fn run(access: &Access, timeout: Option<Duration>) -> Result<()> {
     let due = Instant::now() + timeout.min(Duration::from_secs(u32::MAX.into()));
     let mut outcome = fenced.and_then(|()| decide(&etcd, &members, due));
     let failed_at = Instant::now();
-    // Neither an election in etcd nor the failure of this member may leave etcd fenced.
+    // Retry the decision at any member, so that neither an election in etcd nor the failure of one
+    // member leaves etcd fenced.
     let access = access.with(members.iter().flat_map(|it| it.client_urls.clone()));
     while outcome.as_ref().is_err_and(MoveError::is_temporary)
         && failed_at.elapsed() < ETCD_CALL_TIMEOUT

@@ -46,7 +46,7 @@ async fn calls_that_arrive_together_share_a_proposal_and_a_read_view() {
     let put = |number: usize| PutRequest {
         key: number.to_string().into(),
         value: number.to_string().into(),
-        // Only this put fails.
+        // Only put number 7 fails, because it names a lease that does not exist.
         lease: i64::from(number == 7),
         prev_kv: number.is_multiple_of(50),
         ..PutRequest::default()

@@ -281,7 +281,8 @@ async fn a_member_delays_its_settings_frame_and_its_watches_until_it_is_ready() 
     watch.send(create("a", |watch| watch.start_revision = 1));
     let probe = fetch(&hasty, "GET http://localhost/health", "").await;
     assert_eq!(probe.status(), 503);
-    // By now, a watch would have been refused too.
+    // The put is sent after the watch, so its refusal leaves the member time to refuse the watch
+    // too. The watch must stay open instead.
     let refusal = hasty.put("a", "2").await;
     assert_eq!(refusal, Err((14, "etcdserver: no leader".to_owned())));
     let early = timeout(Duration::from_millis(100), next_frame(&mut patient));
@@ -304,9 +305,9 @@ async fn a_stopping_member_sends_goaway_and_answers_open_calls() {
     watch.send(create("a", |_| ()));
     watch.next::<()>().await.unwrap();
     let stop = std::thread::spawn(move || cluster.members[0].signal("TERM"));
-    // This connection has no call that could be refused.
+    // The idle connection gets a GOAWAY, although it has no call that could be refused.
     while next_frame(&mut idle).await != GOAWAY {}
-    // A put that was in flight meanwhile.
+    // Simulate a put that the client sent before it saw the GOAWAY.
     send_call(&mut idle, 1, "KV/Put", b"\x0a\x01b").await;
     // Wait for a DATA frame (type 0), which shows that the put was served instead of refused.
     while next_frame(&mut idle).await != 0 {}

@@ -259,7 +259,8 @@ impl Table {
                 let mut succeeds = visitor.may(operation).await;
                 let trial = format!("{case} at {state:?}: {operation:?} of {visitor:?}");
                 assert!(!(succeeds && is_cut.get()), "{trial} needs no leader");
-                // A member that has just started waits for its leader only briefly.
+                // Retry once the cluster is healthy, because a member that has just started waits
+                // for its leader only briefly.
                 if expected && !succeeds && state == Some(Behind::JustStarted) {
                     self.network.cluster.wait_healthy();
                     succeeds = visitor.may(operation).await;

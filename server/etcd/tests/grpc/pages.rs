@@ -39,7 +39,7 @@ async fn one_connection_serves_grpc_and_http() {
     grpc.put("a", "1").await.unwrap();
     let event = watch.data().await.unwrap().unwrap();
     assert!(String::from_utf8_lossy(&event).contains("\"value\":\"MQ==\""));
-    // Longer than the windows of HTTP/2, in both directions.
+    // The value exceeds the HTTP/2 flow-control windows in both directions.
     let value = "AAAA".repeat(400_000);
     let put = format!(r#"{{"key":"Yg==","value":"{value}"}}"#);
     let reply = fetch(&grpc, "POST http://localhost/v3/kv/put", &put).await;

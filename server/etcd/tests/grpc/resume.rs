@@ -1,4 +1,5 @@
-//! Invariant 13: a client that resumes after the revision in the header of its events misses none.
+//! A client that resumes a watch after the revision in the header of its last events misses no
+//! event.
 
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;

@@ -8,7 +8,7 @@ use crate::client::{Call, Grpc, Status, node, post};
 use crate::common::run_varvectl;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_has_etcds_format_and_is_restored() {
+async fn a_grpc_snapshot_has_etcds_format_and_varvectl_restores_it() {
     let (mut cluster, grpc) = node(&[]).await;
     grpc.put("a", &"v".repeat(600_000)).await.unwrap();
     let before = grpc.all().await.unwrap();

@@ -163,7 +163,7 @@ async fn watches_wait_for_memory_and_never_split_a_revision() {
         grpc.call::<()>("KV/Txn", txn.clone()).await.unwrap();
     }
     let mut calls: Vec<_> = (0..20).map(|_| grpc.open("Watch/Watch")).collect();
-    // All streams get their own memory before the events take the rest.
+    // A round trip on each stream makes it reserve its own memory before the events take the rest.
     for call in &mut calls {
         call.send(progress());
         next(call).await;

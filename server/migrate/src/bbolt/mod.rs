@@ -149,7 +149,7 @@ mod tests {
     fn written_buckets_are_read_back() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("db");
-        // Enough for three levels. Some values are longer than a page.
+        // Enough entries for a tree of three levels. Some values are longer than a page.
         let large: Vec<_> = (0..30_000_u64)
             .map(|number| {
                 let length = if number % 1000 == 7 {

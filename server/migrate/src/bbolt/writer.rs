@@ -210,7 +210,8 @@ impl BucketWriter<'_> {
             ElementBody::Child(_) => key.len(),
         };
         if !self.levels[number].takes(length) {
-            // The next page may be the last one, and then needs this child to have enough children.
+            // Move a branch's last child to the next page. That page may be the last of its level,
+            // and would otherwise have too few children.
             let child = self.levels[number].pop_child();
             self.complete(number)?;
             if let Some((key, id)) = child {

@@ -153,7 +153,7 @@ impl NodeStore {
                 let member = path.strip_suffix("/attributes");
                 let member = member.filter(|member| member.starts_with("/0/members/"));
                 if member.is_some_and(|member| self.get(member).is_none()) {
-                    return Err(Refused); // It was removed.
+                    return Err(Refused); // The member was removed.
                 }
                 self.set(&path, node, request.is_refresh)
             }

@@ -77,7 +77,8 @@ struct Header {
 struct AuthRequest {
     #[prost(bytes = "vec", tag = "1")]
     name: Vec<u8>,
-    /// A role, a permission or its key.
+    /// By kind of request: a role's name, an encoded permission to grant, or the key of a
+    /// permission to revoke.
     #[prost(bytes = "vec", tag = "2")]
     object: Vec<u8>,
     /// The end of the range of a permission that is revoked.

@@ -116,7 +116,7 @@ impl Tail {
         Self::of_files(dir, files_in(dir, "wal")?, applied)
     }
 
-    /// Like [`Tail::open`], but skips the files that end before these entries.
+    /// Like [`Tail::open`], but skips the files that end before the first entry after `applied`.
     pub(crate) fn open_end(dir: &Path, applied: u64) -> Result<Self> {
         let mut paths = log_files(dir)?;
         let is_early = |path: &PathBuf| first_index(path).is_some_and(|first| first <= applied);

@@ -97,7 +97,8 @@ fn stopped(path: &Path, wal_dir: Option<&Path>, scratch: &Path) -> Result<Opened
             if engine == btree::NAME {
                 return backend::open_store(&engine, &FrozenDisk, path, &options);
             }
-            // Other engines write to their files when they open them.
+            // Open a copy of the store, because engines other than the B+tree write to their files
+            // when they open them.
             copy_all(path, &copy).map_err(|source| BackendError::Io {
                 action: "copy",
                 path: path.to_owned(),

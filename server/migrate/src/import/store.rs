@@ -241,7 +241,8 @@ impl<'d> Loader<'d> {
         }
         let mut txn = self.store.begin(BatchOptions::default())?;
         if let Command::LeaseRevoke(request) = command {
-            // Varve would spread the keys of a large lease over several revisions.
+            // Delete the lease's keys in one transaction first, as etcd does. Varve's revocation
+            // would spread the keys of a large lease over several revisions.
             let keys = keys_of_lease(&txn, request.id)?;
             let deletions = keys.iter().map(|key| DeleteRangeRequest::key(key));
             let deletions = TxnRequest {

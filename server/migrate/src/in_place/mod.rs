@@ -13,12 +13,14 @@
 //!
 //! Invariants:
 //! - A host runs etcd or Varve, and both clusters have the same members. So only one has a quorum.
-//! - A node takes over only if the log of its stopped etcd has no end of the fence, committed or not. A
-//!   quorum has each committed entry, so Varve gets no quorum if etcd has taken a write since the seal.
-//! - The same holds on the way back: a member with a write of Varve does not [give way](EtcdDir::give_way).
-//!   The end of the fence decides an undo. Until then each host can return to Varve with all its files.
+//! - A node takes over only if the log of its stopped etcd has no entry that lifts the write fence,
+//!   committed or not. A quorum has each committed entry, so Varve gets no quorum if etcd has
+//!   accepted a write since the seal.
+//! - The same holds for an undo: a member that has a write accepted by Varve does not
+//!   [return to etcd](EtcdDir::give_way). Lifting the fence commits the undo. Until then each host
+//!   can return to Varve with all its files.
 //! - The new cluster's id depends on the whole copy, so unequal copies refuse each other.
-//! - Each step follows from what is on the disk, so the next run continues after a crash.
+//! - Each step depends only on the files on disk, so the next run continues after a crash.
 
 mod copy;
 mod directory;

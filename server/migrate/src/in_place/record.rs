@@ -33,7 +33,8 @@ pub(super) struct MoveRecord {
 pub(super) struct Seal {
     /// The id of etcd's write fence, or 0 for a restored etcd that has never run.
     pub(super) fence: u32,
-    /// The state is valid unless a later entry of etcd's log than this index changes it.
+    /// An index of etcd's log. The sealed state is valid unless an entry after this index changes
+    /// it.
     pub(super) index: u64,
     pub(super) revision: i64,
     /// The checksum of the state that must be equal on all hosts.

@@ -124,7 +124,8 @@ impl EtcdDir {
             .and_then(|it| it.seal.as_ref().zip(Some(&it.auth)))
         {
             Some((seal, auth)) => match self.state_of(seal, auth)? {
-                // Without the fence, the puts in etcd's log have taken effect.
+                // If the database lacks the fence, the puts in etcd's log have taken effect, and
+                // the copy misses them.
                 SealState::Pending if seal.fence != 0 && !has_fence(&database, seal.fence)? => {
                     let why =
                         "etcd's files lack the fence of the switch, as after a restore or a crash";

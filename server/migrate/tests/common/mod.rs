@@ -15,7 +15,7 @@ use varve_migrate::{Export, Exported, Import, Imported, MigrateError, Source};
 use varve_raft::{Config, open_stopped};
 use varve_types::KeyRange;
 
-/// Returns the path of a fixture. `tests/data/*.` were written by `live.rs`.
+/// Returns the path of a fixture. `live.rs` writes all fixtures (`tests/data/*.`).
 pub fn data(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("tests/data")

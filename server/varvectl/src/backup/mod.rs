@@ -14,7 +14,7 @@
 //! - A file or folder is not part of the backup if its name ends with `.part`. Others never change.
 //! - No two chains have files with the same name, even if they were written on different hosts.
 //! - A file has no change that was made after the second in its name, by the backup's clock.
-//! - A restore is the moment that was asked for, or it says that it is not.
+//! - A restore yields the state at the requested moment, or tells the user that it does not.
 
 mod chain;
 mod directory;

@@ -96,7 +96,8 @@ impl Timeline {
         self.previous = Some(file);
     }
 
-    /// Processes the revisions of `file` up to `last`, which share the last timestamp.
+    /// Updates the search's bounds with the revisions of `file` up to `last`, which all have the
+    /// timestamp `last_time`.
     fn pass(&mut self, file: ChainFile, last: i64) {
         let side = self.side(file);
         self.is_over |= side == Side::After;

@@ -108,7 +108,7 @@ fn range_of(keys: &[OsString], prefix: bool, from_key: bool) -> CtlResult<(Vec<u
     }
     let (mut key, range_end) = keys_of(keys, prefix, from_key)?;
     if key.is_empty() {
-        // The first possible key.
+        // An empty key is replaced by the smallest possible key, `\0`.
         key.push(0);
     }
     Ok((key, range_end))

@@ -65,7 +65,7 @@ async fn save(args: &SnapshotSaveArgs, settings: &Settings) -> CtlResult {
     output.finish().map_err(cannot_write)?;
     let saved = format!("Snapshot saved at {}", path.display());
     if is_stream {
-        // The message must not end up in the snapshot.
+        // The stream may be standard output, and the message must not end up in the snapshot.
         to_stderr(&saved)
     } else {
         say!("{saved}")?

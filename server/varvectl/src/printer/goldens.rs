@@ -328,7 +328,7 @@ fn endpoint_status_output_matches_the_golden_text() {
         "127.0.0.1:23790, 2e1259d415f2a040, 3.6.0, 3.6.0, 20 kB, 16 kB, 20%, 2.1 GB, true, false, 2, 16, 16, , , false\n"
     );
     assert_eq!(etcdctl(TABLE).status(&list), TABLE.status(&list));
-    // As etcdctl 3.5.1 prints them.
+    // Nodes that report etcd 3.5 get the columns that etcdctl 3.5.1 prints.
     let mut old = list.clone();
     let version: EtcdVersion = "3.5.24".parse().unwrap();
     version.restate(&mut old[0].answer.body);

@@ -97,7 +97,8 @@ pub(super) fn watch(news: &WatchNews<'_>) -> Vec<u8> {
     })
 }
 
-/// Formats members with `--hex`, whose ids are strings. Before 3.6, etcdctl spells `clientURLS`.
+/// Formats members for `--hex`, which prints ids as strings. Before 3.6, etcdctl spells the field
+/// `clientURLs` as `clientURLS`.
 pub(super) fn members_in_hex(answer: &Answer<MemberListResponse>, is_3_6: bool) -> Vec<u8> {
     let client_urls = if is_3_6 { "clientURLs" } else { "clientURLS" };
     object(|object| {

@@ -64,7 +64,8 @@ pub(super) async fn run(args: &BackupArgs, session: &V2Session) -> CtlResult {
     };
     let saved = save(&snapshot, &endpoint, &client).await;
     let restored = saved.and_then(|()| restore(&options));
-    // The backup does not need this file. If the backup has failed, its own error is reported.
+    // Remove the temporary snapshot. A failure is ignored: the backup does not need the file, and a
+    // failed backup reports its own error.
     let _ = std::fs::remove_file(&snapshot);
     let restored = restored?;
     note!(

@@ -73,7 +73,8 @@ impl Host {
         wait_until(script, || self.shell(script).end().is_ok());
     }
 
-    /// Runs the two blocks of a move with systemd. The first block finishes before the switch.
+    /// Runs the manual's two command blocks for a move with systemd. The first block finishes
+    /// before the switch.
     fn prepare_and_switch(&self) {
         let [prepare, switch] = blocks("With systemd")[..] else {
             panic!("two blocks")
@@ -83,7 +84,8 @@ impl Host {
         self.repeat(switch);
     }
 
-    /// Runs the two blocks of a move. The second one gets these variables.
+    /// Runs the manual's two command blocks below `heading`: the copy, then the switch with the
+    /// shell `variables` before it.
     fn follow(&self, heading: &str, variables: &str) {
         let [copy, switch] = blocks(heading)[..] else {
             panic!("{heading}")

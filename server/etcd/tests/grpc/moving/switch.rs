@@ -35,7 +35,7 @@ fn copies_of_etcd_agree_although_a_compaction_removed_part_of_a_transaction() {
     early.wait_for(READY);
     site.spawn_ctl_at(&site.cluster.members[1].endpoint(), "compact --physical 3")
         .succeeds_with("compacted");
-    // Otherwise the snapshot may still have the history.
+    // Defragment, because etcd's snapshot may otherwise still contain the compacted history.
     site.ctl("defrag");
     site.switch([early, site.copy(1)]);
     site.ctl("put c 1");

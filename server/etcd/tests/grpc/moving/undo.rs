@@ -22,8 +22,8 @@ fn moved() -> Option<Site> {
     Some(site)
 }
 
-/// Waits until the first leader has written its own entries. A host could not distinguish those
-/// from client writes.
+/// Waits until Varve's first leader has written its own log entries. `move undo` could not
+/// distinguish those from client writes.
 fn wait_until_quiet(site: &Site) {
     let members = &site.cluster.members;
     wait_for_version(members, ClusterVersion::NEWEST.0);

@@ -29,7 +29,7 @@ impl Claim {
             .create(directory);
         let locked = created.and_then(|()| File::open(directory));
         let locked = locked.map_err(cannot("create the directory", directory))?;
-        // Some file systems have no locks.
+        // Errors other than a held lock are ignored, because some file systems have no locks.
         if let Err(TryLockError::WouldBlock) = locked.try_lock() {
             let name = directory.display();
             bail!("another `snapshot follow` writes to {name}; stop it first");
@@ -50,7 +50,8 @@ impl Claim {
     /// Returns false if the directory was removed, or another one is mounted in its place. Fails if
     /// another backup process has taken it over.
     pub(super) fn holds(&self) -> CtlResult<bool> {
-        // A file system error says nothing about the owner.
+        // After a file system error the claim counts as held, because the error says nothing about
+        // the owner.
         if self.own_file.try_exists().unwrap_or(true) {
             return Ok(true);
         }

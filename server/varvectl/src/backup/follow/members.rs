@@ -24,7 +24,7 @@ pub(super) struct Members {
 impl Members {
     pub(super) fn new(settings: &Settings) -> CtlResult<Self> {
         let mut config = settings.config()?;
-        // The first call also connects and logs in.
+        // Extend the timeout, because the first call also connects and logs in.
         config.command_timeout = config.command_timeout.saturating_add(config.dial_timeout);
         let mut clients = Vec::new();
         for endpoint in &settings.endpoints {
@@ -58,8 +58,8 @@ impl Members {
     pub(super) async fn status(&mut self) -> Result<Answer<StatusResponse>, Setback> {
         let (endpoint, client) = &self.clients[0];
         if !self.is_connected {
-            // This first request may take long, and its error names the cause, such as an unknown
-            // certificate.
+            // The first request is exempt from the silence timeout, because it may take long and
+            // its own error names the cause, such as an unknown certificate.
             self.may_compress = may_compress(&client.hello(endpoint).await?.body);
             self.is_connected = true;
         }
@@ -73,7 +73,7 @@ impl Members {
 
     pub(super) async fn full_snapshot(&mut self) -> Result<Transfer, Setback> {
         let (endpoint, client) = &self.clients[0];
-        // The cluster version may have risen.
+        // Ask again whether compression is allowed, because the cluster version may have risen.
         self.may_compress = may_compress(&client.hello(endpoint).await?.body);
         let opened = timeout(client.config().command_timeout, client.snapshot(endpoint)).await;
         Transfer::begin(opened.map_err(|_| Setback::Silence)??, self.may_compress).await

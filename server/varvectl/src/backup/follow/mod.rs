@@ -5,10 +5,10 @@
 //! download is complete.
 //!
 //! Invariants:
-//! - A chain is continued only while the directory is this process's, and its last file is there. A
-//!   chain of an earlier process is verified first.
-//! - A new chain joins a history only if the cluster can continue that, or has merely compacted the
-//!   changes in between.
+//! - A chain is continued only while this process holds the claim to the directory, and the chain's
+//!   last file exists. A chain of an earlier process is verified first.
+//! - A new chain joins a history only if the cluster can send the changes since that history's last
+//!   file, or has merely compacted them.
 
 mod claim;
 mod clock;
@@ -192,7 +192,8 @@ impl<'a> Follower<'a> {
                 if let Err(setback) = self.begin_chain().await? {
                     self.coming = None;
                     self.note(setback)?;
-                    // On a full disk, attempts without a pause would keep a member busy.
+                    // Back off after a failed full snapshot. On a full disk, attempts without a
+                    // pause would keep a member busy.
                     next_attempt = Instant::now() + 2 * started.elapsed();
                 }
                 next_cleanup = started;

@@ -4,9 +4,9 @@
 //! chains but the newest. The age is the time that the later files cover, with each gap between two
 //! files capped.
 //!
-//! Invariant: a chain is removed only if a later one of its history was verified. So the last chain before
-//! a break stays until the operator removes it. Verifying can take minutes, so both folders are read again
-//! just before the removal.
+//! Invariant: a chain is removed only if a later one of its history was verified. So the last chain
+//! of each history stays until the operator removes it. Verifying can take minutes, so the folders
+//! of both chains are read again just before the removal.
 
 use std::cell::OnceCell;
 use std::fs;

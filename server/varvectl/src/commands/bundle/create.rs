@@ -225,8 +225,8 @@ impl Writer<'_> {
         self.keep_copy(holder, files)
     }
 
-    /// Copies a new certificate to [`ISSUED`]. It stays valid after its renewal, and only a copy can
-    /// revoke it then.
+    /// Copies a new certificate to [`ISSUED`]. A renewal overwrites the certificate's file but
+    /// leaves it valid, so revoking it then needs this copy.
     fn keep_copy(&self, holder: &Holder, files: &KeyFiles) -> CtlResult {
         let folder = self.args.dir.join(ISSUED).join(&holder.name);
         fs::create_dir_all(&folder).map_err(|error| unwritable(&folder, &error))?;

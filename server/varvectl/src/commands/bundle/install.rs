@@ -214,7 +214,8 @@ fn copy(folder: &Path, group: u32) -> CtlResult {
             write_for(group, &path, &text).map_err(|error| unwritable(&path, &error))?;
             say!("installed {}", path.display())?;
         }
-        // Another tool may have copied the same text with another owner.
+        // Set owner and mode even on an unchanged file, because another tool may have copied the
+        // same text with another owner.
         let readable = chown(&path, Some(0), Some(group))
             .and_then(|()| fs::set_permissions(&path, Permissions::from_mode(FILE_MODE)));
         readable.map_err(|error| unwritable(&path, &error))?;

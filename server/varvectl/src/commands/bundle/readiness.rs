@@ -131,7 +131,8 @@ impl Survey {
             Ok(Err(error)) => return self.faults.push(format!("{url}: {error}: {advice}")),
             Err(_) => return self.faults.push(format!("{url} does not answer: {advice}")),
         }
-        // Between two stages of its startup, a node closes its connections and is slow to answer.
+        // Retry once, and treat a timeout as no fault: between two stages of its startup, a node
+        // closes its connections and is slow to answer.
         let mut reply = get(http, url, "/members").await;
         if reply
             .as_ref()

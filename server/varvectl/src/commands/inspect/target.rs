@@ -69,7 +69,7 @@ impl InspectTarget {
     fn lock(&mut self, directory: &Path) -> CtlResult {
         let path = directory.join(LOCK_FILE);
         let Ok(file) = File::open(&path) else {
-            return Ok(()); // never used by a node, or a copy
+            return Ok(()); // No node has used the directory, or it is a copy.
         };
         match file.try_lock_shared() {
             Ok(()) => self._lock = Some(file),

@@ -4,7 +4,7 @@
 //! transaction that writes to the destination checks the marker, and most of them move it.
 //! So a mirror continues after an interruption, deletions included, and two mirrors with the
 //! same destination cannot set each other back. If the marker's revision has been compacted,
-//! [`differences`] compares both sides and the mirror writes only what differs.
+//! [`differences`] compares both sides and the mirror writes only the keys that differ.
 
 mod batch;
 mod differences;
