@@ -1,9 +1,9 @@
-//! Measures the B+tree by hand: load, update, random get, scan, delete.
+//! Measures the B+tree directly: load, update, random get, scan, delete.
 //!
 //! `cargo run --release -p varve-bench --example btree_speed -- [keys] [directory]`
 //!
 //! One thread, 19-byte keys in random order, 256-byte values, 1,000 per batch.
-//! Nothing is synced but by the checkpoints that are named: the log makes
+//! Only the checkpoints in the results sync, because in a database the write-ahead log makes
 //! batches durable. All values that are read are compared with the written ones.
 
 use std::hint::black_box;

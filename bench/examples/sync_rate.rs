@@ -2,9 +2,9 @@
 //!
 //! `cargo run --release -p varve-bench --example sync_rate -- [directory] [seconds]`
 //!
-//! Groups are written at rising offsets of a file that has been written before, for io_uring and for
-//! plain system calls, each past the page cache (O_DIRECT and O_DSYNC) and through it (a write and
-//! an fdatasync).
+//! Group commits are written sequentially to a file that has been written before, with io_uring and
+//! with plain system calls. Each is measured with direct I/O (O_DIRECT and O_DSYNC) and through the
+//! page cache (a write and an fdatasync).
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -228,7 +228,8 @@ impl Cluster {
         let folder = &small_disk.map_or(self.path(), SmallDisk::path).join(name);
         let mut command = cgroup::command(&self.cgroups[index], binary);
         command.envs(self.args.preload.iter().map(|it| ("LD_PRELOAD", it)));
-        // A release of etcd without that API would refuse the flag.
+        // Enable `/v2` by a variable, because a release of etcd without that API would refuse the
+        // flag.
         command.envs(self.args.serves_v2.then_some(("ETCD_ENABLE_V2", "true")));
         let extra = match target {
             TargetKind::Varve | TargetKind::VarveEtcd => &self.args.varve_arg,
@@ -259,8 +260,9 @@ impl Cluster {
         if let Some(certificates) = &self.certificates {
             command.args(certificates.flags());
             command.arg(format!("--listen-metrics-urls=http://127.0.0.1:{spare}"));
-            // Serving HTTP and gRPC on one TLS port halves etcd's throughput. etcd refuses this
-            // variable beside its flag, and a release without the flag ignores it.
+            // Give etcd a separate port for HTTP, because serving HTTP and gRPC on one TLS port
+            // halves its throughput. The variable is used because a release without the flag
+            // ignores it. etcd refuses the variable if the flag is given too.
             let has_flag = (extra.iter()).any(|arg| arg.contains("listen-client-http-urls"));
             if matches!(target, TargetKind::Etcd) && !has_flag {
                 command.env("ETCD_LISTEN_CLIENT_HTTP_URLS", "http://127.0.0.1:0");
@@ -288,7 +290,8 @@ impl Cluster {
             // etcd makes one write call per page, so intercepting its writes would be costly.
             TargetKind::Etcd => disk(Writes::Cached),
             TargetKind::Other(_) => disk(Writes::ByFlags),
-            // Any engine may write in any way. The B+tree is no exception, so that comparisons are fair.
+            // If the flags name an engine, intercept `write` and `writev` too, because it may use
+            // any write call. This includes the B+tree, so that comparisons are fair.
             TargetKind::Varve | TargetKind::VarveEtcd => {
                 disk(Writes::ByFlags).holding_stream_writes(self.args.names_engine())
             }
@@ -465,7 +468,7 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         for node in &self.nodes {
             node.signal(Signal::TERM);
-            // A paused node handles no other signal.
+            // Resume a paused node, so that it can handle the SIGTERM.
             node.signal(Signal::CONT);
         }
         let deadline = Instant::now() + NODE_STOP_TIMEOUT;

@@ -48,7 +48,7 @@ pub(crate) fn machine(it: &Value) -> String {
     )
 }
 
-/// Describes the load of a run for a caption. A run without `keys` does not name their number.
+/// Describes the load of a run for a caption. Omits the key count if `run` has no field `keys`.
 pub(crate) fn settings(run: &Value) -> String {
     let [clients, conns, keys] = ["clients", "conns", "keys"].map(|it| grouped(number(&run[it])));
     let keys = if run["keys"].is_null() {

@@ -34,7 +34,7 @@ fn read_clock(clock: ClockId) -> Duration {
 /// Runs `work`, and returns its result with the CPU time that it took on this thread.
 pub(crate) fn with_cpu_time<T>(work: impl FnOnce() -> T) -> (T, Duration) {
     let now = || read_clock(ClockId::ThreadCPUTime);
-    // Reading this clock is a system call, whose own time must not count.
+    // Read the clock twice, to measure and subtract the cost of its own system call.
     let before = now();
     let began = now();
     let result = work();
@@ -66,7 +66,7 @@ impl Neighbours {
     /// Returns the cores that other programs have used on average.
     pub(crate) fn cores(&self) -> f64 {
         let seconds = (foreign_ticks() - self.ticks).max(0.0) * NANOS_PER_TICK as f64 / 1e9;
-        // In a shorter time, a single tick would look like load.
+        // Divide by at least one second. Over a shorter time, a single tick would look like load.
         seconds / self.start.elapsed().as_secs_f64().max(1.0)
     }
 }

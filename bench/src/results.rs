@@ -83,7 +83,7 @@ pub(crate) fn replaceable(path: &Path) -> Option<PathBuf> {
     match Target::of(path).map_err(|error| error.kind()) {
         Ok(Target::File(file)) => Some(file),
         Ok(Target::Stream(_)) | Err(ErrorKind::IsADirectory | ErrorKind::TooManyLinks) => None,
-        // The first write reports a folder that is missing or forbidden.
+        // Accept the path for now. The first write reports a missing or inaccessible folder.
         Err(_) => Some(path.to_owned()),
     }
 }

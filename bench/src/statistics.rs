@@ -70,8 +70,9 @@ pub(crate) enum RatioVerdict {
 }
 
 impl Ratio {
-    /// Compares pairs that were measured at about the same time, so that a slow spell of the machine cancels
-    /// out. Logarithms make twice as fast and half as fast equally far from equal. One pair has no interval.
+    /// Estimates the ratio from pairs that were measured at about the same time, so that a slowdown
+    /// of the machine cancels out. It averages logarithms, so that ratios of 2 and 1/2 weigh the
+    /// same. A single pair gives no interval.
     pub(crate) fn of(pairs: &[[f64; 2]], confidence: Confidence) -> Self {
         // A phase without any answer counts as one operation, so that the ratio is finite.
         let finite = |value: f64| if value > 0.0 { value } else { 1.0 };

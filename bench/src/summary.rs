@@ -132,7 +132,7 @@ pub(crate) fn micros(latency: &Histogram<u64>, quantile: f64) -> f64 {
 fn margin_percent<'a>(timelines: impl IntoIterator<Item = &'a Vec<IntervalReport>>) -> f64 {
     let mut sums = [0.0; 10];
     for timeline in timelines {
-        // An interval may span several tenths of the run.
+        // Split each interval into ten parts, because it may span several tenths of the run.
         let parts = timeline.iter().flat_map(|moment| [moment.ops_per_sec; 10]);
         for (index, rate) in parts.enumerate() {
             sums[index / timeline.len()] += rate;

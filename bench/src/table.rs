@@ -85,7 +85,7 @@ pub(crate) fn table(rows: &[impl AsRef<[String]>], left: usize) -> String {
         rows.iter()
             .map(|row| Vec::from_iter(row.as_ref().iter().map(as_text))),
     );
-    // Room for the line of dashes.
+    // Each column is at least two characters wide, for the line of dashes below the header.
     let mut widths = vec![2; rows.first().map_or(0, Vec::len)];
     for row in &rows {
         for (width, cell) in widths.iter_mut().zip(row) {

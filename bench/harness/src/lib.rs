@@ -1,11 +1,12 @@
 //! The code that `varve-bench` and `varve-torture` share.
 //!
 //! - [`process`] starts nodes (Varve and etcd take the same flags) and finds free ports.
-//! - [`node`] owns the process of one, and a [`member`] of a cluster stops it and waits for its health.
+//! - [`node`] owns a node's process. A [`member`] of a cluster stops that process, and waits until
+//!   it is healthy.
 //! - [`cgroup`] limits the memory, the reads or the writes of a process.
-//! - [`http`] reads their `/health` and `/metrics`.
+//! - [`http`] reads a node's `/health` and `/metrics`.
 //! - [`profile`] has the flags for a slower network and slower disks. [`proxy`] and [`slow_disk`]
-//!   make them, and [`conditions`] describes them in results.
+//!   simulate them, and [`conditions`] describes them in results.
 //! - [`small_disk`] gives a node a disk that can run full, with the commands that [`shell`] runs.
 //! - [`machine`] describes the hardware and the commit behind a result.
 //! - [`files`] makes temporary folders and writes results as JSON.

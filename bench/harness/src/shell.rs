@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_with_a_space_stays_one_word() {
+    fn a_path_with_a_space_is_passed_as_one_argument() {
         assert!(run_blocking("test -n", &[Path::new("a -a -z b")]));
     }
 }

@@ -61,7 +61,7 @@ impl SmallDisk {
         let ballast = self.mount_point.join(BALLAST);
         let file = File::create(&ballast).map_err(|error| failed(&error))?;
         let mut taken = 0;
-        // Several steps, because the file's own metadata takes space as well.
+        // Allocate in several steps, because the file's own metadata takes space as well.
         for _ in 0..20 {
             let space = statvfs(&self.mount_point).map_err(|error| failed(&error))?;
             let free = space.f_bavail * space.f_frsize;

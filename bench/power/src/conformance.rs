@@ -29,7 +29,8 @@ pub fn check_engine(
     let Some(crashes) = Crashes::of(name, open) else {
         return Ok(false);
     };
-    // With a helper program a user could mount the file system, but not remove it by force.
+    // Root is required: with `fusermount`, another user could mount the file system, but not force
+    // its unmount.
     let disk = if rustix::process::geteuid().is_root() {
         PowerDisk::new(folder, "disk", &folder.join("files"))
     } else {

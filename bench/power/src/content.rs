@@ -223,7 +223,8 @@ impl FileContent {
         }
         let grown = self.file.metadata()?.len();
         if grown != length {
-            // This includes the bytes that were put back beyond the end.
+            // Undoing a write may have restored bytes beyond the final length, so `grown` includes
+            // those bytes.
             undone.bytes = undone.bytes.max(grown.abs_diff(length));
             self.file.set_len(length)?;
         }

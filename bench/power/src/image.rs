@@ -167,7 +167,7 @@ impl Image {
         let file = self.retry_with_space(|| FileContent::create(&path))?;
         let mode = std::fs::Permissions::from_mode(mode & 0o7777);
         file.file().set_permissions(mode)?;
-        // Under one lock, so that the name and the file appear together.
+        // Insert the file while the names are locked, so that both appear together.
         let mut names = self.names();
         self.files.lock().insert(inode, Arc::new(file));
         names.change(None, Some((parent, name)), inode);

@@ -142,7 +142,7 @@ impl PowerDisk {
         let Some(session) = self.session.lock().take() else {
             return Ok(());
         };
-        // By force, because the members' network namespaces hold copies of the mount.
+        // Force the unmount, because the members' network namespaces hold copies of the mount.
         let flags = UnmountFlags::FORCE | UnmountFlags::DETACH;
         unmount(&self.mount_point, flags)
             .map_err(|e| format!("cannot unmount {}: {e}", self.mount_point.display()))?;

@@ -55,7 +55,7 @@ fn synced_data_survives_and_unsynced_data_may_be_lost() {
                 assert_eq!(lost, Lost::default());
             }
         }
-        // Bytes that were read after the loss are durable.
+        // The bytes that survived one power loss are durable, so a second loss keeps them.
         let found = all(&image, inode);
         image.lose(&mut Rng::new(2), Keeps::Nothing).unwrap();
         assert_eq!(all(&image, inode), found);

@@ -143,7 +143,8 @@ impl Balancer {
         (member, answer.unwrap_or_else(too_late))
     }
 
-    /// Sends one message without a deadline. Returns the bytes of the answers, unless the call breaks.
+    /// Starts a streaming call with one message and no deadline. Returns the response stream, or
+    /// `None` if the call fails and the retry policy does not repeat it.
     pub(crate) async fn stream(&self, path: &str, message: Bytes) -> Option<RecvStream> {
         loop {
             let (index, send) = self.pick().await;

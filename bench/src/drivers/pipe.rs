@@ -71,8 +71,8 @@ impl Pipe {
         Ok(pipe)
     }
 
-    /// Sends the queue, and reads messages until at least one is an answer. Returns the number of
-    /// answers. Cancel-safe, because messages are read without waiting.
+    /// Sends the queued requests, and reads messages until at least one is an answer. Returns the
+    /// number of answers. Cancel-safe, because buffered messages are decoded without an await.
     async fn exchange(&mut self, mut answers: Option<&mut Answers<'_>>) -> Result<usize, String> {
         loop {
             let mut count = 0;

@@ -101,7 +101,8 @@ impl VarveLink {
         }
     }
 
-    /// Sends the queue, and passes the frames that arrive together to `take` until it fails.
+    /// Sends the queued requests, and passes the next batch of received frames to `take`. If `take`
+    /// fails, skips the remaining frames and returns its error.
     pub(super) async fn frames(
         &mut self,
         mut take: impl FnMut(&Frame<'_>) -> Result<(), String>,

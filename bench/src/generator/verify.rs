@@ -2,7 +2,7 @@
 //!
 //! The reads are linearizable, so each member has applied all acknowledged writes. The checks:
 //!
-//! - Every key with a known write exists, unless that may be followed by a deletion, or is one.
+//! - Every key with a known write exists, unless that write is a deletion or one may follow it.
 //! - Its mod revision is at least the newest known one. If they are equal, the value is that of
 //!   the known write.
 //! - Every byte of the value is as this program wrote it to this key.
@@ -116,7 +116,8 @@ pub(crate) async fn verify(
         let scanned = scan(target, endpoint, value_size, |kv| checker.visit(kv));
         match scanned.await.map(|revision| checker.end(revision)) {
             Ok(()) => verdict.members += 1,
-            // A member may be down on purpose. The others must have every write.
+            // An unreachable member is only reported, because it may be down on purpose. The other
+            // members must have every write.
             Err(error) => verdict.unreachable.push(error.to_string()),
         }
     }

@@ -107,7 +107,8 @@ fn more_height(lines: &[String]) -> f64 {
     lines.len().saturating_sub(1) as f64 * LINE_HEIGHT
 }
 
-/// Draws a regular polygon. The number of marker shapes and the number of colours are coprime.
+/// Draws a point's marker as a regular polygon. The numbers of shapes and of colours are coprime,
+/// so that styles cycle through every combination.
 fn marker(page: &mut Drawing, (x, y): Spot, style: usize, is_filled: bool) {
     let shapes = [(16, 0.0), (4, 0.125), (3, 0.5), (4, 0.0), (3, 0.0)];
     let (corners, turn) = shapes[style % shapes.len()];

@@ -2,8 +2,8 @@
 //!
 //! - Watcher `n` watches key `n % keys`, and put `n` writes it.
 //! - Each put has its own revision, and the value begins with the number of the put.
-//! - The revisions of a watcher rise. So it has every event once if it has as many events as its key
-//!   has puts.
+//! - The revisions of a watcher's events must increase. So a watcher has received every event once
+//!   if it has as many events as its key has puts.
 
 use std::time::Instant;
 

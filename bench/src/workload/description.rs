@@ -255,7 +255,7 @@ impl Description {
     /// Sets a property, and returns whether it is known. Fails with the values that it may have.
     pub(super) fn set(&mut self, name: &str, value: &str) -> Result<bool, String> {
         let share = || number(value, 0.0..=1.0);
-        // `1k` could mean 1,000 or 1,024 bytes, and `100b` is no count.
+        // Lengths take no unit: `1k` could mean 1,000 or 1,024 bytes, and `100b` is not a count.
         let length = || match value.strip_suffix(char::is_alphabetic) {
             Some(_) => Err("expected a number without a unit".to_owned()),
             None => whole(value, 1..=1 << 24).map(|it| it as u32),
@@ -305,7 +305,8 @@ impl Description {
     }
 
     /// Returns the share of each class among all operations. The classes without a fixed share
-    /// divide the rest by their weights. If none has a weight, the rest are updates, or else reads.
+    /// divide the rest by their weights. If none has a weight, the rest are updates, or reads if
+    /// updates have a fixed share.
     fn all_shares(&self) -> [f64; Class::ALL.len()] {
         let is_free = |class: &Class| self.shares[*class as usize].is_none();
         let mut weights = Class::ALL.map(|it| self.weights[it as usize] * f64::from(is_free(&it)));
@@ -436,7 +437,7 @@ fn number(text: &str, range: RangeInclusive<f64>) -> Result<f64, String> {
     })
 }
 
-/// Reads seconds, or a time with its unit. So `10m` is ten minutes here.
+/// Parses seconds, or a duration with its unit. Here `10m` means ten minutes, not ten million.
 fn seconds(text: &str) -> Result<Duration, String> {
     let time = parse_duration(&text.replace('_', "")).ok();
     let time = time.filter(|it| it.as_secs() <= 1 << 31);

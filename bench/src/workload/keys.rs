@@ -10,7 +10,7 @@ use clap::ValueEnum;
 pub(crate) const KEY_PREFIX: &[u8] = b"bench/";
 /// The exclusive end of the key range that contains all of the load generator's keys.
 pub(crate) const KEYS_END: &[u8] = b"bench0";
-/// Maximum digits of the number in a key. Zeroes behind the number fill a longer key.
+/// Maximum digits of the number in a key. A longer key is padded with trailing zeroes.
 const MAX_DIGITS: usize = 13;
 /// Default length of a key in bytes.
 pub(crate) const KEY_SIZE: usize = KEY_PREFIX.len() + MAX_DIGITS;

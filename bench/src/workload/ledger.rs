@@ -135,7 +135,7 @@ impl Ledger {
         }
     }
 
-    /// Returns the numbers of puts that were sent and acknowledged.
+    /// Returns the number of puts that were sent, and the number that were acknowledged.
     pub(crate) fn totals(&self) -> (u64, u64) {
         self.records.iter().fold((0, 0), |(issued, acked), record| {
             (

@@ -51,8 +51,8 @@ impl OpPace {
         }
     }
 
-    /// Returns the operations that were due in `window` but were not issued, in at most 100 groups. Each
-    /// has its middle due time and its count.
+    /// Returns the operations that were due in `window` but were not issued, in at most 100 groups.
+    /// Each group is given as its middle due time and its number of operations.
     pub(crate) fn backlog(&self, window: TimeWindow) -> Vec<(Instant, u64)> {
         let Self::Open(Schedule { next, interval, .. }) = *self else {
             return Vec::new();

@@ -53,7 +53,8 @@ impl WorkloadArgs {
 impl Properties {
     fn read(path: &str) -> std::result::Result<Self, String> {
         let read = || {
-            // Each trial is a separate process that reads the file again.
+            // A pipe is rejected, because each trial is a separate process that reads the file
+            // again.
             if !std::fs::metadata(path)?.is_file() {
                 return Err(std::io::Error::other(
                     "it is no regular file; save the properties to one",
@@ -296,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_line_is_an_error_and_an_unknown_property_a_warning() {
+    fn a_malformed_property_line_is_an_error_and_an_unknown_property_a_warning() {
         let with = |line: &str| Properties::parse("a", format!("{CLEAN}\r\n{line}").as_bytes());
         for line in [
             "some words",

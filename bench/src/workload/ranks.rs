@@ -1,4 +1,4 @@
-//! The zipfian distribution, and lengths that follow it or another one.
+//! The zipfian distribution, and the distributions of scan and field lengths.
 
 use std::ops::RangeInclusive;
 

@@ -77,7 +77,8 @@ impl ValueSize {
     /// Returns the value sizes of a corpus.
     pub(crate) fn of_corpus(corpus: &'static Corpus) -> Self {
         Self {
-            // Compression in the write-ahead log may remove all bytes but this header.
+            // The minimum is only the header, because compression in the write-ahead log may remove
+            // all other bytes.
             least: FULL_HEAD_BYTES,
             most: REAL_HEAD_BYTES + corpus.lengths().max().unwrap_or(0),
             fields: None,
@@ -280,7 +281,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_flipped_bit_is_detected() {
+    fn the_value_check_detects_any_flipped_bit() {
         for sizes in [
             "8", "15", "16", "17", "24", "31", "256", "16-300", "objects",
         ] {

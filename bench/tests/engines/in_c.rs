@@ -22,7 +22,7 @@ fn a_generated_c_engine_passes_conformance_cases_and_can_be_benchmarked() {
 
 #[test]
 #[ignore = "needs root and RocksDB"]
-fn the_examples_survive_power_losses() {
+fn the_example_c_engines_survive_power_losses() {
     if !has_rocksdb() {
         return varve_testing::skip::missing("RocksDB");
     }

@@ -58,7 +58,7 @@ fn the_iops_limit_works_together_with_a_memory_limit() {
     assert_eq!(result["machine"]["profile"]["disk_iops"], 50);
     let seconds = read(&folder.join("seconds"));
     assert!(seconds[0].as_f64() >= Some(0.6), "{seconds}");
-    // The kernel allows a burst of a tenth of a second.
+    // The bound for reads is lower, because the kernel's throttle allows a burst of 0.1 s.
     assert!(seconds[1].as_f64() >= Some(0.3), "{seconds}");
     let cgroups = std::fs::read_to_string(folder.join("cgroups")).unwrap();
     assert!(cgroups.contains("/varve-bench-"), "{cgroups}");

@@ -59,8 +59,8 @@ pub(crate) async fn delete_ranges(
             run(vec![delete, read]).await;
         } else {
             run(vec![delete]).await;
-            // The key may lie in a part of the range deletion that the node has not written to its
-            // store yet.
+            // Put one of the deleted keys again. It may lie in a part of the range deletion that
+            // the node has not written to its store yet.
             run(vec![puts[rng.below(KEYS as u64) as usize].clone(), read]).await;
         }
         if tokio::time::timeout(BULK_ROUND_INTERVAL, stopped.changed())

@@ -88,8 +88,8 @@ impl Cluster {
             unavailable.push(("disk full, disk hangs", why));
             Vec::new()
         });
-        // FUSE keeps a killed process alive until its writes finish. So a write can outlive its
-        // process only on the real disk.
+        // Use the power-loss file system only if the faults need it. FUSE keeps a killed process
+        // alive until its writes finish, so a write can outlive its process only on the real disk.
         let takes_power = args.fault.is_empty() || args.fault.iter().any(|kind| kind.takes_power());
         let may_lose_power = if takes_power {
             may_use_root

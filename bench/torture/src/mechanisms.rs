@@ -87,8 +87,8 @@ pub(crate) fn count(cluster: &Cluster, progress: &Progress, operations: &[Operat
     MECHANISMS.iter().filter_map(times).collect()
 }
 
-/// Returns the required code paths that never ran, which fail the run. A run with extra node
-/// arguments is exempt, because those may disable any path.
+/// Returns the required code paths that never ran, which fail the run. A short run is exempt. So
+/// is a run with extra node arguments or `--engines`, because those may disable any path.
 pub(crate) fn never_ran(args: &TortureArgs, counts: &Counters) -> Vec<&'static str> {
     let is_judged =
         args.duration >= LONG_RUN && args.varve_arg.is_empty() && args.engines.is_empty();

@@ -123,7 +123,8 @@ impl Nemesis {
             Fault::LateWrite => {
                 let slow = cluster.slow_writes(victim)?;
                 self.pause(1500).await;
-                // A process cannot exit during a sync, and a large sync would take minutes.
+                // Lift the throttle if the kill times out: a process cannot exit during a sync, and
+                // a large throttled sync would take minutes.
                 let killed = tokio::time::timeout(KILL_IN_SYNC_TIMEOUT, cluster.kill(victim));
                 if killed.await.is_err() {
                     slow.lift().map_err(|error| error.to_string())?;

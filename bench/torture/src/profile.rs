@@ -18,8 +18,8 @@ const SYNC_MILLIS: [u64; 3] = [2, 5, 10];
 const MEGABYTES_PER_SECOND: [u64; 3] = [30, 60, 125];
 
 /// Returns the network and disk profile that the flags select, and fails if this machine cannot
-/// simulate it. Without such flags, the seed selects a profile. If its slow disks are unavailable,
-/// also returns the reason.
+/// simulate it. Without such flags, the seed selects a profile. If this machine cannot simulate
+/// that profile's disks, returns only its network part, with the reason.
 pub(crate) fn choose(
     args: &TortureArgs,
     folder: &Path,

@@ -61,8 +61,8 @@ impl Proxies {
         }
     }
 
-    /// Starts the proxy of the next member, which listens at `peer`, on a free port of `host`.
-    /// Returns its address.
+    /// Starts a proxy on a free port of `host` for the next member, which listens at `peer`.
+    /// Returns the proxy's address.
     pub fn add(&mut self, host: &str, peer: &str) -> Result<SocketAddr> {
         let subject = format!("proxy for {peer}");
         let peer = peer.parse().map_err(|it| Error::failed(&subject, it))?;
@@ -215,7 +215,8 @@ impl Network {
         let local = accepted.peer_addr().ok()?;
         let remote = accepted.local_addr().ok()?;
         let processes = self.processes.lock().clone();
-        // The kernel's table can omit a socket while others close, so a failed search is repeated.
+        // The kernel's socket table can omit a socket while others close, so a failed search is
+        // repeated.
         let mut twice = processes.iter().chain(&processes);
         let found = twice.find(|(_, process)| owner::owns(**process, local, remote));
         found.map(|(member, _)| *member)

@@ -196,7 +196,8 @@ impl CallMeter {
             ));
         }
         if self.model.conditions.limits_writes() {
-            // A concurrent append may come first, and shift this write's offset.
+            // An append is recorded as reaching to the end of the file, because a concurrent append
+            // may come first and shift its offset.
             let end = if appends { WHOLE_FILE.end } else { bytes.end };
             self.cache.note_write(&file.inode, start..end);
         }
@@ -240,6 +241,7 @@ impl CallMeter {
         let ranges = caller.mapped_ranges(address, length).into_iter();
         let files = ranges.filter_map(|range| {
             let inode = Inode::at(range.path).filter(|it| it.is_regular)?;
+            // Stores to a writable mapping are not intercepted. Check at each sync, because
             // `mprotect` may have made the mapping writable.
             if range.is_writable {
                 self.cache.note_unseen_writes(&inode);

@@ -84,7 +84,7 @@ impl Listener {
         let mode = libc::SECCOMP_SET_MODE_FILTER;
         // As in a real sync, only a fatal signal interrupts the wait.
         let killable = libc::SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV;
-        // Without the last flag, a kernel may switch on mitigations that slow the process.
+        // Without `SPEC_ALLOW`, a kernel may enable Spectre mitigations that slow the process.
         let flags = libc::SECCOMP_FILTER_FLAG_NEW_LISTENER
             | killable
             | libc::SECCOMP_FILTER_FLAG_SPEC_ALLOW;

@@ -152,7 +152,8 @@ impl DiskModel {
             (None, None) => return Ok(()),
         };
         let mut file = tempfile::tempfile_in(folder).map_err(Error::io("write to", folder))?;
-        // A sync of the whole file system may clean the page at any time.
+        // Try several times, because another program's `syncfs` may write the page back before it
+        // is seen as dirty.
         for _ in 0..3 {
             file.write_all(b"?")
                 .map_err(Error::io("write to", folder))?;

@@ -156,7 +156,8 @@ impl PageCache {
             let Some(cached) = self.files.get_mut(&ended.id) else {
                 continue;
             };
-            // If the entry is gone, the kernel is already cleaning the range for a concurrent call.
+            // If `paid` lacks the range, the kernel is already writing it back for a concurrent
+            // call.
             if cached.is_tracked() || cached.paid.contains_key(&ended.range) {
                 let late = cached.take_unpaid(&ended.file, &ended.range, self.finds_runs);
                 cached.owed += late;

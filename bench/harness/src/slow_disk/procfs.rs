@@ -24,7 +24,7 @@ pub(super) struct Inode {
 impl Inode {
     pub(super) fn at(path: PathBuf) -> Option<Self> {
         let wanted = StatxFlags::TYPE | StatxFlags::INO | StatxFlags::SIZE | StatxFlags::BTIME;
-        // The flag avoids a request to a FUSE server, which may hang.
+        // `STATX_DONT_SYNC` avoids a request to a FUSE server, which may hang.
         let about = statx(CWD, &path, AtFlags::STATX_DONT_SYNC, wanted).ok()?;
         let device = makedev(about.stx_dev_major, about.stx_dev_minor);
         Some(Self {

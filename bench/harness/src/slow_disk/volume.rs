@@ -125,7 +125,8 @@ impl Volume {
         let mut others = self.calls.iter();
         let ahead = others.rfind(|((_, id), it)| !it.is_transferred && work.behind.contains(id));
         if let Some(((due, _), _)) = ahead {
-            // Look again right after the other call's next step.
+            // An earlier writeback of the same blocks is unfinished. Check again right after its
+            // next step.
             return Some(*due + Duration::from_nanos(1));
         }
         std::mem::take(&mut work.is_sync).then(|| start + self.conditions.profile.sync_time)

@@ -28,8 +28,8 @@ pub(super) fn resolve(build: &str) -> Result<PathBuf> {
     eprintln!("building {build} ({})", &commit[..12]);
     std::fs::create_dir_all(&folder).map_err(Error::io("create", &folder))?;
     let source = folder.join("source").display().to_string();
-    // The folder is the same for all commits, so that a build reuses the objects of the last one.
-    // It is left over if an earlier run was killed.
+    // All commits share one worktree folder, so that a build reuses the objects of the last build.
+    // Remove the worktree first, in case a killed run has left it behind.
     let _ = run("git worktree remove --force", &[&source]);
     run("git worktree add --quiet --detach", &[&source, &commit])?;
     let objects = folder.join("target");

@@ -220,7 +220,8 @@ impl ApiServers {
             let create = WatchCreateRequest {
                 key: prefix.clone(),
                 range_end: KeyRange::prefix_end(&prefix).into(),
-                // Progress notifications keep the quiet watches of a real API server up to date.
+                // A watch of a type without writes starts at the current revision (0), because
+                // progress notifications keep such watches of a real API server up to date.
                 start_revision: if kind < ObjectKind::ALL.len() {
                     revision + 1
                 } else {

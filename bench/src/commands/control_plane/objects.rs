@@ -47,7 +47,7 @@ impl Contents {
     pub(super) fn of(corpus: Option<&Corpus>) -> Result<Self, String> {
         let mut contents = Self::default();
         for (kind, part) in ObjectKind::ALL.into_iter().zip(&mut contents.0) {
-            // A cluster may have another prefix than /registry.
+            // Match keys without `/registry`, because the recorded cluster may use another prefix.
             let folder = kind.prefix().trim_start_matches("/registry");
             let found = corpus.map(|it| it.with_keys(folder)).transpose()?;
             *part = found.map(|it| &*Box::leak(Box::new(it)));

@@ -26,7 +26,7 @@ type Figure = (
 
 const FIGURES: [Figure; 3] = [
     ("rate", "operations per second", |newest, _| newest.rate()),
-    // The disk writes in bursts, long after the puts.
+    // This figure is cumulative, because the disk writes in bursts, long after the puts.
     ("written", "write amplification so far", |_, all| {
         all.write_amplification()
     }),

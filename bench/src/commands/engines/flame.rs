@@ -37,7 +37,7 @@ fn record<T>(work: impl FnOnce() -> T) -> Result<(T, tempfile::NamedTempFile)> {
              run as root or with `sysctl kernel.perf_event_paranoid=1`"
         ))
     };
-    // In memory if possible, so that the samples do not count as writes of the engine.
+    // Keep the samples in memory if possible, so that they do not count as writes of the engine.
     let samples = tempfile::NamedTempFile::new_in("/dev/shm");
     let samples = samples.or_else(|_| tempfile::NamedTempFile::new());
     let samples = samples.map_err(|error| unusable(&error))?;

@@ -107,7 +107,7 @@ pub(crate) async fn run(args: &EnginesArgs) -> Result<bool> {
 /// Returns an estimate of the disk space that one trial needs.
 fn most_bytes(args: &EnginesArgs) -> u64 {
     let data = args.data_bytes(args.keys.iter().copied().max().unwrap_or(0));
-    // A checkpoint takes time, during which the log keeps growing.
+    // Allow for twice the checkpoint threshold, because the log keeps growing during a checkpoint.
     let log = (args.data.store.checkpoint_log_mib).saturating_mul(2 << 20);
     // Allow for dead values, or for an LSM tree before its compaction.
     let files = 3 * data;

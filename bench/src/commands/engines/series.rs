@@ -182,7 +182,7 @@ impl EngineTrials<'_> {
                 return Err(Error::failed(&case.row, what));
             }
             outcome.library = Some(outcome.engine.description.clone());
-            // A disk counter that miscounted the calibration write is unreliable.
+            // Drop the figures from a disk counter that undercounted the calibration write.
             for rate in outcome.steps.values_mut() {
                 rate.write_amplification
                     .take_if(|_| self.calibration.bytes < 1.0);

@@ -127,8 +127,8 @@ impl Traffic {
     }
 }
 
-/// Returns the longest time between two of `moments` in `span`. A gap counts from the last moment
-/// before the span, and at most to its end.
+/// Returns the longest gap between consecutive `moments` in `span`. The first gap starts at the
+/// last moment before the span, and the last gap stops at the span's end.
 pub(super) fn longest_gap(
     moments: impl Iterator<Item = Instant>,
     span: &Range<Instant>,

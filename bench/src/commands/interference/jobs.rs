@@ -298,7 +298,7 @@ impl JobSite<'_> {
             self.cluster.check_alive()?;
             let goal = self.ballast.perform(REVISION).await;
             sleep(JOIN_POLL_INTERVAL).await;
-            // The learner may not listen yet, and an election may fail the read.
+            // Ignore errors: the learner may not listen yet, and an election may fail the read.
             if let (Ok(goal), Ok(metrics)) = (goal, Metrics::read(&learner).await) {
                 let revision = metrics.find("etcd_debugging_mvcc_current_revision");
                 has_caught_up = revision >= Some(goal as f64);

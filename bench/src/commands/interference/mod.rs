@@ -122,7 +122,8 @@ pub(crate) async fn run(args: &InterferenceArgs) -> Result<bool> {
             println!("{name}: {keys} keys of {size} bytes, beside {rate} operations a second");
             // The overload and each job after it get a fresh cluster.
             for jobs in jobs.chunk_by(|_, next| *next < BigJob::Overload) {
-                // A store that fails leaves the results so far, and those of the others.
+                // If a store fails, its results so far are kept, and the other measurements still
+                // run.
                 let measured = jobs::measure(args, &mut runner, subject, jobs, &mut outcomes);
                 if let Err(error) = measured.await {
                     eprintln!("varve-bench: {name}: {error}");

@@ -63,7 +63,7 @@ impl Done {
         }
     }
 
-    /// Runs a job.
+    /// Runs a job to completion, and returns its timing.
     pub(super) async fn of<T>(job: impl Future<Output = Result<T>>) -> Result<Self> {
         let started = Instant::now();
         job.await.map(|_| Self::since(started, true))

@@ -76,7 +76,7 @@ async fn expire(trial: &LeaseTrial<'_>) -> Result<(f64, Expiries)> {
     trial.send("grant short leases", count, grants).await?;
     trial.send("attach keys", count, keys).await?;
     let mut watch = trial.watch(EXPIRING).await?;
-    // From now on all leases have the same time left.
+    // Renew all leases once, so that they expire at about the same time.
     let ids = (last + 1..last + 1 + count).cycle();
     let times = Some(Vec::new());
     let keep_alives = shared(KeepAlives { ids, times });

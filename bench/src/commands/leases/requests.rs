@@ -77,7 +77,7 @@ impl Script for KeepAlives {
     }
 }
 
-/// Puts values of 256 bytes to a few keys in turn.
+/// A load script that puts values of 256 bytes to `PUT_KEYS` keys round-robin.
 pub(super) struct Puts(pub(super) u64);
 
 impl Script for Puts {

@@ -101,7 +101,7 @@ pub(crate) fn run(args: &PaperArgs) -> Result<bool> {
     }
     println!("all commands succeeded");
     if args.write {
-        // The page may have been edited during the runs.
+        // Read the page again, because it may have been edited during the runs.
         let text = read(&root, name)?.rewritten(&measured, &commit);
         let text = text.map_err(|error| Error::failed(name, error))?;
         let path = file(&root, name);

@@ -21,7 +21,8 @@ pub(super) struct Shell<'a> {
 }
 
 impl Shell<'_> {
-    /// Returns the output of each run and `true`, or that of the first run that fails and `false`.
+    /// Runs a command as often as its step says. Returns the output of each run and `true`, or only
+    /// the output of the first failed run and `false`.
     pub(super) fn run_step(&self, step: &PageStep) -> Result<(Vec<String>, bool)> {
         fs::create_dir_all(&self.outputs).map_err(Error::io("create", &self.outputs))?;
         let mut hasher = DefaultHasher::new();

@@ -392,7 +392,8 @@ pub(super) fn write(all: &Value, page: &Path, folder: &Path, copies: Option<&Pat
         html += &format!("<section>{}{files}</section>\n", plot.svg());
     }
     html += &(report.tables() + &table("Repeat it", &commands, &[]));
-    // A script's text ends at the first `</script`, and `<!--` has a meaning too.
+    // Escape each `<`, because `</script` would end the script element, and `<!--` changes how the
+    // element is parsed.
     let json = all.to_string().replace('<', "\\u003c");
     html += &format!("</main>\n<script type=\"application/json\" id=\"results\">{json}</script>\n");
     std::fs::write(page, html).map_err(Error::io("write", page))

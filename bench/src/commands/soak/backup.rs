@@ -32,7 +32,7 @@ impl Backup {
         command.arg("--metrics-file").arg(&metrics_file);
         command.arg(format!("--endpoints={}", endpoints.join(",")));
         command.arg(format!("--user={ROOT}:{PASSWORD}"));
-        // Backup file names have a resolution of one second.
+        // Use at least 2 s, because backup file names have a resolution of one second.
         let whole = |time| clock.real(time).max(Duration::from_secs(2));
         for (flag, time) in [
             ("interval", clock.real(HOUR / 4)),
@@ -48,7 +48,7 @@ impl Backup {
         })
     }
 
-    /// Returns the real age of the newest state that can be restored.
+    /// Returns the age, in real time, of the newest state that the backup can restore.
     pub(super) fn age(&self) -> Option<Duration> {
         let page = std::fs::read_to_string(&self.metrics_file).ok()?;
         let mut values = page

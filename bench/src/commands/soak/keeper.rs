@@ -147,7 +147,8 @@ impl<'a> Keeper<'a> {
             });
     }
 
-    /// Threads come and go within milliseconds, so they are counted all the time.
+    /// Polls each member's thread count for `time`, and records the peak. Polling is continuous,
+    /// because some threads live only for milliseconds.
     async fn count_threads_for(&mut self, time: Duration) {
         let end = self.clock.now() + time;
         while self.clock.now() < end {

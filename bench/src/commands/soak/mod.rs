@@ -97,7 +97,8 @@ async fn soak(
     runner: &Runner,
     findings: &mut Findings,
 ) -> Result<()> {
-    // Startup fails if the process gets no CPU time for a few real milliseconds.
+    // Retry the start. With the accelerated clock, startup fails if the process gets no CPU time
+    // for a few real milliseconds.
     let started = std::time::Instant::now();
     let mut cluster = loop {
         match runner.start(program, args.nodes).await {

@@ -73,7 +73,7 @@ impl WatchLoadArgs {
             "--watchers {watchers} is less than --conns {conns} or --keys {keys}: some would have no watcher"
         );
         require(conns.max(keys) <= watchers, &rule)?;
-        // The number of a watcher and of its key is a `u32`.
+        // Limit the watchers, because watchers and keys are numbered with a `u32`.
         let rule = "--watchers must be at most 100000000";
         require(watchers <= 100_000_000, rule)?;
         let rule = format!("--value-size must be at least {MIN_VALUE_SIZE}");

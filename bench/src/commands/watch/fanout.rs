@@ -169,7 +169,7 @@ async fn follow(link: &mut Admin, worker: &RefCell<Worker>) -> FanoutResult<Infa
             }
         };
         link.notices(take).await?;
-        // A connection that always has events would not let the others run.
+        // Yield, so that a connection that always has events does not starve the others.
         tokio::task::yield_now().await;
     }
 }

@@ -4,9 +4,9 @@
 //! the next version. So each recorded change is written equally often, and as many writes begin a new object as in the
 //! recording.
 //!
-//! A load has more keys and writes than the tape. Repeating its bytes would let a store keep them only once. So each
-//! further *copy* of the tape has its bytes exchanged in one of millions of ways. That is harder for a store than one
-//! large cluster, whose objects all resemble each other.
+//! A load has more keys and writes than the tape. Repeating the tape's bytes would let a store
+//! deduplicate them. So each further *copy* of the tape gets one of millions of byte substitutions.
+//! That is harder to compress than one large cluster, whose objects all resemble each other.
 
 mod objects;
 mod recording;

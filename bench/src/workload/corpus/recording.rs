@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_another_format_is_rejected_with_advice() {
+    fn a_recording_in_another_format_is_rejected_with_advice() {
         for (bytes, advice) in [
             (
                 &b"PUT\nkey\nvalue\n"[..],

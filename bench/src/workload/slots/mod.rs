@@ -32,8 +32,9 @@ pub(crate) struct ClientSlot {
     class: Class,
     key: u32,
     sequence: u64,
-    /// The lowest revision that this client's pending read may return without being stale. It is the key's
-    /// newest known revision when the read began: that of any key for a range, and 0 for a serializable read.
+    /// The lowest revision that this client's pending read may return without being stale. For a
+    /// get, it is the key's newest known revision when the read began. For a range, it is the
+    /// newest known revision of any key. For a serializable read, it is 0.
     floor: i64,
     /// The state for validating the remaining entries of the range response that this client is receiving.
     rest: Rest,
@@ -289,7 +290,8 @@ impl Worker {
             && self.is_paced
             && now >= window.measure_from
         {
-            // A phase that is limited by an operation count has no known end time.
+            // The failed operation counts as waiting until the end of the phase, or until now if
+            // the phase is limited by an operation count and so has no known end time.
             let end = self
                 .operations_left
                 .map_or(window.stop_at.max(now), |_| now);

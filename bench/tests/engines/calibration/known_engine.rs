@@ -55,7 +55,7 @@ fn injected_delays_cpu_time_and_extra_bytes_show_in_the_matching_metrics() {
     assert!(outcome["put"]["latency_us"][0].as_f64() >= Some(50_000.0));
     let samples = outcome["timelines"]["put"]["samples"].as_array().unwrap();
     assert_eq!(samples.last().unwrap()["put_bytes"], 100_000);
-    // The disk may have no counter, and other tests write to it too.
+    // Check only a lower bound: the disk may have no counter, and other tests write to it too.
     assert!(
         outcome["put"]["write_amplification"]
             .as_f64()

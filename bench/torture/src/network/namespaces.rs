@@ -47,7 +47,8 @@ impl Namespaces {
                 format!("ip -n {name} addr add {address}/24 dev eth0"),
                 format!("ip -n {name} link set eth0 up"),
                 format!("ip -n {name} link set lo up"),
-                // Without early demux, the kernel consults the rules for each packet.
+                // Disable early demux, so that the kernel consults the routing rules for each
+                // packet.
                 format!(
                     "ip netns exec {name} sysctl -qw net.ipv4.tcp_early_demux=0 \
                      net.ipv4.ip_early_demux=0"

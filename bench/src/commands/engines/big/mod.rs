@@ -47,7 +47,8 @@ async fn measure(args: &BigArgs) -> Result<bool> {
     let payload = args.data_bytes();
     let limit = args.limit_bytes();
     let base = temporary_folder("varve-engines-", args.data.dir.as_deref())?;
-    // A bulk load fills pages. Otherwise pages are partly empty, and old ones wait for a checkpoint.
+    // Estimate the space amplification, in tenths. A bulk load fills its pages. Otherwise pages are
+    // partly empty, and replaced pages are freed only after a checkpoint.
     let tenths = if args.bulk { 13 } else { 25 };
     let log = (args.data.store.checkpoint_log_mib).saturating_mul(4 << 20);
     need_space(base.path(), log.saturating_add(payload * tenths / 10))?;

@@ -94,8 +94,8 @@ pub(super) fn measure(args: &EnginesArgs, case: &Case, folder: &Path) -> Result<
                     client.run(&*store, &queue, progress)
                 });
                 all?.into_iter().for_each(|own| latencies.merge(own));
-                // In a steady state, the engine has as much deferred work at the start as at the
-                // end.
+                // Include the deferred work in the measurement, except with `--settle`: in a steady
+                // state, the engine has as much deferred work at the start as at the end.
                 if args.step.settle.is_none() {
                     store.checkpoint()?;
                 }

@@ -226,7 +226,8 @@ async fn prepare_csv(args: &ReplayArgs, folder: &Path) -> Result<Option<TraceOve
             .map(|it| cache::prepare(&trace, it, columns, &folder))
             .transpose()
     };
-    // A pipe may block for ever. After Ctrl-C, tokio would wait for a `spawn_blocking` thread.
+    // Use a plain thread, because reading a pipe may block for ever, and after Ctrl-C tokio would
+    // wait for a `spawn_blocking` thread.
     let (send, receive) = tokio::sync::oneshot::channel();
     std::thread::spawn(move || send.send(prepare()).is_ok());
     receive

@@ -163,7 +163,8 @@ impl<'t, 'b> Player<'t, 'b> {
         let backend = self.engine.backend;
         let mut batch = backend.begin().map_err(self.engine.failed())?;
         for (number, (tree, key, length)) in (1..).zip(entries) {
-            // A value in the history has a header, and so may be longer than any put.
+            // Cap the length at the pool's longest value. A value in the history has a header, and
+            // so may be longer than any put.
             let length = length.min(self.caller.pool.longest());
             let put = Call::Put {
                 tree,

@@ -95,7 +95,7 @@ impl StoreOwner for ReplayOwner {
         Ok(self.backend.checkpoint()?.index)
     }
 
-    /// A full disk fails the trial, because its figures would be wrong.
+    /// Returns false, so that a full disk fails the trial. Its figures would be wrong otherwise.
     fn note_if_full(&self, _: &BackendError) -> bool {
         false
     }

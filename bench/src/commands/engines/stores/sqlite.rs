@@ -69,11 +69,13 @@ pub(super) fn open(
 ) -> Result<Box<dyn BenchStore>> {
     std::fs::create_dir_all(path).map_err(failed("sqlite"))?;
     let file = path.join("data.sqlite");
-    // Each connection has a cache, so the writer gets one half and the readers the other.
+    // Each connection has its own cache. The writer gets half of the budget, and the readers share
+    // the other half.
     let kib = (cache_bytes("sqlite", settings)? >> 10) / 2;
     // Allow as much log between two checkpoints as Varve gets, in pages of 4 KiB.
     let pages = args.checkpoint_log_mib << 8;
-    // Some pragmas, such as `page_size`, must come first. Others override the usual ones.
+    // The user's pragmas run twice: first, because some, such as `page_size`, must precede the
+    // defaults, and last, so that they override the defaults.
     let own = pragmas(settings)?;
     let pragmas = format!(
         "{own}{SETTINGS}; PRAGMA cache_size = -{kib}; PRAGMA wal_autocheckpoint = {pages}; {own}"

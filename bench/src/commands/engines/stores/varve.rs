@@ -201,7 +201,7 @@ impl BenchStore for RevisionedStore {
     }
 
     fn bulk_load(&mut self, entries: &mut AnySorted<'_>) -> Result<()> {
-        // Smaller batches are faster, because several are in flight.
+        // Split each bulk-load batch. Smaller batches are faster, because several are in flight.
         write_in_batches(entries, &mut |changes| {
             changes
                 .chunks(1000)

@@ -37,7 +37,7 @@ enum Column {
 pub(crate) struct Columns {
     /// The columns as the flag gives them.
     given: [Option<Column>; FIELDS.len()],
-    /// The same, with the positions from the header in place of names.
+    /// The columns of `given`, with each name resolved to its position in the header.
     columns: [Option<Column>; FIELDS.len()],
     /// The field separator, as detected in the first line that has fields.
     separator: Option<u8>,
@@ -113,7 +113,8 @@ impl Columns {
         true
     }
 
-    /// Returns whether the key is the first column, so that a line may begin with its `#`.
+    /// Returns whether the key is the first column. A line that begins with `#` may then be a
+    /// request.
     pub(super) fn begins_with_key(&self) -> bool {
         let [_, key, ..] = &self.columns;
         matches!(key, Some(Column::At(0)))
@@ -313,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn no_input_text_causes_a_panic() {
+    fn no_trace_text_makes_the_column_parser_panic() {
         let symbols = b"ab01,,;\t \"#\n\n\r\xff";
         for seed in 0..2000 {
             let mut random = Random::new(seed);

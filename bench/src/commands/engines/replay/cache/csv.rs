@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_line_is_reported_with_the_reason() {
+    fn an_invalid_trace_line_is_reported_with_the_reason() {
         for (line, fault) in [
             ("0,k,1,1,1,get", "fewer than 7"),
             ("0,k,1,1,1,put,0", "`put`, and not an operation"),

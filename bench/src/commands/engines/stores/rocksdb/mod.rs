@@ -175,7 +175,7 @@ impl Store for Rocks {
             let snapshot = (api.create_snapshot)(db);
             let options = Object((api.readoptions_create)(), api.readoptions_destroy);
             (api.readoptions_set_snapshot)(options.0, snapshot);
-            // Otherwise a prefix extractor would hide keys from scans.
+            // Seek in total order, because a prefix extractor would otherwise hide keys from scans.
             (api.readoptions_set_total_order_seek)(options.0, 1);
             let result = reads(&RocksReader { api, db, options });
             (api.release_snapshot)(db, snapshot);
