@@ -11,7 +11,7 @@ use std::fmt;
 /// | 2 | a5b6eb5 | history is compacted early to stay within the quota; a transaction may delete an open range and put a key in it |
 /// | 3 | 8597b81 | the version is part of the membership; the limit for previous values counts them before compression; a negative revision in a transaction counts as compacted; keys of 16 KiB; requests of 32 MiB |
 /// | 4 | 0.2.0 | each entry has the leader's time; a transaction whose reply would be truncated is rejected; proposals are bound to a term; announcements and reports between members |
-/// | 5 | 0.3.0 | a member sends keep-alives while it receives a long message, so silence means a dead connection; the key that signs tokens is random, and each member checks the revocation of all tokens in the log |
+/// | 5 | 0.3.0 | lease deadlines survive rolling restarts; a member sends keep-alives while it receives a long message, so silence means a dead connection; the key that signs tokens is random, and each member checks the revocation of all tokens in the log |
 /// | 6 | 0.4.0 | links between members and snapshot files are compressed |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClusterVersion(pub u8);

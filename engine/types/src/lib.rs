@@ -66,9 +66,10 @@ pub const DEFAULT_MAX_REQUEST_BYTES: usize = 1_572_864;
 /// larger previous values. They must all decide alike, so this is not a setting, and changing it
 /// requires a new version of the log.
 pub const MAX_REPLY_BYTES: usize = 64 << 20;
-/// Maximum number of keys that a transaction's compares may visit, and separately its range reads. Beyond it,
-/// compares fail the transaction, and range reads stop early and set `more` (at an old revision, their count
-/// is then a lower bound). All members must agree on it, so changing it requires a new log version.
+/// Maximum number of keys that a transaction's compares may visit, and separately its range reads.
+/// Beyond it, the transaction fails. In an embedded store and below cluster version 4, range reads
+/// instead stop early and set `more` (at an old revision, their count is then a lower bound). All
+/// members must agree on it, so changing it requires a new log version.
 pub const MAX_TXN_KEYS: usize = 1_000_000;
 /// Maximum bytes of values that a transaction's compares may read (256 MiB). Its range reads have a separate
 /// budget of the same size.

@@ -1,4 +1,4 @@
-//! Invariant 17: peer connections that drop packets, are rejected or reset, die silently or become
+//! Peer connections that drop packets, are rejected or reset, die silently or become
 //! slow affect clients no more than with etcd.
 
 use std::time::Duration;

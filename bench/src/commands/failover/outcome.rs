@@ -33,11 +33,11 @@ pub(super) enum FailoverJob {
     Kill,
     /// SIGSTOP of the leader.
     Pause,
-    /// The links of the leader hold their data, without an error.
+    /// The leader's links stall: they deliver nothing, and report no error.
     LostHost,
     /// Each sync of the leader takes 50 ms.
     SlowDisk,
-    /// The link between the leader and one follower holds its data for 8 s.
+    /// The link between the leader and one follower stalls for 8 s.
     CutLink,
     /// A follower reaches no other member, and a client has all endpoints.
     Isolated,

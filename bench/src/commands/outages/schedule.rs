@@ -24,13 +24,13 @@ pub(super) const DEFAULT_FAULTS: &str = "drop,reject,reset,dead,crawl,narrow,res
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(super) enum FaultKind {
-    /// The links hold their data, without an error.
+    /// The links stall: they deliver nothing, and report no error.
     Drop,
-    /// Open connections are closed, and new ones at once.
+    /// Open connections are closed, and new connections are closed immediately.
     Reject,
-    /// The links hold their data, and then lose it with their connections.
+    /// The links stall, and then discard the pending data and close their connections.
     Reset,
-    /// Open connections swallow their data, and new ones work.
+    /// Open connections silently discard all data, and new connections work.
     Dead,
     /// The links have a low rate, and large puts fill them.
     Narrow,

@@ -68,7 +68,7 @@ fn an_event_has_prev_kv_only_if_requested_and_the_key_existed() {
 }
 
 #[test]
-fn a_replay_below_the_compacted_revision_fails() {
+fn an_event_replay_below_the_compacted_revision_fails() {
     let mut bench = Bench::new();
     for value in ["1", "2", "3"] {
         bench.put("a", value);
@@ -80,7 +80,7 @@ fn a_replay_below_the_compacted_revision_fails() {
 }
 
 #[test]
-fn a_deletion_at_the_compacted_revision_is_still_seen() {
+fn an_event_replay_from_the_compacted_revision_includes_its_deletion() {
     // A regression test for etcd issue #19179.
     let mut bench = Bench::new();
     bench.put("a", "1");
