@@ -1,8 +1,9 @@
-//! Lists the changes that can break a program, between two folders with rustdoc's JSON. `.ci/api` makes those.
+//! Lists the breaking API changes between two folders of rustdoc JSON, which `.ci/api` generates.
 //!
-//! The crate `public-api` gives each public item a line with its signature. Each released line must stay. A new
-//! one breaks programs only if they had to name all of its kind: the variants of an enum in a `match`, the fields
-//! of a struct in a literal, or the required methods of a trait.
+//! The crate `public-api` gives each public item a line with its signature. Each line of the
+//! released API must stay. A new item is a breaking change only if programs must list such items
+//! exhaustively: the variants of an enum in a `match`, the fields of a struct in a literal, or the
+//! required methods of a trait.
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -16,7 +17,8 @@ use rustdoc_types::{Attribute, Crate, Id, Item, ItemEnum, StructKind, VariantKin
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
-/// Lines that may change, by a part of their text. `server/docs/compatibility.md` names them for users.
+/// A line of the API may change if it contains one of these strings. `server/docs/compatibility.md`
+/// lists the exceptions for users.
 const EXCEPTIONS: [&str; 3] = [
     // The tests' deliberate bugs and kinds of simulated faults get new variants.
     "varve_engine::mutations::Mutation needs only",
@@ -70,7 +72,7 @@ fn promises(json: &Path) -> Result<BTreeSet<String>> {
             {
                 continue;
             }
-            // The trait has its signature.
+            // Skip a method of a trait impl: the trait's own lines have its signature.
             (ItemEnum::Function(_), Some(ItemEnum::Impl(it))) if it.trait_.is_some() => continue,
             (ItemEnum::Impl(_), _) | (_, Some(ItemEnum::Impl(_))) => false,
             _ => true,
@@ -91,8 +93,9 @@ fn is_unstable(implemented: &rustdoc_types::Path) -> bool {
     ["Freeze", "UnsafeUnpin"].contains(&&*implemented.path)
 }
 
-/// Returns an item's line without attributes and private fields. Only its own path has modules, because other
-/// types appear under the place of their definition, which may move.
+/// Returns an item's signature without attributes and private fields. Module names are removed from
+/// all paths but the item's own, because rustdoc names other types by the module that defines them,
+/// which may change.
 fn signature(item: &PublicItem, has_own_path: bool) -> String {
     let mut line = String::new();
     let mut is_own_path = has_own_path;
@@ -112,7 +115,8 @@ fn signature(item: &PublicItem, has_own_path: bool) -> String {
     line.trim().trim_end_matches("(_)").to_owned()
 }
 
-/// Returns the parts of an item if a program may have to name all of them.
+/// Returns an item's variants, fields or required trait items, if a program may have to list them
+/// exhaustively.
 fn closed_parts(library: &Crate, item: &Item) -> Option<Vec<Id>> {
     if item.attrs.contains(&Attribute::NonExhaustive) {
         return None;

@@ -1,5 +1,5 @@
-//! Programs of other packages. Cargo builds only a package's own programs for its tests, so one
-//! that lies beside them may be missing or stale.
+//! Builds the programs of other packages for a test. Cargo builds only a package's own programs for
+//! its tests, so any other program in the target directory may be missing or stale.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -16,7 +16,8 @@ pub fn build(programs: &[&str], features: &[&str]) -> PathBuf {
     let folder = test.ancestors().nth(2).expect("the folder of a profile");
     let profile = folder.file_name().expect("the name of a profile");
     let mut cargo = Command::new(env!("CARGO"));
-    // With the workspace and any test, dependencies get the features of `cargo test --workspace`.
+    // Selecting `--workspace` and an arbitrary test gives the dependencies the same features as in
+    // `cargo test --workspace`, so that they are not rebuilt.
     cargo.args(["build", "--quiet", "--workspace", "--test", "refusals"]);
     for program in programs {
         cargo.args(["--bin", program]);
@@ -48,13 +49,14 @@ fn is_target_directory(folder: &Path) -> bool {
     folder.join(".rustc_info.json").exists()
 }
 
-/// Returns whether cargo sets this variable for a test. Some build scripts run again if one changes.
+/// Returns whether cargo sets this environment variable for a test. Some build scripts run again if
+/// such a variable changes.
 fn describes_the_package(name: &str) -> bool {
     name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") || name == "OUT_DIR"
 }
 
-/// Compiles the text of an engine in C to the shared library `NAME.so` in `folder`, and returns its path.
-/// The compiler is the one that Rust links with.
+/// Compiles the C source of a storage engine to the shared library `NAME.so` in `folder`, and
+/// returns its path. The compiler is the one that Rust links with.
 ///
 /// # Panics
 ///

@@ -2,9 +2,10 @@
 //!
 //! `cargo run --release -p varve-bench --example btree_speed -- [keys] [directory]`
 //!
-//! One thread, 19-byte keys in random order, 256-byte values, 1,000 per batch.
-//! Only the checkpoints in the results sync, because in a database the write-ahead log makes
-//! batches durable. All values that are read are compared with the written ones.
+//! One thread, 19-byte keys in random order, 256-byte values, 1,000 per batch. Only the checkpoints
+//! sync, and they have their own rows in the results. Batches need no sync, because in a database
+//! the write-ahead log makes batches durable. All values that are read are compared with the
+//! written ones.
 
 use std::hint::black_box;
 use std::ops::{Bound, ControlFlow};
@@ -102,7 +103,7 @@ impl<'a> Steps<'a> {
         work()?;
         let seconds = start.elapsed().as_secs_f64();
         let busy = (processor_ns() - busy) as f64 / 1e9;
-        // The kernel counts CPU time in coarse steps, so a short step may have none.
+        // The kernel counts CPU time in coarse ticks, so a short step may show zero.
         let rate = |seconds: f64| {
             if count > 0 && seconds > 0.0 {
                 grouped(count as f64 / seconds)

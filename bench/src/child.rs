@@ -91,7 +91,8 @@ impl PartArgs {
 
 /// Writes a child process's result to the file from which [`run_part`] reads it in the parent.
 pub(crate) fn leave(store: &Path, result: Value) -> Result<bool> {
-    // The result is wrapped in a list, so that it does not get the field `origin`.
+    // The result is wrapped in a list, because `write_json` would add the field `origin` to an
+    // object.
     write_json(&store.with_extension("json"), &[result]).map(|()| true)
 }
 
@@ -115,7 +116,8 @@ pub(crate) async fn run_part<T: serde::de::DeserializeOwned>(
     if let Some(folder) = &args.prepared {
         command.arg("--prepared").arg(folder);
     }
-    // Ctrl-C reaches only this process, so that it does not look like a failure of the engine.
+    // The child gets its own process group, so that Ctrl-C does not kill it and look like a failure
+    // of the engine.
     command.process_group(0);
     let disk = DiskModel::new(conditions, Writes::ByFlags).holding_stream_writes(true);
     let start = || {

@@ -191,8 +191,8 @@ pub(crate) fn command_line() -> clap::Command {
     help::arrange(commands.fold(BenchCli::command(), with_vary))
 }
 
-/// Reads the command line, notes it for the results, warns about flags without an effect, and runs it. Returns
-/// whether all answers were right and all goals reached.
+/// Parses the command line, records it for the results, warns about flags without an effect, and
+/// runs the command. Returns whether all answers were right and all goals reached.
 pub(crate) async fn run() -> Result<bool> {
     let cli = command_line();
     let matches = cli.clone().get_matches();
@@ -211,8 +211,8 @@ pub(crate) async fn run() -> Result<bool> {
     command.run().await
 }
 
-/// Exits the process if a command line that `--vary` generated has an invalid value. Fails if the
-/// command lines differ in a property but all have the same workload.
+/// Validates the command lines that `--vary` generated. Exits the process if one has an invalid
+/// value. Fails if the varied property does not change the workload.
 fn check_runs(cli: &clap::Command, lines: &[Vec<String>]) -> Result<()> {
     let mut workloads = Vec::new();
     for line in lines {

@@ -228,8 +228,8 @@ impl Cluster {
         let folder = &small_disk.map_or(self.path(), SmallDisk::path).join(name);
         let mut command = cgroup::command(&self.cgroups[index], binary);
         command.envs(self.args.preload.iter().map(|it| ("LD_PRELOAD", it)));
-        // Enable `/v2` by a variable, because a release of etcd without that API would refuse the
-        // flag.
+        // Enable `/v2` by an environment variable, because a release of etcd without that API would
+        // refuse the flag.
         command.envs(self.args.serves_v2.then_some(("ETCD_ENABLE_V2", "true")));
         let extra = match target {
             TargetKind::Varve | TargetKind::VarveEtcd => &self.args.varve_arg,
@@ -261,8 +261,8 @@ impl Cluster {
             command.args(certificates.flags());
             command.arg(format!("--listen-metrics-urls=http://127.0.0.1:{spare}"));
             // Give etcd a separate port for HTTP, because serving HTTP and gRPC on one TLS port
-            // halves its throughput. The variable is used because a release without the flag
-            // ignores it. etcd refuses the variable if the flag is given too.
+            // halves its throughput. Set the port by an environment variable, which older releases
+            // ignore, whereas they would reject the flag. etcd refuses to start if both are given.
             let has_flag = (extra.iter()).any(|arg| arg.contains("listen-client-http-urls"));
             if matches!(target, TargetKind::Etcd) && !has_flag {
                 command.env("ETCD_LISTEN_CLIENT_HTTP_URLS", "http://127.0.0.1:0");
@@ -290,8 +290,9 @@ impl Cluster {
             // etcd makes one write call per page, so intercepting its writes would be costly.
             TargetKind::Etcd => disk(Writes::Cached),
             TargetKind::Other(_) => disk(Writes::ByFlags),
-            // If the flags name an engine, intercept `write` and `writev` too, because it may use
-            // any write call. This includes the B+tree, so that comparisons are fair.
+            // If the flags name an engine, intercept `write` and `writev` too, because an engine
+            // may use any write call. Do so even if they name the B+tree, so that comparisons are
+            // fair.
             TargetKind::Varve | TargetKind::VarveEtcd => {
                 disk(Writes::ByFlags).holding_stream_writes(self.args.names_engine())
             }
@@ -314,7 +315,7 @@ impl Cluster {
         self.ports.iter().map(|it| self.address(it[0])).collect()
     }
 
-    /// Returns the endpoints that have health and metrics without TLS.
+    /// Returns the endpoints that serve `/health` and `/metrics` without TLS.
     pub(crate) fn plain_endpoints(&self) -> Vec<String> {
         let plain = |&[client, _, spare]: &[u16; 3]| {
             let port = if self.args.has_tls { spare } else { client };

@@ -15,7 +15,8 @@ pub fn temporary_folder(prefix: &str, dir: Option<&Path>) -> Result<TempDir> {
         .map_err(Error::io("make a temporary folder in", &parent))
 }
 
-/// Writes `document` to `path` as indented JSON. An object gets the field [`origin`].
+/// Writes `document` to `path` as indented JSON. If it is a JSON object, the field [`origin`] is
+/// added, which describes the build and the command line.
 pub fn write_json(path: &Path, document: &impl Serialize) -> Result<()> {
     let failed = Error::io("write", path);
     let mut document = serde_json::to_value(document).map_err(|error| failed(error.into()))?;

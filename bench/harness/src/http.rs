@@ -87,7 +87,7 @@ pub async fn dial(endpoint: &str) -> Result<TcpStream, String> {
 mod tests {
     use super::*;
 
-    /// Returns the outcome of a request to a server with this answer.
+    /// Sends a GET to a mock server that replies with `answer`. Returns the parsed status and body.
     async fn parse(answer: &'static str) -> Option<(u16, String)> {
         use std::io::{Read, Write};
         let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

@@ -15,7 +15,7 @@ use crate::profile::Profile;
 static ORIGIN: OnceLock<Value> = OnceLock::new();
 
 /// Sets the description of this build and its command line, which every result file then has as its
-/// field `origin`. The field `commit` becomes the answer of [`commit`].
+/// field `origin`. [`commit`] returns the description's field `commit`.
 pub fn set_origin(origin: Value) {
     let _ = ORIGIN.set(origin);
 }

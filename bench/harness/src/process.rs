@@ -173,8 +173,8 @@ pub fn varve_binary(given: Option<&Path>) -> Result<PathBuf> {
     given.map_or_else(|| node_beside(""), |path| Ok(path.to_owned()))
 }
 
-/// Returns the path of the node binary beside this program whose name ends with `suffix`, such as
-/// `-etcd`. Fails if it is not built.
+/// Returns the path of a node binary in this program's folder. `suffix`, such as `-etcd`, is
+/// appended to the binary's name. Fails if the binary is not built.
 pub fn node_beside(suffix: &str) -> Result<PathBuf> {
     let own = std::env::current_exe().map_err(Error::io("find", Path::new("this program")))?;
     let name = own.file_name().unwrap_or_default().to_string_lossy();

@@ -28,8 +28,8 @@ pub(crate) const NARROW_TURN_BYTES: usize = 16 << 10;
 /// would look like a cut one.
 pub(crate) const NARROW_TURNS_PER_SECOND: u64 = 20;
 
-/// Burst allowance of a throttled link, as the time's worth of bytes that it may send at once after idling.
-/// It keeps the rate accurate when threads wake up late.
+/// Burst allowance of a throttled link: after idling, it may send at once as many bytes as its rate
+/// allows in this period. That keeps the rate accurate when threads wake up late.
 pub(crate) const NARROW_BURST_PERIOD: Duration = Duration::from_millis(50);
 
 /// Maximum simulated network round trip (`--rtt`) or disk sync time (`--sync-time`). No cluster elects a

@@ -1,9 +1,9 @@
 //! The bytes of one file, and the changes that a power loss may undo.
 //!
 //! # Invariants
-//! 1. The file below has the bytes that programs see. `pending` has the former bytes of each
+//! 1. The backing file has the bytes that programs see. `pending` has the undo data of each
 //!    change that no sync has made durable, oldest first.
-//! 2. The former bytes of a change never cover bytes that became durable after it. So a power
+//! 2. The undo data of a change never covers bytes that became durable after it. So a power
 //!    loss never replaces durable bytes by older ones.
 
 use std::collections::{HashSet, VecDeque};
@@ -165,8 +165,8 @@ impl FileContent {
         SyncMark(self.past.lock().next)
     }
 
-    /// Makes all changes before the mark durable. `if_on` receives this action, and runs it only
-    /// while the power is on.
+    /// Makes all changes before the mark durable. `if_on` receives a closure that does so, and
+    /// calls it only while the power is on.
     pub(super) fn synced(&self, mark: SyncMark, if_on: impl FnOnce(&mut dyn FnMut())) {
         let mut past = self.past.lock();
         if_on(&mut || {
@@ -305,7 +305,7 @@ fn subtract(pieces: &mut Vec<(u64, Vec<u8>)>, range: &Range<u64>) {
     *pieces = left;
 }
 
-/// The state of a simulated power loss while it undoes a file's changes, newest first.
+/// The progress of undoing a file's changes, newest first, in a simulated power loss.
 #[derive(Default)]
 struct Undone {
     /// The numbers of the sectors in which a newer write survives the power loss. Undoing an older write

@@ -213,8 +213,8 @@ fn attributes(reply: ReplyAttr, result: io::Result<FileAttr>) {
     }
 }
 
-/// The kernel caches pages, because files can only be mapped that way. It does not use its
-/// write-back cache: each write(2) arrives at once.
+/// The kernel caches pages, because files can only be mapped that way. FUSE's write-back cache is
+/// off, so each write(2) reaches this server at once.
 impl Filesystem for Server {
     fn init(&mut self, _request: &Request, config: &mut KernelConfig) -> io::Result<()> {
         // On an error the kernel uses its nearest limit.

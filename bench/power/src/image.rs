@@ -28,8 +28,8 @@ enum PowerState {
     On,
     /// The power is cut, and syncs hang.
     Cut,
-    /// The power is still off, and syncs now fail. The process that was blocked in them is being
-    /// killed.
+    /// The power is still off, and syncs now fail. This lets the killed process, which was blocked
+    /// in a sync, exit.
     Released,
 }
 

@@ -35,8 +35,8 @@ impl NameChange {
         self.from.iter().chain(&self.to).map(|(parent, _)| *parent)
     }
 
-    /// Applies the change to a tree. Returns false if the tree lacks an earlier change that this
-    /// one builds on.
+    /// Applies the change to a tree. Returns false if the change depends on an earlier change that
+    /// the tree lacks.
     fn apply(&self, tree: &mut Tree) -> bool {
         if let Some((parent, name)) = &self.from {
             match tree.get_mut(parent) {
@@ -148,7 +148,8 @@ impl Names {
     /// Undoes unsynced changes at random and returns their number.
     pub(super) fn lose(&mut self, rng: &mut Rng, keeps: Keeps) -> u64 {
         let pending = std::mem::take(&mut self.pending);
-        // A journal keeps all changes up to some point. POSIX allows any combination.
+        // Simulate either a journaling file system, which keeps all changes up to some point, or
+        // the worst case of POSIX, in which any subset survives.
         let is_ordered = rng.chance(50);
         let cut = rng.below(pending.len() as u64 + 1);
         let mut lost = 0;

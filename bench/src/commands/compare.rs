@@ -220,7 +220,8 @@ fn print_ratios(subject: &Series, others: &[Series], sides: &[Side]) -> Vec<Valu
     ratios
 }
 
-/// Returns the throughput ratio of two systems under one shared load, if there are several repeats.
+/// Returns the throughput ratio of two systems under one workload. `load` is its index among the
+/// workloads that both ran. Returns `None` with fewer than two repeats.
 fn repeated_ratio(ours: &Side, theirs: &Side, load: usize) -> Option<Ratio> {
     let repeats = std::iter::zip(&ours.repeats, &theirs.repeats);
     let pairs = repeats.filter_map(|(ours, theirs)| ours.pairs(theirs).nth(load));

@@ -24,7 +24,7 @@ use crate::workload::shape::LoadShape;
 /// Arguments of `growth`.
 #[derive(Debug, Clone, Args)]
 // The flag `--keys` sets `sizes` here, so the load shape's own `--keys` is renamed and hidden. Each
-// size overwrites its value.
+// measured size overwrites the hidden flag's value.
 #[command(mut_arg("keys", |keys| keys.long("one-size").hide(true)))]
 #[command(mut_arg("duration", |duration| duration.default_value("20s")))]
 pub(crate) struct GrowthArgs {

@@ -1,5 +1,6 @@
 //! The command `kubernetes`: the load of an API server on etcd and on `varve-etcd`, with the same
-//! gRPC client. Each part is a load of `compare` or `watch`, and starts fresh clusters.
+//! gRPC client. Each part of the benchmark runs workloads of the command `compare` or `watch` on
+//! fresh clusters.
 
 use std::time::Duration;
 

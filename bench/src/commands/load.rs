@@ -82,7 +82,8 @@ pub(crate) async fn run(args: &LoadArgs) -> Result<bool> {
     let measured = unless_interrupted(measured).await;
     summary::print_runs(&Vec::from_iter(&series.runs));
     measured?;
-    // A single etcd before 3.5.5 replies before its sync completes.
+    // etcd is exempt from the sync check: before 3.5.5, a single-member etcd replies before its
+    // sync completes.
     runner.is_right &= series.has_synced() || system.target.name() == "etcd";
     for run in &series.runs {
         if let Some(share) = run.against_goal() {

@@ -1,7 +1,8 @@
 //! The commands, each in the module of its name. `cli` parses their arguments and calls them.
 //!
-//! Some have other places: `big`, `replay` and `conformance` are in [`engines`], `upkeep` is in [`interference`], and `torture` is
-//! a crate of its own. [`control_plane`] is `kubernetes --cluster-nodes`, and [`moving`] is `move`.
+//! The exceptions: `big`, `replay` and `conformance` are in [`engines`], `upkeep` is in
+//! [`interference`], and `torture` is a crate of its own. [`control_plane`] is
+//! `kubernetes --cluster-nodes`, and [`moving`] is `move`.
 
 pub(crate) mod compare;
 pub(crate) mod compare_builds;

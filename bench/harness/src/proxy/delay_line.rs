@@ -1,9 +1,9 @@
 //! One direction of a connection through a proxy.
 //!
 //! # Invariants
-//! 1. Each byte, and the end of the stream, leaves in order and no earlier than one delay after it
-//!    came. The delays of several pieces overlap. Only a fault of the link loses bytes.
-//! 2. The line holds at most [`WINDOW_BYTES`] and one more piece. Then the sender has to wait.
+//! 1. Bytes and the end of the stream are forwarded in order, no earlier than the delay after they
+//!    arrived. The delays of several chunks overlap. Only a fault of the link loses bytes.
+//! 2. The queue holds at most [`WINDOW_BYTES`] plus one chunk. While it is full, the sender waits.
 
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};

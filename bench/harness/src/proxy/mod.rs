@@ -222,8 +222,8 @@ impl Network {
         found.map(|(member, _)| *member)
     }
 
-    /// Forwards one direction of a connection, the caller's data or the replies, until the end of
-    /// the stream.
+    /// Forwards one direction of a connection until the end of the stream: from the member that
+    /// opened the connection, or to that member if `is_reply`.
     fn carry(&self, connection: &ProxiedConnection, is_reply: bool) {
         let ProxiedConnection {
             link, near, far, ..

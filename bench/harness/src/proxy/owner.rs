@@ -12,8 +12,8 @@ const INODE_OFFSET: usize = 84;
 
 /// Returns whether a process has the socket from `local` to `remote`, in any network namespace.
 pub(super) fn owns(process: u32, local: SocketAddr, remote: SocketAddr) -> bool {
-    // Reading `/proc/net/tcp` takes milliseconds, which is too long for members that poll each
-    // other.
+    // `/proc/net/tcp` is only the fallback for `sock_diag(7)`. Reading it takes milliseconds, which
+    // is too long for members that poll each other.
     let from_table = || {
         let table = std::fs::read_to_string(format!("/proc/{process}/net/tcp")).ok()?;
         inode_of(&table, local, remote)?.parse().ok()

@@ -107,7 +107,8 @@ fn write_to_duplicate(file: &File, offset: u64) {
 fn with_mapping(file: &File, work: impl FnOnce(&mut [u8])) {
     let access = libc::PROT_READ | libc::PROT_WRITE;
     let anywhere = std::ptr::null_mut();
-    // SAFETY: the file has this size, only this thread uses it, and the slice ends before the mapping.
+    // SAFETY: the file has this size, only this thread uses it, and the slice does not outlive the
+    // mapping.
     unsafe {
         let base = libc::mmap(
             anywhere,
@@ -167,8 +168,8 @@ fn model() -> Option<DiskModel> {
     Some(DiskModel::new(conditions, Writes::ByFlags).holding_stream_writes(true))
 }
 
-/// Returns the disk work that `work` is charged on a file that is cached in large folios and has no
-/// dirty pages.
+/// Runs `work` on a file that is cached in large folios and has no dirty pages. Returns the I/O
+/// that the simulated disk counted for it.
 fn charges(model: DiskModel, flags: i32, work: impl Fn(&File, &Path) + Sync) -> Charges {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("file");

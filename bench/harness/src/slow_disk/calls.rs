@@ -118,8 +118,8 @@ impl CallMeter {
         let work = match c_long::from(call.data.nr) {
             libc::SYS_msync if third as i32 & libc::MS_SYNC == 0 => None,
             libc::SYS_sync_file_range if fourth as u32 & libc::SYNC_FILE_RANGE_WRITE == 0 => None,
-            // This advice starts a writeback. RocksDB gives this advice while it writes a table for
-            // ingestion.
+            // Only `POSIX_FADV_DONTNEED` starts a writeback. RocksDB uses it while it writes a
+            // table for ingestion.
             libc::SYS_fadvise64 if fourth as i32 != libc::POSIX_FADV_DONTNEED => None,
             libc::SYS_sync_file_range | libc::SYS_fadvise64 => Some(self.write_back(call, false)),
             number if SYNCS.contains(&number) => Some(self.write_back(call, true)),

@@ -1,8 +1,9 @@
 //! A disk with slow syncs and limits on bandwidth and IOPS, for any program and any user.
 //!
-//! A seccomp filter holds each call of the member that reaches its disk. A thread of this process
-//! finds the work of the call (`calls`, `page_cache`), waits as long as a network volume would
-//! (`volume`), and then lets the kernel execute it. So the data is not durable during the wait.
+//! A seccomp filter suspends each system call of the member that causes disk I/O. A thread of this
+//! process computes the amount of that I/O (`calls`, `page_cache`), waits as long as a network
+//! volume would (`volume`), and then lets the kernel execute it. So the data is not durable during
+//! the wait.
 //!
 //! The files stay on their own file system. FUSE would need access to `/dev/fuse`, and would change
 //! how a member writes: Varve syncs parts of a file only on ext4 and XFS.

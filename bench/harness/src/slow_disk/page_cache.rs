@@ -4,11 +4,11 @@
 //! changed blocks of a folio. After a store to a mapping, it writes back all of them.
 //!
 //! # Invariants
-//! 1. If all writes to a file were seen, a writeback pays for the written blocks that are still dirty.
-//!    Otherwise it pays for all dirty pages.
-//! 2. Concurrent writebacks of the same range pay for a block once.
-//! 3. A held call also cleans the blocks that are written during its wait. The file's next writeback pays
-//!    for them.
+//! 1. If all writes to a file were intercepted, a writeback is charged for the written blocks that
+//!    are still dirty. Otherwise it is charged for all dirty pages.
+//! 2. Concurrent writebacks of the same range are charged for each block only once.
+//! 3. A delayed system call also flushes the blocks that are written during its delay. They are
+//!    charged to the file's next writeback.
 
 use std::collections::{HashMap, HashSet};
 use std::fs::{self, File};

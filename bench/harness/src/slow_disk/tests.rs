@@ -67,7 +67,8 @@ fn each_kind_of_sync_takes_at_least_the_configured_sync_time() {
 fn each_kind_of_write_is_limited_to_the_disks_bandwidth() {
     let write = |path: &Path| File::create(path)?.write_all_at(DATA, 0);
     let keeps_to_rate = |writes, work| {
-        // The `syncfs` of another test may clean the pages before their own sync.
+        // Try several times, because another test's `syncfs` may write the pages back before this
+        // test syncs them.
         let mut times = (0..50).map(|_| timed(LOW_RATE, writes, work));
         times.any(|time| time.is_none_or(|time| time >= Duration::from_millis(100)))
     };

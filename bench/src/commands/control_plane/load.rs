@@ -1,7 +1,8 @@
-//! The API servers of one cluster: writes at fixed rates, watches, lists and compactions, all at once.
+//! Simulates the API servers of a Kubernetes cluster: writes at fixed rates, watches, lists and
+//! compactions, all at once.
 //!
-//! A latency counts from the time at which its write was due. Lists have a thread of their own, because
-//! reading a page of 100 MB would delay the clock of everything else.
+//! A latency counts from the time at which its write was due. Lists have a thread of their own,
+//! because reading a page of 100 MB would delay the timers of all other tasks.
 
 use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
@@ -156,7 +157,8 @@ impl ApiServers {
         let mut answer: TxnResponse = call(channel, TXN, &write.txn).await?;
         let mut revision = answer.header.map_or(0, |header| header.revision);
         if !answer.succeeded {
-            // The compare may fail only because an earlier attempt of this write took effect.
+            // A failed compare is acceptable only if an earlier attempt of this write took effect,
+            // so check that the stored value is this write's.
             let read = answer.responses.pop().and_then(|it| it.response_range);
             let stored = read.and_then(|mut it| it.kvs.pop());
             if stored.as_ref().map(|it| &it.value) != write.value.as_ref() {
@@ -351,7 +353,8 @@ async fn list_pods(endpoints: &[String]) -> LoadResult {
         let mut page = RangeResponse::default();
         let mut input = BytesMut::new();
         let mut unread = 5;
-        // Each pod is dropped at once, because the generator shares memory and processors with the store.
+        // Decode the page incrementally and keep no pod in memory, because the load generator
+        // shares memory and processors with the store.
         while let Some(chunk) = next_chunk(&mut body).await {
             input.extend_from_slice(&chunk);
             unread -= input.split_to(unread.min(input.len())).len();
@@ -377,7 +380,8 @@ async fn list_pods(endpoints: &[String]) -> LoadResult {
     }
 }
 
-/// Returns the length of the first field of a message, if all of it is there.
+/// Returns the encoded length of the first protobuf field in `input`, or `None` if the field is
+/// incomplete.
 fn field_length(input: &[u8]) -> Option<usize> {
     let mut rest = input;
     let (tag, kind) = encoding::decode_key(&mut rest).ok()?;

@@ -254,7 +254,7 @@ fn print(trials: &[Trial]) {
     table.print();
 }
 
-/// Returns the plots of the leases' and the events' latency, with their names.
+/// Returns the latency plots of Lease updates and of watch events, each with its name.
 fn plots(trials: &[Trial], members: usize) -> [(&'static str, Plot); 2] {
     let mut leases = latency_plot("lease updates", LEASE_LIMIT, members);
     let mut events = latency_plot("events", EVENT_LIMIT, members);

@@ -71,7 +71,7 @@ fn half_random(length: usize, random: &mut Random) -> Vec<u8> {
     value
 }
 
-/// Returns whether a value has the length that it declares.
+/// Returns whether a value's length equals the length in its header.
 pub(super) fn is_whole(value: &[u8]) -> bool {
     let head = value.first_chunk::<HEAD_BYTES>();
     head.is_some_and(|head| head.ends_with(&(value.len() as u32).to_be_bytes()))

@@ -212,7 +212,8 @@ pub(crate) struct EnginesArgs {
 }
 
 impl EnginesArgs {
-    /// Uses the properties as defaults for the flags that are not given. Returns warnings.
+    /// Uses the workload's properties as defaults for the flags that are not given. Returns
+    /// warnings.
     pub(crate) fn adopt_properties(&mut self, is_given: IsGiven<'_>) -> Result<Vec<String>> {
         let mut properties = self.workload.properties();
         if let Some(distribution) = self.distribution {

@@ -1,5 +1,5 @@
-//! The examples in `engine/c`, as part of this program. It compiles RocksDB, BlobDB and WiredTiger from
-//! there when a command needs them behind the trait `Backend`.
+//! Embeds the C adapters for RocksDB, BlobDB and WiredTiger from `engine/c`. An adapter is compiled
+//! at run time when a command needs its engine behind the trait `Backend`.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -136,7 +136,7 @@ impl Example {
         let file = std::fs::canonicalize(&file).map_err(Error::io("find", file.as_ref()))?;
         let folder = file.parent().unwrap_or(&file);
         let mut flags = vec![file.clone().into()];
-        // The headers of a source tree, and those of an installation.
+        // The headers are in `include` in a source tree, and in `../include` in an installation.
         for headers in ["include", "../include"] {
             flags.extend(["-I".into(), folder.join(headers).into()]);
         }

@@ -40,7 +40,8 @@ pub(crate) fn run(args: &ConformanceArgs) -> Result<bool> {
         durable: true,
         max_key_bytes: library::MAX_KEY_BYTES,
     };
-    // A child process does its work in this call, and exits there.
+    // The suite reruns this command in child processes. In such a child, `Suite::of` runs the
+    // child's task and never returns.
     let Some(suite) = Suite::of(name, traits, open) else {
         return Ok(true);
     };

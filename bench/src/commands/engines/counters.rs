@@ -1,5 +1,5 @@
-//! The kernel's counters of the disk. They count for all processes, so a measurement checks them
-//! against a known write.
+//! The kernel's counters of the disk. They include the I/O of all processes, so they are calibrated
+//! with a write of known size.
 
 use std::fs::File;
 use std::io::Write as _;

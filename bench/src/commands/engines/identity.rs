@@ -1,4 +1,5 @@
-//! The version, the settings and the code of an engine, so that no median mixes two of them.
+//! Identifies an engine by its version, its settings and the hashes of its code, so that no median
+//! mixes trials of different builds or settings.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -16,7 +17,8 @@ const PROGRAM: &str = "this program";
 /// A symbol that RocksDB has only if it was built without `NDEBUG`.
 const ROCKSDB_TEST_HOOK: &[u8] = b"_ZN7rocksdb9SyncPoint11GetInstanceEv";
 
-/// The first major version of WiredTiger that is not years behind. Debian has 3.2, from 2019.
+/// The oldest major version of WiredTiger that gets no warning for being outdated. Debian has 3.2,
+/// from 2019.
 const CURRENT_WIREDTIGER: u32 = 10;
 
 /// The version, settings and file hashes of the engine that a trial measured. The field names are
@@ -89,7 +91,7 @@ impl Identity {
         }
     }
 
-    /// Returns the name of a file in which the two identities differ.
+    /// Returns the name of a file whose hash differs between the two identities.
     pub(super) fn changed_file<'i>(&'i self, other: &'i Self) -> Option<&'i str> {
         let mut files = self
             .hashes
@@ -114,7 +116,8 @@ fn built_in_version(engine: &str) -> Option<String> {
         .map(str::to_owned)
 }
 
-/// Returns the text of the file `name` somewhere below `folder`, or an empty one.
+/// Returns the text of the file `name` somewhere below `folder`, or an empty string if there is
+/// none.
 fn read_below(folder: &Path, name: &str) -> String {
     let files = size::files(folder).unwrap_or_default();
     let found = files.iter().find(|(path, _)| path.ends_with(name));

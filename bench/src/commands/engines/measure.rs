@@ -249,12 +249,12 @@ impl<'a> TrialPlan<'a> {
         Ok(())
     }
 
-    /// Measures gets and scans. The check after the updates has warmed the caches.
+    /// Measures gets and scans. The caches are warm from the full scan that verified the updates.
     fn read(&mut self, store: &dyn BenchStore, has_revisions: bool) -> Result<()> {
         shuffle(&mut self.order, u64::MAX - 1);
         let keys = self.order.len();
-        // Looking up each key's round costs a cache miss, so the lookup is skipped if all rounds
-        // are equal.
+        // Looking up the update round that last wrote a key costs a CPU cache miss, so the lookup
+        // is skipped if that round is the same for all keys.
         let common = self.rounds.iter().all_equal_value().ok().copied().flatten();
         let round_of =
             |plan: &Self, number: u32| common.or_else(|| plan.rounds[number as usize]).unwrap_or(0);
@@ -392,8 +392,9 @@ pub(super) fn open_store(
     stores::open_engine(&case.row, folder, &settings, args.budget(case.keys))
 }
 
-/// Touches memory and frees it again. A virtual machine may have returned free pages to its host,
-/// and the first use of each is many times slower then. No engine should pay for that.
+/// Pre-faults memory and frees it again. A virtual machine may have returned free pages to its
+/// host, which makes the first use of each page many times slower. That cost must not count against
+/// an engine.
 pub(super) fn touch_memory(args: &EnginesArgs) {
     const PAGE: usize = 4096;
     if args.memory_mib.is_some() {

@@ -1,12 +1,14 @@
-//! Storage engines without a node: the commands `engines`, `replay`, `big` and `conformance`.
+//! Benchmarks and tests of storage engines without a node: the commands `engines`, `replay`, `big`
+//! and `conformance`.
 //!
-//! [`stores`] has the engines behind one trait, and [`data`] their keys and values. `engines` and `replay`
-//! run a `series` of trials, which `results` sums up. `measure` makes a trial with the usual steps, `mix`
-//! one with the workloads of the load generator, and `replay` one with a trace. These rules keep it fair:
+//! [`stores`] has the engines behind one trait, and [`data`] their keys and values. `engines` and
+//! `replay` run a `series` of trials, which `results` sums up. A trial runs the default steps
+//! (`measure`), the workloads of the load generator (`mix`), or a trace (`replay`). These rules
+//! keep the comparison fair:
 //!
 //! - A case gives every engine the same work, the same memory and the same number of batches in flight.
 //! - Each step reads and checks all bytes that it counts.
-//! - A row has the trials of one `identity` only.
+//! - All trials in a table row use the same build and settings of the engine (`identity`).
 //! - The disk's own `counters` say how much an engine writes, and whether it syncs.
 //! - The `timeline` of a step says whether it has reached a steady state.
 
@@ -44,8 +46,8 @@ use crate::child;
 use crate::table::grouped;
 use crate::usage::name_of;
 
-/// The most disk space that is demanded for the log and the history of a trial. Their size depends on
-/// the engine and its speed, and a full disk only fails that trial.
+/// The maximum that the free-space check requires for the log and the history of a trial. Their
+/// size depends on the engine and its speed, and a full disk only fails that trial.
 const MOST_GROWTH_BYTES: u64 = 4 << 30;
 
 /// Fails if the disk under `path` has fewer free bytes than `bytes`.
@@ -111,7 +113,7 @@ fn most_bytes(args: &EnginesArgs) -> u64 {
     let log = (args.data.store.checkpoint_log_mib).saturating_mul(2 << 20);
     // Allow for dead values, or for an LSM tree before its compaction.
     let files = 3 * data;
-    // A revisioned store keeps each update.
+    // Allow for the history, because a revisioned store keeps each update.
     let updates = u64::from(args.rounds).saturating_mul(data);
     let growth = if args.mixes().is_empty() {
         updates.saturating_add(log.min(data.saturating_add(updates)))

@@ -1,4 +1,4 @@
-//! The results of `engines`: single trials, their medians, and reasons to doubt them.
+//! The results of `engines`: single trials, their medians, and warnings about their reliability.
 
 use std::collections::BTreeMap;
 
@@ -44,7 +44,8 @@ impl Case {
         load(self) == load(other)
     }
 
-    /// Returns the start of the names of a step's files. It does not name the engine.
+    /// Returns the common prefix of a step's output file names. The prefix does not include the
+    /// engine.
     pub(super) fn file_name(&self, step: &str) -> String {
         let suffix = if self.pipelined { "-pipelined" } else { "" };
         match self.keys {
@@ -275,7 +276,8 @@ impl Row<'_> {
     }
 
     /// Returns whether the disk was flushed often enough for every batch of every trial to be
-    /// durable. Batches that are in flight together may share a flush. Returns `None` without a count.
+    /// durable. Batches that are in flight together may share a flush. Returns `None` if the disk's
+    /// flushes were not counted.
     pub(super) fn has_synced(&self) -> Option<bool> {
         let rates = self.trials.iter().flat_map(|it| it.outcome.steps.values());
         let fewest = rates.filter_map(|it| it.syncs_per_batch).reduce(f64::min)?;
@@ -283,7 +285,7 @@ impl Row<'_> {
     }
 }
 
-/// Returns the reasons to doubt these results.
+/// Returns the warnings about the reliability of these results.
 pub(super) fn warnings(rows: &[Row<'_>]) -> Vec<String> {
     let mut warnings = Vec::new();
     for row in rows.iter().unique_by(|row| &row.case.row) {

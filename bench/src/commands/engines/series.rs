@@ -1,7 +1,7 @@
 //! A series of trials: their order, their processes, and the results so far.
 //!
 //! - Each trial has a new process and a new store, so that none inherits memory or threads.
-//! - A repeat measures each case once, and starts with another one than the repeat before.
+//! - A repeat measures each case once, and starts with a different case than the previous repeat.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -30,7 +30,7 @@ use crate::statistics::Estimate;
 /// [`Identity`]. The engine name follows the prefix.
 pub(super) const PROBE: &str = "probe ";
 
-/// The disk space that even an empty store may take, for files that it allocates ahead.
+/// The disk space that even an empty store may take, for preallocated files.
 const SPARE_BYTES: u64 = 256 << 20;
 
 /// The trials that a command asks for.

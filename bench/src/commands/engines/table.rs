@@ -31,7 +31,7 @@ pub(super) const STEPS: [(&str, &str); 19] = [
     ("replay", "replay"),
 ];
 
-/// A header, and the cell of a row if it has one.
+/// A table column: its header, and a function that returns a row's cell, or `None` if it is empty.
 type Column<'c> = (String, Box<dyn Fn(&Row<'_>) -> Option<String> + 'c>);
 
 fn column<'c>(
@@ -65,7 +65,8 @@ fn print_columns(title: &str, rows: &[&Row<'_>], mut columns: Vec<Column<'_>>) {
     print_table(&lines, names.len());
 }
 
-/// Returns the versions of the libraries in these rows after a space, such as ` (RocksDB 7.8.3)`.
+/// Returns the library versions of these rows as a suffix with a leading space, such as
+/// ` (RocksDB 7.8.3)`.
 pub(super) fn versions(rows: &[&Row<'_>]) -> String {
     let versions = rows
         .iter()

@@ -1,8 +1,9 @@
 //! The time series of a step, and whether it has reached a steady state.
 //!
 //! A short step measures how an engine fills its buffers, not its compaction or garbage collection.
-//! D. Didona et al. show that in "Toward a Better Understanding and Evaluation of Tree Structures on Flash
-//! SSDs" (VLDB 2021). They advise to watch rate, write amplification and space until all are level.
+//! D. Didona et al. show that in "Toward a Better Understanding and Evaluation of Tree Structures
+//! on Flash SSDs" (VLDB 2021). They advise running until throughput, write amplification and disk
+//! usage are all stable.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -230,7 +231,7 @@ fn judge(samples: &[Sample], live_bytes: u64) -> Settling {
     doubts.next().map_or(Settling::Settled, Settling::Unsettled)
 }
 
-/// Returns the first reason why these samples show no steady state.
+/// Returns the first reason why these samples show no steady state, or `None` if they show one.
 fn doubt(samples: &[Sample], live_bytes: u64) -> Option<String> {
     let Some(last) = samples.last().filter(|_| samples.len() >= MIN_SAMPLES) else {
         return Some("it was too short".into());

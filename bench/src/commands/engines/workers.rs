@@ -82,7 +82,7 @@ impl Latencies {
         [0.5, 0.99, 0.999, 1.0].map(|share| self.quantile_us(share))
     }
 
-    /// Runs `work` in each of `threads` threads, and adds their latencies to these.
+    /// Runs `work` in each of `threads` threads, and merges their latencies into `self`.
     pub(super) fn collect(
         &mut self,
         threads: usize,

@@ -103,7 +103,8 @@ async fn cut_link(trial: FailoverTrial, outcome: &mut FailoverOutcome) -> Result
     let traffic = Traffic::default();
     let [cut_off, other] = trial.followers;
     let client = trial.client(&[cut_off]).await?;
-    // This client produces events for the watch while the first client is blocked.
+    // This client writes through the other two members, so that the watch has events to receive
+    // while the writes at the cut-off follower are blocked.
     let elsewhere = trial.client(&[trial.leader, other]).await?;
     let watcher = TimedWatcher::new(&traffic);
     let script = async {
@@ -192,7 +193,7 @@ async fn distance(trial: FailoverTrial, outcome: &mut FailoverOutcome) -> Result
     trial.finish(&MEMBERS, &traffic, outcome).await
 }
 
-/// Makes one call after the other.
+/// Makes `SINGLE_CALLS` calls sequentially, and returns their timings.
 async fn closed_loop(call: impl AsyncFn() -> TimedCall) -> Vec<TimedCall> {
     let mut calls = Vec::new();
     for _ in 0..SINGLE_CALLS {

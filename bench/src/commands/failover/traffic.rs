@@ -74,7 +74,8 @@ impl Traffic {
         }
     }
 
-    /// Reads the newest acknowledged key, linearizable, and checks its value if there is such a key.
+    /// Makes a linearizable read of the newest acknowledged key, and checks its value. Before the
+    /// first acknowledged put, the read is only timed.
     pub(super) async fn get(&self, client: &Balancer) -> TimedCall {
         let newest = self.acknowledged.borrow().keys().next_back().cloned();
         let request = range_request(newest.as_deref().unwrap_or(KEYS.start), b"", 0, false);

@@ -93,7 +93,8 @@ impl FailoverTrial {
         }
     }
 
-    /// Reads all writes back from `members`, notes the result, and stops the cluster.
+    /// Reads all writes back from `members`, records the result in `outcome`, and stops the
+    /// cluster.
     pub(super) async fn finish(
         mut self,
         members: &[usize],

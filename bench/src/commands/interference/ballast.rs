@@ -1,5 +1,6 @@
-//! Ballast: the keys that give deletions, compactions, vacuums and backups their work. They lie apart
-//! from those of the load generator, and transactions write them as fast as a store can.
+//! Ballast: filler keys on which deletions, compactions, vacuums and backups operate. They are in a
+//! different key range than the load generator's keys, and are written in transactions at full
+//! speed.
 
 use std::cell::RefCell;
 use std::ops::Range;
@@ -21,7 +22,7 @@ const TXN_KEYS: usize = 128;
 /// Maximum bytes in a transaction, to stay within etcd's default limits.
 const TXN_BYTES: usize = 512 << 10;
 
-/// The filler keys of one store, which give deletions, compactions and backups their work.
+/// The filler keys of one store, on which deletions, compactions and backups operate.
 pub(crate) struct Ballast {
     pub(crate) target: TargetKind,
     pub(crate) endpoint: String,

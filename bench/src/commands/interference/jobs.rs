@@ -286,8 +286,8 @@ impl JobSite<'_> {
         Ok(done)
     }
 
-    /// Adds a learner, and waits until it has caught up to a revision that the cluster reported
-    /// just before.
+    /// Adds a learner, and waits until it has caught up: its revision must reach the one that the
+    /// cluster had one poll interval earlier.
     async fn join(&mut self) -> Result<Done> {
         let leaders = self.leader_changes().await?;
         let (_, used) = self.ballast.sizes().await?;

@@ -1,7 +1,8 @@
 //! The command `interference`: how long the requests of a small, steady load wait beside big jobs.
 //!
 //! [`jobs`] has the jobs and the state that each needs. [`outcome`] makes tables and plots of the
-//! latencies. [`upkeep`] measures any load of puts beside two such jobs. [`ballast`] has their keys.
+//! latencies. [`upkeep`] measures a configurable load of puts during a compaction and a vacuum.
+//! [`ballast`] has the filler keys on which the jobs operate.
 
 pub(super) mod ballast;
 mod jobs;

@@ -86,7 +86,7 @@ pub(super) struct JobOutcome {
     timeline: Vec<LatencyPeak>,
 }
 
-/// Latencies of the steady load. An operation that failed counts with the time of its error.
+/// Latencies of the steady load. The latency of a failed operation is the time until its error.
 #[derive(Debug, PartialEq, Serialize)]
 struct Latencies {
     put_p99_ms: f64,
@@ -158,8 +158,8 @@ impl JobOutcome {
             };
             *longest = Some(millis(sample).max(longest.unwrap_or(0.0)));
         }
-        // An operation that was still pending at the end of the baseline period may have been
-        // delayed by the job.
+        // Exclude operations that were still pending at the end of the baseline period, because the
+        // job may have delayed them.
         let is_quiet = |sample: &&Sample| sample.due + sample.latency < quiet.end;
         let alone: Vec<Sample> = trace.iter().filter(is_quiet).copied().collect();
         Self {

@@ -106,7 +106,7 @@ async fn change_leader(trial: &mut LeaseTrial<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Returns the position of the leader, and the id of a follower.
+/// Returns the leader's index among the endpoints, and the member id of a follower.
 async fn find_leader(trial: &LeaseTrial<'_>) -> Result<(usize, u64)> {
     let endpoints = trial.cluster.endpoints();
     let leader = await_leader(trial.cluster.program.target, &endpoints).await;

@@ -16,8 +16,9 @@ use crate::tuning::LOCK_QUEUE_WARMUP;
 const NAME: &[u8] = b"varve-bench";
 
 /// A load script of clients that contend for one lock. Each request is tagged with its lease's
-/// number, which is negated for an unlock. The load has one slot per client, so a free slot always
-/// finds an idle client or the lock's owner.
+/// number, which is negated for an unlock. The load generator keeps at most one request in flight
+/// per client. So whenever it asks for a request, either an idle client can lock or the lock's
+/// owner can unlock.
 #[derive(Default)]
 struct LockQueue {
     /// Leases of clients that neither wait for the lock nor have it.

@@ -49,8 +49,8 @@ pub(crate) async fn run(args: &LeasesArgs) -> Result<bool> {
     runner.finish()
 }
 
-/// Prints a table with one column for each cluster, and plots its rows. A cluster may lack the last
-/// rows.
+/// Prints a table with one column for each cluster, and plots its rows. A column may be shorter
+/// than the others, in which case its last cells are empty.
 fn publish(runner: &Runner, columns: &[(String, Vec<(&str, String)>)]) -> Result<()> {
     let names: Vec<_> = columns.iter().map(|(name, _)| &name[..]).collect();
     let mut table = Table::new("", &names.join(","));

@@ -52,7 +52,8 @@ impl<'a> LeaseTrial<'a> {
         })
     }
 
-    /// Adds a figure to the table and to the JSON. The unit in the field's name decides the decimals.
+    /// Adds a figure to the table and to the JSON. The unit at the end of `field`, such as `_ms`,
+    /// determines how the table formats it.
     pub(super) fn note(&mut self, label: &'static str, field: &str, figure: impl Into<Value>) {
         let figure = figure.into();
         let text = match (figure.as_f64(), field.rsplit('_').next()) {
@@ -80,8 +81,9 @@ impl<'a> LeaseTrial<'a> {
         }
     }
 
-    /// Runs a phase, and returns its counts and its successful answers per second. Fails if a connection
-    /// breaks. A load with a timeout of zero does not wait for its last answers.
+    /// Runs a phase, and returns its counts and its successful answers per second. Fails if a
+    /// connection breaks. If `shape.patience` is zero, requests that are still unanswered at the
+    /// end are ignored.
     pub(super) async fn run(
         &self,
         label: &str,

@@ -16,7 +16,7 @@ pub(super) struct StepLatencies {
     pub(super) generator_time: Duration,
     /// The number of operations that `generator_time` covers.
     pub(super) generator_operations: u64,
-    /// The number of operations of each kind, and the times of those that were timed.
+    /// The number of operations of each kind, and the latencies of those that were sampled.
     kinds: BTreeMap<Class, (u64, Latencies)>,
 }
 

@@ -115,7 +115,7 @@ pub(super) fn measure(args: &EnginesArgs, case: &Case, folder: &Path) -> Result<
     Ok(outcome)
 }
 
-/// Runs `work`, and returns its result with its CPU time, or with zero unless `is_sampled`.
+/// Runs `work`, and returns its result and its CPU time. The time is zero unless `is_sampled`.
 fn sample<T>(is_sampled: bool, work: impl FnOnce() -> T) -> (T, Duration) {
     if is_sampled {
         crate::noise::with_cpu_time(work)

@@ -1,10 +1,12 @@
 //! The expected version of each key, for threads that write the same keys without waiting for each other.
 //!
-//! Each batch takes a *ticket*, which is the version of its values, and notes it at its keys before it
-//! commits. A read has exactly one right answer, except in two cases:
+//! Each batch takes a *ticket*: a sequence number that is also the version of its values. Before
+//! the batch commits, it records the ticket in the state of each key that it writes. A read has
+//! exactly one right answer, except in two cases:
 //!
 //! - The key's last batch had not ended when the snapshot was taken. Any intact value is right.
-//! - Its last batch overlapped with others that wrote the key. The engine has chosen their order.
+//! - The key's last batch overlapped with other batches that wrote the key. The engine chooses
+//!   their order, so the value of any of them is right.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

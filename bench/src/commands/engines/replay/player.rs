@@ -422,7 +422,8 @@ impl Caller {
                     ControlFlow::Continue(())
                 };
                 if is_peek {
-                    // Hash no value bytes: engines differ in how many they store next to the key.
+                    // Hash only the key and the value's length. A peek returns the part of a value
+                    // that is stored next to the key, and that part differs between engines.
                     state.peek_scan(tree, bounds, direction, &mut |key, it| {
                         visit(key, &[], it.length)
                     })?;

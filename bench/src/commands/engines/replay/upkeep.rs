@@ -49,7 +49,8 @@ pub(super) fn with_upkeep<'b, T>(
         is_requested: Cell::new(false),
     };
     let (checkpoints, requests) = bounded(0);
-    // The replay requests its own checkpoints, because it must wait while one is overdue.
+    // The replay requests its own checkpoints, because it must block if a checkpoint is due while
+    // the previous one is still running.
     let schedule = Checkpointer::new(CheckpointPolicy::ONLY_ON_REQUEST, Instant::now(), start);
     std::thread::scope(|scope| {
         let thread = scope.spawn(|| pipeline::run(&mut UpkeepTask::new(owner, requests, schedule)));

@@ -167,7 +167,8 @@ pub(super) fn write_in_batches(
     }
 }
 
-/// Cuts `changes` into parts that each fit into a record of Varve's log. Only values of very different sizes need that.
+/// Splits `changes` into parts that each fit into a record of Varve's log. A batch is too large for
+/// one record only if the value sizes vary widely.
 pub(crate) fn fitting<'c, 'a>(
     mut changes: &'c [Change<'a>],
 ) -> impl Iterator<Item = &'c [Change<'a>]> {

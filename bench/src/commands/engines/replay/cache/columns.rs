@@ -4,7 +4,8 @@ use std::str::FromStr;
 
 use super::csv::{CacheOp, CacheRequest, Fields, SEPARATORS, bare, parse_operation, shown};
 
-/// The fields that a column can hold, each with its other names. Those with `-col` are libCacheSim's.
+/// The fields that a column can hold, each with its aliases. The aliases that end in `-col` are
+/// those of libCacheSim.
 const FIELDS: [&str; 6] = [
     "time timestamp time-col",
     "key id obj-id obj-id-col",
@@ -86,7 +87,7 @@ impl FromStr for Columns {
 
 impl Columns {
     /// Uses a line as the header if the columns are given by name and the line contains all these
-    /// names. A header may look like a comment, and a later header then replaces it.
+    /// names. A header that begins with `#` is provisional: a later header without `#` replaces it.
     pub(super) fn try_header(&mut self, line: &[u8]) -> bool {
         let names = line.trim_ascii_start();
         let is_named = |column: &Column| matches!(column, Column::Named(_));

@@ -158,7 +158,8 @@ fn parse_line(
     let is_error_cell = ERROR_CELLS.iter().any(|it| line.starts_with(it.as_bytes()));
     let is_comment = first == Some(&b'#') && !is_error_cell;
     let is_header = columns.as_mut().is_some_and(|it| it.try_header(line));
-    // A key in the first column may begin with `#`, but hardly with `# `.
+    // A key in the first column may begin with `#`, but a line that begins with `# ` is always
+    // taken for a comment.
     let may_be_key = is_comment && !is_header && !line.trim_ascii_start().starts_with(b"# ");
     if let Some(columns) = columns
         .as_mut()

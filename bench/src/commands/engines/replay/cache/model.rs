@@ -161,7 +161,8 @@ impl<'s> CacheModel<'s> {
     /// Moves the clock forward, and deletes the keys that have expired.
     fn advance_to(&mut self, time: Duration) -> Result<()> {
         let first = *self.first_time.get_or_insert(time);
-        // Whole milliseconds let requests with finer timestamps share a batch.
+        // Round down to whole milliseconds, so that requests in the same millisecond can share a
+        // batch.
         let now = time.saturating_sub(first).as_millis() as u64 * 1000;
         if now <= self.now {
             return Ok(());
@@ -333,8 +334,8 @@ mod tests {
     use super::super::tape::TapeReader;
     use super::*;
 
-    /// Returns the engine calls that `requests` for one key cause. Each request is written as "time
-    /// operation size TTL".
+    /// Returns the engine calls that the model generates for `requests`, which all use one key.
+    /// Each request is written as "time operation size TTL".
     fn calls(requests: &str, tape: Tape) -> String {
         let folder = tempfile::tempdir().unwrap();
         let store = Memory::new();

@@ -96,7 +96,7 @@ impl TapeWriter {
         })
     }
 
-    /// Appends a call as a tag, a word, the length of its key, and the key.
+    /// Appends a call as a tag byte, a 64-bit argument, the length of its key, and the key.
     pub(super) fn push(&mut self, call: TapeCall<'_>) -> Result<()> {
         let (tag, word, key): (u8, u64, &[u8]) = match call {
             TapeCall::Time(micros) => (b't', micros, &[]),

@@ -137,7 +137,7 @@ impl Api {
 pub(super) struct Object(pub(super) Handle, pub(super) unsafe extern "C" fn(Handle));
 
 impl Object {
-    /// Returns the bytes that `part` finds in the object.
+    /// Calls the C accessor `part` on the object, and returns the bytes that it points to.
     ///
     /// # Safety
     ///

@@ -46,7 +46,7 @@ struct Rocks {
     has_blobs: bool,
 }
 
-// SAFETY: a database is made for many threads, and the options are only read.
+// SAFETY: a RocksDB database is thread-safe, and the options are only read.
 unsafe impl Sync for Rocks {}
 
 /// Opens a database. The options in `more` come before the user's settings.
@@ -117,7 +117,7 @@ impl BenchStore for Rocks {
         Some(self.options.unasked.trim_end_matches(';').to_owned())
     }
 
-    /// Writes table files and ingests them, except for BlobDB.
+    /// Writes table files and ingests them. BlobDB is loaded with ordinary write batches instead.
     fn bulk_load(&mut self, entries: &mut AnySorted<'_>) -> Result<()> {
         const FILE_ENTRIES: usize = 250_000;
         if self.has_blobs {

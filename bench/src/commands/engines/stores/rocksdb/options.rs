@@ -1,5 +1,5 @@
-//! The options of a database: the usual ones or those of an OPTIONS file, and then the user's settings.
-//! `engine/c/rocksdb.c` does the same for a node.
+//! Builds a RocksDB database's options: the recommended ones or those of an OPTIONS file, with the
+//! user's settings applied on top. `engine/c/rocksdb.c` does the same for a node.
 
 use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
@@ -37,7 +37,8 @@ pub(super) struct RocksOptions {
 }
 
 impl RocksOptions {
-    /// Returns the options of a database in `folder`. `more` comes before the user's settings.
+    /// Returns the options of a database in `folder`. The extra options in `more` are applied
+    /// before the user's settings.
     pub(super) fn new(
         api: &'static Api,
         folder: &Path,
@@ -54,7 +55,7 @@ impl RocksOptions {
             Some(file) => Self::read(api, Path::new(file), folder, &cache)?,
             None => Self::usual(api, &cache, cache_bytes)?,
         };
-        // SAFETY: the options share the cache.
+        // SAFETY: the options hold their own reference to the cache.
         unsafe { (api.options_set_blob_cache)(options.of_family.0, cache.0) };
         options.unasked += more;
         options.apply(OVERRIDES)?;
@@ -154,7 +155,7 @@ pub(crate) fn read_options_file(file: &Path) -> std::io::Result<Vec<u8>> {
     std::fs::File::open(file)?
         .take(MAX_FILE_BYTES)
         .read_to_end(&mut text)?;
-    // RocksDB ignores a last line that has no newline.
+    // Append a newline, because RocksDB ignores a last line that has none.
     text.push(b'\n');
     Ok(text
         .strip_prefix("\u{feff}".as_bytes())
