@@ -9,9 +9,9 @@
 //! 1. From now on no sync succeeds.
 //! 2. The node is killed. The kernel writes back its mapped pages; they count as unsynced.
 //! 3. The mount is removed, and with it the kernel's page cache.
-//! 4. Unsynced changes are undone at random. Writes are undone in sectors of 512 bytes. Changes of a
-//!    file's length and punched holes are undone from a random point onwards. Changes of directory
-//!    entries are undone either from a random point onwards or independently of each other.
+//! 4. Unsynced changes are undone at random. Writes are undone in sectors of 512 bytes. Changes of
+//!    a file's length and punched holes are undone from a random point onwards. Directory changes
+//!    are undone either from a random point onwards or independently of each other.
 //!
 //! `engine/FORMAT.md` expects all of this from a disk that loses power, and nothing worse.
 //!
