@@ -51,15 +51,16 @@
 //! | event | without the handler | with it |
 //! |---|---|---|
 //! | the disk cannot read a page, or another program truncates the file | the process dies without a message | it names the file and the page, and exits with status 74 |
-//! | the disk is full, and its file system needs new space to overwrite a page, as btrfs does | the same | the write waits for space |
+//! | the disk is full, and its file system needs new space to overwrite a page, as btrfs does | the process dies without a message | the write waits for space |
 //!
 //! For the store, such an exit is a crash like any other. A page that can be read, but has a wrong
 //! checksum, is an ordinary error.
 //!
 //! # Layers
 //!
-//! Each layer builds on those below it. Two implement a trait from above: [`btree`] that of
-//! [`backend`], and the writer of [`wal`] that of [`pipeline`].
+//! Each layer builds on those below it. Two layers also implement a trait of a higher layer:
+//! [`btree`] implements the trait of [`backend`], and the writer of [`wal`] implements a trait of
+//! [`pipeline`].
 //!
 //! | layer | main types | purpose |
 //! |---|---|---|

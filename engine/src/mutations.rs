@@ -1,7 +1,7 @@
 //! Deliberate bugs, which are switched on to prove that the tests detect them.
 //!
-//! They exist only with the feature `mutations`. Without it [`is_on`] is a constant. With
-//! it, a test can switch one of them on for its thread or for the whole process.
+//! They exist only with the feature `mutations`. Without that feature, [`is_on`] is always false.
+//! With it, a test can switch one bug on for its thread or for the whole process.
 
 /// A deliberate bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,7 +51,7 @@ pub enum Mutation {
     FilesNotSynced,
     /// On real files, directories are never synced.
     NamesNotSynced,
-    /// A range at an old revision wastes half of its transaction's budget.
+    /// A range read at an old revision wastes half of its transaction's read budget.
     BudgetHalved,
     /// A retried ReadIndex request reuses the context of the first attempt, so late answers to that
     /// attempt confirm it.
@@ -73,7 +73,7 @@ pub enum Mutation {
     MovedUnverified,
     /// A deletion on a full disk may use no more of the reserved space than a put.
     NoRoomToDelete,
-    /// A member appends or forwards a proposal that is bound to another term.
+    /// A member appends or forwards a proposal that is valid only in another term.
     ProposalUnbound,
     /// A member resends its proposals as soon as it has lost its leader, without knowing that they
     /// are lost.
@@ -109,7 +109,7 @@ pub enum Mutation {
     ArrivingBytesUnheard,
     /// The lease clock keeps running without a quorum.
     LeasesAgeWithoutQuorum,
-    /// A leader stays leader, however long its messages take.
+    /// A leader keeps its leadership, however long its messages take to reach the followers.
     CrawlingLeaderLeads,
     /// No lease expires while long messages keep arriving at the leader.
     LeasesHeldForEver,
@@ -191,7 +191,7 @@ pub fn switch_on_everywhere(mutation: Mutation) {
     let _ = ON_EVERYWHERE.set(mutation);
 }
 
-/// Switches a bug on for this thread, or all off.
+/// Switches a bug on for this thread. `None` switches this thread's bug off.
 #[cfg(feature = "mutations")]
 pub fn switch_on(mutation: Option<Mutation>) {
     ON.set(mutation);

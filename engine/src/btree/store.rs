@@ -28,7 +28,7 @@ pub(crate) struct TreeStore {
     /// A copy of `Thresholds::in_place`.
     pub(crate) in_place: bool,
     readers: PublishedStates,
-    /// The lock of the open batch. Only its holder can reach the vacuum.
+    /// The writer's lock, held while a batch is open. It also protects the vacuum's state.
     writer: Mutex<Vacuum>,
     last_checkpoint: Mutex<LastCheckpoint>,
     space: Mutex<Space>,

@@ -1,6 +1,6 @@
 //! Hot backups: a copy of one state, as a new store with an empty log.
 //!
-//! Invariant: the copy gets its name only when all of it is durable.
+//! Invariant: the copy is renamed to its final path only when all of it is durable.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};

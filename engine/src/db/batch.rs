@@ -94,7 +94,8 @@ impl WriteBatch {
         self.push_for(UNNAMED, command)
     }
 
-    /// Adds a command like [`WriteBatch::push`], but for either tree of a [`super::Kv`].
+    /// Adds a command like [`WriteBatch::push`], but for `tree` of a [`super::Kv`]: the tree of the
+    /// unnamed table, or the tree of the named tables.
     pub(super) fn push_for(&mut self, tree: TreeId, command: &Command<'_>) -> Result<()> {
         self.body.clear();
         command.encode_body(&mut self.body);

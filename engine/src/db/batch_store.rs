@@ -64,7 +64,8 @@ pub(super) trait BatchStore: Send + 'static {
         outputs: &mut Vec<Self::Output>,
     ) -> Result<()>;
 
-    /// Returns the tree that holds the newest values of the keys that the log records under `tree`.
+    /// Maps the tree that a logged command addresses to the engine's tree that holds the newest
+    /// values of its keys.
     fn tree_of_keys(tree: TreeId) -> TreeId;
 
     /// Runs one step of maintenance. Returns whether there is more to do. `is_idle` means that no

@@ -3,8 +3,9 @@
 //! Invariants:
 //! 1. The paths are resolved once. A later change of the working directory, or of a symbolic link,
 //!    does not move the store.
-//! 2. The lock lasts as long as anything reads the store's files, also a reader that outlives its
-//!    database. A writer holds it alone, and read-only databases share it.
+//! 2. The lock is held as long as anything reads the store's files, including a reader that
+//!    outlives its database. A writable database holds it exclusively, and read-only databases
+//!    share it.
 
 use std::fs::{File, TryLockError};
 use std::io::{self, ErrorKind};
@@ -101,7 +102,8 @@ impl Directory {
             let source = io::Error::new(ErrorKind::Unsupported, why);
             return Err(DbError::io("open read-only", &self.path, source));
         }
-        // The other engines with files have a lock of their own.
+        // The other file-based engines lock their files themselves, so they are not given
+        // `self.lock`.
         backend::open_uncompressed(name, disk, &path, &options.backend).map_err(|error| match error
         {
             BackendError::Locked { .. } => DbError::Locked(self.path.clone()),
@@ -154,8 +156,8 @@ struct Lock {
 }
 
 impl Lock {
-    /// Locks the lock file, and the directory of the log. A backup has no lock file, and a reader
-    /// cannot create one.
+    /// Locks the lock file, and the directory of the log. A read-only open (`is_shared`) skips a
+    /// missing file, because a backup has no lock file, and such an open cannot create one.
     fn take(dir: &Path, wal: &Path, is_shared: bool) -> Result<Self> {
         let path = dir.join(LOCK_FILE);
         let mut options = File::options();

@@ -29,10 +29,10 @@ pub type Result<T> = std::result::Result<T, DbError>;
 /// | [`ReadOnly`](Self::ReadOnly) | the store was opened read-only | has no effect |
 /// | [`InTransaction`](Self::InTransaction) | this thread holds the [`Transaction`](super::Transaction) of a `Kv` | has no effect |
 /// | [`Backend`](Self::Backend) or [`Mvcc`](Self::Mvcc) with [`Damaged`](BackendError::Damaged) | the write needs a damaged page | has no effect, and other writes go on |
-/// | [`Wal`](Self::Wal), [`Backend`](Self::Backend), [`Stopped`](Self::Stopped) | the disk failed, now or earlier, or maintenance met damage | is whole or missing after the next open |
+/// | [`Wal`](Self::Wal), [`Backend`](Self::Backend), [`Stopped`](Self::Stopped) | the disk failed, now or earlier, or maintenance found corruption | is either fully applied or absent after the next open |
 ///
-/// A full disk is no error for a write to the log: it waits for space. Other work fails, and can be
-/// repeated: see [`DbError::is_no_space`].
+/// On a full disk, a write to the log does not fail, but waits for space. Other operations fail,
+/// and can be retried: see [`DbError::is_no_space`].
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum DbError {

@@ -188,7 +188,8 @@ impl<T> Gate<T> {
         self.log_bytes(flow) >= self.bounds.checkpoint_log_bytes.min(flow.room_bytes)
     }
 
-    /// Returns a reason if the log, or the pages that wait for a checkpoint, have reached their limit.
+    /// Returns why a checkpoint is due, if the log's length or the pages that wait for a checkpoint
+    /// have reached their limit.
     pub(super) fn checkpoint_reason(&self) -> Option<CheckpointReason> {
         let waiting = self.backend.stats().checkpoint_bytes;
         let flow = lock(&self.flow);

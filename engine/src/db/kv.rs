@@ -34,8 +34,8 @@ use crate::wal::WalStats;
 ///
 /// It works as a [`super::Db`] without revisions: a write replaces the old value for good.
 ///
-/// Its own methods use the unnamed table. [`Kv::begin_write`] and [`Kv::snapshot`] lead to the
-/// named ones.
+/// The methods of `Kv` itself use the unnamed table. [`Kv::begin_write`] and [`Kv::snapshot`] give
+/// access to named tables.
 ///
 /// A failing disk [raises SIGBUS](crate#a-failing-disk-raises-sigbus), so call
 /// [`sigbus::install`](crate::disk::sigbus::install) first.
@@ -99,8 +99,8 @@ impl Kv {
 
     /// Begins a transaction, which reads its own writes and commits them together.
     ///
-    /// It waits for all earlier writes, and all later ones wait for its end. The thread that
-    /// holds it can write only through it. Readers never wait.
+    /// It waits for all earlier writes, and later writes wait until it is committed or dropped. The
+    /// thread that holds the transaction can write only through it. Readers never wait.
     ///
     /// ```
     /// # use varve_engine::db::*;
@@ -203,9 +203,9 @@ impl Kv {
     /// written once. If their keys are above all keys of the map, they fill whole pages.
     /// Existing keys get the new value.
     ///
-    /// The load is not atomic: readers see some thousand entries at a time, and other writes
-    /// may take effect in between. After an error or a crash, the map contains a first part of
-    /// the entries. Load all of them again then. Memory is bounded, whatever the number of
+    /// The load is not atomic: entries become visible a few thousand at a time, and other writes
+    /// may take effect in between. After an error or a crash, the map contains the entries up to
+    /// some point. In that case, repeat the whole load. Memory is bounded, whatever the number of
     /// entries.
     ///
     /// # Errors
@@ -244,8 +244,8 @@ impl Kv {
     /// # Errors
     /// Returns the errors of [`Backend::snapshot`].
     pub fn snapshot(&self) -> Result<KvSnapshot> {
-        // The order of these loads matters, because a commit sets `before_commit` before it
-        // publishes.
+        // The newest snapshot must be taken before `before_commit` is loaded, because a commit sets
+        // `before_commit` before it publishes.
         let newest = self.store.gate().backend().snapshot()?;
         let before_commit = self.before_commit.load();
         Ok(KvSnapshot {
@@ -413,8 +413,9 @@ impl KvSnapshot {
             .scan(&*self.state, direction, visit)
     }
 
-    /// Returns the number of entries in `range`, and their bytes. The B+tree needs O(log n) for
-    /// it. The bytes are those before compression, so a map that has ever had a compressed value scans the range.
+    /// Returns the number of entries in `range`, and their bytes. The B+tree answers in O(log n).
+    /// If the map has ever had a compressed value, the range is scanned instead, because the result
+    /// counts uncompressed bytes.
     ///
     /// # Errors
     /// Those [of reads](super::DbError#errors-of-reads).

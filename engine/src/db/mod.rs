@@ -81,9 +81,9 @@
 //! 1. Batches are applied in the order of the log, and only after they are durable in it. So
 //!    readers never see a change that a crash could undo, and the store is never ahead of the
 //!    log.
-//! 2. The store contains the lsn of the last applied batch. The log is released only up to that
-//!    batch of the last checkpoint, and keeps the batch itself. So the next open can check that
-//!    both belong together.
+//! 2. The store contains the lsn of the last applied batch. The log is released only up to the last
+//!    batch that the last checkpoint contains, and keeps that batch itself. So the next open can
+//!    check that log and store belong together.
 //! 3. [`Options::max_log_bytes`] bounds the log, and [`Options::max_in_flight_bytes`] the
 //!    batches in flight. Writers wait at either limit.
 //! 4. After an error of log or store, all writes fail with [`DbError::Stopped`], and reads

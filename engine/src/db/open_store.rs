@@ -193,8 +193,8 @@ impl<T: Send + 'static> OpenStore<T> {
         Ok(())
     }
 
-    /// Lets the next checkpoint release all large segments. The last batch must stay in the log, so
-    /// an empty batch in a small segment takes its place.
+    /// Lets the next checkpoint release all large log segments. The last batch must stay in the
+    /// log, so an empty batch in a small segment takes its place.
     fn shrink(&self, wal: &mut Wal) -> Result<()> {
         if wal.shrink()? {
             let mut group = Group::new();

@@ -23,8 +23,8 @@ pub struct Options {
     /// Releases up to 0.3.0 cannot read a `Kv` that has had compression, or a `Db` that has had
     /// deltas. A backup that is made without compression has none of these restrictions.
     pub backend: backend::Options,
-    /// The directory of the log. The default is `wal` in the store's directory. A relative path
-    /// begins at the working directory of the open.
+    /// The directory of the log. The default is `wal` in the store's directory. A relative path is
+    /// resolved against the working directory when the store is opened.
     pub wal_dir: Option<PathBuf>,
     /// The options of the log.
     pub wal: WalConfig,
@@ -32,8 +32,8 @@ pub struct Options {
     /// comes sooner: after a sixteenth of the free space. `max_log_bytes` and `max_in_flight_bytes`
     /// shrink likewise.
     pub checkpoint_log_bytes: u64,
-    /// The length of the log above which writers wait for a checkpoint. Batches in flight may
-    /// exceed it. On the disk, the log takes up to two segments more.
+    /// The length of the log above which writers wait for a checkpoint. Batches already in flight
+    /// may push the log beyond this limit. On the disk, the log takes up to two segments more.
     pub max_log_bytes: u64,
     /// The bytes of submitted, but not yet applied batches above which writers wait. A single
     /// larger batch is allowed.

@@ -18,8 +18,8 @@ impl<T> Pending<T> {
     /// Waits until the batch is durable and visible to readers.
     ///
     /// # Errors
-    /// [`DbError::Wal`] or [`DbError::Stopped`] if the store stops before. The batch may or may not
-    /// be in the log then. The next open applies it if it is.
+    /// [`DbError::Wal`] or [`DbError::Stopped`] if the store stops before the batch is applied. The
+    /// batch may or may not be in the log then. The next open applies it if it is.
     pub fn wait(self) -> Result<T> {
         let mut answer = lock(&self.0.answer);
         loop {

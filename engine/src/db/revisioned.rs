@@ -78,16 +78,16 @@ impl Db {
     }
 
     /// Opens the store in `dir` without writing anything, so it works without write permission and
-    /// on a read-only file system. Any number of programs can do so at a time, but none beside a
-    /// writer.
+    /// on a read-only file system. Any number of programs can do so at a time, but not while the
+    /// store is open for writing.
     ///
     /// If the store was not closed, or an earlier release wrote it, it is brought up to date in
     /// memory. That takes as much memory as the pages that change. All writes fail with
     /// [`DbError::ReadOnly`].
     ///
-    /// This also opens a store whose log cannot be applied because a page is damaged. Reads of the keys
-    /// that the rest of the log writes then fail, and so does [`Db::check`]. The revision is that before
-    /// those writes.
+    /// This also opens a store whose log cannot be applied because a page is damaged. Reads then
+    /// fail for the keys that the unapplied part of the log writes, and so does [`Db::check`]. The
+    /// store reports the last revision before those writes.
     ///
     /// # Errors
     /// Returns the errors of [`Db::open`]. Also fails if there is no store, and with
@@ -199,9 +199,9 @@ impl Db {
     /// Runs any command. Returns the revision after it, and its response.
     ///
     /// # Errors
-    /// [`DbError::Api`] if the command is refused, as are those that only a cluster takes.
-    /// [`DbError::BatchTooLarge`] above 4 MiB. Also those
-    /// [of writes](super::DbError#errors-of-writes).
+    /// [`DbError::Api`] if the command is rejected, for example because it needs a cluster.
+    /// [`DbError::BatchTooLarge`] if it exceeds 4 MiB. Also those [of
+    /// writes](super::DbError#errors-of-writes).
     pub fn apply(&self, command: &Command<'_>) -> Result<(i64, CommandResponse)> {
         validate(command, &self.options.limits)?;
         // Rejects commands that need a newer cluster version, such as puts of long keys. An earlier
@@ -239,8 +239,8 @@ impl Db {
         self.store.gate().submit(batch, false)
     }
 
-    /// Returns the newest state, for several reads that must agree. Later writes do not change
-    /// it. Its space cannot be reused before it is dropped.
+    /// Returns the newest state, for several reads that must agree. Later writes do not change it.
+    /// The disk space of that state cannot be reused until the view is dropped.
     pub fn view(&self) -> Arc<View> {
         self.reader.view()
     }
@@ -325,8 +325,8 @@ impl Db {
     /// Copies the newest state with its history into the new directory `to`, while reads and
     /// writes continue. The copy opens like any store of the same engine.
     ///
-    /// It is written as `to` with the ending `.partial`, and renamed when it is durable. Remove
-    /// that directory if a crash leaves it behind.
+    /// The copy is written to a directory named `to` plus the suffix `.partial`, and renamed when
+    /// it is durable. Remove that directory if a crash leaves it behind.
     ///
     /// ```
     /// # use varve_engine::db::*;
@@ -342,9 +342,9 @@ impl Db {
     /// ```
     ///
     /// # Errors
-    /// [`DbError::Io`] if either directory exists or cannot be made, and for the engine `memory`.
-    /// [`DbError::Backend`] or [`DbError::Wal`] if a disk fails or is full, or if the store is
-    /// damaged. The incomplete copy is removed.
+    /// [`DbError::Io`] if `to` or the `.partial` directory exists or cannot be created, and for the
+    /// engine `memory`. [`DbError::Backend`] or [`DbError::Wal`] if a disk fails or is full, or if
+    /// the store is damaged. The incomplete copy is removed.
     pub fn backup(&self, to: impl AsRef<Path>) -> Result<()> {
         let backend = self.store.gate().backend();
         let state = backend.snapshot()?;

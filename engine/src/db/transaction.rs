@@ -1,7 +1,8 @@
 //! [`Transaction`]: a write transaction on a [`Kv`], which reads its own uncommitted changes.
 //!
-//! A transaction changes an open batch of the storage engine, which answers its reads, and notes
-//! the same changes in a [`WriteBatch`]. Its size decides how it commits:
+//! A transaction changes an open batch of the storage engine, which answers its reads, and records
+//! the same changes in a [`WriteBatch`]. The size of the changes decides how the transaction
+//! commits:
 //!
 //! | the changes | commit |
 //! |---|---|
@@ -10,9 +11,10 @@
 //!
 //! Invariants:
 //! 1. From the start of a transaction to the end of its commit, no other write is in flight. So
-//!    transactions are serializable, and the log has no batch that follows an unfinished checkpoint
-//!    of one.
-//! 2. Readers get the state before a large transaction until its checkpoint is durable.
+//!    transactions are serializable, and no batch is logged while the checkpoint that commits a
+//!    large transaction is unfinished.
+//! 2. Until the checkpoint of a large transaction is durable, readers see the state from before
+//!    that transaction.
 
 use std::borrow::Cow;
 use std::cell::{RefCell, RefMut};

@@ -20,7 +20,8 @@ use crate::backend::{
 };
 use crate::forward::forward;
 
-/// The keys of a tree from `first` up to `until`, or up to its end.
+/// The keys of a tree from `first` up to `until`, or up to the end of the tree if `until` is
+/// `None`.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Interval {
     tree: u8,
@@ -78,8 +79,8 @@ impl UnappliedKeys {
     }
 
     fn add_put(&mut self, tree: TreeId, put: &PutRequest<'_>) {
-        // The key of an in-order put contains its revision, which is unknown. So all keys count as
-        // written.
+        // An in-order put of the v2 API generates its key from its revision, which is unknown here.
+        // So all keys count as written.
         if put.node.in_order {
             return self.add_range(tree, KeyRange::From(b""));
         }

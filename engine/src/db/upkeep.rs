@@ -15,8 +15,8 @@ use crate::threads;
 
 pub(super) struct DbOwner<T>(Arc<Gate<T>>, Directory);
 
-/// Returns the checkpoint task. Its schedule covers only the checkpoints that the engine requests.
-/// The backpressure gate requests all others.
+/// Returns the checkpoint task. Its schedule starts a checkpoint only when the engine requests one.
+/// All other checkpoints are triggered by the backpressure limits of `gate`.
 pub(super) fn task<T>(
     gate: Arc<Gate<T>>,
     queue: Receiver<()>,

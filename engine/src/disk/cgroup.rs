@@ -81,7 +81,8 @@ impl Limit {
 pub(super) fn limits(root: &Path) -> Vec<Limit> {
     let proc = root.join("proc/self");
     let mounts = mounts::read(&proc);
-    // Without `/proc`, a container still finds its limit at the root of its cgroups.
+    // Without `/proc`, assumes the root cgroup of both versions, where a container finds its own
+    // limit.
     let lines = read_to_string(proc.join("cgroup"));
     let lines = lines.unwrap_or_else(|_| "0::/\n1:memory:/".to_owned());
     let mut limits = Vec::new();
@@ -103,7 +104,7 @@ pub(super) fn limits(root: &Path) -> Vec<Limit> {
 /// Returns the directory of this process's `group` in `mount`, if the mount shows it.
 fn directory_of(group: &Path, mount: &Mount) -> Option<PathBuf> {
     if let Ok(below) = group.strip_prefix(&mount.root) {
-        // The directory is missing if a later mount hides this one.
+        // Checks that the directory exists, because a later mount may hide `mount`.
         let is_inside = !below.starts_with("..");
         return Some(mount.point.join(below)).filter(|own| is_inside && own.is_dir());
     }

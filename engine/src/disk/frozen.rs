@@ -4,8 +4,8 @@
 //! to other files are ignored. So the code that opens, recovers, upgrades and checks a store also
 //! works on files that must not change: a backup, a damaged member, or a running member.
 //!
-//! If a new map needs more address space than the previous map, it is a copy, and the previous map
-//! does not see later writes. So only one thread may write.
+//! Mapping a file again with a larger address range copies the previous map, which then does not
+//! see later writes. So only one thread may write.
 #![allow(unsafe_code)] // reads and writes go to the map
 
 use std::fs;

@@ -19,8 +19,8 @@ use crate::tuning::LEAST_ADVICE_BYTES;
 pub(super) struct Region {
     /// Whether the memory is shared with a file.
     is_file: bool,
-    /// The registration with the SIGBUS handler. Declared before `map` and so dropped first: the
-    /// SIGBUS handler never names unmapped addresses.
+    /// The registration with the SIGBUS handler. Declared before `map` and so dropped first: a
+    /// range must not stay registered after it is unmapped.
     guard: Option<sigbus::Guard>,
     map: MmapRaw,
 }
@@ -162,7 +162,7 @@ impl Map {
     /// The file must have this byte, and no other thread may write to it meanwhile.
     pub(crate) unsafe fn split_folio(&self, offset: usize) {
         self.check(offset, 1);
-        // The advice applies only to pages that are mapped.
+        // Reads the byte first, because the advice applies only to pages that are mapped.
         // SAFETY: the byte is inside the reservation. The caller guarantees the rest.
         unsafe { self.base().add(offset).read_volatile() };
         self.advise(offset, 1, libc::MADV_COLD);
@@ -228,8 +228,8 @@ impl Map {
         self.absent_bytes(offset, 1) == 0
     }
 
-    /// Returns the bytes of the kernel's pages in a range that are not in memory. A page that is
-    /// being read counts as absent. Returns 0 if the kernel does not report it.
+    /// Returns how many bytes of a range, rounded out to whole kernel pages, are not in memory. A
+    /// page that is being read counts as absent. Returns 0 if the kernel does not report it.
     pub(crate) fn absent_bytes(&self, offset: usize, length: usize) -> usize {
         /// Number of pages that one system call looks at.
         const PART_PAGES: usize = 512;

@@ -33,8 +33,8 @@ pub(crate) fn cache_bytes(planned_bytes: u64) -> u64 {
     RECENT_BYTES.store(memory, Relaxed);
     let heap = field_of("/proc/self/status", "RssAnon:").unwrap_or(0);
     let own = memory.min(planned_bytes).saturating_sub(heap);
-    // cgroup v1 shows a huge number for no limit, and the counters of a large subtree are slow to
-    // read.
+    // Skips limits that are not below the machine's memory: cgroup v1 shows a huge number for no
+    // limit, and the counters of a large subtree are slow to read.
     let machine = machine_bytes();
     let limits = limits.iter().filter(|limit| limit.bytes < machine);
     let available = field_of("/proc/meminfo", "MemAvailable:");
@@ -43,7 +43,8 @@ pub(crate) fn cache_bytes(planned_bytes: u64) -> u64 {
 }
 
 fn lowest(limits: &[Limit]) -> u64 {
-    // A container may hide `/proc/meminfo`, or show less there than the system call does.
+    // Takes the lower of `/proc/meminfo` and `sysinfo`, because a container may hide that file, or
+    // show less memory in it.
     let shown = field_of("/proc/meminfo", "MemTotal:");
     let limits = limits.iter().map(|limit| limit.bytes);
     let known = limits.chain(shown).chain([machine_bytes()]);

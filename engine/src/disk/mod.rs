@@ -156,8 +156,8 @@ pub trait File: Send + Sync + std::fmt::Debug {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> Result<usize>;
 
     /// Like [`File::read_at`], but reads from the device and not from the page cache, if the file
-    /// system can do that. This is used to find corruption on the disk. Works only if the address
-    /// and length of `buf` and `offset` are multiples of [`BLOCK_BYTES`].
+    /// system can do that. This is used to find corruption on the disk. Works only if `offset`, and
+    /// the address and length of `buf`, are multiples of [`BLOCK_BYTES`].
     ///
     /// # Errors
     /// Returns the operating system's error as [`DiskError::Io`].
@@ -193,7 +193,7 @@ pub trait File: Send + Sync + std::fmt::Debug {
     /// Returns the operating system's error as [`DiskError::Io`].
     fn write_at(&self, buf: &[u8], offset: u64) -> Result<()>;
 
-    /// Makes all earlier writes durable, also those through a [`Map`], and the length
+    /// Makes the file's length and all earlier writes durable, including writes through a [`Map`]
     /// (fdatasync).
     ///
     /// # Errors
@@ -220,9 +220,9 @@ pub trait File: Send + Sync + std::fmt::Debug {
         Ok(())
     }
 
-    /// Makes everything durable that [`File::write_back`] wrote, and the length. `map` must be a
-    /// map of the file. In contrast to [`File::sync`] this does not write pages that changed since,
-    /// which would make them fault again.
+    /// Makes the file's length, and everything that [`File::write_back`] wrote, durable. `map` must
+    /// be a map of the file. In contrast to [`File::sync`] this does not write pages that were
+    /// dirtied since, because the next write to each of them would then cause another page fault.
     ///
     /// # Errors
     /// Fails like [`File::sync`], with the same consequence.
@@ -237,8 +237,9 @@ pub trait File: Send + Sync + std::fmt::Debug {
     /// Fails like [`File::sync`], with the same consequence.
     fn write_durable(&self, buf: &[u8], offset: u64) -> Result<()>;
 
-    /// Releases the lock that [`Disk::open_log`] took. No write may follow. Readers can keep the
-    /// file open for long, and the same process may open it again meanwhile.
+    /// Releases the lock that [`Disk::open_log`] took. No write may follow. The lock is released
+    /// separately from the handle, because readers may keep the handle for a long time, while the
+    /// same process opens the log again.
     fn unlock(&self) {}
 
     /// Reserves disk space for `length` bytes from `offset` on, and grows the file if necessary

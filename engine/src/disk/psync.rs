@@ -165,7 +165,8 @@ impl SystemFile {
         })
     }
 
-    /// Opens the file by its descriptor, because its name may belong to another file now.
+    /// Returns the handle for direct reads, if there is one. Reopens the file through its
+    /// descriptor, because its path may meanwhile name another file.
     fn direct_reads(&self) -> Option<&fs::File> {
         if let Some(known) = self.direct_reads.get() {
             return known.as_ref();
@@ -178,7 +179,8 @@ impl SystemFile {
             .custom_flags(libc::O_DIRECT)
             .open(format!("/proc/self/fd/{}", self.fd()));
         match opened {
-            // The open may succeed later, for example when fewer files are open.
+            // Does not cache this failure, because the open may succeed later, for example when
+            // fewer files are open.
             Err(error) if error.raw_os_error() != Some(libc::EINVAL) => None,
             opened => self.direct_reads.get_or_init(|| opened.ok()).as_ref(),
         }
@@ -262,11 +264,12 @@ impl SystemFile {
                 let count = (end - at).min(ZEROES.len() as u64);
                 self.write_at(&ZEROES[..count as usize], at)?;
             }
-            // Some file systems report a full disk only when the data is written back.
+            // Writes the zeroes back at once, because some file systems report a full disk only
+            // then.
             self.write_back(start, end.saturating_sub(start))
         };
         write().inspect_err(|_| {
-            // The next attempt must write these zeroes again.
+            // Restores the old length, so that the next attempt writes these zeroes again.
             let _ = self.truncate(start);
         })
     }

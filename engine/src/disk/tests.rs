@@ -25,7 +25,8 @@ fn disks() -> Vec<(Arc<dyn Disk>, PathBuf, Option<tempfile::TempDir>)> {
     disks
 }
 
-/// Detects a missing io_uring, without which the tests of all disks would run twice on `psync`.
+/// Fails if io_uring is unavailable. The tests that loop over all disks would then run on `psync`
+/// twice, without failing.
 #[test]
 #[ignore = "needs io_uring"]
 fn io_uring_and_psync_can_each_be_selected_by_name_without_a_fallback() {
@@ -55,7 +56,8 @@ fn files_return_the_written_bytes() {
             file.allocate(0, 3 * 4096).unwrap();
             let mut block = AlignedBuf::zeroed(4096);
             block.fill(1);
-            // Aligned, unaligned, unaligned across the end, aligned at the end.
+            // Four writes: aligned, unaligned, unaligned across the end of the file, and aligned at
+            // its end.
             file.write_durable(&block, 4096).unwrap();
             file.write_durable(b"unaligned", 100).unwrap();
             file.write_durable(&block, 3 * 4096 - 8).unwrap();

@@ -161,8 +161,9 @@ impl File for UringFile {
                     .write_at(&buf[written..], offset + written as u64)?;
                 self.file.sync()
             }
-            // The disk has not failed. The kernel did not take the submission, or could not start a
-            // worker for it, as at the limit `pids.max`.
+            // Falls back to plain system calls, because this is not a disk error: the kernel did
+            // not take the submission, or could not start a worker for it, as at the cgroup limit
+            // `pids.max`.
             Err((action, error))
                 if action == SUBMIT || error.raw_os_error() == Some(libc::ECANCELED) =>
             {

@@ -1,8 +1,8 @@
 //! Limits on how many entries and bytes a transaction, or one step of a long scan, may read.
 //!
-//! The budget of a transaction decides its reply, so it counts only things that are equal on all
-//! members: keys, values and changes. Members may differ in the length of a stored record, and in
-//! the number of compacted tombstones that are left.
+//! Whether a transaction exceeds its budget affects its reply, so that budget counts only things
+//! that are equal on all members: keys, values and changes. Members may differ in the length of a
+//! stored record, and in the number of compacted tombstones that are left.
 
 use super::options::{CompactBudget, RangeLimits};
 use super::state::MvccState;
@@ -69,8 +69,8 @@ impl StepBudget {
         self.entries = self.entries.saturating_sub(count);
     }
 
-    /// Charges the lookup of an old version to the budget. A transaction's limit counts keys
-    /// instead of lookups.
+    /// Charges the lookup of an old version to the budget. Does nothing for a transaction's budget,
+    /// which counts keys instead of lookups.
     pub(super) fn spend_lookup(&mut self) {
         if !self.is_of_txn() {
             self.entries = self.entries.saturating_sub(LOOKUP_ENTRIES);

@@ -269,7 +269,8 @@ impl Check<'_> {
             rule(revision.is_some(), "not a revision")?;
             let revision = revision.unwrap_or_default();
             let change = decode_change(revision, bytes)?;
-            // An import has gaps in its compacted history, until that history is removed.
+            // Gaps are allowed up to the compacted revision, because an imported store has them
+            // until that history is removed.
             let is_compacted = revision.main <= self.state.compacted;
             let follows = match previous {
                 None => revision.sub == 0 || is_compacted,

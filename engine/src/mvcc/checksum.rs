@@ -13,7 +13,7 @@ use crate::backend::{BackendError, Result, Snapshot, TreeId};
 /// Returns the checksum of the live keys and the leases in a snapshot of a revisioned store.
 ///
 /// # Errors
-/// The engine's, and `Corrupt` if the store's own record is damaged.
+/// Returns the storage engine's errors, and `Corrupt` if the store's state record is damaged.
 pub fn entry_checksum(stored: Arc<dyn Snapshot>) -> Result<EntryChecksum> {
     let snapshot = long_keys::joined(stored)?;
     let state = MvccState::load(&*snapshot).map_err(|error| match error {

@@ -4,8 +4,8 @@
 //! member at the same place in the log. Each member removes the freed history later, in
 //! small steps and at its own pace:
 //!
-//! 1. UNDO_LOG entries below C are removed, oldest first. The entry of a deletion takes its
-//!    tombstone in DEAD with it. The first key left in UNDO_LOG shows the progress.
+//! 1. UNDO_LOG entries below C are removed, oldest first. With the entry of a deletion, its
+//!    tombstone in DEAD is removed too. The first key left in UNDO_LOG shows the progress.
 //! 2. UNDO_LOG entries *at* C stay, because a watch may start there. The records that they
 //!    replaced are older than C, so these records and the tombstones are removed. Otherwise a
 //!    store that is emptied by one deletion and then compacted would keep everything. META
@@ -205,8 +205,9 @@ fn drop_replaced(
                 .replaced()
                 .ok_or_else(|| MvccError::damaged(UNDO_LOG, key, "not a record"))?;
             budget.spend(key.len() + bytes.len());
-            // A record replaced within its own revision is the value of another event in it. The
-            // record is kept, and so is the tombstone that leads to it.
+            // A record that was written and replaced within one revision is the value of another
+            // watch event of that revision. The record is kept, and so is the tombstone that leads
+            // to it.
             if replaced.is_some_and(|record| record.modified.main == revision.main) {
                 return Ok(ControlFlow::Continue(()));
             }

@@ -19,8 +19,9 @@ impl Space {
     }
 
     /// Returns whether enough pages are spare, or enough values are dead, to justify a vacuum. If
-    /// the store is `idle`, all free pages count as spare, and only a vacuum finishes a running GC
-    /// and releases its reserve.
+    /// the store is `idle`, all free pages count as spare, and a running value-log GC also
+    /// justifies a vacuum: without writes, nothing else would finish that GC and release its
+    /// reserved space.
     pub(crate) fn wants_vacuum(&self, idle: bool) -> bool {
         if self.vacuums() {
             return false;

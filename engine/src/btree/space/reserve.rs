@@ -1,14 +1,14 @@
 //! The reserve: free space that is held back, so that a store on a full disk can still delete data.
 //! This module also starts and paces the value-log GC, which needs most of the reserve.
 //!
-//! | claim | groups that it leaves | pages that it leaves, in groups or not |
+//! | allocation for | 16-page groups that must stay free | pages that must stay free, in groups or not |
 //! |---|---|---|
-//! | entries | those for the next GC, or half of them if it takes single pages; and those for one more batch | those for a deletion and a checkpoint |
-//! | entries that may use the reserve | an eighth of those for the next GC | those for a checkpoint |
+//! | log entries | those for the next GC (half as many when allocating single pages), and those for one more batch | those for a deletion and a checkpoint |
+//! | log entries that may use the reserve | an eighth of those for the next GC | those for a checkpoint |
 //! | maintenance | none | those for a checkpoint |
-//! | the packing of leaves | none | half of those that entries leave |
+//! | the packing of leaves | none | half as many as for log entries |
 //!
-//! Only the running GC may allocate the groups that it still needs.
+//! The groups that the running GC still needs are not available to any other allocation.
 
 use super::Space;
 use crate::backend::{Result, ValueStats};

@@ -77,7 +77,8 @@ fn value_positions_and_segment_table_entries_encode_to_their_golden_bytes() {
     let place = Place::Segment(appender.push(&[0; 0x0a0b]));
     let mut payload = [0; 15];
     LongValue::new(place, b"ABC").encode(b"hd", &mut payload);
-    // Offset, length with the mark, 2 bytes before, "hd", "ABC".
+    // The offset, the length with its top bit set, the length of the head (2), the head "hd", and
+    // the copy of the value's first bytes, "ABC".
     assert_eq!(
         hex(&payload),
         ["060509080000", "0b8a", "0200", "6864", "414243"].concat()

@@ -95,7 +95,7 @@ impl Store {
             (1..=META_PAGES + PAGES)
                 .find_map(|limit| space.allocate_below(1, PageNumber(limit)).unwrap())
         };
-        // The real file would grow instead.
+        // Skips the write if no page is free. A real store would grow its file instead.
         let Some(taken) = lowest else {
             return;
         };

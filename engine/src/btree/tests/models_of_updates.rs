@@ -1,7 +1,8 @@
-//! Loom models of updates in place: publishing against readers, and against the seal of a checkpoint.
+//! Loom models of updates in place: publishing a batch races with readers, and with a checkpoint
+//! that seals the leaf.
 //!
-//! The only tree is a leaf with one position, which is the number of the state that put it. It is
-//! stored in two halves, so a reader can see a mixture.
+//! The only tree is a leaf with one value-log position, modelled as the number of the state that
+//! wrote it. The position is stored in two halves, so a torn read is possible.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

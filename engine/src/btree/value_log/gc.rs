@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! - Writers pay for the GC: a step comes before a batch, in proportion to the bytes that earlier
-//!   batches appended. So dead bytes stay bounded without a caller of `vacuum_step`.
+//!   batches appended. So dead bytes stay bounded even if `vacuum_step` is never called.
 //! - The room for the victims' values is reserved before the pass begins. So the pass can finish
 //!   even on a full disk.
 

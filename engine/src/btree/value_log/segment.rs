@@ -1,13 +1,15 @@
 //! The value log: segments of the file, to which values are appended without a header.
 //!
-//! A leaf has the [`ValuePlace`] of a value, and the table of [`Segments`] has the checksum. A full
-//! segment also gets a [`Trailer`] with checksums of its pages.
+//! A leaf has the [`ValuePlace`] of a value, and the table of [`Segments`] has each segment's
+//! checksum. A full segment also gets a [`Trailer`] with checksums of its pages.
 //!
 //! Invariants:
 //! - Published bytes of a segment never change. Only the *tail*, the newest segment, grows.
 //! - Exactly one cell refers to a live value, so a segment is free when its live bytes reach 0.
-//! - A segment that was in the file at the open is verified before it grows. A full one never grows.
-//! - A trailer is not published. If its batch is dropped or finds no new segment, values may overwrite it.
+//! - A segment that existed when the store was opened is verified before it grows. A full one never
+//!   grows.
+//! - A trailer does not count as published bytes. If the batch that wrote it is dropped, or cannot
+//!   allocate the next segment, later values may overwrite it.
 
 use super::trailer::Trailer;
 use crate::backend::Result;

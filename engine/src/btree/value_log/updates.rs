@@ -1,8 +1,8 @@
 //! Updates in place: the value-log positions that a batch replaces in leaves of earlier states.
 //!
-//! While the batch is open, the leaves are unchanged and its reads take the new positions from
-//! here. Publishing stores them in the leaves. From then on, older snapshots take the old positions
-//! from here.
+//! While the batch is open, the leaves are unchanged and its reads take the new positions from its
+//! `Updates`. Publishing stores them in the leaves. From then on, older snapshots take the old
+//! positions from those `Updates`.
 
 use rustc_hash::FxHashMap;
 

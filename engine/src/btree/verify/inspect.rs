@@ -371,7 +371,8 @@ impl Inspector {
     /// Returns how many pages the last checkpoint does not use, without the meta pages.
     ///
     /// # Errors
-    /// `Io` if the file cannot be read, and `Damaged` if both meta pages or the free map are.
+    /// `Io` if the file cannot be read, and `Damaged` if both meta pages or the free map are
+    /// corrupt.
     pub fn free_pages(&self) -> Result<u64> {
         let mut used = 0;
         self.bitmaps(&mut |first, bitmap| {
@@ -387,7 +388,8 @@ impl Inspector {
     /// below them.
     ///
     /// # Errors
-    /// `Io` if the file cannot be read, `Damaged` if both meta pages are, and `UnknownTree`.
+    /// `Io` if the file cannot be read, `Damaged` if both meta pages are corrupt, and `UnknownTree`
+    /// if `tree` is out of range.
     pub fn tree(&self, tree: usize) -> Result<TreeView> {
         let meta = self.newest()?;
         let Some(root) = meta.state.roots.get(tree) else {
@@ -479,7 +481,7 @@ impl TreeWalk<'_> {
 
     /// Marks a page as visited. Returns false if it was marked already.
     fn mark(&mut self, number: PageNumber) -> bool {
-        // Beyond the end of the file, reading the page will fail.
+        // A page beyond the end of the file is not marked. Reading it will report the fault.
         number.0 >= self.inspector.pages || self.seen.set(number.0, true)
     }
 

@@ -1,11 +1,11 @@
 //! The scrub: reads every page of the last durable checkpoint from the disk and verifies it, in
 //! small steps.
 //!
-//! It does not read through the map, because the page cache would hide damage on the disk. But
-//! it compares the pages that are in memory with those on the disk, because readers verify a
-//! page only once. It walks down from the roots instead of reading page after page. Only the parent tells which
-//! version of a page belongs there (a write that the disk lost leaves an older page, which is
-//! valid in itself), and which pages are inside a run and have no header.
+//! It does not read through the memory map, because the page cache would hide damage on the disk.
+//! But it compares the pages that are in memory with those on the disk, because readers verify a
+//! page only once. It walks down from the roots instead of reading page after page. Only the parent
+//! tells which version of a page belongs there (a write that the disk lost leaves an older page,
+//! which is valid in itself), and which pages are inside a run and have no header.
 //!
 //! A pass begins with a checkpoint. So it covers every page that was published before.
 //!
@@ -14,8 +14,8 @@
 //! - Checkpoints may run between two steps. A pass therefore continues at a key, not at a page,
 //!   and visits every page that was there all the time.
 //! - Each step visits at least one page of the lowest level or one long value, whatever its budget.
-//!   The pass leaves a tree at the key that was the tree's last when the pass entered it. So a pass
-//!   finishes even while the undo log keeps growing.
+//!   In each tree, the pass stops at the key that was the largest when the pass entered that tree.
+//!   So a pass finishes even while the undo log keeps growing.
 //! - Pages below a damaged branch cannot be visited. The pass continues after them.
 
 use std::fmt::Display;

@@ -279,8 +279,8 @@ impl<'b> BatchPages<'b> {
     fn space(&self) -> Result<MutexGuard<'b, Space>> {
         self.page_file().check_room()?;
         let space = self.store.space();
-        // Checked under the lock, because the pages that a failed checkpoint frees must not be
-        // reused.
+        // Checks under the lock that the store is still writable, because the pages that a failed
+        // checkpoint frees must not be reused.
         self.store.check_writable()?;
         Ok(space)
     }
@@ -308,7 +308,7 @@ impl<'b> BatchPages<'b> {
         while self.pool.len() < POOL_PAGES && self.store.check_writable().is_ok() {
             match space.allocate_for_batch(page_file, 1, self.claim) {
                 Ok(extent) => self.pool.push(extent.page),
-                // If the disk is full, a few pages are better than none.
+                // If the disk is full, the batch continues with a partly filled pool.
                 Err(error) if error.is_no_space() => break,
                 Err(error) => return Err(error),
             }

@@ -1,13 +1,14 @@
 //! Sorted bulk load: entries that come after all others in the tree are appended to its last
 //! leaf.
 //!
-//! A leaf is filled completely before its parents learn of it. This saves one descent and one
-//! update of the sums per entry, and each page is written once. The page's prefix is chosen for
-//! the entries to come. (The idea is in Comer, "The ubiquitous B-tree", 1979.)
+//! A leaf is filled completely before its parents are updated. This saves one descent and one
+//! update of the parents' entry and byte counts per entry, and each page is written once. A leaf's
+//! common key prefix is chosen by looking ahead at the entries that will fill it. (The idea is in
+//! Comer, "The ubiquitous B-tree", 1979.)
 //!
-//! Invariant: `pending` holds the sums of the entries in the open leaf that its parents do not
-//! know yet. They are added to the parents before anything else reads the tree, and before
-//! [`append`] returns.
+//! Invariant: `pending` holds the entry and byte counts of the leaf being filled that its parents
+//! do not include yet. They are added to the parents before anything else reads the tree, and
+//! before [`append`] returns.
 
 use super::split::{self, Split};
 use super::tree_writer::{TreeWriter, check_length};

@@ -1,8 +1,8 @@
 //! Removing all entries of a range.
 //!
-//! Only the pages along the two edges of the range change. Subtrees inside it are freed as a
-//! whole. Their leaves are not even read if the parent shows that they have no values outside them,
-//! and that a checkpoint and all readers may hold them.
+//! Only the pages along the two edges of the range change. Subtrees inside it are freed as a whole.
+//! A leaf is freed without being read if its parent has no overflow flag for it (no out-of-line
+//! values), and is old enough that a checkpoint and all readers may hold the leaf anyway.
 
 use std::ops::Bound;
 

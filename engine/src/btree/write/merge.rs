@@ -20,8 +20,8 @@ pub(crate) fn is_underfull(page: &TreePage) -> bool {
     page.count() == 0 || page.used() < UNDERFULL_BYTES
 }
 
-/// Merges the pages below `branches` that have become underfull, from the lowest up. The batch owns
-/// the branches, which begin with the root.
+/// Merges the pages below `branches` that have become underfull, from the lowest up. `branches` is
+/// a path from the root, whose pages this batch must have created or copied.
 pub(crate) fn rebalance(
     pages: &mut BatchPages<'_>,
     root: &mut Root,
@@ -51,7 +51,7 @@ pub(crate) fn shrink_root(pages: &mut BatchPages<'_>, root: &mut Root) -> Result
 }
 
 /// Removes child `index` of a branch if it is empty, or merges it if it is underfull. Returns
-/// whether the branch has lost a child. The batch owns the branch.
+/// whether the branch has lost a child. This batch must have created or copied the branch.
 pub(crate) fn fix_child(
     pages: &mut BatchPages<'_>,
     parent: PageNumber,

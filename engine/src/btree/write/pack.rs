@@ -5,7 +5,7 @@
 //! this empties.
 //!
 //! The old leaves are free only after a checkpoint. So packing allocates few pages at a time, and
-//! stops if a reader pins the old leaves beyond that checkpoint.
+//! stops if a reader still pins the old leaves after that checkpoint.
 
 use super::batch_pages::BatchPages;
 use super::{merge, spill};

@@ -60,9 +60,9 @@ fn top_of<'v>(view: StateView<'v>, root: &Root) -> Option<&'v TreePage> {
 const SAMPLE: usize = 32;
 
 /// Asks the kernel to read the uncached pages of `keys`, and those of the values that the batch
-/// will read (of all values if `whole`). Returns whether any page was missing. Waits for branches,
-/// and for leaves if values follow, but reads all pages of one level concurrently. Unless the store
-/// is known to be cold, samples a few keys first.
+/// will read (of all values if `whole`). Returns whether any page was missing. Blocks until the
+/// branches are read, and also the leaves if their values are needed, but reads all pages of one
+/// level concurrently. Unless the store is known to be cold, samples a few keys first.
 pub(crate) fn read_ahead(pages: &BatchPages<'_>, root: &Root, keys: &[&[u8]], whole: bool) -> bool {
     let view = pages.view();
     let Some(top) = top_of(view, root) else {

@@ -12,8 +12,8 @@ use crate::btree::page::{BODY_BYTES, Cells, Child, NewCell, PageNumber, PathStep
 const WORTHWHILE_BYTES: usize = BODY_BYTES / 12;
 
 /// Distributes the cells of the full leaf below `parent`, and a new cell at slot `at`, over this
-/// leaf and one of its neighbours. Returns false if they do not fit. The batch owns the parent and
-/// the leaf. Updates the parent's entry and byte counts of both leaves.
+/// leaf and one of its neighbours. Returns false if they do not fit. This batch must have created
+/// or copied the parent and the leaf. Updates the parent's entry and byte counts of both leaves.
 pub(crate) fn share(
     pages: &mut BatchPages<'_>,
     parent: PathStep,
@@ -35,8 +35,8 @@ pub(crate) fn share(
     redistribute(pages, parent.page, left_index, &cells, cells.middle())
 }
 
-/// Puts the `cells` before `middle` into leaf `left_index` of `parent`, and the others into the next leaf. Returns
-/// false if they do not fit. The batch owns the parent.
+/// Puts the `cells` before `middle` into leaf `left_index` of `parent`, and the others into the
+/// next leaf. Returns false if they do not fit. This batch must have created or copied the parent.
 pub(super) fn redistribute(
     pages: &mut BatchPages<'_>,
     parent: PageNumber,

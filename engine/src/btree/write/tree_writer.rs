@@ -1,10 +1,10 @@
 //! Putting and deleting one key.
 //!
-//! On the way down, every page from the root to the leaf becomes a page of the batch. On the
-//! way up, the sums of the branches are updated, and pages are split or merged.
+//! On the way down, every page from the root to the leaf is copied, unless this batch created it.
+//! On the way up, the branches' entry and byte counts are updated, and pages are split or merged.
 //!
-//! An update that replaces one position by another copies no leaf, unless the leaf is sealed. If
-//! the value's length is unchanged, it copies no branch either.
+//! An update that replaces one value-log position by another copies no leaf, unless the leaf is
+//! sealed. If the value's length is unchanged, it copies no branch either.
 
 use super::batch_pages::BatchPages;
 use super::split::{self, Split};
@@ -73,7 +73,7 @@ impl TreeWriter<'_, '_> {
         Ok(place)
     }
 
-    /// Puts a cell that refers to a value of `length` bytes. No other cell may refer to it.
+    /// Puts a cell that refers to a value of `length` bytes. No other cell may refer to that value.
     pub(crate) fn put_cell(&mut self, cell: &NewCell<'_>, length: usize) -> Result<()> {
         if let Some(place) = self.seek(cell.key)?.and_then(Value::place) {
             self.pages.free_value(place)?;

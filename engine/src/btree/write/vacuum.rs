@@ -6,8 +6,8 @@
 //! copies are free, and the file is truncated at the cut (`truncation`). Such a pass reads all
 //! branches, but only those leaves that it moves or that have values outside them.
 //!
-//! Invariant: a step reads a value only if there is room for it, and counts all that it reads. So
-//! the writes queued after the step wait for a few MiB and one value at most.
+//! Invariant: a step reads a value only if there is free space to move it to, and charges all reads
+//! to its budget. So the writes queued after the step wait for a few MiB and one value at most.
 //!
 //! Readers are not disturbed. A page that a reader holds is not free, so the file is not truncated
 //! there. A vacuum's progress is not stored in the file. After a crash the next vacuum starts from
@@ -339,8 +339,9 @@ fn has_room(
     has_room
 }
 
-/// Returns the bytes that it takes to verify and move a value after those in `moving`. The first
-/// value of a segment is charged for verifying the whole segment.
+/// Returns how many bytes must be read to verify and move the value at `place`, in addition to the
+/// values already chosen (`moving`). The first value of a segment is charged for verifying the
+/// whole segment.
 fn bytes_to_read(pass: &VacuumPass, place: Place, moving: &[(usize, Place)]) -> u64 {
     let Place::Segment(position) = place else {
         return place.len() as u64;

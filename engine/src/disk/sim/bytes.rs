@@ -65,7 +65,8 @@ impl Bytes {
         self.pages[index].as_deref().unwrap_or(&ZEROES)
     }
 
-    /// Returns all pages that were written, with their offsets. They may end after the file.
+    /// Returns all pages that were written, with their offsets. The last page may extend beyond the
+    /// end of the file.
     pub(super) fn written_pages(&self) -> impl Iterator<Item = (usize, &Page)> {
         let pages = self.pages.iter().enumerate();
         pages.filter_map(|(index, page)| Some((index * PAGE_BYTES, page.as_deref()?)))

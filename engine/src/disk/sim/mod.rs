@@ -5,9 +5,9 @@
 //!   durable.
 //! - Creations, renames and removals are durable only after a sync of the directory, even if
 //!   the file was synced. (Directories themselves are durable at once.)
-//! - After a power loss, each 512-byte sector of an unsynced write is there or not, in any
-//!   combination. So writes are lost, torn and reordered. This includes writes through a map.
-//! - A new length may be lost, or survive without the bytes.
+//! - After a power loss, each 512-byte sector of an unsynced write survives or is lost
+//!   independently. So writes can be lost, torn and reordered. This includes writes through a map.
+//! - A file's new length may be lost, or may survive without the appended bytes.
 //! - After a failed sync, the writes before it never become durable, whatever later syncs
 //!   report.
 //! - A process can die during a durable write ([`FaultOn::ProcessEnd`]). The kernel then does the
@@ -187,8 +187,8 @@ impl SimDisk {
         self.lock().capacity = bytes;
     }
 
-    /// Sets the size of the kernel's pages, which is 4 KiB at first. ARM and POWER servers may have 16
-    /// or 64 KiB. The disks that a crash leaves have the same size.
+    /// Sets the size of the kernel's pages, which is 4 KiB at first. ARM and POWER servers may have
+    /// 16 or 64 KiB. Disks that result from a simulated crash inherit this page size.
     pub fn set_kernel_page_bytes(&self, bytes: u64) {
         self.lock().kernel_page_bytes = bytes.max(1);
     }

@@ -53,8 +53,8 @@ impl SimInode {
 pub(super) enum DiskHistory {
     /// Only the current state of the disk, without recorded operations.
     Now(DiskModel),
-    /// All operations since the start, and the state after the first `replayed` ones. Crash
-    /// states are mostly requested in order.
+    /// All operations since the start, and the state after the first `replayed` ones. That state is
+    /// cached, because crash states are mostly requested in order.
     Recorded {
         start: DiskModel,
         ops: Vec<DiskOp>,
@@ -91,7 +91,7 @@ impl SimState {
     }
 
     /// Like [`SimState::take_map_writes`], before an operation on `range`. A disk that does not
-    /// record can take the other writes later.
+    /// record its history collects only the writes within `range`, and leaves the rest for later.
     pub(super) fn take_map_writes_in(&mut self, inode: Inode, range: Range<u64>) {
         match self.history {
             DiskHistory::Recorded { .. } => self.take_map_writes(),

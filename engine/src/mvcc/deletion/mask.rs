@@ -1,14 +1,15 @@
 //! The mask: a read layer that shows the trees as if all deferred range deletions had been carried
 //! out key by key.
 //!
-//! | tree | within a piece |
+//! | tree | within a deletion piece (range tombstone) |
 //! |---|---|
 //! | LATEST, LEASED | the stored entries are hidden |
 //! | DEAD, UNDO_LOG | entries are computed from the records in LATEST |
 //! | PIECES | has a computed entry for each hidden record: see [`unswept`] |
 //!
-//! The state record in META shows its usual format. The one thing that differs is the number of
-//! bytes in the sums of DEAD and UNDO_LOG, which leaves the computed entries out.
+//! Through the mask, the state record in META has its usual format. The only visible difference
+//! from a key-by-key deletion is that the byte counts of DEAD and UNDO_LOG leave out the computed
+//! entries.
 //!
 //! A store without pieces is read directly.
 
@@ -103,8 +104,8 @@ fn computed(
     if let (DEAD, Bound::Included(first) | Bound::Excluded(first)) = (tree, bounds.0)
         && first > &piece.first[..]
     {
-        // A tombstone holds no running sums of the changes before it, so those changes only need to
-        // be counted.
+        // Skips the piece's keys before `first` by counting them. They need not be read, because an
+        // entry of DEAD holds no running hash or size.
         let passed = (Bound::Included(&piece.first[..]), Bound::Excluded(first));
         let passed = stored.sums(LATEST, passed)?.entries as u32;
         let rest = piece.to_mut();

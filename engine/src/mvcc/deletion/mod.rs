@@ -1,29 +1,33 @@
 //! Range deletions. A large deletion takes effect immediately, and its per-key tombstones and
 //! history entries are written later.
 //!
-//! Deleting a key moves its record from LATEST to UNDO_LOG and leaves a tombstone in DEAD. For millions
-//! of keys this takes seconds. So the command moves only the first keys. For each few hundred of the
-//! others it stores a [`Piece`], from which their tombstones and changes can be computed.
+//! Deleting a key moves its record from LATEST to UNDO_LOG and leaves a tombstone in DEAD. For
+//! millions of keys this takes seconds. So the command moves only the first keys. For each run of a
+//! few hundred further keys it stores a range tombstone, a [`Piece`], from which their tombstones
+//! and changes can be computed.
 //!
 //! | module | does |
 //! |---|---|
-//! | `survey` | adds up hash and size of the coming pieces before the command, if it is announced |
+//! | `survey` | precomputes the hash and size of the future pieces, if the deletion is announced in advance |
 //! | `piece` | stores and finds pieces, and computes their entries |
-//! | `mask` | shows the trees as if all pieces were written out |
-//! | `sweep` | writes pieces out in small steps |
+//! | `mask` | shows the trees as if all pieces were replaced by per-key entries |
+//! | `sweep` | replaces pieces by per-key entries, in small steps |
 //! | this one | deletes keys |
 //!
 //! Invariants:
 //! 1. Seen through the mask, the trees have the same bytes as if the command had moved every key.
-//!    So replies, events, hashes and snapshots do not depend on the limits or on the sweep.
+//!    So replies, events, hashes and snapshots do not depend on a member's `DeletionLimits` or on
+//!    the progress of its sweep.
 //! 2. The keys of a piece do not change in LATEST, and no key is added between them. A put first
 //!    splits the piece ([`BatchWriter::settle`]).
-//! 3. Compaction removes a piece when it reaches that piece, and never skips one. It writes no more
-//!    of the piece than must stay, so it needs no disk space for values.
+//! 3. Compaction removes a piece when it reaches that piece, and never skips one. It writes only
+//!    those per-key entries of the piece that must survive the compaction, so it needs no disk
+//!    space for values.
 //! 4. Neither the command nor the sweep uses the last free disk space for entries that can wait. On
-//!    a full disk, pieces are few and long, and lie in the engine's reserve.
+//!    a full disk, adjacent pieces are merged, and are stored in the engine's full-disk reserve.
 //!
-//! Pieces are part of each batch, so the sweep continues after a crash.
+//! Pieces are stored in the same atomic batch as their deletion, so the sweep continues after a
+//! crash.
 
 mod announcement;
 mod limits;
@@ -94,8 +98,8 @@ impl BatchWriter<'_> {
         };
         let mut next: Option<Vec<u8>> = None;
         for pieces in 0.. {
-            // Starts after the keys that are deleted already. Some engines would otherwise visit
-            // them.
+            // Starts after the keys that are deleted already. Some storage engines would otherwise
+            // scan over the deleted keys again.
             let from = next.as_deref().unwrap_or(first);
             let rest = (Bound::Included(from), range.bounds().1);
             if is_empty(rest) {
@@ -265,8 +269,8 @@ impl BatchWriter<'_> {
                 self.store_piece(&piece)?;
             }
             if tally.has_own_lease {
-                // A lease that belongs to a key is revoked with that key, and the layer above must
-                // be told immediately.
+                // Deletes these keys now instead of deferring them: a lease that belongs to a key
+                // is revoked with that key, and the store's caller must learn of that immediately.
                 let mut next = Some(tally.first);
                 while let Some(first) = next.filter(|first| *first < from) {
                     let rest = (Bound::Included(&first[..]), Bound::Excluded(&from[..]));

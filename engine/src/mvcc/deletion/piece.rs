@@ -1,8 +1,9 @@
 //! Pieces: range tombstones for runs of keys that are logically deleted, but still stored in
 //! LATEST.
 //!
-//! A piece spans an interval of keys and one of revisions. No two pieces overlap in either. Each is
-//! stored twice, under the ends of both intervals, so one seek finds it by key or by revision.
+//! A piece spans an interval of keys and an interval of revisions. No two pieces overlap in either.
+//! Each piece is stored twice, keyed by the end of each interval, so one seek finds it by key or by
+//! revision.
 
 use std::borrow::Cow;
 use std::ops::{Bound, ControlFlow};

@@ -17,7 +17,7 @@ use crate::mvcc::{DEAD, LATEST, LEASED, UNDO_LOG};
 /// The entries that the keys of a deletion piece (range tombstone) leave behind.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::mvcc) enum Remains {
-    /// Tombstones, and changes with the records that they replaced.
+    /// Per-key tombstones, and undo-log entries that include the deleted records.
     All,
     /// Only the undo-log entries, without the replaced records, because the deletion is at the
     /// compacted revision.

@@ -1,17 +1,18 @@
 //! The survey: precomputes the hash and size of the keys that a large range deletion will remove.
 //!
-//! The next change stores the state hash after the deletion. So the command needs the hash of every
-//! key, and reading them all would still delay other writes. A node therefore *announces* a large
-//! deletion in the log first. Each member then reads the range in small steps, and keeps a [`Tally`]
-//! for each future piece. The node proposes the deletion once its own survey is complete.
+//! The first change after a deletion stores the state hash, which must exclude the deleted keys. So
+//! even a deferred deletion needs the hash of every key, and reading them all at once would delay
+//! other writes. A node therefore *announces* a large deletion in the log first. Each member then
+//! reads the range in small steps, and keeps a [`Tally`] for each future piece. The node proposes
+//! the deletion once its own survey is complete.
 //!
 //! An announcement is a transaction without compares that has deletions only in its failure branch.
-//! It changes nothing in any version.
+//! That branch never runs, so an announcement changes no data, whichever release applies it.
 //!
 //! Tallies are only a cache: the command computes those that are missing. Invariants:
 //! - Tallies overlap neither each other nor a piece, and none is empty.
-//! - A tally is exact, because each write to its interval corrects it ([`BatchWriter::recount`]). A
-//!   batch that is dropped takes all tallies with it.
+//! - A tally is exact, because each write to its interval corrects it ([`BatchWriter::recount`]).
+//!   If a write batch is dropped without being published, all tallies are discarded.
 
 mod steps;
 
@@ -139,7 +140,7 @@ impl Tally {
                     tally.first = key.to_vec();
                 } else if tally.share.fills(1, limits) {
                     // The tally (precomputed hash and size) ends where the next one starts, so that
-                    // readers skip both at once.
+                    // their range tombstones are adjacent, and a scan skips both at once.
                     return Ok(ControlFlow::Break(()));
                 }
                 tally.until.push(0);
