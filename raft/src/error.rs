@@ -111,7 +111,8 @@ pub enum RaftError {
 }
 
 impl RaftError {
-    /// Returns whether a file has different content than was written to it.
+    /// Returns whether this error means corruption: a file's content differs from the bytes that
+    /// were written to it.
     ///
     /// When a node starts, [`RaftError::Inconsistent`] is a sign of damage, too: a part of the log
     /// or of the store is missing. Failed reads and writes are not damage, because the files may be

@@ -1,18 +1,19 @@
 //! Elections that skip the election timeout: after the leader's process has exited, and at startup.
 //!
-//! The followers see their connections break. Each forgets the leader, and asks for pre-votes at once.
-//! A wrong guess is harmless: members that still hear the leader ignore the request, and the next
-//! heartbeat makes its sender a follower again.
+//! The followers see their connections break. Each forgets the leader, and asks for pre-votes at
+//! once. A wrong guess is harmless: members that still hear the leader ignore the request, and the
+//! next heartbeat makes the requester a follower again.
 //!
-//! All followers stand at the same moment, and would split the vote. So for a short time a
-//! candidate withdraws for one that *precedes* it: with a longer log, or with the same log and an
-//! earlier place in the order of [`elections`]. It answers any other rival by repeating its own
-//! request, because that rival may have ignored the first one. Late entries of the dead leader can
-//! lengthen a member's log between pre-vote and vote. That member then refuses the vote, and
-//! campaigns itself. If all this fails, the usual timeouts follow.
+//! All followers campaign at the same moment, and would split the vote. So for a short time a
+//! candidate withdraws in favour of a rival that *precedes* it: one with a longer log, or with the
+//! same log and an earlier place in the order of [`elections`]. The candidate answers any other
+//! rival by repeating its own request, because that rival may have ignored the first one. Late
+//! entries of the dead leader can lengthen a member's log between pre-vote and vote. That member
+//! then refuses the vote, and campaigns itself. If all this fails, the usual timeouts follow.
 //!
-//! A member that starts and hears no leader does the same. The others may still be starting, so it repeats its
-//! request until its first election timeout. Later, it asks again when a member with a shorter log appears.
+//! A member that starts and hears no leader also asks for pre-votes before its election timeout.
+//! The others may still be starting, so it repeats its request until its first election timeout.
+//! Later, it asks again when a member with a shorter log appears.
 
 use std::cmp::Reverse;
 
@@ -55,7 +56,7 @@ impl QuickElection {
         }
     }
 
-    /// Lets a member that has just started ask for pre-votes, if it `is_fit`.
+    /// Lets a member that has just started ask for pre-votes, if it may lead (`is_fit`).
     pub(super) fn tick(&mut self, raft: &RaftNode, is_fit: bool) {
         self.is_first &= raft.leader() == INVALID_ID;
         if !self.is_first {
@@ -77,8 +78,8 @@ impl QuickElection {
         self.is_due = self.is_fit;
     }
 
-    /// Forgets the leader if it is member `id`. This member then becomes a candidate if it
-    /// `is_fit`.
+    /// Forgets the leader if it is member `id`. This member then becomes a candidate if it may lead
+    /// (`is_fit`).
     pub(super) fn peer_down(&mut self, raft: &mut RaftNode, id: u64, is_fit: bool) {
         let was_followed = id == raft.leader() && !raft.is_leader();
         if !was_followed
@@ -112,7 +113,8 @@ impl QuickElection {
     pub(super) fn yields_to(&mut self, raft: &mut RaftNode, request: &Message) -> bool {
         let is_candidate = raft.role() == StateRole::Candidate;
         if is_candidate && raft.tick < self.until && request.term == raft.term() {
-            // A late message of the dead leader may have made the rival ignore the first request.
+            // Ask the rival for its vote again: a late message of the dead leader may have made it
+            // ignore the first request.
             raft.ask_for_vote_again(request.from);
             return false;
         }

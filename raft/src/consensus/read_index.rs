@@ -9,9 +9,9 @@
 //! earlier round.
 //!
 //! Invariant: no two requests that reach raft-rs have the same context, not even a repeated one or
-//! one after a restart. The leader's heartbeats carry the context, and their answers confirm its
-//! request and all earlier ones. With a repeated context, answers from before a pause would confirm
-//! a leader that was deposed meanwhile (etcd #20418).
+//! one after a restart. The leader's heartbeats carry a request's context, and their answers
+//! confirm that request and all earlier ones. With a repeated context, answers from before a pause
+//! would confirm a leader that was deposed meanwhile (etcd #20418).
 
 use std::collections::VecDeque;
 

@@ -2,8 +2,9 @@
 //!
 //! A leader may return a read index only if a quorum was still in its term after the read had
 //! arrived. It usually finds that out with a round of heartbeats. But a follower sends its term
-//! with the request. If the two are a quorum, the leader answers at once: any later leader needs
-//! the vote of one of them, and neither had given it. The crate `varve-model` checks this rule.
+//! with the request. If that term is the leader's, and the two members form a quorum, the leader
+//! answers at once: any later leader needs the vote of one of them, and neither had given it. The
+//! crate `varve-model` checks this rule.
 
 use raft::eraftpb::{Entry, Message, MessageType};
 use varve_engine::mutations::{Mutation, is_on};
@@ -34,15 +35,15 @@ impl Replica {
         self.confirm_by_heartbeats(request);
     }
 
-    /// Handles another member's ReadIndex request. If it was meant for a former leader, that member
-    /// asks again.
+    /// Handles another member's ReadIndex request. Drops it if this member does not lead, because
+    /// the requester will ask again.
     pub(super) fn read_index_requested(&mut self, mut request: Message) {
         if !self.raft.is_leader() {
             return;
         }
         if !self.raft.has_committed_in_term() {
-            // raft-rs would drop the request before the leader's first commit, and the client would
-            // wait for a retry.
+            // Defer the request until this leader's first commit. raft-rs would drop it, and the
+            // client would wait for a retry.
             if self.held_reads.len() < MAX_HELD_READS {
                 self.held_reads.push(request);
             }

@@ -14,7 +14,7 @@ use crate::log::{entry, record};
 use crate::membership::change::{self, Tagged};
 
 impl Replica {
-    /// Handles one [`raft::Ready`], top to bottom as raft-rs demands.
+    /// Handles one [`raft::Ready`]. The steps are in the order that raft-rs requires.
     pub(super) fn handle_ready(&mut self, out: &mut TurnOutput) -> Result<(), RaftError> {
         let mut ready = self.raft.ready();
         for state in ready.take_read_states() {
@@ -48,8 +48,8 @@ impl Replica {
             .partition(|message| self.writes.may_leave_early(message));
         self.writes.send(self.raft.log(), early, out);
         waiting.append(&mut immediate);
-        // The write below, or one that is already in flight, makes the membership change's commit
-        // durable.
+        // Messages that reveal the commit of a membership change wait until that commit is durable.
+        // The write below, or one already in flight, makes it so.
         waiting.append(&mut unsettled);
         let committed = ready.take_committed_entries();
         let entries = ready.take_entries();
@@ -92,8 +92,8 @@ impl Replica {
                 "a snapshot of index {index} came without its store"
             )));
         };
-        // These entries are durably committed at the snapshot's sender, and the log is about to
-        // drop them.
+        // Pass the held-back committed entries to the applier: their commit is durable at the
+        // snapshot's sender, and the log is about to drop them.
         self.hand_out_all();
         record::push_marker(group, &marker)?;
         self.raft.log_mut().reset(index, term);

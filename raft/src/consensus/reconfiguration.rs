@@ -4,11 +4,11 @@
 //! # Invariants
 //! 1. The leader decides on a change only after it has applied every change before it: one
 //!    at a time, and never on an old membership.
-//! 2. A change that is requested again after a change of leader is made once: the new leader
-//!    knows the changes that were applied lately.
+//! 2. A membership change takes effect only once, even if it is requested again from a new leader,
+//!    because that leader remembers the recently applied changes.
 //! 3. A leader that is to be removed hands leadership over first.
-//! 4. A member that finds itself removed takes part in nothing any more, except that it
-//!    leads until another member does.
+//! 4. A member that finds itself removed stops taking part in the cluster. If it is the leader, it
+//!    keeps leading until another member takes over.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -512,8 +512,8 @@ fn judge_strictly(raft: &RaftNode, change: &Change, after: &Membership) -> Resul
     Ok(())
 }
 
-/// Allows the replacement of a damaged member only if that member is silent and the others
-/// are a quorum without it.
+/// Allows the replacement of a damaged member only if that member is disconnected and the others
+/// form a quorum without it.
 fn judge_replacement(raft: &RaftNode, id: u64, after: &Membership) -> Result<(), ApiError> {
     let connected = after.voters().filter(|voter| raft.is_connected(voter.id));
     let is_quorum = connected.count() > after.voters().count() / 2;

@@ -80,8 +80,8 @@ impl Replica {
         if !is_due || asks_for_votes || raft.is_connected(raft.leader()) {
             return;
         }
-        // This member may believe in a leader that no longer leads. A voter would forget that
-        // leader when it campaigns.
+        // Forget the known leader, which may have been deposed. A voter does that when it
+        // campaigns, but this member cannot campaign.
         raft.forget_leader();
         let own_id = raft.own_id();
         let others = raft.membership.voters().filter(|voter| voter.id != own_id);

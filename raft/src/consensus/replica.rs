@@ -4,8 +4,8 @@
 //! writes, messages, entries to apply, readers to serve. A replica has no thread, clock or
 //! socket and does no I/O, except that raft-rs reads old log entries back after a restart.
 //!
-//! Its parts own their state and get [`RaftNode`], which holds what they share. Each part's
-//! file names its invariants.
+//! Each part of a replica owns its state, and is passed [`RaftNode`], which holds the shared state.
+//! Each part's file names its invariants.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -69,8 +69,8 @@ impl SnapshotInstall {
         }
     }
 
-    /// Takes the store that raft-rs accepted, with the marker that makes the log begin after
-    /// it.
+    /// Takes the store that raft-rs accepted, with the marker record that restarts the log after
+    /// the snapshot's index.
     pub(super) fn record(&mut self, index: u64, term: u64) -> Option<(LoadedStore, Marker)> {
         let loaded = self.accepted.take()?;
         debug_assert_eq!(loaded.message.get_snapshot().get_metadata().index, index);

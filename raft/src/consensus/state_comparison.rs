@@ -31,9 +31,9 @@ use crate::wire;
 pub(crate) struct StateHash {
     pub(crate) revision: i64,
     pub(crate) hash: u128,
-    /// The XOR of the hash of the leases, the hash of users and roles, and the logical data size that counts
-    /// against the quota. These have no MVCC history, so members can compare it only at the same applied
-    /// index.
+    /// The XOR of the hash of the leases, the hash of users and roles, and the logical data size
+    /// that counts against the quota. These have no MVCC history, so members can compare this value
+    /// only at the same applied index.
     pub(crate) unversioned: u128,
 }
 
@@ -104,7 +104,7 @@ enum RoundVerdict {
     Same,
     /// These members differ from a majority of the voters.
     Differ(Vec<u64>),
-    /// Some answers differ, and no state has a majority. It is final once all voters have
+    /// Some answers differ, and no state has a majority. The verdict is final once all voters have
     /// answered.
     Unclear { is_final: bool },
 }

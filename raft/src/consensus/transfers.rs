@@ -1,9 +1,9 @@
 //! Keeps the part of the log that other members still need.
 //!
 //! A checkpoint makes the log before it unnecessary for this member. But followers that lag a
-//! little read it, and so do members that are being sent a snapshot: if the log were released as
-//! always, such a member could find after a long transfer that the entries which follow are gone,
-//! and need the whole store again, for ever.
+//! little still need that log, and so do members that are being sent a snapshot. If the log were
+//! truncated as usual, the entries after the snapshot could be gone by the end of a long transfer.
+//! The receiver would then need another snapshot, and might never catch up.
 //!
 //! A member with a full disk keeps nothing for others, because it could take no more writes, not
 //! even the deletions that free space. Only a leader first waits briefly, so that the others can

@@ -4,8 +4,9 @@
 //! starts from this log as usual. The data, its revision, the cluster id and the member id stay the
 //! same. The former members are refused as removed.
 //!
-//! Every entry in this member's log counts as committed: the leader may have acknowledged it with
-//! this member's vote. etcd drops the entries that this member does not know as committed.
+//! Every entry in this member's log counts as committed: the leader may have acknowledged it to a
+//! client, with this member as part of the quorum. etcd drops the entries that this member does not
+//! know as committed.
 
 use std::collections::BTreeMap;
 

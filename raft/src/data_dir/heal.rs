@@ -220,7 +220,8 @@ pub fn set_aside(config: &Config) -> Result<Vec<String>, RaftError> {
 /// deleting them if the data directory has no member whose files would replace them.
 pub fn set_removed_aside(config: &Config) -> Result<(), RaftError> {
     let disk = &*config.disk;
-    // Without the member file, an earlier move was interrupted, and this one completes it.
+    // Delete the files of an earlier removal only if they include the member file. Otherwise an
+    // earlier move was interrupted, and this call completes it.
     if disk.exists(&config.data_dir.join(REMOVED).join(MEMBER_FILE))? {
         if !disk.exists(&config.data_dir.join(MEMBER_FILE))? {
             return Err(RaftError::CannotHeal(format!(
@@ -296,7 +297,7 @@ fn move_member(config: &Config, directory: &str) -> Result<(), RaftError> {
     Ok(())
 }
 
-/// Returns every membership that the member file and the stores still have.
+/// Returns every membership that can still be read from the member file and the stores.
 fn known_members(config: &Config) -> Vec<Membership> {
     let owner = owner_of(config);
     let joined = owner.and_then(|owner| owner.joined);

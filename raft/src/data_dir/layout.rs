@@ -93,7 +93,7 @@ pub fn upgrade_step(data_dir: &Path, wal_dir: Option<&Path>) -> io::Result<bool>
         let why = format!("both {MEMBER_DIR} and {STAGED} exist; remove the one that is left over");
         return Err(io::Error::other(why));
     } else if member.is_dir() {
-        // Fail if the listing fails, or files would be left behind.
+        // A failed listing must be an error, because otherwise files would be left behind.
         let all = fs::read_dir(data_dir)?.collect::<io::Result<Vec<_>>>()?;
         let all = all
             .iter()
@@ -149,7 +149,8 @@ fn move_below(data_dir: &Path, name: &str, wal_dir: Option<&Path>) -> io::Result
     }
 }
 
-/// Returns whether a name in the flat layout belongs to the member, beside the member file and the lock.
+/// Returns whether `name` is one of a member's files in the flat layout, other than the member file
+/// and the lock file.
 fn is_flat_file(name: &str) -> bool {
     ["wal", "tokens", HEALING_FILE].contains(&name)
         || name.starts_with("store-")

@@ -2,7 +2,7 @@
 //!
 //! The member file records the directory if it is not below the data directory. A log in another
 //! directory may be the remains of a former member, and a missing one is not lost if it is in the
-//! recorded directory. In both cases nothing is opened, and so nothing is changed.
+//! recorded directory. In both cases startup fails before it opens or changes any file.
 
 use std::path::{Path, PathBuf};
 
@@ -34,11 +34,12 @@ pub(super) fn recorded(config: &Config) -> Option<PathBuf> {
     is_one_line.then(|| path.to_owned())
 }
 
-/// Fails if this member's log is in another directory than the flags name. A directory that cannot
-/// be read has no log, so a member whose disk failed can heal with another one.
+/// Fails if this member's log is in another directory than the flags name. An unreadable directory
+/// counts as having no log, so a member whose disk failed can heal with a new log directory.
 ///
 /// If both directories have a log, the one in the flags is used, because an operator may have
-/// copied it there. But a restored member that has not started yet has written only one of them.
+/// copied it there. The exception is a restored member that has not started yet: the check fails,
+/// because the restore wrote only the log in the recorded directory.
 pub(super) fn check(config: &Config, owner: &Owner) -> Result<(), RaftError> {
     let disk = &*config.disk;
     let used = wal_dir(config);

@@ -100,8 +100,8 @@ pub(crate) fn open(config: &Config, wal_config: WalConfig) -> Result<Started, Ra
         return Err(owner::removed(config, identity));
     }
     owner::compare_flags(config, &bootstrap, &membership, identity)?;
-    // The order matters: while the member file has format 1, only the log's format stops earlier
-    // releases from opening the directory.
+    // Raise the log's format before writing the member file. That file has format 1, so only the
+    // log's format stops earlier releases from opening the directory.
     if wal.raise_format()? && owner.has_begun {
         tracing::info!("upgraded the log to format 4: earlier releases refuse this directory");
     }
@@ -206,7 +206,7 @@ fn membership(store: &Store, marker: &Marker) -> Result<Arc<Membership>, RaftErr
 /// Creates the log by writing its first marker. Fails if there was a log before.
 ///
 /// All founding members write the same marker. The log of a joining member starts at index 0. No
-/// leader has entry 1 in its log, so the leader sends a snapshot.
+/// leader has entry 1 in its log, so a joining member always gets a snapshot.
 fn create_log(
     wal: &mut Wal,
     files: &StoreFiles,

@@ -141,8 +141,8 @@ pub(crate) fn claim(config: &Config, identity: Identity) -> Result<(), RaftError
     member_file::write(&*config.disk, &config.data_dir, &owner)
 }
 
-/// Fails if other members have already run together with this member since the backup from which it
-/// was restored.
+/// Fails if restoring this member has rolled back its Raft state: other members have run together
+/// with it since the backup was taken.
 pub(super) fn check_restored(
     config: &Config,
     identity: Identity,

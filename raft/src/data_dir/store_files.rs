@@ -41,7 +41,8 @@ struct Retired {
 impl Retired {
     /// Whether the file may still be read. A read of a truncated page would crash the process.
     fn is_in_use(&self) -> bool {
-        // The order matters: once no other handle exists, no new reader can start.
+        // Check the handles before the readers: once no other handle exists, no new reader can
+        // start.
         let is_used = |it: &Arc<dyn Backend>| Arc::strong_count(it) > 1 || it.stats().readers > 0;
         self.backend.as_ref().is_some_and(is_used)
     }

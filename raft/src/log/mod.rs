@@ -472,8 +472,9 @@ impl Storage for RaftLog {
         if high > self.last() + 1 {
             return Err(raft::Error::Store(StorageError::Unavailable));
         }
-        // Only an election asks without a limit. It looks for membership changes among all unapplied
-        // entries, which can be the whole log (raft-rs #530).
+        // raft-rs asks without a size limit only before an election, and gets the entries without
+        // their data. It looks for membership changes among all unapplied entries, which can be the
+        // whole log (raft-rs #530).
         let Some(max_bytes) = max_size.into() else {
             return Ok(self.headers(low, high));
         };

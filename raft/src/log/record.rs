@@ -36,8 +36,8 @@ pub(crate) const KIND_COMPRESSED_ENTRY: u8 = 4;
 /// Bytes of an entry record before its data.
 pub(crate) const ENTRY_HEADER_BYTES: usize = 24;
 
-/// The range of payload lengths for which an entry is compressed. A shorter payload saves too
-/// little of its 4 KiB block, and a longer one would delay heartbeats.
+/// The range of payload lengths for which an entry is compressed. Compressing a shorter payload
+/// saves too little of a 4 KiB log block, and compressing a longer one would delay heartbeats.
 const COMPRESSED_BYTES: RangeInclusive<usize> = 1 << 10..=4 << 20;
 
 const FLAG_RESET: u8 = 1;

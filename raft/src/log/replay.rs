@@ -140,8 +140,8 @@ impl Replay {
     }
 
     fn marker(&mut self, marker: Marker) {
-        // This marker may be outdated: the summary can be newer, and so can a marker that was
-        // written ahead of it on a full disk.
+        // Ignore an outdated marker. The log summary can hold a newer one, and on a full disk a
+        // newer marker can be written before an older one.
         let newest = self.marker.as_ref().map_or(0, |newest| newest.index);
         if !marker.reset && marker.index < newest {
             return;

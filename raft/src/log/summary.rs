@@ -41,8 +41,8 @@ pub(crate) struct LogSummary {
 }
 
 impl LogSummary {
-    /// Describes `log`, which begins at `marker`, up to the applied entry `last`. Returns `None` unless
-    /// it has that entry durably.
+    /// Summarizes `log`, which begins at `marker`, up to the applied entry `last`. Returns `None`
+    /// unless that entry is durable in `log`.
     pub(crate) fn of(
         log: &RaftLog,
         marker: Marker,

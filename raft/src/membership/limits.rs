@@ -1,7 +1,8 @@
 //! Limits of a membership.
 //!
 //! A member names its peer URLs when it connects to another one, and every marker in the log holds
-//! the whole membership. With these limits both always fit. All members apply them alike.
+//! the whole membership. These limits ensure that the handshake message and the marker record never
+//! exceed their maximum sizes. All members enforce the same limits.
 
 use varve_engine::wal::FIRST_MAX_PAYLOAD_BYTES;
 use varve_types::ApiError;

@@ -34,7 +34,7 @@ impl Membership {
         self.gives_way
     }
 
-    /// Raises or clears the alarm as [`Membership::due_alarm`] asks.
+    /// Raises or clears the NOSPACE alarm. `due` comes from [`Membership::due_alarm`].
     pub(crate) fn judge_space(&mut self, due: &AlarmRequest) {
         // The request names an existing member or no member, so it cannot fail.
         let _ = self.alarm(due);

@@ -95,7 +95,8 @@ impl AppliedMember {
         let shared = Arc::clone(&self.shared);
         let number = loaded.store_number;
         let old_number = shared.current.load().number;
-        // Views of the new store must not be read with old permissions.
+        // Publish the users and roles first, so that no read of the new store is authorized with
+        // the old ones.
         let auth = meta::auth(&loaded.store.view())?;
         shared.auth.store(Arc::new(auth));
         let metrics = &shared.metrics;

@@ -262,9 +262,9 @@ impl<'a> ApplyBatch<'a> {
         Ok(CommandResponse::Auth)
     }
 
-    /// Replaces a weak token signing key. In a client's proposal, this command follows a change of
-    /// root's password, so no token is signed with the weak key yet. The node's own proposal
-    /// replaces a key from an earlier release.
+    /// Replaces a weak token signing key. With a `caller`, this command directly follows a client's
+    /// change of root's password, so the weak key has signed no token yet. Without one, the node
+    /// itself has proposed to replace the key of an earlier release.
     fn replace_key(&mut self, key: &[u8], caller: &Option<Caller>) -> CommandResponse {
         let known = self.changed_auth.as_ref().unwrap_or(self.auth);
         if known.has_weak_key() {

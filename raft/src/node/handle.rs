@@ -176,7 +176,7 @@ impl NodeHandle {
 
     /// Starts to receive the snapshot that member `from` announces, or resumes it. Fails with
     /// [`RaftError::SnapshotBusy`] while another one is being loaded, and with
-    /// [`RaftError::Snapshot`] if this one is of no use.
+    /// [`RaftError::Snapshot`] if this member cannot use the snapshot.
     ///
     /// Blocks on the disk, so do not call it on an async worker.
     pub fn snapshot_receiver(
@@ -455,8 +455,9 @@ impl NodeHandle {
         self.shared.is_corrupt()
     }
 
-    /// Returns whether the members' own comparison found that this member's data is wrong. The
-    /// alarm alone does not prove it, because a client can activate it for any member.
+    /// Returns whether the comparison of the members' state hashes found that this member's data is
+    /// wrong. The CORRUPT alarm alone does not prove it, because a client can activate it for any
+    /// member.
     pub fn must_heal(&self) -> bool {
         self.shared.must_heal()
     }

@@ -133,8 +133,8 @@ impl StoreOwner for NodeOwner {
         shared.loading.expire(&shared.files);
         if shared.known_damage().first.is_some() {
             shared.remember_damage();
-            // Wake the observers here, because readers and the scrub report damage only to the
-            // storage engine.
+            // Wake the tasks that wait for damage here, because readers and the scrub report damage
+            // only to the storage engine.
             shared.observers.wake();
         }
         let position = Position {

@@ -134,7 +134,8 @@ pub struct Metrics {
     pub reads_failed: AtomicU64,
     /// ReadIndex requests that had no answer in time and were repeated.
     pub reads_slow: AtomicU64,
-    /// How often this member led and ran so late that its heartbeats were delayed.
+    /// How often this member, as the leader, sent heartbeats late because its Raft event loop was
+    /// delayed.
     pub late_heartbeats: AtomicU64,
     /// Learners that were promoted while this member was the leader.
     pub promotions: AtomicU64,

@@ -16,8 +16,8 @@ use crate::log;
 use crate::node::state_machine::StateMachine;
 
 /// Opens the store of a stopped member and applies the committed entries of its log that the last
-/// checkpoint lacks. If it is the only voter, all entries are committed. Also returns how many later
-/// entries the log has, since they may be committed too.
+/// checkpoint lacks. If the member is the only voter, all its entries count as committed. Also
+/// returns the number of later log entries, which were not applied but may be committed too.
 ///
 /// The caller holds the lock on the data directory. No file changes if `config.disk` and the disk of
 /// the store are a [`FrozenDisk`](varve_engine::disk::frozen::FrozenDisk).

@@ -30,8 +30,8 @@ impl Polling {
             self.others += 1;
             return;
         }
-        // Commits are in order, so the sampled client's previous proposal is committed if no more
-        // are pending than other clients have sent since.
+        // Commits are in order, so the sampled client's previous proposal is committed if `pending`
+        // is at most the number of proposals that other clients have sent since.
         let has_waited = pending <= self.others;
         let in_a_row = if is_in_time && has_waited {
             self.in_a_row.saturating_add(1)

@@ -133,8 +133,8 @@ impl StateMachine {
         machine
     }
 
-    /// Adopts a new membership, and publishes it and whether writes that need space are refused.
-    /// This must happen before a client gets the reply to the command that changed it.
+    /// Adopts and publishes a new membership, including whether its NOSPACE alarm is on. This must
+    /// happen before a client gets the reply to the command that changed the membership.
     fn set_members(&mut self, members: Arc<Membership>) {
         let is_on = members.is_on(AlarmKind::NoSpace);
         let used_up = &self.metrics.is_quota_used_up;
@@ -327,7 +327,8 @@ impl StateMachine {
     }
 
     /// Replaces the store by one that another member sent, and notifies watchers of the new
-    /// revisions. Returns the old store, and a batch that describes the new one.
+    /// revisions. Returns the old store, and an `AppliedBatch` that describes the new store to the
+    /// core.
     pub(crate) fn install(
         &mut self,
         loaded: LoadedStore,

@@ -58,8 +58,8 @@ impl World {
     pub(super) fn spoil_links(&mut self, id: u64) {
         let now = self.schedule.now();
         if !self.is_settled() {
-            // Once the cluster has settled, the members still need time to receive each other's
-            // reports.
+            // Allow no fault until a second after the cluster has settled: the members need that
+            // time to receive each other's health reports.
             self.bad_links.calm_at = self.bad_links.calm_at.max(now + SECOND);
         }
         let Some(leader) = self.leader().filter(|_| now >= self.bad_links.calm_at) else {
@@ -132,7 +132,7 @@ impl World {
         STALL_US + 2 * SECOND
     }
 
-    /// Breaks a connection, and tells its sender.
+    /// Breaks a connection, and reports the break to the sending member.
     pub(super) fn reset(&mut self, link: Link) {
         self.network.break_connection(link);
         self.input(link.0, TurnInput::Unreachable(link.1));

@@ -45,8 +45,9 @@ impl Callers {
         }
     }
 
-    /// Checks that a message of member `id` resends no abandoned or overtaken put. Below cluster
-    /// version 4, the member may only be forwarding another member's proposal.
+    /// Checks that a message of member `id` resends no abandoned or overtaken put. Skips the check
+    /// below cluster version 4, because the member may then be forwarding another member's
+    /// proposal.
     pub(super) fn check_sent(&mut self, id: u64, message: &Message) -> Result<(), String> {
         if message.get_msg_type() != MessageType::MsgPropose || message.log_term == 0 {
             return Ok(());
@@ -67,7 +68,8 @@ impl Callers {
     }
 }
 
-/// Returns the number of a client's put, with which its value begins.
+/// Returns the operation number at the start of a put's value, or `None` if the command is not a
+/// client's put.
 fn operation_of((kind, body): (u8, &[u8])) -> Option<usize> {
     if kind != opcode::PUT {
         return None;

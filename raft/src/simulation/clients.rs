@@ -206,8 +206,8 @@ impl World {
         value
     }
 
-    /// Returns whether values are long and incompressible. Otherwise few runs leave enough dead
-    /// values for a garbage collection.
+    /// Returns whether this run uses long, incompressible values. Without them, few runs would
+    /// leave enough dead values to trigger value-log garbage collection.
     fn has_bulky_values(&self) -> bool {
         self.plan.profile == Profile::Everything && self.seed % 7 == 6
     }

@@ -63,8 +63,8 @@ impl World {
         }
     }
 
-    /// Delivers a message, unless it was lost or one of the two processes has exited. A member that
-    /// was removed is notified of its removal instead.
+    /// Delivers a message, unless it was lost or one of the two processes has exited. If the
+    /// receiver knows that the sender was removed, the sender is told so instead.
     pub(super) fn arrival(&mut self, mut packet: Packet) {
         let now = self.schedule.now();
         if let Some(later) = self.network.postpone(&mut self.rng, now, &mut packet) {

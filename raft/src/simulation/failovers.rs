@@ -66,7 +66,8 @@ impl World {
             .node(id)
             .is_some_and(|node| node.replica().status().hand_overs > 0)
         {
-            // This leader has handed over before, and may still be in its cooldown.
+            // Skip a leader that has transferred leadership before: it may still be in the cooldown
+            // between two transfers.
             return;
         }
         self.count_fault("slow leader");

@@ -229,8 +229,8 @@ impl World {
     }
 
     /// Stops a member and flips bits in its files. This happens once in a run, because the others
-    /// can replace only one damaged member. It spares a member with a write in progress: nothing
-    /// can tell flipped bits from a torn write.
+    /// can replace only one damaged member. Does nothing while the member has a log write in
+    /// progress, because recovery could not tell the flipped bits from a torn write.
     fn flip_bits(&mut self, id: u64) {
         let has_enough_members = self.current().is_some_and(|current| current.len() >= 3);
         let is_first = !self.faults.contains_key("bit rot");

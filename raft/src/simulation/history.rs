@@ -3,7 +3,7 @@
 //! The store gives each change a revision, so the order of all changes is known. [`judge`] compares
 //! it with the clients' answers:
 //!
-//! 1. Every acknowledged change is in the ledger at its revision.
+//! 1. Every acknowledged change is in the reference history (`Ledger`) at its revision.
 //! 2. Every read returned the state of its revision.
 //! 3. An operation that began after another one ended does not have a lower revision.
 

@@ -114,7 +114,8 @@ impl Host {
         config.snapshot_chunk_bytes = 4 << 10;
         config.snapshot_checkpoint_bytes = 16 << 10;
         config.wal_segment_bytes = plan.segment_bytes;
-        // The plan decides when the maintenance task runs. A checkpoint is always due then.
+        // Make a checkpoint due whenever the maintenance task runs. The `RunPlan` decides when that
+        // is.
         config.checkpoint_interval = Duration::ZERO;
         config.log_cache_bytes = plan.log_cache_bytes;
         config.strict_reconfig_check = plan.strict;
@@ -228,8 +229,8 @@ impl Host {
     fn end_process(&mut self) {
         self.node = None;
         self.condition = Condition::Down;
-        // Copy the stores, so that leftovers of this process cannot change the stores after the
-        // restart.
+        // Copy the in-memory stores, so that handles left over from this process cannot change them
+        // after the restart.
         if let SimEngine::Memory(stores) = &self.engine {
             self.engine = SimEngine::Memory(stores.after_power_loss());
         }

@@ -87,8 +87,8 @@ impl Invariants {
     }
 
     /// Checks log matching: entries with the same index and term are equal, and so are their
-    /// predecessors. This covers durable and sent entries only. No member can know an entry that
-    /// was lost before that.
+    /// predecessors. This covers durable and sent entries only. No member can know of an entry that
+    /// was lost before it was synced or sent.
     pub(super) fn durable(&mut self, node: &SimNode, group: &Group) -> Result<(), String> {
         let log = node.replica().raft.log();
         for (_, kind, payload) in group.iter() {
@@ -181,8 +181,8 @@ impl Invariants {
         };
         let log = node.replica().raft.log();
         for (index, (term, known_in)) in self.committed.range(log.first()..) {
-            // An old term can get its leader late. It need not have entries that were committed in
-            // a later term.
+            // The leader of an old term can be elected late. It need not have entries that were
+            // committed in a later term.
             if *known_in < status.term && log.term_at(*index) != Some(*term) {
                 return Err(format!(
                     "member {:x} leads term {} without the committed entry {index} of term {term}",

@@ -97,7 +97,8 @@ impl World {
         self.hosts.remove(&id);
         self.gone.insert(id);
         self.forget_requests(id);
-        // The members that reported the removal to this member must remember it after a power loss.
+        // Sometimes cut the power of another member: the members that reported this removal must
+        // still know of it afterwards.
         let running = self.running();
         if !self.is_healing
             && self.rng.chance(25)

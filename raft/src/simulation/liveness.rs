@@ -1,5 +1,5 @@
-//! Ends the faults of only a quorum, and checks that it serves while the other members stay
-//! degraded.
+//! Repairs just enough members to form a quorum, and checks that they serve clients while the other
+//! members stay degraded.
 //!
 //! Safety checks pass on a cluster that does nothing, and a check after all faults have ended
 //! misses a cluster that blocks while one fault lasts. So here each member outside the quorum keeps
@@ -25,11 +25,11 @@ use crate::responder::{Proposal, Responder};
 const SETTLE_US: Micros = 10 * SECOND;
 const OBSERVED_US: Micros = 18 * SECOND;
 /// The longest time without a completed write. A leader with very slow links steps down after 7 s.
-/// Two frames of 7 s may still be in flight then, whose heartbeats keep a follower from voting. The
-/// election takes up to 3 s.
+/// Two network frames that take 7 s each may still be in flight then, and the heartbeats in them
+/// keep a follower from voting. The election takes up to 3 s.
 const MAX_GAP_US: Micros = 24 * SECOND;
 /// Maximum leader changes while the quorum is observed. A leader may notice only late that its disk
-/// is full or slow. With five members, so may the next one.
+/// is full or slow. With five members, the same can happen to its successor.
 const MAX_NEW_TERMS: u64 = 2;
 /// The time within which an unrenewed lease of [`LEASE_TTL`] seconds must expire. It allows for a
 /// delay of 3 s by long messages, and for a late leader change.
@@ -106,9 +106,10 @@ impl World {
             self.beat(&mut trial);
         }
         let terms = self.invariants.terms_led();
-        // Expect a flapping leader to hand over only if all members send reports. A member below
-        // cluster version 4 sends none. Only the leader then hears from it, so the leader has more
-        // links than any other member. A member whose store is full may never apply that version.
+        // Expect a flapping leader to hand over only if all members send health reports. A member
+        // below cluster version 4 sends none, so only the leader hears from it, and the leader
+        // seems better connected than any other member. A member whose store is full may never
+        // reach version 4.
         let has_reports = |id: &u64| {
             self.node(*id)
                 .is_some_and(|it| it.members().cluster_version() >= ClusterVersion::FOURTH)

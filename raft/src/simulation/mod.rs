@@ -28,14 +28,15 @@
 //!
 //! - A term has one leader, and that leader has every committed entry (`invariants`).
 //! - Two log entries with the same index and term are equal, and so are their predecessors.
-//! - A committed entry is durable on a quorum, and stays committed. No proposal is in two of them.
+//! - A committed entry is durable on a quorum, and stays committed. No proposal is in two committed
+//!   entries.
 //! - A member applies only entries that are committed and durable in its own log.
 //! - Members with the same applied index have the same state, whatever their engine, compression,
 //!   own quota and pace of deletions. With early compaction, history never exceeds the quota.
 //! - All members emit the same events, and a watcher gets each of its events once, in order
 //!   (`watchers`).
-//! - A lease lives as long as its holder was told, and not much longer. Only the owner of a lock
-//!   can write with its fencing token (`promises`).
+//! - A lease lasts for the time to live that its holder was told, and not much longer. Only the
+//!   owner of a lock can write with its fencing token (`promises`).
 //! - A slow reader gets the keys of its revision, also after a compaction (`readers`).
 //! - A backup with its increments equals the store, and a defragmented store is intact
 //!   (`maintenance`).
@@ -47,8 +48,8 @@
 //! - No member sends a write after its client has given up, or after a later one took effect (`callers`).
 //! - The entries that a member holds for its disk are bounded (`invariants`).
 //!
-//! In the profile `Degraded`, `liveness` then ends the faults of only a quorum. This quorum must
-//! serve within stated times, while the other members stay faulty.
+//! In the profile `Degraded`, `liveness` then repairs just enough members to form a quorum. This
+//! quorum must serve within stated times, while the other members stay faulty.
 //!
 //! At the end, `verdict` repairs everything. The cluster must answer again, all members must
 //! agree, and all stores must pass their checks. The clients' history must be linearizable:
@@ -68,7 +69,7 @@
 //!
 //! 1. Add a case to `network_fault` or `disk_fault` in `faults`. Name it with `count_fault`.
 //! 2. If the fault lasts, plan its end as an `Event::Repair`, and end it in `World::heal` too.
-//! 3. Demand in `tests` that it happens.
+//! 3. Assert in `tests` that the fault occurs.
 //!
 //! A new case changes the random choices, and so the run of every seed.
 //!
@@ -76,7 +77,7 @@
 //!
 //! Add a line to `GAUGED` in `mechanisms`, with a metric of the member that rises when the
 //! mechanism runs. If there is no such metric, add the name to `COUNTED` and call `World::count`. A
-//! long run of `varve-sim` fails if one of them never ran.
+//! long run of `varve-sim` fails if a listed mechanism never ran.
 //!
 //! # Add an invariant
 //!
@@ -149,8 +150,8 @@ pub struct Options {
     pub profile: Option<Profile>,
     /// Prints every event to standard error.
     pub verbose: bool,
-    /// Skips the check for equal states, so that only the members' own comparison can find
-    /// a difference.
+    /// Skips the check for equal states, so that only the members' own comparison of state hashes
+    /// can find a difference.
     pub skips_state_check: bool,
 }
 

@@ -286,7 +286,7 @@ impl SimNode {
         Ok(())
     }
 
-    /// Returns what the core has sent since the last call.
+    /// Returns the messages and snapshots that the core has sent since the last call.
     pub(super) fn take_sent(&self) -> Vec<(u64, Transmission)> {
         self.sent.take()
     }
@@ -328,7 +328,8 @@ impl SimNode {
         waits.full_store = count(waits.full_store, is_behind && is_full);
     }
 
-    /// Appends the record with which an idle log proves its earlier records durable.
+    /// Appends a durability marker, which proves that the earlier log records were synced. Does
+    /// nothing during a log write.
     pub(super) fn mark(&mut self) {
         if !self.is_syncing {
             self.parts.log.mark();

@@ -64,8 +64,8 @@ fn awaited_commands(commands: Commands<'_>, proposal: Option<&mut WaitingProposa
     replace_commands(commands, |at| left_out.binary_search(&at).is_ok())
 }
 
-/// Encodes `commands`, and substitutes an empty transaction for each command for whose reply
-/// position `is_abandoned` returns true.
+/// Encodes `commands`, and replaces each abandoned one with an empty transaction. `is_abandoned`
+/// gets the position of a command's reply.
 fn replace_commands(commands: Commands<'_>, is_abandoned: impl Fn(usize) -> bool) -> Vec<u8> {
     let mut empty = Vec::new();
     Command::Txn(TxnRequest::default()).encode_body(&mut empty);

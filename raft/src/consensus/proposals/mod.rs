@@ -8,9 +8,10 @@
 //!    numbers of its proposals, and may return from another member's log at any later time. So numbers
 //!    must not repeat after a restart, and begin at a random one.
 //! 2. No proposal takes effect twice. From cluster version 4 on, an entry is *bound* to the term in
-//!    which it was sent: only that term's leader may append it. Once an entry of a later term is
-//!    committed and this one was not, it is certainly lost, and is sent again. After a snapshot that is
-//!    not certain, so its clients get an error. The crate `varve-model` checks these rules.
+//!    which it was sent: only that term's leader may append it. A bound entry that is still
+//!    uncommitted when an entry of a later term commits is certainly lost, and is sent again. If a
+//!    snapshot has replaced the log, the entry's fate is unknown, so its clients get an error. The
+//!    crate `varve-model` checks these rules.
 //! 3. A proposal is not sent again once a later one of this member is committed. The resent
 //!    proposal could overwrite the later one.
 //! 4. No command is sent, for the first time or again, after its caller has stopped waiting: see
@@ -59,8 +60,8 @@ struct WaitingProposal {
     bytes: usize,
     /// Whether a broken connection may have lost the proposal.
     is_in_doubt: bool,
-    /// The proposal's error, if its entry may never reach this member: its leader has failed, or a
-    /// snapshot may contain it.
+    /// The error to answer with after the grace period. Set if the proposal's entry may never reach
+    /// this member: the leader that it was sent to has failed, or a snapshot may contain it.
     lost: Option<ApiError>,
     /// The positions of the proposal's commands that were replaced by empty transactions, because
     /// their callers had stopped waiting.
@@ -226,8 +227,8 @@ impl Proposals {
         self.bound.push_back(BoundEntry { header, term, data });
     }
 
-    /// Returns whether entries from before `term` are neither committed nor known to be lost.
-    /// Further entries must wait, or they would overtake those that are sent again.
+    /// Returns whether entries from before `term` are neither committed nor known to be lost. Newer
+    /// entries must wait meanwhile, or they would overtake the lost entries when those are resent.
     pub(crate) fn awaits_fate(&self, term: u64) -> bool {
         self.bound.front().is_some_and(|entry| entry.term < term)
     }
@@ -425,7 +426,8 @@ impl Proposals {
         self.waiting.len().saturating_sub(unsent)
     }
 
-    /// Returns how many of the waiting proposals were sent, but cannot be sent again. They come first.
+    /// Returns how many of the waiting proposals were sent, but are not bound to a term, and so
+    /// cannot be resent. They are at the front of `waiting`.
     fn unbound(&self) -> usize {
         let first_packed = self.packed.front().and_then(|it| entry::decode(it).ok());
         let first_packed = first_packed.map(|(header, _)| header);
@@ -435,8 +437,8 @@ impl Proposals {
         }
     }
 
-    /// Removes answered proposals from the front. Queued ones stay, because they keep their
-    /// numbers.
+    /// Removes answered proposals from the front of `waiting`. Proposals that are not in an entry
+    /// yet stay, so that they keep their sequence numbers.
     fn forget_answered(&mut self) {
         let is_answered = |waiting: &mut WaitingProposal| waiting.responder.is_none();
         while self.waiting.len() > self.queued.len()

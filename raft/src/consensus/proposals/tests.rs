@@ -1,4 +1,4 @@
-//! Numbers, timeouts and repetitions of proposals.
+//! Tests of the numbering, timeouts and resending of proposals.
 
 use std::sync::{Arc, Mutex};
 
@@ -51,7 +51,8 @@ impl Test {
         std::mem::take(&mut self.refused.lock().unwrap())
     }
 
-    /// Commits an entry and answers its proposals. Returns which had a responder.
+    /// Commits an entry and answers its proposals. Returns for each proposal whether it had a
+    /// responder.
     fn commit(&mut self, header: EntryHeader) -> Vec<bool> {
         let committed = self.proposals.committed(header).into_iter();
         let answer = |responder: Responder<Replies>| {

@@ -4,7 +4,7 @@
 //! | method | changes | precondition | a mistake costs |
 //! |---|---|---|---|
 //! | `commit_announced` | the commit index | another member has announced it in this term | **writes** |
-//! | `answer_read` | adds a message | leads, has committed in its term, and is a quorum with a sender of that term | **a stale read** |
+//! | `answer_read` | adds a message | leads, has committed in its term, and forms a quorum with the requester, which is in the same term | **a stale read** |
 //! | `raise_read_round` | the index of a pending read | leads, and the index does not fall | **a stale read** |
 //! | `ask_for_vote_again` | adds a message | is a candidate with its own vote | **two leaders** |
 //! | `raise_term` | term, vote and role | the term rises | **two leaders** |
@@ -18,7 +18,7 @@
 //! | `broadcast_commit` | adds messages | leads | latency |
 //! | `set_append_window` | a follower's window | leads, and the window is not empty | latency |
 //! | `step_and_resend` | a follower's window | the message answers a heartbeat | latency |
-//! | `step_without_sending` | a follower's state, for one step | the same, and appends to it are paused | latency |
+//! | `step_without_sending` | a follower's state, for one step | the message answers a heartbeat, and appends to its sender are paused | latency |
 //!
 //! The preconditions are debug assertions, so each simulated cluster checks them.
 
@@ -29,7 +29,8 @@ use super::{Announcement, RaftNode};
 use crate::consensus::elections;
 
 impl RaftNode {
-    /// Commits the entries that both the leader and this member have synced. Returns whether there are new ones.
+    /// Commits the entries that both the leader and this member have synced. Returns whether the
+    /// commit index rose.
     pub(crate) fn commit_announced(&mut self, announcement: Announcement) -> bool {
         debug_assert!(!self.is_leader() && announcement.term == self.term());
         let index = announcement.index.min(self.durable_index());
@@ -142,8 +143,8 @@ impl RaftNode {
     }
 
     /// Passes a heartbeat response to raft-rs, with room in the window for one more append. raft-rs
-    /// would free only one slot, but the window may have shrunk far below the appends that are
-    /// lost.
+    /// would free only one slot, but the window may have shrunk far below the number of lost
+    /// appends that still occupy it.
     pub(crate) fn step_and_resend(&mut self, answer: Message) {
         debug_assert_eq!(answer.get_msg_type(), MessageType::MsgHeartbeatResponse);
         if let Some(progress) = self.raw.raft.mut_prs().get_mut(answer.from) {

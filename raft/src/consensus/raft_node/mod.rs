@@ -1,8 +1,8 @@
 //! Wraps raft-rs with the state that all parts of a replica share: the settings, the time, the
 //! membership, and which members are reachable.
 //!
-//! No other module can reach raft-rs. [`driver`] uses it as its manual describes, and [`interventions`] has
-//! each change of its inner state.
+//! No other module can reach raft-rs. [`driver`] uses the documented API of raft-rs, and
+//! [`interventions`] holds every direct change to its internal state.
 
 mod driver;
 mod interventions;
@@ -102,7 +102,8 @@ pub(crate) struct RaftNode {
     pub(crate) outbox: Vec<(u64, Bytes)>,
     /// The tick at which each member was last heard from.
     heard: BTreeMap<u64, u64>,
-    /// The last tick at which a message was arriving that takes longer than a heartbeat interval.
+    /// The last tick at which part of a long message arrived: one whose transfer takes longer than
+    /// a heartbeat interval.
     long_message_at: Option<u64>,
     /// The range of ticks in which bytes from the leader have kept arriving without completing an
     /// append. They count as heartbeats for a limited time.
@@ -286,7 +287,8 @@ impl RaftNode {
         message
     }
 
-    /// Appends the entries of a proposal with this leader's time, or sends them to the leader.
+    /// Passes a proposal to raft-rs. A leader timestamps and appends its entries, and a follower
+    /// forwards them to the leader.
     pub(super) fn step_proposal(&mut self, mut message: Message) -> raft::Result<()> {
         if self.follows(Rule::DatedEntries) && self.is_leader() && self.time > 0 {
             for entry in message.entries.iter_mut() {
