@@ -1,4 +1,5 @@
-//! The hash of a program, a library or a file of settings, by which results name it.
+//! Hashes a program, a library or a settings file, so that results can identify the exact file that
+//! was used.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader};

@@ -9,7 +9,7 @@ use varve_harness::machine::Machine;
 
 use crate::file_hash::hash_of;
 
-/// Variables of the environment that change a measurement.
+/// Environment variables that affect a measurement.
 pub(crate) const VARIABLES: [&str; 4] = [
     "VARVE_ENGINE",
     "ROCKSDB_LIBRARY",

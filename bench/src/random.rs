@@ -1,4 +1,4 @@
-//! Random numbers, and a hash from the same function.
+//! A pseudo-random number generator, and an integer hash that uses the same mixing function.
 
 use varve_engine::random;
 
@@ -17,7 +17,7 @@ pub fn fraction(bits: u64) -> f64 {
 pub struct Random(u64);
 
 impl Random {
-    /// Starts a sequence. Those of different seeds do not overlap in practice.
+    /// Starts a sequence. The sequences of different seeds do not overlap in practice.
     pub fn new(seed: u64) -> Self {
         Self(hash(seed))
     }

@@ -62,7 +62,7 @@ impl ResultFile {
 }
 
 /// Atomically replaces the file at `path`, and returns true. A pipe or /dev/stdout cannot be
-/// replaced, and gets only the final document.
+/// replaced, so it gets only the final document, and the result is false.
 pub(crate) fn replace(path: &Path, mut document: Value, is_complete: bool) -> Result<bool> {
     document["complete"] = is_complete.into();
     let Some(file) = replaceable(path) else {

@@ -48,7 +48,8 @@ pub(crate) struct Runner {
 }
 
 impl Runner {
-    /// Begins a command, and prints the machine. `spawn` is `None` for a running cluster.
+    /// Begins a command, and prints a description of the machine. `spawn` is `None` for an
+    /// externally started cluster.
     pub(crate) fn new(spawn: Option<&SpawnArgs>, to: &OutputArgs, flags: Value) -> Result<Self> {
         if let Some(folder) = &to.plots {
             std::fs::create_dir_all(folder).map_err(Error::io("create", folder))?;
@@ -75,7 +76,8 @@ impl Runner {
         })
     }
 
-    /// Begins a command that is configured by load flags, and prints the machine and the load.
+    /// Begins a command that is configured by load flags, and prints descriptions of the machine
+    /// and the load.
     pub(crate) fn of_load(
         spawn: Option<&SpawnArgs>,
         to: &OutputArgs,
@@ -98,7 +100,7 @@ impl Runner {
         Box::pin(Cluster::start(program, nodes, &self.spawn))
     }
 
-    /// Adds a result to a list of the document, and saves it.
+    /// Appends a result to the array `list` of the JSON document, and saves the document.
     pub(crate) fn keep(&mut self, list: &str, result: Value) -> Result<()> {
         match &mut self.document[list] {
             Value::Array(results) => results.push(result),
@@ -109,7 +111,8 @@ impl Runner {
         self.file.save(self.document.clone())
     }
 
-    /// Keeps a run of the load generator, and compares it with the rate that etcd documents.
+    /// Saves a run of the load generator in the results, and compares its throughput with the rate
+    /// that etcd documents.
     pub(crate) fn keep_run(&mut self, run: &Run) -> Result<()> {
         let mut result = json!(run);
         if run.op == "put" {

@@ -118,7 +118,8 @@ impl Series {
                     name_of(*op)
                 );
             }
-            // A stall can span a whole attempt of a sweep, so only one attempt needs answers.
+            // Require an answer in at least one attempt of a sweep, not in each, because a stall
+            // can span a whole attempt.
             runner.is_right &= self.runs[first..].iter().any(|run| run.ops > 0);
             save_plots(runner, &name, &json!(self.runs[first..]))?;
         }
@@ -173,7 +174,8 @@ impl Series {
         }
     }
 
-    /// Returns whether the system's logs counted enough syncs.
+    /// Returns whether the members synced their write-ahead logs often enough for the acknowledged
+    /// puts.
     pub(crate) fn has_synced(&self) -> bool {
         self.logs.iter().all(|log| log.faults().is_empty())
     }
@@ -226,7 +228,7 @@ fn save_logs(runner: &Runner, name: &str, counts: &Counts) -> Result<()> {
     Ok(())
 }
 
-/// Plots the runs of one load: a single one over time, or a sweep.
+/// Plots the runs of one load: a single run against time, or a sweep's latency against its rates.
 fn save_plots(runner: &Runner, name: &str, runs: &Value) -> Result<()> {
     let runs: Vec<&Value> = figures::list(runs).iter().collect();
     let plots = match runs[..] {

@@ -171,7 +171,7 @@ impl LoadSession {
         join_all(self.loaded.iter().map(leads)).await
     }
 
-    /// Sums up a measurement of this cluster.
+    /// Returns the summary of a measurement of this cluster.
     pub(crate) fn run(&self, op: OpMix, shape: &LoadShape, counts: &Counts) -> Run {
         Run::new(self.name, self.members.len(), op, shape, counts)
     }
@@ -246,8 +246,8 @@ impl LoadSession {
         .await
     }
 
-    /// Reads every key once. Systems other than etcd and Varve have no range reads that could
-    /// reveal more.
+    /// Verifies a third-party system with one get per key. Only etcd and Varve have the range reads
+    /// that the full verification needs.
     async fn read_back(&mut self, shape: &LoadShape) -> Result<Verification> {
         let counts = self.phase(Work::ReadBack, shape, "verify").await?;
         let (issued, acknowledged) = self.memory.ledger.totals();
@@ -272,7 +272,7 @@ impl LoadSession {
     }
 }
 
-/// Compacts up to the newest revision at each interval. Never returns without an error.
+/// Compacts up to the newest revision at each interval. Returns only on an error.
 async fn keep_compacting(
     target: TargetKind,
     member: &str,

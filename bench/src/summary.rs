@@ -224,8 +224,9 @@ impl Run {
         }
     }
 
-    /// Sums up repeats of the same run. Rate, latencies and CPU time are medians, and the errors are a sum.
-    /// The margin covers the interval of the median. All else is from the run with the middle rate.
+    /// Merges repeats of the same run into one summary. Rate, latencies and CPU time are medians,
+    /// and the errors are a sum. The margin of error covers the confidence interval of the median
+    /// rate. All else is from the run with the middle rate.
     pub(crate) fn median(mut repeats: Vec<&Self>) -> Self {
         repeats.sort_by(|a, b| a.ops_per_sec.total_cmp(&b.ops_per_sec));
         let mut middle = repeats[repeats.len() / 2].clone();
@@ -319,7 +320,7 @@ pub(crate) fn parameters(shape: &LoadShape) -> Value {
     })
 }
 
-/// Prints the load behind the results.
+/// Prints the settings of the load that produced the results.
 pub(crate) fn print_shape(shape: &LoadShape) {
     let compaction = shape.compact_every.map_or_else(String::new, |every| {
         format!(", a compaction every {:.1} s", every.as_secs_f64())

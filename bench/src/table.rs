@@ -47,7 +47,8 @@ impl Table {
     }
 
     /// Returns a plot of each column of figures, with its name. The first column names the series,
-    /// and the other label columns name a row's group, as far as they differ between rows.
+    /// and the other label columns name a row's group. A label column that is the same in all rows
+    /// is left out of the group's name.
     pub(crate) fn plots(&self, caption: &str) -> Vec<(&str, Plot)> {
         let header = &self.rows[0];
         let rows = &self.rows[1..];

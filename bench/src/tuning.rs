@@ -1,7 +1,7 @@
-//! The timeouts and intervals of the measurements that no flag changes.
+//! The benchmarks' fixed timeouts and intervals, which no flag changes.
 //!
 //! A poll interval bounds the error of the time that its loop measures. Goals, and the numbers that
-//! define a workload, are with their commands.
+//! define a workload, are defined in the modules of their commands.
 
 use std::time::Duration;
 
@@ -10,7 +10,8 @@ use std::time::Duration;
 /// How long a cluster may take to elect a leader and serve.
 pub(crate) const HEALTH_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long crash recovery may take. A slow one is a result, not a failure.
+/// How long crash recovery may take. The limit is generous, so that a slow recovery is measured
+/// instead of failing the run.
 pub(crate) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The timeout of one readiness check of a third-party system under test, such as Redis or NATS.
@@ -80,7 +81,8 @@ pub(crate) const MIN_PRINTED_STALL: Duration = Duration::from_millis(500);
 /// commit interval of 100 ms.
 pub(crate) const SETTLE_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How long a member may take to tell its status. A member of a running cluster may be down.
+/// How long a member may take to answer a status request. The timeout is needed because a member of
+/// an externally started cluster may be down.
 pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The effectively unlimited duration given to a load that runs until a concurrent job, such as a backup,

@@ -72,11 +72,11 @@ impl LogActivity {
 
     /// Returns proofs that a write was acknowledged before it was synced:
     ///
-    /// - More puts per sync than clients. A client sends its next put after the last answer, so
-    ///   no sync covers two puts of one client. Each put needs syncs of a quorum, but not always
-    ///   of the same members. One more sync of each member may be under way when the counters are
-    ///   read. (A single etcd before 3.5.5 answers during the sync, its issue 14370, and is
-    ///   caught here.)
+    /// - More puts per sync than clients. A client sends its next put after the last answer, so no
+    ///   sync covers two puts of one client. Each put needs syncs of a quorum, but not always of
+    ///   the same members. One more sync of each member may be under way when the counters are
+    ///   read. This check catches a single-member etcd before 3.5.5, which answers during the sync
+    ///   (etcd issue 14370).
     /// - A group commit without a sync.
     /// - Fewer bytes in the log than in the values.
     pub(crate) fn faults(&self) -> Vec<String> {

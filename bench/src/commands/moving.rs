@@ -54,7 +54,8 @@ struct Times {
     pause: f64,
 }
 
-/// Moves one cluster under load, and prints the times. Returns whether Varve has each acknowledged write.
+/// Migrates one etcd cluster to Varve under load, and prints the durations. Returns whether Varve
+/// holds every acknowledged write afterwards.
 pub(crate) async fn run(args: &MoveArgs) -> Result<bool> {
     let parameters =
         json!({ "keys": args.keys, "value_size": args.value_size, "nodes": args.nodes });
@@ -167,7 +168,7 @@ impl Site {
     }
 }
 
-/// A command of `varve-etcd move`, which runs until it is dropped.
+/// A running `varve-etcd move` process. Dropping this value stops it.
 struct Step {
     host: usize,
     child: Child,

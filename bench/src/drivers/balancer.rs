@@ -2,8 +2,9 @@
 //! with one until that fails.
 //!
 //! # Invariants
-//! 1. A connection gets calls from the arrival of the server's settings until a GOAWAY or its end.
-//!    Then a new one is opened, and the old one still carries the answers to its calls.
+//! 1. A connection is used for new calls once the server's SETTINGS frame has arrived, and until it
+//!    gets a GOAWAY or closes. Then a new one is opened, and the old one still carries the answers
+//!    to its calls.
 //! 2. A call is sent again only as [`Repeats`] allows.
 
 use std::cell::Cell;

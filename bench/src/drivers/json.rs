@@ -88,7 +88,7 @@ impl Wire for JsonWire<'_> {
         let body = body.collect().await.map_err(|error| error.to_string())?;
         let body = body.to_bytes();
         let text = || String::from_utf8_lossy(&body);
-        // The time to decode the answer is no part of its latency.
+        // Take the arrival time here, so that the latency excludes decoding the answer.
         answers.now();
         if !head.status.is_success() {
             return answers.take(0, OpReply::Failed(&text()));

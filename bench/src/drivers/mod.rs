@@ -114,7 +114,8 @@ impl Admin {
         Ok(Self { endpoint, link })
     }
 
-    /// Sends one request on a new connection. The future is boxed, so that its many callers stay small.
+    /// Sends one request on a new connection. The future is boxed, so that the futures of its many
+    /// callers stay small.
     pub(crate) fn once<'a>(
         target: TargetKind,
         endpoint: &'a str,

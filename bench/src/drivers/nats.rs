@@ -1,8 +1,8 @@
 //! The key-value store of NATS JetStream: <https://docs.nats.io/reference/reference-protocols>.
 //!
 //! A bucket is a stream with one subject for each key, and a revision is a message's number in it.
-//! Gets are direct. In a cluster any member answers those, so linearizable ones ask the stream's
-//! leader through the slower JSON API.
+//! Gets use JetStream's Direct Get API. In a cluster any member may answer a direct get, so
+//! linearizable gets ask the stream's leader through the slower JSON API.
 
 use std::fmt::Arguments;
 use std::process::Command;

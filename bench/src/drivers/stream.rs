@@ -52,9 +52,9 @@ impl Certificates {
     }
 }
 
-/// Connects to an endpoint. For a cluster of the user's, certificates come from the variables of
-/// `varvectl`: `VARVECTL_CACERT`, `VARVECTL_CERT` and `VARVECTL_KEY`. `protocol` is the ALPN name
-/// that an HTTP server must select. Varve's binary protocol has none.
+/// Connects to an endpoint. For an externally started cluster, certificates come from the
+/// environment variables of `varvectl`: `VARVECTL_CACERT`, `VARVECTL_CERT` and `VARVECTL_KEY`.
+/// `protocol` is the ALPN name that an HTTP server must select. Varve's binary protocol has none.
 pub(super) async fn open(endpoint: &str, protocol: Option<&str>) -> Result<Stream, String> {
     let socket = dial(endpoint).await?;
     if !endpoint.starts_with("https://") {

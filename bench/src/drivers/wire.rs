@@ -1,5 +1,5 @@
-//! The loop that drives a connection: it sends the operations of all free slots in one write, and
-//! then checks all answers that have arrived, without copying them.
+//! The loop that drives a connection: it sends the next operations of all idle simulated clients in
+//! one write, and then checks all answers that have arrived, without copying them.
 
 use std::cell::RefCell;
 use std::time::Instant;
@@ -78,7 +78,7 @@ struct Ready {
 
 impl Ready {
     /// Returns the next request to send now, and its slot.
-    // Inlined, because a call makes each operation of the generator 1 % longer.
+    // Inlined, because a function call would make each operation of the load generator 1 % slower.
     #[inline(always)]
     fn next<'w>(
         &mut self,

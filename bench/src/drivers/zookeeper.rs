@@ -1,7 +1,7 @@
 //! ZooKeeper's client protocol, as `zookeeper.jute` of its source describes it.
 //!
-//! Keys are children of one node. Their revision is the transaction that changed them last. A
-//! linearizable read is a `sync` before the read, as ZooKeeper's documentation recommends.
+//! Keys are children of one znode. A key's revision is the id of the transaction that changed it
+//! last. A linearizable read is a `sync` before the read, as ZooKeeper's documentation recommends.
 
 use std::process::Command;
 use std::time::Duration;

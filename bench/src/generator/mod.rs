@@ -4,7 +4,8 @@
 //! connections, so operations need no locks. The threads start together, and their results are
 //! merged at the end.
 //!
-//! [`progress`] shows a phase, and [`verify`] reads every key back after the last one.
+//! [`progress`] displays a phase's progress, and [`verify`] reads every key back after the last
+//! phase.
 
 pub(crate) mod progress;
 pub(crate) mod verify;
@@ -82,8 +83,8 @@ pub(crate) enum Work {
     Measure(OpMix),
     /// Measure puts and gets, and record the timing of each operation in [`Counts::trace`].
     Trace,
-    /// Send the given number of a script's requests, or without a number, measure the script. The
-    /// load must have one thread.
+    /// Send the given number of a script's requests. With `None`, measure the script's requests
+    /// instead. The load must have one thread.
     Script(SharedScript, Option<u64>),
 }
 

@@ -2,15 +2,16 @@
 //!
 //! The reads are linearizable, so each member has applied all acknowledged writes. The checks:
 //!
-//! - Every key with a known write exists, unless that write is a deletion or one may follow it.
+//! - Every key with a known write exists, unless that write is a deletion or a deletion may have
+//!   followed it.
 //! - Its mod revision is at least the newest known one. If they are equal, the value is that of
 //!   the known write.
 //! - Every byte of the value is as this program wrote it to this key.
 //! - The key's version grew by at least its acknowledged puts. This also finds lost puts that
 //!   were overwritten later. A deletion resets the version, so its key is exempt.
 //! - The store's revision grew by at least all acknowledged puts.
-//! - If no other program writes to the cluster, neither grew by more than the puts that were
-//!   sent. This finds puts that were applied twice.
+//! - If no other program writes to the cluster, neither a key's version nor the store's revision
+//!   grew by more than the puts that were sent. This finds puts that were applied twice.
 
 use varve_harness::{Error, Result};
 use varve_types::KeyValue;
@@ -156,7 +157,8 @@ impl Checker<'_> {
         self.present(key, kv, record, self.baseline.version(key));
     }
 
-    /// Finishes a member's check: the keys expected after its last key, and its revision.
+    /// Checks that no expected key is missing after the member's last key, and that its revision
+    /// matches the number of puts.
     fn end(&mut self, revision: i64) {
         self.absent_until(None);
         let (issued, acknowledged) = self.ledger.totals();

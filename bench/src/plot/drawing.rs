@@ -256,7 +256,8 @@ impl Drawing {
     }
 }
 
-/// Returns the objects from number 5 on: Liberation Sans, or else the viewer's Helvetica.
+/// Returns the PDF objects of the font, which are numbered from 5. The font is an embedded
+/// Liberation Sans if that is installed, or else the viewer's Helvetica.
 fn font_objects() -> Vec<Vec<u8>> {
     let font = "<</Type/Font/Encoding/WinAnsiEncoding/Subtype";
     let Some(file) = &*FONT else {

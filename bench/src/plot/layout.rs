@@ -102,7 +102,7 @@ fn label(page: &mut Drawing, (x, y): Spot, align: f64, lines: &[String]) {
     }
 }
 
-/// Returns the height of the lines of a label after its first.
+/// Returns the height that a label needs beyond its first line.
 fn more_height(lines: &[String]) -> f64 {
     lines.len().saturating_sub(1) as f64 * LINE_HEIGHT
 }
@@ -138,7 +138,7 @@ fn error_bar(page: &mut Drawing, from: Spot, to: Spot, ink: Ink) {
     }
 }
 
-/// Draws the axis below a frame that ends at the page's height, and its grid up to `top`. A label that
+/// Draws the x axis at the current bottom of the page, and its grid lines up to `top`. A label that
 /// would touch its neighbour goes into a lower row.
 fn bottom_axis(page: &mut Drawing, scale: &Scale, title: &str, [left, right, top]: [f64; 3]) {
     let bottom = page.height;
@@ -227,7 +227,8 @@ fn curves(page: &mut Drawing, plot: &Plot, x_axis: &super::Axis, ys: &Scale) {
     }
 }
 
-/// Draws the names of the groups and of the series left of `left`, and returns the height of each bar's middle.
+/// Draws the names of the groups and of the series to the left of the x coordinate `left`. Returns
+/// the y coordinate of each bar's middle.
 fn label_bars(
     page: &mut Drawing,
     points: &[Point],

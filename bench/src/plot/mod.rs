@@ -159,7 +159,7 @@ impl Plot {
         }
     }
 
-    /// Adds a bar. The bars of a group are drawn together. The group may be empty.
+    /// Adds a bar. The bars of a group are drawn together. The group's name may be empty.
     pub fn add_bar(&mut self, series: &str, group: &str, value: impl Into<Estimate>) {
         let group = index_of(&mut self.groups, group);
         self.push(series, group as f64, value.into(), true);

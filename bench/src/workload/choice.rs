@@ -63,10 +63,11 @@ pub(crate) fn seed_of(seed: u64, step: u64, thread: usize) -> u64 {
     hash(hash(seed) ^ step) ^ thread as u64
 }
 
-/// Returns the key of a zipfian rank among `end` keys, of which `initial` were there at the start.
+/// Maps a zipfian rank to one of `end` keys, of which `initial` existed at the start.
 ///
-/// All keys are equally likely, and an insert takes over only its own share of the ranks. So popular keys stay popular.
-/// This is jump consistent hashing (J. Lamping and E. Veach, 2014), begun at the initial keys.
+/// A rank maps to each key with equal probability, and an inserted key takes over only its own
+/// share of the ranks. So popular keys stay popular. This is jump consistent hashing (J. Lamping
+/// and E. Veach, 2014), begun at the initial keys.
 fn scattered(rank: u64, initial: u32, end: u32) -> u32 {
     let mut bits = hash(rank);
     let mut key = (bits % u64::from(initial)) as u32;

@@ -26,7 +26,8 @@ pub(crate) struct Sample {
 /// The answers of one member.
 #[derive(Debug)]
 pub(crate) struct MemberCounts {
-    /// Latencies, in nanoseconds, of this member's measured operations, including the overdue ones.
+    /// Latencies, in nanoseconds, of this member's measured operations, including those without an
+    /// answer at the end.
     pub(crate) latency: Histogram<u64>,
     /// Successful answers in the measured time.
     pub(crate) measured: u64,

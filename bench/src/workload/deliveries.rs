@@ -193,8 +193,8 @@ impl Deliveries {
 mod tests {
     use super::*;
 
-    /// Sends six puts to two keys with two watchers each. Watcher 2 gets the events in `order`, the
-    /// others theirs as they should. Returns the violations.
+    /// Sends six puts to two keys with two watchers each. Watcher 2 gets the events in `order`, and
+    /// the other watchers get their events correctly. Returns the violations.
     fn violations(order: &[usize]) -> Vec<String> {
         let mut deliveries = Deliveries::new(4, 2, 24);
         let now = Instant::now();

@@ -167,7 +167,8 @@ pub(crate) struct Description {
     pub(crate) mix: OpMix,
     /// The weight of each [`Class`] of operations. The sum need not be 1.
     pub(super) weights: [f64; Class::ALL.len()],
-    /// The fixed shares of all operations, which take precedence over the weights.
+    /// For each class, its fixed fraction of all operations, if one is set. It takes precedence
+    /// over the class's weight.
     shares: [Option<f64>; Class::ALL.len()],
     /// The share of the reads that ask for a key that never exists.
     pub(super) absent_share: f64,
@@ -252,7 +253,8 @@ impl Description {
         Self::default().set(name, "") != Ok(false)
     }
 
-    /// Sets a property, and returns whether it is known. Fails with the values that it may have.
+    /// Sets a property, and returns whether it is known. If the value is invalid, the error
+    /// describes the valid values.
     pub(super) fn set(&mut self, name: &str, value: &str) -> Result<bool, String> {
         let share = || number(value, 0.0..=1.0);
         // Lengths take no unit: `1k` could mean 1,000 or 1,024 bytes, and `100b` is not a count.
@@ -362,7 +364,8 @@ impl Description {
         )
     }
 
-    /// Returns the size of all fields together. Fails if no value can have it.
+    /// Returns the size of all fields together. Fails if that is too small or too large for a
+    /// value.
     pub(super) fn record_size(&self) -> Result<ValueSize, String> {
         ValueSize::of_fields(
             self.fields,

@@ -37,7 +37,7 @@ pub(crate) struct KeySpace {
     /// The distance in key order between two successively inserted records. It is coprime with
     /// `initial_keys`.
     stride: u64,
-    /// The number whose product with `stride` is 1, modulo `initial_keys`.
+    /// The multiplicative inverse of `stride`, modulo `initial_keys`.
     inverse: u64,
 }
 

@@ -2,8 +2,8 @@
 //! here knows a protocol.
 //!
 //! - [`shape`] has the flags of a load, and [`description`] its mix, which [`properties`] may change.
-//! - [`choice`] picks the operations and their [`keys`], and [`pace`] their times. [`open_loop`] paces the
-//!   calls of a job with faults.
+//! - [`choice`] picks the operations and their [`keys`], and [`pace`] their times. [`open_loop`]
+//!   sends calls at a fixed rate while faults are injected.
 //! - [`slots`] has the clients of a thread. [`counts`] and [`timeline`] keep their latencies.
 //! - [`value`] makes values that prove which write they belong to, and [`ledger`] keeps the newest
 //!   known write of each key. Every answer is checked against both. [`range`] checks the keys of a

@@ -149,8 +149,8 @@ impl Properties {
         self.has_file || self.has(|name| name.ends_with("proportion") || name.ends_with("share"))
     }
 
-    /// Returns the size of a record, if the properties specify it. Fails if no value can have that
-    /// size.
+    /// Returns the size of a record, if the properties specify it. Fails if that is too small or
+    /// too large for a value.
     pub(crate) fn value_size(&self) -> Result<Option<ValueSize>> {
         let has_size =
             self.has_file || self.has(|name| name == "fieldcount" || name.contains("fieldlength"));

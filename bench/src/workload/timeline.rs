@@ -1,7 +1,8 @@
 //! Latencies for each kind of operation and each interval of the measured time.
 //!
-//! An answer costs one comparison and one count in a histogram. At the end of its interval the
-//! histogram is packed, and all other figures are computed after the phase.
+//! Recording an answer costs one comparison and one increment in a histogram. At the end of each
+//! interval the histogram is serialized to a compact form. All other figures are computed after the
+//! phase.
 
 use std::time::{Duration, Instant, SystemTime};
 

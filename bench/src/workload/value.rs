@@ -66,7 +66,8 @@ impl ValueSize {
         })
     }
 
-    /// Returns `wanted` as the first sequence number, or a smaller one if short values need that.
+    /// Returns `wanted` as the first sequence number, or a smaller number if short values have too
+    /// few bits for it.
     pub(crate) fn first_sequence(self, wanted: u64) -> u64 {
         match self.least {
             FULL_HEAD_BYTES.. => wanted,

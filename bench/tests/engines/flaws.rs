@@ -39,7 +39,7 @@ fn assert_found(table: &str) {
             failure.is_some_and(|(_, what)| what.contains(message.trim()))
                 && output.status.code() == Some(1)
         };
-        // The moments of crashes and the order of threads differ between runs.
+        // Try several times, because the timing of crashes and threads differs between runs.
         let misses: Vec<_> = (0..TRIES)
             .map(|_| run())
             .take_while(|it| !is_found(it))

@@ -200,7 +200,8 @@ fn throughput_is_plotted_against_the_number_of_keys() {
         .map(|it| it.split(',').collect())
         .collect();
     assert_eq!(points.len(), 2);
-    // The plot is sorted by size, and the rows are in the order of the flags.
+    // Reverse the rows: they are in the order of the flags, and the plot's points are sorted by key
+    // count.
     for (point, row) in points
         .iter()
         .zip(result["rows"].as_array().unwrap().iter().rev())

@@ -107,7 +107,7 @@ fn a_real_time_replay_lasts_as_long_as_the_recording() {
     assert!(outcome["replay"]["seconds"].as_f64() >= Some(0.3) && outcome["late_ms"].is_number());
 }
 
-/// The trace is also the test fixture for format 1.
+/// The Kubernetes trace is also the test fixture for version 1 of the trace format.
 #[test]
 fn the_kubernetes_trace_replays_unless_it_is_truncated() {
     let folder = tempfile::tempdir().unwrap();

@@ -101,7 +101,8 @@ impl ClientTask {
     /// determines the written value.
     fn choose(&mut self) -> impl FnOnce(u64) -> Action + use<> {
         let key = self.key();
-        // Long values are stored as deltas, and trigger log compression.
+        // Make some values long, to exercise delta encoding and the compression of the write-ahead
+        // log.
         let most = if self.rng.chance(10) { 2000 } else { 100 };
         let padding = self.rng.below(most) as usize;
         let value = move |number: u64| {

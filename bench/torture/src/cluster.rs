@@ -50,9 +50,10 @@ pub(crate) struct MemberProcess {
 /// disk.
 pub(crate) struct Cluster {
     pub(crate) members: Vec<MemberProcess>,
-    /// The members' file systems that can lose power. Empty if this machine does not allow power losses.
+    /// The members' file systems that can lose power. Empty if this machine cannot simulate power
+    /// losses.
     power: Vec<Arc<PowerDisk>>,
-    /// The members' small disks, which a fault can fill. Empty if this machine does not allow them.
+    /// The members' small disks, which a fault can fill. Empty if this machine cannot create them.
     pub(crate) disks: Vec<SmallDisk>,
     pub(crate) network: Network,
     pub(crate) conditions: Conditions,
@@ -257,9 +258,9 @@ impl Cluster {
         limit.map_err(|error| error.to_string())
     }
 
-    /// Cuts the power of members at the same time: kills their processes and drops unsynced
-    /// data, as the seed of each decides. Then the power is back, and the processes can be
-    /// started again.
+    /// Cuts the power of members at the same time: kills their processes and drops unsynced data.
+    /// Each member's seed selects the data that it loses. Then the power is back, and the processes
+    /// can be started again.
     pub(crate) async fn lose_power(&mut self, seeds: &[(usize, u64)]) -> Result<Lost, String> {
         for (index, _) in seeds {
             self.power[*index].cut();
@@ -272,7 +273,8 @@ impl Cluster {
             let disk = self.power[index].clone();
             disk.release();
             self.wait_for_exit(index).await?;
-            // This thread must stay free for the clients and proxies.
+            // Drop the unsynced data on another thread, because this one runs the clients and
+            // proxies.
             let lost = tokio::task::spawn_blocking(move || disk.lose(seed)).await;
             let lost = lost.map_err(|error| error.to_string())??;
             total.bytes += lost.bytes;
@@ -417,7 +419,8 @@ fn why_no_late_writes(can_lose_power: bool, conditions: Conditions) -> Option<&'
 fn extra_args(args: &TortureArgs, conditions: Conditions) -> Vec<String> {
     let quota = QUOTA_BYTES + QUOTA_BYTES_PER_SECOND * args.duration.as_secs();
     let quota = format!("--quota-backend-bytes={quota}");
-    // With the default setting, few processes would live long enough to make a checkpoint.
+    // Make checkpoints frequent. With the default setting, few processes would live long enough to
+    // make one.
     let checkpoints = "--snapshot-count=1000".to_owned();
     // Only a write through io_uring outlives its process. In runs with all faults, every second
     // seed uses io_uring, unless a simulated slow disk rejects it.

@@ -11,8 +11,8 @@
 //!   links and disks slower.
 //! - `nemesis` inflicts one `fault` after another.
 //! - `clients`, `bulk` and `watchers` use the cluster meanwhile and write into one `record`.
-//! - `verdict` judges the record at the end, with the judges of `varve-sim`, and `report`
-//!   prints the result, with the `mechanisms` that ran.
+//! - `verdict` checks the record at the end, with the checkers of `varve-sim`, and `report` prints
+//!   the result, with the code paths that ran (`mechanisms`).
 
 mod args;
 mod bulk;

@@ -323,7 +323,7 @@ async fn find_member(
     Ok(members.into_iter().find(has_url))
 }
 
-/// Returns the `--initial-cluster` of a new member, which has no name in the list yet.
+/// Returns the `--initial-cluster` of a new member, which has no name in the member list yet.
 async fn initial_cluster(client: &Client, new_name: &str) -> Result<String, ClientError> {
     let members = client.member_list(true).await?.body.members;
     let entries = members.iter().flat_map(|member| {

@@ -83,7 +83,7 @@ impl Progress {
 }
 
 impl RunRecord {
-    /// Records the start of an operation. `action` makes it from its number.
+    /// Records the start of an operation. `action` builds the request from the operation's number.
     pub(crate) fn begin(&self, action: impl FnOnce(u64) -> Action) -> (usize, Action) {
         let mut history = self.history.lock();
         let number = history.operations.len();

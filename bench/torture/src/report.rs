@@ -104,8 +104,8 @@ impl RunReport {
         }
     }
 
-    /// Returns whether some writes succeeded, no guarantee was violated, and no required mechanism
-    /// was missed.
+    /// Returns whether some writes succeeded, no guarantee was violated, and every required code
+    /// path ran.
     pub(crate) fn is_passed(&self) -> bool {
         let verdict = &self.verdict;
         verdict.writes_acknowledged > 0

@@ -1,8 +1,8 @@
 //! The `etcdctl` processes that run as clients during the faults. They use etcd's Go client.
 //!
 //! # Invariants
-//! 1. A process that exits is started again once the cluster is calm. So it counts at most once for
-//!    each fault, however long that lasts.
+//! 1. A process that exits is started again once the cluster has recovered from the fault. So each
+//!    client counts at most one exit per fault, however long the fault lasts.
 //! 2. The events of a watch are checked within one process. An exit does not count as missed events.
 
 use std::cell::Cell;

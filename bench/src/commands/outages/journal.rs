@@ -193,7 +193,8 @@ impl Journal {
         of_kind.map(|harm| harm.count).sum()
     }
 
-    /// Returns whether the run reached its end without a wrong answer.
+    /// Returns whether the run reached its end without a missed or repeated event, and without a
+    /// lost write.
     pub(super) fn is_right(&self) -> bool {
         let wrong = [
             HarmKind::EventMissed,

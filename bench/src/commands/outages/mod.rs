@@ -1,8 +1,9 @@
 //! The command `outages`: counts the harm that faults of networks and members do to real clients.
 //!
-//! [`schedule`] plans the faults, and [`nemesis`] makes them. The clients share a [`scene`]:
-//! [`bystanders`] are processes of `etcdctl`, whose [`events`] are checked, and [`holders`], [`http_locks`],
-//! [`probes`] and [`writers`] make their own calls. All report to a [`journal`], which makes the table.
+//! [`schedule`] plans the faults, and [`nemesis`] injects them. The clients share a [`scene`]:
+//! [`bystanders`] are processes of `etcdctl`, whose [`events`] are checked, and [`holders`],
+//! [`http_locks`], [`probes`] and [`writers`] make their own calls. All report to a [`journal`],
+//! which makes the table.
 
 mod bystanders;
 mod events;
@@ -110,7 +111,7 @@ pub(crate) async fn run(args: &OutagesArgs) -> Result<bool> {
     measured.and_then(|()| runner.finish())
 }
 
-/// Runs the faults on one store, and keeps its journal even if the run ends early. Fails at an interrupt.
+/// Runs the faults on one store, and keeps its journal even if the run ends early. Fails on Ctrl-C.
 async fn measure(
     args: &OutagesArgs,
     faults: &[PlannedFault],

@@ -275,8 +275,9 @@ impl Nemesis<'_> {
         Ok(())
     }
 
-    /// Waits until each watch has printed a new event, and notes those that stay silent. The quiet key is
-    /// written repeatedly, because a watch that has just been started may miss the first put.
+    /// Waits until each watch has printed a new event, and notes those that stay silent.
+    /// `QUIET_KEY` is written repeatedly, because a watch that has just been started may miss the
+    /// first put.
     async fn await_watches(&self) -> Result<()> {
         let put_quiet =
             async || put(&self.scene.anywhere, OUTAGE_CHORE_TIMEOUT, QUIET_KEY, b"x").await;

@@ -18,8 +18,9 @@ use crate::tuning::{OUTAGE_POLL_INTERVAL, PROBE_TIMEOUT};
 /// The status of a healthy server in `grpc.health.v1`.
 const SERVING: u32 = 1;
 
-/// Probes a member, and notes each failure. A member that a fault has stopped is excused until it has
-/// passed both probes again, as with a startup probe of Kubernetes.
+/// Probes a member with a health check and a serializable read, and records each failure. If a
+/// fault has stopped the member, its failures are ignored until it has passed both probes again, as
+/// with a startup probe of Kubernetes.
 pub(super) async fn probe(scene: &Scene<'_>, member: usize) -> Infallible {
     let is_stopped = || scene.stopped.get() == Some(member);
     let mut has_been_down = false;
@@ -55,7 +56,8 @@ async fn check_health(endpoint: &str) -> Reply<()> {
     }
 }
 
-/// Notes each election that a member wins. `newest_term` is that of the last known leader, or 0.
+/// Records each election that `member` wins. `newest_term` is the term of the last known leader, or
+/// 0 if none is known yet.
 pub(super) async fn count_elections(
     scene: &Scene<'_>,
     member: usize,

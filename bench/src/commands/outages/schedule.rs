@@ -107,7 +107,7 @@ impl FromStr for FaultPattern {
     }
 }
 
-/// Returns the choice with this name, or an error that lists all.
+/// Returns the choice with this name, or an error that lists all valid names.
 fn choice<T: ValueEnum + Copy>(name: &str, choices: &[T]) -> Result<T, String> {
     let found = choices.iter().find(|it| name_of(**it) == name);
     let names = choices.iter().map(|it| name_of(*it)).join(", ");

@@ -48,7 +48,8 @@ impl SteadyWriter {
         open_loop(BUSY_PUT_INTERVAL, put, pending()).await.1
     }
 
-    /// Notes the time since the last acknowledged put.
+    /// Records the time since the last acknowledged put as a write pause. A long pause counts as a
+    /// disruption.
     pub(super) fn end_pause(&self, scene: &Scene<'_>) {
         let last = self.last_answer.replace(Some(Instant::now()));
         let pause = last.map(|it| it.elapsed()).unwrap_or_default();

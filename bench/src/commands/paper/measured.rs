@@ -52,7 +52,8 @@ impl Measured {
         warnings.map(String::as_str).unique().collect()
     }
 
-    /// Returns the rows of `table` with the measured figures. Those that no command has printed are empty.
+    /// Returns the rows of `table` with the measured figures filled in. A cell is empty if no
+    /// command has printed its figure.
     pub(super) fn rows_of(&self, table: &PaperTable) -> Vec<Vec<String>> {
         let refill = |row: &Vec<String>| {
             let names = table.names(row);
@@ -81,8 +82,8 @@ impl Measured {
     }
 }
 
-/// Returns the median and the range of the runs' cells, for each side of a pair such as `1.5 / 480`.
-/// Cells that are not all numbers are listed.
+/// Returns the median and the range of the runs' cells, for each side of a pair such as
+/// `1.5 / 480`. If any cell is not a number, returns a list of the cells instead.
 fn summary(cells: &[&str]) -> String {
     if cells.iter().all(|cell| *cell == cells[0]) {
         return cells[0].to_owned();

@@ -1,8 +1,9 @@
 //! The command `paper`: runs the commands of a page in `papers/`, and compares their figures with
 //! those of the page.
 //!
-//! A [`page`] is the only place of its commands. They print their results as Markdown, and each
-//! figure of the page is looked up in the printed [`table`]s by the names of its row and column.
+//! A [`page`] is the only place that lists its experiment's commands. They print their results as
+//! Markdown, and each figure of the page is looked up in the printed [`table`]s by the names of its
+//! row and column.
 
 #[cfg(test)]
 mod headlines;
@@ -46,8 +47,8 @@ pub(crate) struct PaperArgs {
     pub(crate) resume: bool,
 }
 
-/// Runs the commands of a page and prints its old and new figures. Fails if a command fails, but
-/// only after the others. Without a name, lists the pages.
+/// Runs the commands of a page and prints its old and new figures. If a command fails, runs the
+/// remaining commands and then fails. Without a name, lists the pages.
 pub(crate) fn run(args: &PaperArgs) -> Result<bool> {
     let root = repository()?;
     let names = names(&root)?;

@@ -21,8 +21,8 @@ pub(super) struct Shell<'a> {
 }
 
 impl Shell<'_> {
-    /// Runs a command as often as its step says. Returns the output of each run and `true`, or only
-    /// the output of the first failed run and `false`.
+    /// Runs a command `step.runs` times. Returns the output of each run and `true`, or only the
+    /// output of the first failed run and `false`.
     pub(super) fn run_step(&self, step: &PageStep) -> Result<(Vec<String>, bool)> {
         fs::create_dir_all(&self.outputs).map_err(Error::io("create", &self.outputs))?;
         let mut hasher = DefaultHasher::new();

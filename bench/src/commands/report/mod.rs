@@ -235,7 +235,8 @@ fn program_hashes() -> Value {
     named.collect()
 }
 
-/// Returns the results of an earlier run without its failed steps. `new` has no steps yet.
+/// Returns `new`, the still empty results of this run, with the successful steps of the earlier run
+/// at `path` added. Fails if the runs differ in machine, build or settings.
 fn resume(path: &Path, new: &Value) -> Result<Value> {
     let refuse = |why: String| {
         let path = path.display();
@@ -273,7 +274,8 @@ fn skip_finished(steps: &mut Vec<SuiteStep>, results: &[Value]) {
     }
 }
 
-/// Describes the machine with the profile of the flags. Fails if it does not allow that profile.
+/// Describes the machine and the network and disk profile that the flags select. Fails if the
+/// machine cannot simulate that profile.
 fn machine(args: &ReportArgs) -> Result<Testbed> {
     let folder = args.dir.clone().unwrap_or_else(std::env::temp_dir);
     let conditions = varve_harness::cgroup::checked_conditions(args.profile, &folder)?;

@@ -285,7 +285,8 @@ impl<'a> SuiteReport<'a> {
     }
 }
 
-/// Returns the rate of each bar from all of its rounds, and the meaning of the error bars.
+/// Returns each bar's median throughput over its repeats, and a caption that explains the error
+/// bars.
 fn rates<'a, 'b>(bars: &'a [Bar<'b>]) -> (Vec<(&'a Bar<'b>, Estimate)>, String) {
     let mut rates = Vec::new();
     let mut most = 1;

@@ -1,4 +1,5 @@
-//! The operator of a soak: measures the members each hour, restarts and damages them, and notes all faults.
+//! Operates the cluster of a soak test: measures the members each hour, restarts them, corrupts
+//! their stores, and records each failed check.
 //!
 //! | part of the run | the members |
 //! |---|---|
@@ -218,8 +219,8 @@ impl<'a> Keeper<'a> {
         self.note(vital, of, value, self.clock.now() > DAY);
     }
 
-    /// Checks that the member's background jobs meet their deadlines. Also checks its scrub
-    /// counter, which earlier releases export too.
+    /// Checks that the member's background jobs meet their deadlines. Also checks that its scrub
+    /// completes passes in time, using a counter that earlier releases export too.
     async fn check_jobs(&mut self, member: usize) {
         let Ok((_, page)) = http::get(&self.cluster.endpoints()[member], "/metrics").await else {
             return;

@@ -154,7 +154,8 @@ impl Load {
         let mut revisions = [0; OBJECTS_OF_A_WRITER];
         let mut value = noise(writer.into(), POD_BYTES);
         if writer < WRITERS / 2 {
-            // Each version resembles the previous one, and gradually diverges from its delta base.
+            // Make the value compressible. Each version resembles the previous one, and gradually
+            // diverges from its delta base.
             value.iter_mut().for_each(|byte| *byte %= 16);
         }
         loop {
@@ -179,7 +180,8 @@ impl Load {
         }
     }
 
-    /// Replaces an object if it has this revision, as an API server does. Returns its newest revision.
+    /// Replaces an object if its mod revision is `revision`, as a Kubernetes API server does.
+    /// Returns the object's newest mod revision.
     async fn update(&self, key: &[u8], value: &[u8], revision: i64) -> Result<i64, ClientError> {
         let txn = TxnRequest {
             compare: vec![Compare::equal(key, CompareTarget::Mod(revision))],
@@ -194,7 +196,7 @@ impl Load {
         Ok(answer.header.revision)
     }
 
-    /// Watches the pods, and begins again after an error.
+    /// Watches the pods, and reopens the watch after an error.
     async fn watch(&self) -> Infallible {
         loop {
             let mut watch = self

@@ -132,8 +132,8 @@ impl<'v> Curves<'v> {
     }
 }
 
-/// Returns the warnings of all runs. A warning that only some runs have names the varied values of
-/// these runs.
+/// Returns the warnings of all runs. If only some runs gave a warning, it is prefixed with their
+/// values of the varied setting.
 fn warnings_of(variation: &Variation, results: &[Value]) -> Vec<String> {
     let of_run = |(value, result)| {
         let suffix = format!("{}: ", suffix_of(variation, value));

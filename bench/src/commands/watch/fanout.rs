@@ -199,7 +199,8 @@ async fn deliver(
     if let Some((refusal, _)) = by.borrow_mut().counts.messages.pop_first() {
         return Err(refusal);
     }
-    // Puts that were never sent because all clients were busy count with their waiting time so far.
+    // Some puts were never sent, because all clients were busy. Record their waiting time so far as
+    // their latency.
     for (due, count) in pace.backlog(window) {
         let events = count * args.watchers.div_ceil(args.keys) as u64;
         let nanos = due.elapsed().as_nanos() as u64;

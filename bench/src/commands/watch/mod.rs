@@ -21,8 +21,8 @@ use fanout::{Fanout, WatchRun};
 /// The target p99 latency from a put to its watch event, chosen for 10,000 watchers.
 const GOAL: Duration = Duration::from_millis(50);
 
-/// Returns the next put rate of `--sweep`. Returns `None` if events were wrong, or if every attempt
-/// at the last rate missed its latency or throughput.
+/// Returns the next put rate of `--sweep`. Returns `None` if a watcher's events failed their check,
+/// or if every attempt at the last rate missed the latency or throughput goal.
 fn next_rate(args: &WatchLoadArgs, runs: &[WatchRun]) -> Option<f64> {
     let tried = runs.iter().map(|run| {
         let wanted = run.rate * args.watchers as f64 / args.keys as f64;

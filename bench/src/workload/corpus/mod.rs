@@ -33,7 +33,8 @@ pub(crate) struct Corpus {
     /// The command-line argument that named the corpus.
     pub(crate) name: String,
     history: History,
-    /// Each version, with its number within its object.
+    /// The versions of all objects, object after object, each with its index among its object's
+    /// versions.
     tape: Vec<(Vec<u8>, u32)>,
     /// The distance on `tape` between the starting positions of consecutive keys. It gives each
     /// copy of the tape about as many keys as there are objects.
@@ -82,7 +83,7 @@ impl Version<'_> {
     }
 
     pub(crate) fn is(self, value: &[u8]) -> bool {
-        // Without an early exit, the compiler compares many bytes at once.
+        // The fold has no early exit, so that the compiler can vectorize the comparison.
         let pairs = self.bytes().zip(value);
         value.len() == self.len() && pairs.fold(0, |found, (one, other)| found | (one ^ other)) == 0
     }

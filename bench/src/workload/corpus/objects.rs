@@ -52,7 +52,8 @@ impl Generator {
         Self { random, words }
     }
 
-    /// Returns two words. A few of all words are far more frequent than the others.
+    /// Returns two random words. The choice is skewed, so a few words are far more frequent than
+    /// the others.
     fn phrase(&mut self) -> String {
         let mut word = || {
             let rank = (0..4).fold(WORDS, |bound, _| 1 + self.random.below(bound));
@@ -69,7 +70,7 @@ impl Generator {
         (self.phrase(), self.phrase())
     }
 
-    /// Gives `count` fields a new content. They are the same ones in each object of a kind.
+    /// Gives `count` fields new contents. The same fields are chosen in each object of a kind.
     fn renew(&mut self, fields: &mut [Field], count: u32, kind: &Kind) {
         for number in 0..count as usize {
             fields[number * 37 % kind.fields].1 = self.id();

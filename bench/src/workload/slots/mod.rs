@@ -389,9 +389,9 @@ impl Worker {
         }
     }
 
-    /// Ends the load phase for one connection. Its unanswered operations count with their waiting
-    /// time so far, and so do those that were due but never sent. Otherwise a stall at the end
-    /// would not show.
+    /// Ends the load phase for one connection. Records the waiting time so far as the latency of
+    /// its unanswered operations, and of those that were due but never sent. Otherwise a stall at
+    /// the end would not show.
     pub(crate) fn give_up(&mut self, slots: &[ClientSlot], pace: &OpPace, now: Instant) {
         for slot in slots.iter().filter(|slot| slot.is_busy) {
             self.trace(slot, now, true);
@@ -478,7 +478,7 @@ impl Worker {
     }
 
     /// Checks the value of a key. A revision before `floor` is stale.
-    // Inlined, because a call makes each get of the generator 1 % longer.
+    // Inlined, because a function call would make each get of the load generator 1 % slower.
     #[inline(always)]
     fn check_read(&mut self, key: u32, floor: i64, at: i64, value: &[u8]) -> Result<(), String> {
         let sequence = value::check(value, self.value_size, key);

@@ -125,7 +125,7 @@ fn inserts_are_scattered_unless_insertorder_is_ordered() {
 }
 
 #[test]
-fn an_engine_library_gets_the_cache_size_and_resume_rejects_another_build() {
+fn an_engine_library_gets_the_cache_size_and_resuming_fails_if_the_library_changed() {
     let folder = laboratory();
     let folder = folder.path();
     let line = format!("{ENGINES} known.so --keys 10 -p operationcount=10 --cache-mib 77 --resume");

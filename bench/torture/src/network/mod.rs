@@ -1,8 +1,8 @@
 //! The network between members. Each link can be cut, also in one direction only.
 //!
-//! As root, each member has a network namespace: a cut link drops packets on arrival. Without
-//! root, or for a round-trip time, a proxy before each member's peer port holds back the data of
-//! cut links.
+//! As root, each member has a network namespace: a cut link drops packets on arrival. Without root,
+//! or to simulate a round-trip time, a proxy in front of each member's peer port holds back the
+//! data of cut links.
 
 mod namespaces;
 
@@ -79,7 +79,7 @@ impl Network {
         self.namespaces.is_some()
     }
 
-    /// Notes the process of a member, by which a proxy finds the sender of a connection.
+    /// Records a member's process id, so that a proxy can tell which member opened a connection.
     pub(crate) fn note_process(&self, member: usize, process: Option<u32>) {
         if let Some(proxies) = &self.proxies {
             proxies.note_process(member, process);
@@ -97,8 +97,8 @@ impl Network {
         Ok(())
     }
 
-    /// Takes a member's network interface down or up again, for its clients as well. Does nothing
-    /// if it has none.
+    /// Takes a member's network interface down or up again, which also affects its clients. Does
+    /// nothing if the member has no interface of its own.
     pub(crate) async fn set_link(&self, member: usize, is_up: bool) -> Result<(), String> {
         match &self.namespaces {
             Some(namespaces) => namespaces.set_link(member, is_up).await,
