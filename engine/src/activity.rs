@@ -118,7 +118,8 @@ impl Drop for ActivityStep {
 mod tests {
     use super::*;
 
-    /// Uses activities that no other test runs, because the list is shared by the process.
+    /// Uses activities that no other test runs, because the record of activities is shared by the
+    /// whole process.
     #[test]
     fn long_background_work_is_reported_for_the_requests_that_it_overlaps() {
         let is_named = |start| Activity::since(start).contains(&Activity::NoCpu);

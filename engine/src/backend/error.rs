@@ -35,7 +35,7 @@ pub enum BackendError {
         /// A description of the corruption, for the error message.
         what: String,
     },
-    /// The store is damaged, and its engine names no page.
+    /// The store is damaged, and its engine does not report which page.
     #[error("{engine}: the store is damaged: {what}")]
     Corrupt {
         /// The engine's name.
@@ -43,7 +43,7 @@ pub enum BackendError {
         /// A description of the corruption, for the error message.
         what: String,
     },
-    /// The file belongs to another program, or to an engine that it does not name.
+    /// The file belongs to another program, or to an unidentified engine.
     #[error("{}: {what}", path.display())]
     Foreign {
         /// The path of the file that is not a store of this engine.
@@ -127,7 +127,7 @@ pub enum BackendError {
         /// The error message of the engine.
         message: String,
     },
-    /// The store belongs to another engine. This is no damage.
+    /// The store belongs to another engine. It is not damaged.
     #[error(
         "{}: the store belongs to the engine {owner:?}, not to {requested:?}; set --engine \
          (`Options::engine` in an embedded store) to {}",

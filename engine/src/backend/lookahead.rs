@@ -1,4 +1,5 @@
-//! Look-ahead: loads the pages for the next commands, and announces their values.
+//! Look-ahead: loads the pages for the next commands, and tells the engine in advance which values
+//! they will put.
 
 use std::ops::Range;
 
@@ -29,7 +30,8 @@ pub struct Lookahead<'a, I> {
     deleted: Vec<&'a [u8]>,
     /// Opcode and body of each command in the read-ahead window.
     window: Vec<(u8, &'a [u8])>,
-    /// The position in the window up to which the puts were announced.
+    /// The position in the window up to which puts were announced to the engine with
+    /// `Batch::expect_puts`.
     announced: usize,
 }
 
@@ -64,7 +66,8 @@ impl<'a, I: Iterator<Item = (u8, &'a [u8])>> Lookahead<'a, I> {
         }
     }
 
-    /// Announces the puts of the next commands, unless there is only one.
+    /// Announces the puts of the next commands to the engine, so that it can compress them in
+    /// parallel. Announces nothing for a single command.
     fn announce(&mut self, batch: &mut dyn Batch, tree: TreeId) {
         let rest = &self.window[self.announced..];
         let mut bytes = 0;

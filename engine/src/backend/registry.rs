@@ -120,7 +120,8 @@ pub fn register_database<D: Database>() {
     add(D::NAME, Entry::of::<D>());
 }
 
-/// Loads the engine in a shared library, and returns its name, by which it opens from now on.
+/// Loads the engine in a shared library, and returns the name under which that engine can then be
+/// opened.
 ///
 /// # Errors
 ///
@@ -152,9 +153,9 @@ pub fn default_name() -> &'static str {
     names()[0]
 }
 
-/// Returns the name by which the engine `name` opens, followed by its [`Settings`] if it has any. If the
-/// engine has a `/` or ends with `.so`, it is the path of a shared library, which this
-/// [loads](load_library) and so runs.
+/// Resolves `name` to the name under which its engine can be opened, followed by its [`Settings`]
+/// if it has any. If the part before the settings has a `/` or ends with `.so`, it is the path of a
+/// shared library, which this [loads](load_library) and so runs.
 ///
 /// # Errors
 ///
@@ -250,7 +251,7 @@ pub fn open_uncompressed(
     options: &Options,
 ) -> Result<Arc<dyn Backend>> {
     let (name, settings) = Settings::split(name);
-    // The engines with a directory check this when they lock it.
+    // The other engines check which engine owns the store when they lock its directory.
     if [btree::NAME, memory::NAME].contains(&name) {
         super::owner::check(name, path)?;
     }

@@ -1,15 +1,15 @@
 //! The settings of an engine, which follow its name: `btree:gc_pace=3:inline_bytes=256`.
 //!
-//! A colon begins a setting only before `name=`, and outside of braces. So paths and values may have
-//! colons, as in `./rocksdb.so:compression_per_level=kNoCompression:kLZ4Compression`. After the first
-//! setting, a comma or a semicolon does the same.
+//! A colon begins a setting only before `name=`, and outside of braces. So paths and values may
+//! have colons, as in `./rocksdb.so:compression_per_level=kNoCompression:kLZ4Compression`. After
+//! the first setting, a comma or a semicolon can also begin a setting, under the same conditions.
 
 use std::fmt::{self, Display, Formatter};
 use std::ops::RangeInclusive;
 
 use super::{BackendError, Result};
 
-/// The `name=value` pairs behind the name of an engine.
+/// The `name=value` pairs that follow the name of an engine.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Settings(Vec<(String, String)>);
 
@@ -60,7 +60,7 @@ impl Settings {
         self.iter().find(|it| it.0 == name).map(|(_, value)| value)
     }
 
-    /// Returns the number of a setting, if it is given.
+    /// Returns the value of a numeric setting, if it is given.
     ///
     /// # Errors
     /// `Setting` if it is no whole number in `range`.

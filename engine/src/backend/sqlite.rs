@@ -72,8 +72,9 @@ fn snapshot(folder: &Path) -> rusqlite::Result<Connection> {
     Ok(connection)
 }
 
-/// Moves the pages of SQLite's WAL to the main file, as far as no snapshot needs the old ones
-/// there. The mode `TRUNCATE` also empties the log, and returns false if a snapshot reads from it.
+/// Moves the pages of SQLite's WAL to the main file, except those whose old version in the main
+/// file a snapshot still needs. The mode `TRUNCATE` also empties the log, and returns false if a
+/// snapshot reads from it.
 fn move_log(connection: &Connection, mode: &str) -> Fallible<bool> {
     let pragma = format!("PRAGMA wal_checkpoint({mode})");
     let is_busy = connection.query_row(&pragma, [], |row| row.get::<_, bool>(0));

@@ -20,7 +20,7 @@ pub trait Backend: Send + Sync {
     /// Returns the newest published state. Never waits for the writer.
     ///
     /// # Errors
-    /// The engine's own, if it cannot open a reader. The engines of this crate never fail.
+    /// An engine-specific error, if it cannot open a reader. The engines of this crate never fail.
     fn snapshot(&self) -> Result<Arc<dyn Snapshot>>;
 
     /// Starts a batch. Waits until the previous batch has ended.
@@ -54,7 +54,7 @@ pub trait Backend: Send + Sync {
     }
 
     /// Announces that the store is about to be closed. From now on, a long checkpoint may give up,
-    /// and return the position of the checkpoint before.
+    /// and return the log position of the previous checkpoint.
     fn hurry(&self) {}
 
     /// Reads the store into memory, and keeps the kernel from evicting it while it is open. If the
@@ -310,9 +310,9 @@ pub trait Batch: Read {
         Ok(())
     }
 
-    /// Sets `key` to `value`, and stores its old value under another key, behind
-    /// `keep.head`. The B+tree moves the position of a value instead of copying it. After
-    /// an error the batch may hold only one of the two changes.
+    /// Sets `key` to `value`, and stores its old value under another key, prefixed with
+    /// `keep.head`. The B+tree moves the position of a value instead of copying it. After an error
+    /// the batch may hold only one of the two changes.
     ///
     /// # Errors
     /// `KeyTooLong` or `ValueTooLong`, and those [of changes](Batch#errors-of-changes).

@@ -1,5 +1,5 @@
-//! Decides when to free space in the background: by a vacuum for the file system, and by
-//! a checkpoint for the store itself.
+//! Decides when to free space in the background. A vacuum returns space to the file system, and a
+//! checkpoint makes pages reusable within the store.
 
 use std::time::{Duration, Instant};
 

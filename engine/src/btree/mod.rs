@@ -9,8 +9,9 @@
 //! - A *checkpoint* makes the newest published state durable. It *seals* the pages of that state.
 //!
 //! The invariants:
-//! - A sealed page never changes. In other published leaves, an update replaces a position in place,
-//!   and older states remember the old one. For any other change, a batch copies the page.
+//! - A sealed page never changes. In other published leaves, an update replaces a value's position
+//!   in place, and older states keep a record of the old position. For any other change, a batch
+//!   copies the page.
 //! - Publishing a batch costs no sync.
 //! - Readers take no locks and never wait for the writer. They only delay the reuse of the
 //!   pages that they can see.
@@ -95,7 +96,7 @@ impl Btree {
     /// Fails with the disk's error, with `Foreign` if the file belongs to another program, and
     /// with `Damaged` if both meta pages or the free map cannot be read.
     ///
-    /// If one meta page is damaged, the store may be that of the checkpoint before. The caller must
+    /// If one meta page is damaged, the store may open at the previous checkpoint. The caller must
     /// check that its log reaches back to [`Backend::durable`].
     pub fn open(disk: &dyn Disk, path: &Path, options: Options) -> Result<Self> {
         Self::open_tuned(disk, path, options, Thresholds::default())
@@ -193,7 +194,8 @@ impl Backend for Btree {
         };
         let space = self.store.space();
         let unwritten = space.unwritten_pages() * page::PAGE_BYTES as u64;
-        // The kernel is slow to reclaim pages that are mapped and dirty.
+        // Under memory pressure, many dirty pages call for a checkpoint, because the kernel is slow
+        // to reclaim pages that are mapped and dirty.
         let is_crowded = unwritten > (memory_bytes / DIRTY_MEMORY_DIVISOR).max(MIN_DIRTY_BYTES);
         if self.store.is_cold() && is_crowded {
             Some(CheckpointReason::DirtyPages)
@@ -241,7 +243,8 @@ impl Backend for Btree {
     }
 
     fn scrub_step(&self, budget_bytes: u64) -> ScrubStep {
-        // If the last leaf is damaged, the scrub pass goes to the end of the tree and reports it.
+        // The scrub stops at a tree's last key. If the last leaf is damaged, this returns `None`,
+        // so the pass continues to the end of the tree and reports the damage.
         let last_key = |tree| {
             let newest = self.snapshot().ok()?;
             first_key(&*newest, tree, ALL_KEYS, Direction::Backward).ok()?

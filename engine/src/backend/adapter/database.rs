@@ -328,7 +328,8 @@ impl<D: Database> Backend for Wrapped<D> {
         let newest = self.newest();
         let applied = newest.applied;
         let state = Arc::downgrade(&newest);
-        // A view that is held beyond the next batch would prevent the sync from freeing space.
+        // Release the view before the sync. If a later batch were published, the view would pin an
+        // old state, and the sync could not free its space.
         drop(newest);
         if !lock(&self.durable).1.ptr_eq(&state) {
             let synced = self.store.database.sync();

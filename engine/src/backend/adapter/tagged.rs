@@ -149,7 +149,8 @@ impl KeyCheck {
         Ok(())
     }
 
-    /// Checks at the end that the engine counted the same number of keys.
+    /// Checks, after the scan, that the engine's own key count, `counted`, equals the number of
+    /// keys scanned.
     pub(in crate::backend) fn end(&self, engine: &'static str, counted: u64) -> Result<()> {
         if counted == self.keys {
             return Ok(());

@@ -8,7 +8,8 @@
 //! The frame holds the base, or its delta from the parent.
 //!
 //! Invariants:
-//! 1. A base never changes, and an open store never gives its id to another. So the cache serves all states.
+//! 1. A base never changes, and an open store never reuses the id of a base. So a cached base is
+//!    valid for all states of the store.
 //! 2. A parent has a lower id than its child, and a base has at most [`MAX_ANCESTORS`] ancestors. That bounds the
 //!    work of a read, however often its key was updated.
 
@@ -122,8 +123,8 @@ impl Base {
         self.bytes.len() <= MAX_LENGTH_FACTOR * length && self.chain_bytes <= length + length / 4
     }
 
-    /// Decodes a stored base. Returns `None` if `stored` is invalid. A delta in `stored` is never
-    /// longer than the base that it encodes.
+    /// Decodes a stored base. Returns `None` if `stored` is invalid. A buffer of the base's length
+    /// also fits its delta from the parent, which is never longer.
     fn decode(id: BaseId, mut stored: &[u8], parent: Option<&Self>) -> Option<Self> {
         let stored_bytes = stored.len();
         varint::take(&mut stored)?;

@@ -6,8 +6,9 @@
 //! copy     2 * length + is_moved, and if it is moved, its distance (zigzag)
 //! ```
 //!
-//! Numbers are LEB128. A copy that is not moved begins as far behind the previous one in the base as the literal
-//! between them is long. That is the case when a field has only changed its content.
+//! Numbers are LEB128. If a copy is not moved, its offset in the base is the end of the previous
+//! copy plus the length of the literal between them. That is the case when a field has only changed
+//! its content.
 //!
 //! LZ4 and zstd can also compress against a base. They take two to three times as long for it
 //! (`papers/engine.md`).
@@ -120,7 +121,7 @@ impl Differ {
     /// Finds a word of `bytes` that matches the base. Returns its offset in `bytes` and its offset
     /// in the base. `unmoved` is the offset at which `bytes` begins in the base if nothing has
     /// moved.
-    #[inline(never)] // Apart from its caller, the loop keeps all its variables in registers.
+    #[inline(never)] // As a separate function, the loop keeps all its variables in registers.
     fn find(&self, base: &[u8], bytes: &[u8], unmoved: usize) -> Option<(usize, usize)> {
         let mask = self.slots.len().checked_sub(1)?;
         let look_up = |word: u64| {
@@ -163,7 +164,8 @@ pub(super) fn identity(value: &[u8], head: usize) -> Vec<u8> {
     out
 }
 
-/// Turns the delta of `value[start..]` into one of the whole `value`, whose first `head` bytes are a literal.
+/// Converts a delta for `value[start..]` into a delta for the whole `value`. The result stores the
+/// first `head` bytes as a literal.
 pub(super) fn extend(mut delta: &[u8], value: &[u8], start: usize, head: usize) -> Option<Vec<u8>> {
     let mut out = Vec::with_capacity(start + head + delta.len() + WORD_BYTES);
     let mut at = start;

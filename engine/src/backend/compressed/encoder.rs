@@ -1,7 +1,8 @@
-//! Chooses a base for a value, or makes the value a new one.
+//! Chooses a base for a value, or makes the value a new base.
 //!
-//! A [`Search`] tries the base of the value that is replaced, and then those with a similar content. The first short
-//! delta wins. Otherwise the value becomes a base, and the best of the others becomes its parent.
+//! A [`Search`] tries the base of the value that is replaced, and then bases with similar content.
+//! The first short delta wins. Otherwise the value becomes a new base, and the base that gave the
+//! shortest delta becomes its parent.
 //!
 //! A search changes nothing, so any thread can run it. The [`Encoder`] completes it, and acts on its result.
 

@@ -11,7 +11,7 @@
 //! Numbers without a width are LEB128. The checksum is the crc32c of the base, continued over the delta. So a
 //! wrong base is noticed like a damaged delta.
 //!
-//! Invariant: no form decodes to more than [`MAX_PLAIN_BYTES`] besides the bytes that it holds as they are.
+//! Invariant: the compressed part of a stored value decodes to at most [`MAX_PLAIN_BYTES`].
 
 use super::bases::{Base, BaseId};
 use super::{MAX_PLAIN_BYTES, MIN_PLAIN_BYTES, delta};
@@ -80,7 +80,7 @@ pub(super) fn parse(mut stored: &[u8], mut visit: impl FnMut(&[u8])) -> Option<B
     }
 }
 
-/// Reads the length of a value, and returns the bytes behind it too.
+/// Reads the length field at the start of `bytes`. Returns the length and the remaining bytes.
 pub(super) fn split_length(bytes: &[u8]) -> Option<(usize, &[u8])> {
     let mut rest = bytes;
     let length = varint::take_usize(&mut rest)?;

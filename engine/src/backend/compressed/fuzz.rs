@@ -45,7 +45,7 @@ fn sample() -> Result<Arc<dyn Backend>> {
 ///
 /// # Panics
 ///
-/// If the sample store lacks one of them.
+/// If the sample store lacks one of its entries.
 pub fn seeds() -> Vec<Vec<u8>> {
     let stored = sample().and_then(|it| it.snapshot()).expect("a store");
     let seed = |number| {

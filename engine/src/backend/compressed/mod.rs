@@ -23,9 +23,10 @@
 //! value with 128 or more, except its numbers in trees 4 and 6, which have 8 bytes. Trees 0 and 7 are never
 //! compressed. With its first encoded value, a store gets a mark in tree 7. Without the mark, readers bypass this layer.
 //!
-//! A `Kv` has values of any bytes in trees 0 and 7, so no first byte is free. It has a random
-//! `Tag` instead. A stored value that begins with the tag goes on with a form, and any other is
-//! the value itself. No value from before the tag begins with it, so none needs a conversion.
+//! A `Kv` has values of any bytes in trees 0 and 7, so no first byte can be reserved to mark an
+//! encoded value. It uses a random `Tag` instead. An encoded value is the tag followed by one of
+//! the forms in `form`, and any other stored value is plain. Values written before the tag was
+//! created do not begin with it, so they need no conversion.
 //!
 //! Invariants:
 //! 1. A state has the base of each of its values, and all ancestors of that base.
@@ -279,7 +280,7 @@ impl Codec {
         self.tag.as_ref().map_or(&[], |tag| tag)
     }
 
-    /// Returns how many bytes of a value a peek must show.
+    /// Returns the minimum number of a value's leading bytes that `Read::peek` must return.
     fn peeked_bytes(&self) -> usize {
         self.tag.map_or(PEEKED_BYTES, |_| 0)
     }

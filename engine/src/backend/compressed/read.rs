@@ -21,9 +21,9 @@ pub(super) struct Compressed<T> {
     pub(super) layer: Arc<Layer>,
 }
 
-/// Meaning of the first bytes of a stored value.
+/// The encoding of a stored value, as far as its first bytes show it.
 enum Glimpse<'s> {
-    /// The value is stored as it is.
+    /// The value is stored without encoding.
     AsItIs,
     /// The encoded body after any uncompressed prefixes, and the number of its bytes that the peek
     /// did not return.

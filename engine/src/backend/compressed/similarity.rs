@@ -1,7 +1,8 @@
 //! Finds the bases that resemble a value, by their content.
 //!
-//! A *sketch* has, for each of a few lanes, the least hash of the words in a value's first KiB. Two values share about
-//! as large a part of their sketches as of their words (MinHash: Broder, "On the resemblance and containment of
+//! A *sketch* distributes the hashes of the 8-byte words in a value's first KiB over a few buckets
+//! (*lanes*), and keeps the lowest hash of each. The overlap of two sketches estimates the fraction
+//! of words that their values share (MinHash: Broder, "On the resemblance and containment of
 //! documents", 1997). The index is only a hint, and lives in memory.
 
 use super::bases::BaseId;

@@ -1,15 +1,17 @@
 //! Removes the bases that no value needs any more: mark and sweep, in steps between the writes.
 //!
-//! A sweep first reads the beginning of each value, and marks its base. Meanwhile the writer marks each base that it
-//! uses, and that of each value which it moves. Then the sweep visits the bases from the newest to the oldest. It
-//! removes one without a mark, and marks the parent of any other. Counting references instead would write a counter
-//! for each put, and one wrong count would lose values.
+//! A sweep first reads the beginning of each value, and marks its base. Meanwhile the writer marks
+//! each base that it uses, and the base of each value that it moves. Then the sweep visits the
+//! bases from the newest to the oldest. It removes each unmarked base, and marks the parent of each
+//! marked base. Counting references instead would write a counter for each put, and one wrong count
+//! would lose values.
 //!
 //! Invariants:
-//! 1. A base is removed only after all values were read without meeting it. Damage therefore ends a sweep.
+//! 1. A base is removed only after all values were read and none referred to it. A damaged value
+//!    therefore aborts the sweep.
 //! 2. Marks only grow, and the [`Place`] advances only with a published batch. So a dropped batch loses nothing.
-//! 3. Each tree ends at the key that was its last when the sweep reached it, and the steps read more entries than
-//!    are put meanwhile. So a sweep ends under any load.
+//! 3. The scan of a tree stops at the key that was the tree's last when the scan began, and the
+//!    steps read more entries than are put meanwhile. So a sweep finishes under any load.
 
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
@@ -100,7 +102,7 @@ impl Place {
         }
     }
 
-    /// Ends the sweep early. All bases count as kept, so that the next one is not due at once.
+    /// Aborts the sweep. All bases count as kept, so that the next sweep is not due at once.
     pub(super) fn give_up(&mut self) {
         self.kept_bytes = self.before.base_bytes();
         self.bases_from = 0;

@@ -22,9 +22,9 @@ use crate::forward::forward;
 use crate::threads::{MutexGuard, lock};
 use crate::tuning::{MAX_BASE_BYTES, MAX_SWEEP_STEP_PUTS, MIN_DELTA_BYTES, SWEEP_STEP_ENTRIES};
 
-/// The sampling interval of a range deletion for values whose leaf does not show their encoding: it
-/// reads one in this many, and assumes that the others are alike. Reading all would make a
-/// compaction wait for the disk.
+/// A range deletion estimates the bytes of the deltas that it removes. Of the values whose encoding
+/// is not visible in the leaf, it reads one in this many, and extrapolates. Reading all would make
+/// a compaction wait for the disk.
 const SAMPLING_STRIDE: u64 = 61;
 
 /// The state of the compression layer's writer that is kept from one batch to the next.
@@ -114,7 +114,8 @@ impl<'b> CompressedBatch<'b> {
     fn choose(&mut self, key: &[u8], value: &[u8], former: Option<BaseId>) -> Option<Choice> {
         let layer = &self.engine.layer;
         let read = &*self.store.inner;
-        // A removed base may still be cached. An unreadable base must not fail the put.
+        // A removed base may still be cached, so check that the store has it. An unreadable base is
+        // skipped, because it must not fail the put.
         let find = |id| {
             if Some(id) != former {
                 read.peek(OWN_TREE, &bases::key_of(id)).ok()??;
@@ -440,8 +441,8 @@ impl Batch for CompressedBatch<'_> {
     }
 
     fn read_ahead(&mut self, tree: TreeId, keys: &[&[u8]], whole: bool) {
-        // A peek must decompress an LZ4 value, so it needs the whole value. A `Kv` peeks at no
-        // bytes.
+        // A peek must decompress an LZ4 value, so it needs the whole value. A `Kv` is exempt,
+        // because its peeks need not return any bytes.
         let codec = self.store.codec();
         let whole = whole || codec.method == Method::Lz4 && codec.tag.is_none();
         self.store.inner.read_ahead(tree, keys, whole);
@@ -455,7 +456,8 @@ impl Batch for CompressedBatch<'_> {
         let puts = Vec::from_iter(puts.filter(|(_, value)| {
             (MIN_DELTA_BYTES..=MAX_BASE_BYTES).contains(&value.len()) && !looks_random(value)
         }));
-        // Plans are wasted while most announced puts do not happen, as when their compares fail.
+        // Skip the advance search if most of the last announced puts did not happen, as when their
+        // compares fail. Its work would be wasted.
         if 2 * new_deltas < std::mem::replace(&mut self.writer.announced, puts.len()) {
             return;
         }

@@ -1,7 +1,7 @@
 //! The child processes in which an engine runs, so that the suite outlives its crashes and deadlocks.
 //!
-//! A child is this program, and in a test only that test. It runs up to the call of the suite, finds its
-//! job in the environment, and reports on its standard output.
+//! A child re-executes this program. In a test binary, it runs only the calling test. It runs until
+//! it calls the suite, finds its job in the environment, and reports on its standard output.
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
@@ -61,7 +61,8 @@ pub(super) fn report(text: &str) {
     }
 }
 
-/// Reports the outcome of the job, and waits to be killed. As in a node, no destructor of a library runs.
+/// Reports the outcome of the job, and waits to be killed. The process does not exit normally, so,
+/// as in a node, no library's destructors run.
 pub(super) fn finish(outcome: Result<(), String>) -> ! {
     match outcome {
         Ok(()) => report("done"),

@@ -1,5 +1,6 @@
-//! Crashes: a child process writes to the store until it is killed, and the next one checks that
-//! the store is in a published state, at or after the last checkpoint. Only children open the store.
+//! Crashes: a child process writes to the store until it is killed, and the next child checks that
+//! the store is in a published state, at or after the last checkpoint. Only children open the
+//! store.
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -48,7 +49,8 @@ const ROUNDS: [(Round, usize); 16] = [
     (large(Moment::Open(30), 0, 1), 2),
     (large(Moment::Overlap, 5, 2), 3),
     (large(Moment::Rest, 1, 1), 2),
-    // Over 64 MiB before a checkpoint, so that a memtable of RocksDB's size fills by itself.
+    // These rounds write over 64 MiB before a checkpoint, so that a memtable of RocksDB's size
+    // fills up and the engine flushes it on its own.
     (large(Moment::Overlap, 56, 1000), 1),
     (large(Moment::Turns, 100, 48), 1),
 ];
@@ -121,8 +123,8 @@ impl<'n> Crashes<'n> {
         }
     }
 
-    /// Kills writers at random moments, and then lets their syncs and writes fail. The stores
-    /// are made in the directory `folder`.
+    /// Kills writers at random moments, and then makes their syncs and writes fail. The stores are
+    /// made in the directory `folder`.
     ///
     /// # Errors
     ///

@@ -17,8 +17,8 @@ fn skip(error: &io::Error) {
     report(&format!("skipped the kernel refuses the filter: {error}"));
 }
 
-/// Checks that a batch cannot become durable while all syncs fail. `before` large batches and their
-/// checkpoints succeed first.
+/// Checks that a batch cannot become durable while all syncs fail. `before` is the number of large
+/// batches that are written and checkpointed before the failures begin.
 pub(super) fn fail_syncs(backend: &dyn Backend, before: u64) -> Result<(), String> {
     for index in FIRST_LARGE..FIRST_LARGE + before {
         history::publish(backend, index)?;
@@ -30,8 +30,8 @@ pub(super) fn fail_syncs(backend: &dyn Backend, before: u64) -> Result<(), Strin
     report(DISK_FAILS);
     let next = backend.durable().index + 1;
     match history::publish(backend, next).map(|()| backend.checkpoint()) {
-        // Only the sync of the checkpoint file has failed. That sync follows the engine's own, so
-        // the engine must have reported success.
+        // The error comes from the `CHECKPOINT` file, which is synced after the engine's own files.
+        // So the engine reported success although its syncs failed.
         Ok(Err(BackendError::Io { path, .. })) if path.ends_with(NEW_CHECKPOINT) => {}
         Ok(Ok(_)) => {}
         Ok(Err(_)) | Err(_) => return Ok(()),

@@ -69,7 +69,8 @@ impl<'n> Suite<'n> {
             && let Some((_, case)) = cases_without_crashes().find(|(name, _)| *name == job.task)
         {
             allow_many_files();
-            // The thread that opens a store need not outlive it.
+            // Each store is opened on a new thread, because a store must keep working after the
+            // thread that opened it has exited.
             let mut numbered =
                 |store: u64| on_new_thread(|| open(&job.store.join(store.to_string())));
             let outcome = case(&mut Stores::new(&mut numbered, traits));
@@ -98,7 +99,8 @@ impl<'n> Suite<'n> {
             .try_for_each(|name| self.check_case(name, folder))
     }
 
-    /// Runs the case `name`, with stores in a new directory within `folder`. Removes it if the case passes.
+    /// Runs the case `name`, with stores in a new directory within `folder`. Removes that directory
+    /// if the case passes.
     ///
     /// # Errors
     ///
@@ -147,7 +149,7 @@ fn random_operations(stores: &mut Stores<'_>) -> Outcome {
     Ok(())
 }
 
-/// Raises the limit of open files, because each view may have its own.
+/// Raises the limit of open files, because each view of a database may open its own files.
 fn allow_many_files() {
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;

@@ -64,8 +64,8 @@ pub(super) fn overlap_after_megabytes(stores: &mut Stores<'_>) -> Outcome {
     run_all_at_once(stores, FIRST_LARGE, 8, 3)
 }
 
-/// Runs all calls that may overlap concurrently, for `checkpoints` checkpoints. Writes the
-/// history's batches from index `first`.
+/// Concurrently runs all engine calls that are allowed to overlap, until `checkpoints` checkpoints
+/// are done. Writes the batches of `history.rs`, starting at index `first`.
 fn run_all_at_once(
     stores: &mut Stores<'_>,
     first: u64,

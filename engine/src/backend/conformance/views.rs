@@ -40,7 +40,8 @@ pub(super) fn many_views(stores: &mut Stores<'_>) -> Outcome {
     stores.reopen(store).map(drop)
 }
 
-/// Reads views for the first time after many writes, syncs and megabytes, as a slow backup does.
+/// Holds views without reading them while many batches and checkpoints run, and reads them
+/// afterwards, as a slow backup does.
 pub(super) fn old_views(stores: &mut Stores<'_>) -> Outcome {
     let store = stores.create()?;
     let mut held = Vec::new();

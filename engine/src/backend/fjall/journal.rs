@@ -13,9 +13,9 @@
 //! | the newest | anything else | it is torn: copy it, then cut it there |
 //! | an older one | anything else | it was synced as a whole: refuse it as damaged |
 //!
-//! The truncation may have removed synced batches as well. This is known once the store is open and
-//! its log position has been compared with the last checkpoint. So the copy is deleted by the next
-//! checkpoint.
+//! The truncation may have removed synced batches as well. Whether it did is known only once the
+//! store is open and its log position has been compared with the last checkpoint. So the copy is
+//! kept until the next checkpoint.
 //!
 //! The format (fjall's module `journal::entry`): a batch is `1, items u32, sequence u64`, the
 //! items, and `3, xxh3 of the items u64, "FJL" 3`. An item is `2, type u8, compression
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_journal_is_copied_and_cut_but_older_journals_must_be_intact() -> Result<()> {
+    fn a_torn_journal_is_backed_up_and_truncated_but_older_ones_must_be_intact() -> Result<()> {
         let temp = tempfile::tempdir().expect("temporary directory");
         let data = temp.path().join("data");
         let copy = temp.path().join(ASIDE);

@@ -80,7 +80,8 @@ impl Library {
     /// Checks the methods of a library.
     ///
     /// # Safety
-    /// `methods` points to the constant of some version of the header, which stays loaded.
+    /// `methods` points to a constant function table with the layout of some version of the header,
+    /// in a library that stays loaded.
     unsafe fn of(methods: *const Methods) -> std::result::Result<Self, InterfaceError> {
         // SAFETY: every version of the struct begins with its version number.
         let version = unsafe { methods.cast::<u32>().read() };

@@ -46,7 +46,7 @@ pub const NAME: &str = super::names::LMDB;
 pub(super) const SETTINGS: &[&str] = &["read_ahead"];
 
 /// Maximum key length in bytes. Such a key fits into pages of 4 KiB, the smallest that LMDB uses,
-/// so it is the same on every machine.
+/// so the limit is the same on every machine.
 pub const MAX_KEY_BYTES: usize = MAX_TAGGED_KEY - TAG_BYTES;
 
 const _: () = assert!(MAX_KEY_BYTES >= varve_types::MAX_STORED_KEY_BYTES);
@@ -178,8 +178,8 @@ impl Batch for LmdbBatch<'_> {
             let error = lmdb.store.fault("publishing")(error);
             if fatal { lmdb.poison.set(error) } else { error }
         })?;
-        // The batch is committed, but readers cannot see it. No later batch may build on
-        // it.
+        // If no new snapshot can be taken, the batch is committed but readers cannot see it. The
+        // store is then poisoned, so that no later batch builds on it.
         let state = LmdbSnapshot::newest(&lmdb.store).map_err(|error| lmdb.poison.set(error))?;
         *lock(&lmdb.published) = Arc::new(state);
         Ok(())

@@ -169,7 +169,8 @@ impl LmdbStore {
         })
     }
 
-    /// Syncs all committed pages. [`LmdbSnapshot::record`] then records where they are.
+    /// Syncs all committed pages. [`LmdbSnapshot::record`] then saves the meta pages that point to
+    /// them.
     pub(super) fn sync(&self) -> Result<()> {
         self.data
             .sync_all()
@@ -188,10 +189,10 @@ fn open_env(path: &Path, data: &Path, reads_ahead: bool) -> Result<Env> {
     loop {
         let mut options = EnvOpenOptions::new().read_txn_without_tls();
         options.map_size(map_bytes).max_readers(MAX_READERS);
-        // SAFETY: `NO_SYNC` can corrupt the file on a power loss. Restoring the
-        // checkpoint's meta pages repairs this, because their pages are protected. The
-        // lock of the directory keeps other processes of Varve off the file, and LMDB's
-        // own lock keeps its tools off the pages in use.
+        // SAFETY: `NO_SYNC` can corrupt the file on a power loss. Restoring the checkpoint's meta
+        // pages repairs this, because an open read transaction keeps LMDB from reusing the
+        // checkpoint's pages. The lock of the directory keeps other processes of Varve off the
+        // file, and LMDB's own lock keeps its tools off the pages in use.
         let opened = unsafe { options.flags(flags).open(path) };
         match opened {
             Err(heed::Error::Io(error))

@@ -1,8 +1,9 @@
 //! The file in which a scrub notes its progress. It is overwritten in place, and progress is never
 //! synced, because its loss only makes a scrub pass begin again. `FORMAT.md` has the layout.
 //!
-//! While corruption is known, the file records no progress. It records a pass that has been due
-//! since 1970, and the position of the corruption if the scrub has found it.
+//! While corruption is known, the file records no progress. Instead, it marks the corruption by
+//! setting the time at which the next pass is due to the Unix epoch, and records the position of
+//! the corruption if the scrub has found it.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -12,7 +12,7 @@
 //! 1. A pass finishes within its interval if the disk is fast enough: each pause is a share of the
 //!    time left.
 //! 2. A pass finishes at any rate of writes. Once it has read more than the store holds, its steps
-//!    grow, and no checkpoint moves the end during a step.
+//!    grow, and no checkpoint can extend the data to be read during a step.
 //! 3. A pass resumes after a restart, from its bookmark.
 //! 4. A pass counts only if it has read or reported all of store and log.
 //! 5. After a restart, known damage is rechecked first: the scrub immediately reads the position
@@ -94,15 +94,15 @@ impl ScrubStats {
         self.log_damage.damage()
     }
 
-    /// Returns the damage that [`Backend::damage`] does not know of: in the log, and in an engine without a
-    /// scrub of its own.
+    /// Returns the damage that [`Backend::damage`] does not report: damage in the log, and in the
+    /// store of an engine without a scrub of its own.
     pub fn damage(&self) -> Damage {
         self.entry_damage.damage().and(self.log_damage())
     }
 
     /// Notes in the [bookmark](Scrubber::with_bookmark) that damage was found, so that the next
-    /// start verifies everything at once. The scrub saves that too, but its next step may be hours
-    /// away. Calls block on the disk until the note has been saved once.
+    /// start verifies everything at once. The scrub would also note the damage, but its next step
+    /// may be hours away. This call waits for the disk, unless the note is already saved.
     pub fn remember_damage(&self) {
         self.remember_damage_at(Place::default());
     }
@@ -234,7 +234,8 @@ impl Scrubber {
         let total = store_bytes + (log_end - log_start);
         let is_first_step = !std::mem::replace(&mut self.has_stepped, true);
         if is_first_step && matches!(&self.stage, Stage::Log(log) if log.lsn() > log_end) {
-            // The bookmark belongs to a different log.
+            // The saved position is beyond the end of the log, so the bookmark belongs to a
+            // different log. Restart the pass.
             self.stage = Stage::Store;
             self.stats.pass_bytes.store(0, Ordering::Relaxed);
         }
@@ -265,7 +266,7 @@ impl Scrubber {
     /// here, because the pass that follows counts them.
     fn read_again(&self, place: Place, backend: &dyn Backend, wal: &WalReader) {
         if let Some(lsn) = place.lsn {
-            // A scrub step stops at the end of its segment.
+            // Even with an unlimited budget, the step reads only this one log segment.
             let step = LogScrub::from_segment_of(lsn).step(wal, u64::MAX);
             note_log_damage(&step, &self.stats);
         } else {

@@ -69,8 +69,8 @@ impl Misses {
     }
 
     /// Returns whether to check if a page is in memory: always after a recent page-cache miss, and
-    /// otherwise once in 251 calls of a thread. The number is prime, so that callers that alternate
-    /// are all sampled.
+    /// otherwise once in 251 calls of a thread. The number is prime, so that if a thread alternates
+    /// between several call sites, each of them is sampled.
     #[inline]
     pub(crate) fn is_worth_a_look(&self) -> bool {
         thread_local!(static CALLS: Cell<u8> = const { Cell::new(0) });

@@ -35,8 +35,8 @@ impl PageBits {
     }
 
     pub(super) fn insert(&self, pages: Extent) {
-        // Most pages are reused pages, whose bit is set. Reading it first avoids an atomic write,
-        // which would wait for all stores before it.
+        // Most pages are reused pages, whose bit is already set. Reading the bit first avoids an
+        // atomic write, which would wait for all of this core's earlier memory writes.
         if !self.contains(pages) {
             let word = (pages.page.0 / 64) as usize;
             let zeroes = || (0..PART_WORDS).map(|_| AtomicU64::new(0)).collect();

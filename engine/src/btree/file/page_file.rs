@@ -1,12 +1,13 @@
 //! Access to the pages of the mapped file.
 //!
 //! All `unsafe` code in this module rests on these invariants:
-//! - While a published state is pinned, its pages do not change, except for checksums and positions,
-//!   which are atomic, and for the unused end of a segment. A reader proves its pin by a [`Pin`], the writer its lock by a
-//!   [`BatchToken`].
-//! - No published state reaches a page that the open batch made, and only the writer knows its
-//!   number.
-//! - Pages below `end` lie inside the file. `end` decreases only by free pages, which nobody reads.
+//! - While a published state is pinned, its pages do not change, except for checksums and value-log
+//!   positions, which are atomic, and for the unused end of a value segment. A [`Pin`] proves that
+//!   a reader has pinned its state, and a [`BatchToken`] proves that the writer holds its lock.
+//! - No published state reaches a page that the open batch made, and only the writer knows that
+//!   page's number.
+//! - Pages below `end` lie inside the file. When `end` decreases, only free pages are cut off, and
+//!   nobody reads those.
 //! - Pages below `end` lie inside the newest map. A file that outgrows its map gets a larger
 //!   one. Older maps show the same pages and stay, because readers may point into them.
 //! - A page that was in the file when it was opened is verified before its first use. Its bit
@@ -227,9 +228,9 @@ impl PageFile {
         self.file
             .allocate(end * bytes, (new_end - end) * bytes)
             .map_err(disk_error)?;
-        // With an earlier release or after a full disk, the file may end inside a kernel page.
-        // Before Linux 6.13, ext4 loses writes to the new part of that page unless they cause a
-        // page fault, so the page is unmapped.
+        // If an earlier release wrote the file, or the disk was full, the file may end in the
+        // middle of an OS page. Before Linux 6.13, ext4 loses writes to the new part of that page
+        // unless they cause a page fault, so the page is unmapped.
         if !end.is_multiple_of(LENGTH_UNIT_PAGES) && !is_on(Mutation::GrowsInsidePage) {
             let last_page = ((end - 1) * bytes) as usize;
             self.map.load().unmap_for_write_back(last_page, PAGE_BYTES);
@@ -509,8 +510,8 @@ impl PageFile {
             .cast::<u8>()
             .wrapping_add(offset as usize);
         // SAFETY: positions and lengths end inside their segment, which is inside the file. Its
-        // published bytes do not change while a state has it, and nothing is written to a segment that
-        // was full at the open.
+        // published bytes do not change while a state has it, and nothing is written to a segment
+        // that was full when the store was opened.
         Ok(unsafe { std::slice::from_raw_parts(start, length) })
     }
 
@@ -546,9 +547,9 @@ impl PageFile {
         page::verify(bytes, number).map(|()| page)
     }
 
-    /// Returns whether the mapping contains `bytes` from page `number` on. Skips pages that are not
-    /// in memory. The caller must ensure that the pages are inside the file and have their
-    /// checksums filled in.
+    /// Returns whether the mapped content, starting at page `number`, equals `bytes`. Skips pages
+    /// that are not in memory. The caller must ensure that the pages are inside the file and have
+    /// their checksums filled in.
     pub(crate) fn shows(&self, number: PageNumber, bytes: &[u8]) -> bool {
         bytes.chunks(PAGE_BYTES).zip(0..).all(|(bytes, index)| {
             let page = number + index;

@@ -7,8 +7,9 @@
 //! - A state that is neither pinned nor the newest can never be pinned again. So the pages that
 //!   only this state used are free.
 //! - The pages of a *sealed* state never change. Sealing a state seals all older ones.
-//! - Each unsealed state gets the [`Updates`] of a later batch before the first update reaches a
-//!   leaf. So a reader that has seen any byte of a new position also finds the old position.
+//! - Before a batch updates any leaf in place, its [`Updates`] are attached to each older unsealed
+//!   state. So a reader that has seen any byte of a new value-log position also finds the old
+//!   position in them.
 
 use std::ops::Deref;
 use std::sync::atomic::Ordering::{Acquire, Release};

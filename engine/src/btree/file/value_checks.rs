@@ -3,9 +3,10 @@
 //!
 //! Invariants:
 //! - All 16 pages of a segment are marked as verified when the segment is begun, or verified as a
-//!   whole. So an unmarked page belongs to a segment that is unchanged since the open, or that is
-//!   marked as corrupt.
-//! - Only the checksum of the whole segment reports damage. A damaged trailer is no error.
+//!   whole. So an unmarked page belongs to a segment that is unchanged since the store was opened,
+//!   or that is marked as corrupt.
+//! - Damage is reported only if the checksum of the whole segment is wrong. A damaged trailer alone
+//!   is not an error.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU32};
@@ -23,8 +24,8 @@ pub(super) struct ValueChecks {
     /// One bit per value-log page, set if the page needs no further checksum verification. Tree pages have
     /// their own bitmap, so that a corrupt reference never makes values pass for a verified tree page.
     pub(super) verified: PageBits,
-    /// Whether the first read of a value verifies its whole value-log segment instead of only its pages.
-    /// That is cheaper if most pages will be read.
+    /// Whether the first read of a value verifies its whole value-log segment instead of only its
+    /// pages. Verifying whole segments is cheaper if most pages will be read.
     is_dense: AtomicBool,
     /// Number of consecutive reads of full value-log segments that found no valid trailer of per-page
     /// checksums.

@@ -62,7 +62,8 @@ impl<'b> WriteBatch<'b> {
             match end.and_then(|end| batch.finish(applied).map(|()| end)) {
                 // The step is retried when there is free space.
                 Err(error) if error.is_no_space() => break,
-                // Any other error finishes the GC, because the store is read-only or damaged.
+                // Any other error means that the store is read-only or damaged, so the garbage
+                // collection is treated as complete.
                 end => store
                     .space()
                     .end_gc_step(pass, end.unwrap_or(StepEnd::Complete)),
@@ -207,7 +208,8 @@ impl<'b> WriteBatch<'b> {
         self.state.number = self.pages.birth();
         let is_logged = std::mem::replace(&mut self.state.applied, applied) != applied;
         debug_assert!(self.state.roots.iter().all(|root| self.has_sums(root)));
-        // Publishing always succeeds for a batch without in-place updates.
+        // Publishing fails if leaves with pending in-place updates were sealed meanwhile. Once
+        // those leaves are copied, the batch has no in-place updates, so the retry succeeds.
         while !self.pages.publish(self.state, is_logged) {
             self.copy_updated()?;
         }

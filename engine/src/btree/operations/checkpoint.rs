@@ -2,10 +2,10 @@
 //!
 //! A checkpoint runs concurrently with readers and the writer. Invariants:
 //! - Before the new meta page is durable, no page of the last durable checkpoint is overwritten,
-//!   except that new values may be appended within a segment's last written sector. The state
-//!   consists of new pages, the free map goes to free pages, and the meta page replaces the older
-//!   of the two.
-//! - The state is sealed, so no update reaches its leaves.
+//!   except that new values may be appended within a segment's last written sector. The state's
+//!   changes are in new pages, the free map goes to free pages, and the new meta page replaces the
+//!   older of the two meta pages.
+//! - The state is sealed, so its leaves are not updated in place.
 //! - The meta page is written only after everything that it leads to is synced. Pages that
 //!   could not be written for lack of space are written by the next checkpoint.
 //! - The other meta page gets the same state only after the first one is durable.
@@ -72,7 +72,8 @@ pub(crate) fn checkpoint(store: &TreeStore) -> Result<Applied> {
             .any(is_overwritten)
     );
     let is_cold = store.is_cold();
-    // From now on, deleting a range need not read older leaves: see `BatchPages::is_checkpointed`.
+    // From now on, a range deletion may free leaves born in or before this state without reading
+    // them: see `BatchPages::is_checkpointed`.
     store.set_checkpoint_begun(state.number);
 
     let page_file = store.page_file();
@@ -136,7 +137,7 @@ fn has_a_use_for_each_page(store: &TreeStore, free_map: &FreeMap) -> bool {
 }
 
 /// Fills in the checksums of new pages. If the store is not all in memory, the kernel may have
-/// evicted some of them, so many are read at a time.
+/// evicted some of them, so they are read ahead in groups.
 fn fill_checksums(
     page_file: &PageFile,
     view: StateView<'_>,
@@ -263,8 +264,8 @@ pub(crate) fn copy_meta(store: &TreeStore, meta: Meta) -> Result<Meta> {
     }
 }
 
-/// Writes a meta page. If the disk is full, the page stays as it was: its fields are written
-/// last, and lie in one block of the file system.
+/// Writes a meta page. If the disk is full, the page keeps its old fields, because they are written
+/// last and lie in one block of the file system.
 fn write_meta(page_file: &PageFile, meta: &Meta) -> Result<()> {
     let page = meta.encode();
     let offset = meta.page().offset();

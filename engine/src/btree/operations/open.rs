@@ -10,9 +10,9 @@
 //! | none valid, written by another program | error: foreign |
 //!
 //! A checkpoint writes its state to both meta pages, so damage to one of them loses nothing. But an
-//! earlier release wrote only one, and a crash may come between the two writes. The open then
-//! writes the second meta page. If one meta page is damaged, the open looks for the pages of a
-//! later checkpoint:
+//! earlier release wrote only one, and a crash may come between the two writes. Opening then writes
+//! the second meta page. If one meta page is damaged, opening looks for the pages of a later
+//! checkpoint:
 //!
 //! | later checkpoint | result |
 //! |---|---|
@@ -98,7 +98,8 @@ pub(crate) fn open(
         BackendError::Damaged { page, .. } if page >= end => missing(PageNumber(page)),
         error => error,
     })?;
-    // A vacuum may have truncated free pages after the checkpoint, but no others.
+    // A vacuum may have truncated free pages after the checkpoint. A missing page that the
+    // checkpoint uses means damage.
     if let Some(page) = (end..meta.end)
         .map(PageNumber)
         .find(|page| free_map.is_used(*page))
@@ -183,8 +184,9 @@ fn has_later_checkpoint(page_file: &PageFile, meta: &Meta, free_map: &FreeMap) -
     Ok(false)
 }
 
-/// Writes `meta` back once more: after a failed sync, the kernel may show a page that the disk does
-/// not have. Leaves the other pages of a killed process alone, since they can be gigabytes.
+/// Writes `meta` to the disk again, because after a failed sync the page cache may hold a meta page
+/// that never reached the disk. Does not write back the other dirty pages that a killed process
+/// left, since they can be gigabytes.
 fn write_meta_again(file: &dyn File, meta: Meta) -> disk::Result<Meta> {
     let mut page = AlignedBuf::new();
     let offset = meta.page().offset();
@@ -207,7 +209,8 @@ fn read_meta(file: &dyn File, page: PageNumber) -> Result<FoundMeta> {
 /// Returns the meta page to open the store from, or `None` if a new store must be created.
 fn choose(file: &dyn File, found: &[FoundMeta; 2]) -> Result<Option<Meta>> {
     for found in found {
-        // The other page may be valid, but older.
+        // A meta page of another format version fails the open even if the other page is valid,
+        // because the valid page may be outdated.
         if let FoundMeta::Version(what) = found {
             return Err(BackendError::Version {
                 path: file.path().to_owned(),

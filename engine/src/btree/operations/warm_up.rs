@@ -124,7 +124,8 @@ impl Warmer {
         misses.begin_warming();
         self.pass();
         misses.end_warming();
-        // Before Linux 5.14, the last two reads may still be under way.
+        // Before Linux 5.14, the last two reads may still be under way, so their pages do not count
+        // as evicted.
         let under_way = 2 * WARM_UP_STEP_PAGES * PAGE_BYTES as u64;
         Pass {
             has_lost_pages: self.absent_bytes() > under_way + used / WARM_UP_LOST_DIVISOR,
@@ -160,7 +161,8 @@ impl Warmer {
         false
     }
 
-    /// Reads the trees, which every request needs, and then the values.
+    /// Reads the store into the page cache: first the tree pages, which every request needs, and
+    /// then the value segments.
     fn pass(&self) {
         let page_file = self.store.page_file();
         let mut pending = None;
@@ -216,16 +218,17 @@ struct Pass {
 ///
 /// | the last pass | the next one starts |
 /// |---|---|
-/// | had lost its pages when it ended | after [`WARM_UP_MAX_PAUSE`] |
-/// | ended the misses for less than its cost | the first time at once, and then after pauses that double |
-/// | ended them for longer, or had much less room than there is now | at once |
+/// | had many of its pages evicted before it finished | after [`WARM_UP_MAX_PAUSE`] |
+/// | prevented misses for less time than its `cost` | at once the first time, then with exponential backoff |
+/// | prevented misses for longer, or had much less page cache than there is now | at once |
 #[derive(Debug, Default)]
 struct Backoff {
     last: Option<Pass>,
     /// The delay between the last warm-up pass and the next. `None` until it is decided, which is
     /// usually when page-cache misses recur.
     pause: Option<Duration>,
-    /// The delay to apply the next time that page-cache misses recur too soon after a warm-up pass.
+    /// The current backoff. If page-cache misses recur too soon after a warm-up pass, the next pass
+    /// is delayed by this long.
     next_pause: Duration,
 }
 

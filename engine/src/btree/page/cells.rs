@@ -164,8 +164,8 @@ impl<'c> Cells<'c> {
         let keys = self.keys(range);
         match keys.len() {
             0 => 0,
-            // The page has a single entry. Later entries will probably share as long a prefix with
-            // it as the preceding entry does.
+            // The page has a single entry. Use the prefix that its key shares with the preceding
+            // key, because keys that are added later will probably share as much.
             1 if !self.is_branch() && keys.start > 0 => {
                 common_prefix(self.key(keys.start - 1), self.key(keys.start))
             }

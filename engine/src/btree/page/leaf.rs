@@ -12,8 +12,8 @@
 //!
 //! A *beginning* has three parts: the count of the value's leading bytes that are stored only in
 //! the leaf (2 bytes), those bytes, and a copy of the first bytes in the segment or run. So a long
-//! value need not be read to see how it begins, and any value can move to another entry that
-//! prepends bytes to it.
+//! value need not be read to see how it begins. And another entry can take over a value and prepend
+//! bytes to it, without rewriting its segment or run.
 
 use std::ops::Range;
 

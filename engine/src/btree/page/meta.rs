@@ -2,8 +2,9 @@
 //!
 //! Each checkpoint writes one of the pages 0 and 1, and then the same state to the other. The valid
 //! page with the higher sequence number is the current one. All fields lie in the first 512 bytes:
-//! a sector, which disks write completely or not at all. Version 2 is version 3 without segments. A
-//! file of version 2 may have a second such sector in the older page, which is ignored.
+//! a sector, which disks write completely or not at all. Format version 2 is version 3 without
+//! value segments. A file of version 2 may have a second such sector in the older page, which is
+//! ignored.
 //!
 //! | offset | bytes | field |
 //! |---|---|---|

@@ -30,7 +30,7 @@ impl TreePage {
     }
 
     /// Returns the offset of slot `index`. The prefix lies between header and slots, so that a
-    /// search reads one stretch of memory.
+    /// search reads one contiguous range of memory.
     pub(crate) fn slot_offset(&self, index: usize) -> usize {
         HEADER_BYTES + self.prefix_len() + index * SLOT_BYTES
     }

@@ -180,8 +180,8 @@ pub(crate) fn scan(
     })
 }
 
-/// Like [`scan`], but reads values as [`peek`] does. Such scans are expected to be long if they go
-/// past one leaf.
+/// Like [`scan`], but reads values as [`peek`] does. Begins its read-ahead of leaves earlier,
+/// because such scans are expected to be long if they go past one leaf.
 pub(crate) fn peek_scan(
     view: StateView<'_>,
     root: &Root,

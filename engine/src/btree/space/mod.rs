@@ -8,8 +8,8 @@
 //! - part of a free map in the file.
 //!
 //! Before a free page is reused or truncated, [`Space::check_unused`] looks it up in the bitmaps of
-//! the newest state and of the durable checkpoint. So a wrong page number stops the store, and
-//! destroys nothing.
+//! the newest state and of the durable checkpoint. So a wrong page number causes an error that
+//! stops the store, instead of destroying data.
 
 mod free_map;
 mod free_pages;
@@ -87,7 +87,7 @@ pub(crate) struct Space {
     /// Whether the store was so full at the last check that it had room only for deletions and compactions. A
     /// warning is logged only when this becomes true.
     is_on_reserve: bool,
-    /// The most pages that a batch of log entries has allocated since the open.
+    /// The most pages that a batch of log entries has allocated since the store was opened.
     largest_batch_pages: u64,
 }
 
@@ -319,7 +319,7 @@ impl Space {
         }
     }
 
-    /// Records the pages that the batch of state `number` created and freed.
+    /// Records the pages that were created and freed by the batch that publishes state `number`.
     pub(crate) fn publish(
         &mut self,
         number: StateNumber,

@@ -2,7 +2,8 @@
 
 use super::*;
 
-/// Announces `expected`, and then puts `actual`, each value behind a header as a revisioned store does.
+/// Announces the puts in `expected`, and then performs those in `actual`. Prepends a header to each
+/// value that it puts, as a revisioned store does.
 fn put_announced(bench: &Bench, expected: &[(u8, Vec<u8>)], actual: &[(u8, Vec<u8>)]) {
     change(&*bench.store, |batch| {
         let mut puts =
