@@ -219,7 +219,7 @@ struct Pass {
 /// | the last pass | the next one starts |
 /// |---|---|
 /// | had many of its pages evicted before it finished | after [`WARM_UP_MAX_PAUSE`] |
-/// | prevented misses for less time than its `cost` | at once the first time, then with exponential backoff |
+/// | prevented misses for less than its `cost` | first at once, then with exponential backoff |
 /// | prevented misses for longer, or had much less page cache than there is now | at once |
 #[derive(Debug, Default)]
 struct Backoff {
