@@ -51,8 +51,8 @@ mod real {
     }
 }
 
-/// Each wait yields to the scheduler, which decides how long it takes. Callers tolerate an early
-/// wake-up.
+/// Locks, waits and the clock under shuttle. Each wait yields to the scheduler, which decides how
+/// long the wait takes. Callers tolerate an early wake-up.
 #[cfg(shuttle)]
 mod explored {
     use std::sync::{LazyLock, PoisonError};

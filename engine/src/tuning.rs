@@ -19,7 +19,8 @@ const fn scaled(usual: u64, small: u64) -> u64 {
 /// on a volume of 125 MB/s.
 pub(crate) const LOG_ZEROING_STEP_BYTES: u64 = 256 << 10;
 /// Average group commit size in bytes at which the WAL stops zero-filling its file ahead of writes.
-/// Zero-filling avoids file system journaling, which speeds up smaller commits at little extra I/O.
+/// Zero-filling lets a commit avoid file system journaling. That speeds up smaller commits at
+/// little extra I/O.
 pub(crate) const LOG_LONG_GROUP_BYTES: u64 = 32 << 10;
 /// Smoothing of the moving average of group commit sizes: the newest has a weight of 1 divided by this.
 pub(crate) const LOG_GROUP_MEAN_DIVISOR: u64 = 64;
@@ -89,8 +90,9 @@ pub(crate) const FREEING_CHECKPOINT_LOG_FACTOR: u64 = 2;
 pub(crate) const FREEING_CHECKPOINT_SLACK_BYTES: u64 = 16 << 20;
 /// Maximum time for which a checkpoint that only frees pages waits for the log to grow.
 pub(crate) const FREEING_CHECKPOINT_PATIENCE: Duration = Duration::from_secs(30);
-/// Base limit on freed pages that await a checkpoint to become reusable: 64 MiB. A busy store checkpoints
-/// above `limit + 2 * used_pages` such pages, or above `limit / 2 + used_pages / 12` in the value log.
+/// Base limit on freed pages that await a checkpoint to become reusable: 64 MiB. A busy store makes
+/// a checkpoint once more than `limit + 2 * used_pages` pages wait, or more than
+/// `limit / 2 + used_pages / 12` pages of the value log.
 pub(crate) const MAX_WAITING_PAGES: u64 = scaled(16_384, 64);
 /// Number of pages dirtied by unlogged work, such as compaction, that triggers a checkpoint (128 MiB), if
 /// they are at least half of all dirty pages. Otherwise gigabytes could pile up, and stall WAL writes when
@@ -143,8 +145,8 @@ pub(crate) const MAX_MISSING_TRAILERS: u32 = 4;
 
 // ---- The warm-up of a cold store (`papers/cold-store.md`) ----
 
-/// The smallest size to which the kernel is expected to truncate a read-ahead request. Below it, a
-/// part of each read-ahead is left to page faults. A power of two.
+/// The smallest size to which the kernel is expected to truncate a read-ahead request. If the
+/// kernel's limit is lower, page faults must read the rest of each request. A power of two.
 pub(crate) const LEAST_ADVICE_BYTES: usize = 64 << 10;
 /// Pages of overflow runs that a thread reads between two checks whether a run is in the page cache: 512 KiB.
 /// This bounds the single-page reads after an eviction. A run of this length is checked at each read.
@@ -202,8 +204,9 @@ pub(crate) const VACUUM_MAX_MOVED_PAGES: u64 = scaled(16_384, 64);
 /// While a vacuum packs leaves, it pauses for a checkpoint after writing
 /// `VACUUM_MIN_SPARE_PAGES + used_pages / divisor` pages. That bounds the growth of the file.
 pub(crate) const VACUUM_PACKING_DIVISOR: u64 = 64;
-/// Bytes of pages and values that one vacuum step scans. The step relocates about a quarter as many. It reads
-/// about as many to verify and relocate values, and so does a step of garbage collection.
+/// Bytes of pages and values that one vacuum step scans. The step relocates about a quarter of this
+/// amount. This is also about how many bytes a step of vacuum or garbage collection may read to
+/// verify and relocate values.
 pub(crate) const VACUUM_STEP_BYTES: u64 = scaled(4 << 20, 128 << 10);
 /// Interval between checks whether a vacuum is worthwhile, before any backoff.
 pub(crate) const VACUUM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -228,13 +231,14 @@ pub(crate) const TRUNCATION_PAUSE_FACTOR: u32 = 2;
 
 // ---- Full disks ----
 
-/// Once ordinary users have this many free bytes, the blocks that ext4 reserves for root are not
-/// added to the free space. No limit needs more by default, and finding the reserve reads several
-/// files.
+/// Free bytes from which a process that runs as root does not add ext4's reserve for root to the
+/// free space. No default threshold for free space is higher, and determining the reserve means
+/// reading several files.
 pub(crate) const AMPLE_DISK_BYTES: u64 = 16 << 30;
-/// Bounds on the clusters that ext4 counts as free but gives to nobody, if `/sys` does not tell them: a divisor
-/// of its size, and a maximum. Linux keeps a 50th of a small device, and some kernels a 256th of a large one.
-/// The divisors are lower, because the size that `statfs` shows lacks the journal and the inode tables.
+/// Upper bounds on the block clusters that ext4 reports as free but reserves for itself, used if
+/// `/sys` does not give their number. Each pair is a divisor of the file system's size, and a
+/// maximum. Linux keeps a 50th of a small device, and some kernels a 256th of a large one. The
+/// divisors are lower, because the size that `statfs` shows lacks the journal and the inode tables.
 pub(crate) const EXT4_OWN_CLUSTERS: [(u64, u64); 2] = [(32, 4096), (224, 131_072)];
 /// Minimum bytes of free disk space that an embedded store leaves for its WAL, so that a deletion can still
 /// be logged. Writes that make room, such as deletions, need to leave only half of it.
@@ -291,8 +295,8 @@ pub(crate) const UPDATE_SLACK_BYTES: usize = 64;
 /// only if the value is updated, and many never are, such as Kubernetes events.
 pub(crate) const FIRST_VERSION_SLACK_BYTES: usize = 224;
 
-/// Number of similar delta bases that are tried for a value, after that of the value which it
-/// replaces.
+/// Number of similar delta bases that are tried for a value, after the base of the key's previous
+/// value.
 pub(crate) const SIMILAR_BASES: usize = 2;
 
 /// Maximum number of commands whose delta bases are searched in parallel as one group.
@@ -338,9 +342,9 @@ pub(crate) const MIN_SWEEP_BYTES: u64 = 256 << 10;
 /// at least `store size / divisor` bytes.
 pub(crate) const SWEEP_STORE_DIVISOR: u64 = 32;
 
-/// A busy store whose delta bases do not grow sweeps them once the bytes of dropped values reach
-/// this multiple of the store's size. Dropped bytes count before compression, so that is about one
-/// sweep for each rewrite of the store.
+/// If a busy store's delta bases do not grow, it sweeps the unused ones once the bytes of dropped
+/// values reach this multiple of the store's size. Dropped bytes count before compression, so that
+/// is about one sweep for each rewrite of the store.
 pub(crate) const SWEEP_TURNOVERS: u64 = 8;
 
 /// An idle store sweeps its unused delta bases once the bytes of dropped values reach the size of

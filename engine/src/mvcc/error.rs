@@ -10,11 +10,12 @@ pub type Result<T> = std::result::Result<T, MvccError>;
 
 /// An error of the revisioned store.
 ///
-/// Methods name their refusals, such as `Compacted`. These are values of [`ApiError`].
+/// Each method documents the errors with which it rejects a request, such as `Compacted`. These are
+/// variants of [`ApiError`].
 ///
 /// # Errors of the store
 /// [`Backend`](Self::Backend) if the storage engine fails or the disk is full, and
-/// [`Damaged`](Self::Damaged) if an entry is. After either, drop the open batch.
+/// [`Damaged`](Self::Damaged) if a stored entry is corrupt. After either, drop the open batch.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum MvccError {
@@ -38,7 +39,7 @@ pub enum MvccError {
         /// A description of the corruption, for the error message.
         what: &'static str,
     },
-    /// A newer version, or one between two releases, wrote the data.
+    /// The data has an unknown format: a newer release or an unreleased build wrote it.
     #[error(
         "{what} has format {found}, which this version of varve does not read; nothing was \
          changed: use the version that wrote it, or a newer one"

@@ -87,8 +87,8 @@ fn from_head<'r>(
     }))
 }
 
-/// Returns the version of `key` that was the newest at `target`. `newer` is a version of
-/// the key that is newer than that.
+/// Returns the version of `key` that was the newest at `target`. The search starts at `newer`, a
+/// version of the key that was written after `target`.
 pub(super) fn older_version<'r>(
     read: &'r dyn Read,
     key: &[u8],

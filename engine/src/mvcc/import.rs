@@ -33,9 +33,10 @@ impl WriteTxn<'_> {
         self.import_at(event, 0, compacted)
     }
 
-    /// Like [`WriteTxn::import`], for a change that had this `place` in its revision, counted from
-    /// 0. A compaction may have removed the changes before it. That index is part of the hash, so
-    /// passing it makes copies equal whether they were taken before that compaction or after it.
+    /// Like [`WriteTxn::import`], for a change whose zero-based sub-revision was `place`. A
+    /// compaction in the other store may have removed the earlier changes of that revision. The
+    /// sub-revision is part of the state hash, so passing it gives an import the same hash before
+    /// and after that compaction.
     ///
     /// # Errors
     /// Returns the errors of [`WriteTxn::import`].

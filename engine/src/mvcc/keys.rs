@@ -9,7 +9,7 @@ pub struct Revision {
     pub sub: u32,
 }
 
-/// Length in bytes of a key in the history tree: the main revision as big-endian `u64`, then the
+/// Length in bytes of a key in UNDO_LOG: the main revision as big-endian `u64`, then the
 /// sub-revision as big-endian `u32`. Keys therefore sort by revision.
 pub(super) const LOG_KEY_BYTES: usize = 12;
 

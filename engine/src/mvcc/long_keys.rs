@@ -1,8 +1,8 @@
 //! Support for keys that exceed the storage engine's key length limit. They are split into chunks
 //! and stored in a trie.
 //!
-//! Such a key is cut into chunks, which form a trie in tree 7. Each tree of the store has the node with
-//! its own number as its root.
+//! Such a key is cut into chunks, which form a trie in tree 7. The long keys of the store's tree
+//! `n` are below the trie's root node `n`.
 //!
 //! | key of an entry | value |
 //! |---|---|
@@ -10,11 +10,12 @@
 //! | 2, node, a whole chunk, 0 | the node of the keys that go on after this chunk |
 //!
 //! The entries of a node are in the order of the keys below them. A scan alternates between the
-//! tree and the trie, so it needs no memory for keys that begin alike.
+//! tree and the trie, so it need not buffer keys that share a prefix.
 //!
 //! Invariants: no node is empty, and a node has a higher number than its parent.
 //!
-//! A store without long keys is read directly. The trie has no sums, so a count visits each long key.
+//! A store without long keys is read directly. The trie stores no subtree counts, so a count visits
+//! each long key.
 
 use std::borrow::Cow;
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
@@ -204,7 +205,8 @@ impl<S: Deref<Target: Read>> LongKeys<S> {
     }
 
     /// Calls `visit` for the keys below `node` that lie within `bounds`, until it returns `Break`.
-    /// Passes the total length of the key's remainder and its value, without assembling either.
+    /// Passes the length of the key's part below `node` plus the length of its value, without
+    /// assembling either.
     fn each_length(
         &self,
         node: u64,

@@ -7,9 +7,10 @@ use super::keys::Revision;
 /// Limits that a node checks before it proposes a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Maximum number of compares, and separately of operations, in a transaction (`--max-txn-ops`). It
-    /// limits both each chain of nested transactions and the total of range compares or operations that can
-    /// run.
+    /// Maximum number of compares, and separately of operations, in a transaction
+    /// (`--max-txn-ops`). The limit applies along each chain of nested transactions. It also
+    /// applies to the compares or operations on key ranges, summed over all nested transactions
+    /// that can run.
     pub max_txn_ops: usize,
 }
 
@@ -21,7 +22,8 @@ impl Default for Limits {
     }
 }
 
-/// The limits by which all members refuse the same commands. Only tests lower them.
+/// Limits on how much a command may read and return. They are fixed, so that all members refuse the
+/// same commands. Only tests lower them.
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CommandLimits {
@@ -103,14 +105,14 @@ impl CompactBudget {
         self.bytes += bytes;
     }
 
-    /// Returns how many entries may have to be removed to offset the entries and bytes that this
-    /// budget counts. Old entries can be far shorter than new ones.
+    /// Treats `self` as the amount of newly written history, and returns how many old entries
+    /// compaction may have to remove to offset it. Old entries can be far shorter than new ones.
     fn displaced(self) -> usize {
         self.entries.max(self.bytes / SHORT_ENTRY_BYTES)
     }
 
-    /// Returns whether a cleanup step must run now, while one step can still remove more than was
-    /// added.
+    /// Returns whether the newly written history that `self` counts is so large that a compaction
+    /// step must run now, while one step can still remove more than was added.
     pub(super) fn is_large(self) -> bool {
         self.displaced() >= MAX_STEP_ENTRIES / 4
     }
@@ -168,8 +170,8 @@ pub struct EventsEnd {
     pub events: usize,
 }
 
-/// How much one step of a range may read ([`super::View::range_step`]). Every step reads
-/// at least one entry, so the range comes to its end.
+/// How much one step of a range may read ([`super::View::range_step`]). Every step reads at least
+/// one entry, so the read always makes progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RangeLimits {
     /// Maximum number of keys or history entries that one step of a range read examines, including those that

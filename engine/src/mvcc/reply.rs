@@ -104,8 +104,8 @@ impl<'a> PreviousValues<'a> {
     ///
     /// The decision depends only on the keys and values before the command. So all members reach
     /// the same decision, whatever engine they run, and whether or not they build the reply. Up to
-    /// cluster version 2 it is enough that the stored bytes fit, because those releases use that
-    /// rule.
+    /// cluster version 2, a command is also accepted if its previous values fit in their stored,
+    /// compressed size, because the releases of those versions accept it.
     pub(super) fn check(
         &self,
         read: &dyn Read,
@@ -158,8 +158,8 @@ pub fn reply_bytes(command: &Command<'_>, value_bytes: usize) -> usize {
 /// Returns the size of a key and its newest value in a reply.
 type KeyBytes<'k> = dyn Fn(&[u8]) -> usize + 'k;
 
-/// Returns the largest size of a reply to `command`. Single keys count as they are stored in `read`,
-/// and other values as `value_bytes`.
+/// Estimates the largest size of a reply to `command`. A key that the command names individually
+/// counts with its size in `read`. Any other value is assumed to have `value_bytes` bytes.
 pub(super) fn likely_bytes(read: &dyn Read, command: &Command<'_>, value_bytes: usize) -> usize {
     reply_bytes_by(command, value_bytes, &|key| {
         let ranges = vec![KeyRange::One(key)];

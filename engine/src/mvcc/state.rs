@@ -12,8 +12,8 @@ use super::usage::Usage;
 use crate::backend::{Batch, Read};
 
 const FORMAT: u8 = 3;
-/// The format version of a store that has unfinished deferred range deletions. Releases that do not know
-/// them refuse it.
+/// The format version of a store that has unfinished deferred range deletions. Releases without
+/// deferred deletions refuse to open such a store.
 const FORMAT_WITH_PIECES: u8 = 4;
 const STATE_BYTES: usize = 1 + 8 + 8 + 16 + 16 + 3 * 8;
 
@@ -61,8 +61,8 @@ impl Default for MvccState {
     }
 }
 
-/// Returns a stored record as it will be once all deletion pieces (range tombstones) are written
-/// out.
+/// Returns the encoded state record as it will be once all deletion pieces (range tombstones) are
+/// written out.
 pub(super) fn without_pieces(record: &[u8]) -> Vec<u8> {
     match record {
         [FORMAT_WITH_PIECES, fields @ ..] => [&[FORMAT], fields].concat(),

@@ -114,9 +114,9 @@ pub struct Store {
 }
 
 impl Store {
-    /// Opens the store in `backend`. An empty backend becomes a new store at revision 1.
-    /// The time does not depend on the size of the store, unless an earlier release wrote it: then
-    /// it is upgraded first.
+    /// Opens the store in `backend`. An empty backend becomes a new store at revision 1. Opening
+    /// takes the same time for a store of any size, unless the store has an earlier release's
+    /// format and must be upgraded first.
     ///
     /// # Errors
     /// [`MvccError::Format`] if a newer version wrote the store, [`MvccError::HalfLoaded`], and
@@ -157,7 +157,8 @@ impl Store {
         self.newest.load_full()
     }
 
-    /// Sets how the work of later deletions is divided.
+    /// Sets how later range deletions are split into pieces, and how many pieces are written at
+    /// once instead of in the background.
     pub fn limit_deletions(&mut self, limits: DeletionLimits) {
         self.limits = limits;
     }
@@ -262,8 +263,8 @@ impl Store {
     pub fn begin(&mut self, options: BatchOptions) -> Result<WriteTxn<'_>> {
         let dated = self.state.revision;
         let batch = long_keys::begin(&*self.backend)?;
-        // On a full disk, the engine's maintenance frees nothing while the view pins an older
-        // state.
+        // Renews the view if the last batch was dropped. On a full disk, the engine's maintenance
+        // frees nothing while the view pins an older state.
         if std::mem::replace(&mut self.is_unpublished, true) {
             let view = View::new(long_keys::snapshot(&*self.backend)?, self.state);
             self.newest.store(Arc::new(view));
@@ -358,7 +359,7 @@ impl WriteTxn<'_> {
         self.writer.state.revision
     }
 
-    /// Returns the operations of the commands so far.
+    /// Returns how many operations of each kind the batch has executed so far.
     pub fn operation_counts(&self) -> OperationCounts {
         self.writer.counts
     }
@@ -371,7 +372,7 @@ impl WriteTxn<'_> {
     /// `FutureRevision` if `count` is negative, or would leave too few revisions.
     pub fn skip_revisions(&mut self, count: i64) -> Result<()> {
         let state = &mut self.writer.state;
-        // Later commands need revisions as well.
+        // Leaves half of the revision numbers for later commands.
         let limit = i64::MAX / 2;
         match state.revision.checked_add(count) {
             Some(revision) if count >= 0 && revision <= limit => state.revision = revision,

@@ -1,8 +1,8 @@
 //! How many bytes the store uses, for the quota.
 //!
-//! Members decide in the log whether a write still fits, so they must count alike, whatever
-//! engine they run. File sizes differ, and so does the time at which a member removes
-//! compacted history. So this counts entries by the length of their keys and values:
+//! Each member decides whether a write fits into the quota when it applies the write, so they must
+//! count alike, whatever engine they run. File sizes differ, and so does the time at which a member
+//! removes compacted history. So this counts entries by the length of their keys and values:
 //!
 //! - *Live* are all keys with their newest values, and the leases.
 //! - *History* is what changes leave behind: each adds an entry to UNDO_LOG, with the value that it
@@ -113,7 +113,7 @@ impl Usage {
     }
 }
 
-/// Returns the bytes of history after `change`, which replaced the live record `old`.
+/// Returns the running total of history bytes after `change`, which replaced the live record `old`.
 pub(super) fn history_after(
     history: u64,
     change: &LogEntry<'_>,
@@ -140,8 +140,8 @@ pub(super) fn growth_of_put(put: &PutRequest<'_>) -> u64 {
     entry_bytes(put.key.len(), put.value.len()) + entry_bytes(put.key.len(), 0) + leased
 }
 
-/// Returns whether the command needs space in every case. A transaction that may delete keys
-/// instead does not.
+/// Returns whether the command can add data but cannot delete any: a put, a lease grant, or a
+/// transaction with puts and without deletions in any branch.
 pub fn always_grows(command: &Command<'_>) -> bool {
     match command {
         Command::Put(_) | Command::LeaseGrant(_) => true,

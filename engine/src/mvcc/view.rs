@@ -122,9 +122,9 @@ impl View {
         self.state.has_pieces
     }
 
-    /// Returns a view for a reader that began at `revision` before it was compacted. If the history
-    /// from there on is still stored, it counts as not compacted in that view. Otherwise returns
-    /// this view. A watcher passes the revision before its first event.
+    /// Returns a view for a reader that began at `revision` before that revision was compacted. If
+    /// the history from there on is still stored, the returned view treats it as not compacted.
+    /// Otherwise returns this view. A watcher passes the revision before its first event.
     pub fn resumed(self: &Arc<Self>, revision: i64) -> Arc<Self> {
         let same = || Arc::clone(self);
         if revision >= self.state.compacted {
@@ -133,8 +133,8 @@ impl View {
         let Ok(Some(oldest)) = oldest_change(self.read()) else {
             return same();
         };
-        // A revision that is partly removed, or whose replaced records are removed, can be read but
-        // has no previous values. If the revision is complete, even the revision before it can be
+        // The oldest revision in UNDO_LOG can be read. If it is partly removed, or its replaced
+        // records are, it has no previous values. Otherwise even the revision before it can be
         // read.
         let is_whole = oldest.sub == 0 && oldest >= self.state.pruned;
         let readable = oldest.main - i64::from(is_whole);
@@ -326,8 +326,8 @@ impl View {
     /// limit.
     ///
     /// # Errors
-    /// The refusals that the command's reads meet, and those
-    /// [of the store](crate::mvcc::MvccError#errors-of-the-store).
+    /// The API errors with which the command's reads are rejected, and those [of the
+    /// store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn reply_size(&self, command: &Command<'_>, max_bytes: usize) -> Result<usize> {
         match command {
             Command::Txn(txn) => txn::reply_size(self.read(), &self.state, txn, max_bytes),
@@ -335,7 +335,8 @@ impl View {
         }
     }
 
-    /// Returns whether the reply to `txn` may have the count of a range.
+    /// Returns whether any branch of `txn` reads a key range, whose keys must be counted for the
+    /// reply.
     pub fn counts_ranges(txn: &TxnRequest<'_>) -> bool {
         !txn::counted_ranges(txn).is_empty()
     }
@@ -346,9 +347,9 @@ impl View {
         long_keys::has_any(self.read()).unwrap_or(false)
     }
 
-    /// Refuses a transaction whose ranges, in all branches, have over 100,000 long keys together.
-    /// Each reply has the count of its range. Counting is free for ordinary keys, but must visit
-    /// each long key.
+    /// Refuses a transaction whose ranges, in all branches, together have over 100,000 long keys,
+    /// which exceed the engine's key limit. The response to each range includes its number of keys.
+    /// Counting is free for ordinary keys, but must visit each long key.
     ///
     /// # Errors
     /// `TxnReadsTooMuch`, and those [of the store](crate::mvcc::MvccError#errors-of-the-store).

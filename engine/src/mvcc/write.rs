@@ -384,8 +384,8 @@ impl BatchWriter<'_> {
             let is_gone = self.batch.delete(DEAD, key)?;
             debug_assert!(is_gone, "a key is in one of LATEST and DEAD");
         }
-        // The entry is stored inline. In the value log, among long values, its removal by a
-        // compaction would cost a disk read.
+        // The undo entry is stored inline in its leaf. If it were in the value log, compaction
+        // would need a disk read to remove it.
         self.batch.put_near(UNDO_LOG, &log_key, change)?;
         Ok(logged)
     }

@@ -1,8 +1,8 @@
 //! The pace at which files are truncated.
 //!
-//! Writes wait during a truncation. A call of 1 MiB takes hardly longer than a smaller one, and
-//! larger calls return more space per second (`papers/engine.md`). So steps are small and have
-//! pauses while writes arrive, and grow while none do.
+//! Writes wait during a truncation. Truncating 1 MiB takes hardly longer than truncating less, and
+//! larger steps free more space per second (`papers/engine.md`). So steps are small and have pauses
+//! while writes arrive, and grow while none do.
 
 use std::time::{Duration, Instant};
 
@@ -72,7 +72,8 @@ mod tests {
         let idle = [(1, 1); 6].map(&mut step);
         assert_eq!(idle.map(|(mib, _)| mib), [1, 2, 4, 8, 16, 16]);
         assert!(idle.iter().all(|(mib, pauses)| *pauses == (*mib < 16)));
-        // A write appears in the log first, even while the truncation blocks the applier.
+        // Growth of the log alone resets the step size. A write appears in the log even while a
+        // truncation blocks the applier.
         assert_eq!([(1, 2), (2, 2), (3, 3)].map(step), [(1, true); 3]);
     }
 }

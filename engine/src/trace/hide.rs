@@ -1,9 +1,10 @@
 //! Obfuscates the keys in a trace, and preserves their lengths and their order.
 //!
-//! The keys form a trie. Each byte is replaced by its rank among the bytes that follow the same prefix,
-//! which keeps the length of each common prefix. But if all digits follow a prefix, a rank is the digit.
-//! So at a wide branch, the next bytes count as one id, and the ids are numbered in their order. The
-//! numbers do not show at which id a digit changes.
+//! The keys form a trie. Each byte is replaced by its rank among the bytes that follow the same
+//! prefix, which keeps the length of each common prefix. But if all ten digits occur after a
+//! prefix, the rank would reveal the digit. So if many different bytes follow a prefix (a wide
+//! branch), the next bytes count as one id, and the ids are numbered in their order. The numbers do
+//! not show at which id a digit changes.
 //!
 //! The order still shows the value of a counter without gaps. It also places each of `n` random ids to
 //! within about `1 / sqrt(n)` of their range. No mapping that keeps the order can hide that.
@@ -98,8 +99,8 @@ fn hide_branch<'k>(calls: &mut [u8], keys: &'k [Place], depth: usize) -> (&'k [P
 }
 
 /// Returns the length of the ids at `depth`: the most common number of bytes that the keys have
-/// left, up to `ID_BYTES`. Returns 1 if any key has fewer, so that only the branch with that key
-/// continues to be obfuscated byte by byte.
+/// left, up to `ID_BYTES`. Returns 1 if any key has fewer bytes left. The keys are then split by
+/// one byte, and only the group with the short key continues to be obfuscated byte by byte.
 fn id_width(calls: &[u8], keys: &[Place], depth: usize) -> usize {
     let mut counts = [0_usize; ID_BYTES + 1];
     for same in keys.chunk_by(|a, b| calls[tail(a, depth)] == calls[tail(b, depth)]) {

@@ -28,7 +28,7 @@ pub struct TraceOptions {
     pub hides_keys: bool,
 }
 
-/// Records one trace. Its failures only cause warnings.
+/// Records one trace. A failure to record is logged as a warning, and does not affect the store.
 #[derive(Default)]
 pub struct Recorder(Mutex<Stage>);
 
@@ -122,7 +122,7 @@ fn start(backend: &dyn Backend, options: &TraceOptions) -> io::Result<(Arc<Tape>
             if let Some(calls) = tape.await_end()
                 && let Err(error) = save(calls, &file, &options)
             {
-                // The store may need the space that the partial trace occupies.
+                // Empties the partly written file, because the store may need its disk space.
                 let _ = file.set_len(0);
                 warn(&options, &error);
             }

@@ -72,13 +72,14 @@ impl Tape {
         }
     }
 
-    /// Notes that the engine is about to publish a batch. Snapshots are not recorded until the
-    /// calls of that batch have been appended.
+    /// Notes that the engine is about to publish a batch. Snapshots are not recorded until
+    /// `push_batch` has appended that batch's engine calls to the trace.
     pub(super) fn begin_publication(&self) {
         lock(&self.state).publications += 1;
     }
 
-    /// Appends the calls of a batch. Also completes the publication, if one has begun.
+    /// Appends the engine calls of a batch to the trace. Snapshots are then recorded again, if
+    /// `begin_publication` had suspended that.
     pub(super) fn push_batch(&self, calls: &[u8]) {
         let state = &mut *lock(&self.state);
         state.publications = state.publications.next_multiple_of(2);

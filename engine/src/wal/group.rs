@@ -43,7 +43,8 @@ impl Group {
         self.push_any(kind, parts)
     }
 
-    /// Adds a record like [`Group::push`], but also of the log's own kinds.
+    /// Adds a record like [`Group::push`], but also accepts the record kinds that the log reserves
+    /// for itself.
     pub(super) fn push_any(&mut self, kind: u8, parts: &[&[u8]]) -> Result<u64> {
         let length = parts.iter().map(|part| part.len()).sum();
         check_size("record", length, MAX_PAYLOAD_BYTES)?;

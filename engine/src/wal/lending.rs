@@ -62,8 +62,8 @@ impl Lending {
     pub(super) fn lend(&self, segment: &mut Segment, used: u64) -> Result<(), DiskError> {
         let loan = self.loan_bytes().min(self.lendable_bytes(segment, used));
         if loan > 0 {
-            // The size is reduced first, because a failed truncation may still have shortened the
-            // file.
+            // The recorded size is reduced before the truncation, because a failed truncation may
+            // still have shortened the file.
             segment.file_bytes -= loan;
             segment.written_bytes = segment.written_bytes.min(segment.file_bytes);
             segment.file.truncate(segment.file_bytes)?;
@@ -89,8 +89,8 @@ impl Lending {
         self.retry_at = end + self.loan_bytes();
         match grow(&*next.file, self.usual_bytes) {
             Ok(bytes) => next.file_bytes = bytes,
-            // Under a disk quota, the reported free space is misleading. The failed attempt may
-            // have taken back part of the loan.
+            // Under a disk quota, growing can fail despite the reported free space. The file may
+            // have grown partly, so it is truncated again to leave the whole loan to the store.
             Err(WalError::Disk(error)) if error.is_no_space() => {
                 next.file.truncate(next.file_bytes)?;
             }

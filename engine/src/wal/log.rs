@@ -42,8 +42,9 @@ pub struct Committed {
 /// A request to remove old log segments. On a full disk, it may overtake the record groups that
 /// wait for space.
 ///
-/// The owner of a log may have to write records again before the segments with their older copies can go.
-/// On a full disk these records would wait behind groups that need the room of those very segments.
+/// The owner of a log may have to append some records again before the segments with their older
+/// copies can be removed. On a full disk, these records would otherwise queue behind groups that
+/// wait for the space of those very segments.
 #[derive(Debug)]
 pub struct EarlyRelease {
     /// The number of submitted groups that were complete when `group` was made. The release is
@@ -65,7 +66,8 @@ pub struct Wal {
     shared: Arc<SegmentList>,
     stats: Arc<WalStats>,
     pool: SegmentPool,
-    /// The disk space that the log has lent to the store. `None` if the segments begin small.
+    /// The disk space that the log has lent to the store. `None` in a growing log, whose segments
+    /// begin small and lend nothing.
     lending: Option<Lending>,
     active: Arc<Segment>,
     /// The log position of the next group commit: always the start of a block.
@@ -131,7 +133,7 @@ impl Wal {
         Self::resume(found, false, disk, dir, config, identity)
     }
 
-    /// Opens a log like [`Wal::open`], whose segments begin small.
+    /// Like [`Wal::open`], but opens a growing log: its segments begin small and double in size.
     pub(crate) fn open_growing(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -586,7 +588,8 @@ impl Drop for Wal {
     }
 }
 
-/// Recovers the log in `dir`. First creates the directory, or makes the names of its spare segments durable.
+/// Recovers the log in `dir`. First creates the directory if it is missing, and syncs it so that
+/// the names of its spare segments are durable.
 fn recover(
     disk: &dyn Disk,
     dir: &Path,

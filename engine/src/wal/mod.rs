@@ -48,11 +48,12 @@ pub use writer::{Completion, LogQueue, LogRequest, LogWriter};
 /// Options of a log.
 #[derive(Debug, Clone)]
 pub struct WalConfig {
-    /// The maximum size of a segment file, unless a group is larger. Below it, a segment has about a quarter of
-    /// the log's length, and at least 8 MiB. Those of an embedded database begin at 64 KiB.
+    /// The maximum size of a segment file, unless a group is larger. Within this limit, a segment
+    /// has about a quarter of the log's length, and at least 8 MiB. The segments of an embedded
+    /// database begin at 64 KiB.
     pub segment_bytes: u64,
-    /// How many released segments are kept to be used again. A thread that prepares segments keeps
-    /// more if the log has needed more in the last 40 seconds.
+    /// How many released segments are kept to be used again. With `prepare_in_background`, more are
+    /// kept if the log has needed more in the last 40 seconds.
     pub spare_segments: usize,
     /// Whether a thread prepares the next segment. If not, the commit that needs it does, which
     /// makes simulations repeatable.

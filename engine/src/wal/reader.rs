@@ -111,7 +111,8 @@ impl WalReader {
         )
     }
 
-    /// Returns the lowest position whose release removes a segment, or `None` if the log has only one.
+    /// Returns the lowest position up to which the log must be released to remove a segment, or
+    /// `None` if the log has only one.
     pub fn oldest_segment_end(&self) -> Option<Lsn> {
         self.shared.read().get(1).map(|second| second.base_lsn)
     }

@@ -125,8 +125,8 @@ pub(super) fn recover(
     }
     let (case, truncated_bytes) = cut_tail(last, &walk)?;
     // The last group may have been written but not synced when the process exited. From now on it
-    // counts as durable. A sync alone is not enough: after a failed sync, the kernel may show data
-    // that the disk does not have, and not write it again.
+    // counts as durable, so it is written again and synced. A sync alone is not enough: after a
+    // failed sync, the kernel may show data that the disk does not have, and not write it again.
     write_again(last, walk.last_group.max(last.base_lsn), walk.lsn)?;
     last.file.sync()?;
     let recovered = Recovered {
@@ -255,8 +255,8 @@ fn into_segments(files: Vec<SegmentFile>) -> Result<Vec<Arc<Segment>>> {
     Ok(segments)
 }
 
-/// Fails if a file without a header has a record at or after `end` in its first `bytes`. The header
-/// must then have been damaged later.
+/// Fails if a file without a header has a record at or after `end` in its first `bytes`. Records
+/// are written only after the header, so the header must then have been damaged.
 fn check_headerless(file: &Segment, end: Lsn, bytes: u64) -> Result<()> {
     let Some((offset, lsn)) = scan::find_any_record(file, end, bytes)? else {
         return Ok(());
@@ -314,7 +314,8 @@ impl<'s> LogWalk<'s> {
         Ok(0)
     }
 
-    /// Fails unless the walk has ended where `segment` begins.
+    /// Fails unless `segment` continues the records read so far, in both position and checksum
+    /// chain.
     fn enter(&mut self, segment: &Segment) -> Result<()> {
         let header_crc = read_header(&*segment.file)?.map_or(0, |header| header.prev_crc);
         if self.lsn != segment.base_lsn || self.prev_crc.is_some_and(|crc| crc != header_crc) {

@@ -178,7 +178,8 @@ pub(super) fn group_of(segment: &Segment, lsn: Lsn) -> Result<Option<Lsn>> {
     }
     let mut window = ScanWindow::new(segment).in_short_steps();
     let head = window.at(segment.offset_of(lsn), RECORD_HEADER_BYTES)?;
-    // The log writes one group at a time, so it was durable up to the start of the record's group.
+    // A record's `durable_lsn` is the start of its group, because the log writes and syncs one
+    // group at a time.
     let start = record::decode_header(head, lsn).map(|header| header.durable_lsn);
     let is_possible = |start: &Lsn| {
         (segment.base_lsn..=lsn).contains(start) && start.is_multiple_of(BLOCK_BYTES as u64)

@@ -80,8 +80,7 @@ impl SegmentFiles {
             && let Err(error) = self.disk.remove(&path)
             && !error.is_not_found()
         {
-            // The removal was tried because a half-prepared segment is useless, and its space may
-            // be needed.
+            // A half-prepared segment is useless, and occupies disk space that may be needed.
             tracing::warn!(%error, "cannot remove a half-prepared log segment");
         }
         prepared
@@ -106,8 +105,8 @@ impl SegmentFiles {
         };
         let free = self.disk.free_bytes(&self.dir);
         let length = file.len()?;
-        // A spare segment file from a longer log shrinks gradually, because freeing many blocks may
-        // stall the disk.
+        // An oversized spare, left from a time when the log was longer, is truncated gradually,
+        // because freeing many blocks may stall the disk.
         let mut most = (2 * self.suitable_bytes)
             .min(self.config.segment_bytes)
             .max(length.saturating_sub(LOG_REMOVAL_STEP_BYTES));
@@ -125,7 +124,8 @@ impl SegmentFiles {
             file.truncate(file_size(most))?;
         }
         let file_bytes = match grow(&*file, wanted.max(bytes)) {
-            // The log may have lent the rest of this file's space to the store.
+            // On a full disk, a file that is shorter than wanted is accepted. The log may have lent
+            // the rest of its space to the store.
             Err(WalError::Disk(error))
                 if error.is_no_space() && length >= bytes && is_long_enough(length, wanted) =>
             {
@@ -210,7 +210,8 @@ impl SegmentFiles {
 
     fn dispose_or_warn(&mut self, most: usize) {
         if let Err(error) = self.dispose(most) {
-            // Nothing is lost, and the next release tries again.
+            // The failure loses no data. The disposal is retried when the log next releases
+            // segments.
             tracing::warn!(%error, "cannot dispose of a released log segment yet");
         }
     }
@@ -269,7 +270,7 @@ pub(super) struct SegmentPool {
     next: NextSegment,
     /// The position that the log must reach before a failed preallocation of the next segment is retried.
     retry_at: Lsn,
-    /// The length of the log just before its last release, in bytes.
+    /// The length of the log in bytes just before it last released segments.
     pub(super) released_at_bytes: u64,
     stats: Arc<WalStats>,
     config: WalConfig,
@@ -477,7 +478,7 @@ impl Drop for SegmentPool {
 /// The recent peak number of segments in the log. The log will probably need as many again.
 #[derive(Default)]
 struct Demand {
-    /// The number of segments in the log, less their number at the open.
+    /// The number of segments in the log, minus their number when the log was opened.
     segments: i64,
     /// The values of `segments` just before the recent releases, with their times.
     peaks: VecDeque<(Instant, i64)>,

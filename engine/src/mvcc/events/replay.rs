@@ -21,8 +21,9 @@ use crate::mvcc::record::ChangeKind;
 use crate::mvcc::view::View;
 
 impl View {
-    /// Calls `visit` for the events of `range` from `from` on, in order. If it breaks, the replay
-    /// ends before that event. Events of the compacted revision itself have no previous value.
+    /// Calls `visit` for the events of `range` from `from` on, in order. If `visit` returns
+    /// `Break`, the replay stops before that event. Events of the compacted revision itself have no
+    /// previous value.
     ///
     /// # Errors
     /// `Compacted` if `from` is below [`View::compacted`], and those
@@ -74,7 +75,8 @@ impl View {
                 if !range.contains(change.key) {
                     return Ok(ControlFlow::Continue(()));
                 }
-                // The compaction removes the previous values of the compacted revision.
+                // Events at the compacted revision get no previous value, because compaction
+                // removes those values.
                 let replaced = if prev_kv && revision.main > state.compacted {
                     change
                         .replaced()

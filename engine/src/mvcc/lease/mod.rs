@@ -74,7 +74,7 @@ pub(super) fn accepts(read: &dyn Read, id: i64, key: &[u8]) -> Result<bool> {
     }
 }
 
-/// Whether a put created the lease for its key.
+/// Whether the lease belongs to a single key, because a v2 put with a TTL created it.
 pub(super) fn belongs_to_key(read: &dyn Read, id: i64) -> Result<bool> {
     Ok(stored_ttl(read, id)?.is_some_and(|ttl| ttl < ENDED))
 }

@@ -147,7 +147,7 @@ enum RangePhase {
     Collecting(Sorter),
     /// Sorted keys are visited. The number is their total memory in bytes.
     Sorted(std::vec::IntoIter<KeyValue>, usize),
-    /// All keys in the range are counted.
+    /// The keys of the whole range are being counted, for the response's `count`.
     Counting(Count),
 }
 
@@ -195,8 +195,8 @@ impl RangeCursor {
                     let direction = *direction;
                     if self.keys(read, at, request, direction, budget, on_break, visit)? {
                         if at == ReadAt::Latest && self.count.is_none() {
-                            // Counting is cheap now, but not once this state is no longer
-                            // the newest.
+                            // Counts the range before pausing. That is cheap at the newest
+                            // revision, but a later step may have to count at an old one.
                             self.count = Some(count(read, at, range)?);
                         }
                         return Ok(None);

@@ -205,7 +205,7 @@ impl<W: Write> SnapshotFileWriter<W> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SnapshotFact<'a> {
-    /// The time of some revisions. These facts come in the order of their revisions.
+    /// The timestamp of a run of revisions. These items come in revision order.
     Time {
         /// The first of a run of revisions that share one timestamp. The run ends where the snapshot's next
         /// `Time` item begins.
@@ -342,7 +342,7 @@ impl<R: Read> SnapshotFileReader<R> {
     }
 
     /// Returns the newest revision that the snapshot's source member had written by the end of the
-    /// second `time`. That is at least the one that an incremental snapshot continues.
+    /// second `time`. For an incremental snapshot, the result is at least the revision of its base.
     ///
     /// # Errors
     /// [`SnapshotFileError`] if the file is damaged or unreadable.
@@ -418,7 +418,8 @@ impl<R: Read + Seek> SnapshotFileReader<R> {
                 .and_then(|first| check.accept(&first, &mut |_, _, _| Ok(())))
                 .map_err(|source| SnapshotFileError::of_chunk(offset, source))?;
         }
-        // Earlier releases wrote a shorter last chunk.
+        // Searches the end of the file for the last chunk. Its offset is not fixed, because earlier
+        // releases wrote a shorter one.
         let longest = (BODY_AT + 8 * ORDER.len()) as u64;
         let offset = self.length.saturating_sub(longest).max(self.offset);
         let sought = self.input.seek(SeekFrom::Start(offset));

@@ -8,8 +8,9 @@
 //! | TIMES | the marks after the base |
 //! | LEASES, META | all, because they have no history |
 //!
-//! The receiver writes the changes again, instead of copying stored records. Their depths and
-//! anchors differ between members, and the files of a chain may come from any member.
+//! The receiver writes the changes again, instead of copying stored records. The records' depths
+//! and anchors (skip pointers) differ between members, and the files of a chain may come from any
+//! member.
 //!
 //! Invariant: an increment is made from, and loaded into, only a store that has the state hash of
 //! the base at the base's revision.
@@ -154,9 +155,9 @@ impl SnapshotSource {
     /// are used.
     ///
     /// # Errors
-    /// `Compacted` if some of the changes are gone, `FutureRevision` if `view` is older,
-    /// `ClusterIdMismatch` if it had other keys at that revision, and those
-    /// [of the store](crate::mvcc::MvccError#errors-of-the-store).
+    /// `Compacted` if some of the changes are compacted, `FutureRevision` if `view` is behind
+    /// `older`, `ClusterIdMismatch` if `view` has a different hash at the revision of `older`, and
+    /// those [of the store](crate::mvcc::MvccError#errors-of-the-store).
     pub fn since(view: Arc<View>, older: &SnapshotInfo) -> Result<Self> {
         let SnapshotInfo { revision, hash, .. } = *older;
         if revision < 1 || view.hash_at(revision)? != hash {
@@ -286,8 +287,8 @@ impl IncrementSink {
         let info = self.check.finish()?;
         let mut txn = self.store.begin(BatchOptions::default())?;
         if self.until == Some(txn.revision()) {
-            // These leases were granted and revoked within the increment, so no file records their
-            // time to live.
+            // Recreates the missing leases that keys are attached to, with a fixed time to live.
+            // They were granted and revoked within the increment, so no file records the real one.
             for id in txn.missing_leases()? {
                 txn.writer.grant_lease(&LeaseGrantRequest { id, ttl: 60 })?;
             }

@@ -359,7 +359,7 @@ impl SnapshotSink {
         }
         if !check.is_complete {
             // The saved progress has no field for the size totals of a format upgrade. So after a
-            // crash, loading an old snapshot starts over.
+            // crash, loading a snapshot of the old format starts over.
             let progress = if upgrade.is_on() {
                 Vec::new()
             } else {

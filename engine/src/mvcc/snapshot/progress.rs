@@ -25,7 +25,7 @@ impl SnapshotPosition {
         }
     }
 
-    /// Reads one encoding.
+    /// Decodes one position from `reader`.
     ///
     /// # Errors
     /// Fails if the bytes end too early.

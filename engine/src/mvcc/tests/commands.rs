@@ -27,7 +27,7 @@ const VALUES: [&[u8]; 6] = [b"", b"1", b"two", b"3", &[b'x'; 300], &[b'y'; 5000]
 #[derive(Debug, Clone)]
 pub(super) enum Step {
     Command(Command<'static>),
-    /// Compact this many sixteenths of the way through the revisions that are kept.
+    /// Compact this many sixteenths of the revisions that are not compacted yet.
     Compact(i64),
     /// Remove this many entries of compacted history.
     Remove(usize),

@@ -126,7 +126,7 @@ fn deleting_all_keys_and_compacting_frees_their_space() {
     assert_eq!(bench.events_from(102, true).unwrap().len(), 100);
 }
 
-/// Only the events of the deletion stay, in well filled pages.
+/// After the compaction, the store holds only the deletion's events, in densely filled pages.
 #[test]
 fn compacting_at_a_mass_deletion_frees_the_pages_of_its_values() {
     const KEYS: u64 = 3_000;

@@ -194,7 +194,8 @@ fn apply_to_both(plain: &mut Bench, late: &mut Bench, random: &mut Random) {
     }
 }
 
-/// Returns the number of states that had deletion pieces (range tombstones).
+/// Applies random batches to a store that defers deletions and to one that does not, and compares
+/// their trees. Returns the number of states that had deletion pieces (range tombstones).
 fn compare(mut engine: Engine, seed: u64) -> usize {
     println!("seed {seed}");
     let random = &mut Random::new(seed);

@@ -28,7 +28,7 @@ fn info(file: &[u8]) -> SnapshotInfo {
     reader(file).outline().unwrap().info().unwrap()
 }
 
-/// Returns a snapshot file, which is incremental if there is an older one.
+/// Returns a snapshot file. It is incremental if the file `older` is given as its base.
 fn save(bench: &Bench, older: Option<&[u8]>, chunk_bytes: usize) -> Result<Vec<u8>, MvccError> {
     let mut source = match older {
         Some(older) => SnapshotSource::since(bench.view(), &info(older))?,
@@ -283,7 +283,7 @@ fn every_flipped_bit_and_every_truncation_of_an_incremental_snapshot_is_detected
     }
 }
 
-/// Damage is found even if the checksums are correct.
+/// The checksums are repaired after each mutation, so that the checks behind them are reached.
 #[test]
 fn loading_a_mutated_incremental_snapshot_never_panics() {
     let file = fuzz::seed_increment();
@@ -336,7 +336,7 @@ const GOLDEN: &[&str] = &[
     "3da47b4c342412a9033dfba3e68cae699791f5acc6468b16b2d423c42ffb0fbe",
     "9300000000000000a5000000000000000000000000000000",
     "000908726166742f617574680300000000000000",
-    // The counts.
+    // The last chunk, with the number of entries in each tree.
     "45000000f819a3d0030000000000000002",
     "0000000000000000000000000000000002000000000000000100000000000000",
     "000000000000000001000000000000000200000000000000",

@@ -47,8 +47,8 @@ impl Model {
         self.states.len() as i64 - 1
     }
 
-    /// Returns the bytes in use: each entry that a key, a lease or a change needs has 40 bytes
-    /// besides its key and value.
+    /// Returns the bytes in use: each tree entry for a key, a lease or a change counts 40 bytes of
+    /// overhead besides its key and value.
     pub(super) fn bytes_in_use(&self) -> u64 {
         let keys = self.states.last().into_iter().flat_map(Map::values);
         let live = keys.map(|kv| {

@@ -90,7 +90,7 @@ fn a_v2_directory_expires_with_its_content_in_one_revision() {
 }
 
 #[test]
-fn a_directory_that_expires_after_a_large_lease_is_deleted_with_its_content() {
+fn a_v2_directory_that_expires_together_with_a_large_lease_is_deleted_with_its_content() {
     let mut bench = Bench::new();
     let grant = LeaseGrantRequest { id: 7, ttl: 60 };
     bench.done(&Command::LeaseGrant(grant));

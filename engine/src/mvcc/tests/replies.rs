@@ -28,7 +28,8 @@ fn delete_all(prev_kv: bool) -> DeleteRangeRequest<'static> {
     }
 }
 
-/// Deletes in two parts, with a put between them that requests its previous value.
+/// Returns a transaction of two range deletions with a put between them. All three request their
+/// previous values.
 fn in_pieces() -> TxnRequest<'static> {
     let part = |key, range_end| {
         RequestOp::DeleteRange(DeleteRangeRequest {

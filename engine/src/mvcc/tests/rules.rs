@@ -69,7 +69,8 @@ fn an_empty_key_is_refused() {
 #[test]
 fn a_trie_entry_of_a_long_key_is_not_mistaken_for_a_range_deleted_record() {
     let mut bench = Bench::new();
-    // The last chunk is in trie node 8, and looks like revision 8 and another key.
+    // The last chunk of this long key is stored in trie node 8. Its entry then looks like a record
+    // of "other key" that a range deletion removed at revision 8.
     let key = [&[b'k'; 1918][..], &[0xff; 4], b"other key"].concat();
     let long = PutRequest {
         key: &key,

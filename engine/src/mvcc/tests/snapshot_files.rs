@@ -122,7 +122,7 @@ pub(super) fn mutated(file: &[u8], random: &mut Random) -> Vec<u8> {
     changed
 }
 
-/// Damage is found even if the checksums are correct.
+/// Each mutated file is also loaded with repaired checksums, to reach the checks behind them.
 #[test]
 fn loading_a_mutated_snapshot_file_never_panics() {
     let file = fuzz::seed();

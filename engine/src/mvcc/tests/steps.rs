@@ -128,7 +128,7 @@ fn a_range_read_in_steps_returns_the_state_as_of_its_first_step() {
             };
             let expected = bench.range(&request).unwrap();
             let (answer, steps) = stepped(&request, 7, 12, |step| {
-                // A different change each time, inside or outside of the range.
+                // Changes another key before each later step, inside or outside of the range.
                 let name = format!("k{:03}", step * 37 % 600);
                 match step {
                     0 => {}

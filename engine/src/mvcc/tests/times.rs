@@ -1,4 +1,5 @@
-//! The times of revisions, the versions of a key, and history that readers keep.
+//! The times of revisions, the versions of a key, and compacted history that is kept for reads in
+//! progress.
 
 use std::ops::ControlFlow;
 use std::time::Instant;
@@ -124,7 +125,7 @@ fn times_of_readable_revisions_survive_compaction_snapshots_and_restarts() {
     copy(bench.view(), target.clone(), 100).unwrap();
     let mut copied = Bench::on(target);
     assert_eq!(copied.revisions_at(1099, 1102), expected);
-    // A clock that is behind the copied timestamps adds no timestamp.
+    // A write stores no timestamp if the member's clock is behind the copied timestamps.
     copied.put_at(1150, &["a"]);
     assert_eq!(left(&copied), 50);
     copied.put_at(1300, &["a"]);

@@ -261,7 +261,8 @@ fn the_limit_on_operations_is_not_enforced_when_a_txn_is_applied() {
     assert_eq!(bench.view().count(super::ALL, 0).unwrap(), 200);
 }
 
-/// Returns a store with 5,000 keys. 200 visits to each use up the budget of a transaction.
+/// Returns a store with 5,000 keys. Scanning all of them 200 times uses up a transaction's read
+/// budget.
 fn with_many_keys() -> Bench {
     let mut bench = Bench::new();
     let keys: Vec<String> = (0..5000).map(|number| format!("k{number:04}")).collect();

@@ -122,7 +122,7 @@ fn quota_compaction_keeps_half_the_free_quota_as_history_even_if_removal_lags() 
     }
     compactions.dedup_by_key(|(compacted, _)| *compacted);
     assert_eq!(compactions, [(-1, 2), (4, 34), (7, 37), (10, 40), (13, 43)]);
-    // Readers may keep compacted history, as far as it is stored.
+    // `oldest_within` also returns compacted revisions, unless their history is already removed.
     let oldest = |bench: &Bench, from, bytes| bench.view().oldest_within(from, bytes).unwrap();
     assert_eq!(oldest(&lazy, 1, u64::MAX), 1);
     assert_eq!(oldest(&lazy, 1, 3500), 8);

@@ -8,10 +8,10 @@
 //! | the first of some revisions whose time is unknown | the second of the mark before, negated, or 0 |
 //!
 //! Invariants:
-//! - Seconds never fall from one mark to the next, whatever their sign.
+//! - The absolute value of the second never decreases from one mark to the next.
 //! - Members may have different marks. No decision that they must agree on may depend on them.
-//! - A compaction removes the marks below the newest one that is not above its revision. So the
-//!   time of every revision that can be read stays known.
+//! - A compaction keeps the newest mark at or below the compacted revision, and removes the older
+//!   marks. So the time of every revision that can be read stays known.
 
 mod dating;
 mod reads;

@@ -207,8 +207,8 @@ fn check(
                     check_put_after_deletion(read, put)?;
                 }
             }
-            // A transaction may put a key that it has deleted only if the range was open: see
-            // `validate`.
+            // A transaction may put a key that it has deleted only if the deleted range has no
+            // upper bound: see `validate`.
             RequestOp::DeleteRange(delete) if delete.range_end == b"\0" => {
                 let first = cleared_from.unwrap_or(delete.key);
                 cleared_from = Some(first.min(delete.key));
@@ -238,7 +238,7 @@ fn check(
     })
 }
 
-/// Returns the ranges of several keys that `txn` reads in any of its branches.
+/// Returns the key ranges that `txn` reads in any of its branches, except for single-key reads.
 pub(super) fn counted_ranges<'a>(txn: &TxnRequest<'a>) -> Vec<KeyRange<'a>> {
     let mut ranges = Vec::new();
     for op in txn.success.iter().chain(&txn.failure) {

@@ -1,9 +1,10 @@
 //! A dry run that determines, before the first write, whether the ranges of a transaction can be
 //! answered in full.
 //!
-//! Each range is read in the state before the transaction, without copying its keys. The writes that
-//! come before it can only add their own keys, or let as many others move up within its limit as they
-//! delete or change. So the result is an upper bound.
+//! Each range is read in the state before the transaction, without copying its keys. An earlier
+//! write of the transaction can enlarge the range's result in only two ways: it adds its own key,
+//! or each key that it deletes or changes makes room for one more key within the range's `limit`.
+//! The dry run allows for both, so its result is an upper bound.
 //!
 //! Invariant: all members reach the same decision, whether or not they build the reply.
 

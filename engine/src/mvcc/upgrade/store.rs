@@ -33,7 +33,7 @@ const STEP_BYTES: usize = 4 << 20;
 /// Number of batches of a format upgrade between two checkpoints, which free the pages of the old entries.
 const STEPS_PER_CHECKPOINT: u64 = 16;
 
-/// A store of format 1, and the entries of UNDO_LOG that are upgraded already.
+/// The progress of upgrading a store of format 1: its state, and how far UNDO_LOG is rewritten.
 #[derive(Debug, PartialEq, Eq)]
 struct Progress {
     upgrade: Upgrade,

@@ -174,8 +174,8 @@ fn a_second_power_loss_during_recovery_loses_nothing() {
     }
 }
 
-/// Commits random groups, at most `most`, until the process dies. Returns all records of the log
-/// that were acknowledged.
+/// Commits up to `most` random groups, and stops early if the simulated process is killed. Returns
+/// all records of the log that were acknowledged.
 fn live(disk: &SimDisk, rng: &mut Rng, most: u64) -> Vec<Record> {
     let (mut wal, _, mut records) = match open(disk) {
         Err(_) if disk.fault_count() > 0 => return Vec::new(),

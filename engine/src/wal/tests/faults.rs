@@ -208,7 +208,7 @@ fn a_full_disk_rejects_the_group_and_the_log_resumes_when_space_is_free() {
 }
 
 #[test]
-fn a_log_resumes_once_it_can_open_its_next_segment() {
+fn a_log_out_of_file_descriptors_resumes_once_it_can_open_its_next_segment() {
     for errno in [libc::EMFILE, libc::ENFILE] {
         let disk = SimDisk::new();
         let (mut wal, ..) = open(&disk).unwrap();

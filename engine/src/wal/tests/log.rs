@@ -198,7 +198,8 @@ fn a_busy_log_keeps_released_segments_as_spares_and_each_close_deletes_a_few() {
     };
     let end = fill(&mut wal, 20);
     wal.release(end);
-    // The pool thread works in order, so it sees the release before it prepares the second segment.
+    // Filling two more segments waits for the release: the pool thread works in order, so it
+    // handles the release before it prepares the second one.
     fill(&mut wal, 2);
     let before = files("spare");
     assert!(before > 10);
