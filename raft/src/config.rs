@@ -31,8 +31,9 @@ pub struct Joining {
 /// answers.
 pub type CheckOthers = Arc<dyn Fn(u64, Vec<Member>) -> Result<(), String> + Send + Sync>;
 
-/// A callback that fails if another member has already run together with this restored member. Its
-/// arguments are the cluster id, this member's id and the other members.
+/// A callback that fails if another member has already been in contact with this member, which was
+/// just restored from a backup. Its arguments are the cluster id, this member's id and the other
+/// members.
 pub type CheckRestored = Arc<dyn Fn(u64, u64, Vec<Member>) -> Result<(), String> + Send + Sync>;
 
 /// The settings of a node. The defaults are etcd's, where etcd has the same setting.

@@ -11,7 +11,7 @@ use super::segment::Segment;
 use super::types::Lsn;
 use crate::tuning::{LOG_GROUP_MEAN_DIVISOR, LOG_LONG_GROUP_BYTES, LOG_ZEROING_STEP_BYTES};
 
-/// The size of recent record groups, and the end of the zeroes.
+/// The size of recent record groups, and how far the log has been zero-filled.
 #[derive(Debug, Default)]
 pub(super) struct Zeroing {
     /// The moving average of the bytes per group commit, multiplied by [`LOG_GROUP_MEAN_DIVISOR`].

@@ -1,5 +1,5 @@
-//! Sorted bulk load: appended entries are stored in full pages, whatever the tree held before,
-//! and a power loss at any point leaves a checkpoint.
+//! Sorted bulk load: appended entries are stored in full pages, whatever the tree held before, and
+//! after a power loss at any point the store recovers to a checkpoint.
 
 use std::collections::BTreeMap;
 

@@ -88,8 +88,8 @@ impl Cold {
         (resident.count(), pages)
     }
 
-    /// Like [`Cold::resident`], with the store open. Returns `None` if the file system keeps
-    /// all pages in memory, so that there is nothing to test.
+    /// Like [`Cold::resident`], but returns `None` if the eviction has failed because the file
+    /// system keeps all pages in memory. There is nothing to test then.
     fn evicted(&self) -> Option<(usize, usize)> {
         let (resident, pages) = self.resident();
         if resident > pages / 2 {
@@ -152,8 +152,8 @@ fn a_cold_store_requests_a_checkpoint_before_dirty_pages_cause_memory_pressure()
                     .put(TREE, &key(number), &value(number, round))
                     .unwrap();
             }
-            // These values add up to 45 MiB of dirty pages. The values above do not add up, because
-            // each round replaces them.
+            // Each round puts a new key here, for 45 MiB of dirty pages in total. The dirty pages
+            // of the puts above do not accumulate, because each round overwrites the same keys.
             batch.put(TreeId(1), &[round], &vec![0; 3 << 19]).unwrap();
             batch.publish(applied(u64::from(round) + 1)).unwrap();
         }

@@ -206,7 +206,8 @@ fn a_meta_page_corrupted_while_the_store_is_open_is_found_and_named() {
         let at = page * PAGE_BYTES + random.below(PAGE_BYTES);
         disk.corrupt(path(), at as u64, 1 << random.below(8))
             .expect("flipped");
-        // The other meta page is not used any more, and the next checkpoint overwrites it.
+        // The check may pass, because one of the two meta pages is not in use. The next checkpoint
+        // overwrites that page.
         if let Err(error) = store.check() {
             assert!(
                 error
@@ -279,7 +280,8 @@ fn a_foreign_file_is_reported_as_foreign_and_a_truncated_one_as_damaged() {
     assert!(error.to_string().contains("its file only 20"), "{error}");
 }
 
-/// The other meta page is valid, but older: using it would lose the newer checkpoint.
+/// Only one meta page has the newer format version. Falling back to the other one, which is valid
+/// but older, would lose the newer checkpoint.
 #[test]
 fn a_checkpoint_of_a_newer_version_is_refused_and_left_alone() {
     for newer in 0..2 {

@@ -80,7 +80,7 @@ fn with_a_slow_writer_checkpoint_steps_are_short_and_have_pauses() {
 }
 
 #[test]
-fn checkpoint_steps_outrun_a_fast_writer() {
+fn checkpoint_steps_get_longer_to_keep_ahead_of_a_fast_writer() {
     let steps = steps_beside_a_writer(2 * MIB);
     assert!(steps[0].0 == MIB && steps[1].0 >= 4 * MIB, "{steps:?}");
 }

@@ -239,8 +239,8 @@ fn a_long_lived_snapshot_does_not_make_the_file_keep_growing() {
     verify(&*first);
     verify(&*second.expect("a snapshot"));
     verify(&*store.snapshot().expect("a snapshot"));
-    // There are two held states, the newest one, the copies of a batch, and the pages of two
-    // checkpoints, some of them shared: far from a hundred states.
+    // The file holds two pinned states, the newest state, one batch's page copies, and two
+    // checkpoints. Some of these share pages. That is far less than the hundred states written.
     let file = store.stats().file_bytes;
     assert!(file < 10 * used, "{file} bytes for {used} in use");
     drop(first);

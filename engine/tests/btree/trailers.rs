@@ -98,8 +98,8 @@ fn a_read_verifies_only_the_pages_of_its_value() {
     let store = open(&disk).unwrap();
     assert_eq!(unreadable(&store, 5..8), []);
     assert_eq!(store.damage().places, 0);
-    // Values 4 and 8 are unreadable, because they lie only partly in the page that was already
-    // verified.
+    // Values 4 and 8 are unreadable, because they extend from the one intact page into a damaged
+    // one.
     assert_eq!(unreadable(&store, 4..9), [4, 8]);
 }
 
@@ -175,7 +175,7 @@ fn a_value_segment_omits_its_trailer_if_that_makes_room_for_another_value() {
 
 #[test]
 fn reads_verify_whole_value_segments_when_many_writes_are_expected() {
-    // The store has 4 value segments.
+    // The threshold is more than 4 expected writes per value segment, and the store has 4 segments.
     for (writes, places) in [(16, 0), (17, 1)] {
         let store = open_damaged(&build(200));
         store.expect_writes(writes);
@@ -189,7 +189,8 @@ fn reads_verify_whole_value_segments_when_many_writes_are_expected() {
 fn a_trailer_covers_values_written_in_many_batches_and_across_a_reopen() {
     let disk = build(20);
     let store = open(&disk).unwrap();
-    // The last batch writes the segment's checksum trailer without any values before it.
+    // The value of the last batch does not fit into the first segment, so that batch adds only the
+    // checksum trailer to it.
     for number in 20..=FULL {
         write(&store, |batch| put(batch, number..number + 1));
     }

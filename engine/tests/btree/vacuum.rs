@@ -208,8 +208,8 @@ fn batches_continue_while_the_file_is_truncated() {
     test.copy().verify();
 }
 
-/// Returns a store that was asked for a second vacuum during the last step of a pass of the first. The request
-/// arrived while the step wrote the values that it moved.
+/// Returns a store in which a second vacuum was requested while the first was running. The request
+/// arrived during the last step of a pass, while that step wrote the values that it moved.
 fn interrupted_vacuum() -> Test {
     let mut disk = HookedDisk::new(new_disk(false), "store");
     let to_interrupt: Arc<Mutex<Option<Btree>>> = Arc::default();
@@ -274,7 +274,7 @@ fn put_values(test: &mut Test, prefix: u8, count: u16, bytes: usize) {
     });
 }
 
-/// Deletes the keys of [`put_values`] that begin with `prefix` and whose number is `chosen`.
+/// Deletes the keys of [`put_values`] that begin with `prefix` and whose number `is_chosen`.
 fn delete_values(test: &mut Test, prefix: u8, is_chosen: impl Fn(u8) -> bool) {
     test.batch(|batch, model| {
         let is_chosen = |key: &Vec<u8>, _: &mut _| key[0] == prefix && is_chosen(key[2]);
@@ -346,8 +346,8 @@ fn a_vacuum_packs_sparse_leaves_about_as_densely_as_a_bulk_load() {
     }
 }
 
-/// Returns a store with 3 of 10 `keys`, whose groups of 8 share all but their last byte. Its branches have few
-/// children.
+/// Returns a store in which `keys` long keys were put, and 7 of every 10 deleted again. Each group
+/// of 8 keys differs only in the last byte, so the branches have few children.
 fn long_keys(keys: u32) -> Test {
     let mut test = Test::new(0, 0, |_| true);
     let key = |number: u32| [&(number / 8).to_be_bytes().repeat(125)[..], &[number as u8]].concat();
@@ -426,7 +426,7 @@ fn a_vacuum_writes_no_leaf_that_is_packed_already() {
 }
 
 #[test]
-fn on_a_full_disk_packing_resumes_after_checkpoints_unless_they_free_nothing() {
+fn a_vacuum_on_a_full_disk_packs_the_leaves_only_if_checkpoints_can_free_pages() {
     for is_held in [false, true] {
         let mut test = Test::new(0, 0, |_| true);
         put_values(&mut test, 1, u16::MAX, 60);

@@ -125,7 +125,7 @@ fn the_bytes_in_flight_are_bounded() {
 }
 
 #[test]
-fn a_batch_above_the_limit_of_the_log_does_not_block_the_next_one() {
+fn a_batch_larger_than_max_log_bytes_does_not_block_the_next_batch() {
     let options = Options {
         checkpoint_log_bytes: 64 << 10,
         max_log_bytes: 64 << 10,

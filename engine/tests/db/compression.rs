@@ -165,7 +165,8 @@ fn every_write_method_compresses_its_values() {
     }
 }
 
-/// Release 0.3.0 wrote an empty mark if it was asked for compression, and stored all values as they were.
+/// With compression enabled, release 0.3.0 wrote only an empty marker entry (`MARK`), and stored
+/// all values uncompressed.
 #[test]
 fn values_written_before_compression_was_enabled_are_never_decompressed() {
     let folder = tempfile::tempdir().unwrap();
@@ -365,7 +366,8 @@ fn a_deletion_after_a_restart_does_not_compress_the_deleted_values_again() {
             let stats = db.value_stats();
             assert_eq!((stats.deltas, stats.base_bytes), (0, base_bytes));
             db.vacuum().unwrap();
-            // A sweep would remove the bases of values that were stored uncompressed.
+            // The vacuum sweeps the bases. They survive only if the deleted values are still stored
+            // as deltas in the history.
             assert!(db.value_stats().base_bytes == base_bytes && base_bytes > 0);
             let old = db.iter(.., revision);
             assert!(

@@ -123,7 +123,7 @@ fn a_store_reopened_for_each_put_grows_in_proportion_to_its_data() {
         kv_on(&disk).unwrap().stats().file_bytes
     };
     assert!(file_bytes_after(100, |number| number, &[1; 100]) <= 1 << 20);
-    // Each fourth value stays, so that no segment empties by itself.
+    // Every fourth value is never overwritten, so only garbage collection can free a value segment.
     let mostly_the_same = |number| if number % 4 == 0 { number } else { 1 };
     let file_bytes = file_bytes_after(600, mostly_the_same, &[1; 16_000]);
     assert!(file_bytes < 8 << 20, "{file_bytes} bytes for 2.4 MB");

@@ -74,7 +74,8 @@ fn a_deletion_is_not_blocked_by_a_put_that_waits_for_disk_space() {
             assert!(ends(&pending, 60), "{key_bytes}, {count}: {:?}", db.stats());
             pending.wait().unwrap()
         };
-        // If the machine is only slow, the test continues with a disk that is less full.
+        // Submits puts until one waits for a second, which normally means that the disk is full. If
+        // the machine was only slow, the test continues with a disk that is less full.
         let mut puts = (0..)
             .step_by(count)
             .map(|first| db.submit(&batch(first)).unwrap());
@@ -104,7 +105,7 @@ fn a_vacuum_and_a_close_do_not_hang_on_a_full_disk() {
 }
 
 #[test]
-fn a_vacuum_returns_the_space_of_the_compaction_before_it() {
+fn a_vacuum_right_after_a_compaction_reclaims_the_space_of_the_compacted_history() {
     let db = db_on(&SimDisk::new()).unwrap();
     db.write(&puts(0..7000, 12)).unwrap();
     db.write(&puts(0..7000, 12)).unwrap();

@@ -124,8 +124,8 @@ fn a_power_loss_in_a_bulk_load_keeps_a_prefix_and_all_acknowledged_batches() {
         batches.push(disk.op_count());
     };
     put(&kv);
-    // One load would not be split into parts this small, so each part is a separate load that ends
-    // with a checkpoint.
+    // The store would not split a single load into parts this small, so the test loads each part
+    // separately. Each load ends with a checkpoint.
     let mut loads = Vec::new();
     for first in (0..ENTRIES).step_by(PART as usize) {
         let mut number = first;

@@ -56,7 +56,7 @@ fn a_closed_store_has_nothing_to_replay() {
     assert!(start > 4096, "the log was let go up to the checkpoint");
     assert!(start < end);
     assert_eq!(value(&db, &[199]), Some(vec![199; 300]));
-    // The second open finds the last batch in the log although it applies none.
+    // The second reopen replays nothing, but must still find the last batch in the log.
     db.close().unwrap();
     let db = db_on(&disk).unwrap();
     db.put(b"more", b"1").unwrap();
@@ -176,7 +176,8 @@ fn a_vacuum_gives_space_back_and_loses_nothing() {
     let gone = KeyRange::Between(b"", &kept);
     assert_eq!(db.delete_range(gone).unwrap().deleted, 19_000);
     kv.delete_range(gone).unwrap();
-    // The changes of the compaction revision are kept, so that revision must not be the deletion.
+    // A compaction keeps the changes made at its own revision, so this put creates a revision after
+    // the deletion to compact to.
     db.put(&kept, b"last").unwrap();
     db.compact(db.revision()).unwrap();
     while db.view().compaction_pending() {

@@ -77,8 +77,8 @@ fn writers_wait_for_a_checkpoint_that_takes_long() {
     db.check().unwrap();
 }
 
-/// Writes during a checkpoint do not request another one for the log that the running one
-/// already covers.
+/// The part of the log that a running checkpoint covers must not count towards the threshold for
+/// the next checkpoint.
 #[test]
 fn writes_during_a_checkpoint_do_not_trigger_a_redundant_second_checkpoint() {
     const BLOCK: u64 = 4096;

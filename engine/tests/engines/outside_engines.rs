@@ -193,7 +193,7 @@ fn an_engine_reopens_at_or_after_its_last_checkpoint() -> Result<()> {
     Ok(())
 }
 
-/// A checkpoint includes batches without a new log entry, which maintenance makes.
+/// Background maintenance publishes batches that do not advance the applied log index.
 #[test]
 fn a_checkpoint_includes_batches_without_a_new_log_entry() -> Result<()> {
     for (name, open) in ENGINES {

@@ -37,7 +37,8 @@ pub(crate) struct State<const FLAW: u8> {
 }
 
 impl<const FLAW: u8> State<FLAW> {
-    /// Adds the changes in `bytes`, which follow the end of the log.
+    /// Adds the changes in `bytes` to the in-memory index. In the file, they follow the end of the
+    /// log.
     fn index(&mut self, mut bytes: &[u8]) -> Option<()> {
         let values = Arc::make_mut(&mut self.values);
         self.end += bytes.len() as u64;

@@ -135,7 +135,7 @@ fn a_log_works_on_disks_with_large_sectors() {
         return;
     };
     write_blocks(&disk.root().join("asked"));
-    // Older kernels do not report the alignment of direct I/O.
+    // Simulates an older kernel, which does not report the alignment of direct I/O.
     thread::scope(|scope| {
         scope.spawn(|| {
             forbid::forbid(libc::SYS_statx, libc::ENOSYS);

@@ -43,7 +43,7 @@ fn the_reported_free_space_includes_the_blocks_reserved_for_root() {
 
 #[test]
 #[ignore = "needs root and loop devices"]
-fn root_can_delete_after_it_has_filled_an_ext4() {
+fn a_store_run_by_root_can_delete_keys_after_using_up_the_reserved_blocks_of_ext4() {
     let Some(disk) = LoopDisk::mount_sized("ext4", &["-b", "4096"], 512, 1000 * MIB) else {
         return;
     };

@@ -5,9 +5,9 @@
 //! Memory and sizes are asserted. Times are printed and asserted with a wide margin, because
 //! machines differ.
 //!
-//! For larger runs, use a release build with `VARVE_TEST_KEYS=10000000` for the first test,
-//! `VARVE_TEST_SECONDS=600` for the second, and `VARVE_TEST_OVERWRITE_SECONDS=3600` for its
-//! promised pace.
+//! For larger runs, use a release build. Set `VARVE_TEST_KEYS=10000000` for the test of the open
+//! time, and `VARVE_TEST_SECONDS=600` for the test of the file size under overwrites.
+//! `VARVE_TEST_OVERWRITE_SECONDS=3600` gives the overwrite rate that the size target assumes.
 
 use std::env;
 use std::path::Path;
@@ -216,8 +216,8 @@ fn the_file_size_stays_proportional_to_the_live_data_under_overwrites() {
     // pace, so the default is once in 16 seconds.
     let overwrite_seconds = variable(OVERWRITE_SECONDS, 16);
     let per_second = keys / overwrite_seconds;
-    // At a faster pace, everything may be replaced between two checkpoints, and again during one:
-    // see `Space::holds_many_freed_pages`.
+    // The file may be larger at a high overwrite rate, because all values may be replaced between
+    // two checkpoints, and again during one: see `Space::holds_many_freed_pages`.
     let promise = if overwrite_seconds < 60 { 3.0 } else { 1.3 };
     let started = Instant::now();
     let mut revisions = std::collections::VecDeque::new();

@@ -33,7 +33,7 @@ struct Member {
 }
 
 impl Member {
-    /// Creates a member. Without `compression`, the member stores deltas.
+    /// Creates a member. If `compression` is `None`, the member stores values as deltas.
     fn new(
         engine: &str,
         compression: Option<Compression>,

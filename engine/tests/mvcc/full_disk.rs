@@ -47,7 +47,7 @@ fn tidy(store: &mut Store) {
 #[test]
 fn a_deletion_and_a_compaction_free_space_on_a_full_disk() {
     // Each case has the number of keys, the length of their values, the number of old 1 MiB
-    // versions, and whether a put follows.
+    // versions, and whether a put follows the deletion.
     for case @ (keys, length, history, is_followed) in [
         (80_000_u32, 1, 8, false),
         (80_000, 1, 0, true),
@@ -90,7 +90,8 @@ fn a_deletion_and_a_compaction_free_space_on_a_full_disk() {
     }
 }
 
-/// The newest view must not hold the values that garbage collection frees between two attempts.
+/// The store's newest view must not pin the values that garbage collection frees between two
+/// attempts to write the batch.
 #[test]
 fn a_batch_that_waits_for_space_gets_it_from_garbage_collection() {
     let disk = SimDisk::new();

@@ -105,7 +105,8 @@ impl Run {
         key
     }
 
-    /// Returns whether an operation has succeeded. It may fail on a full disk, and after a flipped bit.
+    /// Returns the value of an operation, or `None` for an allowed failure: on a full disk, or
+    /// after a flipped bit. Any other failure is an error.
     fn allowed<T>(&self, result: Result<T, MvccError>) -> HardshipResult<Option<T>> {
         match result {
             Ok(value) => Ok(Some(value)),
@@ -273,7 +274,8 @@ impl Run {
     /// Flips a bit of a store that is closed, often in a meta page.
     fn flip_anywhere(&mut self) -> HardshipResult<bool> {
         if self.checkpoint()? {
-            // The kernel writes the second meta page at an unspecified later time.
+            // Keeps all unsynced data, which includes the second meta page. The kernel writes that
+            // page at an unspecified later time.
             self.disk = self.disk.crash_now(1);
             let offset = match self.random.below(4) {
                 page @ 0..2 => page * 4096 + self.random.below(512),

@@ -110,7 +110,8 @@ fn stores_of_earlier_releases_open_with_all_their_data() {
         );
         let fixture = std::fs::File::open(fixture).unwrap();
         Archive::new(GzDecoder::new(fixture)).unpack(&path).unwrap();
-        // The first open upgrades in memory only, and the last finds an upgraded store.
+        // The read-only open upgrades the format in memory only. The second open upgrades the
+        // files, and the third finds an upgraded store.
         let tree = || std::fs::read(path.join("db/tree.btree")).unwrap();
         let released = tree();
         for open in [Db::open_read_only, Db::open, Db::open] {

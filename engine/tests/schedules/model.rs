@@ -48,8 +48,8 @@ impl Change {
             let range = first..KEYS.min(first + count);
             range.filter(|_| random.chance(percent)).collect()
         };
-        // Values lie in their leaf, in a segment, in a segment with a head in the leaf, or in an
-        // overflow run.
+        // Depending on its length, a value is stored in its leaf, in a value segment, in a value
+        // segment with a prefix in the leaf, or in an overflow run.
         match kind {
             0 => Self::Put(some(KEYS), 8 * length),
             1..=3 => Self::Put(some(200), 100 * length),

@@ -20,7 +20,7 @@ pub(crate) struct History {
     pub(crate) acknowledged: usize,
 }
 
-/// A copy of the store's disk, and for each caller the states that it may have.
+/// A copy of the store's disk, with the states that each caller's keys may have in that copy.
 pub(crate) struct Image {
     what: &'static str,
     disk: SimDisk,

@@ -95,7 +95,8 @@ pub enum AuthChange {
         /// The role's name.
         name: String,
     },
-    /// Adds a permission to a role, or changes the access to exactly this range.
+    /// Adds a permission to a role. If the role has one for exactly this key range, replaces its
+    /// kind of access.
     GrantPermission {
         /// The name of the role that gets the permission.
         role: String,
@@ -188,14 +189,16 @@ impl PutRequest<'_> {
     /// Calls `check` for each permission that the request requires.
     pub fn needs(&self, check: &mut Check<'_>) -> Result<(), ApiError> {
         if self.node.in_order {
-            // The revision that becomes part of the key is not known yet.
+            // The revision that becomes part of the key is not known yet, so the put needs
+            // permission for every key that it may generate.
             let key = self.key.strip_suffix(b"/").unwrap_or(self.key);
             let name = &key[..key.len().saturating_sub(IN_ORDER_DIGITS)];
             let first = [name, b"0"].concat();
             let end = [name, b":"].concat();
             check(Need::Write(KeyRange::Between(&first, &end)))?;
         } else if self.node.ttl > 0 && self.key.ends_with(b"/") {
-            // A directory is deleted with its content when it expires.
+            // An expiring directory is deleted with its content, so the put needs permission for
+            // all keys below it.
             let end = KeyRange::prefix_end(self.key);
             check(Need::Write(KeyRange::Between(self.key, &end)))?;
         } else {

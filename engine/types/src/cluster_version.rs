@@ -10,7 +10,7 @@ use std::fmt;
 /// | 1 | 6837613 | |
 /// | 2 | a5b6eb5 | history is compacted early to stay within the quota; a transaction may delete an open range and put a key in it |
 /// | 3 | 8597b81 | the version is part of the membership; the limit for previous values counts them before compression; a negative revision in a transaction counts as compacted; keys of 16 KiB; requests of 32 MiB |
-/// | 4 | 0.2.0 | each entry has the leader's time; a transaction whose reply would be truncated is rejected; proposals are bound to a term; announcements and reports between members |
+/// | 4 | 0.2.0 | each entry has the leader's time; a transaction whose reply would be truncated is rejected; proposals are bound to a term; the leader announces its durable index; voters send health reports |
 /// | 5 | 0.3.0 | lease deadlines survive rolling restarts; a member sends keep-alives while it receives a long message, so silence means a dead connection; the key that signs tokens is random, and each member checks the revocation of all tokens in the log |
 /// | 6 | 0.4.0 | links between members and snapshot files are compressed |
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -19,8 +19,9 @@ pub struct ClusterVersion(pub u8);
 /// The name prefix of an auth role that caps the cluster version. The rest of the role's name is the highest
 /// allowed version.
 ///
-/// A role is the one record that every release replicates, backs up and reserves for root without looking
-/// at it. So the cap works on a cluster that knows nothing of versions yet.
+/// The cap is a role, because that is the only record that every release replicates, backs up and
+/// lets only root change, without interpreting it. So the cap can be set on a cluster whose release
+/// has no cluster versions.
 const HOLD: &str = "varve-holds-cluster-version-";
 /// The separator between the program version and the cluster version, as in `0.1.0+cluster.3` (SemVer build
 /// metadata).

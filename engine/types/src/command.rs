@@ -61,8 +61,9 @@ messages! {
 }
 
 impl Quota {
-    /// The flag in `Quota::bytes` that makes members compact history early to stay within the quota, and
-    /// refuse a write only if the live data does not fit. Without it, all history counts as live data does.
+    /// The flag in `Quota::bytes` that makes members compact history early to stay within the
+    /// quota, and refuse a write only if the live data does not fit. Without the flag, a write is
+    /// refused if live data and history together do not fit.
     pub const GIVES_WAY: u64 = 1 << 63;
 }
 
@@ -125,8 +126,9 @@ commands! {
 }
 
 impl<'a> Command<'a> {
-    /// Returns the first key that a command needs, without decoding the rest. Returns
-    /// `None` if it needs no key or the body is malformed.
+    /// Returns the key of a put, the first key of a deletion, or the key of the first compare of a
+    /// transaction, without decoding the rest. Returns `None` if the command has no such key or the
+    /// body is malformed.
     pub fn first_key(opcode: u8, body: &'a [u8]) -> Option<&'a [u8]> {
         let mut reader = Reader::new(body);
         match opcode {

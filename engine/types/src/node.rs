@@ -16,16 +16,17 @@ byte_enums! {
         /// The key was set or deleted.
         #[default]
         Plain = 0,
-        /// The key was created, and must not have existed.
+        /// The key was created by a request that required it to be absent.
         Create = 1,
-        /// The key was updated, and must have existed.
+        /// The key was updated by a request that required it to exist.
         Update = 2,
         /// The key was written or deleted after a comparison.
         Compare = 3,
         /// The key's lease has expired or was revoked.
         Expire = 4,
-        /// Not reported: the key changed together with the v2 key or directory that the request
-        /// named, or only its time to live changed.
+        /// The change is not reported to `/v2` watchers by itself. Either only the time to live
+        /// changed, or the change is a side effect of a change to another key: for example, a
+        /// parent directory was created implicitly, or the key was deleted with its directory.
         Silent = 5,
     }
 }

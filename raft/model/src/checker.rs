@@ -14,7 +14,8 @@ use crate::state::State;
 
 const SAFETY: &str = "all invariants hold";
 
-/// Visits every state of a scenario with all guards, and returns the number of states.
+/// Visits every state of a scenario, with all safety conditions (guards) enabled. Returns the
+/// number of states.
 ///
 /// # Panics
 /// Panics with a trace if a state violates an invariant. Panics if no state reaches a milestone.
@@ -30,8 +31,8 @@ pub fn verify(scenario: Scenario, milestones: &[Milestone]) -> usize {
             .find(|it| !it.holds_in(path.last_state()));
         panic!("{violated:?} is violated by:\n{}", trace(path).join("\n"));
     }
-    // A search has no time or depth limit. Without a discovery, it runs until it has visited every
-    // state.
+    // A search has no time or depth limit. Unless it finds a violation, it runs until it has
+    // visited every state.
     assert!(checker.is_done(), "the search is incomplete");
     for &milestone in milestones {
         let search = Search::new(rules, Goal::Reach(milestone)).run();
@@ -88,8 +89,8 @@ impl fmt::Display for Step {
 
 /// The state at which a search stops.
 ///
-/// Each search has one property. With more, stateright would go on after a discovery, and replace
-/// its trace with longer ones.
+/// Each search has one property. With several, stateright would continue after it has found a state
+/// for one of them, and replace the trace to that state with longer ones.
 enum Goal {
     Violate(Vec<Invariant>),
     Reach(Milestone),

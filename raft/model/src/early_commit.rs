@@ -6,8 +6,9 @@
 //! 2. A follower in that term takes the lower of the announced index and its own durable index.
 //!    It commits up to there if its entry there has that term.
 //!
-//! Both then have the entry on disk, and both got it before they voted in any later term. That is
-//! Raft's condition for a commit. Only the member that observes it is new.
+//! Leader and follower then have the entry on disk, and both got it before they voted in any later
+//! term. That is Raft's condition for a commit. The only difference is that the follower observes
+//! the condition, not the leader.
 //!
 //! # Abstractions
 //! A leader announces to all such voters in one step. A follower may act on any index up to the

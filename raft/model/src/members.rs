@@ -10,7 +10,8 @@ pub(crate) type MemberId = usize;
 
 /// The members of a scenario. Those with the lowest numbers vote, and the others are learners.
 ///
-/// A removed member stays as a learner. That models all messages to it that are still in flight.
+/// The model keeps a removed member as a learner, so that it can still receive the messages that
+/// were in flight at its removal.
 #[derive(Clone, Copy, Debug)]
 pub struct Membership {
     members: usize,

@@ -84,7 +84,7 @@ fn leaders_have_committed(state: &State) -> bool {
     let committed = state.history.committed;
     let terms = committed.last_term().max(1)..=state.last_term;
     let logs = terms.map(|term| state.sent[term]);
-    // The log of a term that all members have left is cleared.
+    // Skips the terms that all members have left, because the model clears their logs.
     logs.filter(|log| log.last_index() > 0)
         .all(|log| log.starts_with(committed))
 }

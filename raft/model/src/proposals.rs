@@ -92,8 +92,8 @@ impl State {
     fn may_repeat(&self, rules: &Rules, id: MemberId, waiter: Waiter) -> bool {
         let log = self.applicable(id);
         let later_entry = (1..=log.last_index()).find(|&index| log.term_at(index) > waiter.term);
-        // The member decides whether to resend at the first entry of a later term, whatever follows
-        // it.
+        // The member decides whether to resend when it applies the first entry of a later term, so
+        // the entries after that one do not count.
         let applied = later_entry.map_or(log, |index| log.prefix(index));
         let has_met_it = copies_in(applied).any(|index| index > waiter.snapshot);
         let is_in_later_term = self.members[id].term > waiter.term;

@@ -3,7 +3,7 @@
 //! # Rules
 //! 1. Any voter may stand for election at any time. That covers timeouts, hand-overs and the
 //!    election after a broken connection.
-//! 2. A vote leaves after the term, the vote and all earlier log writes are durable.
+//! 2. A vote is sent only after the term, the vote and all earlier log writes are durable.
 //! 3. A leader sends entries before they are durable in its own log. Each member counts for a
 //!    commit only after its sync, the leader too.
 //! 4. A member's configuration changes when it applies the change.
@@ -15,7 +15,7 @@
 //! - A failed election takes no step and no term. It only makes members ignore older leaders,
 //!   as a loss of messages does.
 //! - A new term and the removal of conflicting entries are durable at once. If a crash undoes them,
-//!   the member is where it would be without the message that caused them.
+//!   the member is in the same state as if the message that caused them had been lost.
 //! - A crashed leader may get its own lost entries back, like any follower of its term. That
 //!   only adds behaviour.
 //! - A member may campaign with a committed change that it has not applied. raft-rs forbids that,

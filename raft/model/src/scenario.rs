@@ -85,7 +85,7 @@ pub enum Guard {
     /// A read index confirmed by a heartbeat round is at least the leader's announced durable
     /// index.
     RoundCoversAnnounced,
-    /// The answer to a read does not raise the commit index.
+    /// The leader's answer to a read index request does not raise the reader's commit index.
     AnswerDoesNotCommit,
 
     /// A leader announces only its durable entries.

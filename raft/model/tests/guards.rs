@@ -20,12 +20,12 @@ fn assert_needed(guard: Guard, scenario: Scenario, invariant: Invariant) {
 }
 
 #[test]
-fn without_its_guard_a_proposal_appended_in_another_term_applies_twice() {
+fn letting_the_leader_of_another_term_append_a_proposal_applies_it_twice() {
     assert_needed(Guard::ProposalBoundToTerm, PROPOSAL, Invariant::AtMostOnce);
 }
 
 #[test]
-fn without_its_guard_a_proposal_resent_before_the_new_leader_commits_applies_twice() {
+fn resending_a_proposal_before_the_new_leader_commits_applies_it_twice() {
     assert_needed(
         Guard::RepeatAfterLaterCommit,
         PROPOSAL,
@@ -34,7 +34,7 @@ fn without_its_guard_a_proposal_resent_before_the_new_leader_commits_applies_twi
 }
 
 #[test]
-fn without_its_guard_a_proposal_resent_after_a_snapshot_applies_twice() {
+fn resending_a_proposal_after_installing_a_snapshot_applies_it_twice() {
     assert_needed(
         Guard::NoRepeatAfterSnapshot,
         PROPOSAL,
@@ -103,12 +103,12 @@ fn raising_the_commit_index_to_a_read_index_loses_a_committed_entry() {
 }
 
 #[test]
-fn without_its_guard_an_early_commit_before_the_leaders_sync_forks_the_log() {
+fn allowing_early_commit_before_the_leaders_sync_forks_the_log() {
     assert_needed(Guard::AnnounceOnlyDurable, COMMITS, Invariant::CommitsAgree);
 }
 
 #[test]
-fn without_its_guard_an_early_commit_at_a_learner_forks_the_log() {
+fn allowing_early_commit_at_a_learner_forks_the_log() {
     let scenario = Scenario::new(WITH_LEARNER, 2);
     assert_needed(
         Guard::AnnounceOnlyToVoters,
@@ -120,7 +120,7 @@ fn without_its_guard_an_early_commit_at_a_learner_forks_the_log() {
 /// With four voters, a pair still intersects every quorum of the four. But it can be disjoint from
 /// a quorum of the three voters before a promotion.
 #[test]
-fn without_its_guard_an_early_commit_with_four_voters_loses_a_committed_entry() {
+fn allowing_early_commit_with_four_voters_loses_a_committed_entry() {
     let scenario = Scenario::new(Membership::with_promotion(3), 2)
         .with_writes(1)
         .with_instant_sync();
@@ -132,7 +132,7 @@ fn without_its_guard_an_early_commit_with_four_voters_loses_a_committed_entry() 
 }
 
 #[test]
-fn without_its_guard_a_follower_commits_a_membership_change_before_the_leader() {
+fn allowing_early_commit_of_a_membership_change_lets_a_follower_commit_it_first() {
     let scenario = Scenario::new(Membership::with_removal(3), 1);
     assert_needed(
         Guard::AnnounceWithoutPendingChange,
@@ -143,7 +143,7 @@ fn without_its_guard_a_follower_commits_a_membership_change_before_the_leader() 
 
 /// This is figure 8 of the Raft paper, which takes four terms.
 #[test]
-fn without_its_guard_an_early_commit_on_a_former_leaders_durable_index_forks_the_log() {
+fn allowing_early_commit_on_a_former_leaders_durable_index_forks_the_log() {
     let scenario = Scenario::new(THREE_VOTERS, 4).with_instant_sync();
     assert_needed(
         Guard::EarlyCommitTermsEqual,
@@ -153,7 +153,7 @@ fn without_its_guard_an_early_commit_on_a_former_leaders_durable_index_forks_the
 }
 
 #[test]
-fn without_its_guard_an_early_commit_before_the_followers_sync_forks_the_log() {
+fn allowing_early_commit_before_the_followers_sync_forks_the_log() {
     assert_needed(
         Guard::EarlyCommitOnlyDurable,
         COMMITS,
@@ -162,7 +162,7 @@ fn without_its_guard_an_early_commit_before_the_followers_sync_forks_the_log() {
 }
 
 #[test]
-fn without_its_guard_an_early_commit_of_an_entry_of_another_term_forks_the_log() {
+fn allowing_early_commit_of_an_entry_of_another_term_forks_the_log() {
     assert_needed(
         Guard::EarlyCommitEntryHasTerm,
         COMMITS,

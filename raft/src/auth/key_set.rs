@@ -83,7 +83,8 @@ impl KeySet {
     }
 
     /// Returns whether the set contains every key that `next` yields. `next` returns the first key
-    /// at or after its argument. Keys within one interval are skipped.
+    /// at or after its argument. After a key in one of the intervals, the search skips to the end
+    /// of that interval.
     pub(super) fn contains_all(&self, next: &dyn Fn(&[u8]) -> FoundKey) -> Result<bool, MvccError> {
         let mut from: &[u8] = b"";
         while let Some(key) = next(from)? {

@@ -220,8 +220,8 @@ impl Replica {
     }
 
     /// Refuses the proposals that have waited for the admission timeout. Proposals that were
-    /// dropped under overload are refused after half that time. The first check visits every
-    /// waiting client, so it runs only once per heartbeat interval.
+    /// dropped under overload are refused after half that time. The search for timed-out proposals
+    /// visits every waiting client, so it runs only once per heartbeat interval.
     pub(super) fn expire_unadmitted(&mut self) {
         let now = self.raft.tick;
         let settings = &self.raft.settings;

@@ -36,8 +36,8 @@ pub(super) struct Backpressure {
 }
 
 impl Backpressure {
-    /// Queues a proposal of another member. Drops it if more bytes wait than all members together may
-    /// have pending.
+    /// Queues a proposal of another member. Drops it if the queue already exceeds the sum of all
+    /// members' limits on pending bytes.
     pub(super) fn push_forwarded(&mut self, raft: &RaftNode, message: Message) {
         let members = raft.membership.members().count();
         if self.forwarded_bytes <= members * raft.settings.max_pending_bytes {
@@ -123,7 +123,8 @@ impl Replica {
         has_forwarded || self.backpressure.own_batches[0] <= durable
     }
 
-    /// Proposes a few entries with this member's proposals. Returns whether raft-rs took any.
+    /// Packs this member's waiting proposals into a few entries, and passes them to raft-rs.
+    /// Returns whether raft-rs accepted any.
     fn send_own_batch(&mut self) -> bool {
         if self.proposals.awaits_fate(self.raft.term()) {
             return false;

@@ -34,7 +34,8 @@ pub(super) struct Flow {
 }
 
 impl Default for Flow {
-    /// Returns the state for a follower that has never answered. The first probe to it may be lost.
+    /// Returns the state for a follower that has never answered. Its resend timer starts out
+    /// expired, because the first probe to it may be lost.
     fn default() -> Self {
         Self {
             recent_bytes: 0,
@@ -88,7 +89,7 @@ impl RaftNode {
             let slots = (matched + 1..=answer.index).map_while(|index| self.log().slot(index));
             slots.map(|slot| u64::from(slot.bytes)).sum()
         } else {
-            // The follower may have had these entries already, so they say nothing about the link.
+            // The follower may have had these entries already, so they do not count as throughput.
             0
         };
         let period = self.tick * self.settings.tick_micros / APPEND_WINDOW_HALF_LIFE_MICROS;

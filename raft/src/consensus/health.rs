@@ -7,7 +7,7 @@
 //! | log writes are in flight, and none completes | two election timeouts, at least 2 s |
 //! | the store has no space for the next entry | an election timeout: a checkpoint may free some |
 //! | entries wait for the applier, and it applies none | the timeout of a request: one entry can take long |
-//! | the same, and the [backlog](super::backpressure) is at its limit | as long as for the log: the member holds up the writes of others |
+//! | the applier applies none, and the [backlog](super::backpressure) is at its limit | two election timeouts, at least 2 s: the member holds up the writes of others |
 //!
 //! Until the disk makes progress again,
 //! 1. a leader [hands over](super::leadership), and the member declines leadership;

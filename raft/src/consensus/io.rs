@@ -161,7 +161,8 @@ pub(crate) enum ApplyJob {
     Compare { from: u64, mark: StateMark },
     /// Answers when compacted history is physically removed.
     AwaitCompaction(Responder<()>),
-    /// Answers once the store has pre-read the keys of all announced range deletions.
+    /// Answers once the store has precomputed the hash and size of the keys of each large range
+    /// deletion that was announced in the log.
     AwaitSurvey(Responder<()>),
     /// Returns free space to the file system, then answers.
     Vacuum(Responder<()>),

@@ -33,7 +33,8 @@ impl Replica {
             return Ok(());
         };
         let mut keep_after = self.transfers.releasable_when_full(raft, durable, end);
-        // The first retained entry must be durable, but it may be waiting for this very space.
+        // The first retained entry must be durable. If it is not, its write may be waiting for the
+        // disk space that this truncation frees, so one more entry is retained.
         if log.slot(keep_after + 1).is_some_and(|slot| slot.lsn == 0) {
             keep_after = keep_after.saturating_sub(1);
         }

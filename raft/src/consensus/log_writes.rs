@@ -418,7 +418,8 @@ impl LogWrites {
         let change = log.newest_change();
         if !self.is_settled(log, change) {
             for message in messages.iter_mut().filter(|m| m.commit >= change) {
-                // In a vote response, the commit index is ignored unless its term is set too.
+                // Clearing `commit_term` makes the receiver of a vote response ignore its commit
+                // index.
                 message.commit = change - 1;
                 message.commit_term = 0;
             }
@@ -431,8 +432,8 @@ impl LogWrites {
         (messages, Vec::new())
     }
 
-    /// Returns whether a message depends on nothing but a term that is durable, so that
-    /// heartbeats never wait for a slow disk.
+    /// Returns whether a message may be sent before the pending log writes complete, because it
+    /// depends on at most a term that is already durable. So heartbeats never wait for a slow disk.
     pub(super) fn may_leave_early(&self, message: &Message) -> bool {
         use raft::eraftpb::MessageType::{
             MsgAppendResponse, MsgHeartbeatResponse, MsgPropose, MsgReadIndex,

@@ -1,14 +1,15 @@
 //! Rejects messages that no correct member would send.
 //!
-//! # The power of a sender
+//! # Threat model
 //!
 //! The transport delivers a message only from the connection on which its sender has introduced
-//! itself. With TLS only members get there. Without TLS anyone who reaches the peer port can claim
-//! to be any member. Such a sender can win elections, and then write entries and stores as a leader
-//! can. But it cannot stop a replica, now or after a restart, nor exhaust the term numbers
-//! ([`RaftNode::is_plausible`]), nor replace entries that a member knows to be committed.
+//! itself. With TLS, only members can open such a connection. Without TLS anyone who reaches the
+//! peer port can claim to be any member. Such a sender can win elections, and then write entries
+//! and send snapshots as a leader can. But it cannot stop a replica, at once or after a restart,
+//! nor exhaust the term numbers ([`RaftNode::is_plausible`]), nor replace entries that a member
+//! knows to be committed.
 //!
-//! # The trust of raft-rs in other members
+//! # Input that raft-rs does not validate
 //!
 //! | raft-rs 0.7 | panics or goes wrong if | prevented by |
 //! |---|---|---|

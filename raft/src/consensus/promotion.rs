@@ -49,7 +49,8 @@ impl Promotions {
         ids
     }
 
-    /// Notes that a learner has the log up to `matched`, of `last`. Returns whether it has caught up.
+    /// Records that a learner has the log up to index `matched`, while the leader's log ends at
+    /// `last`. Returns whether the learner has caught up.
     fn note(&mut self, id: u64, matched: u64, last: u64, tick: u64, election: u64) -> bool {
         let progress = self.learners.entry(id).or_insert(CatchUp {
             goal: last,

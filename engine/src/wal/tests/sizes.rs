@@ -1,4 +1,4 @@
-//! The files of a log are in proportion to its length.
+//! The size of the segment files grows in proportion to the length of the log.
 
 use super::*;
 

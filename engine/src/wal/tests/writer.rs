@@ -55,7 +55,7 @@ fn groups_complete_in_order_and_queued_groups_are_merged() {
     let gate = done.clone();
     let held = gate.lock().unwrap();
     let running = Running::start(wal, move |completion| {
-        // The first completion waits, so that the others queue up behind it.
+        // The callback blocks the writer at the first completion, so that later groups queue up.
         drop(done.lock().unwrap());
         sender.send(completion).unwrap();
     });
@@ -108,8 +108,9 @@ fn the_writer_appends_a_sync_mark_when_idle_and_at_shutdown() {
     );
 }
 
-/// The log must clear its low-space flag by itself, because no further request may arrive. Its
-/// write can find the disk full, because some file systems need new space for an overwrite.
+/// The log must clear its low-space flag by itself, because no further request may arrive. Even an
+/// idle log's write of a durability marker can find the disk full, because some file systems need
+/// new space for an overwrite.
 #[test]
 fn an_idle_log_notices_that_its_disk_has_space_again() {
     let disk = SimDisk::new();

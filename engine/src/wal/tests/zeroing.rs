@@ -52,7 +52,7 @@ fn a_reused_segment_is_not_zero_filled() {
     let wal = &mut open_long(&disk);
     steps_of_zeroes(&disk, wal, 2, 7 << 20);
     wal.release(wal.next_lsn());
-    // The third segment was prepared before the release, and the fourth is the first one again.
+    // The third segment was prepared before the release. The fourth reuses the first one's file.
     steps_of_zeroes(&disk, wal, 2, 5 << 20);
     assert_eq!(steps_of_zeroes(&disk, wal, 600, 100), 0);
 }

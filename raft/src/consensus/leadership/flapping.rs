@@ -1,10 +1,10 @@
 //! Notices that a leader loses its quorum again and again, each time too briefly for an election.
 //!
 //! All writes wait during such a loss of the quorum (a lapse), and leases do not age. So for a
-//! while the leader's health report has one working link fewer than the leader really has. The
-//! policy then moves leadership to a member with as many links, but not to one with fewer. If the
-//! links of all members flap, each of them hands over once, and then they are equal until those
-//! reports expire.
+//! while the leader reports one working link fewer than it really has. The policy then moves
+//! leadership to a member that has as many real links as the leader, but not to one with fewer. If
+//! the links of all members flap, each of them hands over once. They then all report a link too
+//! few, and none is preferred until that penalty expires.
 
 use std::collections::VecDeque;
 

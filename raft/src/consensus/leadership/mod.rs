@@ -11,8 +11,8 @@
 //!    store is stuck keeps leading until a transfer succeeds, because a healthy member may need its
 //!    log to catch up.
 //! 4. A leader that replicates no entry to a quorum for a request timeout steps down, if the other
-//!    voters form a quorum without it. Its links may carry heartbeats, but hardly more. A request
-//!    to transfer leadership would not get through them.
+//!    voters form a quorum without it. It does not hand over, because its links may be too slow for
+//!    anything but heartbeats, so a request to transfer leadership would not get through.
 
 mod flapping;
 mod peers;

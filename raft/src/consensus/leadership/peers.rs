@@ -55,7 +55,8 @@ impl Peers {
         u8::try_from(linked).unwrap_or(u8::MAX)
     }
 
-    /// Returns whether a voter is stalled or stopping, or has lost a link to this member that worked.
+    /// Returns whether a voter is stalled or stopping, or has lost a previously working link to
+    /// this member.
     pub(super) fn has_failing_voter(&self, raft: &RaftNode) -> bool {
         let is_failing = |id| {
             self.0.get(&id).is_some_and(|peer| {

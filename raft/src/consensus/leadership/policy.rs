@@ -36,8 +36,8 @@ pub(super) struct Candidate {
     pub(super) report: Report,
     /// The index of the last entry that the candidate has acknowledged.
     pub(super) matched: u64,
-    /// Whether this member's replication lag and apply lag are small enough to take over leadership. Writes
-    /// would wait while it catches up.
+    /// Whether the candidate's replication lag and apply lag are small enough for it to take over
+    /// leadership. Writes would wait while it catches up.
     pub(super) is_current: bool,
     /// The tick at which the candidate was last offered leadership, or 0.
     pub(super) offered_at: u64,

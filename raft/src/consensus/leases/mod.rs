@@ -17,9 +17,9 @@
 //! deadlines. It fetches them from the leader, because otherwise each rolling restart would reset
 //! all leases to their full time to live: see [`relearning`].
 //!
-//! A keep-alive counts from its arrival at the leader, and for as long as it waits there. So no
-//! lease expires because the leader is slow to answer. And time without a quorum does not count:
-//! see [`clock`].
+//! A keep-alive renews its lease when it arrives at the leader, and keeps renewing it while it
+//! waits there. So no lease expires because the leader is slow to answer. Leases also do not age
+//! while there is no quorum: see [`clock`].
 
 mod clock;
 mod expiry;

@@ -3,7 +3,7 @@
 //!
 //! Invariants:
 //! 1. The leader reports only deadlines that were set in its own term, which cover all acknowledged
-//!    keep-alives. It asks a quorum for the others, and the follower tries again.
+//!    keep-alives. It asks a quorum for the other deadlines, and the follower tries again.
 //! 2. The answer waits for a round of keep-alives, so it does not come from a deposed leader.
 //! 3. An answer changes no lease that was renewed, removed or granted again since the request.
 

@@ -256,8 +256,8 @@ impl LeaseTable {
     pub(super) fn due(&mut self, now: u64, next: u64, term: u64, most: usize) -> Due {
         debug_assert_eq!(self.timers.len(), self.leases.len(), "one timer per lease");
         let mut due = Due::default();
-        // Renewed leases get a new timer here. Their number is limited too, so that a tick stays
-        // short.
+        // The loop also reschedules the timers of renewed leases. Its bound limits that work too,
+        // so that a tick stays short.
         for _ in 0..most.saturating_mul(10) {
             if due.over.len() == most || due.unsure.len() == most * 4 {
                 break;
