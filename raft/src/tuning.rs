@@ -38,9 +38,9 @@ pub(crate) const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 // Elections and replication
 
-/// Minimum width, in ticks, of each voter's own slice of the election timeout range; half a slice must exceed
-/// the members' tick skew. If the slices would be narrower, all voters draw their timeouts from the whole
-/// range.
+/// To avoid split votes, each voter draws its election timeout from its own slice of the range.
+/// This is the minimum width of a slice, in ticks. Half a slice must exceed the members' tick skew.
+/// If the slices would be narrower, all voters draw their timeouts from the whole range.
 pub(crate) const MIN_ELECTION_SLOT_TICKS: u64 = 4;
 
 /// Extra delay, in election timeouts, before a member whose store is stuck stands for election.
@@ -75,9 +75,9 @@ pub(crate) const MAX_QUEUED_PEER_BYTES: usize = 256 << 20;
 
 // Leadership. These times are in tenths of an election timeout.
 
-/// Length of the fast election phase after the leader's process dies, in tenths of an election timeout. All
-/// followers campaign at once, so in this phase a candidate yields to one with a longer log or, on a tie, an
-/// earlier rank, to avoid a split vote.
+/// Length of the fast election phase after the leader's process dies, in tenths of an election
+/// timeout. All followers campaign at once, so in this phase a candidate yields to one with a
+/// longer log or, on a tie, an earlier place in the term's order of voters, to avoid a split vote.
 pub(crate) const QUICK_ELECTION_TENTHS: u64 = 5;
 
 /// Heartbeat intervals for which a member that starts listens for a leader, before it asks for pre-votes.
@@ -138,9 +138,10 @@ const _: () = assert!(LAPSE_ELECTION_TENTHS > REPORT_ELECTION_TENTHS);
 /// in tenths of an election timeout or of 1 s, whichever is longer.
 pub(crate) const LAPSE_WINDOW_ELECTION_TENTHS: u64 = 100;
 
-/// Time for which a member whose links have flapped reports one working link fewer than it has, in
-/// tenths of an election timeout or of 1 s, whichever is longer. It is long, because a member
-/// learns only as the leader whether its links still flap.
+/// Time for which a member whose links have flapped reports one working link fewer than it has, so
+/// that other members are preferred as the leader. It is given in tenths of an election timeout or
+/// of 1 s, whichever is longer. It is long, because a member learns only as the leader whether its
+/// links still flap.
 pub(crate) const FLAPPING_ELECTION_TENTHS: u64 = 600;
 
 /// Delay and cooldown of a leadership transfer to a member with a faster disk or a higher priority. Both
@@ -220,8 +221,9 @@ pub(crate) const MAX_DELAYED_REFUSALS: usize = 100_000;
 /// starve beside many busy clients.
 pub(crate) const MAX_TURN_BYTES: usize = 16 << 10;
 
-/// Queue size in bytes up to which a client counts as light and gets priority in admission control; its next
-/// command is not counted. The threshold rises up to fourfold when the clients' average queue is long.
+/// A client counts as light, and gets priority in admission control, if it has at most this many
+/// bytes queued behind its next command. The threshold rises up to fourfold when the clients'
+/// average queue is long.
 pub(crate) const LIGHT_CLIENT_BYTES: usize = 64 << 10;
 
 /// Factor by which fair queueing multiplies the bytes of a heavy client, one with a long queue. An equal
@@ -285,8 +287,8 @@ pub(crate) const SUMMARY_SEGMENT_DIVISOR: u64 = 8;
 /// full disk. A marker holds the membership, and usually takes 4 KiB.
 pub(crate) const RELEASE_ROOM_BYTES: u64 = 64 << 10;
 
-/// Limits the space that a small log segment reserves for the truncation marker to the segment's
-/// size divided by this number.
+/// A log segment reserves at most its size divided by this number for the marker that releases
+/// older segments. This caps `RELEASE_ROOM_BYTES` for small segments.
 pub(crate) const RELEASE_ROOM_DIVISOR: u64 = 16;
 
 /// How long a leader with a full disk keeps its oldest log segment for a member that lacks entries
@@ -352,8 +354,9 @@ const _: () = assert!(READ_INDEX_RETRY_INTERVAL.as_nanos() < BASE_REQUEST_TIMEOU
 /// limit holds back are batched into the next request.
 pub(crate) const MIN_READ_ROUNDS: usize = 2;
 
-/// Rate limit on ReadIndex requests per tick while answers take less than a tick; on busy CPUs, more would
-/// only make each serve fewer reads. A request is exempt while fewer than `MIN_READ_ROUNDS` are in flight.
+/// Rate limit on ReadIndex requests per tick while answers take less than a tick. On busy CPUs, a
+/// higher rate would only spread the same reads over more requests. A request is exempt while fewer
+/// than `MIN_READ_ROUNDS` are in flight.
 pub(crate) const QUICK_READ_ROUNDS_PER_TICK: usize = 4;
 
 /// Rate limit on ReadIndex requests per tick while answers take longer than a tick. A request is exempt while

@@ -8,7 +8,7 @@
 //! | 2 | a membership change, forwarded to the leader | see [`crate::membership::change`] |
 //! | 3 | the leader's refusal of a change | `[u64 number][u16 error]` |
 //! | 4, 5 | the leader's state to compare, and the answer | `[u64 index][i64 revision][u128 hash][u128 hash of the leases]` |
-//! | 6 | a learner that hears from no leader | |
+//! | 6 | a learner without a leader asks whether it was removed | |
 //! | 7 | the leader's announcement of its durable index | `[u64 term][u64 index]` |
 //! | 8 | a voter's report about itself | see `consensus/leadership/report.rs` |
 //! | 16 to 21 | leases | see [`super::leases`] |
@@ -31,7 +31,8 @@ use varve_types::{ApiError, DecodeError, Reader, put_bytes, put_count};
 
 use crate::log::record::entry_type;
 
-/// The first byte of an encoded raft-rs message. It distinguishes it from Varve's other peer messages.
+/// The first byte of an encoded raft-rs message. Varve's other peer messages begin with other
+/// bytes.
 pub(crate) const VERSION: u8 = 1;
 pub(crate) const CHANGE: u8 = 2;
 pub(crate) const REFUSAL: u8 = 3;

@@ -16,8 +16,8 @@ pub(super) const MAX_OVERHEARD: usize = 64;
 /// The number of fuzzed messages that one injected fault sends to a member.
 const BURST: u64 = 20;
 
-/// The byte offset just after the term in an encoded Raft message. Random bytes are overwritten only from
-/// here on.
+/// The byte offset just after the term in an encoded Raft message. Mutation overwrites only bytes
+/// from this offset on, so the term stays intact.
 const AFTER_TERM: u64 = 4 + 3 * 8;
 
 impl World {

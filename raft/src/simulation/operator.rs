@@ -24,7 +24,7 @@ use crate::responder::{Proposal, Responder};
 /// The cluster size at which the simulated operator stops adding members.
 const MAX_MEMBERS: usize = 6;
 
-/// One in this many seeds changes users and roles during its run.
+/// The simulation changes users and roles in one of this many runs, selected by the seed.
 const AUTH_SEEDS: u64 = 7;
 /// The seed modulo this number selects how a simulation upgrades the cluster version. One remainder never
 /// upgrades, two pin and raise it at random, and the rest upgrade at once. Some fault profiles override this.
@@ -120,8 +120,8 @@ impl World {
         self.with_node(at, |node| node.handle.change(change, responder));
     }
 
-    /// Makes a member propose its name until the membership has it, and the leader propose its own
-    /// quota.
+    /// Makes a member propose its name, unless the membership already records it. If the member is
+    /// the leader, it also proposes its own quota.
     pub(super) fn publish_member(&mut self, id: u64) {
         let mut flags = Rng::new(self.seed.wrapping_add(id));
         let own = QUOTA_BYTES[flags.below(3) as usize];
@@ -167,8 +167,9 @@ impl World {
         }
         let choice = match self.seed % VERSION_SEEDS {
             _ if self.plan.profile == Profile::Failovers => 7,
-            // Half of these runs do not upgrade. From cluster version 4 on, a deposed leader's
-            // reads wait for its announced durable index, which hides stale reads.
+            // Half of the `Pauses` runs keep the old cluster version. From cluster version 4 on, a
+            // deposed leader's reads wait for its announced durable index, which would hide a bug
+            // that causes stale reads.
             _ if self.plan.profile == Profile::Pauses && self.seed.is_multiple_of(2) => return,
             0 => return,
             2 | 5 => self.rng.below(8),
@@ -188,7 +189,8 @@ impl World {
         requests::propose(&node.handle, &Command::Auth(change), |_| {});
     }
 
-    /// Changes users and roles at a member. Their state is compared after each entry.
+    /// Proposes a change of users or roles at a member. The simulation compares the members' users
+    /// and roles after each entry.
     fn change_auth(&mut self, at: u64) {
         let name = format!("r{}", self.rng.below(4));
         let change = match self.rng.below(4) {
@@ -291,8 +293,8 @@ impl World {
         self.schedule.after(SECOND, Event::Operator);
     }
 
-    /// Returns the ids of the newest membership, if all of these members run and none waits for its
-    /// replacement.
+    /// Returns the member ids of the newest membership. Returns `None` if one of these members is
+    /// down, or if a damaged member still awaits its replacement.
     pub(super) fn current(&self) -> Option<Vec<u64>> {
         let newest = self.newest()?;
         let runs = |id: &u64| self.hosts.get(id).is_some_and(|host| host.node.is_some());

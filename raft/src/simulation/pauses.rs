@@ -1,7 +1,7 @@
 //! Processes that are paused, as by SIGSTOP or the migration of a virtual machine.
 //!
-//! Messages wait in the sockets meanwhile. Afterwards the process reads each socket in its own time,
-//! so old answers of one member can come after new requests of another.
+//! Messages wait in the sockets meanwhile. After the pause, the process reads its sockets in any
+//! order, so it may see one member's old answers after another member's new requests.
 
 use super::schedule::{Micros, SECOND};
 use super::world::World;
@@ -16,8 +16,9 @@ impl World {
         self.pause_for(id, long);
     }
 
-    /// Pauses one member, unless another one has just been paused. Usually that is the leader, at the
-    /// next moment at which it waits for the confirmation of a read.
+    /// Pauses one member, unless a member was unhealthy in the last second. Usually the pause is
+    /// deferred, and hits the leader when it next waits for a quorum to confirm a read. Otherwise
+    /// member `id` is paused at once.
     pub(super) fn pause_one(&mut self, id: u64) {
         if !self.is_calm(SECOND) {
             return;
@@ -28,7 +29,8 @@ impl World {
         }
     }
 
-    /// Pauses a leader that has just sent heartbeats for a read, if that was planned.
+    /// Pauses a leader that has just sent heartbeats for a read, if `pause_one` has armed this
+    /// fault.
     pub(super) fn pause_if_due(&mut self, id: u64) {
         if std::mem::take(&mut self.is_pause_due) && !self.is_healing {
             let long = ELECTION_US + self.rng.below(SECOND / 2);

@@ -71,8 +71,8 @@ impl Profile {
         BY_SEED[(seed % BY_SEED.len() as u64) as usize]
     }
 
-    /// Returns whether no member is down or cut off while the others keep running. Then a lease
-    /// must live for as long as its holder renews it.
+    /// Returns whether leases must live for as long as their holders renew them. This holds in the
+    /// profiles that never stop or cut off a member while the others keep running.
     pub(super) fn keeps_leases(self) -> bool {
         use Profile::*;
         matches!(
@@ -202,8 +202,8 @@ impl RunPlan {
                 max_pending_bytes: 1 << 20,
                 ..self
             },
-            // A full admission window must not fail a write. Clients send rarely, which leaves
-            // enough steps for long faults.
+            // The admission window is large, so that it never causes a write to fail. Clients send
+            // rarely, which leaves enough simulation steps for long faults.
             Profile::Failovers => Self {
                 heartbeat_ticks: 5,
                 tick_us: 20_000,
@@ -219,7 +219,7 @@ impl RunPlan {
                 think_us: 100_000,
                 ..self
             },
-            // The usual load must fit a throttled link.
+            // Clients send rarely, so that their load fits the bandwidth of a throttled link.
             Profile::BadLinks => Self {
                 heartbeat_ticks: 5,
                 tick_us: 20_000,

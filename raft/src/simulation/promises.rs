@@ -1,5 +1,5 @@
-//! Checks of leases and of the lock, from the answers to their holders and from the events of the
-//! store.
+//! Checks the guarantees of leases and of the distributed lock, using the replies that their
+//! holders get and the store's watch events.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +23,8 @@ pub(super) const QUEUE: &[u8] = b"lock/";
 /// The key that only the owner of the distributed lock writes. Its value is the owner's fencing token.
 pub(super) const GUARDED: &[u8] = b"guarded";
 
-/// Returns whether only clients with leases write this key.
+/// Returns whether this key belongs to the distributed lock, so that only the lock's clients write
+/// it.
 pub(super) fn owns_key(key: &[u8]) -> bool {
     key.starts_with(QUEUE) || key == GUARDED
 }
@@ -126,7 +127,8 @@ impl Promises {
         }
     }
 
-    /// Notes that a member told the holder that there is no such lease. Fails if that is too early.
+    /// Notes that a member told the holder that there is no such lease. Fails if the lease should
+    /// still exist at `now`.
     pub(super) fn is_gone(&mut self, lease: i64, now: Micros) -> Result<(), String> {
         let promise = self.leases.get(&lease);
         match promise.filter(|promise| !promise.is_revoked && now < promise.until) {
@@ -135,8 +137,8 @@ impl Promises {
         }
     }
 
-    /// Follows the changes of the clients' keys, in the order of their revisions. Fails if a lease
-    /// expired early, or if a write succeeded without the lock.
+    /// Records a change of a lock client's key. Changes must be passed in revision order. Fails if
+    /// a lease expired early, or if a write succeeded without the lock.
     pub(super) fn changed(&mut self, now: Micros, change: &Change) -> Result<(), String> {
         let Change { key, put, .. } = change;
         if let Some(lease) = key.strip_prefix(QUEUE) {

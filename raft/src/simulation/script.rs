@@ -76,8 +76,8 @@ impl Step {
         !matches!(self, Self::Read { .. })
     }
 
-    /// Returns whether a transaction with this step must not also contain `other`. A key that the
-    /// transaction puts may be written a second time only by the deletion of an open range.
+    /// Returns whether a transaction with this step must not also contain `other`. A transaction
+    /// must not write a key that it also puts, except by deleting an open-ended range.
     pub(super) fn excludes(&self, other: &Self) -> bool {
         let is_bounded = self.is_write() && !matches!(self.range(), KeyRange::From(_));
         matches!(other, Self::Put { key } if is_bounded && self.range().contains(key))

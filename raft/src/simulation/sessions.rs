@@ -7,8 +7,9 @@
 //!
 //! [`super::promises`] checks:
 //!
-//! 1. A lease lives as long as its holder was told, by the fastest clock of the plan. Unless a
-//!    member is down or cut off alone, it also lives while its keep-alive waits or is refused.
+//! 1. A lease lives for the time to live that was confirmed to its holder, measured by the run's
+//!    fastest clock. In profiles that never stop or cut off a single member, the lease also lives
+//!    while its keep-alive is pending or refused.
 //! 2. A lease without keep-alives expires soon after its time to live, as long as a leader serves.
 //! 3. Only the first client in the queue can write with its token, and tokens never decrease.
 
@@ -197,7 +198,8 @@ impl World {
         let now = self.schedule.now();
         let promises = &mut self.sessions.promises;
         if self.is_closing {
-            // The clients have stopped writing, so assume that a leader serves.
+            // The clients have stopped writing, so no answered write can show that a leader works.
+            // Assume that one does, so that overdue leases are still detected.
             promises.served(now, self.invariants.terms_led());
         }
         let late_us = match self.plan.fault_us {
@@ -216,7 +218,7 @@ impl World {
             self.sessions.all[number].member = member;
             self.renew(number, member);
         }
-        // The request may go to a different member than the keep-alive.
+        // The session's next request may go to a different member than its keep-alive did.
         if let Some(member) = self.pick(&running)
             && !self.sessions.all[number].is_waiting
         {

@@ -175,8 +175,8 @@ fn effects<'a>(
     }
 }
 
-/// Removes the puts with unknown outcome whose value no client saw. The remaining ones count as
-/// finished before a client saw their value.
+/// Removes the puts with unknown outcome whose value no client saw. Each other put with unknown
+/// outcome gets an end time: the earliest end of an operation that saw its value.
 fn without_unseen(entries: Vec<KeyOp>) -> Vec<KeyOp> {
     let mut seen: BTreeMap<u64, u64> = BTreeMap::new();
     for entry in &entries {
@@ -226,7 +226,8 @@ fn search(entries: &[KeyOp]) -> SearchResult {
         if first_open == order.len() {
             return SearchResult::Linearizable;
         }
-        // The next operation must have begun before any other open one finished.
+        // The next operation in the order must have begun before any other unordered operation
+        // finished.
         let mut deadline = u64::MAX;
         let mut chosen = None;
         for (at, entry) in order.iter().enumerate().skip(first_open) {

@@ -10,8 +10,9 @@ use super::world::World;
 const CATCH_UP_US: Micros = 3 * SECOND;
 
 impl World {
-    /// Lets a disk hang for half a second, unless another disk hangs. A disk that hangs every
-    /// second counts as slow, and its member should not lead.
+    /// Lets a disk hang for half a second, unless another disk hangs or this one has hung in the
+    /// last 5 s. If it hung every second, it would count as slow, and its member would rightly give
+    /// up leadership.
     pub(super) fn slow_disk_for_a_sync(&mut self, id: u64) {
         let last = self.hosts[&id].disk_stuck_until;
         if self.is_calm(0) && last + 5 * SECOND <= self.schedule.now() {

@@ -55,7 +55,8 @@ impl World {
         let is_deferred =
             host.missed_ticks == 0 && host.node.as_mut().is_some_and(SimNode::defer_tick);
         if !host.is_awake(now) {
-            // Like a real node, the member catches up on the ticks of one heartbeat interval.
+            // Count the missed tick. Like a real node, the member later catches up on at most one
+            // heartbeat interval of ticks.
             let missed = host.missed_ticks + u64::from(!is_deferred);
             host.missed_ticks = missed.min(self.plan.heartbeat_ticks);
             return;

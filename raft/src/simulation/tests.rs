@@ -133,7 +133,7 @@ fn slow_disks_cause_no_leader_change() {
 fn a_leader_with_a_stuck_disk_is_replaced_within_the_deadline() {
     let report = runs(Profile::StuckDisks, 40);
     at_least(&report, &[("disk stuck", 20), ("put done", 300)]);
-    // Each run elects one leader at its start. The others are elected because of a stuck disk.
+    // Each run elects one leader at its start. Any further election is due to a stuck disk.
     at_least(&report, &[("terms led", 40 + 15)]);
 }
 
@@ -207,7 +207,7 @@ fn a_healthy_quorum_keeps_serving_while_the_other_members_stay_faulty() {
 #[test]
 fn seeds_that_once_found_a_bug_pass() {
     for (seed, steps, profile) in [
-        // After a failed sync, a header from before the restart was still on the disk.
+        // After a failed sync, a log segment header from before the restart was still on the disk.
         (62, 10_000, Profile::Single),
         // After a failed sync, the header of the last segment was not on the disk.
         (53, 10_000, Profile::Everything),
@@ -218,15 +218,17 @@ fn seeds_that_once_found_a_bug_pass() {
         (194, 5_000, Profile::Membership),
         // The same bug, but the member learned of its removal from a read index reply.
         (937, 5_000, Profile::Membership),
-        // A reader got an index before writes that a former leader had acknowledged.
+        // A read index was lower than the index of writes that a former leader had acknowledged.
         (2380, 20_000, Profile::Membership),
         // A leader sent entries with the wrong previous entry.
         (3914, 10_000, Profile::Membership),
         // For a minute, a client asked only removed members that could not learn of their removal.
         (8451, 10_000, Profile::Membership),
-        // A member that led again waited for the expiry that it had proposed in its earlier term.
+        // A re-elected leader kept waiting for a lease expiry that it had proposed in its earlier
+        // term.
         (6458, 10_000, Profile::Membership),
-        // A leader of two committed its own removal and stopped before the other one knew it.
+        // The leader of a two-member cluster committed its own removal, and stopped before the
+        // other member learned of the commit.
         (8083, 10_000, Profile::Membership),
     ] {
         let report = run(Options {

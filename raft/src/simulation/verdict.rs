@@ -126,7 +126,8 @@ impl World {
     }
 
     /// Returns whether a quorum needs the vote of a removed member that has stopped. This happens
-    /// if the other members forget the removal in a power loss after they told that member.
+    /// if the other members tell a member of its removal, and then forget that removal in a power
+    /// loss.
     fn needs_removed_member(&self) -> bool {
         self.nodes().any(|node| {
             let conf = node.replica().raft.conf_state();
@@ -234,8 +235,9 @@ impl World {
         }
     }
 
-    /// Checks that the writes of a connection took effect in their order, also those that waited
-    /// for admission. A write that a former leader forwards may come late.
+    /// Checks that the writes of a connection took effect in the order sent, including those that
+    /// waited for admission. Skips multi-member runs with a leader change, because a write that a
+    /// former leader forwards may arrive late.
     fn judge_pipelines(&self) {
         if self.invariants.terms_led() > 1 && self.plan.profile != Profile::Single {
             return;

@@ -39,7 +39,8 @@ impl SimWatcher {
     }
 }
 
-/// Returns all events from revision `first` on, unless they or their previous values are gone.
+/// Returns all events from revision `first` on, or `None` if they or their previous values are
+/// compacted.
 fn stored_events(view: &Arc<View>, first: i64) -> Option<Vec<Change>> {
     let view = Some(view.resumed(first - 1)).filter(|view| view.compacted() < first)?;
     let mut events = Vec::new();
@@ -128,7 +129,8 @@ impl World {
         }
     }
 
-    /// Delivers events to a watcher. They must be all of its events below `next`.
+    /// Delivers events to a watcher. Checks that they are exactly the events that it still lacks
+    /// below revision `next`.
     fn give(&mut self, number: usize, view: &View, got: Vec<Change>, next: i64) {
         let watcher = &mut self.watchers[number];
         let range = watcher.range();
@@ -157,12 +159,14 @@ impl World {
         watcher.seen += got.len() as u64;
     }
 
-    /// Lets a watcher reconnect if it lost its member, or at random, and read if it is behind.
+    /// Runs one step of a watcher. It reconnects if it has lost its member, and sometimes at
+    /// random. If it is behind, it reads events from the store.
     pub(super) fn watch(&mut self, number: usize) {
         self.after_about(50_000, Event::Watch(number));
         let reconnects = self.rng.below(200) == 0;
         let is_connected = self.watchers[number].at.is_some_and(|(id, life)| {
-            // At the end, clients leave a removed member that cannot learn of its removal.
+            // After the faults have ended, a watcher disconnects from a removed member, which may
+            // never learn of its removal.
             let current = self.newest().filter(|_| self.is_healing);
             self.is_alive(id, life) && current.is_none_or(|members| members.get(id).is_some())
         });

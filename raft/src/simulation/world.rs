@@ -30,7 +30,7 @@ use crate::membership::initial_cluster::InitialCluster;
 /// The result of a check of a store: the store's own error, or a text about wrong data.
 pub(super) type Checked = Result<(), Box<dyn std::error::Error>>;
 
-/// The number of the operator's changes, by outcome.
+/// Counts of the simulated operator's membership changes and leadership transfers, by outcome.
 pub(super) type Outcomes = Arc<Mutex<BTreeMap<String, u64>>>;
 
 #[derive(Default)]
@@ -239,7 +239,8 @@ impl World {
     /// lock's keys.
     pub(super) fn random_key(&mut self) -> Vec<u8> {
         let number = self.rng.below(self.plan.keys);
-        // With many keys, one exceeds the storage engine's key length limit.
+        // Key number 7, which only runs with many keys use, exceeds the storage engine's key length
+        // limit.
         let width = if number == 7 { 2000 } else { 0 };
         format!("x{number:02}{:width$}", "").into_bytes()
     }

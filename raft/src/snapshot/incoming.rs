@@ -303,7 +303,8 @@ impl IncomingSnapshot {
         };
         let kept = loading.partial.lock().take().map(|(partial, _)| partial);
         let partial = match kept {
-            // Compare ids, not messages: the sender's term can differ in the second message.
+            // Resume if the sender and the snapshot id match. The Raft messages are not compared,
+            // because the sender's term may have changed since the first attempt.
             Some(partial) if (partial.label.from, partial.label.id) == (from, id) => partial,
             other => {
                 if let Some(other) = other {
@@ -345,7 +346,7 @@ impl IncomingSnapshot {
         })
     }
 
-    /// Returns the number of chunks from an earlier transfer.
+    /// Returns the number of chunks that an interrupted transfer had already loaded, or 0.
     pub(crate) fn resumed_at(&self) -> u64 {
         self.resumed_at
     }
@@ -375,8 +376,8 @@ impl IncomingSnapshot {
         result
     }
 
-    /// Checks the new store after the last chunk and makes it durable. Removes it if it differs
-    /// from the announcement.
+    /// Checks the new store after the last chunk and makes it durable. Removes the store if it does
+    /// not match the snapshot that the sender announced.
     pub(crate) fn finish(mut self) -> Result<LoadedStore, RaftError> {
         let (Some(partial), Some(permit)) = (self.partial.take(), self.permit.take()) else {
             return Err(RaftError::Snapshot("the transfer has ended".to_owned()));

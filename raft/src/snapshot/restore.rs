@@ -93,8 +93,8 @@ pub fn load_increment<R: Read>(
     load_increment_until(config, backend, file, None)
 }
 
-/// Loads an incremental snapshot into the store of `restore_with`, after its base, but only
-/// [`until`](IncrementSink::until) a revision if there is one.
+/// Loads an incremental snapshot into the store of `restore_with`, after its base. If
+/// [`until`](IncrementSink::until) is set, loads only the changes up to that revision.
 pub fn load_increment_until<R: Read>(
     config: &Config,
     backend: &Arc<dyn Backend>,
@@ -112,8 +112,9 @@ pub fn load_increment_until<R: Read>(
     Ok(info)
 }
 
-/// Calls `push` with each chunk. The checkpoints keep the kernel from collecting gigabytes of dirty
-/// pages, which would delay a node on the same disk.
+/// Calls `push` with each chunk of `file`, and checkpoints `backend` at intervals. The checkpoints
+/// keep the kernel from collecting gigabytes of dirty pages, which would delay a node on the same
+/// disk.
 fn load_chunks<R: Read>(
     config: &Config,
     backend: &dyn Backend,

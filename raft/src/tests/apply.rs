@@ -126,7 +126,7 @@ fn an_apply_batch_takes_no_more_entries_once_its_replies_exceed_the_byte_limit()
         };
         entries.push_back(to_apply(index, &Command::Put(put), &keys));
     }
-    // Each answer has three sixteenths of the largest allowed size.
+    // The reply to each of these transactions takes 3/16 of the maximum reply size.
     for number in 0..10 {
         index += 1;
         let range = RangeRequest {

@@ -107,7 +107,7 @@ fn a_vote_is_sent_after_it_is_durable_and_survives_a_crash() {
     request.index = 1;
     request.log_term = 1;
     assert_eq!(types(&deliver(&mut member, &request)), []);
-    // A crash now would lose the vote, so no message may carry it.
+    // Until this log write completes, a crash would lose the vote, so no message may carry it.
     member.complete_write();
     assert_eq!(types(&member.poll()), [MessageType::MsgRequestVoteResponse]);
     member.crash(0);
@@ -138,7 +138,8 @@ fn entries_are_acknowledged_after_they_are_durable_but_heartbeats_do_not_wait() 
     assert_eq!(types(&member.poll()), [MessageType::MsgAppendResponse]);
 }
 
-/// While a log write is in progress, one leader can replace its entry, and the next one restore it.
+/// While a follower is still writing an entry to its log, a new leader can overwrite that entry,
+/// and the leader after it can append the original again.
 #[test]
 fn an_entry_that_is_overwritten_and_appended_again_is_applied_only_after_its_last_sync() {
     let (mut member, own, others) = member_of_three();
@@ -374,7 +375,7 @@ fn a_leader_whose_disk_hangs_steps_down_until_the_disk_works() {
     assert_eq!(types(&output), [MessageType::MsgRequestPreVote; 2]);
 }
 
-/// The leader can be a member whose addition this one has not applied yet.
+/// A follower may not yet have applied the membership change that added its leader.
 #[test]
 fn a_member_follows_a_leader_that_is_not_in_its_membership_yet() {
     let (mut member, own, _) = member_of_three();

@@ -273,7 +273,7 @@ fn a_candidate_answers_a_rivals_pre_vote_request_by_repeating_its_own_vote_reque
 }
 
 #[test]
-fn a_member_that_refuses_its_vote_to_a_shorter_log_campaigns_at_once() {
+fn a_member_campaigns_at_once_after_refusing_its_vote_to_a_candidate_with_a_shorter_log() {
     use MessageType::{MsgRequestPreVote, MsgRequestVote};
     for (index, terms_asked) in [(2, &[4, 4][..]), (3, &[])] {
         let mut follower = upgraded_follower();
@@ -319,8 +319,9 @@ fn a_leader_that_commits_nothing_steps_down_unless_its_followers_are_stalled() {
     assert_eq!(ticks_until_step_down(Some(STALLED)), None);
 }
 
-/// Returns how often a leader offers to transfer leadership if, `lapses` times, it hears its
-/// followers for 2 s and then not for half a second. The followers report `condition` and `links`.
+/// Returns how often a leader offers to transfer leadership during `lapses` cycles. In each cycle,
+/// it hears its followers for 2 s, and then nothing for half a second. The followers report
+/// `condition` and `links`.
 fn offers_after_lapses(lapses: usize, condition: u8, links: u8) -> u64 {
     let mut leader = upgraded_leader();
     let heard = [true; 40];
@@ -422,7 +423,7 @@ fn lonely_member() -> (Member, u64, u64) {
 }
 
 #[test]
-fn a_member_still_awaiting_its_first_leader_campaigns_against_a_shorter_log_at_once() {
+fn a_member_awaiting_its_first_leader_campaigns_at_once_if_a_candidate_has_a_shorter_log() {
     let (mut member, own, other) = lonely_member();
     let kind = MessageType::MsgRequestPreVote;
     let output = deliver(&mut member, &message(kind, other, own, 2));

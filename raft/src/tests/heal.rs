@@ -112,7 +112,7 @@ fn healing_moves_all_files_of_the_damaged_member_aside_and_deletes_none() {
 }
 
 #[test]
-fn no_file_is_moved_into_a_directory_that_is_not_durable() {
+fn healing_moves_no_file_aside_if_the_directory_sync_fails() {
     let disk = SimDisk::new();
     let config = config_on(disk.clone());
     let healing = begin(&config);
@@ -199,7 +199,8 @@ fn a_removed_members_files_are_set_aside_and_replace_those_of_an_earlier_removal
     set_removed_aside(&config).unwrap();
     assert_eq!(names(&config, "removed"), ["member", "store-000002.db"]);
     assert_eq!(names(&config, "removed/wal"), ["3.wal"]);
-    // A crash has interrupted the next move, so that files of one member are in both places.
+    // Simulate a crash while a member's files were being set aside: some are in `removed/`, and the
+    // rest are still in the data directory.
     let member = config.data_dir.join("removed/member");
     config.disk.remove(&member).unwrap();
     for file in ["store-000003.db", "member"] {
@@ -221,7 +222,7 @@ fn a_removed_members_saved_files_are_not_deleted_if_no_newer_files_replace_them(
 }
 
 #[test]
-fn damaged_files_are_not_moved_without_a_healing_file() {
+fn damaged_files_are_not_moved_aside_after_healing_is_cancelled() {
     let config = config();
     let healing = begin(&config);
     healing.call_off(&config).unwrap();

@@ -172,8 +172,8 @@ impl Scene {
         )
     }
 
-    /// Returns a change of the membership that removes neither this member nor the one that leads
-    /// at the end.
+    /// Returns a change of the membership that removes neither this member nor the peer that acts
+    /// as its leader in the final check.
     fn change(&mut self) -> Tagged {
         let id = self.pick(&[0, 1, 5, self.others[1]]);
         let member = membership::Member {

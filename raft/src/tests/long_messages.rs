@@ -52,7 +52,8 @@ fn continuous_long_messages_delay_lease_expiry_by_three_seconds() {
     leader.member.settle();
     leader.receive_for(75);
     assert!(leader.has_lease(1));
-    // This keep-alive has waited behind a message for most of that time.
+    // This keep-alive stands for one that was queued behind a long message for most of the
+    // preceding ticks.
     let _renewal = leader.renew(2);
     leader.receive_for(15);
     assert!(!leader.has_lease(1));

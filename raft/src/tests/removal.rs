@@ -22,7 +22,7 @@ fn member_of(list: &str) -> (Member, u64, Vec<u64>) {
     (Member::new(&initial, own, 1000, 1, None), own.id, others)
 }
 
-/// Appends a removal to the member's log that it does not know as committed.
+/// Appends a removal entry to the member's log, without telling the member that it is committed.
 fn append_removal(member: &mut Member, leader: u64, own: u64, removed: u64) {
     let tagged = Tagged {
         origin: leader,
@@ -85,8 +85,8 @@ fn a_member_neither_leads_nor_accepts_entries_once_a_single_peer_claims_its_remo
     assert!(!follower.offer(1));
 }
 
-/// In a cluster of two, the other one may have been forced into a new cluster. But a removal that
-/// both have agreed on is in both logs.
+/// In a two-member cluster, a peer may report a removal only because it was restarted with
+/// `--force-new-cluster`. A removal that both members have agreed on is in both logs.
 #[test]
 fn in_a_two_member_cluster_a_reported_removal_counts_only_if_it_is_in_the_local_log() {
     let (mut member, _, others) = member_of("a=http://a:1,b=http://b:1");

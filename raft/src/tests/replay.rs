@@ -191,7 +191,8 @@ fn replay_evicts_old_entries_from_the_cache_and_they_are_read_from_disk() {
     };
     record::push_marker(&mut group, &marker).unwrap();
     for index in 2..=100 {
-        // Mixed sizes: a small entry would still fit after a large one did not.
+        // The sizes are mixed, so that a small entry would still fit into the cache after a large
+        // one did not.
         let data = Bytes::from(vec![1; if index % 7 == 0 { 700 } else { 50 }]);
         let entry = Entry {
             index,
@@ -258,7 +259,8 @@ const HISTORY: [Put; 17] = [
     keep_after(3), E(7, 2), S(7), M { index: 9, term: 3, reset: true }, E(10, 3), S(10),
 ];
 
-/// Returns the summary up to entry `last`, as a member makes it after so many records of [`HISTORY`].
+/// Returns the log summary up to entry `last` that a member would write after the first `records`
+/// records of [`HISTORY`].
 fn summary_of(records: usize, last: u64) -> Option<LogSummary> {
     let Replayed {
         log,

@@ -209,7 +209,8 @@ pub(super) fn grant(id: i64) -> Command<'static> {
     Command::LeaseGrant(LeaseGrantRequest { id, ttl: 1 })
 }
 
-/// The follower reuses the context of its ReadIndex request, as earlier releases do.
+/// In this test, the follower sends two ReadIndex requests with the same context, as earlier
+/// releases do.
 #[test]
 fn heartbeat_responses_from_before_a_leaders_pause_do_not_confirm_a_later_read() {
     let mut leader = Leader::new();
@@ -482,8 +483,8 @@ fn a_follower_with_a_full_store_accepts_entries_although_the_others_are_healthy(
     assert!(follower.offer(1));
 }
 
-/// Returns after how many ticks a leader repeats a probe with a value of this size, to a follower that answers
-/// each heartbeat but has not synced the first copy.
+/// Returns after how many ticks a leader resends a probe append with a value of `value_bytes`. The
+/// follower answers each heartbeat, but has not synced the first copy.
 fn ticks_until_probe_is_repeated(value_bytes: usize) -> usize {
     let mut leader = Leader::new();
     let [follower, _] = leader.followers;

@@ -99,7 +99,8 @@ impl Scenario {
         let mut host = Host::new(&first_members().0, member, &plan, 1, join);
         host.start(&plan, self.now).unwrap();
         let mut node = host.node.take().unwrap();
-        // With the usual timeouts, one candidate stands at a time, which is easier to follow.
+        // Skip the quick election at startup. With the usual election timeouts, only one member
+        // campaigns at a time, which makes the transcript easier to follow.
         node.replica_mut().skip_first_election();
         let actor = Actor {
             name: name.to_owned(),

@@ -178,7 +178,8 @@ fn leadership_is_transferred_on_request_and_at_a_clean_shutdown() {
     let to_id = cluster.handle(&to).member_id();
     assert_eq!(move_leader(&node, 1), Err(ApiError::BadLeaderTransferee));
     move_leader(&node, to_id).unwrap();
-    // The answer can arrive just before the status changes.
+    // The reply to the transfer request can arrive just before the node's status shows the new
+    // leader.
     wait("the status", || {
         (node.status().leader == to_id).then_some(())
     });
@@ -190,7 +191,7 @@ fn leadership_is_transferred_on_request_and_at_a_clean_shutdown() {
     put(&cluster.handle(&leader), b"k", b"2").unwrap();
 }
 
-/// The simulation checks how soon writes resume, in virtual time.
+/// This test checks only that writes resume. The simulation checks how soon, in virtual time.
 #[test]
 fn writes_continue_after_a_crash_of_the_leader() {
     for seed in 0..3 {

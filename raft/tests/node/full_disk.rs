@@ -146,7 +146,8 @@ fn a_leader_with_free_space_retains_its_log_so_a_crashed_follower_needs_no_snaps
     assert_eq!(snapshots_received(&cluster.handle(&dead)), 0);
 }
 
-/// Scattered deletions empty no leaf, so each one only adds to the history.
+/// The deleted keys are scattered, so no B+tree leaf is freed, and each deletion only adds to the
+/// history.
 #[test]
 fn deletions_on_a_full_disk_leave_enough_reserved_space_for_a_compaction() {
     const KEYS: usize = 40_000;

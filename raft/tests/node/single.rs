@@ -48,7 +48,8 @@ fn each_command_of_a_proposal_gets_an_answer() {
 fn enabling_compaction_to_fit_the_quota_takes_effect_within_the_same_log_entry() {
     let mut cluster = Cluster::start(1, |_| {});
     let node = cluster.handle("n0");
-    // Returns how many of 100 puts of a tenth of the quota succeed.
+    // Proposes a quota with this rule and 100 puts, each a tenth of the quota in size. Returns how
+    // many puts succeed.
     let burst = |rule| {
         let mut commands = vec![command(b"k", &[0; 959]); 101];
         commands[0] = Command::Quota(Quota {

@@ -52,7 +52,7 @@ const RELEASES: [Release; 3] = [
         users: &["ann", "root"],
         leases: 2,
     },
-    // This release has upgraded the files of the previous one.
+    // This release's fixtures are the previous release's files, upgraded.
     Release {
         commit: "a5b6eb5",
         stopped: (351, 297),
@@ -110,7 +110,7 @@ fn config(data_dir: &Path) -> Config {
     }
 }
 
-/// Returns the highest format of a segment.
+/// Returns the highest format version among the log segments in `data_dir`.
 fn log_format(data_dir: &Path) -> u8 {
     let formats = std::fs::read_dir(data_dir.join("wal"))
         .unwrap()
@@ -175,7 +175,8 @@ fn data_directories_and_snapshots_of_earlier_releases_open_with_all_their_data()
     }
 }
 
-/// Each release has upgraded the directory of the previous one, up to its own cluster version.
+/// Each fixture is the previous release's data directory, which the next release has upgraded to
+/// its own cluster version.
 #[test]
 fn directories_of_cluster_versions_3_to_5_keep_their_data_and_get_the_newest_log_format() {
     for (commit, format, version) in [("8597b81", 2, 3), ("5494b14", 3, 4), ("4a24efe", 4, 5)] {
@@ -195,7 +196,8 @@ fn directories_of_cluster_versions_3_to_5_keep_their_data_and_get_the_newest_log
     }
 }
 
-/// The directory of 4a24efe, upgraded, with one more put that is only in a compressed entry of the log.
+/// The fixture is the upgraded data directory of release 4a24efe, with one more put that exists
+/// only in a compressed log entry.
 #[test]
 fn a_directory_with_a_compressed_log_opens_with_all_its_data() {
     let release = Release {

@@ -130,8 +130,8 @@ impl Client {
         })
     }
 
-    /// Makes calls fail after [`ClientConfig::dial_timeout`] until the first connection succeeds,
-    /// so that a wrong address is reported early.
+    /// Makes calls give up after [`ClientConfig::dial_timeout`], instead of the command timeout, as
+    /// long as the client has never connected. A wrong address is then reported early.
     #[must_use]
     pub fn expecting_a_node(self) -> Self {
         self.inner.expects_a_node.store(true, Ordering::Relaxed);
@@ -143,8 +143,8 @@ impl Client {
         &self.inner.config
     }
 
-    /// Replaces the endpoints by the client URLs that the members publish.
-    /// [`ClientConfig::sync_interval`] repeats this.
+    /// Replaces the endpoints by the client URLs that the members publish. Set
+    /// [`ClientConfig::sync_interval`] to do this periodically.
     ///
     /// # Errors
     /// Those [of every call](crate::ClientError#errors-of-every-call).
@@ -244,8 +244,8 @@ impl Client {
         self.call(&Request::Put(*request)).await
     }
 
-    /// Deletes any number of keys at one revision. With `request.prev_kv` it returns them, and they
-    /// may then have [64 MiB](varve_types::MAX_REPLY_BYTES) together.
+    /// Deletes any number of keys at one revision. With `request.prev_kv` it returns the deleted
+    /// keys and values, which may total at most [64 MiB](varve_types::MAX_REPLY_BYTES).
     ///
     /// ```no_run
     /// # use varve_client::*;
@@ -494,8 +494,8 @@ impl Client {
         self.call(&Request::Space(*request)).await
     }
 
-    /// Returns a node's free space to the file system, and waits until that is done. The
-    /// node keeps serving.
+    /// Makes a node release its store's free space to the file system, and waits until that is
+    /// done. The node keeps serving.
     ///
     /// # Errors
     /// Those of [`Client::status`].
@@ -655,7 +655,7 @@ impl Client {
         connection
     }
 
-    /// Sends a request to one node, which may be any endpoint.
+    /// Sends a request to the node at `endpoint`, which need not be in the client's endpoint list.
     async fn call_at<R: Joined>(
         &self,
         endpoint: &str,

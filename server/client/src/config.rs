@@ -31,7 +31,7 @@ pub struct ClientConfig {
     pub watch_window_bytes: u32,
     /// The client's name in the node's log.
     pub name: String,
-    /// How to connect with TLS to `https` endpoints and to those without a scheme. With `None`,
+    /// The TLS connector for `https` endpoints and for endpoints without a scheme. With `None`,
     /// `https` endpoints need a certificate that the system trusts, and endpoints without a scheme
     /// use no TLS.
     pub tls: Option<Arc<Connector>>,

@@ -347,7 +347,7 @@ impl NodeConnection {
         self: Arc<Self>,
         request: &Request<'_>,
     ) -> Result<ReplyStream, CallError> {
-        // The stream's credit limits how much the server sends, so the channel can be
+        // The stream's flow-control credit limits how much the server sends, so the channel can be
         // unbounded.
         let (sender, frames) = mpsc::unbounded_channel();
         Ok(ReplyStream {
@@ -430,8 +430,8 @@ async fn write_queue(shared: Arc<ConnectionCore>, mut socket: impl AsyncWrite + 
             socket.flush().await
         };
         if let Err(error) = sent.await {
-            // The reader may still receive the server's reason for closing the
-            // connection.
+            // Wait before closing, because the reader task may still receive the server's reason
+            // for closing the connection.
             tokio::time::sleep(CLOSING_ERROR_TIMEOUT).await;
             shared.end(&ConnectionError::Io(error).to_string());
             return;
@@ -539,7 +539,7 @@ fn deliver(
     if !flags.has(Flags::REPLY) {
         return Err(ConnectionError::NotAReply(frame.header.opcode));
     }
-    // Replies to pings and to abandoned calls have no entry.
+    // Ignore replies to pings and to abandoned calls, because no caller waits for them.
     let Some(waiting) = state.waiting.get_mut(&id) else {
         return Ok(());
     };

@@ -15,12 +15,11 @@ use crate::srv::SrvLookup;
 impl SrvLookup {
     /// Returns all addresses of a host, in ascending order. There are none if it does not exist.
     ///
-    /// If no name server is set explicitly, this method also finds hosts that only the system
-    /// knows.
+    /// If no name server is set explicitly, this method falls back to the system's resolver, which
+    /// also knows hosts outside DNS, such as those in `/etc/hosts`.
     ///
-    /// # Errors
-    /// Fails if a name server does not answer. The system's resolver would not tell that from a
-    /// missing host.
+    /// # Errors Fails if a name server does not answer. The system's resolver would not distinguish
+    /// this failure from a host that does not exist.
     pub async fn addresses(self, host: &str) -> io::Result<Vec<IpAddr>> {
         if let Ok(address) = host.parse() {
             return Ok(vec![address]);
@@ -40,7 +39,7 @@ impl SrvLookup {
     }
 }
 
-/// Looks for a host in the domains of `/etc/resolv.conf`, as the system does.
+/// Looks up a host in the search domains of `/etc/resolv.conf`, as the system does.
 async fn search(resolver: &StubResolver, host: &str) -> io::Result<Vec<IpAddr>> {
     let options = resolver.options();
     let domains = options.search.as_slice().iter().map(ToString::to_string);

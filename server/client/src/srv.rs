@@ -115,8 +115,8 @@ impl SrvLookup {
     }
 
     /// Returns the client endpoints of a cluster: those with TLS from the records
-    /// `_etcd-client-ssl._tcp.DOMAIN`, then the others from `_etcd-client._tcp.DOMAIN`. A service
-    /// name follows as in `_etcd-client-ssl-NAME`.
+    /// `_etcd-client-ssl._tcp.DOMAIN`, then the others from `_etcd-client._tcp.DOMAIN`. A non-empty
+    /// `service_name` becomes a suffix, as in `_etcd-client-ssl-NAME`.
     ///
     /// # Errors
     /// Those of [`SrvLookup::client_targets`], as [`ClientError::Srv`].

@@ -198,7 +198,7 @@ async fn a_write_that_was_not_executed_is_retried_elsewhere() {
 }
 
 #[tokio::test]
-async fn a_call_without_a_leader_is_retried_elsewhere() {
+async fn a_call_is_retried_elsewhere_if_its_node_has_no_leader() {
     let lost = node(|_, id, _| fails(id, opcode::PUT, ApiError::NoLeader)).await;
     let good = node(|_, id, _| put_done(id)).await;
     client(&[&lost, &good]).put(&PUT).await.unwrap();
@@ -299,7 +299,7 @@ async fn calls_to_silent_or_unreachable_nodes_fail_at_the_command_timeout() {
 #[derive(Default)]
 struct Logins {
     count: AtomicU64,
-    /// The next put finds that its login has expired.
+    /// Whether the node rejects the next put because its login has expired.
     has_expired: AtomicBool,
 }
 
@@ -363,7 +363,7 @@ async fn connections_share_one_auth_token_and_renew_it() {
     let joe = client(&endpoints[..1], "right");
     joe.put(&PUT).await.unwrap();
     assert_eq!(count(), 2);
-    // Another login replaces the token.
+    // Simulate another client's login, which invalidates this client's token.
     logins.count.fetch_add(1, Ordering::SeqCst);
     logins.has_expired.store(true, Ordering::SeqCst);
     joe.put(&PUT).await.unwrap();

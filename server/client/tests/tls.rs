@@ -1,4 +1,5 @@
-//! TLS from the client's side: the servers that it trusts, and how it learns of new files.
+//! TLS from the client's side: which servers it trusts, and how it reloads changed certificate
+//! files.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -56,8 +57,8 @@ fn write(directory: &Path, name: &str, text: &str) -> PathBuf {
     path
 }
 
-/// Starts a server that answers each frame as if it were a put, and GET with `ok`. If `files` has a CA, clients need
-/// a certificate from it.
+/// Starts a server that answers each frame as if it were a put, and each HTTP GET with `ok`. If
+/// `files` has a CA, clients need a certificate from it.
 async fn serve(files: &TlsFiles) -> SocketAddr {
     let provider = TlsPolicy::default().provider();
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
@@ -267,7 +268,8 @@ async fn a_client_needs_a_certificate_if_the_server_says_so() {
     let address = serve(&files).await;
     put(&client(address, files)).await.unwrap();
     let refused = put(&client(address, trust(&ca))).await.unwrap_err();
-    // A put that was not sent yet is repeated until the timeout, which names its cause.
+    // If the handshake fails before the put is sent, the client retries until its timeout. The
+    // timeout error then carries the TLS error as its cause.
     let refused = format!("{refused:?}");
     assert!(refused.contains("pass one with --cert"), "{refused}");
 }

@@ -54,8 +54,8 @@ pub struct Shape {
 
 /// A value of a field.
 ///
-/// The functions that begin with `of_` read JSON. `left` is the number of elements that lists may
-/// still have.
+/// The functions that begin with `of_` read JSON. `left` is the remaining budget of list elements
+/// for the whole message.
 pub trait Field: Default + Send + Sync {
     /// The field's type, or that of its elements if it is a list.
     const KIND: Kind;

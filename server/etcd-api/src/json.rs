@@ -1,9 +1,10 @@
 //! Messages in JSON.
 //!
-//! Reading takes all that protobuf's mapping allows: a field has two names (`range_end` and
-//! `rangeEnd`), a number may be a string, `null` is the default, and unknown fields are ignored.
+//! The parser accepts everything that protobuf's JSON mapping allows: a field has two names
+//! (`range_end` and `rangeEnd`), a number may be a string, `null` is the default, and unknown
+//! fields are ignored.
 //!
-//! Writing leaves out fields with default values. [`Style`] has the forms.
+//! Writing leaves out fields with default values. [`Style`] selects the output format.
 
 use std::cell::Cell;
 use std::fmt::Display;
@@ -34,7 +35,7 @@ const LONG_VALUE: usize = 128 << 10;
 /// How JSON is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Style {
-    /// As etcd's gateway does: numbers with 64 bits are strings, and enums are words.
+    /// As etcd's gateway does: numbers with 64 bits are strings, and enums are names.
     Gateway,
     /// As `etcdctl` does, with Go's encoder: all numbers and enums are numbers.
     Go,
@@ -180,7 +181,8 @@ pub fn base64(bytes: &[u8], out: &mut Vec<u8>) {
     let start = out.len();
     let length = bytes.len().div_ceil(3) * 4;
     if length >= LONG_VALUE {
-        // The usual doubling of the buffer could take twice the memory.
+        // Reserve only the space needed. The usual doubling of the buffer could take twice the
+        // memory.
         out.reserve_exact(length + 1024);
     }
     out.resize(start + length, 0);

@@ -70,7 +70,7 @@ messages! {
     }
 
     /// One chunk of a streamed range: an encoded [`RangeResponse`]. All chunks but the last have
-    /// only keys.
+    /// only key-value pairs, without the header, the count or `more`.
     RangeStreamResponse {
         1 range_response: Bytes,
     }
@@ -407,7 +407,7 @@ messages! {
         1 no_password: bool,
     }
 
-    /// Names a user, or a role to add.
+    /// A request that carries only a name: that of an existing user, or of a role to add.
     NameRequest {
         1 name: String,
     }

@@ -22,8 +22,8 @@ pub(crate) fn take_element() -> bool {
     ELEMENTS_LEFT.get() > 0
 }
 
-/// Reads a message from a client. Its lists are limited, because an element of two bytes can take a
-/// hundred times that in memory.
+/// Reads a message from a client. The total number of its list elements is limited, because an
+/// element of two bytes can take a hundred times that in memory.
 pub fn read_request<M: Body>(bytes: Bytes) -> Result<M, String> {
     ELEMENTS_LEFT.set(MAX_ELEMENTS + 1);
     let message = M::decode(bytes);

@@ -1,9 +1,10 @@
 //! Makes every `:authority` acceptable to `h2`.
 //!
-//! etcd ignores this header, and its clients send things that are no host: `http://host:2379` (3.4),
-//! `#initially=[host:2379]` (3.5.0), or the path of a socket. `h2` refuses such calls. So the value is
-//! replaced on its way in, by as many `x`. The tables of HPACK (RFC 7541) then keep the same sizes on both
-//! sides. All other bytes pass unchanged, also invalid ones: `h2` judges them.
+//! etcd ignores this header, and its clients send values that are not valid hosts:
+//! `http://host:2379` (3.4), `#initially=[host:2379]` (3.5.0), or the path of a socket. `h2`
+//! refuses such calls. So each byte of an invalid value is replaced by `x` before `h2` reads it.
+//! The length stays the same, which keeps the HPACK tables (RFC 7541) of both sides the same size.
+//! All other bytes pass unchanged, even invalid ones, because `h2` validates them.
 
 use std::io;
 use std::pin::Pin;
@@ -70,8 +71,8 @@ impl<S> AnyAuthority<S> {
     }
 }
 
-/// Returns a copy of a header frame with a valid authority, or `None` if the frame has no invalid
-/// literal authority.
+/// Returns a copy of a `HEADERS` frame in which the invalid `:authority` is replaced. Returns
+/// `None` if the frame has no invalid literal `:authority`.
 fn replaced(frame: &[u8]) -> Option<Vec<u8>> {
     let flags = frame[4];
     let mut start = HEAD_BYTES;

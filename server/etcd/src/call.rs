@@ -84,7 +84,8 @@ impl Caller {
             // watches if the login fails with one of etcd's exact messages.
             failure.message += ": cannot check the password";
         } else if is(ApiError::NoLeader) && self.is_stream && !self.needs_leader {
-            // With the original error, the client would abandon its watches permanently.
+            // Report a leader change instead. After `NoLeader`, the client would abandon its
+            // watches permanently.
             failure = ApiError::LeaderChanged.into();
         } else if is(ApiError::NoLeader) {
             // Go clients compare the whole error message, so the explanation is removed.
@@ -201,8 +202,8 @@ impl OpenCall {
             reached(deadline).await;
             gives_up.store(true, Ordering::Relaxed);
         };
-        // A thousand calls may wait at a time, so the short steps are boxed to keep this future
-        // small.
+        // A thousand calls may wait at a time, so the futures of short-lived steps are boxed to
+        // keep this future small.
         let method = async {
             let counted = self.counted.as_ref();
             let opened = Box::pin(open(
@@ -272,7 +273,8 @@ impl OpenCall {
                 send([first].into_iter().chain(rest), call, replies).await
             }
             EncodedReply::Stream(messages) => {
-                // A watch stream closes itself, after it has reported the progress of its watches.
+                // A watch stream is not closed here if the leader is lost. It closes itself, after
+                // it has reported the progress of its watches.
                 let is_watch = self.route == Route::Etcd(Method::Watch);
                 let needs_leader = self.caller.needs_leader && !is_watch;
                 Box::pin(stream(

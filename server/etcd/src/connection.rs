@@ -2,8 +2,8 @@
 //! together form one batch, and replies that are ready together are sent in one write.
 //!
 //! gRPC clients spread their calls over all members that have sent their SETTINGS frame. So a
-//! member delays that frame until it is ready, and sends GOAWAY before it stops. It also does both
-//! while it cannot serve clients ([`turn_away`](crate::turn_away)).
+//! member delays that frame until it is ready, and sends GOAWAY before it stops. It also withholds
+//! SETTINGS and sends GOAWAY while it cannot serve clients ([`turn_away`](crate::turn_away)).
 
 use std::error::Error;
 use std::future::poll_fn;
@@ -107,8 +107,8 @@ async fn run(mut client: Http2Client) -> Result<(), Box<dyn Error>> {
                 let Some((request, mut respond)) = accepted else {
                     return Poll::Ready(Ok(()));
                 };
-                // A client that sends a request has not waited for SETTINGS, so the frame is not
-                // delayed further. HTTP/2 probes never wait for it.
+                // Stop delaying SETTINGS, because this client has sent a request without waiting
+                // for the frame. Health probes over HTTP/2 never wait for it.
                 is_open = true;
                 if !admits(&link, &request) {
                     turn_away();

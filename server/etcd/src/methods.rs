@@ -247,8 +247,8 @@ async fn whole_range(link: &CallContext, mut reply: RangeReply) -> Result<Encode
 }
 
 /// Sends each chunk of a range as a message. As in etcd, the message with the last key also has the
-/// header, the count and `more`, because Kubernetes fails a list at a message without keys. So each
-/// chunk is held back until the next is read.
+/// header, the count and `more`, because Kubernetes fails a list request if it receives a message
+/// without keys. So each chunk is held back until the next is read.
 async fn range_stream(
     gate: &Gate,
     range: RangeRequest,

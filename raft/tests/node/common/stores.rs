@@ -1,4 +1,4 @@
-//! An engine for tests whose stores survive the node as of their last checkpoint.
+//! A storage engine for tests. Its stores outlive the node, in the state of their last checkpoint.
 
 use std::collections::HashMap;
 use std::ops::{Bound, ControlFlow};
@@ -38,7 +38,7 @@ impl TestStores {
     pub fn opener(&self, disk: Arc<dyn Disk>) -> Opener {
         let stores = self.clone();
         Arc::new(move |path: &Path| {
-            // The file stands for the store, so that it can be found and removed.
+            // Create an empty placeholder file, so that the node can list and remove the store.
             disk.open(path, OpenMode::Create)
                 .map_err(|error| BackendError::Other {
                     engine: "test",

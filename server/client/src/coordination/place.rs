@@ -71,7 +71,8 @@ impl Drop for QueueHead {
         let Some(own) = self.own.take() else {
             return;
         };
-        // Without a runtime, the queue's key is deleted when the lease expires.
+        // Without a Tokio runtime, no request can be sent. The queue's key is then deleted when the
+        // lease expires.
         if let Ok(runtime) = Handle::try_current() {
             let session = self.session.clone();
             let leader = std::mem::take(&mut self.leader);
@@ -86,7 +87,8 @@ impl Drop for QueueHead {
     }
 }
 
-/// Deletes the key only if it is still the same key, so the request is safe to retry.
+/// Deletes this client's key from the queue. The server deletes it only if its create revision
+/// still matches, so the request is safe to retry.
 async fn resign(client: &Client, leader: LeaderKey) -> Result<(), ClientError> {
     let request = Request::Resign(ResignRequest { leader });
     client.call::<Empty>(&request).await?;

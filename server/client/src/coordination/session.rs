@@ -122,7 +122,7 @@ impl Drop for SessionCore {
             return;
         }
         self.keeper.abort();
-        // Without a runtime, the lease expires by itself.
+        // Without a Tokio runtime, the lease cannot be revoked, and expires by itself.
         if let Ok(runtime) = Handle::try_current() {
             let client = self.client.clone();
             let lease = self.lease;
@@ -211,7 +211,7 @@ mod tests {
     use crate::ClientConfig;
 
     #[test]
-    fn a_session_is_lost_at_once_when_the_machine_resumes() {
+    fn a_session_that_expired_during_a_suspend_is_lost_as_soon_as_the_machine_resumes() {
         static SECONDS: AtomicU64 = AtomicU64::new(100);
         let (renew, end) = watch::channel(Duration::from_secs(110));
         let clock = || Duration::from_secs(SECONDS.load(Ordering::Relaxed));
@@ -228,7 +228,7 @@ mod tests {
 
     /// Simulates a machine that resumes from suspend while its network is still down.
     #[tokio::test]
-    async fn a_renewal_that_hangs_does_not_delay_the_expiry() {
+    async fn a_hanging_keep_alive_does_not_delay_noticing_that_the_session_expired() {
         static SECONDS: AtomicU64 = AtomicU64::new(0);
         let clock = || Duration::from_secs(SECONDS.load(Ordering::Relaxed));
         let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();

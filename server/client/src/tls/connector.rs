@@ -25,8 +25,8 @@ use super::{Stream, TlsError, TlsFiles, TlsPolicy, Trust, explain, readable};
 /// How a client connects with TLS.
 #[derive(Debug, Clone, Default)]
 pub struct ClientTls {
-    /// The client's certificate, if it has one, and the authorities that it trusts. Without a file
-    /// for them it trusts those of the system.
+    /// The client's certificate, if it has one, and the authorities that it trusts. Without a CA
+    /// file, it trusts the system's authorities.
     pub files: TlsFiles,
     /// Whether to accept any server certificate. The connection is then encrypted, but the server
     /// is not authenticated.
@@ -158,7 +158,7 @@ fn parse_name(host: &str) -> Result<ServerName<'static>, TlsError> {
         .map_err(|_| TlsError::ServerName(host.to_owned()))
 }
 
-/// Checks a server's certificate, and that the server has its key.
+/// Verifies a server's certificate, and that the server holds the matching private key.
 #[derive(Debug)]
 struct ServerVerifier {
     algorithms: WebPkiSupportedAlgorithms,

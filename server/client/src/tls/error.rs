@@ -101,7 +101,8 @@ fn meaning(error: &RustlsError, other: &str) -> String {
 /// Describes a certificate error, as a phrase that continues "the certificate".
 pub(super) fn fault_of(fault: &CertificateError) -> String {
     match fault {
-        // A bad signature comes from a CA that has the same name as a trusted one.
+        // A bad signature means that the issuer is an unknown CA with the same name as a trusted
+        // one.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
             "is signed by an unknown authority".to_owned()
         }

@@ -1,7 +1,8 @@
 //! Certificates, keys and revocation lists in files, read again when the files change.
 //!
-//! Invariant: a [`ReloadCell`] always holds a value. If the files cannot be used after a change,
-//! the value stays as it is until they can. A disk that hangs delays one caller, not the others.
+//! Invariant: a [`ReloadCell`] always holds a value. If changed files cannot be loaded, the old
+//! value stays until a reload succeeds. A disk that hangs delays only the caller that is checking
+//! the files.
 
 #[cfg(unix)]
 use std::os::unix::fs::MetadataExt;

@@ -1,7 +1,7 @@
 //! Connections with and without TLS, for clients, nodes and the links between nodes.
 //!
-//! A [`Stream`] is a connection of either kind. A [`Connector`] makes one with TLS, from
-//! [`ClientTls`]: the [`TlsFiles`] with this side's certificate and its trusted CAs, and a
+//! A [`Stream`] is a connection of either kind. A [`Connector`] opens TLS streams. Its settings are
+//! a [`ClientTls`]: the [`TlsFiles`] with this side's certificate and its trusted CAs, and a
 //! [`TlsPolicy`]. The accepting side uses the same files through [`files`] and [`Trust`].
 
 mod connector;

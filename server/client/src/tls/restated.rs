@@ -2,7 +2,8 @@
 //! `webpki` cannot read. `webpki` then verifies the *restated* form like any other.
 //!
 //! Invariants:
-//! - Restating changes no name, key, date, serial number or purpose, and makes nothing an authority.
+//! - Restating changes no name, key, date, serial number or purpose, and never turns a certificate
+//!   into a CA certificate.
 //! - A signature is verified over the bytes that were received, never over restated ones.
 
 use tokio_rustls::rustls::pki_types::{

@@ -20,8 +20,8 @@ use super::{TlsError, TlsFiles};
 #[derive(Debug)]
 pub struct Trust {
     roots: RootCertStore,
-    /// The certificates in the CA file. As in etcd, the other side may present one of them as its
-    /// own.
+    /// The certificates in the CA file. As in etcd, the remote side may present one of them
+    /// directly as its end-entity certificate.
     listed: Vec<CertificateDer<'static>>,
     lists: Vec<CertRevocationList<'static>>,
     restated_lists: Vec<Restated>,
@@ -126,8 +126,8 @@ impl Trust {
             None,
         );
         match path {
-            // A certificate that is itself in the CA file needs no issuer. `webpki` checks dates
-            // and purpose before it looks for the issuer.
+            // A certificate that is itself in the CA file needs no issuer. Its dates and purpose
+            // are valid here, because `webpki` checks them before it looks for the issuer.
             Err(
                 webpki::Error::UnknownIssuer
                 | webpki::Error::UnsupportedSignatureAlgorithmContext(_),

@@ -18,8 +18,8 @@ use super::rehearsal;
 use super::signals::Alarms;
 use crate::tuning::{PAUSE_BASE, PAUSE_WRITES};
 
-/// Number of keys per page when listing etcd's keys. etcd reads their values too, although it sends
-/// none.
+/// Number of keys per page when listing etcd's keys. The page is limited because etcd reads the
+/// values too, even for a keys-only request.
 const PAGE_KEYS: i64 = 2000;
 /// Overhead in bytes that Varve counts for each stored entry, besides its key and value.
 const ENTRY_BYTES: u64 = 48;

@@ -50,8 +50,8 @@ impl Comparison {
             self.revision = view.revision();
         }
         let (own, next) = page(view, self.revision, &first)?;
-        // etcd counts all keys of a range, so an open-ended range would make the comparison
-        // quadratic.
+        // End the range where the page ends. etcd counts all keys of a range, whatever the limit,
+        // so an open-ended range would make the comparison quadratic.
         let request = RangeRequest {
             key: first,
             range_end: next.clone().unwrap_or("\0".into()),

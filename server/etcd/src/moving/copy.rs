@@ -1,5 +1,5 @@
-//! `move copy`: keeps a live copy of this host's etcd member, until a switch to Varve has sealed
-//! the copy.
+//! `move copy`: keeps a live copy of this host's etcd member, until `move switch` stops etcd's
+//! writes and the copy is sealed: marked as equal to etcd's final state.
 //!
 //! After each failure, the command resumes from the state on disk, as it does after a kill.
 
@@ -96,8 +96,8 @@ fn lacks_room(error: &MoveError, dir: &EtcdDir) -> bool {
     }
 }
 
-/// Updates the copy from any state until a switch is decided, over one connection to etcd. Returns
-/// the last revision.
+/// Creates or resumes the copy, and keeps it up to date over one connection to etcd until the
+/// switch to Varve is decided. Returns the last revision.
 fn attempt(
     access: &Access,
     dir: &EtcdDir,
@@ -154,8 +154,8 @@ fn attempt(
     }
 }
 
-/// Aborts a switch for which this copy cannot vote, by lifting etcd's write fence. No other process
-/// would lift the fence after the decision.
+/// Aborts a switch for which this copy cannot vote, by lifting etcd's write fence. Once the switch
+/// is decided, no other process would lift the fence.
 fn give_up_switch(etcd: &Etcd) -> Result<()> {
     let alarms = etcd.alarms()?;
     if alarms.fence().is_some_and(|it| it != SNAPSHOT_FENCE) {
@@ -310,13 +310,13 @@ impl Follower<'_> {
     /// Brings the copy to the final state of the write-fenced etcd, and seals the copy. Returns
     /// whether the fence holds.
     ///
-    /// Each read happens after the log entry `index`, so etcd's log from there on shows any change
-    /// that the reads miss.
+    /// This function reads etcd's state only after etcd has applied the log entry `index`. So any
+    /// change that these reads miss appears in etcd's log after `index`.
     fn seal(&mut self, fence: u32, index: u64) -> Result<bool> {
         if self.etcd.alarms()?.fence() != Some(fence) || !self.etcd.refuses_writes()? {
             return Ok(false);
         }
-        // Despite the alarm, etcd before 3.6 lets any client change users.
+        // etcd before 3.6 lets any client change users, despite the alarm that fences its writes.
         if self.have_users_changed()? {
             refuse!("users or roles have changed during the switch: check them, and copy again");
         }
@@ -368,8 +368,9 @@ impl Follower<'_> {
                     "etcd has changed since the switch, and still refuses writes: run `varve-etcd move undo`"
                 );
             }
-            // Any valid seal suffices, not only an `Agreed` one. If the copy was sealed again, the
-            // decision lies before the part of etcd's log that the new seal covers.
+            // Any valid seal suffices, not only an `Agreed` one. If the copy was sealed a second
+            // time, the log entry that decided the switch precedes the part of etcd's log that is
+            // checked for the new seal.
             return Ok(valid_seal(&mut self.copy)?.is_some());
         }
         sleep(SIGNAL_POLL_INTERVAL);
