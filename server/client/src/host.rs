@@ -18,8 +18,9 @@ impl SrvLookup {
     /// If no name server is set explicitly, this method falls back to the system's resolver, which
     /// also knows hosts outside DNS, such as those in `/etc/hosts`.
     ///
-    /// # Errors Fails if a name server does not answer. The system's resolver would not distinguish
-    /// this failure from a host that does not exist.
+    /// # Errors
+    /// Fails if a name server does not answer. The system's resolver would not distinguish this
+    /// failure from a host that does not exist.
     pub async fn addresses(self, host: &str) -> io::Result<Vec<IpAddr>> {
         if let Ok(address) = host.parse() {
             return Ok(vec![address]);
