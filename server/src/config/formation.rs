@@ -69,7 +69,8 @@ impl Formation {
     }
 }
 
-/// Derives the URLs that no flag sets from the DNS name in `--join`, and validates the flags.
+/// Validates the cluster formation flags. With `--join dns:///HOST`, also derives from `HOST` each
+/// URL that no flag sets.
 pub(super) fn finish(config: &mut Config, given: &[&str]) -> Result<(), JoinFlagError> {
     let has_host = !config.formation.given.is_empty();
     if !has_host && config.formation.urls.is_empty() {

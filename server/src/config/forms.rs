@@ -86,7 +86,7 @@ fn ambiguous_setting_values_are_rejected() {
 
 /// `docker run --env-file` keeps the quotes that `member add` prints.
 #[test]
-fn variables_may_have_quotes_stray_commas_and_duplicate_urls() {
+fn environment_variables_may_have_quotes_stray_commas_and_duplicate_urls() {
     let variables = [
         ("ETCD_NAME", "a"),
         ("ETCD_INITIAL_CLUSTER_STATE", "\"existing\"\r"),

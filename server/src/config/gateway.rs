@@ -1,4 +1,5 @@
-//! The flags of `gateway start`. As in etcd, it reads neither the environment nor a config file.
+//! The flags of `gateway start`. As in etcd, the gateway reads neither the environment nor a config
+//! file.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -67,8 +67,8 @@ pub(super) fn usage(called: Called) -> String {
     text
 }
 
-/// Returns the text of `--version`. If the program is called as `etcd`, the text begins with etcd's
-/// lines, because programs parse them.
+/// Returns the text of `--version`. If the program is called as `etcd`, the text begins with the
+/// lines that etcd prints, because other programs parse them.
 pub(super) fn version(called: Called, etcd: EtcdVersion) -> String {
     let system = std::env::consts::OS;
     match called {

@@ -56,7 +56,7 @@ impl HttpAccess {
         self.hosts.is_empty() || self.hosts.iter().any(is_allowed)
     }
 
-    /// Returns whether `local` is among the hosts.
+    /// Returns whether `--host-whitelist` contains the keyword `local`.
     pub(crate) fn allows_local_names(&self) -> bool {
         self.hosts.iter().any(|host| host == LOCAL)
     }
@@ -75,7 +75,7 @@ pub struct LocalNames {
 
 impl LocalNames {
     /// Collects the local host names from the configured URLs and from the operating system. The
-    /// names that members advertise are allowed in addition.
+    /// node also allows the names that other members advertise, which are not collected here.
     pub(super) fn of(config: &Config) -> Self {
         let urls = config.advertise_client_urls.iter();
         let urls = urls.chain(&config.advertise_peer_urls);

@@ -152,7 +152,8 @@ pub fn load_as(
     config.warnings.extend(etcd::warnings(&given));
     finish(&mut config, &given).map_err(ConfigError::invalid)?;
     if path.is_some() {
-        // etcd does not require this setting if there is a config file.
+        // etcd does not require `--advertise-client-urls` if there is a config file, so it counts
+        // as given.
         given.push("advertise-client-urls");
     }
     let warnings = validate::check(&config, &given).map_err(ConfigError::invalid)?;
@@ -229,8 +230,8 @@ fn finish(config: &mut Config, given: &[&str]) -> Result<(), DefaultsError> {
     }
     config.auto_compaction =
         AutoCompaction::parse(config.compacts_by_period, &config.compaction_retention)?;
-    // An explicit retention of 0 disables early compaction by default. Rejected writes can be
-    // retried, but compacted history cannot be recovered.
+    // An explicit retention of 0 turns early compaction off, unless `--early-compaction` is given.
+    // A write that the quota rejects can be retried, but compacted history cannot be recovered.
     let keeps_all = config.auto_compaction == AutoCompaction::Off
         && given.contains(&"auto-compaction-retention");
     config.early_compaction &= !keeps_all || given.contains(&"early-compaction");
@@ -331,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_overrides_the_variables_of_etcd() {
+    fn the_config_file_overrides_etcd_environment_variables() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let text = "listen-client-urls: https://127.0.0.1:1\nclient-transport-security: \
                     {auto-tls: true, trusted-ca-file: ca, client-cert-auth: true}\n";
@@ -398,7 +399,7 @@ mod tests {
         }
     }
 
-    /// CentOS's unit file passes some of the variables as flags too.
+    /// CentOS's unit file passes some of the environment variables as flags too.
     #[test]
     fn the_flags_and_variables_of_the_centos_etcd_package_are_accepted() {
         let line = "--name=default --data-dir=/var/lib/etcd/default.etcd \

@@ -92,8 +92,8 @@ pub struct Config {
     pub(super) compacts_by_period: bool,
     pub(super) compaction_retention: String,
     pub max_request_bytes: u32,
-    /// The storage quota in bytes for keys, values and history (`--quota-backend-bytes`). 0 means no limit
-    /// here, unlike in the flag.
+    /// The storage quota in bytes for keys, values and history (`--quota-backend-bytes`). 0 in this
+    /// field means no limit, whereas 0 in the flag selects the default.
     pub quota_bytes: u64,
     pub max_txn_ops: u32,
     pub max_connections: u32,

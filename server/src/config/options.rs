@@ -73,7 +73,7 @@ impl Setting {
 
     /// Sets a value, tolerating the forms that templates and environment files produce. If the
     /// setting rejects the text, surrounding quotes are removed, and an empty text or 0 selects the
-    /// default. Returns whether a value was given.
+    /// default. Returns false if it fell back to the default.
     pub(super) fn take(&self, config: &mut Config, text: &str) -> Result<bool, SettingError> {
         let Err(why) = (self.set)(config, text) else {
             return Ok(true);

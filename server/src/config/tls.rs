@@ -86,8 +86,8 @@ impl PortTls {
         self.auto_tls && self.files.cert.is_none()
     }
 
-    /// Checks the settings against each other and against the port's URLs. `peer` is `peer-` for
-    /// members.
+    /// Checks the settings against each other and against the port's URLs. `peer` is the prefix of
+    /// the flag names: `peer-` for the peer port, and empty for the client port.
     fn check(&self, peer: &'static str, urls: &[&Url]) -> Result<(), TlsConflict> {
         for (kind, cert, key) in [
             ("", &self.files.cert, &self.files.key),

@@ -53,7 +53,8 @@ impl Balancer {
         }
     }
 
-    /// Probes the failed endpoints periodically, so that no client has to wait for them.
+    /// Probes the failed endpoints periodically, so that a recovered endpoint is detected without
+    /// delaying a client.
     pub(super) async fn recheck(self: Arc<Self>, interval: Duration) {
         loop {
             sleep(interval).await;

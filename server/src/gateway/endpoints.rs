@@ -68,8 +68,8 @@ async fn discover(config: &GatewayConfig) -> Result<Vec<Route>, GatewayError> {
     Ok(routes)
 }
 
-/// Checks that an endpoint has a certificate for the domain. A certificate for its host would prove
-/// nothing, because a forged record can name any host.
+/// Checks that an endpoint has a certificate for the discovery domain. A certificate for its host
+/// would prove nothing, because a forged SRV record can name any host.
 async fn verify(connector: &Connector, address: &str, domain: &str) -> io::Result<()> {
     let handshake = async {
         let socket = socket::connect(address).await?;
@@ -83,7 +83,7 @@ pub(super) async fn refuse_loop(routes: &[Route], own: SocketAddr) -> Result<(),
     let is_own = |other: SocketAddr| {
         let ip = other.ip().to_canonical();
         if own.ip().is_unspecified() {
-            // Only addresses of this machine can be bound.
+            // A successful bind shows that the address belongs to this machine.
             UdpSocket::bind((ip, 0)).is_ok()
         } else {
             ip == own.ip() || (ip.is_unspecified() && own.ip().is_loopback())

@@ -49,7 +49,8 @@ pub(crate) async fn run(config: &GatewayConfig) -> Result<Infallible, GatewayErr
     let balancer = Arc::new(Balancer::new(routes));
     tokio::spawn(boxed(Arc::clone(&balancer).recheck(config.retry_delay)));
     let log_limit = LogLimit::new(WARNING_INTERVAL);
-    // An error closes both connections, which notifies both sides.
+    // The result of `forward` is ignored: an error closes both connections, which notifies both
+    // sides.
     let take = |client, _| drop(tokio::spawn(forward(client, Arc::clone(&balancer))));
     let report = |error| {
         if log_limit.pass().is_some() {

@@ -52,8 +52,8 @@ struct Bookmark {
 }
 
 impl Bookmark {
-    /// Returns whether a page that begins at `key` is the next one, or repeats an earlier one. A page
-    /// that skips keys belongs to another reader.
+    /// Returns whether a page that begins at `key` is this paginated read's next page, or repeats
+    /// an earlier one. A page that skips keys belongs to another reader.
     fn covers(&self, key: &[u8]) -> bool {
         key > &self.start[..] && key <= &KeyRange::prefix_end(&self.reached)[..]
     }

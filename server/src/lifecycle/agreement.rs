@@ -28,7 +28,7 @@ pub(super) type Answers = Vec<(u64, Option<Features>)>;
 /// Asks the other members for their features and settings. Returns `None` unless a quorum answers.
 pub(super) async fn ask_members(service: &Service) -> Option<Answers> {
     // Catch up with a linearizable read first. A lagging member may not know all other members, or
-    // that they have started before.
+    // which of them have ever run.
     ask(|responder| service.node.read(responder)).await.ok()?;
     let members = service.node.members();
     let others = members
@@ -160,7 +160,8 @@ async fn raise_version(
     })
 }
 
-/// Replaces a token key that is a password hash, once all members support the change.
+/// Replaces the key that signs auth tokens with a random key, if the current one is a password hash
+/// and all members support the change.
 async fn replace_weak_key(service: &Service) -> Result<(), Obstacle> {
     let node = &service.node;
     if !node.auth().has_weak_key() || node.members().cluster_version() < ClusterVersion::FIFTH {

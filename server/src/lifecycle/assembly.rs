@@ -42,7 +42,8 @@ impl RunningNode {
         let failed = |action| move |source| NodeError::Process { action, source };
         let no_thread = failed("cannot start the threads for members");
         let core_thread = CoreThread::start().map_err(no_thread)?;
-        // Handshakes, snapshots and the list of members do not wait for busy clients.
+        // The peer port has its own thread, so that busy clients do not delay handshakes, snapshots
+        // and requests for the member list.
         let peer_thread = RuntimeThread::start("varve-peer").map_err(no_thread)?;
         let peers = Peers::new(
             peer_thread.handle().clone(),
@@ -171,7 +172,8 @@ fn start_tasks(service: &Arc<Service>) -> JoinSet<()> {
     tasks
 }
 
-/// Opens the audit log if there is one, and lets it record a forced new cluster.
+/// Opens the audit log, if one is configured, and arranges for `--force-new-cluster` to record its
+/// removal of the other members there.
 fn open_audit_log(
     options: &AuditOptions,
     raft: &mut varve_raft::Config,

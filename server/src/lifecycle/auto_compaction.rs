@@ -138,7 +138,7 @@ enum Policy {
 
 impl Policy {
     /// Returns the revision to compact at, if a compaction is due. `newest_at` returns the newest
-    /// revision that has a given wall-clock age.
+    /// revision that is at least a given age by the wall clock.
     fn revision(
         &mut self,
         now: Instant,

@@ -1,9 +1,9 @@
 //! Looks for other members before `--force-new-cluster` removes them.
 //!
 //! The flag helps if the quorum is lost permanently. If a quorum is still running, the flag would
-//! split the cluster, and both parts would acknowledge writes. So the start fails if a quorum
-//! answers without this member, unless this is a copy of a member that still runs. A member that
-//! has lost its data or heals does not count.
+//! split the cluster, and both parts would acknowledge writes. So startup fails if the other
+//! members that answer are a quorum, unless this node's data directory is a copy from a member that
+//! still runs. A member that has lost its data or is healing does not count as answering.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -40,7 +40,8 @@ pub(crate) fn audited(check: CheckOthers, log: Arc<AuditLog>) -> CheckOthers {
     })
 }
 
-/// Asks all members at once. Fails if a quorum of them answers, and names them.
+/// Asks all members at once. Fails if a quorum of them answers, with an error that names those
+/// members.
 async fn expect_no_quorum(
     dialer: &Dialer,
     cluster_id: u64,

@@ -1,12 +1,13 @@
-//! The only member of a cluster may be the first member of a larger one that has lost its data
-//! directory. [`FormerCluster`] notices that, and this module decides how the node proceeds.
+//! Handles a node that runs as a single-member cluster, but was the first member of a larger
+//! cluster before it lost its data directory. [`FormerCluster`] detects that case, and this module
+//! decides how the node proceeds.
 //!
 //! The node must then choose between two histories: its own and that of the former cluster. It
 //! heals by itself only if the choice is clear:
 //! 1. Its own history is empty, or began a moment ago. Otherwise it may be a new cluster on purpose.
 //! 2. The other members have a leader. Otherwise they may be the remains of an abandoned cluster.
 //!
-//! Otherwise the node exits with an error and keeps its files.
+//! If either condition fails, the node exits with an error and keeps its files.
 
 use std::time::Instant;
 
@@ -54,7 +55,8 @@ pub(crate) fn check_may_heal(
     }
 }
 
-/// Records durably that the node heals in `former`. Fails if that cluster has no leader.
+/// Records durably that the node must heal by rejoining the cluster `former`. Fails if that cluster
+/// has no leader.
 pub(super) async fn begin_healing(
     config: &Config,
     raft: &varve_raft::Config,

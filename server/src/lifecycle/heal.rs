@@ -89,7 +89,7 @@ pub(crate) fn is_damage_at_start(
 }
 
 /// Records durably that the member is damaged. `known` are peer URLs of other members, in addition
-/// to those in the settings and in the files. Fails if it cannot or must not heal.
+/// to those in the settings and in the files. Fails if the member cannot or must not heal.
 pub(crate) fn begin(
     config: &Config,
     raft: &varve_raft::Config,
@@ -170,8 +170,8 @@ pub(crate) async fn replace_member(
     Ok(())
 }
 
-/// Waits until the cluster has replaced this member, and returns the new membership. If that can
-/// never happen, returns `None` with `--join`, and fails otherwise.
+/// Waits until the cluster has replaced this member, and returns the new membership. If the member
+/// was removed instead, returns `None` with `--join`, and fails otherwise.
 async fn wait_until_replaced(
     config: &Config,
     healing: &Healing,
@@ -197,8 +197,8 @@ async fn wait_until_replaced(
             urls.extend(others.flat_map(|member| member.peer_urls.iter().cloned()));
         }
         let mut waits_for = survey.waits_for(healing, round);
-        // The log's rate limit ignores the asked member's answer, because a different member is
-        // asked in each round.
+        // The log message is rate-limited by `waits_for` alone. The answer to the replacement
+        // request is left out, because a different member is asked in each round.
         let is_due = log.pass(&waits_for);
         if let Some(report) = survey.next_to_ask(round) {
             match peer_client::change(dialer, &report.url, &request).await {

@@ -1,7 +1,7 @@
 //! Decides what a node without a data directory does: form a cluster, join one, or heal.
 //!
-//! It asks the members in `--initial-cluster` first. With `--initial-cluster-state existing` it
-//! learns its id from them. With `new` it must not form a second cluster beside a running one. A
+//! The node asks the members in `--initial-cluster` first. With `--initial-cluster-state existing`
+//! it learns its id from them. With `new` it must not form a second cluster beside a running one. A
 //! founding member of a cluster starts as with `new`, even if its flags say `existing`. With
 //! `--join`, `formation` decides.
 
@@ -195,8 +195,8 @@ async fn judge(
             report.cluster_id
         )));
     }
-    // A member that was removed and then added again starts even if its flags say `new`. The pods of
-    // a StatefulSet always have the same flags.
+    // A member that was removed and then added again joins even if `--initial-cluster-state` is
+    // `new`, because the pods of a StatefulSet always have the same flags.
     if report.members.get(own.id).is_none()
         && let Some(start) = join_if_listed(config, report, Instant::now()).await
     {
@@ -207,7 +207,8 @@ async fn judge(
     }
     let is_restored = report.cluster_id != cluster_id;
     Ok(match report.certainty {
-        // The id of a restored cluster differs from the id that is derived from the flags.
+        // Join instead of bootstrapping, because the id of a restored cluster differs from the id
+        // that is derived from the flags.
         Certainty::Confirmed if is_restored => {
             Seen::Enough(FirstStart::Join(report.joining(own.id)))
         }
@@ -239,8 +240,9 @@ fn two_clusters<'r>(reports: impl Iterator<Item = &'r MemberReport>) -> Option<J
     })
 }
 
-/// Returns how this member joins the reported cluster, or `None` if that cluster's members differ
-/// from `--initial-cluster`. The timeout for resolving host names counts from `started`.
+/// Returns the plan by which this member joins the reported cluster, or `None` if that cluster's
+/// members differ from `--initial-cluster`. The timeout for resolving host names counts from
+/// `started`.
 async fn join_if_listed(
     config: &Config,
     report: &MemberReport,
@@ -259,8 +261,8 @@ async fn join_if_listed(
 fn check_own_entry(own: &Member, report: &MemberReport) -> Result<Option<FirstStart>, JoinError> {
     let found = &report.cluster_id;
     let members = &report.members;
-    // A replacement for a damaged member has another id than the one derived from the
-    // flags.
+    // Match by peer URLs too, because the replacement for a damaged member does not have the id
+    // that is derived from the flags.
     let mut here = members.members();
     let here = here.find(|member| member.id == own.id || member.peer_urls == own.peer_urls);
     match here {
@@ -360,7 +362,7 @@ fn join_as_listed(
     let own_urls = own.map(|(_, urls)| urls);
     let is_own = |member: &&Member| Some(&member.peer_urls[..]) == own_urls;
     let Some(own) = report.members.members().find(is_own) else {
-        // Unreachable after `matches`, which has found every list of URLs.
+        // Unreachable, because `matches` has found each listed member's URLs in the report.
         return Err(JoinError::Mismatch {
             difference: mismatch(listed, report),
             advice: String::new(),

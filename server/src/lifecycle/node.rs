@@ -58,7 +58,7 @@ impl RunningNode {
             service.drain();
             std::thread::sleep(STOP_REFUSAL_PERIOD);
             node.drain();
-            // Finished replies are sent while new requests are still refused.
+            // Give finished replies time to be sent. New requests are still refused meanwhile.
             std::thread::sleep(STOP_FLUSH_PERIOD);
             if let Some(audit) = &service.audit {
                 audit.flush();

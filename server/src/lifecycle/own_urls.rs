@@ -1,6 +1,6 @@
-//! Decides the [presence](crate::members::Presence) of a node that starts, by calling the peer URLs
-//! that its cluster has for it. An incoming connection from any member also confirms the node's
-//! presence.
+//! Decides the [presence](crate::members::Presence) of a node that starts, by sending a request to
+//! the peer URLs that the cluster has registered for its member. An incoming connection from any
+//! member also confirms the node's presence.
 //!
 //! | at these URLs | the flags | the node |
 //! |---|---|---|
@@ -252,8 +252,8 @@ fn share<T: PartialEq>(some: &[String], others: &[String], part: impl Fn(Url) ->
         .any(|one| others.iter().any(|other| part(one) == part(other)))
 }
 
-/// Sets this member's peer URLs to those in its flags, if they lead to this member. Returns whether
-/// the member has these URLs afterwards.
+/// Sets this member's peer URLs to those in its flags, if this node answers at them. Returns
+/// whether the member has these URLs afterwards.
 async fn update_urls(service: &Service, flags: &FlagUrls) -> bool {
     let urls = &flags.own;
     if occupant(service, flags, urls, MEMBER_LIST_TIMEOUT).await != Occupant::ThisNode {

@@ -55,7 +55,7 @@ pub(crate) async fn with_urls_of(
     if list.matches(running).is_ok() || running.members().count() != list.members().count() {
         return list.clone();
     }
-    // Only members without an equal entry have to be looked up.
+    // Only members whose URLs do not appear literally in `list` need a DNS lookup.
     let is_listed = |found: &[String]| list.members().any(|(_, urls)| urls == found);
     let others = running.members().map(|member| &member.peer_urls[..]);
     let others: Vec<_> = others.filter(|found| !is_listed(found)).collect();

@@ -111,8 +111,8 @@ impl Ports {
         Ok(())
     }
 
-    /// Starts the tasks that accept clients. The port for metrics and health checks uses the members'
-    /// thread.
+    /// Starts the tasks that accept clients. The port for metrics and health checks runs on the
+    /// thread of the peer port.
     pub(crate) fn serve_clients(
         &self,
         config: &Config,
@@ -147,8 +147,8 @@ impl Ports {
     }
 }
 
-/// Listens on the URLs of one flag. `bound` has the URLs that this node listens on, each with its
-/// purpose.
+/// Listens on the URLs of one flag. `bound` collects the URLs that this node already listens on,
+/// each with its purpose.
 fn listen(
     users: &'static str,
     config: &Config,

@@ -76,8 +76,9 @@ impl Findings {
         noted.ok()
     }
 
-    /// Connects to the other members with this node's certificate rules, and lets the node connect
-    /// to itself. Every host runs this check, which covers both directions of each connection.
+    /// Tries a connection to each other member with this node's TLS settings, and one from this
+    /// node to itself. Every host runs this check, so both directions of each connection are
+    /// covered.
     async fn meet_members(
         &mut self,
         own: &Credentials,

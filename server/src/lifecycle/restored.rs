@@ -89,9 +89,10 @@ async fn expect_no_history(
     Ok(())
 }
 
-/// Fails if this member was restored alone and has never served, while a node in its flags runs a
-/// cluster without this host. Members of the former cluster do not count, because the Kubernetes
-/// manual restores while they are running.
+/// Fails if this member was restored as a single-member cluster and has never served, while a node
+/// that its flags list runs a cluster without this host. Members of the former cluster, which
+/// include this host, do not count, because the documented restore on Kubernetes runs while they
+/// are up.
 pub(super) async fn expect_no_split(config: &Config, service: &Service) -> Result<(), NodeError> {
     let node = &service.node;
     let listed = config.listed_peer_urls();

@@ -102,8 +102,9 @@ pub(super) fn raft_config(
     storage: &Storage,
     ports: &Ports,
 ) -> varve_raft::Config {
-    // Without these flags, the data directory defines the cluster. A member that joined
-    // an existing cluster has its id from there, never from the flags.
+    // Without `--initial-cluster` and `--initial-cluster-token`, the data directory defines the
+    // cluster. A member that joined an existing cluster got its id from that cluster, never from
+    // the flags.
     let joined = config.initial_cluster_state == ClusterState::Existing;
     let named = !data_dir.has_member() || ((config.cluster_given || config.token_given) && !joined);
     let initial_cluster = if named {

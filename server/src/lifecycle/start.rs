@@ -47,7 +47,8 @@ impl RunningNode {
         Self::start_after(config, Storage::open, Some(Restart::Found(finding))).await
     }
 
-    /// Sets aside the files of a node that ran as a cluster of its own, and heals it in `former`.
+    /// Sets aside the files of a node that ran as a cluster of its own, and heals it as a member of
+    /// the cluster `former`.
     pub(crate) async fn rejoin(config: &Config, former: FormerCluster) -> Result<Self, NodeError> {
         Self::start_after(config, Storage::open, Some(Restart::Rejoin(former))).await
     }
@@ -71,7 +72,7 @@ enum Stage {
     BeginHealing(Box<RaftConfig>, String),
     /// Decides how a node without data starts.
     Plan(Box<RaftConfig>),
-    /// Waits until the cluster has replaced the member, if it heals.
+    /// If the member is healing, waits until the cluster has replaced it.
     Replace(Box<RaftConfig>),
     /// Opens the store and the ports. Damage, a removal or a full disk restarts from `Discover`.
     Open(Box<RaftConfig>),
@@ -198,8 +199,8 @@ impl<'c> Start<'c> {
         let mut damaged = Healing::damaged_member(&raft);
         let mut others = Vec::new();
         if damaged.is_none() && self.config.auto_heal {
-            // The files do not identify the member, so look up its id at the others by its peer
-            // URLs.
+            // The files do not identify the member, so ask the other members which id has this
+            // node's peer URLs.
             if let FirstStart::Heal(lost) = self.first_start(EarlierStarts::Unknown).await? {
                 damaged = Some(lost.damaged);
                 others = lost.others;
@@ -296,7 +297,7 @@ impl<'c> Start<'c> {
 }
 
 /// Returns the settings with the members that discovery finds, and with this member's peer URLs as
-/// the list of members has them.
+/// they appear in that member list.
 async fn discovered(config: &Config) -> Result<Config, NodeError> {
     let found = discovery::find_members(config).await;
     let mut found = found.map_err(|error| NodeError::Join(error.to_string()))?;

@@ -55,8 +55,8 @@ impl Storage {
     }
 
     /// Returns a function that opens stores of `engine`, and records the calls of the first store
-    /// if there is a `trace`. The engine's own setting for deltas takes precedence, then
-    /// `compression`, then `deltas`.
+    /// if there is a `trace`. Values are stored as deltas if the engine's own settings say so.
+    /// Without such a setting, `deltas` decides, but only if `compression` is `None`.
     pub(super) fn recording_opener(
         &self,
         engine: Engine,

@@ -135,7 +135,7 @@ mod tests {
         assert_eq!(verifier.open(&token.unwrap()), None);
     }
 
-    /// The integers in a signature sometimes have leading zeros.
+    /// The two integers of an ECDSA signature sometimes have leading zeros.
     #[test]
     fn ecdsa_signatures_with_leading_zeros_still_verify() {
         let jwt = jwt("ES256", Some("p256.pem"), None);

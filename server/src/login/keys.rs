@@ -268,7 +268,8 @@ impl Private {
             ECDSA_NISTP521_SHA512 => 66,
             _ => return Some(signature),
         };
-        // TLS encodes the two integers in DER. Tokens concatenate them at a fixed width.
+        // The TLS library encodes the two integers of an ECDSA signature in DER, but a JWT
+        // concatenates them at a fixed width.
         let (_, numbers) = Vec::<Integer<'_>>::from_der(&signature).ok()?;
         let mut fixed = Vec::with_capacity(2 * width);
         for number in &numbers {
@@ -395,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn a_public_key_of_another_pair_is_refused() {
+    fn a_public_key_that_does_not_match_the_private_key_is_refused() {
         let directory = tempfile::tempdir().unwrap();
         let other = directory.path().join("other.pub");
         let pair = rcgen::KeyPair::generate().unwrap();

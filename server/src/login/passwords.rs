@@ -1,5 +1,5 @@
 //! Passwords and their hashes. Computing a hash takes tens of milliseconds on purpose, so one or
-//! two dedicated threads do it, and requests do not wait for them. The threads have normal
+//! two dedicated threads do it, and other requests are not delayed. The threads have normal
 //! priority: with a lower priority, other programs of a busy host would starve logins.
 
 use std::collections::HashSet;

@@ -68,7 +68,8 @@ impl Tokens {
             AuthToken::Simple => None,
             AuthToken::Jwt(options) => Some(Jwt::new(options)?),
         };
-        // A JSON Web Token's expiry is in whole seconds, so the token may lose up to a second.
+        // A JSON Web Token's expiry is in whole seconds, so the token may expire up to a second
+        // before its TTL has passed.
         let certain = |jwt: &Jwt| jwt.ttl.saturating_sub(Duration::from_secs(1));
         let ttl = jwt.as_ref().map_or(config.auth_token_ttl, certain);
         Ok(Self {
@@ -139,8 +140,8 @@ impl Tokens {
         })
     }
 
-    /// Returns the user and revision of an authentic, unexpired simple token, and whether that is
-    /// the revision of its login.
+    /// Returns the user and revision of an authentic, unexpired simple token, and whether that
+    /// revision dates from the login, as opposed to the user's last password change.
     fn open_simple(
         &self,
         scope: TokenScope<'_>,
@@ -163,8 +164,9 @@ impl Tokens {
         Ok((content.name, revision, revision != content.revision))
     }
 
-    /// Returns user and revision of a genuine, unexpired JSON Web Token, and whether that is the revision of
-    /// its login. Earlier releases give it the revision of the user's password.
+    /// Returns the user and revision of an authentic, unexpired JSON Web Token, and whether that
+    /// revision dates from the login. In tokens of earlier releases, it dates from the user's last
+    /// password change.
     fn open_jwt(
         &self,
         jwt: &Jwt,

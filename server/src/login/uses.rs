@@ -48,7 +48,7 @@ impl Uses {
     /// Loads the token uses that were saved before a restart.
     pub(super) fn open(ttl: Duration, data_dir: &Path) -> Self {
         let file = data_dir.join(FILE);
-        // Without the file, clients log in again.
+        // A missing or unreadable file is harmless: clients log in again.
         let text = std::fs::read_to_string(&file).unwrap_or_default();
         let uses = Self {
             ttl,
@@ -63,7 +63,7 @@ impl Uses {
     /// Records a newly issued token, so that members whose clocks are ahead learn that it is valid.
     pub(super) fn note_issue(&self, code: &[u8], now: Duration) {
         let mut ends = self.ends.lock();
-        // `learn` periodically removes expired entries.
+        // A full table is not pruned here, because `learn` periodically removes expired entries.
         if ends.len() < MAX_LEARNED {
             ends.insert(id(code), now + self.ttl);
         }
@@ -130,7 +130,7 @@ impl Uses {
     }
 
     /// Merges the uses from the saved file. If the clock was set back since, their ages are
-    /// unknown.
+    /// unknown, and they are ignored.
     fn restore(&self, text: &str, clock: Duration, now: Duration) {
         let parts = text.strip_prefix(FIRST_LINE);
         if let Some((written, list)) = parts.and_then(|text| text.split_once('\n'))

@@ -133,8 +133,8 @@ impl Directory {
             return Ok(places.iter().find(|place| place.url == peer_url));
         }
         let url = Url::parse(peer_url).map_err(LookupError::Url)?;
-        // A custom name server may know only the shared host name of all nodes, so use the default
-        // resolver.
+        // Use the default resolver for the node's own host name, because a custom name server may
+        // know only the shared host name of all nodes.
         let addresses = SrvLookup::default().addresses(url.host()).await;
         let addresses = addresses.map_err(|error| LookupError::Dns {
             host: url.host().to_owned(),

@@ -1,11 +1,11 @@
 //! Detects that a node which runs as a single-member cluster has lost the data of a larger cluster.
 //!
-//! A cluster that grew from one member has the id that this member's flags give. If the member
-//! loses its data directory, the flags name nobody to ask, and it founds a second cluster with the
-//! same ids. Only incoming connections from the other members reveal that.
+//! A cluster that grew from one member has the id derived from that member's flags. If the member
+//! loses its data directory, its flags list no other member to ask, so it founds a second cluster
+//! with the same ids. Only incoming connections from the other members reveal that.
 //!
-//! A hello alone proves nothing. The caller must also answer at its peer URL with a list of members
-//! that has both of them.
+//! A peer's hello message alone proves nothing. The connecting member must also answer at its peer
+//! URL with a member list that contains both itself and this node.
 
 use tokio::time::{sleep, timeout};
 use varve_protocol::peer::PeerHello;

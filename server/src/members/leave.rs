@@ -85,8 +85,8 @@ impl Leave {
         self.state.lock().is_leaving = false;
     }
 
-    /// Returns `Ok` if this member may leave: a quorum of the other voters has a leader
-    /// and promised to stay. Otherwise returns the reason.
+    /// Returns `Ok` if this member may leave: enough other voters for a quorum have a leader and
+    /// have promised to stay. Otherwise returns the reason.
     pub(crate) async fn try_leave(
         &self,
         handle: &NodeHandle,

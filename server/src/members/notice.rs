@@ -84,7 +84,7 @@ impl StandbyNotice {
         })
     }
 
-    /// Sets what the node currently waits for.
+    /// Sets the text that says what the node is waiting for.
     pub fn wait_for(&self, what: String) {
         *self.waits_for.lock() = what;
     }

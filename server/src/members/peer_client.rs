@@ -20,7 +20,7 @@ pub(crate) struct MemberReport {
     pub(crate) cluster_id: u64,
     pub(crate) members: Membership,
     pub(crate) certainty: Certainty,
-    /// The node that answered. Releases before 0.3.0 do not report it.
+    /// The identity of the node that answered. Releases before 0.3.0 do not report it.
     pub(crate) stamp: Option<NodeStamp>,
 }
 
@@ -87,10 +87,10 @@ impl Certainty {
 pub(crate) enum PeerAnswer {
     /// A running member.
     Running(MemberReport),
-    /// A damaged member that heals. Holds its fresh id.
+    /// A damaged member that is healing. Holds its new member id.
     Healing(u64),
-    /// A node that has no data directory yet. Holds the id of the cluster that it will form. With
-    /// `--join` it describes itself.
+    /// A node that has no data directory yet. Holds the id of the cluster that it will form. If the
+    /// node has `--join`, also holds its description of itself.
     New(u64, Option<Candidate>),
 }
 

@@ -30,7 +30,7 @@ pub(super) struct Batches {
 }
 
 impl Batches {
-    /// Creates the batches for `input_bytes` of input.
+    /// Creates empty batches for the requests in `input_bytes` bytes of input.
     pub(super) fn new(input_bytes: usize) -> Self {
         let mut batches = Self::default();
         batches.writes.size_hint = input_bytes;

@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_request_is_counted_once_with_its_code() {
+    fn metrics_count_each_request_once_under_its_status_code() {
         let metrics = Arc::<Metrics>::default();
         let mut calls = Calls::default();
         let requests = [

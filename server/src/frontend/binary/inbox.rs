@@ -23,8 +23,8 @@ pub(super) enum Delivery {
     Writes(BatchRequests, Committed),
     /// A batch of linearizable reads, with the read view that answers them.
     Reads(Reads, Result<ReadView, ApiError>),
-    /// The result of waiting until this member knows every acknowledged change of permissions, with the
-    /// number of requests that waited.
+    /// The result of waiting until this member has applied every acknowledged permission change,
+    /// with the number of requests that waited for it.
     Confirmed(usize, Result<(), WireError>),
     Task(TaskReply),
 }

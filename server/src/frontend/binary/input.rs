@@ -154,8 +154,8 @@ impl Connection {
         }
     }
 
-    /// Discards input for a while. Closing a socket with unread input resets the
-    /// connection, and the error would be lost.
+    /// Shuts down the sending side, and discards input for a limited time. Closing a socket with
+    /// unread input resets the connection, and the client would lose the error reply.
     pub(super) async fn linger(&mut self) {
         let _ = self.stream.shutdown().await;
         let drain = async {

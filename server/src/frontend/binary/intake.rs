@@ -216,7 +216,7 @@ impl Connection {
         if !batches.keep_alive_leases.is_empty() {
             self.renew(batches.keep_alive_requests, batches.keep_alive_leases);
         }
-        // Keep the token alive, because the client needs it to reconnect.
+        // Extend the auth token's expiry, because the client needs the token to reconnect.
         if let Some((token, noted)) = &mut self.token
             && noted.elapsed() > TOKEN_USE_INTERVAL
         {

@@ -73,8 +73,9 @@ impl Connection {
         unsent < SMALL || (unsent < OUT_HIGH_WATER && self.memory.share.cover(self.held_bytes()))
     }
 
-    /// Replaces the reply at offset `start` with an error if the node has no memory for it and for
-    /// the `sorted` bytes that are still to follow. Returns whether the reply was kept.
+    /// Replaces the reply at offset `start` of the output buffer with an error if the node has no
+    /// memory for it plus `sorted` bytes, which are buffered for the rest of a sorted range.
+    /// Returns whether the reply was kept.
     pub(super) fn keep_reply(&mut self, start: usize, sorted: usize, request: RequestTag) -> bool {
         if self.out.bytes.len() - start + sorted < SMALL
             || self.memory.share.cover(self.held_bytes() + sorted)

@@ -84,9 +84,9 @@ impl Connection {
             }
             progress |= self.poll_queued(context);
             if budget.is_spent() {
-                // There may be more to do, but the worker's other connections come first.
-                // Waking this task is not enough: a worker checks its sockets only now
-                // and then while a task is ready, and this one would always be ready.
+                // Yield, so that the worker serves its other connections before any remaining work
+                // of this one. Waking this task is not enough: while a task is ready, a worker
+                // checks its sockets only occasionally, and this task would always be ready.
                 let _ = std::pin::pin!(tokio::task::yield_now()).poll(context);
             } else if progress {
                 continue;
@@ -147,8 +147,8 @@ impl Connection {
         let Some(watches) = &mut self.watches else {
             return false;
         };
-        // Events can be read later from the hub or the store, so none are buffered while memory is
-        // scarce.
+        // Buffer only a small amount of events while memory is scarce. The rest can be read later
+        // from the watch hub or the store.
         let room = if self.service.memory.is_scarce() {
             watches.room().min(SMALL)
         } else {

@@ -20,8 +20,8 @@ pub(super) struct Tasks {
     /// The long-running requests (locks, elections, logins, snapshots), by request id. Dropping an
     /// entry cancels its request, so closing the connection cancels them all.
     pub(super) waiting: HashMap<u64, WaitControls>,
-    /// The request id of the login in progress. There is only one, because the last login decides the
-    /// client's user.
+    /// The request id of the login in progress. A connection may have only one at a time, because
+    /// the last login decides the client's user.
     pub(super) login: Option<u64>,
     /// The request id of the snapshot being streamed to the client. A connection may have only one, because a
     /// snapshot keeps old pages from being freed.
@@ -76,7 +76,7 @@ impl Tasks {
     }
 
     /// Handles the end of the input. No more credit can arrive, so a snapshot continues without
-    /// flow control. Sending also reveals whether the client has disconnected.
+    /// flow control. Sending the snapshot also reveals whether the client has disconnected.
     pub(super) fn input_ended(&mut self) {
         if let Some(waiting) = self.snapshot.and_then(|id| self.waiting.get(&id)) {
             waiting.credit.send_replace(u64::MAX);

@@ -97,7 +97,8 @@ pub(super) fn encode_outcome(out: &mut Vec<u8>, request: RequestTag, outcome: &W
         CommandResponse::DeleteRange(delete) => encode_reply(out, opcode, id, header, delete),
         CommandResponse::Txn(txn) => encode_reply(out, opcode, id, header, txn),
         CommandResponse::LeaseGrant(lease) => encode_reply(out, opcode, id, header, lease),
-        // The reply to a lease revocation is empty too. The leader deletes any remaining keys next.
+        // The remaining commands have an empty reply. That includes a lease revocation, whose
+        // remaining keys the leader deletes afterwards.
         _ => encode_reply(out, opcode, id, header, &Empty),
     }
 }

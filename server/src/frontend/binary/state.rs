@@ -103,7 +103,8 @@ impl Connection {
             && self.service.node.lacks_space()
             && self.service.sends_clients_away()
         {
-            // This code makes clients retry at the next member. The write has had no effect.
+            // The error code `ShuttingDown` makes clients retry at the next member. The write has
+            // had no effect.
             let text = "the disk of this member is full: ask another member, or free some space";
             error = WireError::new(ErrorCode::ShuttingDown, text);
         }

@@ -98,7 +98,8 @@ impl Connection {
         }
         self.out.append(reply.frames);
         if let Some(turn) = reply.turn {
-            // Only a single reply may be replaced by an error. A stream cannot omit one.
+            // If memory is short, a one-off reply may be replaced by an error. The replies of a
+            // long-running request are kept, because a stream must not skip one.
             if !reply.has_waited && !tasks.waiting.contains_key(&id) {
                 self.keep_reply(start, 0, reply.request);
             }
@@ -167,7 +168,8 @@ impl RequestTask {
             if self.turn.available_permits() == 0
                 && !matches!(self.request.opcode, opcode::TXN | opcode::SPACE)
             {
-                // Without a quorum, queued requests must time out together, not one after another.
+                // Wait for a linearizable view before queuing for the permit, so that without a
+                // quorum the queued requests time out together, not one after another.
                 service.newest_view(false).await?;
             }
             reply.turn = Some(self.turn().await?);
@@ -291,7 +293,8 @@ impl RequestTask {
                     let given = credit.wait_for(|added| *added > owed).await;
                     given.map_err(|_| ApiError::RequestCanceled)?;
                 }
-                // Wait for free memory, because the connection is closed if its output gets none.
+                // Wait for free memory, because a connection is closed if no memory can be reserved
+                // for its output.
                 drop(service.account().wait(2 * frames.len()).await);
                 self.bring(self.turn().await?, frames);
                 Ok(())

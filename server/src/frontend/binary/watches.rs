@@ -91,7 +91,8 @@ impl WatchSet {
     /// Handles a watch request. A request about an unknown watch gets no reply.
     pub(super) fn take(&mut self, id: u64, request: &Request<'_>, out: &mut Vec<u8>) {
         match request {
-            // A `canceled` reply with this id would cancel the existing watch.
+            // Reject a duplicate id with an error frame, because a `canceled` reply with this id
+            // would cancel the existing watch.
             Request::Watch(_) if self.watches.contains_key(&id) => {
                 let error = WireError::new(ErrorCode::MalformedBody, DUPLICATE_ID);
                 encode_error(out, opcode::WATCH, id, &error);
@@ -170,8 +171,8 @@ impl WatchSet {
             self.weight -= cursor.range.weight();
             let mut header = self.service.own_header();
             header.revision = header.revision.min(cursor.resume_revision());
-            // Clients of earlier releases take their resume revision only from events and progress
-            // notifications.
+            // Send a progress notification before the cancellation, because clients of earlier
+            // releases take their resume revision only from events and progress notifications.
             let is_resumed = matches!(error.api(), Some(ApiError::NoLeader | ApiError::Stopped))
                 || error.api().is_some_and(ApiError::is_about_user);
             if is_resumed && cursor.needs_report(told) && !cursor.is_partial() {

@@ -68,8 +68,8 @@ pub fn serve_http2_with(frontend: Http2Front) {
     SERVES_GRPC.store(true, Ordering::Relaxed);
 }
 
-/// Returns the protocols that TLS offers on the client port, the preferred one first. Proxies offer both
-/// versions of HTTP, and pass gRPC on only over `h2`.
+/// Returns the protocols that the client port offers in TLS ALPN, the preferred one first. The
+/// order matters because proxies offer both versions of HTTP, but forward gRPC only over `h2`.
 fn offered_protocols() -> &'static [&'static str] {
     match HTTP2.get() {
         Some(_) => &["h2", "http/1.1", "http/1.0"],
@@ -206,7 +206,7 @@ impl ClientPort {
             return self.serve_http2(stream, slot, user).await;
         }
         let is_http = match self.protocols {
-            // HTTP methods start with a capital letter, frames do not.
+            // HTTP methods start with a capital letter, and frames of the binary protocol do not.
             Protocols::Both => first.is_ascii_uppercase(),
             protocols => protocols == Protocols::Http,
         };

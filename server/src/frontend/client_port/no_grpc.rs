@@ -46,8 +46,8 @@ pub(super) async fn refuse(mut stream: Stream) -> io::Result<()> {
         copy(&mut (&mut stream).take(length.into()), &mut sink()).await?;
         reply = match (head[3], head[4]) {
             (SETTINGS, 0) => frame(SETTINGS, ACK, &[0; 4], &[]),
-            // A request without a body is not a gRPC call. A health probe must not mistake the
-            // status 200 for success.
+            // A request without a body is not a gRPC call, so its stream is reset. A health probe
+            // would mistake the HTTP status 200 of the gRPC error for success.
             (HEADERS, flags) if flags & END_STREAM != 0 => {
                 frame(RESET, 0, &head[5..], &HTTP_1_1_REQUIRED)
             }

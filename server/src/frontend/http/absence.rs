@@ -7,11 +7,11 @@
 //! | the member | in place of an error, it |
 //! |---|---|
 //! | stops, or is out of service while a quorum of the others works | closes the connection |
-//! | is out of service otherwise | stays silent. It closes the connection once that changes, and sends the error after the time of a request |
+//! | is out of service otherwise | stays silent. It closes the connection once it is back in service or a quorum of the others works, and sends the error if the request times out first |
 //!
 //! The member queues no request for later, because its client may have left and written elsewhere
-//! by then. Requests that it can still serve get their answers. So does a client that has asked for
-//! a leader.
+//! by then. Requests that the member can still serve are answered. A client that requires a leader
+//! gets its error at once.
 
 use std::time::Duration;
 

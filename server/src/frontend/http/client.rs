@@ -67,7 +67,7 @@ impl Credentials {
         value.map_or(Self::None, |value| Self::parse(value.as_bytes()))
     }
 
-    /// Returns the credentials in the handshake of a WebSocket. `origins` are those of `--cors`.
+    /// Returns the credentials in the handshake of a WebSocket. `origins` is the list in `--cors`.
     pub(super) fn of_websocket(origins: &[String], headers: &HeaderMap) -> Self {
         let given = Self::of(headers);
         if given != Self::None {

@@ -13,8 +13,8 @@ use hyper::{HeaderMap, StatusCode};
 use super::response::{PLAIN, Reply, reply};
 use crate::telemetry::log_limit::OncePerText;
 
-/// Returns the origin to allow for a request, or `None` if its page may not use the API.
-/// `origins` are those of `--cors`.
+/// Returns the origin to allow for a request, or `None` if the web page that sent it may not use
+/// the API. `origins` is the list in `--cors`.
 pub(super) fn allowed(origins: &[String], request: &HeaderMap) -> Option<HeaderValue> {
     if origins.iter().any(|origin| origin == "*") {
         return Some(HeaderValue::from_static("*"));
@@ -44,9 +44,10 @@ pub(super) fn is_own_page(request: &HeaderMap, over_tls: bool) -> bool {
     page.eq_ignore_ascii_case(host.strip_suffix(port).unwrap_or(host))
 }
 
-/// Returns whether a WebSocket request comes from a program and not from a browser. Some libraries
-/// send the node as their origin, with `http` even over TLS. In a browser, such a page could come
-/// from an attacker on the network, but a page cannot hide that it runs in a browser.
+/// Returns whether a WebSocket request comes from a client library and not from a browser. Some
+/// libraries send the node's URL as their origin, with `http` even over TLS. From a browser, that
+/// origin is unsafe, because a network attacker could have served the `http` page. A page cannot
+/// hide the browser's `User-Agent`.
 fn is_websocket_library(request: &HeaderMap) -> bool {
     let is_browser = |agent: &HeaderValue| agent.as_bytes().starts_with(b"Mozilla/");
     request.contains_key(SEC_WEBSOCKET_KEY) && !request.get(USER_AGENT).is_some_and(is_browser)

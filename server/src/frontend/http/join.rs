@@ -26,7 +26,7 @@ use crate::members::{Directory, JoinTarget, LookupError};
 use crate::service::Service;
 use crate::tuning::JOIN_DNS_TIMEOUT;
 
-/// Adds a node, if `--join` of this member lists it too.
+/// Adds the requesting node to the cluster, if this member's `--join` lists the node's peer URLs.
 pub(super) async fn join(service: &Service, request: Request<Incoming>, peer: &Peer) -> Reply {
     let added = try_join(service, request, peer).await;
     answer(service, added, "add a node")
@@ -82,8 +82,8 @@ async fn try_join(service: &Service, request: Request<Incoming>, peer: &Peer) ->
     })
 }
 
-/// Returns the addresses of all peer URLs of a node, or `None` if one is not listed. Fails if DNS
-/// does not answer.
+/// Resolves all peer URLs of a node to addresses. Returns `None` if this member's `--join` does not
+/// list one of them. Fails if DNS does not answer.
 async fn places_of(
     directory: &Directory,
     node: &Member,

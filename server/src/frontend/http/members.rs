@@ -14,8 +14,9 @@ use crate::net::tls::MemberCertificate;
 use crate::service::Service;
 use crate::tuning::{MEMBER_LIST_CONFIRM_TIMEOUT, RETIREMENT_PERIOD};
 
-/// Lists the members for another node, which may ask whether it can leave or whether the list is
-/// confirmed.
+/// Lists the members for another node. With `confirm=true`, a header tells whether the list is
+/// confirmed by the leader. With `leaves=ID`, that member asks to leave, and the list is confirmed
+/// only if this member promises to stay.
 pub(super) async fn members(service: &Service, request: &Request<Incoming>) -> Reply {
     let query = request.uri().query().unwrap_or("");
     let pairs = || query.split('&');
@@ -57,8 +58,8 @@ pub(super) fn retire(service: &Service, request: &Request<Incoming>) -> Reply {
     ok(PLAIN, "ok\n")
 }
 
-/// Returns whether a request on the peer port is from this member. Without client certificates
-/// there is no way to tell, so every request passes.
+/// Returns whether a request on the peer port comes from the member `id`. Without client
+/// certificates there is no way to tell, so every request passes.
 fn is_from(service: &Service, request: &Request<Incoming>, id: u64) -> bool {
     let members = service.node.members();
     let urls = members
@@ -75,8 +76,8 @@ pub(super) fn certificate(request: &Request<Incoming>) -> Option<&MemberCertific
 /// Returns how reliable this member's list of members is.
 async fn certainty(service: &Service) -> Certainty {
     let status = service.node.status();
-    // The bootstrap entry has index 1 and term 1. Every vote and every leader's first
-    // entry has a higher term.
+    // Detect a log that holds only the bootstrap entry, which has index 1 and term 1. Every vote
+    // and every leader's first entry has a higher term.
     if (status.term, status.last_index) == (1, 1) {
         return Certainty::BootstrapOnly;
     }

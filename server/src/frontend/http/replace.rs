@@ -197,8 +197,9 @@ fn check(members: &Membership, damaged: u64, by: &Member) -> Result<(), Refusal>
     Ok(())
 }
 
-/// Returns whether the member at these peer URLs is healing under the fresh id. This proves that
-/// the request came from that member, and that it has stopped serving under its old id.
+/// Returns whether the node at the peer URLs of `by` reports that it is healing under the new id of
+/// `by`. This proves that the request came from that node, and that it has stopped serving under
+/// its old id.
 async fn is_asked_for(service: &Service, by: &Member) -> bool {
     for url in &by.peer_urls {
         if let Ok(PeerAnswer::Healing(fresh)) =

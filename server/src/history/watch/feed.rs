@@ -1,5 +1,5 @@
-//! The connection between the apply thread and the readers of history. It also records membership
-//! changes that no client requested.
+//! Connects the apply thread to the readers of history. It also writes membership changes that no
+//! client requested to the audit log.
 
 use std::fmt::Display;
 use std::sync::Arc;

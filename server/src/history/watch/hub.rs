@@ -9,7 +9,7 @@
 //! Invariants:
 //! - Every event below `position` has been matched against the index.
 //! - For an idle watcher, no matching event lies in `[next, position)`.
-//! - The connection of a ready watcher has been told.
+//! - The connection of a ready watcher has been woken.
 //!
 //! The apply thread only adds a batch to `incoming`, and a task of the runtime does the
 //! matching. If the task falls behind or a batch is too large to keep, events are
@@ -199,7 +199,8 @@ impl Hub {
         let ready = watchers.filter(|watcher| watcher.state == WatcherState::Ready);
         let unread = ready.filter_map(|watcher| waits(watcher).then_some(watcher.next));
         let unread = unread.min().unwrap_or(i64::MAX);
-        // Events that are not matched yet may concern idle watchers.
+        // Queued events may belong to watchers that still look idle, so the revisions that are not
+        // matched yet count as unread.
         if !table.watchers.is_empty() && !self.queue().items.is_empty() {
             unread.min(table.position)
         } else {

@@ -153,7 +153,8 @@ fn insert(tree: &mut Tree, mut new: Box<RangeNode>) {
             insert(side, new);
             node.update();
         }
-        // Equal ranges have equal priorities, so no equal range is in this subtree.
+        // The new node becomes the root of this subtree. The subtree cannot contain an equal range,
+        // because equal ranges have equal priorities.
         _ => {
             (new.left, new.right) = split(tree.take(), &new.range);
             new.update();
@@ -307,7 +308,7 @@ mod tests {
             };
             interest.insert(watchers.len() as u32, &range);
             watchers.push(Some(range));
-            // The number of watchers grows, then falls.
+            // Later rounds remove more watchers, so that their number first grows, then falls.
             for _ in 0..(round / 1_000) {
                 let at = usize::from(next()) * 256 + usize::from(next());
                 let at = at % watchers.len();

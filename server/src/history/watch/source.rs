@@ -54,7 +54,8 @@ impl EventSource {
                     scanned: MAX_SCANNED,
                     ..EventLimits::default()
                 };
-                // The read needs all events after the preceding revision.
+                // Resume the view at the preceding revision, so that the events from `next` on can
+                // be read even if they were compacted since.
                 let view = view.resumed(next.main - 1);
                 let end = view.events(range, next, limits, prev_kv, visit)?;
                 return Ok(ReadEnd {

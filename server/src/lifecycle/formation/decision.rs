@@ -337,7 +337,7 @@ mod tests {
                 vec![b(0), c(0), new("c", 4, 0)],
                 "wait: two nodes have the name \"c\"",
             ),
-            // The name of b sorts first.
+            // Node b has the first name in sort order.
             (
                 vec![b(0), c(0), new("d", 4, 2)],
                 "wait: it forms a cluster when these nodes have",

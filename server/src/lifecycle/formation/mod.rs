@@ -61,7 +61,7 @@ pub(super) async fn ask_all(
     Ok(join_all(directory.places().await?.into_iter().map(ask)).await)
 }
 
-/// Returns the answers of members that have a leader, and so know all earlier changes.
+/// Returns the answers of members that have a leader, and so know all earlier membership changes.
 fn confirmed(answers: &Answers) -> impl Iterator<Item = (&JoinTarget, &MemberReport)> {
     answers.iter().filter_map(|(place, answer)| match answer {
         Ok(PeerAnswer::Running(report)) if report.certainty == Certainty::Confirmed => {

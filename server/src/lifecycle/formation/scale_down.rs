@@ -115,7 +115,7 @@ enum ScaleDownError {
     NotListed,
 }
 
-/// Returns the other members that are silent and not in DNS.
+/// Returns the other members that do not answer and are not in DNS.
 async fn missing(service: &Service, directory: &Directory) -> Result<Vec<u64>, ScaleDownError> {
     let places = directory.places().await?;
     let members = service.node.members();

@@ -77,7 +77,7 @@ async fn accept(
     notice: Arc<StandbyNotice>,
     admission: Arc<Admission>,
 ) {
-    // Dropped with this task, which closes the connections.
+    // The set is dropped with this task, which closes the connections.
     let mut connections = JoinSet::new();
     let take = |socket, _| {
         while connections.try_join_next().is_some() {}

@@ -9,8 +9,9 @@ use varve_raft::InitialCluster;
 use super::DiscoveryError;
 use crate::config::{Config, Url};
 
-/// Returns the settings with the members in DNS. This member is the one whose address is that of
-/// an advertised peer URL, and its peer URL becomes the one in DNS.
+/// Returns `config` with the initial cluster that the SRV records list. This member's record is the
+/// one that resolves to the address of an advertised peer URL, and the record's URL replaces that
+/// peer URL.
 pub(super) async fn find_members(mut config: Config) -> Result<Config, DiscoveryError> {
     let flags = &config.discovery;
     let lookup = SrvLookup { server: flags.dns };

@@ -1,9 +1,11 @@
 //! The web console: one page at `/` that uses only the JSON API.
 //!
 //! Invariants:
-//! - The page is complete. Its policy forbids browsers to load or run anything else.
-//! - Keys and values come from strangers. The scripts insert them as text, never as markup.
-//! - The page can do no more than its user. `--console` only decides what it offers.
+//! - The page is self-contained. Its content security policy forbids browsers to load or run
+//!   anything else.
+//! - Keys and values are untrusted. The scripts insert them as text, never as markup.
+//! - The page has only the permissions of its user. `--console` only selects the actions that it
+//!   offers.
 
 use std::sync::LazyLock;
 

@@ -1,8 +1,8 @@
 //! The permissions that a request for a v2 key or directory needs.
 //!
 //! The v2 path `/a` may be a file with the key `/a`, or a directory with the keys that start with
-//! `/a/`. So a request needs both, unless it names the directory as `/a/`. As in etcd, the pattern
-//! `/a/*` allows that.
+//! `/a/`. So a request needs permission for both, unless it names the directory as `/a/`. As in
+//! etcd, the pattern `/a/*` is enough for a request to `/a/`.
 
 use varve_protocol::WireError;
 use varve_raft::ReadView;

@@ -76,7 +76,7 @@ struct Shown<'a> {
     roles: Vec<RoleText>,
 }
 
-/// A user that was written, with the names of its roles.
+/// The reply to a request that adds or changes a user: its name and the names of its roles.
 #[derive(Serialize)]
 struct WrittenUser<'a> {
     user: &'a str,

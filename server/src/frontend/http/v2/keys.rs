@@ -159,8 +159,9 @@ async fn get(
     };
     let body = match get.body(ListBudget::SMALL).await {
         Err(ViewRefusal::Store(error)) if error.api() == Some(ApiError::RequestTooLarge) => {
-            // A large directory must not delay the other connections of this thread. The read
-            // continues if the client disconnects, and keeps its permit until it finishes.
+            // A large directory is listed on a blocking thread, so that it does not delay this
+            // worker's other connections. The read continues if the client disconnects, and keeps
+            // its permit until it finishes.
             let permit = service.memory.long_reads.acquire(1).await?;
             let runtime = Handle::current();
             let read = tokio::task::spawn_blocking(move || {
@@ -195,7 +196,8 @@ impl Get {
         };
         let nodes = list(&self.view, node, self.is_recursive, budget)?;
         let times = if self.is_local && self.service.node.status().leader == 0 {
-            // Only the leader knows the remaining time of leases.
+            // Without a leader, the reply omits expiry times: only the leader knows the remaining
+            // time of leases.
             Times::default()
         } else {
             times_of(&self.service, nodes.iter().map(|node| node.lease)).await

@@ -65,15 +65,16 @@ pub(super) async fn answer(
     let user = peer.user(&service.http.cors, request.headers());
     let is_user = |name: &&str| service.node.auth().user(name).is_some();
     let needs_newest_users = match credentials {
-        // A write with a password needs up-to-date users. It is applied only if it names the user's
-        // newest password change, and the password may have been set again to the same text.
+        // A write that is authenticated by password needs this member's users to be up to date. The
+        // write is applied only if it names the user's newest password change. A stale member could
+        // name an older one, if the password was set again to the same text.
         Credentials::Password(..) => !request.method().is_safe(),
         _ => user.is_some_and(|name| !is_user(&name)) && guest(service).is_some(),
     };
     if needs_newest_users && service.node.auth().is_enabled() {
         service.confirm_rights_if_led().await;
     }
-    // As in etcd, the holder of a certificate that names no user is a guest.
+    // As in etcd, a client whose certificate names no known user is a guest.
     let user = user.filter(is_user).or_else(|| guest(service)).or(user);
     let gate = credentials.gate(service, peer, user).await;
     let pending = gate.as_ref().ok().and_then(|gate| {

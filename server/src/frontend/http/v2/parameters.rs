@@ -30,7 +30,7 @@ pub(super) fn parse(method: &Method, path: Vec<u8>, form: &Form) -> Result<Ask, 
     let prev_index = index(form, "prevIndex")?;
     let wait_index = index(form, "waitIndex")?;
     let is_recursive = flag(form, "recursive")?;
-    // Listings are always sorted.
+    // `sorted` is only validated, because listings are always sorted.
     flag(form, "sorted")?;
     let is_wait = flag(form, "wait")?;
     let is_dir = flag(form, "dir")?;
@@ -51,7 +51,7 @@ pub(super) fn parse(method: &Method, path: Vec<u8>, form: &Form) -> Result<Ask, 
     let is_refresh = refresh(form, ttl)?;
     let is_compared = prev_index != 0 || prev_value.is_some();
     let kind = match (method, prev_exist) {
-        // A quorum read does not wait.
+        // With `quorum=true`, the parameter `wait` is ignored.
         (&Method::GET, _) if is_wait && !is_quorum => {
             return Ok(Ask::Wait(Wait {
                 path,

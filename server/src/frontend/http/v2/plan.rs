@@ -1,6 +1,6 @@
 //! Translates a v2 write into one transaction. The plan follows the rules of etcd's v2 store,
 //! applied to the state in a read view. The compares of the transaction name everything that the
-//! decision relied on, so a plan from an outdated view changes nothing.
+//! plan relied on, so a plan from an outdated view changes nothing.
 
 use varve_engine::mvcc::View;
 use varve_types::{

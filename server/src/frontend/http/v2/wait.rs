@@ -203,8 +203,8 @@ impl Waiter {
     }
 }
 
-/// Returns the deletion of the directory that `/v2` or an expired lease removed at `index`. That
-/// deletion is the first change at its index.
+/// Returns the event and action of the directory deletion at revision `index`, if a v2 request or
+/// an expired lease deleted a directory there. Such a deletion is the first event of its revision.
 fn deleted_directory(view: &View, index: i64) -> Result<Option<(Event, Action)>, MvccError> {
     let limits = EventLimits {
         events: 1,

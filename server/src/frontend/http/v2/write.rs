@@ -102,7 +102,8 @@ async fn commit(
 ) -> Result<Option<(ResponseOp, ResponseHeader)>, V2Error> {
     let written = service.write(&Command::Txn(plan.txn())).await;
     let written = match written {
-        // The lease id or the index is taken, so the write is planned again with another one.
+        // A concurrent write has taken the lease id or the name of the in-order key, or has deleted
+        // the key. The caller plans the write again.
         Err(error) if is_taken(&error) => return Ok(None),
         written => written?,
     };

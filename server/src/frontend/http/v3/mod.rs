@@ -81,7 +81,8 @@ struct Caller<'c> {
     terms: Terms,
 }
 
-/// Maps each path of the table to the method of [`RawRequest`] that is named like its kind.
+/// Generates the router from the method table. Each path calls the method of [`RawRequest`] that
+/// its row names as the kind of call, such as `unary`.
 macro_rules! routes {
     ($($_service:literal { $($_method:ident $kind:ident $path:literal $f:ident $_opcodes:tt)+ })+; $($own:literal $g:ident)+) => {
         /// The URL paths of all methods of the v3 HTTP API, without a version prefix such as `/v3/`.
@@ -185,7 +186,8 @@ impl RawRequest {
         message.map_err(|error| malformed(&self.service.metrics, code::INVALID_ARGUMENT, &error))
     }
 
-    /// Returns the requests up to the first invalid one.
+    /// Decodes the requests in the body, up to the first invalid one. Fails if the very first is
+    /// invalid.
     fn all<T: Body>(&mut self) -> Result<Requests<T>, Failure> {
         let body = std::mem::take(&mut self.input.body);
         let mut messages = Vec::new();
@@ -216,7 +218,7 @@ async fn decode<Q: Body>(
     while let Some(message) = messages.recv().await {
         for request in json::read_all(&message.bytes) {
             match request {
-                // The method may have returned.
+                // A failed send is ignored: the method may have returned already.
                 Ok(request) => drop(requests.send(request).await),
                 Err(error) => return malformed(&service.metrics, code::INVALID_ARGUMENT, &error),
             }

@@ -64,7 +64,7 @@ pub(super) async fn accept(
     terms: Terms,
 ) -> Reply {
     // Refuse a watch during the handshake if this member has not reached a leader yet. Clients have
-    // a timeout only for the handshake, so later the watch would wait silently.
+    // a timeout only for the handshake, so an accepted watch would hang without an error.
     if Method::of_path(path) == Some(Method::Watch)
         && !service.is_ready()
         && let Err(error) = service.confirm_rights().await
@@ -101,14 +101,15 @@ async fn serve(caller: Caller<'_>, path: &str, connection: Upgraded) {
         method,
         Some(Method::Watch | Method::LeaseKeepAlive | Method::Observe)
     );
-    // A member that shuts down waits for this guard, so that the client is notified.
+    // A member that shuts down waits until this guard is dropped, so that the stream can notify its
+    // client first.
     let _presence = is_endless.then(|| service.leaving());
     let socket = WebSocket::new(service, connection, request_limit(service));
     let (sender, messages) = mpsc::channel(WAITING_MESSAGES);
     let ended = tokio::select! {
         ended = answer(&socket, caller, path, messages) => ended,
         interruption = receive(&socket, service, method, sender) => Err(interruption),
-        // The client resumes at another member.
+        // Close the stream when this member leaves, so that the client resumes at another member.
         failure = api::member_left(service), if is_endless => {
             Err(Interruption::Failed(failure, CloseCode::GOING_AWAY))
         }

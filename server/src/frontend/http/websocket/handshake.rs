@@ -47,7 +47,8 @@ fn lists(headers: &HeaderMap, name: &HeaderName, word: &str) -> bool {
     words.any(|given| given.trim().eq_ignore_ascii_case(word))
 }
 
-/// Returns the reply to a handshake. Unless it is a refusal, `serve` gets the connection after it.
+/// Returns the reply to a handshake. If the handshake is accepted, `serve` takes over the
+/// connection once the reply is sent.
 pub(in crate::frontend::http) fn accept<F: Future<Output = ()> + Send>(
     mut request: Request<Incoming>,
     serve: impl FnOnce(Upgraded) -> F + Send + 'static,

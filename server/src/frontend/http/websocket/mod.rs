@@ -5,7 +5,7 @@
 //!   connection limit, and is closed when the node stops.
 //! - Its input and its messages count against the memory for clients. Output is never copied, so a
 //!   message keeps its charge until it is written.
-//! - Nothing is read while the answer to a ping waits for the client.
+//! - Nothing is read while a pong is waiting to be written to the client.
 
 mod handshake;
 mod input;
