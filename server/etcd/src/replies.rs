@@ -170,7 +170,8 @@ impl Replies {
         };
     }
 
-    /// Finishes a reply that has begun and has no gRPC status.
+    /// Finishes the body of a plain HTTP reply, without gRPC status trailers. Fails if the headers
+    /// have not been sent.
     pub(crate) fn finish(&mut self) -> Result<(), Failure> {
         let body = self.body.as_mut().ok_or_else(|| gone(()))?;
         body.send_data(Bytes::new(), true).map_err(gone)

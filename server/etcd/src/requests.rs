@@ -80,7 +80,8 @@ impl CallReceiver {
     pub(crate) fn peek_one<M: Body>(&mut self) -> Option<M> {
         self.fill().now_or_never()?.ok()?;
         if !self.body.is_end_stream() {
-            // Some clients end the call with an empty frame.
+            // Read one more frame, because some clients close the stream with an empty `DATA`
+            // frame.
             let more = self.next_frame().now_or_never()?.ok()??;
             if !more.is_empty() {
                 self.unread = [&self.unread[..], &more].concat().into();

@@ -23,7 +23,8 @@ pub(crate) const RETURN_PERIOD: Duration = Duration::from_secs(1);
 /// exemption ends because another member may become reachable.
 pub(crate) const STAY_PERIOD: Duration = Duration::from_secs(5);
 
-/// Timeout for a connection to etcd, for one of its calls, and for the next message of a stream that is due.
+/// Timeout for connecting to etcd, for a call to etcd, and for a stream's next message when one is
+/// expected.
 pub(crate) const ETCD_CALL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Timeout for the next watch fragment of a large revision. etcd needs quadratic time to fill a
@@ -34,7 +35,8 @@ pub(crate) const FRAGMENT_TIMEOUT: Duration = Duration::from_secs(120);
 /// switch includes three such waits.
 pub(crate) const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(40);
 
-/// Time for which a copy collects events into one batch, while it compares keys or etcd is fenced.
+/// Time for which `move copy` collects watch events into one batch. It applies while the command
+/// compares its keys with etcd's, or while etcd is fenced.
 pub(crate) const HURRIED_BATCH_PERIOD: Duration = Duration::from_millis(5);
 
 /// Interval at which `move copy` polls etcd for changes that cause no watch events, and renews the

@@ -11,8 +11,9 @@
 //! gRPC's own error, and its reads would wait for each new connection. Such a client *stays*, and is
 //! served as by etcd.
 //!
-//! Invariant: a call after the last *kept* one has had no effect. Such a call has not begun, or it can
-//! be repeated. Calls that need no leader are served, so that operators can look at such a member.
+//! Invariant: a call after the last *kept* call, the one that GOAWAY names, has had no effect. Such
+//! a call has not begun, or it can be repeated. Calls that need no leader are served, so that
+//! operators can inspect a member that redirects its clients.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 

@@ -5,8 +5,8 @@
 //! anything else, such as the rest of its message or a login, runs as an ordinary
 //! [call](crate::call).
 //!
-//! A row ends early if its deadline passes or its client cancels it. Its write is then not sent to a
-//! leader any more.
+//! A row is removed early if its call's deadline passes or the client cancels the call. Its write
+//! is then not sent to a leader any more.
 
 use std::future::poll_fn;
 use std::task::{Context, Poll};

@@ -1,7 +1,8 @@
-//! The fuzz targets of Varve's parsers. `.ci/fuzz` runs them with libFuzzer, and a test with seeded mutations.
+//! The fuzz targets of Varve's parsers. `.ci/fuzz` runs them with libFuzzer, and a test runs them
+//! with seeded mutations.
 //!
-//! No input may cause a panic, a hang or unbounded memory. Each target corrects the checksums of its input,
-//! because mutations find no valid one.
+//! No input may cause a panic, a hang or unbounded memory. Each target corrects the checksums of
+//! its input, because random mutations would never produce a valid checksum.
 #![allow(clippy::expect_used)] // a panic is how a target reports
 
 mod etcd_files;

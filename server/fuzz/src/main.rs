@@ -1,5 +1,5 @@
-//! Runs libFuzzer on the target in `VARVE_FUZZ_TARGET`, after it has put the seeds into the folder in
-//! `VARVE_FUZZ_CORPUS`. Without a target, it lists all.
+//! Runs libFuzzer on the target in `VARVE_FUZZ_TARGET`, after writing the target's seeds to the
+//! folder in `VARVE_FUZZ_CORPUS`. If no target is given, lists all targets.
 #![no_main]
 
 use std::path::PathBuf;

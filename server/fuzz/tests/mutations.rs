@@ -35,7 +35,7 @@ fn each_fuzz_target_accepts_its_seeds_and_never_panics_on_their_mutations() {
     }
 }
 
-/// The files `findings/*.bin` have the name of their target before a dash.
+/// The name of each file `findings/*.bin` starts with the name of its fuzz target and a dash.
 #[test]
 fn each_input_that_fuzzing_has_found_passes_its_fuzz_target() {
     let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/findings");

@@ -11,11 +11,11 @@
 //! | `bbolt` | the file format of etcd's database |
 //! | [`new_member`] | a data directory that appears completely or not at all; `varvectl snapshot restore` uses it, too |
 //! | [`output`] | a file that appears completely or not at all, or a pipe |
-//! | [`paced`] | a large file that does not delay a node on the same disk |
-//! | [`mistaken`] | files that people take for a snapshot |
+//! | [`paced`] | writes a large file without delaying a node on the same disk |
+//! | [`mistaken`] | recognizes files that users mistake for a snapshot |
 //!
-//! Both directions keep revisions, so clients can continue to watch where they were. Memory use does
-//! not grow with the data.
+//! Both directions keep revisions, so clients can resume their watches. Memory use does not grow
+//! with the data.
 
 mod bbolt;
 pub mod cli;

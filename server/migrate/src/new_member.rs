@@ -112,7 +112,8 @@ impl NewMember {
             Ok(restored)
         };
         let mut outcome = create();
-        // If only the last sync has failed, the member is in place and needs its log.
+        // Clean up only if the rename has not happened. If only the sync after it has failed, the
+        // member is in place and needs its log.
         if outcome.is_err() && unfinished.exists() {
             // Cleanup errors are ignored, because they would hide the original error.
             let _ = std::fs::remove_dir_all(&unfinished);
@@ -275,7 +276,8 @@ mod tests {
 
     use super::*;
 
-    /// Lets a restore fail after a log with `records` has appeared. Returns whether the log is still there.
+    /// Runs a restore that writes a log of `records` records and then fails. Returns whether the
+    /// log is still there.
     fn is_log_kept(records: u32) -> bool {
         let folder = tempfile::tempdir().unwrap();
         let log = folder.path().join("log");

@@ -1,8 +1,8 @@
 //! Writes files completely or not at all.
 //!
-//! A file is written as `NAME.part`, and gets its name when it is complete and synced. So it
-//! replaces only regular files: a link stays and its target is replaced, and a pipe, a device or
-//! `/dev/stdout` gets the content directly.
+//! A file is written as `NAME.part`, and gets its name when it is complete and synced. The rename
+//! replaces only regular files. A symbolic link is kept, and its target is replaced. A pipe, a
+//! device or `/dev/stdout` is written directly.
 
 use std::fs::{self, File, OpenOptions, Permissions, TryLockError};
 use std::io;
@@ -42,7 +42,7 @@ impl Target {
             if kind.is_dir() {
                 return Err(io::ErrorKind::IsADirectory.into());
             }
-            // The links of /proc lead to open files, which may have no name.
+            // Do not resolve links in `/proc`: they lead to open files, which may have no name.
             if !kind.is_symlink() || path.starts_with("/proc") {
                 return Ok(if kind.is_file() {
                     Self::File(path)

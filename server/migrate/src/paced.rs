@@ -3,8 +3,8 @@
 //! Left alone, the kernel collects gigabytes of dirty pages. It then throttles all processes that
 //! write, and sends the pages to the disk at once. Each sync of the log waits behind them.
 //!
-//! Invariant: at most `STRETCH_BYTES` of a file are not synced. Writing them back would not be
-//! enough, because the next sync of the log would have to flush them from the disk's cache.
+//! Invariant: at most `STRETCH_BYTES` of a file are not synced. Writeback without a sync would not
+//! be enough, because the next sync of the log would have to flush the data from the disk's cache.
 
 use std::io::{self, Write};
 use std::os::fd::AsFd;

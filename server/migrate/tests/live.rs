@@ -1,9 +1,9 @@
 //! Moves data from a running etcd to Varve and back.
 //!
 //! `ETCD=/path/to/etcd cargo test -p varve-migrate --test live -- --ignored` runs it. `etcdctl`
-//! must be beside `etcd`, and for the way back also `etcdutl`, which etcd has since 3.5. With
-//! `WRITE_DATA` the tests renew the fixtures in `tests/data`: the snapshot with 3.5, the others
-//! with 3.4.
+//! must be beside `etcd`, and the export back to etcd also needs `etcdutl`, which etcd has since
+//! 3.5. If `WRITE_DATA` is set, the tests regenerate the fixtures in `tests/data`. Use etcd 3.5 for
+//! the snapshot, and 3.4 for the other fixtures.
 
 mod common;
 
@@ -124,7 +124,7 @@ impl Etcd {
         assert!(is_done, "{text}");
     }
 
-    /// Writes keys in every way that etcdctl has. Ends at revision 42, compacted at 12.
+    /// Writes keys in every way that etcdctl has. Leaves etcd at revision 42, compacted at 12.
     fn fill(&self) {
         let lease = |ttl: &str| {
             let granted = self.ctl(&format!("lease grant {ttl}"));

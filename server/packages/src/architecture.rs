@@ -42,7 +42,8 @@ impl Architecture {
         }
     }
 
-    /// Returns the folder in which Debian's packages for cross compilers install its libraries.
+    /// Returns the folder in which Debian's cross-compiler packages install the libraries of this
+    /// architecture.
     pub(crate) fn cross_root(self) -> String {
         format!("/usr/{}-linux-gnu", self.machine())
     }

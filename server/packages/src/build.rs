@@ -31,13 +31,14 @@ const TRAINING: [&str; 6] = [
 pub(crate) struct Builder {
     /// Cargo's folder `target`.
     target: PathBuf,
-    /// Rust's name of the platform, if Zig compiles the C code and links. Zig has the symbols of
-    /// every glibc version.
+    /// The Rust target triple, if Zig is the C compiler and the linker. Zig can link against any
+    /// version of glibc.
     zig_platform: Option<String>,
 }
 
 impl Builder {
-    /// Uses Zig if it is installed. Fails without it for a foreign architecture.
+    /// Creates a builder, which uses Zig if it is installed. Fails if Zig is missing and
+    /// `architecture` is not this machine's.
     pub(crate) fn new(target: &Path, architecture: Architecture) -> Result<Self> {
         let has_zig = output(cargo().args(["zigbuild", "--help"])).is_ok();
         if !has_zig && !architecture.is_native() {
@@ -122,7 +123,8 @@ fn build_with(mut build: Command, flag: &str) -> Result<()> {
     run(build.env("CARGO_ENCODED_RUSTFLAGS", flag).args(VARVE_ETCD))
 }
 
-/// Runs `program` under each load of [`TRAINING`], and replaces the folder `counts` by its counters.
+/// Runs `program` under each load of [`TRAINING`], and writes its profiling counters to the folder
+/// `counts`, which is emptied first.
 fn train(program: &Path, counts: &Path) -> Result<()> {
     if counts.exists() {
         fs::remove_dir_all(counts)?;

@@ -155,7 +155,8 @@ fn write(path: &Path, bytes: &[u8]) -> Result<()> {
     fs::write(path, bytes).map_err(|error| format!("{}: {error}", path.display()).into())
 }
 
-/// Returns SOURCE_DATE_EPOCH or the time of the last commit. Without both, the current time.
+/// Returns SOURCE_DATE_EPOCH or the time of the last commit. If neither is available, returns the
+/// current time.
 fn time() -> u32 {
     let given = env::var("SOURCE_DATE_EPOCH").ok();
     let committed = || {

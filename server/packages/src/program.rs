@@ -62,7 +62,8 @@ impl Program {
         })
     }
 
-    /// Returns the oldest release of glibc that has all its symbols, such as `[2, 17]`.
+    /// Returns the oldest release of glibc that has all symbols that the program needs, such as
+    /// `[2, 17]`.
     pub(crate) fn glibc(&self) -> Option<Vec<u32>> {
         let versions = self.needs.iter().map(|(_, version)| version);
         versions

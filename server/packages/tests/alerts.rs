@@ -1,4 +1,5 @@
-//! Each alert fires at its fault and only then, by Prometheus' own `promtool test rules`.
+//! Checks with Prometheus' own `promtool test rules` that each alert fires for its fault and for no
+//! other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -94,7 +95,7 @@ fn each_fault_fires_its_alerts_and_no_other() {
     let tests = Vec::from_iter(cases.iter().map(|case| case.to_test(&cases[0])));
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("tests.yaml");
-    // JSON is also YAML.
+    // `promtool` expects YAML, and JSON is valid YAML.
     fs::write(
         &file,
         json!({ "rule_files": RULE_FILES, "tests": tests }).to_string(),

@@ -35,7 +35,8 @@ fn render(flags: &str) -> Result<String, String> {
     helm(&format!("template varve ./helm --namespace shop {flags}"))
 }
 
-/// Returns the documents of a file in order, each without comments, quotes and spaces inside of its lines.
+/// Returns the YAML documents of a file, sorted. Comments, quotes and spaces are removed, but the
+/// indentation is kept.
 fn documents(text: &str) -> Vec<Vec<String>> {
     let plain = |line: &str| {
         let (indent, rest) = line.split_at(line.len() - line.trim_start().len());

@@ -110,7 +110,8 @@ impl Container {
 
     /// Runs a command in the container until its output is accepted.
     fn wait_for(&self, line: &str, accept: impl Fn(&str) -> bool) -> String {
-        // After a container has joined a network of podman, another one may get no answer from DNS for a minute.
+        // The timeout is long, because after a container joins a podman network, DNS may not answer
+        // other containers for a minute.
         let end = Instant::now() + Duration::from_secs(120);
         loop {
             let answer = self.engine.call(&format!("exec {} {line}", self.id));

@@ -1,5 +1,6 @@
-//! Keeps `NOTICES.txt` equal to the licences of the crates in `Cargo.lock` that the packaged programs
-//! contain. `VARVE_UPDATE_DOCS=1` writes it again. It is checked in, so that packaging needs no sources.
+//! Keeps `NOTICES.txt` equal to the licences of the crates in `Cargo.lock` that the packaged
+//! programs contain. `VARVE_UPDATE_DOCS=1` regenerates the file. The file is checked in, so that
+//! packaging needs no sources.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -99,7 +100,7 @@ fn notice(file: &Path) -> String {
         .to_owned()
 }
 
-/// Returns whether each part of an SPDX expression that AND joins offers an allowed licence.
+/// Returns whether each `AND` operand of an SPDX expression offers an allowed licence.
 fn is_allowed(expression: &str) -> bool {
     let offers_one = |part: &str| {
         part.split([' ', '/', '(', ')'])

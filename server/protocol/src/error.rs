@@ -69,7 +69,7 @@ pub enum RequestError {
         /// The decoding error, with its byte offset.
         source: DecodeError,
     },
-    /// The frame is a reply, or belongs to the other port.
+    /// The frame is a reply, or is meant for the other port (client or peer).
     #[error("opcode {opcode} with flags {flags:#06x} is not a request")]
     NotARequest {
         /// The opcode of the frame that is not a request.
@@ -189,8 +189,8 @@ impl WireError {
         Self::new(ErrorCode::ShuttingDown, ApiError::Stopped.to_string())
     }
 
-    /// Creates the error for a compacted revision. `compact_revision` is the oldest one
-    /// left.
+    /// Creates the error for a compacted revision. `compact_revision` is the oldest revision that
+    /// can still be read.
     pub fn compacted(compact_revision: i64) -> Self {
         Self {
             detail: compact_revision,

@@ -35,7 +35,7 @@ impl EtcdVersion {
         format!("3.{}.0", self.minor)
     }
 
-    /// Returns the version of the stored files. etcd has one from 3.6 on.
+    /// Returns the storage version that this etcd reports, or `None` before 3.6.
     pub fn storage(self) -> Option<String> {
         (self.minor >= 6).then(|| self.cluster())
     }

@@ -275,7 +275,8 @@ impl Decoder {
                     limit: self.limit,
                 });
             }
-            // `skip` is only set together with the error above, which ends the stream.
+            // This does not occur in practice: the decoder skips bytes only after `TooLarge`, and
+            // that error closes the stream.
             Step::Skipped(_) => return Ok(None),
         };
         let mut frame = buffer.split_to(total);
@@ -286,7 +287,8 @@ impl Decoder {
         }))
     }
 
-    /// Checks that a stream may end here, with `rest` unread.
+    /// Call this at the end of the stream, with the unread bytes in `rest`. Fails if the stream
+    /// ended inside a frame.
     pub fn finish(&self, rest: &[u8]) -> Result<(), FrameError> {
         match rest.len() + self.skip {
             0 => Ok(()),
@@ -295,7 +297,7 @@ impl Decoder {
     }
 }
 
-/// Rejects input that cannot be a frame, starting with its first byte.
+/// Rejects input that cannot be the start of a frame, even if only its first byte has arrived.
 fn check_start(input: &[u8]) -> Result<(), FrameError> {
     let magic = &input[..input.len().min(MAGIC.len())];
     if !MAGIC.starts_with(magic) {

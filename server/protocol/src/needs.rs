@@ -34,7 +34,8 @@ impl Request<'_> {
             Self::MemberList(_) | Self::Status(_) => probe(check),
             Self::LeaseGrant(_)
             | Self::LeaseTimeToLive(_)
-            // The reply leaves out leases with keys that the user may not read.
+            // Any user may list leases, because the reply leaves out leases with keys that the user
+            // may not read.
             | Self::LeaseList(_)
             | Self::RevisionAt(_) => check(Need::User),
             Self::Alarm(_)
@@ -50,10 +51,11 @@ impl Request<'_> {
             | Self::Defragment(_)
             | Self::Snapshot(_)
             | Self::SnapshotSince(_) => check(Need::Root),
-            // A client sends this request to learn whether it must log in.
+            // No permission is needed, because a client sends this request to learn whether it must
+            // log in.
             Self::AuthStatus(_) => Ok(()),
-            // These requests concern the connection, or an earlier request that was already
-            // checked.
+            // These requests need no permission: they concern the connection, or an earlier request
+            // that was already checked.
             Self::Hello(_)
             | Self::Ping(_)
             | Self::Authenticate(_)

@@ -116,5 +116,5 @@ pub const PEER_PING: u8 = 135;
 /// Opcode of a handshake like [`PEER_HELLO`] that opens a spare connection. The receiving member uses it if
 /// it cannot connect to the sender itself.
 pub const PEER_OFFER: u8 = 136;
-/// Opcode of a frame that holds another one between members, compressed.
+/// Opcode of a frame that holds another peer frame in compressed form.
 pub const PEER_COMPRESSED: u8 = 137;

@@ -1,4 +1,4 @@
-//! Locks and elections. Their errors have no code of their own in etcd.
+//! Locks and elections. As in etcd, their errors have the gRPC code `Unknown`.
 //!
 //! A client that disconnects while it waits leaves the queue.
 

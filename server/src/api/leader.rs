@@ -36,7 +36,8 @@ pub(super) fn dismissal(service: &Service) -> ApiError {
 /// to report `no leader` to streams with `hasleader`. Those streams resume at another member, or
 /// here once this member has recovered.
 pub fn is_briefly_away(service: &Service) -> bool {
-    // The peer connections may have recovered while the election is still running.
+    // A recent redirect counts too, because the peer connections may have recovered while the
+    // election is still running.
     let is_away = service.sends_clients_away() || service.lifecycle.dismissals.is_recent();
     is_away && dismissal(service) == ApiError::LeaderChanged
 }

@@ -10,7 +10,8 @@ use super::answer::reply;
 use super::{Answer, Failure, code};
 use crate::service::Gate;
 
-/// Fails while the member catches up, because its revision would be outdated.
+/// Returns the member's status. Fails while the member catches up, because its revision would be
+/// outdated.
 pub async fn status(gate: &Gate, _: EmptyRequest) -> Answer<StatusResponse> {
     let service = gate.admit(&Request::Status(Empty)).await?;
     let (header, mut status) = service.own_status().await?;
@@ -18,7 +19,7 @@ pub async fn status(gate: &Gate, _: EmptyRequest) -> Answer<StatusResponse> {
         return Err(Failure::new(code::UNAVAILABLE, status.errors.join("; ")));
     }
     if service.node.members().quota().is_none() {
-        // No leader has set the quota of the cluster yet.
+        // No leader has set the cluster's quota yet, so report this member's configured quota.
         status.db_size_quota = service.cluster.wishes.quota_bytes as i64;
     }
     let etcd = service.identity.etcd_version;

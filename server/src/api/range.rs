@@ -70,7 +70,7 @@ impl RangeReply {
     }
 
     /// Appends keys to `out` with `write` until `out` holds a full chunk of the reply. After the
-    /// last key, returns the rest of the reply, without keys.
+    /// last key, returns a response with the reply's other fields, and no keys.
     pub async fn piece(
         &mut self,
         out: &mut Vec<u8>,

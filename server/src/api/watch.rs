@@ -4,8 +4,8 @@
 //! - All events of a revision are in one message, unless the client allows fragments.
 //! - Events are read only once the client and the node have room for them. Until then they wait in the
 //!   store.
-//! - A report of progress follows all events up to its revision, and none after it. Clients resume
-//!   there, so they would lose or repeat events otherwise.
+//! - A progress notification is sent after all events up to its revision, and before any later
+//!   event. Clients resume from that revision, so they would lose or repeat events otherwise.
 //! - Before the member cancels a watch, it reports the watch's progress. A quiet watch would
 //!   otherwise resume at the revision of its last event, which may be compacted by now. A busy
 //!   watch needs no report, and Kubernetes would pass it on as a bookmark, also to clients that
@@ -74,7 +74,8 @@ pub async fn watch(
     };
     let Err(mut failure) = stream.serve(gate, requests).await;
     if failure.code == ApiError::InvalidAuthToken.grpc_code() {
-        // This is the only code after which etcd's clients log in again and open a new stream.
+        // Report an invalid token as `Unavailable`, the only code after which etcd's clients log in
+        // again and open a new stream.
         failure.code = code::UNAVAILABLE;
     }
     for (id, open) in std::mem::take(&mut stream.watches) {
@@ -227,8 +228,9 @@ impl WatchCall<'_> {
             _ => self.revision(),
         };
         let open = OpenWatch {
-            // If the watch has no start revision, etcd's gRPC clients would resume at the revision
-            // of the `created` response, and wrongly receive that revision's event.
+            // Subtract 1 for a gRPC watch without a start revision. etcd's clients resume such a
+            // watch at the revision of the `created` response, not after it, and so would wrongly
+            // receive that revision's event.
             told: cursor.revision() - i64::from(create.start_revision == 0 && gate.is_grpc),
             is_inside_message: false,
             cursor,
@@ -289,7 +291,7 @@ impl WatchCall<'_> {
 
     /// Sends the events of these watches up to the newest revision, and then reports that revision
     /// as progress. As in etcd, no progress is reported while a watch has a later start revision,
-    /// because its client would move backwards.
+    /// because its client would then resume before that start revision.
     async fn report(&mut self, ids: &[i64], reported_id: i64) -> Result<(), WireError> {
         let revision = self.revision();
         let mut watches = ids.iter().filter_map(|id| self.watches.get(id));
@@ -549,8 +551,8 @@ fn is_about_user(error: &WireError) -> bool {
     error.api().is_some_and(ApiError::is_about_user)
 }
 
-/// Returns the cancel reason of a watch. An error about the user is formatted as a gRPC error,
-/// which makes clients log in again.
+/// Returns the cancel reason of a watch. An authentication or permission error is formatted as a
+/// gRPC error, which makes clients log in again.
 fn reason(error: &WireError) -> String {
     let code = CODES[usize::from(error.code.grpc_code())];
     let text = &error.message;

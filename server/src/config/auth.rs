@@ -88,8 +88,8 @@ impl AuthToken {
     }
 }
 
-/// Parses the option `ttl`. Tokens are valid for whole seconds, so a bare number that would be less
-/// than a second in nanoseconds is read as seconds.
+/// Parses the option `ttl`. A number without a unit normally means nanoseconds. If that gives less
+/// than a second, the number is read as seconds, because tokens are valid for whole seconds.
 fn time_to_live(text: &str) -> Result<Duration, ValueError> {
     let ttl = duration(text)?;
     Ok(if lacks_unit(text) && ttl.as_secs() == 0 {

@@ -72,8 +72,8 @@ pub(super) fn read(variables: impl Iterator<Item = (String, String)>) -> Environ
 
 impl Environment {
     /// Drops the `ETCD_` variables for settings that the config file contains, because container
-    /// images export their defaults. Returns a warning that lists the dropped variables whose
-    /// values differ from the file's.
+    /// images set such variables to their default values. Returns a warning that lists the dropped
+    /// variables whose values differ from the file's.
     pub(super) fn give_way_to(&mut self, file: &[(&str, String)]) -> Option<String> {
         let mut ignored = Vec::new();
         self.settings.retain(|variable| {
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn overridden_and_inherited_etcd_variables_cause_warnings() {
+    fn an_etcd_variable_causes_a_warning_if_a_flag_overrides_it_or_varve_mode_uses_it() {
         let environment = environment(&[
             ("ETCD_NAME", "a"),
             ("ETCD_DATA_DIR", "b"),

@@ -107,7 +107,7 @@ pub(super) fn parse(
 /// Parses the file. Scalars keep their original text, so `007` and `1.10` are not turned into
 /// numbers.
 fn document(text: &str) -> Result<BTreeMap<String, Value>, ConfigFileError> {
-    // Templates may emit a marker for a further YAML document that is empty.
+    // Cut off trailing YAML document markers, because templates may emit an empty second document.
     let mut end = text.len();
     let mut at = text.len();
     for line in text.split_inclusive('\n').rev() {
@@ -246,7 +246,7 @@ fn flatten(prefix: &str, entries: Map<String, Value>, flags: &mut Vec<(String, V
     for (key, value) in entries {
         match value {
             Value::Object(inner) => flatten(prefix, inner, flags),
-            // Client certificates are never required to name a host.
+            // Ignore this key, because Varve never requires a client certificate to name a host.
             _ if (prefix, &*key) == ("", "skip-client-san-verification") => {}
             value => flags.push((flag_of(prefix, &key), value)),
         }

@@ -1,4 +1,4 @@
-//! The errors of a move, and its messages.
+//! The errors of `varve-etcd move`, and the macro that prints its progress messages.
 
 use std::io;
 
@@ -66,8 +66,8 @@ macro_rules! refuse {
     ($($text:tt)+) => { return Err($crate::moving::error::MoveError::Refused(format!($($text)+))) };
 }
 
-/// Prints a line to standard error. Unlike `eprintln`, it does not abort a switch whose terminal is
-/// gone.
+/// Prints a line to standard error. Unlike `eprintln`, it does not panic if the terminal is closed,
+/// which would abort the switch to Varve.
 macro_rules! say {
     ($($text:tt)+) => {{
         let _ = std::io::Write::write_all(&mut std::io::stderr(), (format!($($text)+) + "\n").as_bytes());

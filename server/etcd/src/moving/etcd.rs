@@ -289,7 +289,8 @@ impl Etcd {
         self.unary("Lease/LeaseTimeToLive", request).await
     }
 
-    /// Returns the leases of this member. It looks up only those that are not `known`.
+    /// Returns this member's leases with their granted TTLs. Asks etcd only for the TTLs that are
+    /// not in `known`.
     pub(super) fn leases(&self, known: &Leases) -> Result<Leases> {
         let list: LeaseLeasesResponse = self.call("Lease/LeaseLeases", EmptyRequest {})?;
         let with_ttl = async |id| match known.get(&id) {
@@ -299,7 +300,7 @@ impl Etcd {
         let lookups = stream::iter(list.leases).map(|lease| with_ttl(lease.id));
         let found = lookups.buffer_unordered(LEASES_AT_ONCE).try_collect();
         let mut leases: Leases = self.runtime.block_on(found)?;
-        // These leases have expired since they were listed.
+        // Drop the leases that have expired since they were listed.
         leases.retain(|_, ttl| *ttl > 0);
         Ok(leases)
     }
@@ -329,7 +330,7 @@ impl Etcd {
     }
 }
 
-/// Opens the file for a snapshot. It has all keys, so only its owner may read it.
+/// Opens the file for a snapshot. The snapshot contains all keys, so only its owner may read it.
 pub(super) fn snapshot_file(path: &Path) -> Result<Output> {
     Output::create(path, 0o600).or_else(|error| refuse!("cannot write {}: {error}", path.display()))
 }

@@ -113,8 +113,8 @@ fn unless_canceled(message: WatchResponse) -> Result<WatchResponse> {
     Ok(message)
 }
 
-/// Buffers the messages that arrive during a long step in an unnamed file, because etcd may compact
-/// them meanwhile.
+/// An unnamed temporary file that buffers watch messages during a long step of the copy. etcd might
+/// otherwise compact their revisions before they are read.
 pub(super) struct Spool {
     file: File,
     unread: BytesMut,

@@ -107,7 +107,8 @@ impl Channel {
 }
 
 impl ReplyStream {
-    /// Returns the next reply, or `None` after the last one. None is lost if the future is dropped.
+    /// Returns the next reply, or `None` after the last one. No reply is lost if the future is
+    /// dropped.
     pub(super) async fn next<R: Message + Default>(&mut self) -> Result<Option<R>> {
         loop {
             if let Some(reply) = take_message(&mut self.unread)? {

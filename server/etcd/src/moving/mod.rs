@@ -3,9 +3,9 @@
 //! | command | runs | does |
 //! |---|---|---|
 //! | [`prepare`] | on each host with systemd | runs the next two, and replaces etcd after the switch |
-//! | [`check`] | on each host | names all that would not carry over, with a [`rehearsal`] of the start |
+//! | [`check`] | on each host | reports obstacles to the move, with a [`rehearsal`] of startup |
 //! | [`copy`] | on each host | loads a snapshot, and follows etcd by a watch until the switch |
-//! | [`switch`] | once | fences etcd, and lets the copies end once all are equal |
+//! | [`switch`] | once | fences etcd, and lets the copies finish once all are equal |
 //! | [`undo`] | once, or on each host that Varve has taken over | lets etcd take writes again |
 //! | [`snapshot`] | once | fences etcd and saves its last state, for a move to other hosts |
 //!

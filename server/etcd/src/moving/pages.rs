@@ -21,7 +21,7 @@ impl PageRange {
         }
     }
 
-    /// Returns the first key after the range, or `None` if it reaches to the end.
+    /// Returns the first key after the range, or `None` if the range has no upper bound.
     pub(super) fn end(&self) -> Option<Vec<u8>> {
         let mut end = self.first.clone();
         end.resize(self.shared_bits.div_ceil(8), 0);
@@ -96,7 +96,7 @@ mod tests {
         }
     }
 
-    /// With open ranges, etcd would count each of these keys 500 times.
+    /// If the requests had no upper bound, etcd would count each of these keys 500 times.
     #[test]
     fn paging_makes_etcd_count_under_20_keys_per_listed_key() {
         let shapes: [fn(u64) -> Vec<u8>; 4] = [

@@ -1,8 +1,8 @@
 //! `move prepare`: the whole move of a host on which systemd runs etcd.
 //!
-//! The command installs this program next to etcd's, and copies the member. After the switch, it
-//! renames the program and restarts the unit. A background process does this work, so that the move
-//! outlives the terminal. That process holds a lock on its log file.
+//! The command installs this program next to etcd's, and copies the member's data. After the
+//! switch, it renames this program over etcd's and restarts the unit. A background process does
+//! this work, so that the move outlives the terminal. That process holds a lock on its log file.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{Read, Seek, SeekFrom};
@@ -185,8 +185,8 @@ impl<'n> Unit<'n> {
         self.program.with_added_extension("former")
     }
 
-    /// Returns whether the copy's seal is still valid. If so, etcd is left paused, so that it
-    /// cannot invalidate the seal.
+    /// Pauses etcd, and returns whether the sealed (final) copy of its data is still valid. If so,
+    /// etcd stays paused, so that no late write can invalidate the copy.
     fn pause_if_sealed(&self) -> Result<bool> {
         say!("pausing etcd. Should this be the last line, run `varve-etcd move prepare` again");
         self.signal("STOP");

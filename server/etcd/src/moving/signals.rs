@@ -15,8 +15,8 @@ use super::error::{Result, refuse};
 use super::etcd::Etcd;
 use crate::tuning::READY_LEASE_TTL;
 
-/// The id of the write fence that `move snapshot` raises. Nothing in etcd shows whether a cluster
-/// runs with that snapshot.
+/// The id of the write fence that `move snapshot` raises. `move undo` lifts this fence only with
+/// `--snapshot-unused`, because etcd cannot show whether another cluster runs from that snapshot.
 pub(super) const SNAPSHOT_FENCE: u32 = 0;
 
 /// The alarms of etcd.
@@ -120,8 +120,8 @@ impl Etcd {
         Ok(was_fenced)
     }
 
-    /// Returns whether etcd rejects a no-op write. Another alarm can lift a fence that is still
-    /// listed.
+    /// Returns whether etcd rejects a no-op write. The list of alarms does not prove this: another
+    /// alarm can unblock writes while the write fence is still listed.
     pub(super) fn refuses_writes(&self) -> Result<bool> {
         match self.call::<()>("Lease/LeaseRevoke", LeaseIdRequest { id: 0 }) {
             Err(error) if error.is(ApiError::Corrupt) => Ok(true),
@@ -133,8 +133,8 @@ impl Etcd {
     /// Signals for a few seconds that this member's copy is ready.
     pub(super) fn show_ready(&self, member_id: u64) -> Result<()> {
         let id = ready_lease(member_id);
-        // While etcd is fenced, the keep-alive of an expired lease would wait forever for its
-        // revocation.
+        // Renew the lease only if it has not expired. While etcd is fenced, a keep-alive of an
+        // expired lease would wait forever for the lease's revocation.
         if self.runtime.block_on(self.lease(id))?.ttl > 0 {
             let renewed =
                 self.call::<LeaseKeepAliveResponse>("Lease/LeaseKeepAlive", LeaseIdRequest { id });

@@ -1,6 +1,6 @@
 //! `move switch`: the coordinator of a two-phase commit. It blocks etcd's writes with a fence,
-//! waits for the vote of each host, and decides. All of its state is in etcd's alarms, so another
-//! run continues after a kill.
+//! waits for the vote of each host, and decides. All of its state is in etcd's alarms, so if the
+//! command is killed, a second run resumes the switch.
 
 use std::collections::BTreeSet;
 use std::thread::sleep;

@@ -69,7 +69,7 @@ async fn calls_that_arrive_together_share_a_proposal_and_a_read_view() {
         let kv = call.next::<RangeResponse>().await.unwrap().kvs.remove(0);
         assert_eq!((&kv.value, kv.mod_revision), (key, *revision));
     }
-    // This call runs concurrently with the batches.
+    // A `RangeStream` call is not batched, and must work alongside the batched calls.
     let piece = grpc
         .start("KV/RangeStream", everything())
         .next::<()>()

@@ -142,7 +142,7 @@ impl Call {
         Ok(R::decode(message).unwrap())
     }
 
-    /// Returns the reason with which the node resets the call, after any part of a message.
+    /// Discards the reply's data until the node resets the stream, and returns the reset's reason.
     pub(crate) async fn reset(self) -> Option<h2::Reason> {
         let mut body = self.head.await.unwrap().into_body();
         loop {

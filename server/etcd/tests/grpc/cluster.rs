@@ -46,8 +46,9 @@ fn wait_until_alive(member: &Member) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leaderless_member_sends_progress_past_a_compaction_before_it_closes_idle_watches() {
-    // Three election timeouts usually pass before the member counts as isolated.
+async fn after_a_compaction_a_leaderless_member_sends_progress_before_it_closes_idle_watches() {
+    // With this short election timeout, three timeouts usually pass before the member counts as
+    // isolated.
     let mut cluster = Cluster::start(2, &["--election-timeout=250", "--heartbeat-interval=25"]);
     let grpc = Grpc::to(&cluster.members[0]).await;
     let needy = grpc.with("hasleader", "true");
@@ -127,7 +128,7 @@ async fn a_client_with_one_endpoint_stays_connected_and_gets_the_no_leader_error
     cluster.members[1].kill();
     let member = &cluster.members[0];
     member.wait_for_metric("varve_raft_isolated", 1.0..);
-    // As gRPC does, the client repeats a call that was turned away, with the rest of its time.
+    // As gRPC does, the client retries a call that GOAWAY rejected, with the original deadline.
     let deadline = Instant::now() + PATIENCE;
     let grpc = loop {
         let grpc = Grpc::to(member).await;
@@ -192,7 +193,7 @@ async fn send_call(socket: &mut TcpStream, stream: u8, method: &str, message: &[
     socket.write_all(&frames).await.unwrap();
 }
 
-/// Returns the last stream that the next GOAWAY names. Fails if a later stream gets a reply first.
+/// Returns the last-stream-id of the next GOAWAY frame. Fails if a later stream gets a reply first.
 async fn last_stream(socket: &mut TcpStream) -> u8 {
     let mut answered = 0;
     loop {
@@ -226,8 +227,8 @@ async fn an_isolated_member_lets_clients_repeat_their_calls_elsewhere() {
 
     for method in ["KV/Put", "KV/Range"] {
         let mut socket = greet(member).await;
-        // These calls do not count as having waited for SETTINGS, so the member assumes that the
-        // client has other members.
+        // Send the calls well after the SETTINGS frame. The member then assumes that they did not
+        // wait for that frame, and that the client can reach other members.
         assert_eq!(next_frame(&mut socket).await, SETTINGS);
         sleep(Duration::from_millis(100)).await;
         send_call(&mut socket, 1, "Maintenance/Status", KEY).await;

@@ -238,8 +238,9 @@ impl Table {
         }
     }
 
-    /// Tries each operation with each client. Each client comes with its expected result, and with
-    /// whether its token is newer than the revocation. A lagging member is partitioned at first.
+    /// Tries each operation with each client. Each tuple of `visitors` holds the expected result,
+    /// whether the token is newer than the revocation, and the client. If `state` is set, the
+    /// member starts out partitioned, and is reconnected during the requests.
     async fn visit(&self, state: Option<Behind>, visitors: Vec<(bool, bool, Visitor)>, case: &str) {
         let mut trials = Vec::new();
         for (expected, is_fresh, visitor) in &visitors {

@@ -228,7 +228,8 @@ impl Visitor {
         self.http(&format!("GET /v3/{path}"), upgrade, &frame).await
     }
 
-    /// Sends a request. Unless it has an `Upgrade`, the connection ends with the reply.
+    /// Sends a request. Unless it has an `Upgrade` header, the connection is closed after the
+    /// reply.
     async fn http(&self, line: &str, headers: &str, body: &[u8]) -> Box<dyn Io> {
         let mut head = format!("{line} HTTP/1.1\r\nHost: {}\r\n{headers}", self.address);
         if let Some(value) = self.authorization() {

@@ -21,5 +21,5 @@ mod watch;
 /// How many tests may have a cluster at a time.
 const CLUSTERS_AT_ONCE: usize = 12;
 /// The size of a log segment in MiB. A new member preallocates two segments, and the tests start
-/// many members, so they are small.
+/// many members, so the segments are small.
 const WAL_SEGMENT_MIB: u32 = 4;

@@ -1,5 +1,5 @@
-//! A client that resumes a watch after the revision in the header of its last events misses no
-//! event.
+//! A client misses no event if it resumes a watch after the header revision of the last message
+//! with events that it received.
 
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;

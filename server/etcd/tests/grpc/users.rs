@@ -124,7 +124,7 @@ async fn keep_alives_extend_a_token_and_an_expired_token_fails_only_new_watches(
     let mut tokens = Vec::new();
     while tokens.len() < 3 {
         tokens.push(token(&grpc, "root").await);
-        // Tokens that are issued in the same second are identical.
+        // The test needs three distinct tokens, but tokens issued in the same second are identical.
         tokens.dedup();
     }
     let [renewing, binary, idle] = [0, 1, 2].map(|at| grpc.with("token", &tokens[at]));

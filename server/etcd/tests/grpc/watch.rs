@@ -163,7 +163,8 @@ async fn watches_wait_for_memory_and_never_split_a_revision() {
         grpc.call::<()>("KV/Txn", txn.clone()).await.unwrap();
     }
     let mut calls: Vec<_> = (0..20).map(|_| grpc.open("Watch/Watch")).collect();
-    // A round trip on each stream makes it reserve its own memory before the events take the rest.
+    // A round trip on each stream makes the node reserve the stream's memory before the events use
+    // up the memory budget.
     for call in &mut calls {
         call.send(progress());
         next(call).await;

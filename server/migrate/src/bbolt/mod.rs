@@ -2,8 +2,9 @@
 //!
 //! A file consists of pages. Pages 0 and 1 are two copies of the *meta* record, and the valid one
 //! with the higher transaction id counts. It names the root page of a B+tree whose entries are
-//! buckets. Each bucket is a B+tree, too. A small one has its only page inside its entry. A page
-//! with a long entry also occupies the following overflow pages. All numbers are little-endian.
+//! buckets. Each bucket is a B+tree, too. A small bucket is stored inline, with its only page
+//! inside its entry. A page with a long entry also occupies the following overflow pages. All
+//! numbers are little-endian.
 //!
 //! | part | fields |
 //! |---|---|

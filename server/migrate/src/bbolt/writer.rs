@@ -12,8 +12,8 @@ use crate::paced::Paced;
 const PAGE_BYTES: usize = 4096;
 /// Page number of the free list, which is empty and follows the two meta pages.
 const FREE_LIST_PAGE: u64 = 2;
-/// Minimum number of children of a branch other than the root. bbolt panics when a page shrinks whose parent
-/// has fewer.
+/// Minimum number of children of a branch other than the root. bbolt panics when it rebalances a
+/// page whose parent has fewer children.
 const MIN_CHILDREN: usize = 2;
 /// A finished leaf has at least this many bytes of content for each byte of padding.
 const PADDING_DIVISOR: usize = 12;
@@ -98,8 +98,8 @@ fn header(id: u64, kind: u16, count: usize, places: usize) -> [u8; HEADER_BYTES]
     let mut header = [0; HEADER_BYTES];
     header[..8].copy_from_slice(&id.to_le_bytes());
     header[8..10].copy_from_slice(&kind.to_le_bytes());
-    // A page has at most 255 elements for each of its first `PADDING_DIVISOR` physical pages and
-    // for its last one, so the count fits into 16 bits.
+    // The count fits into 16 bits. Even in a page with overflow pages, only the first
+    // `PADDING_DIVISOR` physical pages and the last one hold many elements, at most 255 each.
     header[10..12].copy_from_slice(&(count as u16).to_le_bytes());
     header[12..].copy_from_slice(&(places as u32 - 1).to_le_bytes());
     header

@@ -10,7 +10,8 @@
 //! | `alarm` | [`Alarm`](messages::Alarm) | |
 //! | `meta` | see [`bucket`] | applied index and term, compacted revision, [voters](members::ConfState) as JSON |
 //!
-//! A compaction first notes its revision as scheduled, and as finished when all is removed.
+//! etcd records a compaction's revision in `meta` twice: first as scheduled, and then as finished
+//! once the history is removed.
 //!
 //! Source: `server/storage/schema` and `server/storage/mvcc/revision.go` of `etcd-io/etcd`, release
 //! 3.6. Releases 3.4 and 3.5 have the same buckets.

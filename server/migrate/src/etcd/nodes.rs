@@ -1,7 +1,8 @@
 //! The store of etcd's v2 API: a tree of files and directories, which etcd keeps in memory.
 //!
-//! The newest file `*.snap` has the tree as JSON, and the log has the requests after it. The nodes of
-//! clients are below `/1`. The members are below `/0`, and their changes count for the index, too.
+//! The newest file `*.snap` has the tree as JSON, and the log has the requests after it. Clients'
+//! keys are below `/1`. The cluster's members are below `/0`, and membership changes advance the
+//! store's index, too.
 //!
 //! Source: `etcdserver/apply_v2.go`, `etcdserver/api/v2store` and `etcdserver/api/membership` of
 //! `etcd-io/etcd`, release 3.4.
@@ -217,7 +218,8 @@ impl NodeStore {
         }
     }
 
-    /// Returns whether a member other than `id` has a URL of the one in `json`.
+    /// Returns whether a member other than `id` has one of the peer URLs of the member that `json`
+    /// describes.
     fn is_url_taken(&self, id: &str, json: &str) -> bool {
         let urls = |json: &str| {
             let member = serde_json::from_str::<Member>(json);

@@ -151,7 +151,8 @@ impl MemberChange {
 /// waiting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ReplayedReads {
-    /// Before 3.7, reads cannot fail the transaction, unless they are in a nested transaction.
+    /// etcd before 3.7 skips the reads, so they cannot fail the transaction. Reads in a nested
+    /// transaction are not skipped.
     Dropped,
     /// A read of a compacted or future revision fails the transaction.
     Checked,
@@ -188,7 +189,7 @@ impl Request {
     }
 
     /// Returns whether etcd may have refused this request when it applied the entry, because its
-    /// sender lacked permissions. Users and roles were at `revision`.
+    /// sender lacked permissions. `revision` is the auth revision at that time.
     pub(super) fn needs_permission(&self, revision: u64) -> bool {
         let is_checked = self.put.is_some()
             || self.delete_range.is_some()

@@ -3,10 +3,11 @@
 //! etcd commits its database every 100 ms and at an orderly stop. After a crash the newest entries
 //! are only in the log.
 //!
-//! The log consists of files whose names begin with their number. A record is `length u64 | Record |
-//! padding`. The length has the number of padding bytes in its top byte. The checksum of a record
-//! covers the data of all records before it, too. A file begins with a record of the last checksum.
-//! A file ends at a length of 0, and the last one also at a record that was not written completely.
+//! The log consists of files whose names begin with their number. A record is
+//! `length u64 | Record | padding`. The length has the number of padding bytes in its top byte. The
+//! checksum of a record covers the data of all records before it, too. Each file begins with a
+//! record that holds the previous file's final checksum. A file ends at a length of 0. The last
+//! file may also end at a torn record.
 //!
 //! Source: `server/storage/wal` of `etcd-io/etcd`.
 
@@ -192,7 +193,8 @@ impl Tail {
                 length,
             };
             let is_valid = match &decoded {
-                // The first file begins with a checksum of 0.
+                // A checksum record must match the running checksum, unless that is still 0, as at
+                // the start of the first file.
                 Some(record) if record.kind == CHECKSUM => {
                     let fits = *checksum == 0 || *checksum == record.checksum;
                     *checksum = record.checksum;

@@ -209,8 +209,8 @@ fn small_buckets(view: &View) -> Result<Vec<(&'static [u8], Entries)>, MigrateEr
         }
     }
     let leases = view.leases()?.into_iter().map(|lease| {
-        // An expired or revoked lease may still have keys. Those keys expire soon after the
-        // restore.
+        // An expired or revoked lease may still have keys. It gets a TTL of 1 s, so that its keys
+        // expire soon after the restore.
         let id = lease.id;
         let ttl = lease.ttl.unwrap_or(0).max(1);
         let remaining_ttl = 0;
@@ -240,8 +240,8 @@ fn json(value: &impl Serialize) -> Result<Vec<u8>, MigrateError> {
 
 /// Returns the entries of the bucket `meta`. etcd 3.6 mistakes a database without a term for one of
 /// etcd 3.4, which it refuses to upgrade. Up to 3.6.4, etcd also needs the voters, but only checks
-/// that they exist. The restore sets index and term. The index lets
-/// [`Import::restore`](crate::Import::restore) distinguish backups with equal keys.
+/// that they exist. etcd's restore overwrites the applied index and term. The real index is written
+/// because it lets [`Import::restore`](crate::Import::restore) distinguish backups with equal keys.
 fn meta(view: &View, voters: Vec<u8>) -> Entries {
     let compacted = view.compacted();
     let number = |name: &[u8], value: u64| (name.to_vec(), value.to_be_bytes().to_vec());

@@ -1,4 +1,4 @@
-//! Sorts more records than fit into memory, in files without a name.
+//! Sorts more records than fit into memory, in unnamed temporary files.
 
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Seek, Write};

@@ -32,7 +32,7 @@ impl EtcdAuth {
         let revision = database.value(bucket::AUTH, bucket::AUTH_REVISION)?;
         let revision = revision.and_then(|value| value.try_into().ok());
         let revision = revision.map_or(0, u64::from_be_bytes);
-        // The revision must leave room for further changes.
+        // Reject an auth revision so high that further changes could overflow it.
         if revision >= 1 << 62 {
             return Err(database.damaged("invalid revision of the users"));
         }
@@ -132,8 +132,9 @@ fn invalid(what: &str) -> MigrateError {
 }
 
 /// Returns the key that signs tokens. All members of the new cluster need the same key, but each is
-/// imported separately. So with several members, the key is derived from the password hashes. Its
-/// length marks it as [weak](Auth::has_weak_key), and the first leader replaces it.
+/// imported separately. So with several members, the key is derived from the password hashes. A
+/// derived key has a different length, which marks it as [weak](Auth::has_weak_key), and the first
+/// leader replaces it.
 fn token_key(users: &[User], is_single: bool) -> Vec<u8> {
     let mut key = vec![0; Auth::KEY_BYTES];
     if is_single && SystemRandom::new().fill(&mut key).is_ok() {

@@ -221,9 +221,10 @@ impl Import {
     }
 }
 
-/// Returns a note with the quota that `live` bytes need, unless both the default and every quota
-/// that could hold etcd's database suffice. Keys with leases use more quota than in etcd, and etcd
-/// does not count v2 keys.
+/// Returns a note for the operator with the quota that `live` bytes need. Returns `None` if the
+/// default quota suffices and `live` is at most `in_etcd`, the size of etcd's database. `live` can
+/// be larger, because keys with leases use more quota than in etcd, and etcd does not count v2
+/// keys.
 pub(crate) fn quota_note(live: u64, in_etcd: u64) -> Option<String> {
     // After the quota is exceeded, writes resume only when a tenth of it is free.
     let needed = live + live.div_ceil(9);
@@ -259,8 +260,8 @@ fn load<'d>(
     Ok(loader)
 }
 
-/// Reads all that an import reads, and checks the resulting store: for fuzz targets. `files` is a folder with
-/// etcd's log and its snapshots of the v2 API.
+/// Imports etcd's files into an in-memory store, and checks that store. Fuzz targets call this.
+/// `files` is a folder with etcd's log and its snapshots of the v2 API.
 ///
 /// # Panics
 /// If the import succeeds, but its store is inconsistent.
@@ -306,7 +307,7 @@ fn applied_index(database: &Database) -> Result<u64, MigrateError> {
     let index = database.value(bucket::META, bucket::APPLIED_INDEX)?;
     let index = index.map(|value| value.try_into().map(u64::from_be_bytes));
     let index = index.unwrap_or(Ok(0)).ok();
-    // The index must leave room for further log entries.
+    // Reject an index so high that further log entries could overflow it.
     let index = index.filter(|index| *index < 1 << 62);
     index.ok_or_else(|| database.damaged("invalid consistent index"))
 }

@@ -161,7 +161,8 @@ mod tests {
     use super::*;
     use crate::import::store::tests::with_loader;
 
-    /// Without a time from the log, members that are imported one after the other would differ.
+    /// The import must take the current time of the v2 store from etcd's log. With the system
+    /// clock, members that are imported at different times would get different data.
     #[test]
     fn the_v2_clock_is_read_from_the_log_even_if_the_last_entries_have_no_time() {
         let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data");

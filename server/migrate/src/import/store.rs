@@ -168,7 +168,8 @@ impl<'d> Loader<'d> {
         }
         bar.finish_and_clear();
         let last = last.max(compacted);
-        // If etcd's last revision has no changes, add that revision, with no history before it.
+        // If etcd's last revision has no changes, the store has not reached it. The caller then
+        // adds that revision, and compacts all history before it.
         if last > self.store.view().revision() {
             Ok((last, last))
         } else {

@@ -84,7 +84,7 @@ impl LiveCopy {
         })?)
     }
 
-    /// Fills the empty directory of the copy, whose `lock` the caller has.
+    /// Fills the empty directory of the copy, whose `lock` the caller holds.
     pub(super) fn load(
         dir: &EtcdDir,
         engine: &'static str,
@@ -295,8 +295,9 @@ impl LiveCopy {
     }
 }
 
-/// Returns the settings with which the copy is opened. It stores values as they are, because it
-/// does not know the node's `--value-compression`, and runs no sweep that would remove unused bases.
+/// Returns the settings with which the copy is opened. The copy stores values uncompressed, because
+/// it does not know the node's `--value-compression`, and because it never removes unused delta
+/// bases.
 pub(super) fn config_of(dir: &EtcdDir, engine: &'static str) -> Config {
     offline_config(&dir.copy(), engine, Values::Plain)
 }
@@ -360,7 +361,8 @@ fn give_to(owned: &fs::Metadata, path: &Path) -> io::Result<()> {
             give_to(owned, &entry?.path())?;
         }
     }
-    // Root in a container may lack permission even for a change to the same owner.
+    // Skip `lchown` if the owner is already right. Root in a container may lack permission for the
+    // call even then.
     if path.symlink_metadata()?.uid() == owned.uid() {
         return Ok(());
     }

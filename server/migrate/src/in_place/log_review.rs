@@ -30,7 +30,7 @@ impl LogReview {
             leases.clear();
             true
         };
-        // If the keys cannot be counted, `move check` has already told the operator.
+        // A failure to count the v2 keys is ignored, because `move check` has already reported it.
         if may_have_keys && let Ok(count @ 1..) = dir.v2_keys() {
             refuse!(
                 "the v2 API has got {}, which a move cannot carry over: stop etcd, and use `varve import` on \

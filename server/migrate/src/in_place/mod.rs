@@ -12,14 +12,16 @@
 //! just written the directory.
 //!
 //! Invariants:
-//! - A host runs etcd or Varve, and both clusters have the same members. So only one has a quorum.
+//! - A host runs etcd or Varve, and both clusters have the same members. So at most one cluster has
+//!   a quorum.
 //! - A node takes over only if the log of its stopped etcd has no entry that lifts the write fence,
 //!   committed or not. A quorum has each committed entry, so Varve gets no quorum if etcd has
 //!   accepted a write since the seal.
-//! - The same holds for an undo: a member that has a write accepted by Varve does not
+//! - An undo has a similar rule: a member that has a write accepted by Varve does not
 //!   [return to etcd](EtcdDir::give_way). Lifting the fence commits the undo. Until then each host
 //!   can return to Varve with all its files.
-//! - The new cluster's id depends on the whole copy, so unequal copies refuse each other.
+//! - The new cluster's id depends on the whole copy, so members with different copies reject each
+//!   other.
 //! - Each step depends only on the files on disk, so the next run continues after a crash.
 
 mod copy;

@@ -1,11 +1,13 @@
 //! The takeover: replaces etcd's member directory by Varve's sealed copy of its data.
 //!
-//! 1. Check the seal against the log of the stopped etcd, and record that.
+//! 1. Check the seal against the log of the stopped etcd, and record in `move.json` that the
+//!    takeover has begun.
 //! 2. Rename `member` to `member.etcd`, and move etcd's log out of the way.
 //! 3. Give the copy its leases, users and members, a log and a member file.
 //! 4. Rename the copy to `member`.
 //!
-//! After an undo that has not lifted the fence, `member.undo` returns in the same way.
+//! If an undo has not lifted etcd's write fence yet, a takeover renames `member.undo` back to
+//! `member` in the same way.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -106,7 +108,8 @@ impl EtcdDir {
         let database = Database::open(&self.database())?;
         let (mut copy, found) = LiveCopy::load(self, engine, &database, clear(self)?, &|| Ok(()))?;
         notes.extend(found);
-        // The log of a restored etcd has one entry for each member.
+        // The seal's log index is the number of members, because the log of a restored etcd has one
+        // entry for each member.
         copy.seal_with(0, members.len() as u64, leases::read(&database)?, members)
             .map(drop)
     }
@@ -116,7 +119,7 @@ impl EtcdDir {
         if self.is_in_use() {
             refuse!("etcd still runs with it: stop that first");
         }
-        // The database's lock keeps etcd from starting.
+        // Opening the database locks it, which keeps etcd from starting.
         let database = Database::open(&self.database())?;
         let record = MoveRecord::read(sealed)?;
         let state = match record
@@ -224,7 +227,8 @@ fn membership(seal: &Seal) -> Membership {
     members
 }
 
-/// Renames the etcd files that an earlier takeover has kept, by adding a number to their name.
+/// Renames the directory `kept`, in which an earlier takeover has left etcd's files, by adding a
+/// number to its name.
 fn make_room(kept: &Path) -> Result<()> {
     let mut names = (1..).map(|number: u32| kept.with_added_extension(number.to_string()));
     if kept.exists()

@@ -1,6 +1,7 @@
 //! Undoes a takeover: restores etcd's member, provided that Varve has accepted no write.
 //!
-//! 1. Compare the stopped member of Varve with its seal, and rename it to `member.undo`.
+//! 1. Check that the stopped Varve member still has the sealed state, and rename its directory to
+//!    `member.undo`.
 //! 2. Put etcd's log back, and rename `member.etcd` to `member`.
 //! 3. Once etcd takes writes again, remove `member.undo`.
 
@@ -121,7 +122,7 @@ impl EtcdDir {
             path: self.path.clone(),
             wal_dir: self.wal_dir.clone(),
         };
-        // The store's lock keeps the node from starting.
+        // Opening the store locks it, which keeps the node from starting.
         let opened = source.open(scratch.path())?;
         let record = MoveRecord::read(&self.member())?;
         let Some(record) = &record else {
@@ -156,7 +157,8 @@ fn is_unchanged(view: &View, record: &MoveRecord) -> Result<bool> {
         && rights(&stored_auth(view)?) == rights(&sealed_auth))
 }
 
-/// Returns users and roles without their revisions and the key for tokens, which the first leader replaces.
+/// Returns users and roles for a comparison. Omits their revisions and the token signing key,
+/// because Varve's first leader replaces that key.
 fn rights(auth: &Auth) -> impl PartialEq {
     let user = |name| (name, auth.user(name).map(|it| (&it.password, &it.roles)));
     let users: Vec<_> = auth.users().map(user).collect();

@@ -1,4 +1,4 @@
-//! Messages about users and roles. Their changes are in `varve_types`.
+//! Messages about users and roles. The requests that change them are in `varve_types`.
 
 use varve_types::Permission;
 use varve_types::fields::messages;

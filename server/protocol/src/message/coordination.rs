@@ -1,8 +1,8 @@
 //! Messages about locks and elections.
 //!
-//! Both are queues of keys: `NAME/LEASE` with the lease's id in hex, in the order of their
-//! create revisions. The first one holds the lock or leads. Its create revision is the fencing
-//! token.
+//! Both are queues of keys: `NAME/LEASE` with the lease's id in hex, in the order of their create
+//! revisions. The owner of the first key holds the lock or leads the election. That key's create
+//! revision is the fencing token.
 
 use varve_types::KeyValue;
 use varve_types::fields::messages;
@@ -48,7 +48,7 @@ messages! {
     LeaderKey: Default {
         /// The election's name.
         name: Vec<u8>,
-        /// The leader's key. It leads until this key is deleted.
+        /// The leader's key. The leadership lasts until this key is deleted.
         key: Vec<u8>,
         /// The fencing token: the key's create revision. Every later leader has a higher one.
         revision: i64,
@@ -76,7 +76,7 @@ messages! {
         leader: LeaderKey,
     }
 
-    /// Asks for the leader, once or as a stream.
+    /// Asks for the leader of an election, once or as a stream.
     LeaderRequest: Default {
         /// The election's name.
         name: Vec<u8>,

@@ -67,9 +67,9 @@ impl<'a> WatchRequest<'a> {
 pub enum WatchResponse {
     /// The watch is open. The header has the store's revision.
     Created,
-    /// Events in the order of their revisions. If the events of a revision do not fit
-    /// into one frame, the frame has [`crate::Flags::MORE`], and the next frame continues
-    /// the revision. It can be empty.
+    /// Events in the order of their revisions. If the events of a revision do not fit into one
+    /// frame, the frame has [`crate::Flags::MORE`], and the next frame continues the revision. That
+    /// continuation frame can be empty.
     Events(Vec<Event>),
     /// All events up to the revision in the header have been sent.
     Progress,

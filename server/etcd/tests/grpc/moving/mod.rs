@@ -33,7 +33,8 @@ fn a_migration_under_load_loses_no_write_although_each_step_is_killed() {
     for step in ["loading a snapshot", "compared", READY] {
         site.copy(0).wait_for(step);
     }
-    // The later snapshots lack history that the first copy has.
+    // Delete a key and compact below, so that the other hosts' snapshots lack history that the
+    // first host's copy has.
     site.ctl("del gone");
     let mut copies = vec![site.copy(0)];
     copies[0].wait_for("continuing the copy of an earlier run");
@@ -112,7 +113,7 @@ fn a_migration_under_load_loses_no_write_although_each_step_is_killed() {
 
 #[test]
 #[ignore = "needs etcd"]
-fn a_switch_to_varve_is_aborted_unless_all_hosts_vote_and_its_copies_never_serve() {
+fn a_missing_vote_aborts_the_switch_and_varve_then_refuses_to_start_on_the_copies() {
     let Some(mut site) = Site::start(2, &[]) else {
         return;
     };
@@ -135,7 +136,7 @@ fn a_switch_to_varve_is_aborted_unless_all_hosts_vote_and_its_copies_never_serve
         site.cluster.members[index].wait_for_log(why);
     }
     site.start_etcd();
-    // The second copy cannot catch up from its current revision.
+    // Compact etcd past the second copy's revision, so that this copy must start over.
     site.ctl("put later 2");
     site.ctl("compact 3");
     let copies = [0, 1].map(|index| site.copy(index));

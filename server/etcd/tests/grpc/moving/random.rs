@@ -1,7 +1,7 @@
 //! Whole moves under a random mix of transactions, compactions, leases and kills.
 //!
-//! `VARVE_MOVE_ROUNDS` is their number, and `VARVE_MOVE_SEED` the seed of the first. A seed decides the steps, but
-//! not their timing.
+//! `VARVE_MOVE_ROUNDS` is the number of moves, and `VARVE_MOVE_SEED` the seed of the first move. A
+//! seed decides the steps, but not their timing.
 
 use std::collections::BTreeSet;
 use std::thread::sleep;
@@ -175,7 +175,8 @@ impl Round {
             return false;
         }
         let outcome = switch.end();
-        // A copy that must load a new snapshot lifts the fence.
+        // The switch may fail if a copy is not ready, or if a copy has lifted the write fence in
+        // order to load a new snapshot.
         let is_early = |said: &String| {
             ["no copy is ready", "the fence is gone"]
                 .iter()

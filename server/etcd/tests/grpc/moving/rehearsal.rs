@@ -1,4 +1,4 @@
-//! The check finds each obstacle to Varve while etcd still serves.
+//! `move check` finds each obstacle to starting Varve while etcd still serves.
 
 use std::fs::{self, File};
 use std::path::PathBuf;

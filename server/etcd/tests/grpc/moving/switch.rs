@@ -104,7 +104,7 @@ fn only_a_successful_auth_change_during_the_switch_invalidates_the_copy_of_etcds
 
 #[test]
 #[ignore = "needs etcd"]
-fn a_switch_whose_etcd_member_dies_lifts_the_write_fence_through_another() {
+fn move_switch_lifts_the_write_fence_through_another_member_if_its_etcd_member_dies() {
     let Some(mut site) = Site::start(3, &[]) else {
         return;
     };

@@ -96,7 +96,7 @@ fn a_rolled_back_host_rejoins_varve_after_another_host_refuses_the_undo() {
     wait_until("Varve writes", || site.try_ctl("put second 2").is_ok());
     site.cluster.members[1].signal("TERM");
     undo(&site, 1).fails_with("Start Varve again on all hosts");
-    // Without the first host, there is no quorum.
+    // Kill the third host, so that Varve has a quorum only if the first host rejoins.
     site.cluster.members[2].kill();
     site.cluster.spawn(0);
     site.cluster.spawn(1);
