@@ -14,7 +14,7 @@ use varve_types::{CompactionRequest, DeleteRangeRequest, RangeRequest};
 const CLUSTERS_AT_ONCE: usize = 2;
 const WAL_SEGMENT_MIB: u32 = 4;
 
-/// Number of acknowledged writes between two steps.
+/// Number of acknowledged writes to wait for between two steps of a test.
 const WRITES: u64 = 500;
 
 #[tokio::test(flavor = "multi_thread")]

@@ -9,7 +9,8 @@ use crate::common::{self, Cluster, Member, PLAIN, put, run_varvectl};
 use varve_engine::random;
 use varve_types::{CompactionRequest, DeleteRangeRequest, KeyValue, PutRequest, RangeRequest};
 
-/// Writes more than one flow-control window, and also overwrites, deletes and compacts keys.
+/// Writes more data than fits into one flow-control window of a snapshot stream, and also
+/// overwrites, deletes and compacts keys.
 async fn fill(member: &Member) {
     let client = member.client();
     let mut seed = 1;
@@ -269,7 +270,7 @@ async fn a_stalled_snapshot_client_does_not_pin_pages_for_long() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_is_cancelled_if_its_client_disconnects_without_giving_credit() {
+async fn a_snapshot_is_cancelled_if_its_client_disconnects_without_giving_flow_control_credit() {
     let cluster = Cluster::start(1, &[]);
     let member = &cluster.members[0];
     let client = member.client();

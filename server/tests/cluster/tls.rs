@@ -49,7 +49,7 @@ fn encrypt(cluster: &mut Cluster, founders: usize) {
     }
 }
 
-/// Adds the flags of a member's certificate, for clients and members.
+/// Adds the flags that make a member use these certificate files on its client and peer ports.
 fn certify(member: &mut Member, files: &TlsFiles) {
     for peer in ["", "peer-"] {
         member.extra.extend(certificates::flags(peer, files));
@@ -249,7 +249,8 @@ async fn a_certificate_without_a_host_or_a_known_user_works_for_peers_and_health
     assert!(denied.to_string().contains("permission denied"), "{denied}");
 }
 
-/// Clients that send requests all the time, on one connection and on new ones.
+/// Clients that send requests continuously: one puts over a long-lived connection, and the others
+/// open a new connection for each health check.
 struct Load {
     ends: Arc<AtomicBool>,
     requests: Arc<AtomicUsize>,

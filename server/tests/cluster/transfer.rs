@@ -109,7 +109,8 @@ async fn put_p99(member: &Member, mut run: impl FnMut() -> bool) -> (usize, Dura
     (all.len(), all[all.len() * 99 / 100])
 }
 
-/// Returns the number of chunks that a member had at each resumed transfer.
+/// Returns, for each resumed snapshot transfer, the number of chunks that the member had already
+/// received.
 fn resumed_at(member: &Member) -> Vec<u64> {
     let logged = || member.log().matches("going on with a snapshot").count() as f64;
     wait_until("the log has them", || logged() >= member.metric(RESUMED));
@@ -165,7 +166,7 @@ async fn a_snapshot_transfer_uses_bounded_memory_and_resumes_after_the_receiver_
     cluster.wait_healthy();
     cluster.assert_same_state().await;
     let resumed = resumed_at(&cluster.members[behind]);
-    // The receiver syncs the store after 64 MiB.
+    // The receiver syncs the partial snapshot after 64 MiB, so the transfer resumes about there.
     assert!(matches!(resumed[..], [at] if at >= 60), "{resumed:?}");
     cluster.members[behind].wait_for_metric(RESUMED, 1.0..=1.0);
     let received = cluster.members[behind].metric(RECEIVED) / MIB;

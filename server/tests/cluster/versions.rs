@@ -155,7 +155,7 @@ async fn the_first_request_of_a_new_cluster_may_exceed_the_old_size_limits() {
 }
 
 #[test]
-fn a_random_key_replaces_the_hash_of_roots_password_and_invalidates_its_tokens() {
+fn a_random_token_signing_key_replaces_roots_password_hash_and_invalidates_older_tokens() {
     const HASH: &str = "$2b$04$E/ezSmtUMOtBzDmXxyTPb.d4q2MB5Cj1cRRljSSv3SwC8k1Sdudou";
     let mut cluster = Cluster::prepare(3, &["--bcrypt-cost=4"]);
     let third = Arc::new(Mutex::new(SECOND_RELEASE));
@@ -189,7 +189,8 @@ fn a_random_key_replaces_the_hash_of_roots_password_and_invalidates_its_tokens()
         );
         assert_eq!(post(&admin, "auth/user/changepw", &body), 200);
     };
-    // A token of admin, the user of revision 2, as earlier releases sign it.
+    // Build a token for admin, who was created at auth revision 2. Sign it as earlier releases do,
+    // with root's password hash as the key.
     let content = [
         &2_u64.to_le_bytes()[..],
         &varve_raft::wall_clock().to_le_bytes(),

@@ -44,7 +44,8 @@ pub fn damage_log(cluster: &Cluster, index: usize) {
     let segment = &segments[0];
     let end = written(segment);
     assert!(end > 64 << 10, "{} holds {end} bytes", segment.display());
-    // A block starts with a record, but its end may be empty.
+    // Flip bytes near the start of a 4 KiB block, which always holds a record. The end of a block
+    // may be empty.
     flip(segment, end / 2 / 4096 * 4096 + 16, 64);
 }
 
@@ -101,8 +102,8 @@ pub async fn known_if_any(cluster: &Cluster, index: usize) -> Option<varve_proto
     members.find(|member| member.peer_urls == [url.clone()])
 }
 
-/// Waits until the cluster knows that all members have run. A member that loses its data
-/// earlier counts as new.
+/// Waits until all members have published their client URLs, which shows that they have run. A
+/// member that loses its data before that counts as new.
 pub async fn wait_published(cluster: &Cluster) {
     let started = Instant::now();
     let is_published = |member: &varve_protocol::Member| !member.client_urls.is_empty();

@@ -35,7 +35,7 @@ impl Answer {
         }
     }
 
-    /// Returns a header in lower case.
+    /// Returns the value of a header, in lower case.
     pub fn header(&self, name: &str) -> Option<&str> {
         let mut fields = self.head.lines().filter_map(|line| line.split_once(": "));
         let found = fields.find(|(given, _)| given.eq_ignore_ascii_case(name));

@@ -42,7 +42,7 @@ pub const PLAIN: &str = "--value-compression=none";
 pub fn free_port() -> u16 {
     const PORTS: std::ops::Range<u32> = 13_000..22_000;
     static GIVEN: AtomicU32 = AtomicU32::new(0);
-    // Processes that run at the same time start at distant ports.
+    // Concurrent test processes begin their search at ports that are far apart.
     let first = std::process::id().wrapping_mul(97);
     loop {
         let given = GIVEN.fetch_add(1, Ordering::Relaxed);
@@ -222,7 +222,8 @@ impl Member {
         });
     }
 
-    /// Waits until the log has a text. Another thread writes it, some time after the event.
+    /// Waits until the member's diagnostic log contains `text`. A background thread writes that
+    /// log, some time after the event.
     pub fn wait_for_log(&self, text: &str) {
         wait_until(&format!("{} logs {text:?}", self.name), || {
             self.log().contains(text)

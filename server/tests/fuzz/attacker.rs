@@ -130,8 +130,8 @@ impl Attacker {
         }
     }
 
-    /// Opens a connection, sometimes with TLS, sends `bytes` in some way, and may read replies. It
-    /// may close the connection at any moment.
+    /// Opens a connection, sometimes with TLS, sends `bytes` in large or small pieces, and may read
+    /// replies. It may close the connection at any moment.
     pub(crate) async fn send(&mut self, address: &str, bytes: &[u8]) {
         let stream = if self.chance(25) {
             let address = with_tls(address);

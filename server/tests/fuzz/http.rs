@@ -75,7 +75,8 @@ fn any(attacker: &mut Attacker) -> Vec<u8> {
     request.into()
 }
 
-/// Returns a damaged member's request to be replaced, for a member that is not damaged.
+/// Returns a forged `POST /members/replace`, the request with which a damaged member asks to be
+/// replaced. No member is really damaged.
 fn replace(attacker: &mut Attacker) -> Vec<u8> {
     let target = attacker.target();
     let url = attacker.one_of(&[

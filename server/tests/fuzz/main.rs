@@ -6,9 +6,10 @@
 //! | `unauthenticated_clients_change_nothing_while_auth_is_enabled` | requests on the client ports, without a password | the same, and no key, member or user changes |
 //! | `no_forged_message_stops_a_member` | also forged messages of members | no panic, and no member stops |
 //!
-//! The difference is a limit of a cluster without TLS. The ids of its members are public, and a
-//! well-formed message with a plausible term proves nothing about its sender. So a forged vote or
-//! acknowledgement can cost acknowledged writes, and only certificates prevent that.
+//! The third test requires less, because of a limit of clusters without TLS. The ids of their
+//! members are public, and a well-formed message with a plausible term proves nothing about its
+//! sender. So a forged vote or acknowledgement can cost acknowledged writes, and only certificates
+//! prevent that.
 //!
 //! `VARVE_NODE_FUZZ_SECONDS` is the time of each test, and `VARVE_NODE_FUZZ_SEED` selects other
 //! inputs. The same seed repeats each attacker's inputs, but threads and clocks decide how they

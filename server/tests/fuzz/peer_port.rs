@@ -61,7 +61,7 @@ async fn pose_as_member(attacker: &mut Attacker, target: &Target, hello: &PeerHe
     let answered = async {
         let mut stream = TcpStream::connect(&target.peer_address).await?;
         stream.write_all(&bytes).await?;
-        // A member sends its hello first, and then nothing.
+        // The target replies with its own hello, and sends nothing after that.
         let answer = stream.read(&mut [0; 1024]).await?;
         Ok::<_, std::io::Error>((stream, answer))
     };

@@ -205,8 +205,8 @@ fn proposal(attacker: &mut Attacker) -> Vec<u8> {
         }
     }
     let mut data = vec![1];
-    // The proposer's id is not that of a member, which would mistake the reply for that of a
-    // client's write.
+    // Use a proposer id that belongs to no member. A member with that id would mistake this entry's
+    // result for the reply to one of its clients' writes.
     data.extend_from_slice(&attacker.hostile().to_le_bytes());
     data.extend_from_slice(&attacker.hostile().to_le_bytes());
     data.extend_from_slice(&1_u32.to_le_bytes());

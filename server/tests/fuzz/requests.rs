@@ -225,7 +225,7 @@ fn of_cluster(attacker: &mut Attacker) -> Request<'static> {
         }),
         1 => {
             let mut peer_urls = urls(attacker);
-            // With its own URL, a member stays reachable.
+            // Keep the member's real peer URL in the list, so that it stays reachable.
             let members = attacker.targets.iter();
             peer_urls.extend(members.filter(|it| it.id == id).map(Target::peer_url));
             Request::MemberUpdate(MemberUpdateRequest { id, peer_urls })
@@ -437,7 +437,7 @@ pub(crate) fn may_do_harm(attacker: &Attacker, request: &Request<'_>) -> bool {
         // Enabling authentication would lock out the honest client, which has no password.
         Request::AuthChange(AuthChange::Enable { .. }) => true,
         Request::Alarm(alarm) => alarm.action == AlarmAction::Activate && alarm.kind.is_some(),
-        // Without its own URL a member cannot be reached.
+        // An update that drops a member's real peer URL makes the member unreachable.
         Request::MemberUpdate(update) => attacker
             .targets
             .iter()

@@ -7,10 +7,12 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-/// Names of the program. The variable `CHROMIUM` can give another one.
+/// Names under which Chromium may be installed. The environment variable `CHROMIUM` can give
+/// another name.
 const PROGRAMS: [&str; 4] = ["chromium", "chromium-browser", "google-chrome", "chrome"];
 
-/// Returns the element of a selector whose text contains `text`, once there is one.
+/// A JavaScript function that waits for a visible element that matches `selector` and contains
+/// `text`, and returns it.
 const FIND: &str = "async (selector, text) => {
     for (let turn = 0; turn < 400; turn += 1) {
         const all = [...document.querySelectorAll(selector)];
@@ -31,7 +33,7 @@ pub(crate) struct Browser {
     output: BufReader<ChildStdout>,
     session: Value,
     commands: u64,
-    /// Uncaught errors of the page, and violations of its policy.
+    /// Uncaught errors of the page, and violations of its Content Security Policy.
     pub(crate) errors: Vec<String>,
     _profile: TempDir,
 }
@@ -47,7 +49,8 @@ impl Browser {
             return None;
         };
         let profile = tempfile::tempdir().unwrap();
-        // The browser uses the descriptors 3 and 4.
+        // Chromium reads commands from file descriptor 3 and replies on 4, so the shell connects
+        // these to the pipes.
         let mut process = Command::new("sh")
             .args([
                 "-c",

@@ -123,7 +123,8 @@ fn a_web_page_cannot_read_data_through_dns_rebinding() {
     assert_eq!(post(member, "cluster/member/add", urls).0, 200);
     assert_eq!(ask_host(member, "N2.example.com.", read).0, 200);
 
-    // A web page knows no password, but guest access needs no password.
+    // With authentication, a rebinding page fails for lack of a password. Guest access needs no
+    // password, so the host check applies again once there is a guest user.
     let root = enable_users(member);
     assert_eq!(ask_host(member, "attacker.example.com", read).0, 400);
     let guest = r#"{"name":"guest","options":{"noPassword":true}}"#;
@@ -152,7 +153,7 @@ fn browsers_do_not_cache_replies_with_data() {
     }
 }
 
-/// Serves an empty page on a port of its own, which makes it one of another origin.
+/// Serves an empty page on a new port, so that its origin differs from the node's.
 fn serve_page() -> u16 {
     let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -181,7 +182,8 @@ fn a_foreign_web_page_cannot_write_through_a_real_browser() {
         return;
     };
     browser.wait_for("body", "Page");
-    // The browser sends this request without asking the node first, and hides only the reply.
+    // The browser sends this request without a CORS preflight, and only hides the reply from the
+    // page.
     let send = format!(
         "fetch('http://{}/v3/kv/put', {{ method: 'POST', mode: 'no-cors', body: '{PUT}' }})
             .then(() => 'sent')",

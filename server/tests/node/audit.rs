@@ -68,7 +68,8 @@ fn each_change_has_an_audit_line_with_its_outcome() {
     };
     wait_until("all lines are there", || lines().len() == 17);
     let mut lines = lines();
-    // The node may have answered before it noticed that the client was gone.
+    // Either outcome may be logged for the abandoned put, because the node may have answered before
+    // it noticed that the client was gone.
     let left = lines.pop().unwrap();
     assert!(left.starts_with(r#""" "put" "left" "#), "{left}");
     assert_eq!(

@@ -47,8 +47,8 @@ impl Installed {
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// Starts a node as CentOS's unit file does: with the variables of `/etc/etcd/etcd.conf`, and some
-    /// of them as flags too.
+    /// Starts a node as CentOS's unit file does: with the environment variables of
+    /// `/etc/etcd/etcd.conf`, and some of them as flags too.
     fn start(&self) -> Child {
         let client = self.client;
         let peer = self.peer;

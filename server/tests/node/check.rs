@@ -20,7 +20,8 @@ async fn the_check_commands_report_results_and_delete_their_keys() {
     );
     assert!(lines[2].contains("hroughput"), "{output}");
     assert_eq!(lines.len(), 6, "{output}");
-    // A busy machine may fail the check, but not silently.
+    // On a busy machine the check may fail, but then its last line and its exit code must both say
+    // so.
     assert_eq!(
         (lines[5], code),
         if code == Some(0) {

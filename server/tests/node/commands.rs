@@ -144,7 +144,7 @@ fn commands_with_an_oversized_key_say_that_it_is_too_long() {
 }
 
 #[test]
-fn space_without_a_prefix_counts_the_whole_store() {
+fn the_space_command_without_a_prefix_counts_the_whole_store() {
     let cluster = Cluster::start(1, &[]);
     let member = &cluster.members[0];
     for key in ["/a/1", "/a/2", "b"] {
@@ -178,7 +178,7 @@ fn protobuf_output_is_supported_only_for_etcds_messages() {
 
 #[test]
 #[ignore = "needs `script`"]
-fn top_shortens_keys_and_exits_on_q() {
+fn the_top_command_shortens_long_keys_and_exits_on_q() {
     let cluster = Cluster::start(1, &[]);
     let member = &cluster.members[0];
     output(member, &format!("put {} v", "k".repeat(1900)));
@@ -189,7 +189,8 @@ fn top_shortens_keys_and_exits_on_q() {
         "{screen}"
     );
 
-    // `script` gives the command a terminal. `stty` then shows the state in which it was left.
+    // `script` gives the command a terminal. `stty` then shows the settings in which the command
+    // left the terminal.
     let top = format!(
         "\"$CTL\" --endpoints {} top --interval=1s",
         member.endpoint()

@@ -81,7 +81,8 @@ async fn a_physical_compaction_removes_the_history() {
             revision: revision - i64::from(!physical),
             physical,
         };
-        // Without `physical` the reply comes immediately, as far as this test can see.
+        // Without `physical`, the reply does not wait for the removal. At least one round must find
+        // the removal still pending.
         client.compact(&compaction(false)).await.unwrap();
         seen_pending += u32::from(pending());
         let answer = client.compact(&compaction(true)).await.unwrap();
@@ -93,8 +94,8 @@ async fn a_physical_compaction_removes_the_history() {
     }
     assert!(seen_pending > 0, "nothing was ever left to remove");
 
-    // A physical compaction among other requests of one read, on a connection that closes
-    // before the reply.
+    // Pipeline physical compactions between other requests: first on a connection that stays open,
+    // then on one that closes before the replies.
     let revision = overwrite(&client, 40).await;
     let put = Request::Put(PutRequest {
         key: b"k",

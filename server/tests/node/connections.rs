@@ -69,7 +69,7 @@ fn a_grpc_client_is_told_to_use_varve_etcd() {
 
     let cluster = Cluster::start(1, &[]);
     let mut socket = TcpStream::connect(cluster.members[0].endpoint()).unwrap();
-    // The preface, settings, and the headers of call 3.
+    // The HTTP/2 connection preface, a SETTINGS frame, and a HEADERS frame on stream 3.
     let call =
         b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0\0\0\x01\x01\x04\0\0\0\x03\x83";
     socket.write_all(call).unwrap();

@@ -116,7 +116,8 @@ async fn defrag_shrinks_the_store_file_and_keeps_the_data() {
         "{before} bytes before, {after} after, {spare} spare"
     );
 
-    // There is nothing left to return, and the output is etcd's.
+    // A second defragmentation has no space left to free. Its output matches etcdctl's, also for an
+    // unreachable endpoint.
     let done = common::varvectl()
         .args(["--endpoints", &format!("{endpoint},127.0.0.1:1"), "defrag"])
         .args(["--command-timeout", "60s", "--dial-timeout", "200ms"])

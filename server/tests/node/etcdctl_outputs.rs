@@ -87,7 +87,8 @@ fn collect(mut pipe: impl Read + Send + 'static) -> Arc<Mutex<Vec<u8>>> {
         while let Ok(read @ 1..) = pipe.read(&mut buffer) {
             shared.lock().unwrap().extend_from_slice(&buffer[..read]);
         }
-        // Dropping the last other reference signals that the output is complete.
+        // The caller learns that the output is complete when this thread drops its reference to the
+        // buffer.
         drop(shared);
     });
     collected

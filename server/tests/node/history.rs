@@ -1,4 +1,4 @@
-//! Old revisions: how long they stay, and how clients read them by time.
+//! Old revisions: how long they are retained, and how clients read them by timestamp.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -126,7 +126,7 @@ async fn a_compaction_interrupts_neither_paginated_reads_nor_watches() {
         events += update.events.len();
     }
     assert_eq!(events, 24_000);
-    // Nobody needs the history any more.
+    // The paginated read and the watch have caught up, so the compacted history can be removed.
     let stored = || node.members[0].metric("varve_store_compaction_pending");
     crate::common::wait_until("the history is removed", || stored() == 0.0);
 }

@@ -90,8 +90,8 @@ async fn commit(
     client.txn(txn).await
 }
 
-/// Writes transactions until told to stop, starting with `first`. A transaction that was
-/// not sent before the kill may reach the restarted node.
+/// Writes transactions until told to stop, starting with number `first`. If the client had not sent
+/// a transaction before the kill, it may send it to the restarted node.
 async fn write(
     client: Client,
     seed: u64,
@@ -145,8 +145,8 @@ async fn tidy(client: Client, endpoint: String, seed: u64, end: Arc<AtomicBool>)
     while !end.load(Ordering::Relaxed) {
         tokio::time::sleep(Duration::from_millis(random.below(40) as u64)).await;
         if random.below(4) == 0 {
-            // The outcome does not matter. The purpose is that a defragmentation may be
-            // running at the kill.
+            // Ignore the result. The request only serves to let some kills interrupt a
+            // defragmentation.
             let _ = client.defragment(&endpoint).await;
             continue;
         }

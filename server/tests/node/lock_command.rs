@@ -16,7 +16,7 @@ fn start(endpoint: &str, arguments: &[&str]) -> Child {
 fn line(child: &mut Child) -> String {
     let mut line = Vec::new();
     let stdout = child.stdout.as_mut().unwrap();
-    // Reads no further than the line.
+    // Read one byte at a time, so that no output after the line is consumed.
     while line.last() != Some(&b'\n') {
         let mut byte = [0];
         stdout.read_exact(&mut byte).unwrap();

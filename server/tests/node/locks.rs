@@ -241,7 +241,7 @@ async fn waiting_lock_and_observe_requests_can_be_cancelled() {
     let cluster = Cluster::start(1, &[]);
     let client = cluster.client();
     let mut raw = connect(&cluster).await;
-    // The node grants a lease of its own.
+    // If the request has the lease id 0, the node grants a lease for the lock.
     let held = locked(&mut raw, "job", 0).await.unwrap();
     let lives = client.lease_time_to_live(held.lease, true).await.unwrap();
     assert_eq!(
@@ -307,8 +307,8 @@ async fn invalid_lock_and_election_requests_are_rejected() {
     locked(&mut raw, "job", 0).await.unwrap();
 }
 
-/// Each grant wakes one client, so the time for all grows with their number and not with its
-/// square.
+/// Each release of the lock wakes only one waiter, so the total time is linear in the number of
+/// waiters, not quadratic.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn two_thousand_clients_that_wait_for_one_lock_all_acquire_it() {

@@ -1,4 +1,4 @@
-//! The memory of a node is bounded, however many clients ask for much and read nothing.
+//! The memory of a node is bounded, however many clients request large replies and never read them.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -284,7 +284,8 @@ async fn large_watch_events_wait_for_client_memory() {
     let watchers = send(&node, 10, &frame(1, &watch));
     let member = &node.members[0];
     let limit = member.metric("varve_client_memory_limit_bytes");
-    // A watcher needs memory for the next event in addition to the rest of the last one.
+    // Wait until the client memory budget is nearly used up. A watcher needs memory for its next
+    // event in addition to the unsent rest of the previous one.
     wait_until("no further event fits", || {
         member.metric("varve_client_memory_bytes") + 2.0 * value.len() as f64 > limit
     });
@@ -361,7 +362,7 @@ async fn stalled_clients_are_disconnected_when_memory_is_scarce() {
     wait_until("half is free", || used() <= half);
     member.wait_for_metric("varve_connections_stalled_total", 1.0..);
     drop(unfinished);
-    // A watch without events holds nothing, so its connection stays.
+    // An idle watch holds no client memory, so its connection stays open.
     send(&node, 1, &put);
     let mut events = vec![0; value.len()];
     idle[0].read_exact(&mut events).unwrap();

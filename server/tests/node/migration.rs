@@ -15,7 +15,7 @@ fn files(path: &Path) -> Vec<(PathBuf, SystemTime, Option<Vec<u8>>)> {
     all
 }
 
-/// The last writes are only in the log of a killed node.
+/// The export must include the last writes of a killed node, which are only in its log.
 #[tokio::test]
 async fn data_exported_from_a_killed_or_running_node_can_be_imported() {
     let mut cluster = Cluster::start(1, &[]);

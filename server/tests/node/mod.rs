@@ -1,4 +1,4 @@
-//! Single node processes: start and stop, the protocol, reads, watches and upkeep.
+//! Single node processes: start and stop, the protocol, reads, watches and background maintenance.
 
 mod audit;
 mod called;

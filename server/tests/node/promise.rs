@@ -80,7 +80,8 @@ fn the_routes_of_the_last_release_still_exist() {
     }
 }
 
-/// The tests in `reference.rs` compare the page of metrics with a running node.
+/// Checks only `docs/metrics.md`, because the tests in `reference.rs` compare that page with a
+/// running node.
 #[test]
 fn the_metrics_of_the_last_release_still_exist() {
     let page = include_str!("../../docs/metrics.md");
@@ -91,7 +92,7 @@ fn the_metrics_of_the_last_release_still_exist() {
     }
 }
 
-// A program that uses the fields of release 8597b81 compiles.
+// Checks at compile time that the public fields of `Service` in release 8597b81 still exist.
 #[allow(deprecated)]
 const _: fn(&Service) = |it| {
     let _ = (&it.name, it.cluster_id, it.member_id, it.engine, it.disk);

@@ -17,8 +17,8 @@ use varve_types::{
     RequestOp, TxnRequest,
 };
 
-/// Returns the node that all tests running at the same time share, because it must
-/// survive all of them. The last test stops it.
+/// Returns the node that all concurrently running tests share, so it must survive all their input.
+/// It stops when the last of those tests drops it.
 fn node() -> Arc<Cluster> {
     static NODE: Mutex<Weak<Cluster>> = Mutex::new(Weak::new());
     let mut shared = NODE.lock().unwrap_or_else(PoisonError::into_inner);
@@ -446,7 +446,7 @@ async fn a_newer_connection_of_a_member_closes_the_older_one() {
     };
     // Both connections stay silent after the hello, as if their host were gone.
     let mut older = connect();
-    // The kernel probes the connection: the socket has a timer of kind 02.
+    // TCP keepalive is enabled on the accepted socket: `/proc/net/tcp` shows a timer of kind 02.
     let local = older.stream.local_addr().unwrap().port();
     let timer = timer_of(member.peer_port, local);
     assert!(timer.starts_with("02:"), "{timer}");

@@ -111,7 +111,8 @@ async fn the_quota_triggers_early_compaction_and_slow_watches_retain_limited_his
 #[tokio::test(flavor = "multi_thread")]
 async fn etcds_size_alert_fires_before_the_nospace_alarm_and_a_deletion_clears_the_alarm() {
     const BYTES: u32 = 100_000;
-    // Compressed, the values take far less of the file than of the quota.
+    // With compression, the values take far less space in the store than they count towards the
+    // quota.
     let flags = ["--quota-backend-bytes=100000", "--value-compression=lz4"];
     let cluster = Cluster::start(1, &[flags[0], flags[1], "--engine=memory"]);
     let member = &cluster.members[0];

@@ -51,7 +51,7 @@ fn the_reference_page_of_metrics_is_up_to_date() {
     let flags = ["--metrics=extensive", "--audit-log=audit.log"];
     let cluster = Cluster::start(1, &flags);
     let text = cluster.members[0].get("/metrics").1;
-    // The order stays, because some texts refer to the metric before them.
+    // Keep the order of `/metrics`, because some help texts refer to the preceding metric.
     let mut rows = Vec::new();
     let mut names = BTreeSet::new();
     for metric in text.split("# HELP ").skip(1) {

@@ -43,7 +43,7 @@ impl Raw {
         self.stream.write_all(&out).unwrap();
     }
 
-    /// Returns the id and the joined body of the next reply.
+    /// Returns the request id of the next reply, and the concatenated bodies of its frames.
     fn next(&mut self) -> (u64, Vec<u8>) {
         let mut body = Vec::new();
         loop {

@@ -161,7 +161,7 @@ async fn a_failed_restore_leaves_no_log() {
     lost.assert_restored().await;
 }
 
-/// The log in `--wal-dir` is older than the restore.
+/// The log in `--wal-dir` dates from before the restore, and must not be replayed.
 #[tokio::test]
 async fn a_restore_is_not_undone_by_a_log_that_is_left_over() {
     let lost = Lost::node().await;
@@ -281,7 +281,8 @@ async fn a_snapshot_can_be_saved_through_symlinks_and_into_pipes() {
     assert!(fs::read(at("redirected")).unwrap() == expected);
 }
 
-/// No key changes between the backups, and the members keep their ids.
+/// Each restore gets a new cluster id, even though no key changes between the backups and the
+/// members keep their ids.
 #[tokio::test]
 #[ignore = "slow"]
 async fn each_backup_in_etcds_format_restores_with_a_new_cluster_id() {

@@ -5,7 +5,8 @@ use std::net::{Shutdown, TcpStream};
 
 use crate::common::{self, Cluster, PATIENCE, run_to_end, run_varvectl, wait_until};
 
-/// Sends a request as `nc` does, and returns the whole reply.
+/// Sends a request and then closes the sending side of the connection, as `nc` does. Returns the
+/// whole reply.
 fn half_closed(port: u16, request: &str, body: &str) -> String {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
@@ -37,7 +38,8 @@ fn a_client_that_closes_its_sending_side_is_answered() {
     }
     let reply = half_closed(member.peer_port, "GET /members?confirm=true", "");
     assert!(reply.contains(&member.peer_url()), "{reply}");
-    // The watch is closed, because the client may have disconnected.
+    // The node closes a watch after the half-close, because it cannot tell a half-close from a
+    // disconnect.
     let watch = r#"{"create_request":{"key":"YQ==","start_revision":1}}"#;
     let reply = half_closed(member.client_port, "POST /v3/watch", watch);
     assert!(reply.contains("events"), "{reply}");

@@ -293,7 +293,8 @@ fn sigterm_and_sigint_stop_a_node_that_waits_for_a_quorum_at_startup() {
 }
 
 /// Starts a node that reports its state to `NOTIFY_SOCKET`, with the other members in `others`.
-/// Returns the first reported state, and the log up to that point. `look` is called in between.
+/// Returns the first reported state, and the node's diagnostic log. After that report, and before
+/// killing the node, calls `look` with the node's directory and client port.
 fn first_notice(others: &str, look: impl FnOnce(&Path, u16)) -> (String, String) {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("notify");

@@ -23,7 +23,7 @@ async fn an_unread_diagnostic_log_blocks_nothing() {
     }
     put(&client, "key", "full").await.unwrap();
     drop(stderr);
-    // The replica logs the new configuration.
+    // Adding a member makes the node log the new configuration, into the pipe that was just closed.
     let learner = ["http://127.0.0.1:1".to_owned()];
     client.member_add(&learner, true).await.unwrap();
     put(&client, "key", "closed").await.unwrap();

@@ -436,7 +436,8 @@ fn permissions_are_checked_inside_nested_transactions() {
     };
     for _ in 0..3 {
         joe.is_denied(Request::Txn(txn.clone()));
-        // Also in the branch that is not taken.
+        // Nest the transaction one level deeper, in the branch that is not taken. It must still be
+        // denied.
         txn = TxnRequest {
             failure: vec![RequestOp::Txn(txn)],
             ..TxnRequest::default()
@@ -566,7 +567,8 @@ fn a_password_change_invalidates_all_sessions() {
     }
 }
 
-/// The second member gets the store as a snapshot, because the log begins later.
+/// The second member gets the store as a snapshot, because the first has removed the beginning of
+/// its log.
 #[test]
 fn users_survive_restarts_and_snapshots() {
     let flags = [

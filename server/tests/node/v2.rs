@@ -8,8 +8,8 @@ use varve_types::{CompactionRequest, PutRequest};
 use crate::common::http::{Answer, send};
 use crate::common::{Cluster, all, get, put, wait_until};
 
-/// Requests, each followed by the answer of etcd 3.4.23: status, index and body. `+2` is the index
-/// two after the beginning of the section.
+/// Requests, each followed by the answer of etcd 3.4.23: status, index and body. Indexes are
+/// relative: `+2` is two more than the index at the beginning of the file's section.
 const REQUESTS: &str = include_str!("v2_requests.txt");
 
 fn keys(cluster: &Cluster, method: &str, path: &str, form: &str) -> Answer {
@@ -27,7 +27,8 @@ fn index(cluster: &Cluster) -> u64 {
     answer.header("X-Etcd-Index").unwrap().parse().unwrap()
 }
 
-/// Writes indexes as the distance from `base`, and hides times.
+/// Rewrites the indexes in `text` as offsets from `base`, and replaces expiration times with a
+/// placeholder.
 fn relative(text: &str, base: u64) -> String {
     let mut out = String::new();
     for part in text.split_inclusive(|c: char| !c.is_ascii_digit()) {

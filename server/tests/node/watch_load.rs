@@ -123,7 +123,8 @@ async fn opening_watches_does_not_delay_events() {
         put(&client, "seen", "v").await.unwrap();
         assert_eq!(next(&mut watch).await.events.len(), 1);
     }
-    // Scanning all watches in each round would take longer than opening them did.
+    // Compare CPU times. If the node scanned all watches in each round, the rounds would cost more
+    // than opening the watches did.
     let opening = when_open - at_start;
     let rounds = cpu_seconds() - when_open;
     assert!(rounds < opening / 2.0, "{rounds} s against {opening} s");
@@ -168,11 +169,11 @@ async fn a_large_deletion_takes_no_memory_for_slow_watches() {
         ..DeleteRangeRequest::default()
     };
     client.delete_range(&delete).await.unwrap();
-    // Other watches get their events in time, and those of the revision together.
+    // The other watch is not delayed, and gets its three events of the deletion in one update.
     assert_eq!(next(&mut some).await.events.len(), 3);
     put(&client, "k/0000", "again").await.unwrap();
     assert_eq!(next(&mut some).await.events[0].kv.value, b"again");
-    // 40 MiB wait for each slow watch.
+    // Each slow watch has 40 MiB of unread events, which the node must not hold in memory.
     let grown = node.members[0].anonymous_bytes().saturating_sub(before) >> 20;
     println!("{grown} MiB more in memory");
     assert!(grown < 80, "{grown} MiB more in memory");
@@ -214,7 +215,8 @@ async fn flow_control_applies_within_a_revision() {
         bytes: 1 << 20,
     };
     watch.raw.queue(1, &Request::WatchCredit(credit));
-    // The rest of the revision comes without later ones, so that the client can use it.
+    // The rest of the revision is sent separately from later revisions, so that the client gets it
+    // as a complete unit.
     let (rest, frames) = watch.revision().await;
     assert_eq!((rest.len(), frames), (99, 1));
     assert_eq!(watch.revision().await.0[0].kv.value, b"later");

@@ -234,7 +234,8 @@ fn a_leader_whose_disk_hangs_is_replaced_in_three_election_timeouts() {
         assert!(elected <= 3 * ELECTION_TIMEOUT, "{elected:?}");
         assert!(written <= Duration::from_secs(5), "{written:?}");
 
-        // The leader reports the disk immediately and sends its clients to other members.
+        // The old leader immediately reports its stalled disk, and sends its clients to other
+        // members.
         let asked = Instant::now();
         let (is_ready, checks) = stuck.ready();
         assert!(!is_ready && checks.contains("[-]disk failed"), "{checks}");
@@ -274,7 +275,7 @@ fn syncs_of_half_a_second_cause_no_election() {
     let mut spikes = [0; 3];
     std::thread::scope(|scope| {
         let writers = scope.spawn(|| nodes.load(&[0, 1, 2], 9, spike_time()));
-        // One disk at a time, with time in between to catch up.
+        // Delay one disk at a time, and give its member time to catch up before the next spike.
         for index in (0..3).cycle() {
             if started.elapsed() + Duration::from_secs(1) > spike_time() {
                 break;
@@ -283,8 +284,8 @@ fn syncs_of_half_a_second_cause_no_election() {
             gate.spike(Duration::from_millis(500));
             wait_until("the spike has hit", || gate.has_spiked());
             spikes[index] += 1;
-            // With latency spikes in most seconds, the leader would rightly transfer leadership
-            // because of its slow disk.
+            // Pause between spikes. With spikes in most seconds, the leader would rightly transfer
+            // leadership because of its slow disk.
             std::thread::sleep(Duration::from_millis(1500));
         }
         let latencies = writers.join().unwrap();
@@ -315,8 +316,8 @@ fn a_slow_disk_of_a_follower_does_not_slow_puts() {
     let before = p99(Duration::ZERO);
     let meanwhile = p99(Duration::from_millis(100));
     println!("p99 of puts {before:?}; with a follower whose syncs take 100 ms {meanwhile:?}");
-    // Far below the 100 ms of a put that waits for the slow disk. Other processes use
-    // this machine too.
+    // The bound is far below the 100 ms of a put that waits for the slow disk. It is loose, because
+    // other processes use this machine too.
     assert!(
         meanwhile <= (2 * before).max(Duration::from_millis(50)),
         "{meanwhile:?}"
@@ -403,7 +404,8 @@ fn watches_move_away_from_a_leader_whose_store_file_cannot_grow() {
         let update = tokio::time::timeout(PATIENCE, watch.next()).await;
         assert_eq!(update.unwrap().unwrap().unwrap().events[0].kv.value, b"v");
     });
-    // An etcd client resumes a stream that fails, even a stream that never opened successfully.
+    // Both the open watch and a new one must fail as unavailable, not as cancelled. An etcd client
+    // resumes a stream that fails, even one that never opened successfully.
     for stream in [stream, open_stream()] {
         let rest = stream.body();
         assert!(rest.contains("Service Unavailable"), "{rest}");

@@ -70,7 +70,7 @@ async fn writes_resume_after_the_leader_is_killed_and_none_is_lost() {
     let median = pauses[pauses.len() / 2];
     let worst = pauses[pauses.len() - 1];
     println!("{} kills: median {median:?}, worst {worst:?}", pauses.len());
-    // The test starts a write every 20 ms.
+    // Allow 20 ms more, because the test starts a write only every 20 ms.
     let most = ELECTION_TIMEOUT.mul_f64(1.5) + Duration::from_millis(20);
     assert!(worst <= most, "{pauses:?}");
 }
@@ -78,7 +78,7 @@ async fn writes_resume_after_the_leader_is_killed_and_none_is_lost() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn a_graceful_stop_transfers_leadership() {
-    // Without a leadership transfer the others would wait this long.
+    // Without a leadership transfer, the other members would wait for this long election timeout.
     let mut cluster = Cluster::start(3, &["--election-timeout", "5000"]);
     let leader = cluster.leader().await;
     assert!(cluster.members[leader].signal("TERM").success());

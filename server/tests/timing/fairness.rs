@@ -271,7 +271,7 @@ async fn a_client_that_stops_reading_pins_no_old_pages() {
     let deleted = varve_types::DeleteRangeRequest::new(b"long/001500", b"long/001800");
     client.delete_range(&deleted).await.unwrap();
     put(&client, "long/001700/more", "new").await.unwrap();
-    // The client still gets the original state.
+    // The stalled client's reply still shows the store as it was before these changes.
     let parts = answer_of(&mut slow).await.unwrap();
     assert!(parts.len() > 10);
     let last = parts.last().unwrap();

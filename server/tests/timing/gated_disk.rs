@@ -52,7 +52,8 @@ impl Gate {
         self.state.lock().unwrap().delay = delay;
     }
 
-    /// Sets whether the store's file cannot grow. The log still can.
+    /// Sets whether attempts to grow the store's file fail, as on a full disk. The log can still
+    /// grow.
     pub fn set_store_full(&self, is_full: bool) {
         self.state.lock().unwrap().is_store_full = is_full;
     }

@@ -125,12 +125,13 @@ async fn free_space_is_returned_automatically_while_reads_continue() {
         most - full < full / 20 + 4 * MIB,
         "{most} bytes, before {full}"
     );
-    // The goal is 10 ms on an idle machine. A busy one may pause for seconds.
+    // The goal is a longest pause of 10 ms on an idle machine. The bound is loose, because a busy
+    // machine may pause for seconds.
     assert!(longest < common::PATIENCE, "no answer for {longest:?}");
     assert!(answers > 100);
 }
 
-/// Returns one of a few keys that are overwritten repeatedly.
+/// Returns the name of one of 500 keys, which the test overwrites repeatedly.
 fn again(number: usize) -> String {
     format!("again/{:03}", number % 500)
 }
@@ -191,7 +192,8 @@ async fn puts_continue_during_a_compaction() {
         rate_during / rate,
         slow_during.as_secs_f64() / slow.as_secs_f64()
     );
-    // The goal is a throughput ratio of 0.95 on an idle machine.
+    // On an idle machine, the goal is 95 % of the throughput without a compaction. The bound is
+    // loose for busy machines.
     assert!(
         rate_during > rate / 4.0,
         "{rate_during} puts/s beside it, {rate} before"

@@ -43,7 +43,7 @@ impl KeyFiles {
         }
     }
 
-    /// Fails unless both files can be read, and belong together.
+    /// Fails unless both files can be read, and the key matches the certificate.
     pub(crate) fn check(&self) -> CtlResult {
         let files = TlsFiles {
             cert: Some(self.cert.clone()),
@@ -145,7 +145,8 @@ impl Authority {
     pub(crate) fn create(dir: &Path, days: Option<u32>) -> CtlResult {
         let pair = generate_key()?;
         let mut params = params("", days.unwrap_or(AUTHORITY_DAYS));
-        // Two CAs need different names, or the revocation list of one would invalidate the other.
+        // Make the CA's name unique. If two CAs had the same name, the revocation list of one would
+        // invalidate the other.
         let name = format!("Varve CA {}", hex(&params.key_identifier(&pair)[..4]));
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

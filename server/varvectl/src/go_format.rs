@@ -112,9 +112,8 @@ fn quote_char(c: char, out: &mut String) {
     }
 }
 
-/// Returns whether Go would print `c` unescaped. The standard library shows this only
-/// through its escapes. A letter precedes `c`, so that combining marks count as
-/// printable.
+/// Returns whether Go would print `c` unescaped. Rust's standard library exposes this property only
+/// through `escape_debug`. A letter is put before `c`, so that combining marks count as printable.
 fn is_printable(c: char) -> bool {
     let text: String = ['a', c].iter().collect();
     c == '\'' || text.escape_debug().count() == 2

@@ -30,7 +30,8 @@ pub(crate) fn command(called: Called) -> Command {
     ))
 }
 
-/// Adds name and description of each command below `command` that can run.
+/// Appends to `rows` the full name and the description of each runnable subcommand of `command`,
+/// recursively.
 fn list(command: &Command, path: &str, rows: &mut Vec<(String, String)>) {
     for below in command.get_subcommands() {
         let name = format!("{path}{}", below.get_name());

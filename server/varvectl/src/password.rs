@@ -48,8 +48,8 @@ pub(crate) fn read_line() -> CtlResult<String> {
 pub(crate) fn ask(prompt: &str) -> CtlResult<String> {
     to_stdout(prompt.as_bytes())?;
     let input = io::stdin();
-    // Fails if the input is not a terminal. If a signal kills the program while echo is disabled,
-    // the shell enables it again.
+    // `tcgetattr` fails if the input is not a terminal. No signal handler is needed: if a signal
+    // kills the program while echo is disabled, the shell enables echo again.
     let shown = tcgetattr(&input).ok();
     if let Some(shown) = &shown {
         let mut hidden = shown.clone();

@@ -105,7 +105,7 @@ pub(crate) fn verify(path: &Path) -> CtlResult<SnapshotCheck> {
     open_snapshot(path)?.verify().map_err(of_file(path))
 }
 
-/// Describes the snapshot file at `path`, without reading all of it.
+/// Reads the metadata of the snapshot file at `path`, without reading the whole file.
 pub(crate) fn outline(path: &Path) -> CtlResult<SnapshotCheck> {
     open_snapshot(path)?.outline().map_err(of_file(path))
 }
@@ -119,7 +119,8 @@ pub(crate) fn base_of(info: &SnapshotInfo) -> SnapshotBase {
     }
 }
 
-/// Returns the state after the file at `path`. Fails unless it continues `older`.
+/// Returns the store state after the snapshot file at `path`. Fails unless the file continues the
+/// state `older`.
 pub(crate) fn continues(
     path: &Path,
     check: &SnapshotCheck,

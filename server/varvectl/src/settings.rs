@@ -152,6 +152,7 @@ impl Settings {
     /// Creates a client for the endpoints.
     pub(crate) fn client(&self) -> CtlResult<Client> {
         let client = Client::new(&self.endpoints, self.config()?).map_err(CtlError::bad_args)?;
+        // Only `varvectl` without `--command-timeout` gives up early on an unreachable node.
         // Scripts for etcd start a node, and rely on etcdctl to wait until it is up.
         Ok(match (Called::now(), self.given_timeout) {
             (Called::Varvectl, None) => client.expecting_a_node(),

@@ -8,8 +8,9 @@ use std::time::Duration;
 /// up after 7 s, and its error tells more than a timeout of the client.
 pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Default timeout of a command (`--command-timeout`) when the program is invoked as `etcdctl` or `etcdutl`.
-/// Probes and retry loops count on it.
+/// Default timeout of a command (`--command-timeout`) when the program is invoked as `etcdctl` or
+/// `etcdutl`. It equals etcdctl's, because existing health probes and retry loops depend on that
+/// value.
 pub(crate) const ETCDCTL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Timeout of each diagnostic request that checks for a lost quorum after a command has timed out. It allows
@@ -18,8 +19,9 @@ pub(crate) const QUORUM_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 // Continuous backups.
 
-/// How long before each multiple of the backup interval a continuous backup polls for changes. Backup files
-/// are named after whole seconds, so this captures the state near the end of the named second.
+/// How long before each multiple of the backup interval a continuous backup polls for changes. File
+/// names have timestamps in whole seconds, so a file then holds the state near the end of the
+/// second in its name.
 pub(crate) const BACKUP_ROUND_LEAD: Duration = Duration::from_millis(30);
 
 /// Timeout after which the backup process switches from a silent member to another one.

@@ -1,4 +1,4 @@
-//! Paths, methods, headers, errors, and the description of the API.
+//! Paths, methods, headers, errors, and the OpenAPI description of the JSON API.
 
 use serde_json::Value;
 
@@ -127,7 +127,7 @@ fn a_node_that_emulates_etcd_3_5_omits_the_fields_of_3_6() {
     assert!(metrics.contains(r#"etcd_cluster_version{cluster_version="3.5"} 1"#));
 }
 
-/// Every field of the transcripts must be in the description, with its type.
+/// Every field of the transcripts must be in the OpenAPI description, with its type.
 #[test]
 fn the_openapi_description_matches_requests_and_replies() {
     let cluster = Cluster::start(1, &[]);
@@ -169,7 +169,7 @@ fn the_openapi_description_matches_requests_and_replies() {
     assert!(checked > 150, "{checked}");
 }
 
-/// Checks that the reply to a request has only fields that are described.
+/// Checks that the reply to a request has only fields that the OpenAPI description lists.
 pub(super) fn check_reply(port: u16, path: &str, reply: &Value) {
     let description = Answer::to(port, "GET", "/v3/openapi.json", "").body();
     let description: Value = serde_json::from_str(&description).unwrap();
@@ -183,7 +183,7 @@ pub(super) fn check_reply(port: u16, path: &str, reply: &Value) {
 fn check(description: &Value, schema: &Value, value: &Value, request: &str) {
     if let Some(reference) = schema["$ref"].as_str() {
         let name = reference.rsplit('/').next().unwrap();
-        // Transcripts show only the revision of a header.
+        // Skip response headers, because the transcripts reduce each to its revision.
         if name != "ResponseHeader" {
             let schema = &description["components"]["schemas"][name];
             check(description, schema, value, request);

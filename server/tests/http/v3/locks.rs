@@ -127,8 +127,8 @@ fn a_lock_holder_that_repeats_its_lock_request_changes_nothing() {
     repeat_everywhere("three");
 }
 
-/// The key may stem from an earlier lock request that waits at an isolated member, and that could
-/// delete the key later.
+/// The node cannot tell such a key from one of an earlier lock request that still waits at an
+/// isolated member, and that could delete the key later.
 #[test]
 fn a_lock_request_rewrites_a_queue_key_that_a_plain_put_created() {
     let cluster = Cluster::start(1, &[]);

@@ -6,7 +6,7 @@ use super::api::check_reply;
 use super::{log_in, post, post_as, readable};
 use crate::common::{Cluster, Member, run_varvectl, wait_until};
 
-/// Sends a request that must succeed, and whose reply must fit its description.
+/// Sends a request that must succeed, and whose reply must match the OpenAPI description.
 fn ask(member: &Member, path: &str, body: &str) -> Value {
     let (status, reply) = post(member, path, body);
     assert_eq!(status, 200, "{path} {body}: {reply}");
@@ -23,7 +23,7 @@ fn put(member: &Member, key: &str, value: &str) {
     );
 }
 
-/// Returns a text encoded as in a reply.
+/// Returns `text` as a JSON string in base64, as replies encode bytes.
 fn bytes(text: &str) -> Value {
     serde_json::from_str(&readable(&format!("'{text}'"), true)).unwrap()
 }
@@ -50,7 +50,7 @@ fn space_usage_is_reported_page_by_page() {
         (&lines[1]["name"], &lines[1]["directory"]),
         (&bytes("/b"), &Value::Null)
     );
-    // The last line of a reply says where the next one begins.
+    // To get the next page, pass the last line of the previous reply as `after`.
     let next = format!(r#"{{"prefix":'/',"separator":'/',"after":{}}}"#, lines[1]);
     let rest = ask(member, "varve/space", &next);
     assert_eq!(rest["lines"].as_array().unwrap().len(), 1);

@@ -24,7 +24,7 @@ const ALL: &str = r#"{"key":"AA==","range_end":"AA=="}"#;
 
 #[test]
 #[ignore = "slow"]
-fn a_long_range_takes_little_memory() {
+fn streaming_a_long_range_reply_takes_little_memory() {
     let cluster = filled(100, 64, &["--client-memory-mib", "64"]);
     let member = &cluster.members[0];
     let before = member.anonymous_bytes();
@@ -51,7 +51,7 @@ fn a_long_range_takes_little_memory() {
 }
 
 #[test]
-fn a_long_range_survives_a_compaction() {
+fn a_long_range_reply_completes_despite_a_concurrent_compaction() {
     let cluster = filled(30, 1, &[]);
     let member = &cluster.members[0];
     let mut reply = Answer::to(member.client_port, "POST", "/v3/kv/range", ALL);

@@ -1,4 +1,4 @@
-//! The headers with which a client limits its wait.
+//! The request headers with which a client sets a deadline or requires a leader.
 
 use super::websocket::Socket;
 use super::{post, readable};

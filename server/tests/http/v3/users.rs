@@ -95,7 +95,7 @@ fn use_token(member: &Member, token: &str) -> u16 {
 
 /// Uses a token until more than its time to live has passed since the login.
 fn outlive_login(member: &Member, token: &str, ttl: Duration) {
-    // The time of the login is in whole seconds.
+    // Add a second, because the token records the time of the login in whole seconds.
     let end = Instant::now() + ttl + Duration::from_secs(1);
     while Instant::now() < end {
         assert_eq!(use_token(member, token), 200);
@@ -110,7 +110,7 @@ fn using_a_token_at_one_member_extends_its_ttl_at_all_members() {
     let unused = enable(&cluster.members[0]);
     let token = log_in(&cluster.members[0], "joe", "pw");
     outlive_login(&cluster.members[0], &token, Duration::from_secs(4));
-    // This member has no local record of token uses.
+    // Restart the second member without its local record of when tokens were last used.
     cluster.members[1].kill();
     let _ = std::fs::remove_file(cluster.members[1].files().join("tokens"));
     cluster.spawn(1);
@@ -122,7 +122,7 @@ fn using_a_token_at_one_member_extends_its_ttl_at_all_members() {
     for member in &cluster.members {
         assert_eq!(use_token(member, &unused), 401);
     }
-    // The other members know the token uses that a failed member has seen.
+    // The token stays valid at the other members after the member at which it was used has failed.
     cluster.members[0].kill();
     assert_eq!(use_token(&cluster.members[2], &token), 200);
 }

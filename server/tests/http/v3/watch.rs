@@ -171,7 +171,8 @@ fn a_watch_is_cancelled_when_its_client_disconnects() {
     let mut watch = watch(member, r#"{"create_request":{"key":'a'}}"#);
     next(&mut watch);
     wait_until("the watch counts", || watches() == 1.0);
-    // Without a message, no response head is sent, but the connection must still be closed.
+    // A request that creates no watch gets no message, and so no response head. The node must still
+    // close its connection.
     let silent = begin(member.client_port, "POST", "/v3/watch", "{}");
     silent
         .set_read_timeout(Some(Duration::from_millis(200)))
@@ -194,7 +195,7 @@ fn watches_of_a_client_that_does_not_read_take_little_memory() {
     for _ in 0..3 {
         assert_eq!(post(member, "kv/put", &put_long).0, 200);
     }
-    // The first message shows that the watches are awake.
+    // The first message shows that the node has begun to deliver the events.
     assert!(next(&mut watch).contains("events"));
     std::thread::sleep(Duration::from_secs(1));
     let more = member.anonymous_bytes().saturating_sub(before);

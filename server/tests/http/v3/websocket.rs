@@ -109,7 +109,7 @@ impl Socket {
         self.json()
     }
 
-    /// Expects the last frame and the end of the connection.
+    /// Expects a close frame and then the end of the connection. Returns the close code.
     pub(super) fn close_code(mut self) -> u16 {
         let (kind, payload) = self.frame();
         assert_eq!(kind, CLOSE, "{}", payload.escape_ascii());

@@ -83,8 +83,8 @@ impl Chain {
         }
     }
 
-    /// Verifies the first `count` files. Returns the state after them, or the position and the fault of
-    /// the first bad one.
+    /// Verifies the first `count` files. Returns the store state after them, or the position and
+    /// the error of the first bad file.
     pub(super) fn verify(&self, count: usize) -> Result<SnapshotInfo, (usize, CtlError)> {
         let mut state = None;
         for position in 0..count {

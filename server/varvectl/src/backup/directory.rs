@@ -56,7 +56,7 @@ impl History {
             let older = older.filter(|it| it.looks_whole()).last();
             older.map(|it| (it, it.files.len() - 1))
         };
-        // The advice cannot name a revision, because users and leases change without a new
+        // The advice names a file and not a revision, because users and leases change without a new
         // revision.
         let advice = match good {
             Some((chain, position)) => format!(

@@ -1,8 +1,8 @@
 //! Continuous backups: a directory that [`follow`] writes, and from which any [`moment`] is restored.
 //!
-//! A *chain* is a full snapshot, and the incremental ones that continue it. A *history* is the chains
-//! whose states follow from each other. A new one begins when the cluster was restored, has lost its
-//! data, or is another one.
+//! A *chain* is a full snapshot, and the incremental ones that continue it. A *history* is a series
+//! of chains that continue each other. A new history begins when the cluster is restored, loses its
+//! data, or is replaced by another cluster.
 //!
 //! ```text
 //! 000007/00000000-20261224T180000Z-f00a9cd7.51c2e0b4.9e8f7a6b-5120.snap

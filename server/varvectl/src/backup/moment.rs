@@ -290,9 +290,9 @@ impl History {
         }))
     }
 
-    /// Fails if the leader's timestamp shows that the next write did not come after `second`. This
-    /// matters if a chain has ended at `revision`, so that only the backup process's clock dates
-    /// that write.
+    /// Fails if the write after `revision` was not made after `second`, according to the leader's
+    /// timestamp. This matters if the selected chain ends at `revision`, because that chain then
+    /// dates the next write only by the backup process's clock.
     fn check_next_write(&self, second: i64, revision: i64) -> CtlResult {
         for chain in self
             .chains
@@ -332,8 +332,8 @@ impl History {
     }
 }
 
-/// Warns about changes that may have happened at any time between two files, if `second` lies
-/// between them.
+/// Warns if `second` falls into a long gap between two backup files, and changes were made in that
+/// gap whose exact time is unknown.
 fn warn_if_away(second: i64, [opened, closed]: [ChainFile; 2], before: &Facts, after: &Facts) {
     let is_long = closed.time - opened.time > BACKUP_AWAY_SECONDS;
     if !is_long || !(opened.time..closed.time).contains(&second) {

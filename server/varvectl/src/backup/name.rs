@@ -29,8 +29,8 @@ impl HistoryId {
         Self(self.0 >> 4)
     }
 
-    /// Returns whether this history's chains continue those that had the id `older` when the backup
-    /// process started.
+    /// Returns whether this history continues the history `older`: either the ids are equal, or
+    /// `older` is from release 0.1.0 and this id marks a continuation of such backups.
     pub(super) fn continues(self, older: Self) -> bool {
         let began_unnamed = (1 << 24..1 << 28).contains(&self.0);
         self == older || began_unnamed && older.0 < 1 << 24
@@ -61,7 +61,7 @@ pub(super) struct ChainId {
     pub(super) chain: u32,
 }
 
-/// Returns the first half of a cluster's id.
+/// Returns the upper 32 bits of a cluster's id.
 pub(super) fn short_cluster_id(id: u64) -> u32 {
     (id >> 32) as u32
 }

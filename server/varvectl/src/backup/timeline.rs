@@ -3,8 +3,8 @@
 //!
 //! The leader timestamps each write. The backup process timestamps each file, so a write lies
 //! between the time of its file and that of the previous file. If the two clocks agree, the
-//! leader's time is used. Otherwise a write is before or after the second only if both clocks say
-//! so, or if the order of revisions proves it.
+//! leader's time is used. Otherwise a write counts as before or after the requested second only if
+//! both clocks say so, or if the order of revisions proves it.
 
 use super::name::ChainFile;
 use crate::tuning::BACKUP_CLOCK_SKEW_SECONDS;

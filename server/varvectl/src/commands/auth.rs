@@ -90,7 +90,8 @@ pub(super) async fn change(
     done: impl Into<Vec<u8>>,
 ) -> CtlResult {
     let printer = settings.printer()?;
-    // Fails before the change if the format cannot show its reply.
+    // Format an empty reply first, so that an unsupported output format fails the command before it
+    // changes anything.
     printer.done(&ResponseHeader::default(), "")?;
     let answer = settings.client()?.change_auth(change).await?;
     to_stdout(&printer.done(&answer.header, done)?)

@@ -45,7 +45,8 @@ pub(super) async fn run(args: &ClusterVersionArgs, settings: &Settings) -> CtlRe
         }
     };
     let holds = holds(&client).await?;
-    // The new hold is set first, so that the cluster version cannot rise in between.
+    // Add the new hold before removing the old ones, so that the cluster version cannot rise in
+    // between.
     if let Some(version) = wanted.filter(|version| !holds.contains(version)) {
         let name = version.hold_role();
         client.change_auth(AuthChange::AddRole { name }).await?;

@@ -143,7 +143,7 @@ async fn health(endpoints: Vec<String>, config: &ClientConfig) -> Vec<Health> {
     }
     let mut list = Vec::new();
     for check in checks {
-        // A cancelled check has no result, because the runtime is stopping.
+        // Skip a check whose task was cancelled, which happens when the runtime is stopping.
         list.extend(check.await.ok());
     }
     list

@@ -1,5 +1,5 @@
-//! Looks up the etcd version that a node reports. Invoked as `etcdctl`, the program prints that
-//! version's columns.
+//! Looks up the etcd version that a node reports. Invoked as `etcdctl`, the program prints tables
+//! with the same columns as that version of etcdctl.
 
 use varve_client::http::Method;
 use varve_protocol::EtcdVersion;

@@ -39,7 +39,7 @@ pub(super) async fn run(args: &HistoryArgs, settings: &Settings) -> CtlResult {
         ..HistoryRequest::default()
     };
     loop {
-        // The node also caps the number of versions per reply.
+        // The node also caps the number of versions per reply, so several requests may be needed.
         request.limit = u32::try_from(left).unwrap_or(0);
         let mut answer = client.history(&request).await?;
         left = left.saturating_sub(answer.body.versions.len());

@@ -69,8 +69,8 @@ impl ClusterLoad {
         self.members.iter().find(|it| it.id == newest.leader)
     }
 
-    /// Returns the requests that a member has answered since this report. `after` is the member's
-    /// newer report.
+    /// Returns the rate and the latencies of the requests of these `kinds` that a member has
+    /// answered between this sample and `after`, the member's newer sample.
     pub(super) fn traffic(&self, after: &MemberLoad, kinds: &[&str]) -> Traffic {
         let Some(before) = self.members.iter().find(|it| it.id == after.id) else {
             return Traffic::default();
@@ -133,7 +133,7 @@ impl ClusterLoad {
             for error in &member.errors {
                 let error = error.trim().to_owned();
                 let remedy = self.remedy(&error);
-                // All members report the alarms of the cluster.
+                // Skip duplicates, because every member reports the same cluster-wide alarms.
                 if !problems.iter().any(|(known, _)| *known == error) {
                     problems.push((error, remedy));
                 }

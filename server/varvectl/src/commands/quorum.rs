@@ -9,9 +9,9 @@ use super::load::{self, ClusterLoad};
 use crate::failure::CtlError;
 use crate::tuning::QUORUM_PROBE_TIMEOUT;
 
-/// Adds a list of the members to a failure if an endpoint has no leader. The original error is
-/// kept, because it says whether a write may still take effect. `send` sends a request to an
-/// endpoint.
+/// If an endpoint has no leader, adds a hint to `failure` that lists which members answer. The
+/// original error is kept, because it says whether a write may still take effect. `send` sends a
+/// request to an endpoint.
 pub(crate) async fn explain(
     mut failure: CtlError,
     endpoints: &[String],

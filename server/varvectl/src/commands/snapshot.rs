@@ -95,7 +95,8 @@ async fn healthiest<'a>(endpoints: &'a [String], settings: &Settings) -> CtlResu
         .ok_or(last)
 }
 
-/// Identifies the snapshot `older`, which the file `new` is to continue.
+/// Returns the base for an incremental snapshot that continues the file `older`. Fails if the
+/// output file `new` would overwrite `older`.
 fn continued(older: &Path, new: &Path) -> CtlResult<SnapshotBase> {
     let check = outline(older)?;
     if new.exists() && new.canonicalize().ok() == older.canonicalize().ok() {
@@ -125,7 +126,7 @@ pub(crate) async fn fetch(
     download(&mut snapshot, &first, file, is_compressed, interrupted).await
 }
 
-/// Explains why a node refuses to continue `base`.
+/// Adds advice to the error with which a node refuses an incremental snapshot since `base`.
 fn advise(error: ClientError, base: Option<SnapshotBase>) -> CtlError {
     let (ClientError::Server(refusal), Some(base)) = (&error, base) else {
         return error.into();
@@ -200,7 +201,8 @@ fn status_of_backup(backup: &Backup, max_age: Option<Duration>, printer: &Printe
     if let Some(breaks) = backup.describe_breaks() {
         note!("warning: {breaks}");
     }
-    // A timestamp in the future does not prove that the backup is recent.
+    // Use the absolute age, because a timestamp in the future does not prove that the backup is
+    // recent.
     let ages = spans.iter().map(|span| span.age_seconds.unsigned_abs());
     if let (Some(age), Some(most)) = (ages.min(), max_age)
         && age > most.as_secs()
@@ -342,7 +344,8 @@ fn select(args: &SnapshotRestoreArgs) -> CtlResult<(Selection, Option<Backup>)> 
                 return Ok((selection, Some(backup)));
             }
         }
-        // Loading would also detect files that do not continue each other, but only after minutes.
+        // Check first that the files continue each other. The restore would detect a gap too, but
+        // only after minutes.
         _ => check_chain(&files)?,
     }
     // A shell glob may have expanded to the files of a backup chain.

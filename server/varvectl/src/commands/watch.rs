@@ -67,7 +67,7 @@ async fn interactive(settings: &Settings, env: &EnvKeys) -> CtlResult {
                         drop(fatal.send(failure));
                     }
                 });
-                // Opens the watch before the next line is read.
+                // Yield, so that the new task opens its watch before the next line is read.
                 tokio::task::yield_now().await;
             }
             Some(b"progress") => say!("progress notify: {}", client.watch_progress().await?)?,
@@ -159,7 +159,7 @@ fn execute(command: &[OsString], revision: i64, event: &Event) -> CtlResult {
     Err(CtlError::silent(EXIT_ERROR))
 }
 
-/// Formats Go's error for a program that did not start.
+/// Returns the error text that Go prints for a program that cannot be started.
 pub(super) fn cannot_start(program: &OsStr, error: &std::io::Error) -> String {
     let on_path = !program.as_bytes().contains(&b'/');
     if on_path && error.kind() == std::io::ErrorKind::NotFound {

@@ -79,7 +79,7 @@ impl WatchOp {
         };
         let mut keys = keys.into_iter().map(OsString::into_vec);
         let key = keys.next().ok_or(WatchArgsError::NoKey)?;
-        // Of three arguments, etcdctl ignores all but the first.
+        // Given three or more positional arguments, etcdctl uses only the first, as the key.
         let range_end = match (keys.next(), keys.next()) {
             (Some(end), None) => Some(end),
             _ => None,

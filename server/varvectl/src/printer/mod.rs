@@ -328,8 +328,8 @@ impl Printer {
         list.iter().filter(is_listed).map(line).collect()
     }
 
-    /// Formats the status of endpoints with the columns of etcd 3.6. Called as `etcdctl`, uses
-    /// those of 3.5 if all nodes report such a version.
+    /// Formats the status of endpoints with the columns of etcd 3.6. If the program was invoked as
+    /// `etcdctl` and all nodes report version 3.5, uses the columns of 3.5.
     pub(crate) fn status(&self, list: &[At<StatusResponse>]) -> Vec<u8> {
         let is_old = |at: &At<StatusResponse>| at.answer.body.storage_version.is_empty();
         let is_3_5 = self.is_etcdctl && !list.is_empty() && list.iter().all(is_old);
@@ -342,7 +342,7 @@ impl Printer {
         }
     }
 
-    /// Fails if the format cannot show a space report or a history.
+    /// Fails if the output format is not supported by the commands `space` and `history`.
     pub(crate) fn check_space(&self) -> CtlResult {
         match self.format {
             Format::Fields => Err(self.unsupported()),

@@ -13,8 +13,8 @@ pub(super) const EXIT_SERVER_ERROR: i32 = 4;
 
 pub(super) const EXIT_NOT_HEALTHY: i32 = 5;
 
-/// Returns the failure for an error of the API. `Unavailable` lists its reasons twice, as in
-/// etcdctl.
+/// Converts an error of the v2 API to a failure with this exit code. As in etcdctl, the reasons of
+/// `Unavailable` appear twice: in the message, and again as a numbered list.
 pub(super) fn failure(code: i32, error: &V2Error) -> CtlError {
     let mut text = format!(" {error}");
     if let V2Error::Unavailable(reasons) = error {

@@ -11,7 +11,7 @@ use super::session::{V2Format, V2Session};
 use crate::failure::{CtlError, CtlResult, bail};
 use crate::output::{note, to_stdout};
 
-/// Parameters of a request. Absent ones are empty.
+/// Parameters of a request. An empty string stands for an absent parameter.
 type Parameters<'a> = Vec<(&'a str, String)>;
 
 pub(super) async fn run(command: &OldCommand, session: &V2Session) -> CtlResult {

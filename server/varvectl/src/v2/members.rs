@@ -21,7 +21,8 @@ pub(super) async fn run(command: &MemberCommand, session: &V2Session) -> CtlResu
     session.limited(done).await?
 }
 
-/// Prints an error without the word `Error`, as these commands do.
+/// Prints an error without the prefix `Error`, as etcd 2's `member` commands do. Returns a silent
+/// failure.
 pub(super) fn reported(message: impl std::fmt::Display) -> CtlError {
     to_stderr(&message.to_string());
     CtlError::silent(EXIT_ERROR)

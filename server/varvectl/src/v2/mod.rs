@@ -1,7 +1,7 @@
 //! The commands of etcdctl for etcd 2, over HTTP: `set`, `mk`, `ls` and others.
 //!
-//! Commands that exist only there always work. `VARVECTL_API=2` or `ETCDCTL_API=2` selects the
-//! old form of `get`, `watch`, `member`, `auth`, `user` and `role`.
+//! Commands that exist only in etcd 2 are always available. `VARVECTL_API=2` or `ETCDCTL_API=2`
+//! selects the v2 form of `get`, `watch`, `member`, `auth`, `user` and `role`.
 
 mod backup;
 pub(crate) mod cli;

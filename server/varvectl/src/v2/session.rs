@@ -148,7 +148,7 @@ impl V2Session {
         Ok(client)
     }
 
-    /// Waits for a command at most for `--total-timeout`.
+    /// Runs a command, and fails if it takes longer than `--total-timeout`.
     pub(super) async fn limited<T>(&self, command: impl Future<Output = T>) -> CtlResult<T> {
         let limited = tokio::time::timeout(self.global.total_timeout, command);
         let late = |_| CtlError::new(EXIT_SERVER_ERROR, " context deadline exceeded").unanswered();
@@ -186,8 +186,8 @@ impl V2Session {
     }
 }
 
-/// Returns the flag's value unless it is empty, and otherwise the first of its environment
-/// variables.
+/// Returns the flag's value. If the flag is unset or empty, returns the value of the first
+/// environment variable in `names` that is set.
 fn text_of(flag: &Option<String>, names: &[&str]) -> Option<String> {
     let variables = || names.iter().find_map(|name| variable(name));
     let from_variable = || Some(variables()?.to_string_lossy().into_owned());

@@ -35,7 +35,8 @@ impl Claim {
             bail!("another `snapshot follow` writes to {name}; stop it first");
         }
         for other in claims(directory)? {
-            // The backup process that owns the file may have removed it meanwhile.
+            // Ignore errors, because the backup process that owns the file may have removed it
+            // meanwhile.
             let _ = fs::remove_file(directory.join(other));
         }
         let own_file = directory.join(format!("follower-{:08x}.part", random_id()));

@@ -58,8 +58,8 @@ impl Members {
     pub(super) async fn status(&mut self) -> Result<Answer<StatusResponse>, Setback> {
         let (endpoint, client) = &self.clients[0];
         if !self.is_connected {
-            // The first request is exempt from the silence timeout, because it may take long and
-            // its own error names the cause, such as an unknown certificate.
+            // The first request is exempt from `BACKUP_SILENCE_TIMEOUT`, because connecting may
+            // take long and its own error names the cause, such as an unknown certificate.
             self.may_compress = may_compress(&client.hello(endpoint).await?.body);
             self.is_connected = true;
         }

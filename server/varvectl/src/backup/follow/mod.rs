@@ -208,8 +208,8 @@ impl<'a> Follower<'a> {
         sleep(self.args.interval - Duration::from_nanos(past as u64)).await;
     }
 
-    /// Saves the changes from the first member that has them. Returns whether there is such a
-    /// member.
+    /// Runs one backup round: tries the members in turn until one supplies the new changes, and
+    /// saves them. Returns false if all members fail.
     async fn round(&mut self) -> Result<bool, Halt> {
         for _ in 0..self.members.count() {
             let status = self.members.status().await;
@@ -308,7 +308,7 @@ impl<'a> Follower<'a> {
         Ok(Some(next))
     }
 
-    /// Saves a full snapshot, and continues from it.
+    /// Starts a new backup chain: saves a full snapshot, and makes its chain the current one.
     async fn begin_chain(&mut self) -> Result<Result<(), Setback>, Halt> {
         let (full, saving) = match self.open_chain().await {
             Ok(opened) => opened,
@@ -510,8 +510,8 @@ impl<'a> Follower<'a> {
     }
 }
 
-/// Returns whether a chain appears complete up to `end`. A listing may lack files that were added
-/// meanwhile.
+/// Returns whether the chain of `end` appears complete up to that file. Later files are ignored,
+/// because the directory listing `chains` may lack files that were added while it was read.
 fn is_whole_up_to(end: &ChainEnd, chains: &[Chain]) -> bool {
     let is_it = |chain: &&Chain| chain.folder == end.folder && chain.first().id == end.last.id;
     chains.iter().find(is_it).is_some_and(|chain| {

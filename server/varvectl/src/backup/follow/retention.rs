@@ -1,8 +1,8 @@
 //! Removes expired backup chains.
 //!
 //! The age of a chain is not taken from the wall clock, because a wrong clock would expire all
-//! chains but the newest. The age is the time that the later files cover, with each gap between two
-//! files capped.
+//! chains but the newest. The age is the sum of the gaps between the timestamps of all later files,
+//! with each gap capped.
 //!
 //! Invariant: a chain is removed only if a later one of its history was verified. So the last chain
 //! of each history stays until the operator removes it. Verifying can take minutes, so the folders

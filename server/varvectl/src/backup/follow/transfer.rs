@@ -74,7 +74,8 @@ impl Transfer {
         })
     }
 
-    /// Makes the file durable. Returns the finished snapshot, whose connection the next one may use.
+    /// Downloads the rest of the snapshot to `path`, and makes the file durable. Returns the
+    /// finished stream, whose connection the next snapshot may reuse.
     pub(super) async fn save(mut self, path: &Path) -> Result<Snapshot, Setback> {
         let unwritten = |error| failed(format!("cannot write {}: {error}", path.display()));
         let output = Output::create(path, FILE_MODE).map_err(cannot("write", path))?;

@@ -25,7 +25,8 @@ use crate::output::{note, say};
 const OPERATOR: &str = "root";
 /// The folder with a copy of each certificate that was ever issued, in a subfolder for each name.
 const ISSUED: &str = "issued";
-/// Each member's certificate names these too, for programs on its host.
+/// Extra hosts in each member's certificate, so that programs on its host can connect over
+/// loopback.
 const LOCAL_HOSTS: [&str; 2] = ["localhost", "127.0.0.1"];
 /// A certificate is renewed when the remaining time is less than its validity period divided by
 /// this number.

@@ -19,7 +19,8 @@ use crate::failure::{CtlResult, bail, failed};
 use crate::output::{note, say};
 use crate::tuning::{BUNDLE_CLOCK_SKEW_SECONDS, BUNDLE_POLL_INTERVAL, BUNDLE_REQUEST_TIMEOUT};
 
-/// The node of this host is asked on loopback, because it may not reach its own address behind NAT.
+/// The local node's URLs. They use loopback, because behind NAT a host may be unable to reach its
+/// own advertised address.
 const OWN_CLIENT_PORT: &str = "https://127.0.0.1:2379";
 const OWN_PEER_PORT: &str = "https://127.0.0.1:2380";
 
@@ -30,7 +31,7 @@ struct Survey {
     awaited: Vec<String>,
     /// Faults that will not resolve by themselves.
     faults: Vec<String>,
-    /// Findings that keep no member from serving.
+    /// Warnings about problems that do not prevent any member from serving.
     remarks: Vec<String>,
     /// The cluster that each host with data belongs to.
     clusters: Vec<(String, String)>,
@@ -87,7 +88,8 @@ fn is_starting() -> CtlResult<bool> {
     Ok(!systemctl("show --value --property=Job")?.trim().is_empty())
 }
 
-/// Fails if another host has a fault, because the cluster then has less redundancy than it seems.
+/// Reports that the local member is ready. Fails if another host has a fault, because the cluster
+/// then has less redundancy than it seems.
 async fn report_ready(place: &Place, own: &str, http: &HttpClient) -> CtlResult {
     let name = &place.name;
     let mut survey = Survey::of(place, http).await;
@@ -156,8 +158,8 @@ impl Survey {
         }
         match cluster_of(&reply) {
             Some(cluster) => self.clusters.push((url.to_owned(), cluster)),
-            // Report the other host's reason, because only that host can tell if this host's port
-            // is unreachable.
+            // Print the other host's reason for having no cluster yet. Only that host can tell
+            // whether this host's port is unreachable from outside.
             None => self.remarks.push(format!("{url} says: {}", reason(&reply))),
         }
         let clients = format!("{}:2379", url.trim_end_matches(":2380"));

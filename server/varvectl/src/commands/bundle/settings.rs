@@ -1,4 +1,5 @@
-//! The settings of a bundle: variables for the node, as systemd reads them.
+//! The settings of a bundle: environment variables for the node, in the file format that systemd
+//! reads.
 
 use std::path::Path;
 

@@ -103,7 +103,8 @@ impl Writers {
                         return;
                     }
                     sleep_until(due).await;
-                    // An odd factor spreads the numbers over the key space without repeats.
+                    // Multiplying by an odd constant scatters the sequence numbers over the key
+                    // space without collisions.
                     let spread = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
                     key[number_at..number_at + 8].copy_from_slice(&spread.to_be_bytes());
                     let request = PutRequest::new(&key, &value);

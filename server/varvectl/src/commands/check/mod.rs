@@ -192,7 +192,7 @@ async fn datascale(args: &DatascaleArgs, settings: &Settings) -> CtlResult {
     say!("PASS: Approximate system memory used : {mib:.2} MB.")
 }
 
-/// Fails if there are keys that the check would delete at its end.
+/// Fails if keys already exist under `prefix`, because the check's cleanup would delete them.
 async fn refuse_used_prefix(prefix: &str, settings: &Settings) -> CtlResult {
     let end = KeyRange::prefix_end(prefix.as_bytes());
     let mut request = RangeRequest::new(prefix.as_bytes(), &end);

@@ -1,10 +1,10 @@
 //! `make-mirror`: keeps the keys under a prefix equal in another cluster.
 //!
-//! The destination holds a marker with the source revision that it has reached. Every
-//! transaction that writes to the destination checks the marker, and most of them move it.
-//! So a mirror continues after an interruption, deletions included, and two mirrors with the
-//! same destination cannot set each other back. If the marker's revision has been compacted,
-//! [`differences`] compares both sides and the mirror writes only the keys that differ.
+//! The destination holds a marker with the source revision that it has reached. Every transaction
+//! that writes to the destination checks the marker, and most of them advance it. So a mirror
+//! resumes after an interruption without missing deletions, and two mirrors with the same
+//! destination cannot overwrite each other's newer data. If the marker's revision has been
+//! compacted, [`differences`] compares both sides and the mirror writes only the keys that differ.
 
 mod batch;
 mod differences;
@@ -139,7 +139,8 @@ pub(super) async fn run(args: &MirrorArgs, settings: &Settings) -> CtlResult {
         let Err(stop) = mirror.run(args).await;
         match stop {
             Stop::Output(failure) => return Err(failure),
-            // An error during the first startup suggests a mistake in the arguments.
+            // Do not retry an error during the first startup, because it suggests a mistake in the
+            // arguments.
             Stop::Client(error) if !mirror.has_started => return Err(error.into()),
             Stop::Refused(reason) => return Err(failed(reason)),
             Stop::Compacted => {
