@@ -7,8 +7,8 @@
 //!
 //! The node itself is [`RunningNode`]. If the running node finds
 //! damage in its own files, the program stops it and starts it again to heal. It does the same if
-//! the member was removed while it was down, and `--join` says that the node is wanted, or if
-//! other members show that it has lost its data directory.
+//! a node with `--join` finds that its member was removed while it was down, or if other members
+//! show that the node has lost its data directory.
 
 use std::ffi::OsString;
 use std::fmt::Display;
@@ -201,8 +201,8 @@ async fn serve(config: &Config) -> Result<Option<SignalKind>, NodeError> {
         config.engine.with_settings()
     );
     tracing::info!("{}", Called::kind());
-    // Installed before the start, which may wait for other members. Process 1 of a
-    // container ignores signals that it has no handler for.
+    // Install the signal handlers before starting the node, which may wait for other members.
+    // Process 1 of a container ignores signals that it has no handler for.
     let mut signals = Signals::new().map_err(failed)?;
     tokio::spawn(boxed(orphans::reap()));
     let waiting = tokio::spawn(boxed(async {
@@ -304,8 +304,9 @@ async fn serve_until(
             None
         }
         () = RunningNode::removed(handle.clone()) => {
-            // A removed member that has served since startup exits, as in etcd. With `--join`, one
-            // that was removed while it was down is needed again, so it rejoins.
+            // A removed member that has served since startup exits, as in etcd. With `--join`, a
+            // member that was removed while it was down rejoins, because its restart shows that it
+            // is needed again.
             if config.formation.is_set() && !announce.is_finished() {
                 found = Some(Finding::Removed);
             } else {

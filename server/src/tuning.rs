@@ -141,18 +141,20 @@ pub(crate) const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for fetching the member list from another member.
 pub(crate) const MEMBER_LIST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Timeout of a starting node's request to its own registered peer URL, if its flags still have
-/// that URL. It is short because the node contacts no other member meanwhile.
+/// Timeout of the request with which a starting node checks that it is reachable at its registered
+/// peer URL, if its flags advertise the same URL. It is short because the node contacts no other
+/// member meanwhile.
 pub(crate) const OWN_URL_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Interval at which a node calls its own peer URL again, until it reaches itself there.
 pub(crate) const OWN_URL_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a login waits for the first leader of an imported cluster to replace the key for tokens.
+/// How long a login waits for the first leader of an imported cluster to replace the token signing
+/// key.
 pub(crate) const TOKEN_KEY_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Time for which a request to retire (`varvectl member keep`) stays valid. A retired member that
-/// stops within this time removes itself from the cluster.
+/// Time for which a member stays *retired* after `varvectl member keep` has left it off the list of
+/// members to keep. A member that stops within this time removes itself from the cluster.
 pub(crate) const RETIREMENT_PERIOD: Duration = Duration::from_secs(600);
 
 /// How long a retired member tries to leave its cluster at shutdown. It fits into the termination
@@ -275,7 +277,7 @@ pub(crate) const HTTP_HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the gateway may take to connect to one endpoint.
 pub(crate) const GATEWAY_DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Interval between the kernel's probes of a silent client or member of the gateway.
+/// Interval between TCP keepalive probes on the gateway's connections to clients and members.
 pub(crate) const GATEWAY_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
 // Client memory and admission control.
@@ -331,8 +333,8 @@ pub(crate) const LOCK_LEADER_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval at which a stalled member cancels all its watches, so that their clients move to another member.
 pub(crate) const DISMISSAL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Interval at which a JSON request that is held at an out-of-service member checks whether the
-/// member's state has changed.
+/// Interval at which a member that cannot serve, and is holding back its error reply to an HTTP
+/// request, checks whether it has recovered or other members can serve.
 pub(crate) const ABSENCE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Shortest interval between two progress notifications of a watch, as in etcd.
@@ -376,8 +378,8 @@ pub(crate) const RECONNECT_BACKOFF_MAX: Duration = Duration::from_secs(1);
 pub(crate) const PROCESS_DOWN_BACKOFF_MAX: Duration = Duration::from_millis(100);
 
 /// Time after losing a peer connection during which each refused reconnect tells Raft that the peer is down.
-/// One report could be undone by a late message, and endless ones would be wrong if a firewall causes the
-/// refusals.
+/// The report is repeated because a late message from the peer could cancel it. The period is
+/// limited because the refusals may come from a firewall.
 pub(crate) const PROCESS_DOWN_NEWS_PERIOD: Duration = Duration::from_millis(500);
 
 /// Interval between liveness pings on a connection that carries Raft messages to another member.

@@ -84,7 +84,8 @@ pub(super) async fn send(
     request: Request<String>,
 ) -> hyper::Result<Response<Vec<u8>>> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    // The request is queued before the connection runs, so it receives even the earliest error.
+    // Queue the request before polling the connection, so that the response future receives even
+    // the connection's earliest error.
     let asked = sender.send_request(request);
     let read = async {
         let (head, body) = asked.await?.into_parts();

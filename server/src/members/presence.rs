@@ -1,20 +1,20 @@
 //! Tracks whether this node is the one that answers at its member's registered peer URLs.
 //!
 //! Invariants:
-//! - A node that may have a copy of another one's data directory connects to no member. It would replace the
-//!   connections of the original, and vote a second time.
+//! - A node that may run on a copy of another node's data directory connects to no member.
+//!   Otherwise it would replace the original node's connections, and vote a second time.
 //! - A node is not ready if the other members reach it only over connections that it has opened. A
 //!   rolling update would otherwise continue until no member can reach another.
 
 use parking_lot::Mutex;
 use tokio::sync::SetOnce;
 
-/// Why this node may not be the one that answers at its member's peer URLs.
+/// A reason to suspect that this node is not reachable at its member's registered peer URLs.
 #[derive(Debug, Clone)]
 pub(crate) struct Doubt {
     pub(crate) why: String,
-    /// Whether the doubt fails `/health` as well as `/readyz`. A proxy at the right URL may forward
-    /// only to a healthy node.
+    /// Whether `/health` fails as well as `/readyz`. It is false if the node is merely unreachable
+    /// at an unchanged URL, because a proxy there may forward only to healthy nodes.
     pub(crate) fails_health: bool,
 }
 

@@ -1,8 +1,8 @@
 //! The memory that a node spends on its clients (`--client-memory-mib`).
 //!
 //! Invariants:
-//! - A connection that holds more than `FREE_BYTES` between two polls has taken it from
-//!   the node's budget. It takes whole steps, so small requests never touch the budget.
+//! - A connection that holds more than `FREE_BYTES` between two polls has reserved that memory from
+//!   the node's budget, in multiples of `STEP_BYTES`. So small requests never touch the budget.
 //! - Replies to writes are built after the write is committed, when it is too late to
 //!   refuse them. So a write waits in a `PermitPool` until it has reserved memory for its reply. If its
 //!   reply would need more than the whole pool, it is refused before it is proposed.
@@ -124,7 +124,7 @@ impl ClientMemory {
         bytes <= FREE_BYTES || bytes + 2 * STEP_BYTES <= self.limit
     }
 
-    /// Returns whether most of the budget is used.
+    /// Returns whether more than half of the budget is used.
     pub fn is_scarce(&self) -> bool {
         self.used.load(Ordering::Relaxed) > self.limit / 2
     }

@@ -9,7 +9,8 @@ use varve_types::ApiError;
 
 use crate::tuning::PERMIT_TIMEOUT;
 
-/// A semaphore that never grants more than its size, so a large request cannot wait forever.
+/// A semaphore that caps each request at its total number of permits, so that an oversized request
+/// cannot wait forever.
 pub(crate) struct PermitPool {
     permits: Arc<Semaphore>,
     size: u32,

@@ -1,7 +1,8 @@
 //! Limits the open connections of a port.
 //!
-//! Invariant: connections that have not identified themselves never lock out a new one. At
-//! the limit, the oldest of them is closed instead.
+//! A connection is *unidentified* until it has sent a gRPC call or a frame of the binary protocol.
+//! Invariant: unidentified connections never lock out a new connection. At the limit, the oldest of
+//! them is closed instead.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use tokio::task::AbortHandle;
 use crate::telemetry::log_limit::LogLimit;
 use crate::tuning::WARNING_INTERVAL;
 
-/// Limit for connections to the peer port that have not identified themselves as a member's.
+/// Limit for connections to the peer port that have not completed the member handshake.
 pub const MAX_UNIDENTIFIED_PEERS: usize = 64;
 /// Limit for connections to the port for metrics and health checks.
 pub const MAX_METRICS_CLIENTS: usize = 32;
@@ -30,8 +31,9 @@ pub struct Admission {
 struct OpenConnections {
     count: usize,
     last_number: u64,
-    /// Abort handles of the connections that have not yet identified themselves, in order of arrival, so that
-    /// the oldest can be closed at the connection limit. `None` until the connection's task is spawned.
+    /// Abort handles of the connections that have sent no gRPC call or binary frame yet, in order
+    /// of arrival, so that the oldest can be closed at the connection limit. `None` until the
+    /// connection's task is spawned.
     unidentified: BTreeMap<u64, Option<AbortHandle>>,
 }
 
@@ -47,8 +49,9 @@ impl Admission {
     }
 
     /// Calls `spawn` to start the task of a new connection, which keeps the slot as long as the
-    /// connection is open. At the limit, closes the oldest unidentified connection. If there is
-    /// none, `spawn` is not called. Returns whether the port was below its limit.
+    /// connection is open. At the limit, closes the oldest connection that has sent no gRPC call or
+    /// binary frame. If there is none, `spawn` is not called. Returns whether the port was below
+    /// its limit.
     pub fn admit(self: &Arc<Self>, spawn: impl FnOnce(Slot) -> AbortHandle) -> bool {
         let mut open = self.open.lock();
         let has_room = open.count < self.limit;
@@ -101,7 +104,8 @@ pub struct Slot {
 }
 
 impl Slot {
-    /// Marks the connection as identified, so that it is never closed to make room for a new one.
+    /// Records that the client has sent a gRPC call or a frame of the binary protocol. From then
+    /// on, its connection is never closed to make room for a new one.
     pub fn identified(&mut self) {
         if !self.is_identified {
             self.is_identified = true;
@@ -150,7 +154,7 @@ mod tests {
         assert_eq!(ends.recv().await, Some("first"));
         assert!(!connect("fourth", true));
         assert_eq!(ends.recv().await, Some("second"));
-        // Only identified connections are left.
+        // All remaining connections are exempt from eviction, so a new one is refused.
         assert!(!connect("fifth", false));
         assert_eq!(admission.open.lock().count, 3);
     }

@@ -21,7 +21,8 @@ use crate::tuning::ACCEPT_RETRY_INTERVAL;
 /// Connections that may wait to be accepted.
 const BACKLOG: i32 = 1024;
 
-/// A listening socket that belongs to no runtime. Dropping it removes its file.
+/// A listening socket that is not registered with an async runtime. Dropping a Unix socket removes
+/// its file.
 pub(crate) struct BoundSocket {
     socket: Socket,
     /// The path and inode of a Unix socket.
@@ -48,7 +49,8 @@ impl BoundSocket {
         Ok(Arc::new(Self { socket, file: None }))
     }
 
-    /// Listens on a file, even if an earlier process has left its socket there.
+    /// Listens on a Unix socket at `path`, even if an earlier process has left its socket file
+    /// there.
     pub(crate) fn unix(path: &Path) -> io::Result<Arc<Self>> {
         remove_stale(path)?;
         let socket = new_socket(Domain::UNIX)?;

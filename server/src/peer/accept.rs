@@ -129,7 +129,8 @@ impl PeerPort {
         self.serve_member(stream, greeting, Some(slot)).await
     }
 
-    /// Serves a connection after its first frame. Holds `slot` until the member is identified.
+    /// Serves a connection after its first frame. Holds `slot` until the member handshake is
+    /// complete.
     pub(super) async fn serve_member(
         self: &Arc<Self>,
         mut stream: Stream,
@@ -149,8 +150,8 @@ impl PeerPort {
                 return Err(error);
             }
         };
-        // A connection without a slot is a reverse connection that this node has opened for the
-        // member.
+        // An incoming connection confirms that this node is reachable at its peer URL. A connection
+        // without a slot does not, because it is a reverse connection that this node has opened.
         if slot.is_some() {
             self.shared.presence.settle();
         }
@@ -309,7 +310,8 @@ fn share(whole: &Bytes, part: &[u8]) -> Bytes {
     whole.slice_ref(part)
 }
 
-/// Sends the reason before the connection is closed. The other side may not read it.
+/// Sends the peer the reason for a refusal before the connection is closed. The peer might not read
+/// it.
 async fn refuse(stream: &mut Stream, error: &PeerError) {
     if let PeerError::Io(error) = error
         && error.kind() == io::ErrorKind::UnexpectedEof
@@ -321,8 +323,8 @@ async fn refuse(stream: &mut Stream, error: &PeerError) {
     let _ = timeout(PEER_TIMEOUT, async {
         stream.write_all(&out).await?;
         stream.shutdown().await?;
-        // Closing a socket with unread input resets the connection, and the reason would
-        // be lost.
+        // Drain the input, because closing a socket with unread input resets the connection, and
+        // the peer would lose the reason.
         let mut rest = [0; 4096];
         let mut thrown = 0;
         while thrown < 1 << 20 {

@@ -23,8 +23,8 @@ const OPCODE_AT: usize = 3;
 pub(super) struct FramePacker {
     packer: Packer,
     out: Vec<u8>,
-    /// The time until which compression has used up its share of CPU time, or `None` if it has no
-    /// limit.
+    /// The state of the CPU time limit: compression has spent its allowance up to this instant.
+    /// `None` if there is no limit.
     spent_until: Option<Instant>,
 }
 
@@ -53,8 +53,8 @@ impl FramePacker {
         self.out.push(frame[OPCODE_AT]);
         let is_packed = self.packer.pack(body, &mut self.out);
         if let Some(until) = &mut self.spent_until {
-            // Cap the cost, so that a pause of the whole process does not disable compression for
-            // minutes.
+            // Cap the time that one frame is charged, so that a pause of the whole process does not
+            // disable compression for minutes.
             let spent = (started.elapsed() * LINK_PACKING_DIVISOR).min(LINK_PACKING_BURST);
             *until = started.max(*until) + spent;
         }

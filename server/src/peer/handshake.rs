@@ -33,7 +33,7 @@ const READ_BYTES: usize = 64 << 10;
 const COPIED_FRAME_BYTES: usize = 1 << 20;
 /// Bytes that a reader decompresses before it lets the other tasks of its thread run.
 const UNPACKED_BYTES_PER_TURN: usize = 1 << 20;
-/// Maximum size in bytes of a peer's handshake message. A peer that has not identified itself cannot make
+/// Maximum size in bytes of a peer's handshake message. Before its handshake, a peer cannot make
 /// this node buffer more.
 const HELLO_LIMIT: usize = 4 << 10;
 /// Compile-time check that a member's peer URLs always fit into its handshake message.
@@ -316,7 +316,7 @@ async fn check_release(
 ) -> Result<ClusterVersion, PeerError> {
     let follows = match ClusterVersion::of_tag(&hello.server_version) {
         Some(follows) => follows,
-        // Releases for the first two cluster versions send the same hello.
+        // The hello does not distinguish cluster versions 1 and 2, so ask the member over HTTP.
         None => {
             shared.check_follows(ClusterVersion::SECOND)?;
             let answer = peer_client::features(&shared.dialer, &shared.urls_of(hello.from)).await;
@@ -395,7 +395,7 @@ pub(super) async fn welcome(
 }
 
 /// Accepts members of the cluster. Also accepts a limited number of unknown members,
-/// because this one may not have applied their addition yet.
+/// because the local member may not have applied their addition yet.
 async fn check_member(
     shared: &TransportState,
     hello: &PeerHello,

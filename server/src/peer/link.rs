@@ -97,7 +97,7 @@ impl PeerLink {
         self.wake.notify_one();
     }
 
-    /// Empties the queue, and returns what it held. A closed link stays closed.
+    /// Empties the queue, and returns its contents. A closed link stays closed.
     fn take_queued(&self) -> Queue {
         let mut queue = self.lock();
         let queued = std::mem::take(&mut *queue);
@@ -236,8 +236,8 @@ impl PeerLink {
                 add(&self.peer.sent_bytes, frame.len() as u64);
                 add(&shared.metrics.peer_sent_frames, 1);
                 shared.metrics.peer_times.note(to, Some(started.elapsed()));
-                // A short compressed frame never fills the socket, so writing it does not yield to
-                // the replica.
+                // Yield to the Raft replica explicitly. A frame that compresses well never fills
+                // the socket buffer, so its write does not yield.
                 if frame.len() < out.len() && out.len() >= FRAME_BYTES {
                     tokio::task::yield_now().await;
                 }
@@ -257,7 +257,8 @@ impl PeerLink {
     }
 }
 
-/// Logs a warning if etcd runs at a member's peer URL. etcd does not answer a hello.
+/// Logs a warning if etcd runs at a member's peer URL. That explains a failed handshake, because
+/// etcd does not answer Varve's hello.
 async fn warn_of_etcd(shared: Arc<TransportState>, to: u64) {
     for (url, answer) in peer_client::survey(&shared.dialer, shared.urls_of(to)).await {
         if let Err(error @ AskError::Etcd) = answer {
@@ -353,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn a_jittered_backoff_is_between_half_and_all_of_the_backoff() {
+    fn jitter_shortens_a_backoff_by_at_most_half() {
         for salt in 0..100 {
             let delay = jittered(RECONNECT_BACKOFF_MAX, salt);
             assert!(delay <= RECONNECT_BACKOFF_MAX && delay >= RECONNECT_BACKOFF_MAX / 2);

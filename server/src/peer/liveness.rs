@@ -82,7 +82,8 @@ impl Pings {
         let mut reader = FrameReader::new(input);
         let mut ticks = ping_ticks();
         let mut silent_ticks = 0;
-        // The first tick that is counted is the one at which the ping was sent.
+        // The comparison is `<=`, because `silent_ticks` includes the tick at which the ping was
+        // sent.
         while silent_ticks * PEER_PING_INTERVAL <= timeout {
             let frame = tokio::select! {
                 biased;

@@ -3,7 +3,8 @@
 //! Each member opens one connection to every other member for its messages, and one for
 //! each snapshot that it sends. So messages do not wait behind a snapshot, and messages
 //! to one member keep their order. Each member also *offers* an idle connection to every other one,
-//! which takes it if it cannot open its own. So it is enough that one of two members reaches the other.
+//! which uses this *reverse connection* if it cannot open its own. So it is enough that one of two
+//! members reaches the other.
 //!
 //! Invariants:
 //! - Messages to a member arrive in order or not at all. Unsent messages of a broken
@@ -14,7 +15,7 @@
 //! - With certificates, a connection carries messages only for the member whose peer URLs the
 //!   other side's certificate names.
 //! - Once this member has applied a rise of the cluster version, it exchanges no more messages with
-//!   a member that cannot follow.
+//!   a member that does not support that version.
 
 mod accept;
 mod compression;

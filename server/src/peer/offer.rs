@@ -1,9 +1,9 @@
 //! Opens a reverse connection to each other member, in case that member cannot connect to this
 //! node.
 //!
-//! A restarted pod, for example, is in DNS only once it is ready. The other member begins on an
-//! offered connection with its hello, as on one that it has opened. This node then offers the next
-//! connection.
+//! A restarted pod, for example, is in DNS only once it is ready. To use an offered connection, the
+//! other member sends its hello, as if it had opened the connection itself. This node then offers
+//! the next connection.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -108,8 +108,8 @@ async fn run(mut core: CoreTask, wake: Arc<Notify>) {
 }
 
 /// Polls the queue and the thread's sockets at least once, and for up to `spin`. Returns whether
-/// the core has work. Yields to other threads meanwhile, so under load the core's next turn has
-/// more inputs.
+/// the core has work. Yields the CPU to other threads meanwhile, so that under load the core's next
+/// iteration handles a larger batch of inputs.
 async fn poll(core: &mut CoreTask, spin: Duration) -> bool {
     let started = Instant::now();
     let mut last = started;

@@ -41,7 +41,7 @@ pub(super) fn is_short_scan(view: &View, range: KeyRange<'_>) -> bool {
     // key is exempt, because most lock queues hold only the key that was just written.
     let mut is_short = !view.may_wait(None) || view.count(range, 0).is_ok_and(|keys| keys <= 1);
     if is_short {
-        // The scan itself reports any error.
+        // This trial scan ignores errors, because the caller's own scan reports them.
         let _ = view.scan(range, 0, Direction::Forward, &mut |kv| {
             keys += 1;
             bytes += kv.key.len() + kv.value.len();

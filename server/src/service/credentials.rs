@@ -1,15 +1,17 @@
 //! Resolves a request's credentials to a user.
 //!
-//! Invariant: a credential is checked against users and roles at least as new as the state that it names.
+//! Invariant: a credential is checked against users and roles at least as new as the state that it
+//! refers to.
 //!
-//! | credential | names | so a member |
+//! | credential | refers to | so a member |
 //! |---|---|---|
 //! | a token | the revision of its login | catches up if it is behind that revision |
 //! | a password | the present | catches up first, unless the check is [local](PasswordCheck::Local) |
-//! | a certificate | no state | goes by the one that it has |
+//! | a certificate | no state | uses its local state |
 //!
-//! The result is a [`Caller`]. [`Auth::identify`] checks that again in each later state: for each entry of
-//! the log, for each view that a read gets, and in each stream after a change.
+//! The result is a [`Caller`]. [`Auth::identify`] revalidates the caller in each later state: for
+//! each entry of the log, for each view that a read gets, and in each stream after users or roles
+//! change.
 
 use std::sync::Arc;
 
@@ -181,8 +183,8 @@ impl Service {
     }
 
     /// Returns whether the leader is about to replace a weak token signing key, as after an import.
-    /// The replacement needs cluster version 5. A cluster without a quota may still reach it,
-    /// because a new cluster sets its version before its quota.
+    /// The replacement needs cluster version 5. A cluster that has no quota yet may be about to
+    /// reach that version, because a new cluster sets its version first and its quota afterwards.
     fn is_new_key_due(&self) -> bool {
         let members = self.node.members();
         self.node.auth().has_weak_key()
@@ -218,8 +220,8 @@ impl Service {
         let open = || tokens.open(self.token_scope(&self.node.auth(), true), token);
         let has_ended = || matches!(open(), Err(TokenRefusal::Ended(_)));
         if has_ended() {
-            // Another member may have seen the token more recently, or may have issued it with a
-            // clock that is behind.
+            // The token seems expired, so ask the other members. One of them may have seen it in
+            // use more recently, or may have issued it with a clock that is behind.
             self.learn_uses(|| !has_ended()).await;
         }
         Ok(open().map_err(|refusal| tokens.refuse(refusal))?)

@@ -1,7 +1,8 @@
-//! The position of a watch in the events of its keys. Every frontend reads its events through one.
+//! The position of a watch in the events of its keys. Every frontend reads its events through such
+//! a cursor.
 //!
-//! No events are queued: one that cannot be sent now is read later, from the hub's ring or the store.
-//! This also holds within a revision, however many events it has.
+//! No events are queued: an event that cannot be sent at once is read later, from the watch hub's
+//! ring buffer or the store. This also holds within a revision, however many events it has.
 //!
 //! Invariant: the reader has every event up to [`WatchCursor::revision`]. The header of a message
 //! with events has no later revision, because clients resume after it.
@@ -91,8 +92,9 @@ impl WatchCursor {
         self.next.main - 1
     }
 
-    /// Returns the revision up to which all events have been read, including the revisions that the hub has
-    /// found empty since. Returns `None` unless the watch has settled.
+    /// Returns the revision up to which all events have been read, including later revisions in
+    /// which the hub has found no events for this watch. Returns `None` unless the watch is caught
+    /// up and idle.
     pub(crate) fn settled_revision(&self) -> Option<i64> {
         Some(self.client.hub.done_below(self.hub_key)? - 1)
     }

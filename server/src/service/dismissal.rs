@@ -9,10 +9,11 @@
 //! | HTTP | closes the connection, or stays silent, in place of an error |
 //! | binary | answers with an error after which Varve's clients ask the next member |
 //!
-//! A stalled or isolated member cancels its watches, which would stay silent. It does so again each
-//! second, instead of refusing new ones: clients that know no other member come back at once. It
-//! cannot know whether the others go on, because a firewall refuses connections as a dead process
-//! does. A member that stops or was removed cancels its watches too.
+//! A stalled or isolated member cancels its watches, which would stay silent. It repeats that every
+//! second instead of refusing new watches, because clients that know no other member come back at
+//! once. The member cannot know whether the other members still serve, because a firewall refuses
+//! connections just as a dead process does. A member that stops or was removed cancels its watches
+//! too.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -205,7 +205,7 @@ impl Gate {
     }
 
     /// Admits a write and adds it to the batch of its connection, if that needs no waiting. Otherwise
-    /// returns `None`, and the request can begin again at another gate.
+    /// returns `None`, and the caller can retry the request with a new `Gate`.
     pub(crate) fn write_at_once(
         &self,
         request: &Request<'_>,

@@ -2,9 +2,9 @@
 //!
 //! Invariants:
 //! - Each proposal of a client begins with a command that says who sent it, and every member checks
-//!   the rest when it applies them.
-//! - This member may lag behind the one that changed permissions. So a refusal counts only after a
-//!   linearizable read.
+//!   that client's permissions when it applies the remaining commands.
+//! - This member may lag behind the one that changed permissions. So permission is denied only
+//!   after a linearizable read and a second check.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -164,8 +164,8 @@ impl Guarded {
         self.node.enabled_auth()
     }
 
-    /// Checks whether the client may do something in the state of `view`. `auth` comes from
-    /// [`Guarded::auth`], after the view.
+    /// Checks whether the client may do something in the state of `view`. The caller must get
+    /// `auth` from [`Guarded::auth`] after taking the view.
     pub(crate) fn check(
         &self,
         auth: Option<&Auth>,

@@ -37,8 +37,8 @@ impl Service {
     /// Renews leases in one round trip between the members. No renewed lease has expired or been
     /// revoked at the revision of the reply.
     pub(crate) async fn renew(&self, ids: &[i64]) -> Answer<Vec<LeaseKeepAliveResponse>> {
-        // The header is taken before the request. The leader answers once it has applied everything
-        // that is committed by now, so its answer covers the header's revision.
+        // Build the reply's header before asking the leader. The leader answers once it has applied
+        // everything that is committed by now, so its answer covers the header's revision.
         let header = self.own_header();
         let times = ask(|responder| self.node.leases(ids.to_vec(), true, responder)).await?;
         self.metrics.count_renewed(&times);
@@ -49,7 +49,7 @@ impl Service {
     }
 
     /// Returns a responder that passes replies on to `responder` once the last key of each revoked
-    /// lease is gone. `revoked` has the position and the lease of each revocation among them.
+    /// lease is gone. `revoked` has the index in the replies and the lease id of each revocation.
     pub(super) fn after_revocations(
         self: &Arc<Self>,
         revoked: Vec<(usize, i64)>,

@@ -27,8 +27,9 @@ impl Service {
     }
 
     /// Returns whether [`Service::confirm_rights`] must precede the permission check of this
-    /// request. A membership change is not checked again when it is applied. Status and member list
-    /// requests are exempt, because operators and clients use them to find a leader.
+    /// request. It must for a membership change, which is not checked again when it is applied, and
+    /// for other requests until this member is ready. Status and member list requests are exempt,
+    /// because operators and clients use them to find a leader.
     pub(crate) fn must_confirm(&self, request: &Request<'_>) -> bool {
         match request.opcode() {
             opcode::MEMBER_ADD..=opcode::MOVE_LEADER => true,

@@ -72,7 +72,8 @@ impl Guarded {
     }
 
     /// Answers a request that may scan many keys in one step. It waits for one of the node's permits for
-    /// such reads, and holds no view meanwhile. Then the worker's other tasks move to another thread.
+    /// such reads, and holds no view meanwhile. The read blocks its thread, so that thread's other
+    /// tasks move to another one.
     pub(super) async fn read_long<T>(
         &self,
         request: &Request<'_>,
@@ -121,7 +122,7 @@ impl Guarded {
     }
 
     /// Passes the next keys of a range to `write`, which returns the size of the reply chunk so
-    /// far. Returns `None` if there are more.
+    /// far. Returns `None` if more keys remain.
     ///
     /// The first chunk is read from `first`. No view is held between two chunks, so a client that
     /// stops reading keeps no old pages in use. Later chunks read the same revision in the newest

@@ -1,9 +1,9 @@
 //! Snapshots for clients, in Varve's format and in etcd's.
 //!
-//! A snapshot holds a view, whose pages cannot be reused, or a file. A client may take any time to
-//! read it, as long as that harms no other work. Otherwise a *slow* client does not get the rest:
-//! one that reads nothing for `--slow-snapshot-timeout`, or less than [`MIN_BYTES_PER_SECOND`] on
-//! average.
+//! While it is sent, a snapshot holds either a temporary file or a view, whose pages cannot be
+//! reused. A client may take any time to read it, as long as that harms no other work. Otherwise
+//! the transfer to a *slow* client is aborted. A client is slow if it reads nothing for
+//! `--slow-snapshot-timeout`, or less than [`MIN_BYTES_PER_SECOND`] on average.
 
 use std::io::Read;
 use std::pin::pin;
@@ -127,8 +127,8 @@ impl Guarded {
         let mut sent = 0;
         let max_pause = self.slow_snapshot_timeout;
         loop {
-            // Reading a chunk may block on the disk, and reading the last chunk may count all
-            // entries.
+            // Each chunk takes a permit for an expensive read: it may block on the disk, and the
+            // last chunk may count all entries.
             let permit = self.memory.long_reads.wait(1).await;
             self.check_now(&|check| check(Need::Root))?;
             let (bytes, left) = block_in_place(|| next(sent))?;

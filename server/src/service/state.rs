@@ -88,7 +88,8 @@ impl Service {
         }
     }
 
-    /// Returns the header of a reply that shows no particular state.
+    /// Returns a header with this member's current revision, for a reply that is not based on a
+    /// particular revision.
     pub(crate) fn own_header(&self) -> ResponseHeader {
         self.header(self.node.view().revision(), self.term())
     }
@@ -102,8 +103,8 @@ impl Service {
     /// promoted to voter.
     pub fn healing(&self) -> Option<u64> {
         let known = self.node.members();
-        // The membership counts only once an entry is applied. Before the first snapshot arrives,
-        // it is the one that other members have reported.
+        // Trust the membership only once an entry is applied. Until the first snapshot arrives,
+        // this node only has the membership that other members have reported.
         let votes = known
             .get(self.identity.member_id)
             .is_some_and(|own| !own.is_learner && self.node.status().applied_index > 0);

@@ -12,8 +12,9 @@ use crate::members::peer_client;
 use crate::tuning::{TOKEN_QUERY_INTERVAL_MIN, TOKEN_SHARE_INTERVAL_MIN};
 
 impl Service {
-    /// Asks the other members which tokens are in use there, until `is_enough` returns true. A poll
-    /// that began before this call may have missed a new token, so it does not count.
+    /// Asks the other members which tokens are in use there, until `is_enough` returns true.
+    /// Concurrent callers share a poll only if it began after their call, because an earlier poll
+    /// may have missed a new token.
     pub(super) async fn learn_uses(&self, is_enough: impl Fn() -> bool) {
         let uses = &self.login.tokens.uses;
         let called = Instant::now();

@@ -315,7 +315,8 @@ impl Service {
             return Err(ApiError::RequestTooLarge.into());
         }
         validate(command, &self.limits.store).map_err(|error| match error {
-            // Key lengths are the only sizes that this check looks at.
+            // `validate` checks no size except key lengths, so this error means that a key is too
+            // long.
             ApiError::RequestTooLarge => too_long("key", MAX_LONG_KEY_BYTES),
             error => error.into(),
         })?;
@@ -363,15 +364,16 @@ impl Service {
     }
 
     /// Returns the largest possible size of the reply to a command. Refuses the command if this
-    /// member has no memory to build the reply. The other members may have more, so this must
-    /// happen before the command is proposed.
+    /// member has no memory to build the reply. The check must precede the proposal, because other
+    /// members may have more memory and would execute the command.
     pub(crate) fn check_reply(
         &self,
         command: &Command<'_>,
         view: impl FnOnce() -> Arc<View>,
     ) -> Result<usize, WireError> {
         // No stored value is longer than a request. Reserving memory for the longest possible value
-        // would leave none for other writes, so such values count only if they exist.
+        // would leave none for other writes, so values above the usual size are counted only if the
+        // store holds them.
         let usual = self.limits.request_bytes.min(USUAL_VALUE_BYTES);
         let most = reply_bytes(command, usual);
         let limit = self.memory.reply_bytes;
@@ -498,9 +500,9 @@ impl Guarded {
         }
     }
 
-    /// Waits until the required cluster version is reached, until large deletions will delay no
-    /// other write here, and until memory for the replies is available. The other members prepare
-    /// at the same time.
+    /// Waits until the required cluster version is reached, until this member has pre-read the keys
+    /// of large deletions so that they delay no other write, and until memory for the replies is
+    /// available. The other members pre-read those keys at the same time.
     async fn prepare(
         &self,
         steps: ExtraSteps,

@@ -149,7 +149,7 @@ impl Site {
 
     /// Runs a command once all programs are ready, and returns its output.
     ///
-    /// Commands that start or stop etcd do only that.
+    /// Commands that start or stop etcd do not wait for that, and return no output.
     pub(crate) fn run(&mut self, machine: usize, command: &str, with_errors: bool) -> String {
         let here = &mut self.machines[machine];
         match command {

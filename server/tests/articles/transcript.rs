@@ -71,14 +71,15 @@ pub(crate) fn follow(file: &str) {
         let command = fill(&(site.translate(step.machine, command) + literal), &words);
         let expected = fill(&site.translate(step.machine, &step.output), &words);
         let has_more = expected.lines().any(|line| line == "...");
-        // Members on other machines may not be ready yet.
+        // These commands are retried, because members on other machines may not be ready yet.
         let is_repeated = ["member list", "cluster-health"]
             .iter()
             .any(|asks| command.contains(asks));
         let deadline = Instant::now() + PATIENCE;
         loop {
             let printed = site.run(step.machine, &command, has_more);
-            // The leader has not heard from all members yet. Such a refusal changes nothing.
+            // This error means that the leader has not heard from all members yet. The command had
+            // no effect, so it can be retried.
             let is_early = printed.contains("etcdserver: unhealthy cluster");
             let mut found = words.clone();
             match compare(&expected, &printed, &mut found) {

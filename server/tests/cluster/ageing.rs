@@ -76,8 +76,8 @@ async fn a_lease_expires_while_three_members_are_killed_in_turn() {
     assert!(asked.elapsed() >= TTL);
 }
 
-/// A member cannot know whether its directory is a copy that was made before the lease was last
-/// renewed.
+/// The saved remaining time is not trusted, because the data directory might be a copy from before
+/// the lease's last renewal.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn a_restart_of_the_only_member_resets_a_lease_to_its_full_ttl() {
@@ -105,7 +105,8 @@ async fn a_follower_gets_a_snapshot_instead_of_a_damaged_entry() {
     cluster.members[behind].signal("TERM");
     let client = cluster.members[leader].client();
     put(&client, "early", MARK).await.unwrap();
-    // With this much log data, startup reads only the log's summary.
+    // Write so much log data that startup reads only the log's summary, and misses the damaged
+    // entry.
     let value = vec![1; 1 << 19];
     let later = PutRequest::new(b"later", &value);
     for _ in 0..24 {

@@ -142,7 +142,8 @@ async fn the_queries_of_dashboards_and_alert_rules_find_their_metrics() {
             prometheus.ask(&query) == ["3"]
         });
     };
-    // Rates need values from before and after the work.
+    // Wait for a first scrape, because rate queries need samples from before and after the
+    // workload.
     scraped(1);
     for round in 1..=2 {
         work(&cluster, round).await;

@@ -84,8 +84,8 @@ async fn a_learner_does_not_count_as_isolated_when_leadership_moves() {
         .unwrap();
     cluster.spawn(3);
     wait_for_version(&cluster.members, ClusterVersion::NEWEST.0);
-    // In each of these seconds, the followers report their connectivity. They never hear from a
-    // learner.
+    // Wait a second before each transfer, so that the followers report which members they hear
+    // from. They never hear from a learner.
     for _ in 0..2 {
         sleep(Duration::from_secs(1)).await;
         let leader = cluster.leader().await;

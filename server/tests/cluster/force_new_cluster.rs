@@ -154,7 +154,8 @@ async fn old_members_keep_their_data_and_refuse_writes_while_the_forced_cluster_
     assert_nothing_lost(&cluster, &written).await;
 }
 
-/// Runbooks do not stop the remaining members, and they test a backup while the cluster is running.
+/// Covers two practices from runbooks: testing a backup while the original cluster runs, and
+/// forcing a new cluster without stopping the remaining members.
 #[tokio::test(flavor = "multi_thread")]
 async fn force_new_cluster_works_on_a_copied_data_directory_and_after_quorum_loss() {
     let mut cluster = Cluster::start(3, &[]);

@@ -201,8 +201,9 @@ async fn two_damaged_members_heal_one_after_the_other() {
     assert_eq!(damaged.map(|index| set_aside(&cluster, index)), [1, 1]);
 }
 
-/// A member heals, and the leader finds its own damage while it sends its store. Then the
-/// healthy member leads and sends its store, and the former leader heals too.
+/// While the leader sends a snapshot to a healing member, it finds damage in its own store. The
+/// third, healthy member then becomes leader and sends the snapshot, and the former leader heals
+/// too.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn a_damaged_leader_lets_a_healthy_member_lead() {
@@ -245,8 +246,8 @@ async fn a_damaged_leader_lets_a_healthy_member_lead() {
     assert_three_started_voters(&cluster);
 }
 
-/// With two of three members damaged, the third one cannot know what was committed, so
-/// nothing is decided. When one of the logs is restored, all data is there.
+/// With two of three members damaged, the third one cannot know what was committed, so no member is
+/// replaced. Once one of the logs is restored, the cluster recovers all data.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn two_damaged_members_of_three_wait_instead_of_healing() {
@@ -331,7 +332,7 @@ async fn two_damaged_members_of_three_wait_instead_of_healing() {
 }
 
 /// In a cluster of two, the healthy member has no quorum, and an operator has to decide.
-/// The damaged member's messages are enough to recover everything.
+/// The advice in the damaged member's messages is enough to recover all data.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_member_of_a_two_member_cluster_tells_the_operator_what_to_do() {
     let mut cluster = Cluster::start(2, &[]);
@@ -483,8 +484,8 @@ fn ask_to_replace(port: u16, body: &str) -> (String, String) {
     (head.lines().next().unwrap().to_owned(), body.to_owned())
 }
 
-/// A member is replaced only by itself: not with wrong ids, names or URLs, and not while
-/// it runs.
+/// A request to replace a member is refused if it has wrong ids, names or URLs, or if that member
+/// is still running.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replacement_request_is_accepted_only_from_the_damaged_member() {
     let mut cluster = Cluster::start(3, &[]);

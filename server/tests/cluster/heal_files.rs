@@ -22,8 +22,9 @@ struct Damaged {
 }
 
 impl Damaged {
-    /// Writes to three members and then to two, and stops all with the signal `stop`. Then `what`
-    /// damages the data directory of a member that has writes which the third member lacks.
+    /// Writes keys with three members running and then with two, and stops all with the signal
+    /// `stop`. Then `what` damages the data directory of a member that has writes which the third
+    /// member lacks.
     async fn by(what: impl FnOnce(&Path), stop: &str) -> Self {
         Self::in_cluster(Cluster::start(3, &[]), what, stop).await
     }
@@ -70,8 +71,8 @@ impl Damaged {
         self
     }
 
-    /// Starts all other members with their usual flags. All data is there, and three
-    /// members vote.
+    /// Starts all other members with their usual flags. Checks that no data is lost, and that the
+    /// cluster has three voters.
     async fn heals(mut self, what: &str) {
         let cluster = &mut self.cluster;
         let index = self.index;
@@ -130,8 +131,8 @@ async fn a_member_that_lost_a_middle_log_segment_heals() {
     damaged.names_it_alone(what).heals(what).await;
 }
 
-/// The member must not vote before it knows that it has run before, although the other
-/// members are starting too.
+/// The wiped member must learn from its peers that it has run before, and must not vote until then,
+/// even though the peers are starting at the same time.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_lost_its_data_directory_heals() {
     let lose = |data: &Path| fs::remove_dir_all(data).unwrap();

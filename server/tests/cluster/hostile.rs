@@ -1,5 +1,5 @@
-//! Tests with senders that are not members, and with hostile clients. They need no secret, because
-//! the ids are public.
+//! Tests with senders that are not members, and with hostile clients. These senders need no secret,
+//! because cluster and member ids are public.
 
 use std::io::Write;
 use std::net::TcpStream;

@@ -42,7 +42,7 @@ fn import(cluster: &Cluster, flags: &[String]) -> Result<(), String> {
 }
 
 #[tokio::test]
-async fn imports_do_not_split_a_cluster_into_one_cluster_per_host() {
+async fn importing_a_snapshot_on_each_host_does_not_create_separate_clusters() {
     let mut cluster = exported(&[], &[]).await;
     let [data_dir, ..] = cluster.identity(0);
     let said = import(&cluster, &[data_dir]).unwrap_err();
@@ -62,7 +62,7 @@ async fn imports_do_not_split_a_cluster_into_one_cluster_per_host() {
     import(&cluster, &flags).unwrap();
     cluster.spawn(0);
     cluster.wait_healthy();
-    // Start the node again, as a service manager would.
+    // The third node is started twice, because a service manager would restart it after it exits.
     let other = "runs another cluster";
     for (index, why) in [(1, "was restored"), (2, other), (2, other)] {
         cluster.spawn(index);

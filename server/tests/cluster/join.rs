@@ -295,7 +295,8 @@ fn count_formed(cluster: &Cluster) -> usize {
         .sum()
 }
 
-/// All start at once, and then one after the other while DNS learns of them.
+/// In the first round, all nodes start at once. In the second, they start one after the other, and
+/// DNS lists each once it has started.
 #[tokio::test(flavor = "multi_thread")]
 async fn new_nodes_form_one_cluster_in_any_order() {
     for order in [[2, 1, 0], [1, 2, 0]] {
@@ -385,8 +386,8 @@ async fn nodes_with_certificates_find_each_other() {
     assert_eq!(count_formed(&cluster), 1);
 }
 
-/// A program that reaches the peer port cannot add members that are not listed, or that do not ask
-/// for it.
+/// A program that reaches the peer port cannot add a node that DNS does not list, or that is not
+/// trying to join.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_join_request_is_rejected_unless_dns_lists_the_url_and_a_new_node_answers_there() {
     let dns = NameServer::start(&[1]);

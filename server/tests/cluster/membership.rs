@@ -33,7 +33,7 @@ fn serving(cluster: &Cluster) -> Vec<String> {
     running.map(common::Member::endpoint).collect()
 }
 
-/// Returns the cluster's entry of a member, found by its peer URL.
+/// Returns a member's entry in the member list, found by its peer URL.
 async fn known(cluster: &Cluster, index: usize) -> Member {
     let list = client(&serving(cluster)).member_list(true).await.unwrap();
     let url = cluster.members[index].peer_url();

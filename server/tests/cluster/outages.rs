@@ -44,7 +44,8 @@ async fn next_event(watch: &mut Watch) -> i64 {
     }
 }
 
-/// Returns the lines of a watch over JSON, from the one after `created` to its end.
+/// Returns the remaining lines of a JSON watch, after its `created` message, until the stream is
+/// closed.
 fn rest_of(mut watch: Answer) -> Vec<String> {
     std::iter::from_fn(|| watch.chunk()).collect()
 }
@@ -136,7 +137,7 @@ async fn a_stopping_member_reports_progress_to_its_watches() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_write_goes_to_the_next_leader_after_its_caller_has_left() {
+async fn a_write_is_not_resent_to_a_new_leader_after_its_client_has_given_up() {
     let mut network = Network::start(&["--election-timeout=3000"]).await;
     let [follower, _] = network.followers;
     let member = network.member(follower);
@@ -264,7 +265,7 @@ async fn a_follower_catches_up_over_a_slow_link_without_an_election() {
     let changes = term();
     network.spawn(far);
     let member = network.member(far);
-    // Each step has its own timeout.
+    // Wait for one revision at a time, so that each gets a full timeout.
     for revision in 2..=VALUES + 1 {
         member.wait_for_metric("etcd_debugging_mvcc_current_revision", revision as f64..);
     }

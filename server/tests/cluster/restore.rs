@@ -77,7 +77,7 @@ async fn a_restored_cluster_refuses_members_of_the_former_cluster() {
             cluster.members[index].log().contains(SAYS_WHAT_TO_DO)
         });
     }
-    // A member without data cannot know which of the two clusters is meant.
+    // A member without data cannot know whether to join the restored cluster or the former one.
     cluster.spawn(1);
     wait_until("it asks the operator", || {
         let (_, reason) = cluster.members[1].get("/health");
@@ -116,7 +116,7 @@ async fn a_restored_cluster_refuses_members_of_the_former_cluster() {
     cluster.assert_same_state().await;
 }
 
-/// Both restores produce the same ids.
+/// Both restores use the same snapshot and flags, so ids alone cannot tell the two clusters apart.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn a_twice_restored_cluster_rejects_members_of_the_first_restore() {

@@ -90,7 +90,7 @@ async fn a_member_with_unconfirmed_permissions_refuses_reads() {
     assert!(as_nobody.1.contains("user name is empty"), "{as_nobody:?}");
     let as_root = format!("--user=root:pw {}", LOCAL[0]);
     assert_eq!(run(&cluster, 0, &as_root).0, "k\nsecret\n");
-    // The member keeps answering with the permissions that it knows.
+    // Without a quorum, the member keeps enforcing the permissions that it knows.
     cluster.members[1].kill();
     cluster.members[2].kill();
     let as_nobody = run(&cluster, 0, LOCAL[0]);

@@ -74,7 +74,8 @@ async fn a_member_whose_url_scheme_changed_is_ready_after_member_update() {
     wait_until("it says why", || {
         readiness(member).contains("where it is not")
     });
-    // The member works over the connections that it opens itself.
+    // Its peers cannot connect to the member, but writes succeed over the connections that it
+    // opens.
     put(&member.client(), "k", "v").await.unwrap();
     assert!(member.get("/health").0.contains(" 503 "));
     let said = readiness(member);

@@ -34,7 +34,7 @@ pub(crate) const HTTP1_FIRST: &[&str] = &["http/1.1", "http/1.0", "h2"];
 const PLAIN_TEXT_REPLY: &[u8] = b"HTTP/1.0 400 Bad Request\r\nContent-Type: text/plain\r\n\r\n\
     This port speaks TLS: use https://\n";
 
-/// Performs the TLS handshakes of a port. It reads its files again when they change.
+/// Performs the TLS handshakes of a port. It reloads the certificate files when they change.
 pub(crate) struct Acceptor {
     config: ReloadCell<(ServerConfig, Expiry)>,
     /// Whether the common name of a client's certificate is taken as its user name.
@@ -47,7 +47,7 @@ pub(crate) struct Acceptor {
 }
 
 impl Acceptor {
-    /// Reads the files of a port. Fails if one cannot be used.
+    /// Creates the acceptor of a port from its TLS files. Fails if a file cannot be used.
     pub(crate) fn new(config: &Config, port: Port) -> Result<Arc<Self>, TlsError> {
         let (mut settings, ca_flag, urls) = match port {
             Port::Peer => {
@@ -182,8 +182,8 @@ impl Acceptor {
     }
 }
 
-/// Closes a connection. A socket that is closed with unread input resets the connection, and the
-/// reason for the refusal would be lost.
+/// Drains a refused connection's input, and closes it. Closing a socket with unread input would
+/// reset the connection, and the client would lose the reason for the refusal.
 pub(crate) async fn linger(mut socket: Stream) {
     let reading = async {
         socket.shutdown().await?;

@@ -93,7 +93,7 @@ impl Dialer {
     }
 }
 
-/// Warns if other members will refuse this one, because its certificate is for another host.
+/// Warns if this member's certificate is for another host, so that other members will refuse it.
 fn check_own(config: &Config, files: &TlsFiles) -> Result<(), TlsError> {
     let Some(path) = files
         .cert

@@ -23,7 +23,7 @@ struct Case<'a> {
     /// The flag that provides the port's certificate: `cert-file`, `auto-tls`, or empty for none.
     certificate: &'a str,
     has_ca: bool,
-    /// A flag that admits only some certificates, or nothing.
+    /// A flag that restricts which client certificates are accepted, or empty for no restriction.
     restriction: &'a str,
 }
 
@@ -74,8 +74,8 @@ impl Case<'_> {
             || restricts && (plain || !tls)
     }
 
-    /// Returns whether the node must warn if `url` admits every client, because the flags ask for
-    /// client certificates, or for encryption that this URL lacks.
+    /// Returns whether the flags ask for client certificates, or for encryption that `url` lacks.
+    /// If so, and `url` still admits every client, the node must log a warning.
     fn is_open_in_spite(&self, url: &str) -> bool {
         let asks_for_clients = self.has_ca || !self.restriction.is_empty();
         asks_for_clients || url != TLS && !self.certificate.is_empty()

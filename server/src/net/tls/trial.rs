@@ -1,5 +1,6 @@
-//! Tries the handshakes between members before any of them runs. Each function returns a note for the
-//! operator, if it has one, or fails with the reason why the members would refuse each other.
+//! A dry run of the TLS handshakes between members, before a cluster switches from etcd to Varve.
+//! Each function returns a note for the operator, if it has one, or fails with the reason why the
+//! members would refuse each other.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -15,8 +16,9 @@ use crate::tuning::TLS_HANDSHAKE_TIMEOUT;
 
 const SKIP_FLAG: &str = "--experimental-peer-skip-client-san-verification";
 
-/// Connects to the peer port of another member, where etcd presents the certificate that Varve will
-/// use. Returns a note if the member does not answer. Fails if Varve would reject the member.
+/// Connects to the peer port of another member. That member still runs etcd, which presents the
+/// certificate that Varve will use there. Returns a note if the member does not answer. Fails if
+/// Varve would reject the member.
 pub(crate) async fn call(dialer: &Dialer, url: &Url) -> Result<Option<String>, String> {
     if let Err(error) = soon(TcpStream::connect(url.authority())).await {
         return Ok(Some(format!(

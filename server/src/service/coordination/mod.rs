@@ -10,11 +10,11 @@
 //!   key's own put was applied, a state without any earlier key was seen, and then a view in which
 //!   the key still exists. No earlier key can come back, because create revisions only grow. So at
 //!   the revision of that view the client did hold the lock.
-//! - If the client had to wait, that view is linearizable. A member that lags or is cut off cannot
-//!   give away a lock that the others know to be lost.
+//! - If the client had to wait, that view is linearizable. So a member that lags or is cut off
+//!   cannot grant a lock to a client whose key the other members have already deleted.
 //! - A key's create revision is the fencing token. Later holders have higher ones.
-//! - A client that stops waiting leaves no key behind, unless another request of it has written
-//!   the key too. Then it may hold the lock by now.
+//! - A client that stops waiting leaves no key behind, unless another of its requests has also
+//!   written the key. In that case, the client may already hold the lock.
 //! - A retried request is granted without rewriting its key only if no earlier request can still
 //!   delete that key.
 
@@ -175,7 +175,7 @@ impl Guarded {
         let service = self.clone();
         let keys = queue.keys.clone();
         // The key is written in a separate task, because the caller may cancel meanwhile. In that
-        // case, the ticket is dropped as soon as it is taken.
+        // case, the task finishes the write and drops the ticket, which deletes the key.
         let taking = async move {
             let _held = (memory, entry);
             Ticket::take(service, &keys, lease, &value, gives_up).await
@@ -193,8 +193,8 @@ impl Guarded {
         Ok((header, ticket))
     }
 
-    /// Returns an error once this member has had no leader for a while, or was stalled. This member
-    /// might never learn that the client's turn has come, but another member may.
+    /// Returns an error once this member has been stalled or without a Raft leader for a while.
+    /// This member might never learn that the client's turn has come, but another member may.
     async fn leader_lost(&self) -> WireError {
         let mut had_leader = true;
         loop {

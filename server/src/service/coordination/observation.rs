@@ -32,7 +32,8 @@ impl Observation {
         request: &LeaderRequest,
     ) -> Result<Self, WireError> {
         let queue = join_queue(service.service(), &request.name)?;
-        // From now on, the newest view contains every write that was acknowledged before.
+        // After this linearizable read, the member's newest view contains every write that was
+        // acknowledged before the call.
         drop(service.read(false, &|_| Ok(())).await?);
         Ok(Self {
             service: service.clone(),

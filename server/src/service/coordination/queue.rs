@@ -128,7 +128,7 @@ impl LockQueue {
         let _client = LockClient(&self.shared, key);
         let mut has_waited = false;
         loop {
-            // Created before the order is read, so that no notification is missed.
+            // Register for the wake-up before reading the order, so that no notification is missed.
             let woken = wake.notified();
             let standing = self.shared.order.lock().standing(key, created);
             match standing {
@@ -152,7 +152,8 @@ impl Drop for LockQueue {
     fn drop(&mut self) {
         self.follower.abort();
         let mut open = self.service.queues.open.lock();
-        // Remove only a dead entry, because a new queue with this name may have replaced this one.
+        // Remove the map entry only if its queue is gone, because a new queue with the same name
+        // may have replaced it.
         if open
             .get(&self.name)
             .is_some_and(|queue| queue.strong_count() == 0)

@@ -1,10 +1,10 @@
 //! Tracks the writes to lock and election keys that no request will undo.
 //!
 //! A request that finishes without being granted deletes its key, unless the key was written again.
-//! So a repeated request has to write the key while the earlier one may still finish that way,
-//! perhaps at a member that is cut off. It can leave the key alone once the earlier one has been
-//! granted. Only the member that answered knows that. If it is down or has forgotten, the key is
-//! written again.
+//! So a retry must rewrite the key as long as the earlier request may still delete it, perhaps at a
+//! member that is cut off. The retry can skip that write once the earlier request has been granted.
+//! Only the member that granted it knows that. If that member is down or has evicted the record,
+//! the key is rewritten.
 
 use std::collections::BTreeSet;
 

@@ -44,8 +44,9 @@ pub(super) struct Ticket {
 }
 
 impl Ticket {
-    /// Writes the key of a lease. A key that already exists keeps its place in the queue. A
-    /// holder's key that has this value is not rewritten. If `lease` is 0, the node grants a lease.
+    /// Puts the key for `lease` into the queue. A key that already exists keeps its place. It is
+    /// not rewritten if its client already holds the lock and the value is unchanged. If `lease` is
+    /// 0, the node grants a lease.
     pub(super) async fn take(
         service: Guarded,
         keys: &QueueKeys,
@@ -97,8 +98,8 @@ impl Ticket {
         Ok(ticket)
     }
 
-    /// Returns the key's create revision if the client already holds it from an earlier request,
-    /// with this value.
+    /// Returns the key's create revision if an earlier request of the client has written the key
+    /// with this value, and was granted.
     async fn held_since(&self, value: &[u8]) -> Result<Option<i64>, WireError> {
         let found = {
             let view = self.service.node.view();

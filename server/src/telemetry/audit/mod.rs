@@ -95,7 +95,8 @@ impl AuditLog {
         Ok(Arc::new(Self { shared, writes }))
     }
 
-    /// Returns whether requests with this opcode may be recorded. Most others need not be decoded.
+    /// Returns whether requests with this opcode may be recorded. Callers can skip decoding the
+    /// other requests.
     pub fn covers(&self, opcode: u8) -> bool {
         match opcode {
             opcode::RANGE => false,
@@ -195,7 +196,7 @@ impl Pending {
         self.request.clear();
     }
 
-    /// Returns how much memory the request takes.
+    /// Returns how many bytes of memory this record takes.
     pub fn held_bytes(&self) -> usize {
         size_of::<Self>() + self.request.len() + self.result.len()
     }
@@ -233,8 +234,8 @@ impl AuditState {
                     "{{\"time\":\"{now:.6}\",\"dropped\":{}}}\n",
                     dropped - noted
                 );
-                // The note comes first, because the dropped lines belong before or among this
-                // batch.
+                // Write the count of dropped lines first, because they belong before or among the
+                // lines of this batch.
                 if file.append(&mut note.as_bytes()).is_ok() {
                     noted = dropped;
                 }

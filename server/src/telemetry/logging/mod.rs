@@ -73,8 +73,8 @@ impl Log {
         Ok(Self(outputs))
     }
 
-    /// Fails if an output cannot be opened. Writes nothing. Skips `/dev`, whose links to standard
-    /// output differ for each process.
+    /// Checks that each log output can be opened, without writing to it. Skips `/dev`, whose links
+    /// to standard output differ for each process.
     pub(crate) fn try_outputs(options: &LogOptions) -> Result<(), LogError> {
         let mut options = options.clone();
         let is_device = |it: &Output| matches!(it, Output::File(path) if path.starts_with("/dev"));

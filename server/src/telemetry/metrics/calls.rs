@@ -167,7 +167,8 @@ impl Method {
         self.labels().2 == "unary"
     }
 
-    /// Returns whether the method blocks until an event that the client waits for.
+    /// Returns whether a call of this method may wait indefinitely by design: a lock, a campaign or
+    /// a stream.
     pub fn waits(self) -> bool {
         matches!(self, Self::Lock | Self::Campaign) || !self.is_unary()
     }
@@ -257,7 +258,7 @@ impl Call {
         }
     }
 
-    /// Counts the start of a stream. A stream counts as successful whenever it is closed.
+    /// Counts the start of a stream. A stream counts as successful even if its client disconnects.
     pub fn stream(metrics: &Arc<Metrics>, method: Method) -> Self {
         let mut call = Self::begin(metrics, method);
         call.code = OK;

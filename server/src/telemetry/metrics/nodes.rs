@@ -85,7 +85,7 @@ impl SendTimes {
 pub struct PeerTimes(Mutex<BTreeMap<u64, SendTimes>>);
 
 impl PeerTimes {
-    /// Notes messages to member `to` that were sent within `elapsed`, or that failed.
+    /// Records how long a send to member `to` took, or a failed send if `elapsed` is `None`.
     pub fn note(&self, to: u64, elapsed: Option<Duration>) {
         let mut peers = self.0.lock();
         let times = peers.entry(to).or_default();

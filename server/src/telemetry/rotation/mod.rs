@@ -84,7 +84,7 @@ impl RotatingFile {
         })
     }
 
-    /// Appends whole lines, and removes those from `lines` that are written.
+    /// Appends whole lines, and advances `lines` past the lines that were written.
     pub(crate) fn append(&mut self, lines: &mut &[u8]) -> io::Result<()> {
         // A failed rotation is not repeated for the same line.
         let mut has_rotated = false;

@@ -21,7 +21,7 @@ fn follower_at(cluster: &Cluster, endpoint: &str, flags: &[&str]) -> Follower {
 
 #[tokio::test]
 #[ignore = "needs strace"]
-async fn changes_are_saved_while_a_full_snapshot_waits_for_the_disk() {
+async fn a_continuous_backup_saves_changes_while_a_full_snapshot_waits_for_the_disk() {
     if Command::new("strace").arg("-V").output().is_err() {
         return varve_testing::skip::missing("strace");
     }

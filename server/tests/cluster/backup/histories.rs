@@ -105,7 +105,7 @@ fn a_continuous_backup_exits_when_another_host_takes_over_its_directory() {
     put_and_save(&cluster, "a");
     copy(&cluster, "elsewhere");
     put_and_save(&cluster, "b");
-    // The other host's continuous backup starts before it sees that last file.
+    // Simulate a continuous backup on another host that starts without seeing the file with `b`.
     let backup = cluster.path().join("backup");
     let entries = fs::read_dir(&backup).unwrap().map(|it| it.unwrap().path());
     let claims: Vec<_> = entries.filter(|it| it.is_file()).collect();
