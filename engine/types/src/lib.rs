@@ -67,9 +67,10 @@ pub const DEFAULT_MAX_REQUEST_BYTES: usize = 1_572_864;
 /// requires a new version of the log.
 pub const MAX_REPLY_BYTES: usize = 64 << 20;
 /// Maximum number of keys that a transaction's compares may visit, and separately its range reads.
-/// Beyond it, the transaction fails. In an embedded store and below cluster version 4, range reads
-/// instead stop early and set `more` (at an old revision, their count is then a lower bound). All
-/// members must agree on it, so changing it requires a new log version.
+/// Beyond it, the transaction fails. In an embedded store, and in a transaction with writes below
+/// cluster version 3, range reads instead stop early and set `more` (at an old revision, their count
+/// is then a lower bound). At version 3, such a transaction takes effect and returns an error. All
+/// members must agree on the limit, so changing it requires a new log version.
 pub const MAX_TXN_KEYS: usize = 1_000_000;
 /// Maximum bytes of values that a transaction's compares may read (256 MiB). Its range reads have a separate
 /// budget of the same size.

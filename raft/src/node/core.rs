@@ -1,8 +1,8 @@
 //! The core: the task that owns the replica. It feeds queued inputs to the replica, and passes
 //! the outputs to the other tasks, to other members and to readers.
 //!
-//! The core never waits for the disk, a page fault or a client, so none of them delays a
-//! heartbeat.
+//! The core never waits for a disk write or a client, so neither delays a heartbeat. It reads the
+//! store only for the membership, when it starts to send a snapshot.
 
 use std::collections::HashMap;
 use std::sync::Arc;

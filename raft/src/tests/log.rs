@@ -224,7 +224,7 @@ fn snapshot_metadata_has_the_index_term_and_voters_of_the_last_applied_entry() {
 }
 
 #[test]
-fn an_unlimited_read_for_an_election_returns_entry_headers_without_data() {
+fn the_log_scan_before_an_election_returns_entry_headers_without_data() {
     let mut wal = wal(&SimDisk::new());
     let mut log = RaftLog::new(0, 0, 1000, wal.reader());
     let mut written = entries(1..=100, 1);

@@ -36,9 +36,9 @@ pub(super) enum FaultKind {
     Narrow,
     /// A reset, and after the fault's length a graceful restart of the leader.
     ResetRestart,
-    /// A follower misses many writes, and gets them over narrow links.
+    /// A follower misses many writes, and catches up over links of 16 Mbit/s.
     CatchUp,
-    /// A member can hardly send, and gets large puts.
+    /// A member sends only 100 kbit/s, while clients send it large puts.
     Crawl,
     /// The disk of a member is full, while large puts go to another one.
     FullDisk,
