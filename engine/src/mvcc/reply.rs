@@ -104,8 +104,8 @@ impl<'a> PreviousValues<'a> {
     ///
     /// The decision depends only on the keys and values before the command. So all members reach
     /// the same decision, whatever engine they run, and whether or not they build the reply. Up to
-    /// cluster version 2, a command is also accepted if its previous values fit in their stored,
-    /// compressed size, because the releases of those versions accept it.
+    /// cluster version 2, a command is also accepted if its previous values fit as the releases of
+    /// those versions store them: possibly with LZ4, but never as deltas. Those releases accept it.
     pub(super) fn check(
         &self,
         read: &dyn Read,

@@ -239,8 +239,8 @@ impl World {
     /// lock's keys.
     pub(super) fn random_key(&mut self) -> Vec<u8> {
         let number = self.rng.below(self.plan.keys);
-        // Key number 7, which only runs with many keys use, exceeds the storage engine's key length
-        // limit.
+        // Key number 7 exceeds the storage engine's key length limit. It occurs only in runs with
+        // many keys.
         let width = if number == 7 { 2000 } else { 0 };
         format!("x{number:02}{:width$}", "").into_bytes()
     }

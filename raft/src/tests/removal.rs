@@ -85,8 +85,8 @@ fn a_member_neither_leads_nor_accepts_entries_once_a_single_peer_claims_its_remo
     assert!(!follower.offer(1));
 }
 
-/// In a two-member cluster, a peer may report a removal only because it was restarted with
-/// `--force-new-cluster`. A removal that both members have agreed on is in both logs.
+/// In a two-member cluster, the peer that reports a removal may have been restarted with
+/// `--force-new-cluster`. But a removal that both members have agreed on is in both logs.
 #[test]
 fn in_a_two_member_cluster_a_reported_removal_counts_only_if_it_is_in_the_local_log() {
     let (mut member, _, others) = member_of("a=http://a:1,b=http://b:1");

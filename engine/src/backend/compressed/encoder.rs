@@ -2,7 +2,7 @@
 //!
 //! A [`Search`] tries the base of the value that is replaced, and then bases with similar content.
 //! The first short delta wins. Otherwise the value becomes a new base, and the base that gave the
-//! shortest delta becomes its parent.
+//! shortest delta may become its parent.
 //!
 //! A search changes nothing, so any thread can run it. The [`Encoder`] completes it, and acts on its result.
 
