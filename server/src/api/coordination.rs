@@ -1,4 +1,5 @@
-//! Locks and elections. As in etcd, their errors have the gRPC code `Unknown`.
+//! Locks and elections. As in etcd, their errors have the gRPC code `Unknown`. Only the error
+//! for an invalid token keeps its own code.
 //!
 //! A client that disconnects while it waits leaves the queue.
 

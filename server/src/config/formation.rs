@@ -70,7 +70,7 @@ impl Formation {
 }
 
 /// Validates the cluster formation flags. With `--join dns:///HOST`, also derives from `HOST` each
-/// URL that no flag sets.
+/// advertised URL that no flag sets.
 pub(super) fn finish(config: &mut Config, given: &[&str]) -> Result<(), JoinFlagError> {
     let has_host = !config.formation.given.is_empty();
     if !has_host && config.formation.urls.is_empty() {

@@ -1,6 +1,8 @@
 //! Limits the open connections of a port.
 //!
 //! A connection is *unidentified* until it has sent a gRPC call or a frame of the binary protocol.
+//! On the peer port, it is unidentified until the member handshake is complete.
+//!
 //! Invariant: unidentified connections never lock out a new connection. At the limit, the oldest of
 //! them is closed instead.
 
@@ -31,9 +33,8 @@ pub struct Admission {
 struct OpenConnections {
     count: usize,
     last_number: u64,
-    /// Abort handles of the connections that have sent no gRPC call or binary frame yet, in order
-    /// of arrival, so that the oldest can be closed at the connection limit. `None` until the
-    /// connection's task is spawned.
+    /// Abort handles of the unidentified connections, in order of arrival, so that the oldest can
+    /// be closed at the connection limit. `None` until the connection's task is spawned.
     unidentified: BTreeMap<u64, Option<AbortHandle>>,
 }
 
@@ -49,9 +50,8 @@ impl Admission {
     }
 
     /// Calls `spawn` to start the task of a new connection, which keeps the slot as long as the
-    /// connection is open. At the limit, closes the oldest connection that has sent no gRPC call or
-    /// binary frame. If there is none, `spawn` is not called. Returns whether the port was below
-    /// its limit.
+    /// connection is open. At the limit, closes the oldest unidentified connection. If there is
+    /// none, `spawn` is not called. Returns whether the port was below its limit.
     pub fn admit(self: &Arc<Self>, spawn: impl FnOnce(Slot) -> AbortHandle) -> bool {
         let mut open = self.open.lock();
         let has_room = open.count < self.limit;

@@ -10,8 +10,8 @@ use super::DiscoveryError;
 use crate::config::{Config, Url};
 
 /// Returns `config` with the initial cluster that the SRV records list. This member's record is the
-/// one that resolves to the address of an advertised peer URL, and the record's URL replaces that
-/// peer URL.
+/// one that resolves to the address of an advertised peer URL, and the record's URL becomes the
+/// only advertised peer URL.
 pub(super) async fn find_members(mut config: Config) -> Result<Config, DiscoveryError> {
     let flags = &config.discovery;
     let lookup = SrvLookup { server: flags.dns };
