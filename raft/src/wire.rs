@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_round_trip() {
+    fn a_raft_message_round_trips_and_a_local_only_message_type_is_rejected() {
         let bytes = encode(&example());
         assert_eq!(decode(&bytes).unwrap(), example());
         let plain = Message::default();
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn truncated_messages_are_rejected() {
+    fn truncated_raft_messages_are_rejected() {
         let bytes = encode(&example());
         for cut in 0..bytes.len() {
             assert!(decode(&bytes.slice(..cut)).is_err(), "cut at {cut}");

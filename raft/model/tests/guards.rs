@@ -20,7 +20,7 @@ fn assert_needed(guard: Guard, scenario: Scenario, invariant: Invariant) {
 }
 
 #[test]
-fn letting_the_leader_of_another_term_append_a_proposal_applies_it_twice() {
+fn letting_a_leader_append_a_proposal_that_was_sent_in_another_term_applies_the_proposal_twice() {
     assert_needed(Guard::ProposalBoundToTerm, PROPOSAL, Invariant::AtMostOnce);
 }
 
@@ -48,7 +48,7 @@ fn skipping_the_heartbeat_round_for_a_follower_in_another_term_gives_a_stale_rea
 }
 
 #[test]
-fn skipping_the_heartbeat_round_with_a_term_taken_before_the_read_gives_a_stale_read() {
+fn skipping_the_heartbeat_round_gives_a_stale_read_if_the_requests_term_predates_the_read() {
     assert_needed(Guard::ReadTermAfterArrival, READS, Invariant::ReadsAreFresh);
 }
 
@@ -132,7 +132,7 @@ fn allowing_early_commit_with_four_voters_loses_a_committed_entry() {
 }
 
 #[test]
-fn allowing_early_commit_of_a_membership_change_lets_a_follower_commit_it_first() {
+fn allowing_early_commit_of_a_membership_change_lets_a_follower_commit_it_before_the_leader() {
     let scenario = Scenario::new(Membership::with_removal(3), 1);
     assert_needed(
         Guard::AnnounceWithoutPendingChange,
@@ -162,7 +162,7 @@ fn allowing_early_commit_before_the_followers_sync_forks_the_log() {
 }
 
 #[test]
-fn allowing_early_commit_of_an_entry_of_another_term_forks_the_log() {
+fn allowing_early_commit_of_an_entry_whose_term_is_not_the_announcing_leaders_forks_the_log() {
     assert_needed(
         Guard::EarlyCommitEntryHasTerm,
         COMMITS,

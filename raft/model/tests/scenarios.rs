@@ -26,63 +26,63 @@ fn assert_safe(scenario: Scenario, milestones: &[Milestone]) {
 }
 
 #[test]
-fn the_invariants_hold_with_three_voters() {
+fn model_checking_three_voters_up_to_2_terms_and_1_write_finds_no_violation() {
     let scenario = Scenario::new(THREE_VOTERS, 2).with_writes(1).with_reads();
     assert_safe(scenario, READ_PATHS);
 }
 
 #[test]
-fn the_invariants_hold_with_three_voters_for_four_terms() {
+fn model_checking_three_voters_up_to_4_terms_finds_no_violation() {
     let scenario = Scenario::new(THREE_VOTERS, 4).with_reads();
     assert_safe(scenario, &[EarlyCommit, QuickRead]);
 }
 
 #[test]
-fn the_invariants_hold_with_a_learner() {
+fn model_checking_three_voters_and_a_learner_up_to_2_terms_and_1_write_finds_no_violation() {
     let scenario = Scenario::new(WITH_LEARNER, 2).with_writes(1).with_reads();
     assert_safe(scenario, READ_PATHS);
 }
 
 #[test]
-fn a_resent_proposal_applies_at_most_once() {
+fn model_checking_up_to_2_terms_shows_that_a_resent_proposal_is_applied_at_most_once() {
     let scenario = Scenario::new(THREE_VOTERS, 2).with_proposal();
     assert_safe(scenario, PROPOSAL_PATHS);
 }
 
 #[test]
-fn removing_one_of_two_voters_is_safe() {
+fn model_checking_the_removal_of_one_of_two_voters_up_to_3_terms_and_1_write_finds_no_violation() {
     let scenario = Scenario::new(TWO_TO_ONE, 3).with_writes(1).with_reads();
     assert_safe(scenario, CHANGE_PATHS);
 }
 
 #[test]
-fn removing_one_of_three_voters_is_safe() {
+fn model_checking_the_removal_of_one_of_three_voters_up_to_2_terms_finds_no_violation() {
     let scenario = Scenario::new(THREE_TO_TWO, 2).with_reads();
     assert_safe(scenario, CHANGE_PATHS);
 }
 
 #[test]
-fn removing_one_of_four_voters_is_safe() {
+fn model_checking_the_removal_of_one_of_four_voters_up_to_2_terms_finds_no_violation() {
     let scenario = Scenario::new(FOUR_TO_THREE, 2).with_reads();
     assert_safe(scenario, CHANGE_PATHS);
 }
 
 #[test]
-fn promoting_a_third_voter_is_safe() {
+fn model_checking_a_promotion_from_two_to_three_voters_up_to_3_terms_finds_no_violation() {
     let scenario = Scenario::new(TWO_TO_THREE, 3).with_reads();
     assert_safe(scenario, CHANGE_PATHS);
 }
 
 #[test]
 #[ignore = "slow"]
-fn the_invariants_hold_with_three_voters_and_two_writes() {
+fn model_checking_three_voters_up_to_3_terms_and_2_writes_finds_no_violation() {
     let scenario = Scenario::new(THREE_VOTERS, 3).with_writes(2).with_reads();
     assert_safe(scenario, READ_PATHS);
 }
 
 #[test]
 #[ignore = "slow"]
-fn the_invariants_hold_with_three_voters_and_two_writes_for_four_terms() {
+fn model_checking_three_voters_up_to_4_terms_and_2_writes_finds_no_violation() {
     let scenario = Scenario::new(THREE_VOTERS, 4)
         .with_writes(2)
         .with_reads()
@@ -92,21 +92,21 @@ fn the_invariants_hold_with_three_voters_and_two_writes_for_four_terms() {
 
 #[test]
 #[ignore = "slow"]
-fn the_invariants_hold_with_a_learner_for_three_terms() {
+fn model_checking_three_voters_and_a_learner_up_to_3_terms_finds_no_violation() {
     let scenario = Scenario::new(WITH_LEARNER, 3).with_reads();
     assert_safe(scenario, &[EarlyCommit, QuickRead]);
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_resent_proposal_applies_at_most_once_in_three_terms() {
+fn model_checking_up_to_3_terms_shows_that_a_resent_proposal_is_applied_at_most_once() {
     let scenario = Scenario::new(THREE_VOTERS, 3).with_proposal();
     assert_safe(scenario, PROPOSAL_PATHS);
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_resent_proposal_applies_at_most_once_in_four_terms() {
+fn model_checking_up_to_4_terms_shows_that_a_resent_proposal_is_applied_at_most_once() {
     let scenario = Scenario::new(THREE_VOTERS, 4)
         .with_proposal()
         .with_instant_sync();
@@ -115,7 +115,7 @@ fn a_resent_proposal_applies_at_most_once_in_four_terms() {
 
 #[test]
 #[ignore = "slow"]
-fn a_resent_proposal_applies_at_most_once_while_a_voter_is_removed() {
+fn model_checking_a_voter_removal_shows_that_a_resent_proposal_is_applied_at_most_once() {
     let scenario = Scenario::new(THREE_TO_TWO, 2)
         .with_proposal()
         .with_instant_sync();
@@ -124,21 +124,21 @@ fn a_resent_proposal_applies_at_most_once_while_a_voter_is_removed() {
 
 #[test]
 #[ignore = "slow"]
-fn removing_one_of_three_voters_is_safe_with_a_write() {
+fn model_checking_the_removal_of_one_of_three_voters_up_to_2_terms_and_1_write_finds_no_violation() {
     let scenario = Scenario::new(THREE_TO_TWO, 2).with_writes(1).with_reads();
     assert_safe(scenario, CHANGE_PATHS);
 }
 
 #[test]
 #[ignore = "slow"]
-fn removing_one_of_three_voters_is_safe_for_three_terms() {
+fn model_checking_the_removal_of_one_of_three_voters_up_to_3_terms_finds_no_violation() {
     let scenario = Scenario::new(THREE_TO_TWO, 3).with_reads();
     assert_safe(scenario, CHANGE_PATHS);
 }
 
 #[test]
 #[ignore = "slow"]
-fn removing_one_of_three_voters_is_safe_with_a_write_in_three_terms() {
+fn model_checking_the_removal_of_one_of_three_voters_up_to_3_terms_and_1_write_finds_no_violation() {
     let scenario = Scenario::new(THREE_TO_TWO, 3)
         .with_writes(1)
         .with_reads()
@@ -148,7 +148,7 @@ fn removing_one_of_three_voters_is_safe_with_a_write_in_three_terms() {
 
 #[test]
 #[ignore = "slow"]
-fn removing_one_of_four_voters_is_safe_for_three_terms() {
+fn model_checking_the_removal_of_one_of_four_voters_up_to_3_terms_finds_no_violation() {
     let scenario = Scenario::new(FOUR_TO_THREE, 3)
         .with_reads()
         .with_instant_sync();
@@ -157,7 +157,7 @@ fn removing_one_of_four_voters_is_safe_for_three_terms() {
 
 #[test]
 #[ignore = "slow"]
-fn promoting_a_third_voter_is_safe_with_a_write() {
+fn model_checking_a_promotion_from_two_to_three_voters_up_to_3_terms_and_1_write_finds_no_violation() {
     let scenario = Scenario::new(TWO_TO_THREE, 3)
         .with_writes(1)
         .with_reads()
@@ -167,14 +167,14 @@ fn promoting_a_third_voter_is_safe_with_a_write() {
 
 #[test]
 #[ignore = "slow"]
-fn promoting_a_fourth_voter_is_safe() {
+fn model_checking_a_promotion_from_three_to_four_voters_up_to_2_terms_finds_no_violation() {
     let scenario = Scenario::new(THREE_TO_FOUR, 2).with_reads();
     assert_safe(scenario, CHANGE_PATHS);
 }
 
 #[test]
 #[ignore = "slow"]
-fn promoting_a_fourth_voter_is_safe_with_a_write() {
+fn model_checking_a_promotion_from_three_to_four_voters_up_to_2_terms_and_1_write_finds_no_violation() {
     let scenario = Scenario::new(THREE_TO_FOUR, 2)
         .with_writes(1)
         .with_reads()
@@ -184,7 +184,7 @@ fn promoting_a_fourth_voter_is_safe_with_a_write() {
 
 #[test]
 #[ignore = "slow"]
-fn promoting_a_fourth_voter_is_safe_for_three_terms() {
+fn model_checking_a_promotion_from_three_to_four_voters_up_to_3_terms_finds_no_violation() {
     let scenario = Scenario::new(THREE_TO_FOUR, 3)
         .with_reads()
         .with_instant_sync();

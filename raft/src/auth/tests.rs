@@ -136,7 +136,7 @@ fn permissions_on_adjacent_ranges_are_merged() {
 }
 
 #[test]
-fn one_missing_permission_denies_the_whole_command() {
+fn a_put_with_prev_kv_is_denied_to_a_user_with_only_write_permission() {
     let mut auth = example();
     auth.change(&grant("r", Access::Write, b"k", b"")).unwrap();
     let mut put = PutRequest {
@@ -245,7 +245,7 @@ fn revoking_all_tokens_leaves_the_passwords_of_other_users_valid() {
 }
 
 #[test]
-fn before_cluster_version_5_auth_disable_behaves_as_in_earlier_releases() {
+fn before_cluster_version_5_disabling_auth_does_not_revoke_tokens() {
     let [mut earlier, mut held] = [example(), example()];
     earlier.change(&AuthChange::Disable).unwrap();
     held.change_at(ClusterVersion::FOURTH, &AuthChange::Disable)

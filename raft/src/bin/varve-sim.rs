@@ -284,7 +284,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_run_of_1000_seeds_fails_if_a_tracked_code_path_never_ran() {
+    fn a_run_of_1000_seeds_fails_if_a_code_path_tracked_for_coverage_never_ran() {
         let passes = |seeds, times| {
             let mut totals = Totals {
                 seeds,

@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_announcement_has_the_expected_bytes_and_malformed_input_is_rejected() {
+    fn a_durable_index_announcement_matches_the_golden_bytes_and_malformed_input_is_rejected() {
         let announcement = Announcement { term: 2, index: 5 };
         let bytes = encode(announcement);
         assert_eq!(

@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn an_election_timeout_range_too_short_to_divide_is_shared_by_all_voters() {
+    fn voters_draw_election_timeouts_from_the_whole_range_if_it_is_too_short_to_split_among_them() {
         let short = range(20);
         let picks: Vec<_> = (0..1000)
             .map(|draw| pick(short.clone(), 1, 3, draw))

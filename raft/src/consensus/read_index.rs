@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn an_uncommitted_read_index_is_requested_again_after_a_leader_change() {
+    fn after_a_leader_change_a_read_requests_a_new_read_index_if_its_old_one_is_not_committed() {
         let (mut reads, errors) = new();
         for index in [5, 9] {
             reads.push(reader(&errors), 0);
@@ -400,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_that_times_out_waiting_for_the_applied_index_gets_a_distinct_error() {
+    fn a_read_whose_read_index_is_not_applied_in_time_fails_with_the_applied_index_timeout_error() {
         let (mut reads, errors) = new();
         reads.push(reader(&errors), 0);
         reads.index_without_round(3);

@@ -257,7 +257,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_heartbeats_of_the_newest_read_index_request_are_sent() {
+    fn heartbeats_for_older_read_index_requests_are_dropped_in_favour_of_those_for_the_newest() {
         let message = |kind, to, context: &'static [u8]| {
             let mut message = Message::default();
             message.set_msg_type(kind);

@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cluster_wide_corrupt_alarm_needs_repeated_comparisons_that_end_without_a_majority() {
+    fn the_cluster_wide_corrupt_alarm_is_raised_only_if_state_hashes_repeatedly_have_no_majority() {
         let rounds = u64::from(UNDECIDED_ROUNDS_BEFORE_ALARM);
         // There is a majority in the end, whichever member answers first.
         let named = [(1, 7), (2, 8), (3, 7)];

@@ -352,7 +352,7 @@ mod tests {
     /// After a crash during its first start, a joining member starts without asking the others
     /// again. It must still join, and not form a cluster of its own.
     #[test]
-    fn a_member_still_joins_after_a_crash_before_its_log_exists() {
+    fn a_joining_member_keeps_the_clusters_membership_after_a_crash_before_its_log_is_created() {
         let started = open_after_crash(&owner(true));
         assert_eq!(Some((*started.membership).clone()), owner(true).joined);
         assert_eq!(started.replayed.marker.index, 0);

@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn the_encoding_matches_the_golden_bytes() {
+    fn an_encoded_entry_of_proposals_matches_the_golden_bytes() {
         assert_eq!(
             example()[..],
             [
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn the_timestamp_is_encoded_after_the_format_byte() {
+    fn an_entrys_timestamp_is_encoded_after_its_format_byte() {
         let data = with_time(&example(), 0x0102).unwrap();
         assert_eq!(data[..9], [3, 2, 1, 0, 0, 0, 0, 0, 0]);
         assert_eq!(data[9..], example()[1..]);

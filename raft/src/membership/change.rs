@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn the_encoding_matches_the_golden_bytes() {
+    fn an_encoded_membership_change_matches_the_golden_bytes() {
         assert_eq!(
             all()[3].encode(FORMAT),
             [

@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn each_backup_gives_a_restored_cluster_another_id() {
+    fn clusters_restored_from_different_backups_get_ids_that_differ_from_each_other_and_the_original() {
         let former = cluster_id([1, 2, 3]);
         let ids = [&b"a"[..], b"b"].map(|backup| restored_cluster_id(former, backup));
         assert_eq!(ids[0], restored_cluster_id(former, b"a"));
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn an_added_member_gets_a_new_id_each_time() {
+    fn members_added_with_the_same_peer_urls_at_different_times_get_different_ids() {
         let urls = ["http://192.168.99.101:2380"];
         let first = added_member_id(&urls, 1_500_000_000);
         assert_ne!(first, added_member_id(&urls, 1_500_000_001));

@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_listed_twice_gets_both_peer_urls() {
+    fn a_member_listed_twice_in_the_initial_cluster_gets_the_peer_urls_of_both_items() {
         let cluster = InitialCluster::parse("a=http://h:2,b=http://i:1,a=http://h:1").unwrap();
         let members: Vec<_> = cluster.members().collect();
         assert_eq!(members[0].1, ["http://h:1", "http://h:2"]);
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn error_messages_match_those_of_etcd() {
+    fn an_invalid_initial_cluster_gives_the_same_error_messages_as_in_etcd() {
         let cluster = InitialCluster::parse("my-etcd-1=http://localhost:2380").unwrap();
         let text = |result: Result<(), InitialClusterError>| result.unwrap_err().to_string();
         assert_eq!(

@@ -50,7 +50,7 @@ mod tests {
     use crate::membership::tests::example;
 
     #[test]
-    fn the_cluster_version_never_exceeds_an_operators_pin_and_never_decreases() {
+    fn the_cluster_version_never_decreases_and_never_exceeds_the_version_that_an_operator_pinned() {
         let mut members = example();
         let mut held = Auth::default();
         let name = ClusterVersion(2).hold_role();
@@ -81,7 +81,7 @@ mod tests {
     /// Release a5b6eb5 decodes the membership up to the quota's compaction flag, and release
     /// 6837613 stops before that flag.
     #[test]
-    fn only_releases_that_support_the_cluster_version_decode_the_membership() {
+    fn cluster_versions_2_and_3_each_append_fields_to_the_encoded_membership() {
         let encoded = |version| {
             let mut members = example();
             let mut bytes = Vec::new();

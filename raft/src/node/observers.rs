@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_is_woken_once_per_change_however_often_it_was_polled() {
+    fn a_waiting_async_task_is_woken_once_per_notification_however_often_it_was_polled() {
         let observers = Observers::default();
         let wakes = Arc::<WakeCount>::default();
         let waker = Waker::from(Arc::clone(&wakes));

@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn busy_polling_is_enabled_only_for_sequential_clients_with_low_latency() {
+    fn busy_polling_is_enabled_only_if_clients_wait_for_each_reply_and_the_replies_are_fast() {
         assert!(pays(1, 0, 400) && pays(4, 3, 500) && pays(32, 20, 900));
         assert!(!pays(1, 1, 400) && !pays(4, 4, 500), "they do not wait");
         assert!(!pays(1, 0, 2_400) && !pays(100, 50, 5_000), "slow answers");

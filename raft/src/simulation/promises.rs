@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_first_client_in_the_lock_queue_may_write() {
+    fn the_checker_reports_a_write_by_a_client_that_does_not_hold_the_distributed_lock() {
         let mut promises = two_clients();
         let write = |token: i64, revision| put(GUARDED, &token.to_be_bytes(), 13, revision);
         promises.changed(SECOND, &write(11, 13)).unwrap();

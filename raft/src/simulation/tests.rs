@@ -58,7 +58,7 @@ fn without_faults_every_request_is_answered() {
 }
 
 #[test]
-fn a_single_member_survives_all_faults() {
+fn the_invariants_hold_in_a_single_member_cluster_under_disk_faults_and_power_losses() {
     let report = runs(Profile::Single, 12);
     // Puts are refused when the quota is used up. In profiles with more kinds of faults, few seeds
     // write that much.
@@ -130,7 +130,7 @@ fn slow_disks_cause_no_leader_change() {
 }
 
 #[test]
-fn a_leader_with_a_stuck_disk_is_replaced_within_the_deadline() {
+fn a_leader_whose_log_writes_hang_is_replaced_within_three_election_timeouts() {
     let report = runs(Profile::StuckDisks, 40);
     at_least(&report, &[("disk stuck", 20), ("put done", 300)]);
     // Each run elects one leader at its start. Any further election is due to a stuck disk.
@@ -160,7 +160,7 @@ fn paused_leaders_answer_no_stale_read() {
 }
 
 #[test]
-fn no_member_starves_while_others_are_flooded_with_writes() {
+fn writes_at_one_member_keep_completing_while_other_members_are_flooded_with_writes() {
     let report = runs(Profile::Crowded, 8);
     at_least(&report, &[("steady write done", 1000)]);
 }
@@ -181,7 +181,7 @@ fn the_failure_of_one_member_or_link_fails_no_write_at_the_other_members() {
 }
 
 #[test]
-fn bad_links_cause_no_leader_change_lease_expiry_or_resent_abandoned_write() {
+fn slow_reset_or_cut_links_cause_no_needless_election_lease_expiry_or_resend_of_abandoned_writes() {
     let report = runs(Profile::BadLinks, 20);
     let least = [
         ("narrow links", 4),
@@ -265,7 +265,7 @@ fn step_until(world: &mut World, holds: impl Fn(&World) -> bool) {
 }
 
 #[test]
-fn a_snapshot_is_accepted_only_from_the_leader_and_survives_a_leader_change() {
+fn only_the_leader_can_start_a_snapshot_transfer_and_the_transfer_completes_after_a_leader_change() {
     let mut world = World::new(1, Profile::Fair, false);
     step_until(&mut world, |world| world.steps == 2000);
     let status = |world: &World, id| {

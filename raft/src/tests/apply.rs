@@ -68,7 +68,7 @@ fn counting_machine(store: Store, metrics: Arc<Metrics>) -> StateMachine {
 }
 
 #[test]
-fn a_failed_batch_does_not_increment_the_metric_of_quota_compactions() {
+fn a_compaction_to_fit_the_quota_is_not_counted_in_the_metrics_if_its_apply_batch_fails() {
     let metrics = Arc::<Metrics>::default();
     let store = Store::open(Arc::new(Memory::new())).unwrap();
     let mut machine = counting_machine(store, Arc::clone(&metrics));
@@ -159,7 +159,7 @@ fn an_apply_batch_takes_no_more_entries_once_its_replies_exceed_the_byte_limit()
 }
 
 #[test]
-fn a_batch_that_failed_on_a_full_disk_can_be_repeated_and_is_answered_once() {
+fn an_apply_batch_that_failed_on_a_full_disk_can_be_retried_and_answers_each_proposal_once() {
     let disk = SimDisk::new();
     let path = std::path::Path::new("/store");
     let options = Options { map_bytes: 1 << 26 };

@@ -167,7 +167,7 @@ fn an_entry_that_is_overwritten_and_appended_again_is_applied_only_after_its_las
 }
 
 #[test]
-fn a_heartbeat_of_a_new_term_waits_until_the_term_is_durable() {
+fn a_follower_answers_a_heartbeat_of_a_new_term_only_after_that_term_is_durable() {
     let (mut member, own, others) = member_of_three();
     let heartbeat = message(MessageType::MsgHeartbeat, others[0], own, 2);
     assert_eq!(types(&deliver(&mut member, &heartbeat)), []);
@@ -176,7 +176,7 @@ fn a_heartbeat_of_a_new_term_waits_until_the_term_is_durable() {
 }
 
 #[test]
-fn a_leader_sends_entries_during_its_own_write_and_applies_them_after_it() {
+fn a_leader_sends_entries_before_its_own_log_sync_completes_but_applies_them_only_afterwards() {
     let (mut member, own, others) = member_of_three();
     let output = leader(&mut member, own, others);
     assert_eq!(
@@ -215,7 +215,7 @@ fn a_leader_sends_entries_during_its_own_write_and_applies_them_after_it() {
 /// cluster of two, the removed member would stop for good, and a power loss could make the leader
 /// forget the removal.
 #[test]
-fn a_removal_is_announced_and_applied_after_its_commit_is_durable() {
+fn a_leader_announces_and_applies_a_member_removal_only_after_its_commit_index_is_durable() {
     let (mut member, own, others) = member_of_three();
     leader(&mut member, own, others);
     let acknowledge = |member: &mut Member| {
@@ -389,7 +389,7 @@ fn a_member_follows_a_leader_that_is_not_in_its_membership_yet() {
 }
 
 #[test]
-fn a_proposal_fails_with_a_leader_failure_if_the_same_leader_returns_in_a_later_term() {
+fn a_pending_proposal_fails_with_a_leader_failure_error_even_if_the_same_leader_is_reelected() {
     let (mut member, own, others) = member_of_three();
     let heartbeat = |term| message(MessageType::MsgHeartbeat, others[0], own, term);
     deliver(&mut member, &heartbeat(2));
@@ -408,7 +408,7 @@ fn a_proposal_fails_with_a_leader_failure_if_the_same_leader_returns_in_a_later_
 }
 
 #[test]
-fn an_append_with_a_wrong_previous_index_is_corrected_or_dropped() {
+fn an_outgoing_append_with_a_wrong_previous_index_is_corrected_or_dropped() {
     let (mut member, own, others) = member_of_three();
     leader(&mut member, own, others);
     let mut good = append(own, others[0], 2);
@@ -426,7 +426,7 @@ fn an_append_with_a_wrong_previous_index_is_corrected_or_dropped() {
 
 /// A former leader still gets proposals from members that do not know the new leader yet.
 #[test]
-fn a_former_leader_forwards_proposals_under_its_own_id() {
+fn a_former_leader_forwards_other_members_proposals_to_the_new_leader_with_itself_as_sender() {
     let (mut member, own, others) = member_of_three();
     leader(&mut member, own, others);
     let heartbeat = message(MessageType::MsgHeartbeat, others[0], own, 5);

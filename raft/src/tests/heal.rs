@@ -157,7 +157,7 @@ fn healing_resumes_after_a_crash_at_any_step() {
 }
 
 #[test]
-fn healing_is_refused_once_three_sets_of_damaged_files_are_kept() {
+fn healing_is_refused_if_the_damaged_files_of_three_earlier_healings_are_still_on_disk() {
     // Use a real directory, because the simulated disk does not list directories.
     let directory = tempfile::tempdir().unwrap();
     let config = Config {
@@ -259,7 +259,7 @@ fn a_healed_member_refuses_to_start_after_its_log_is_deleted() {
 }
 
 #[test]
-fn a_damaged_healing_file_is_an_error() {
+fn a_truncated_healing_state_file_gives_an_error_that_healing_cannot_continue() {
     let config = config();
     begin(&config);
     let path = config.data_dir.join(HEALING_FILE);

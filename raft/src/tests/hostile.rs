@@ -447,7 +447,7 @@ fn a_leader_keeps_replicating_after_append_responses_with_impossible_indexes() {
 }
 
 #[test]
-fn a_joining_member_at_term_0_survives_a_pre_vote_request_with_a_low_priority() {
+fn a_joining_member_at_term_0_keeps_working_after_a_pre_vote_request_with_a_negative_priority() {
     let mut scene = Scene::new(0, true);
     scene.send(MessageType::MsgRequestPreVote, scene.others[0], |request| {
         request.term = 1;

@@ -109,7 +109,7 @@ fn an_idle_leader_wakes_once_for_each_heartbeat() {
 }
 
 #[test]
-fn a_lease_renewed_while_the_core_sleeps_expires_on_time() {
+fn a_lease_renewed_while_the_raft_thread_sleeps_expires_on_time() {
     let mut sleeper = Sleeper::start();
     sleeper.propose(&Command::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 2 }));
     sleeper.settle();
@@ -128,7 +128,7 @@ fn a_lease_renewed_while_the_core_sleeps_expires_on_time() {
 }
 
 #[test]
-fn the_applier_wakes_the_core_only_for_a_request_that_waits() {
+fn the_applier_wakes_the_raft_thread_only_if_a_request_is_waiting_for_entries_to_be_applied() {
     let mut sleeper = Sleeper::start();
     sleeper.commit_put();
     assert!(!sleeper.apply());

@@ -73,7 +73,7 @@ fn the_log_reports_its_index_range_and_terms_and_rejects_indexes_outside_it() {
 }
 
 #[test]
-fn a_read_returns_at_least_one_entry_whatever_its_byte_limit() {
+fn reading_the_log_returns_at_least_one_entry_whatever_the_byte_limit() {
     let (mut log, mut wal) = open();
     write(&mut log, &mut wal, &entries(11..=15, 3));
     assert_eq!(read(&log, 11, 16, None).unwrap(), [11, 12, 13, 14, 15]);
@@ -129,7 +129,7 @@ fn a_conflicting_entry_replaces_all_entries_from_its_index_on() {
 }
 
 #[test]
-fn compaction_and_reset_move_the_start_of_the_log() {
+fn log_compaction_and_a_log_reset_advance_the_first_index() {
     let (mut log, mut wal) = open();
     write(&mut log, &mut wal, &entries(11..=20, 3));
     log.compact(14);
@@ -156,7 +156,7 @@ fn compaction_and_reset_move_the_start_of_the_log() {
 }
 
 #[test]
-fn the_retention_byte_limit_keeps_the_newest_entries() {
+fn log_retention_keeps_the_newest_entries_that_fit_its_byte_limit() {
     let (mut log, mut wal) = open();
     write(&mut log, &mut wal, &entries(11..=20, 3));
     assert_eq!(log.index_with_bytes(20, u64::MAX), 10);

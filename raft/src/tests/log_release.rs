@@ -101,7 +101,7 @@ fn assert_restart_has_all_puts_after(mistake: impl FnOnce(&mut Tasks)) {
 }
 
 #[test]
-fn a_falsely_reported_checkpoint_deletes_no_entries_that_a_restart_needs() {
+fn a_checkpoint_that_is_reported_but_never_written_deletes_no_log_entries_that_a_restart_needs() {
     for input in [TurnInput::Checkpointed, TurnInput::DiskFull] {
         assert_restart_has_all_puts_after(|tasks| {
             let applied = tasks.handle.view().applied().index;

@@ -24,7 +24,7 @@ fn ticks_until_campaign(seconds: u64, has_entries: bool) -> Option<usize> {
 }
 
 #[test]
-fn a_partly_received_message_counts_as_a_heartbeat_only_if_it_fits_the_request_timeout() {
+fn a_message_still_arriving_from_the_leader_counts_as_a_heartbeat_only_up_to_the_request_timeout() {
     assert_eq!(ticks_until_campaign(7, true), None);
     assert!(ticks_until_campaign(8, true).is_some_and(|ticks| ticks <= 40));
 }
@@ -45,7 +45,7 @@ impl Leader {
 }
 
 #[test]
-fn continuous_long_messages_delay_lease_expiry_by_three_seconds() {
+fn a_leader_that_keeps_receiving_slow_messages_delays_lease_expiry_by_only_three_seconds() {
     let mut leader = Leader::new();
     leader.log(&grant(1));
     leader.log(&grant(2));

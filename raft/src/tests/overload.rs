@@ -169,7 +169,7 @@ fn writes_occupy_the_admission_window_until_they_are_applied() {
 }
 
 #[test]
-fn a_write_that_waits_for_two_seconds_is_refused_and_never_sent() {
+fn a_write_queued_for_admission_for_two_seconds_is_refused_and_never_sent_to_the_leader() {
     let mut follower = Follower::new();
     follower.flood(1, 20);
     follower.wait(20);
@@ -214,7 +214,7 @@ fn writes_of_a_low_volume_client_and_internal_writes_overtake_flooding_clients()
 }
 
 #[test]
-fn a_low_volume_client_gets_more_than_an_equal_share_of_admissions() {
+fn several_writes_of_a_low_volume_client_are_admitted_ahead_of_the_backlog_of_flooding_clients() {
     let mut follower = Follower::new();
     (1..=3).for_each(|client| follower.flood(client, 25));
     follower.flood(9, 6);
@@ -233,7 +233,7 @@ fn a_client_with_far_fewer_queued_writes_than_the_others_is_admitted_first() {
 }
 
 #[test]
-fn a_lone_write_is_admitted_even_when_flooding_clients_have_filled_the_queue() {
+fn a_new_clients_single_write_is_admitted_even_when_flooding_clients_have_filled_the_queue() {
     let mut follower = Follower::new();
     for (client, count) in [(1, 86), (2, 40), (3, 40), (9, 1)] {
         follower.flood(client, count);
@@ -242,7 +242,7 @@ fn a_lone_write_is_admitted_even_when_flooding_clients_have_filled_the_queue() {
 }
 
 #[test]
-fn large_writes_of_many_clients_leave_room_for_a_small_one() {
+fn a_small_write_is_admitted_although_many_other_clients_have_queued_large_writes() {
     let mut follower = Follower::new();
     (1..=20).for_each(|client| follower.propose(Some(client), "large", 104_000));
     follower.propose(Some(21), "small", 20_000);

@@ -121,7 +121,7 @@ fn a_log_start_marker_matches_the_golden_bytes_and_round_trips() {
 }
 
 #[test]
-fn invalid_records_are_refused_with_their_position() {
+fn a_malformed_log_record_is_rejected_with_an_error_that_gives_its_position() {
     for (kind, payload) in [(1, vec![0; 23]), (2, vec![0; 25]), (3, vec![0; 31])] {
         let error = record::decode(4096, kind, payload.into())
             .unwrap_err()

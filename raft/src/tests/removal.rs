@@ -54,7 +54,7 @@ fn append_removal(member: &mut Member, leader: u64, own: u64, removed: u64) {
 }
 
 #[test]
-fn a_member_accepts_its_removal_only_if_a_quorum_reports_it() {
+fn a_member_considers_itself_removed_only_once_a_quorum_of_members_reports_its_removal() {
     let (mut member, _, others) = member_of("a=http://a:1,b=http://b:1,c=http://c:1");
     for _ in 0..2 {
         member.step(TurnInput::Removed { by: others[0] });
@@ -139,7 +139,7 @@ fn a_leader_applies_its_own_removal_only_after_a_peer_knows_that_it_is_committed
 /// An operator first tried to remove the lost member of a two-member cluster. That removal needed
 /// the lost member's vote.
 #[test]
-fn force_new_cluster_leaves_one_member_after_an_uncommitted_removal() {
+fn force_new_cluster_commits_a_pending_removal_of_the_lost_member_of_a_two_member_cluster() {
     let (mut member, own, others) = member_of("a=http://a:1,b=http://b:1");
     append_removal(&mut member, others[0], own, others[0]);
     assert_eq!(member.replica.status().commit_index, 1);

@@ -95,7 +95,7 @@ fn replaying_an_empty_wal_returns_no_raft_log() {
 }
 
 #[test]
-fn a_later_record_overwrites_the_entries_from_its_index_on() {
+fn during_replay_a_later_entry_record_replaces_all_entries_from_its_index_on() {
     assert_eq!(shape(&[BEGIN]), (2, 1, 1));
     assert_eq!(shape(&[BEGIN, E(2, 1), E(3, 1), S(3)]), (2, 3, 1));
     assert_eq!(
@@ -106,7 +106,7 @@ fn a_later_record_overwrites_the_entries_from_its_index_on() {
 }
 
 #[test]
-fn the_replayed_log_starts_after_the_index_of_the_last_marker_record() {
+fn the_replayed_log_starts_after_the_index_in_the_last_log_start_marker() {
     let keep = |index| M {
         index,
         term: 1,
@@ -272,7 +272,7 @@ fn summary_of(records: usize, last: u64) -> Option<LogSummary> {
 }
 
 #[test]
-fn replay_from_a_summary_file_of_any_age_equals_a_full_replay() {
+fn replay_resumed_from_a_log_summary_file_of_any_age_gives_the_same_log_as_a_full_replay() {
     let content = |replayed: Result<Option<Replayed>, _>| {
         let Replayed {
             log,
@@ -311,7 +311,7 @@ fn replay_rejects_the_summary_file_of_a_different_log() {
 }
 
 #[test]
-fn a_corrupt_or_foreign_summary_file_is_ignored() {
+fn a_log_summary_file_that_is_corrupt_or_belongs_to_another_member_is_ignored() {
     let disk = SimDisk::new();
     disk.create_dir(Path::new("/data/wal")).unwrap();
     let open = |_: &Path| unreachable!("no store is opened");

@@ -271,7 +271,7 @@ fn a_leaders_own_proposals_wait_for_its_own_unsynced_batches_but_not_for_forward
 }
 
 #[test]
-fn a_follower_ignores_appends_while_too_many_bytes_wait_for_its_log() {
+fn a_follower_ignores_appends_while_too_many_bytes_are_waiting_to_be_written_to_its_log() {
     let mut follower = Follower::new();
     let taken = (0..100).filter(|_| follower.offer(100 << 10)).count();
     assert_eq!(taken, BACKLOG_BYTES.div_ceil(100 << 10));
@@ -384,7 +384,7 @@ fn a_leader_transfers_leadership_once_its_store_has_hung_for_a_request_timeout()
 }
 
 #[test]
-fn a_follower_whose_store_is_full_votes_and_stands_for_election_last() {
+fn a_follower_whose_store_is_full_still_votes_but_campaigns_later_than_other_members() {
     let mut follower = Follower::new();
     follower.offer(0);
     follower.member.complete_write();
@@ -473,7 +473,7 @@ fn a_follower_reports_no_deadline_for_a_lease_that_an_unapplied_entry_grants_aga
 }
 
 #[test]
-fn a_follower_with_a_full_store_accepts_entries_although_the_others_are_healthy() {
+fn a_follower_with_a_full_store_keeps_accepting_entries_even_if_the_other_members_are_healthy() {
     // The leader may need this follower for its quorum, because it may not reach the other one.
     let mut follower = Follower::new();
     follower.member.step(report(follower.leader, WORKS));

@@ -405,7 +405,7 @@ fn describe(message: &Message) -> Option<String> {
 }
 
 #[test]
-fn scenarios_match_their_transcripts() {
+fn scripted_cluster_scenarios_produce_the_transcripts_recorded_in_testdata() {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata");
     for file in std::fs::read_dir(directory).unwrap() {
         let path = file.unwrap().path();

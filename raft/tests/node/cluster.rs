@@ -34,7 +34,7 @@ fn a_write_at_any_member_is_visible_to_linearizable_reads_at_every_member() {
 }
 
 #[test]
-fn writes_continue_after_the_leader_crashes_and_it_catches_up() {
+fn writes_continue_after_the_leader_crashes_and_the_old_leader_catches_up_after_its_restart() {
     let mut cluster = Cluster::start(3, |_| {});
     let leader = cluster.leader();
     for i in 0..100 {

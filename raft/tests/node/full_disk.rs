@@ -58,7 +58,7 @@ fn snapshots_received(node: &NodeHandle) -> u64 {
 }
 
 #[test]
-fn any_number_of_deletions_fits_into_the_log_of_a_full_disk() {
+fn a_member_with_a_full_disk_keeps_accepting_delete_requests() {
     let mut cluster = Cluster::start(1, small_log);
     let node = cluster.handle("n0");
     put_until_done(&node, b"kept", b"1");
@@ -104,7 +104,7 @@ fn a_lagging_follower_with_a_full_disk_catches_up_without_a_snapshot() {
 }
 
 #[test]
-fn three_members_with_full_disks_take_any_number_of_deletions() {
+fn a_three_member_cluster_with_all_disks_full_keeps_accepting_delete_requests() {
     let cluster = Cluster::start(3, small_log);
     let name = follower(&cluster);
     for member in cluster.members.values() {

@@ -45,7 +45,7 @@ fn each_command_of_a_proposal_gets_an_answer() {
 }
 
 #[test]
-fn enabling_compaction_to_fit_the_quota_takes_effect_within_the_same_log_entry() {
+fn enabling_compaction_to_fit_the_quota_affects_later_puts_of_the_same_log_entry() {
     let mut cluster = Cluster::start(1, |_| {});
     let node = cluster.handle("n0");
     // Proposes a quota with this rule and 100 puts, each a tenth of the quota in size. Returns how
@@ -171,7 +171,7 @@ fn a_members_published_client_urls_survive_a_crash() {
 }
 
 #[test]
-fn too_large_and_too_many_proposals_are_refused() {
+fn a_proposal_is_refused_if_it_is_too_large_or_too_many_bytes_are_pending() {
     let cluster = Cluster::start(1, |config| config.max_pending_bytes = 8 << 20);
     let node = cluster.handle("n0");
     let huge = vec![0; 4 << 20];
@@ -214,7 +214,7 @@ fn a_stopped_node_refuses_requests() {
 }
 
 #[test]
-fn the_initial_cluster_applies_only_to_an_empty_directory() {
+fn the_initial_cluster_settings_are_used_only_if_the_data_directory_is_empty() {
     let mut cluster = Cluster::start(1, |_| {});
     let mut config = cluster.members["n0"].config.clone();
     let first = cluster.members.get_mut("n0").unwrap().node.take().unwrap();
@@ -249,7 +249,7 @@ fn startup_fails_if_the_write_ahead_log_is_missing() {
 }
 
 #[test]
-fn corruption_in_the_middle_of_the_log_fails_startup_with_its_position() {
+fn corruption_in_the_middle_of_the_log_fails_startup_with_an_error_that_names_the_log_directory() {
     let mut cluster = Cluster::start(1, |_| {});
     let node = cluster.handle("n0");
     for i in 0..20 {
@@ -300,7 +300,7 @@ fn a_failed_sync_stops_the_node_for_good() {
 }
 
 #[test]
-fn the_whole_log_is_replayed_into_an_empty_engine() {
+fn a_node_on_the_in_memory_engine_rebuilds_its_store_from_the_whole_log_at_restart() {
     let mut cluster = Cluster::start(1, |config| {
         config.open_store = Arc::new(|_| Ok(Arc::new(Memory::new())));
         config.snapshot_catchup_entries = 0;

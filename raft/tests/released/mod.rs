@@ -225,7 +225,7 @@ fn a_directory_with_a_compressed_log_opens_with_all_its_data() {
 /// process can leave.
 #[test]
 #[ignore = "slow"]
-fn a_layout_upgrade_resumes_after_each_of_its_steps() {
+fn an_upgrade_of_the_data_directory_layout_resumes_after_an_interruption_at_any_step() {
     for release in &RELEASES {
         for (name, newest) in [("stopped", release.stopped), ("killed", release.killed)] {
             let mut steps = 0;
@@ -251,7 +251,7 @@ fn a_layout_upgrade_resumes_after_each_of_its_steps() {
 
 /// Without checkpoints, all pages of a large store would be dirty at once.
 #[test]
-fn a_restore_makes_checkpoints_while_it_loads() {
+fn restoring_a_snapshot_checkpoints_the_store_before_the_load_is_complete() {
     let mut file = Vec::new();
     let dir = tempfile::tempdir().unwrap();
     RELEASES[1].file("snapshot").read_to_end(&mut file).unwrap();

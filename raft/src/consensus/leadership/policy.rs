@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn leadership_is_transferred_only_to_a_clearly_better_member() {
+    fn a_leader_keeps_leadership_unless_another_members_disk_links_or_condition_are_clearly_better() {
         let stalled = with(|it| it.condition = Condition::Stalled);
         let lonely = with(|it| it.links = 1);
         let slow_favourite = Report {
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_high_priority_member_is_skipped_if_it_lags_or_would_hand_over_again() {
+    fn a_high_priority_member_is_not_chosen_as_leader_if_it_lags_or_its_disk_is_much_slower() {
         let favourite = |millis| Report {
             priority: 1,
             ..writing_in(millis)

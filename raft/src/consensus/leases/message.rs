@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_round_trip_and_truncated_ones_are_rejected() {
+    fn lease_messages_round_trip_and_truncated_ones_are_rejected() {
         let tag = Tag { term: 3, number: 4 };
         let time = LeaseTime {
             ttl: 10,

@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn leases_with_deadlines_from_an_earlier_term_barely_delay_the_expiry_of_others() {
+    fn a_lease_expires_within_two_ticks_although_100_leases_of_an_earlier_term_await_a_recheck() {
         let mut table = new();
         for id in 1..=100 {
             table.change(&granted(id, 1), 0, 1);

@@ -144,7 +144,7 @@ fn proposals_share_an_entry_only_up_to_the_limit_on_reply_bytes() {
 }
 
 #[test]
-fn a_timed_out_proposal_gets_no_reply_and_does_not_shift_later_sequence_numbers() {
+fn a_timed_out_proposal_gets_no_second_answer_and_does_not_shift_later_sequence_numbers() {
     let mut test = Test::new();
     test.push(10, 0); // sent, answered
     let first = test.proposals.next_entry().unwrap();
@@ -172,7 +172,7 @@ fn a_timed_out_proposal_gets_no_reply_and_does_not_shift_later_sequence_numbers(
 }
 
 #[test]
-fn proposals_sent_to_a_failed_leader_are_refused_once_the_next_leader_commits() {
+fn uncommitted_proposals_sent_to_a_failed_leader_fail_soon_after_the_next_leader_commits() {
     let mut test = Test::new();
     for _ in 0..2 {
         test.push(10, 0); // one to be committed, one to be lost
@@ -252,7 +252,7 @@ fn the_other_proposals_of_an_entry_are_answered_after_its_first_one_timed_out() 
 }
 
 #[test]
-fn entries_of_other_members_or_from_before_a_restart_have_no_responders() {
+fn committed_entries_of_other_members_or_from_before_a_restart_answer_no_pending_proposal() {
     let mut test = Test::new();
     test.push(10, 0);
     for (proposer, number) in [(8, 1000), (9, 999), (9, 1001), (9, 5)] {
@@ -302,7 +302,7 @@ fn entries_lost_with_a_leader_are_resent_in_order_once_a_later_term_has_committe
 }
 
 #[test]
-fn an_uncommitted_entry_is_not_resent_after_a_snapshot_or_its_timeout() {
+fn an_uncommitted_entry_is_not_resent_after_a_snapshot_is_installed_or_its_proposal_times_out() {
     let mut test = Test::new();
     test.send_bound(7);
     test.proposals.log_replaced(0);
