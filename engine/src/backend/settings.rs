@@ -138,7 +138,7 @@ mod tests {
     use crate::random;
 
     #[test]
-    fn only_a_colon_before_a_name_begins_a_setting() {
+    fn an_engine_string_splits_into_settings_only_at_colons_that_precede_a_setting_name() {
         let (engine, settings) =
             Settings::split("./a:b/it.so:n=1,f=bloom:10:no: t = {x=1:y=2}:n=2");
         assert_eq!(engine, "./a:b/it.so");

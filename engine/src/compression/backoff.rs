@@ -72,7 +72,7 @@ mod tests {
     use crate::random;
 
     #[test]
-    fn random_bytes_look_random_but_random_text_does_not() {
+    fn the_incompressibility_heuristic_flags_random_bytes_but_not_random_text() {
         let mut state = 1;
         let mut count_of = |length: usize, symbols: u64| {
             let mut byte = |_| (random::next(&mut state) % symbols) as u8;

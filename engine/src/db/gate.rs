@@ -373,7 +373,7 @@ mod tests {
     use crate::disk::SimDisk;
 
     #[test]
-    fn the_log_is_not_released_beyond_the_durable_state() {
+    fn releasing_log_records_newer_than_the_last_checkpoint_fails_and_stops_the_store() {
         let store = Btree::open(&SimDisk::new(), Path::new("/store"), Default::default()).unwrap();
         let applied = Applied { term: 0, index: 7 };
         store.begin().unwrap().publish(applied).unwrap();

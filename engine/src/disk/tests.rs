@@ -140,7 +140,7 @@ fn a_memory_map_and_file_io_see_the_same_bytes() {
 
 #[test]
 #[should_panic(expected = "outside the map")]
-fn a_map_rejects_access_out_of_bounds() {
+fn an_out_of_bounds_access_to_a_memory_map_panics() {
     let disk = SimDisk::new();
     disk.create_dir(Path::new("/d")).unwrap();
     let file = disk.open(Path::new("/d/f"), OpenMode::Create).unwrap();
@@ -168,7 +168,7 @@ fn a_failed_durable_write_reports_the_operation_and_its_location() {
 }
 
 #[test]
-fn the_error_for_an_unknown_disk_names_it() {
+fn the_error_for_an_unknown_io_backend_names_it_and_lists_the_valid_names() {
     let error = by_name("floppy").unwrap_err().to_string();
     assert_eq!(error, "unknown disk \"floppy\": use uring or psync");
 }

@@ -94,7 +94,7 @@ mod tests {
     const GOLDEN: u128 = 0xf1df5cad_8956f14b_4c531a95_4772bf19;
 
     #[test]
-    fn the_hash_depends_on_every_field_and_on_lengths() {
+    fn the_hash_depends_on_the_key_the_value_and_the_boundary_between_them() {
         assert_ne!(hash(b"foo", b"bar"), hash(b"foo", b"baz"));
         assert_ne!(hash(b"foo", b"bar"), hash(b"fob", b"bar"));
         assert_ne!(hash(b"a", b"bc"), hash(b"ab", b"c"));

@@ -487,7 +487,7 @@ mod tests {
     }
 
     #[test]
-    fn long_and_short_keys_are_one_ordered_map() {
+    fn a_tree_with_both_long_and_short_keys_behaves_like_an_ordered_map() {
         let options = Options { map_bytes: 1 << 28 };
         let store = Btree::open(&SimDisk::new(), Path::new("/store"), options).unwrap();
         let random = &mut Random::new(1);

@@ -448,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn a_version_record_with_anchors_encodes_to_its_golden_bytes() {
+    fn a_version_record_with_skip_pointers_encodes_to_its_golden_bytes() {
         let mut record = live(10, None, b"");
         for main in 11..=27 {
             record = live(main, Some(&VersionRecord::decode(&record).unwrap()), b"x");

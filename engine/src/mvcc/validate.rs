@@ -479,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn nesting_may_multiply_single_key_operations_as_in_etcd_but_not_ranges() {
+    fn nested_txns_may_total_over_128_single_key_operations_as_in_etcd_but_not_over_128_ranges() {
         for (range_end, beyond) in [(&b""[..], Ok(())), (b"z", Err(ApiError::TooManyOps))] {
             let read = RangeRequest {
                 range_end,

@@ -163,7 +163,7 @@ mod tests {
 
     #[test]
     #[allow(deprecated)]
-    fn a_restart_point_is_due_after_an_eighth_of_the_log_bytes_between_checkpoints() {
+    fn a_recovery_position_between_checkpoints_is_due_after_each_eighth_of_the_log_threshold() {
         let policy = CheckpointPolicy {
             log_bytes: 800,
             entries: u64::MAX,

@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn truncation_steps_grow_and_stop_pausing_until_a_write_arrives() {
+    fn file_truncation_speeds_up_while_the_store_is_idle_and_slows_down_again_after_a_write() {
         let mut truncator = Truncator::default();
         let mut step = |(applied, log_end)| {
             let mut mib = 0;

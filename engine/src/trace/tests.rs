@@ -249,7 +249,7 @@ fn a_trace_stops_cleanly_at_its_limit_and_the_store_keeps_working() {
 }
 
 #[test]
-fn a_tracing_failure_affects_neither_the_store_nor_another_file() {
+fn a_trace_that_fails_to_start_leaves_the_store_working_and_overwrites_no_existing_file() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name| folder.path().join(name);
     std::fs::write(path("taken"), "mine").unwrap();

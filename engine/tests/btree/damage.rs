@@ -283,7 +283,7 @@ fn a_foreign_file_is_reported_as_foreign_and_a_truncated_one_as_damaged() {
 /// Only one meta page has the newer format version. Falling back to the other one, which is valid
 /// but older, would lose the newer checkpoint.
 #[test]
-fn a_checkpoint_of_a_newer_version_is_refused_and_left_alone() {
+fn a_store_with_one_meta_page_of_a_newer_format_is_rejected_and_left_unchanged() {
     for newer in 0..2 {
         let (disk, _) = build();
         let file = disk.open(path(), OpenMode::Existing).expect("the file");

@@ -70,7 +70,7 @@ fn steps_beside_a_writer(bytes: u64) -> Vec<(u64, Duration)> {
 }
 
 #[test]
-fn with_a_slow_writer_checkpoint_steps_are_short_and_have_pauses() {
+fn with_a_slow_writer_a_checkpoint_writes_1_mib_at_a_time_and_pauses_in_between() {
     let steps = steps_beside_a_writer(4096);
     assert!(steps.len() as u64 >= STORE_MIB, "{steps:?}");
     assert!(steps.iter().all(|it| it.0 == MIB), "{steps:?}");

@@ -195,7 +195,7 @@ fn a_store_whose_free_map_spans_several_pages_survives_deletions_and_reopens() {
 }
 
 #[test]
-fn many_snapshots_are_held_at_the_same_time() {
+fn two_hundred_snapshots_held_at_once_each_read_their_own_state() {
     let store = open(&new_disk(false)).expect("a new store");
     let mut held = Vec::new();
     for round in 1..=200 {

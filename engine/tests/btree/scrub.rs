@@ -168,7 +168,7 @@ fn a_scrub_pass_covers_all_batches_published_before_it() {
 }
 
 #[test]
-fn concurrent_writes_checkpoints_and_a_vacuum_cause_no_false_alarms() {
+fn a_scrub_interleaved_with_writes_checkpoints_and_vacuums_reports_no_false_damage() {
     let (disk, mut model) = build();
     let store = open(&disk).expect("opens");
     let mut random = Random::new(3);

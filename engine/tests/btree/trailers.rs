@@ -136,7 +136,7 @@ fn corruption_in_a_segment_trailer_leaves_all_values_readable() {
 }
 
 #[test]
-fn a_stale_trailer_does_not_verify_new_content() {
+fn reads_from_a_stale_value_segment_fail_even_though_its_trailer_matches_its_content() {
     let disk = build(200);
     let start = offset_of(&disk, 0);
     // The disk has lost the write of a value segment, and shows an earlier one of the same length.
@@ -221,7 +221,7 @@ fn values_may_overwrite_the_trailer_of_a_dropped_batch() {
 }
 
 #[test]
-fn a_segment_that_the_scrub_marks_corrupt_fails_as_a_whole() {
+fn all_values_of_a_segment_become_unreadable_once_the_scrub_marks_it_corrupt() {
     let store = open_damaged(&build(200));
     assert_eq!(unreadable(&store, 0..200), IN_SECOND_PAGE);
     assert_eq!(store.scrub_step(u64::MAX).damage.len(), 1);

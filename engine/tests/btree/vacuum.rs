@@ -366,7 +366,7 @@ fn long_keys(keys: u32) -> Test {
 }
 
 #[test]
-fn a_vacuum_merges_the_branches_of_long_keys() {
+fn a_vacuum_packs_a_tree_of_long_keys_and_low_fan_out_about_as_densely_as_a_bulk_load() {
     let mut test = long_keys(12_000);
     test.store.start_vacuum(VacuumExtent::All);
     test.vacuum();

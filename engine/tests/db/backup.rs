@@ -59,7 +59,7 @@ fn a_backup_during_writes_has_only_complete_transactions() {
 }
 
 #[test]
-fn a_backup_has_the_history_and_accepts_writes() {
+fn a_backup_opens_as_a_writable_store_that_includes_old_revisions() {
     let folder = tempfile::tempdir().unwrap();
     let mut compressed = options();
     compressed.backend.compression = Compression::Lz4;

@@ -96,7 +96,7 @@ fn a_failed_log_stops_the_store_and_loses_nothing_acknowledged() {
 }
 
 #[test]
-fn the_bytes_in_flight_are_bounded() {
+fn submitted_but_unfinished_batches_stay_within_max_in_flight_bytes() {
     let disk = SimDisk::new();
     let most = 64 << 10;
     let options = Options {

@@ -379,7 +379,7 @@ fn a_deletion_after_a_restart_does_not_compress_the_deleted_values_again() {
 }
 
 #[test]
-fn a_range_deletion_that_begins_with_many_short_values_counts_its_bases_as_dead() {
+fn a_range_deletion_counts_the_delta_bases_of_its_values_as_dead_even_after_many_short_values() {
     let dir = tempfile::tempdir().unwrap();
     let kv = Kv::open(&dir, with_deltas()).unwrap();
     let value = |key: u16| unique(key.into(), if key < 5000 { 8 } else { 2000 });

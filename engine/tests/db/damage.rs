@@ -62,7 +62,7 @@ fn unreadable(db: &Db) -> Vec<usize> {
 }
 
 #[test]
-fn unlogged_changes_survive_damage_to_either_meta_page() {
+fn bulk_loads_and_large_values_that_bypass_the_log_survive_damage_to_either_meta_page() {
     let damages: [fn(&Path, usize); 3] = [
         |dir, page| flip(dir, page + 400),
         |dir, page| flip(dir, page),
@@ -165,7 +165,7 @@ fn a_write_to_a_damaged_key_does_not_fail_other_writes() {
 }
 
 #[test]
-fn a_read_only_open_serves_the_other_keys_if_replay_hits_damage() {
+fn if_log_replay_hits_damage_a_read_only_open_still_serves_the_unaffected_keys() {
     let dir = tempfile::tempdir().unwrap();
     let db = marked_db(dir.path());
     db.put(&key(3000), b"before").unwrap();

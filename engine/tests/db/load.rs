@@ -47,7 +47,7 @@ fn assert_first(loaded: &[(Vec<u8>, Vec<u8>)], place: &str) {
 }
 
 #[test]
-fn loaded_entries_coexist_with_earlier_and_later_writes() {
+fn bulk_loaded_entries_coexist_with_earlier_and_later_writes() {
     for engine in ["btree", "memory"] {
         let disk = SimDisk::new();
         let disk: std::sync::Arc<dyn Disk> = std::sync::Arc::new(disk);

@@ -40,7 +40,7 @@ fn readers_of_a_closed_kv_keep_their_data_and_the_directory_lock() {
 }
 
 #[test]
-fn readers_of_a_dropped_db_keep_their_data_and_the_lock() {
+fn readers_of_a_dropped_db_keep_their_data_and_the_directory_lock() {
     for options in engines() {
         let dir = tempfile::tempdir().unwrap();
         let open = || Db::open(&dir, options.clone());
@@ -60,7 +60,7 @@ fn readers_of_a_dropped_db_keep_their_data_and_the_lock() {
 }
 
 #[test]
-fn a_child_process_that_is_starting_does_not_keep_a_lock() {
+fn a_child_process_between_fork_and_exec_does_not_keep_a_closed_store_locked() {
     let dir = tempfile::tempdir().unwrap();
     let kv = Kv::open(&dir, Options::default()).unwrap();
     kv.put(b"key", b"value").unwrap();

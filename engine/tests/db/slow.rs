@@ -51,7 +51,7 @@ fn slow(options: Options) -> (SlowDisk, Arc<Db>) {
 }
 
 #[test]
-fn writers_wait_for_a_checkpoint_that_takes_long() {
+fn writers_wait_for_a_slow_checkpoint_once_the_log_reaches_max_log_bytes() {
     const BLOCK: u64 = 4096;
     let (disk, db) = slow(Options {
         checkpoint_log_bytes: 16 * BLOCK,

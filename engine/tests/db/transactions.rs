@@ -237,7 +237,7 @@ fn rejected_writes_and_panics_in_a_transaction_leave_the_kv_usable() {
 }
 
 #[test]
-fn calls_that_would_wait_for_their_own_transaction_fail() {
+fn kv_writes_from_a_thread_with_an_open_write_transaction_fail_instead_of_deadlocking() {
     let kv = kv_on(&SimDisk::new()).unwrap();
     let transaction = kv.begin_write().unwrap();
     let refusals = [
@@ -283,7 +283,7 @@ fn the_input_iterator_of_a_bulk_load_can_run_transactions() {
 }
 
 #[test]
-fn one_table_is_written_while_another_is_read() {
+fn a_transaction_can_write_to_one_table_while_it_iterates_over_another() {
     let disk = SimDisk::new();
     let kv = kv_on(&disk).unwrap();
     let entries = (0..1000_u32).map(|number| (number.to_be_bytes(), (!number).to_be_bytes()));

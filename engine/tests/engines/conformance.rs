@@ -119,7 +119,7 @@ fn every_durable_engine_survives_kills_and_reports_failed_syncs() {
 
 #[test]
 #[ignore = "slow"]
-fn every_engine_passes_the_whole_suite() {
+fn every_engine_passes_the_whole_conformance_suite() {
     run_suite(|_| true);
 }
 

@@ -195,7 +195,7 @@ fn an_engine_reopens_at_or_after_its_last_checkpoint() -> Result<()> {
 
 /// Background maintenance publishes batches that do not advance the applied log index.
 #[test]
-fn a_checkpoint_includes_batches_without_a_new_log_entry() -> Result<()> {
+fn a_checkpoint_includes_batches_that_do_not_advance_the_applied_index() -> Result<()> {
     for (name, open) in ENGINES {
         println!("{name}");
         let temp = tempfile::tempdir().expect("temporary directory");

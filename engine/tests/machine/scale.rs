@@ -136,7 +136,7 @@ fn report(text: &str, name: &str) -> u64 {
 
 #[test]
 #[ignore = "slow"]
-fn open_time_memory_and_count_time_do_not_grow_with_the_keys() {
+fn the_memory_use_and_the_times_to_open_and_to_count_stay_bounded_as_the_number_of_keys_grows() {
     if let Some(path) = env::var_os(CHILD_PATH) {
         return open_and_measure(Path::new(&path));
     }

@@ -217,14 +217,14 @@ fn all_members_give_the_same_replies_and_hashes_also_at_the_limits() {
 }
 
 #[test]
-fn the_agreement_check_catches_cluster_version_2_counting_compressed_bytes() {
+fn the_agreement_check_catches_that_limits_depend_on_compression_at_cluster_version_2() {
     let found = disagreement(ClusterVersion::SECOND).unwrap_or_default();
     assert!(found.contains("Lz4"), "{found}");
 }
 
 #[cfg(feature = "mutations")]
 #[test]
-fn the_agreement_check_catches_a_halved_transaction_budget() {
+fn the_agreement_check_catches_a_bug_that_wastes_half_of_the_read_limit_of_a_txn() {
     use varve_engine::mutations::{Mutation, switch_on};
     switch_on(Some(Mutation::BudgetHalved));
     let found = disagreement(ClusterVersion::NEWEST).unwrap_or_default();

@@ -49,7 +49,7 @@ fn all(db: &Db, revision: i64) -> Vec<(Vec<u8>, Vec<u8>, i64)> {
 }
 
 #[test]
-fn stores_with_and_without_compression_agree_on_everything() {
+fn stores_with_and_without_compression_return_the_same_data_and_hashes() {
     let disk: Arc<dyn Disk> = Arc::new(SimDisk::new());
     let none = Compression::None;
     let lz4 = Compression::Lz4;
@@ -154,7 +154,7 @@ fn exchange(plain: &Db, compressed: &Db) {
 }
 
 #[test]
-fn any_value_round_trips_in_any_tree_and_damage_is_reported() {
+fn with_lz4_any_value_round_trips_in_any_tree_and_a_corrupt_value_is_reported_with_its_key() {
     let disk = SimDisk::new();
     disk.create_dir(Path::new("/data")).expect("a directory");
     let plain_options = options("btree", Compression::None).backend;

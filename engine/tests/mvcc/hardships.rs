@@ -377,7 +377,7 @@ fn first_violation(seeds: u64) -> Option<String> {
 }
 
 #[test]
-fn a_store_returns_correct_data_or_an_error_and_can_always_free_space() {
+fn under_random_disk_faults_a_store_returns_correct_data_or_an_error_and_can_always_free_space() {
     let seeds = crate::variable("VARVE_HARDSHIP_SEEDS", 16);
     assert_eq!(first_violation(seeds), None);
 }

@@ -91,7 +91,7 @@ fn the_same_seed_replays_the_same_thread_schedule() {
 }
 
 #[test]
-fn the_schedule_search_catches_a_vacuum_replaced_during_one_of_its_steps() {
+fn the_schedule_search_catches_a_new_vacuum_that_adopts_the_result_of_the_previous_vacuums_step() {
     let bug = Some(Mutation::VacuumReplaced);
     let failure = (0..COVERING_SEEDS).find_map(|seed| explore(seed, bug).err());
     let failure = failure.expect("a seed finds it");

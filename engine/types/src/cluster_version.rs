@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn version_tags_and_the_names_of_roles_that_cap_the_version_have_their_golden_text() {
+    fn a_cluster_version_round_trips_through_a_version_string_and_the_role_name_that_caps_it() {
         let version = ClusterVersion(3);
         assert_eq!(version.tag("0.1.0"), "0.1.0+cluster.3");
         assert_eq!(version.hold_role(), "varve-holds-cluster-version-3");

@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_in_order_key_gets_the_revision_in_place_of_its_trailing_zeros() {
+    fn a_v2_in_order_key_gets_the_revision_in_place_of_its_trailing_zeros() {
         let zeros = "0".repeat(20);
         let named = |key: &str| in_order_key(key.as_bytes(), 345);
         let file = named(&format!("/q/{zeros}"));

@@ -223,7 +223,7 @@ mod tests {
 
     /// Compares every change and read with a batch of the `memory` engine.
     #[test]
-    fn an_overlay_behaves_like_a_native_batch() -> Result<()> {
+    fn a_batch_buffered_in_an_overlay_behaves_like_a_batch_of_the_memory_engine() -> Result<()> {
         let mut seed = 1u64;
         let mut random = move |below: u64| {
             seed = seed

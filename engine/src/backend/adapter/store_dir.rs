@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn a_checkpoint_file_round_trips_and_the_directory_is_locked() -> Tested {
+    fn a_store_dir_keeps_its_checkpoint_and_rejects_a_second_open_or_another_engine() -> Tested {
         let temp = tempfile::tempdir()?;
         let path = temp.path().join("store");
         let (dir, none) = StoreDir::open("one", &path)?;

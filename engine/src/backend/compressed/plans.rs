@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_worker_of_another_pool_does_not_wait_for_the_encoder_threads() {
+    fn a_worker_of_another_rayon_pool_does_not_use_the_thread_pool_that_computes_deltas() {
         let other = ThreadPoolBuilder::new().num_threads(1).build().unwrap();
         assert!(other.install(|| pool().is_none()));
     }

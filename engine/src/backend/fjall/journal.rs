@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_journal_is_backed_up_and_truncated_but_older_ones_must_be_intact() -> Result<()> {
+    fn a_torn_journal_is_backed_up_and_truncated_if_newest_and_rejected_otherwise() -> Result<()> {
         let temp = tempfile::tempdir().expect("temporary directory");
         let data = temp.path().join("data");
         let copy = temp.path().join(ASIDE);

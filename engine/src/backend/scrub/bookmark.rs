@@ -170,7 +170,7 @@ mod tests {
     const GOLDEN: &[u8] = b"\x01\0\0\0\x01\0\0\0\0\0\0\0\x01\x02\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0\0\x02\0\0\0at\xf8\xb6\x87\xf3";
 
     #[test]
-    fn a_bookmark_has_its_golden_encoding_and_altered_bytes_are_rejected() {
+    fn the_saved_scrub_position_encodes_to_its_golden_bytes_and_corrupt_bytes_are_rejected() {
         let bookmark = Bookmark {
             began: from_millis(1),
             completed: Some(from_millis(2)),

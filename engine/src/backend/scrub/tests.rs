@@ -105,7 +105,7 @@ fn flip(disk: &SimDisk, path: &str, number: u32) {
 }
 
 #[test]
-fn the_first_step_after_a_power_loss_finds_known_damage_again() {
+fn the_first_scrub_step_after_a_power_loss_finds_previously_detected_damage_again() {
     for (path, number) in [(STORE, 700), (SEGMENT, 20)] {
         for is_pass_finished in [false, true] {
             let mut disk = filled_disk();
@@ -161,7 +161,7 @@ fn damage_that_a_read_finds_in_scrubbed_data_is_found_again_after_a_restart() {
 }
 
 #[test]
-fn known_damage_in_an_engine_without_a_scrub_is_rechecked_immediately() {
+fn a_checksum_mismatch_over_all_entries_makes_the_scrub_run_unthrottled_after_a_restart() {
     let disk = filled_disk();
     let mut process = Process::start(&disk);
     process.store = Box::new(Memory::new());

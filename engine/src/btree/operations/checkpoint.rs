@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn a_checkpoint_pauses_only_while_it_is_far_ahead_of_a_writer() {
+    fn a_checkpoint_pauses_only_if_a_writer_dirties_pages_at_under_half_the_write_back_rate() {
         let millis = |(took, added)| pause(Duration::from_millis(took), 400, added).as_millis();
         let steps = [(2, 0), (2, 1), (2, 199), (2, 200), (5_000, 1)];
         assert_eq!(steps.map(millis), [0, 6, 6, 0, 50]);

@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn more_memory_cancels_the_backoff_but_fluctuating_memory_does_not() {
+    fn more_memory_cancels_the_backoff_between_warm_ups_but_fluctuating_memory_does_not() {
         let raised = |second, _| Some(if second < 50 { ROOM } else { 2 * ROOM });
         assert_eq!(passes(true, raised)[..3], [0, 50, 650]);
         let swinging = |second, _| Some(ROOM + second / 10 % 2 * ROOM);

@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn the_durable_checkpoint_keeps_its_pages_until_the_next_one() {
+    fn a_freed_page_of_the_durable_checkpoint_is_not_reused_until_a_later_one_is_durable() {
         let mut pending = PendingFree::default();
         pending.add(StateNumber(6), vec![freed(10, 4), freed(11, 5)]);
         assert_eq!(release(&mut pending, &[6], 4), [11]);

@@ -246,7 +246,7 @@ mod models {
     }
 
     #[test]
-    fn the_writer_sees_the_state_that_a_reader_pins() {
+    fn the_writer_always_finds_a_readers_state_in_the_list_of_pinned_states() {
         explore(6, &[write_twice, hold_and_look]);
     }
 

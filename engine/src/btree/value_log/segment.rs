@@ -315,7 +315,7 @@ mod tests {
     use crate::backend::BackendError;
 
     #[test]
-    fn a_failed_write_of_a_trailer_changes_nothing() {
+    fn a_value_segment_gets_the_same_bytes_whether_or_not_earlier_writes_of_its_trailer_failed() {
         let written = |failures| {
             let mut appender = Appender::default();
             appender.begin(extent_of(1));

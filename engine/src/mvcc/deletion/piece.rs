@@ -299,7 +299,7 @@ mod tests {
     const GOLDEN: &[u8] = b"\x04\x02\x01\0\0\0\0\0\0\0\0\0\0\0\0\0\0\xac\x02\x09\x05\x03\x02abb";
 
     #[test]
-    fn a_piece_of_a_deferred_deletion_encodes_to_its_golden_bytes() {
+    fn a_range_tombstone_encodes_to_its_golden_bytes() {
         let piece = Piece {
             first: b"ab".to_vec(),
             until: b"b".to_vec(),
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn corrupt_bytes_never_decode_to_an_invalid_deletion_piece() {
+    fn corrupt_bytes_never_decode_to_a_range_tombstone_with_an_empty_or_reversed_range() {
         let mut random = Random::new(1);
         for _ in 0..10_000 {
             let mut bytes = GOLDEN.to_vec();

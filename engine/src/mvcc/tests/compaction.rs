@@ -38,7 +38,7 @@ fn compacted_and_future_revisions_are_refused() {
 
 /// With long values, a batch adds more history than a step of the default size removes.
 #[test]
-fn history_is_removed_faster_than_it_grows() {
+fn background_compaction_keeps_the_undo_log_bounded_under_steady_writes_of_long_values() {
     const BATCH: usize = 40;
     let value = "v".repeat(100_000);
     let mut bench = Bench::new();
@@ -230,7 +230,7 @@ fn a_second_compaction_is_accepted_while_the_first_is_still_removing_history() {
 }
 
 #[test]
-fn members_answer_the_same_however_much_history_they_have_removed() {
+fn reads_hashes_and_events_are_the_same_whether_or_not_compacted_history_is_physically_removed() {
     let mut benches = [Bench::new(), Bench::new()];
     for (number, bench) in benches.iter_mut().enumerate() {
         for _ in 0..3 {

@@ -274,7 +274,7 @@ fn stored_tombstones(bench: &Bench) -> u64 {
 }
 
 #[test]
-fn an_announced_range_deletion_touches_few_keys_and_writes_tombstones_in_steps() {
+fn a_range_deletion_prepared_in_advance_touches_few_keys_and_writes_most_tombstones_in_steps() {
     let mut bench = filled();
     let now = Instant::now();
     let delete = Command::DeleteRange(deletion("k", "l"));
@@ -363,7 +363,7 @@ fn reading_the_revision_before_a_deferred_deletion_takes_few_lookups_per_key() {
 }
 
 #[test]
-fn only_large_range_deletions_are_announced_and_their_precomputed_counts_expire() {
+fn only_large_range_deletions_are_prepared_in_advance_and_an_unused_preparation_expires() {
     let mut bench = filled();
     let now = Instant::now();
     let of = |command: Command<'static>| announcement(&command, || bench.view());

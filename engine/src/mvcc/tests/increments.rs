@@ -110,7 +110,10 @@ fn apply_at(bench: &mut Bench, command: &Command<'_>, time: i64) {
 
 proptest! {
     #[test]
-    fn an_increment_loads_up_to_any_revision(steps in steps(), chunk_bytes in 0..300_usize) {
+    fn an_incremental_snapshot_can_be_restored_up_to_any_of_its_revisions(
+        steps in steps(),
+        chunk_bytes in 0..300_usize
+    ) {
         let mut bench = Bench::new();
         let mut base = full(&Bench::new());
         for (time, step) in (1..).zip(&steps) {
@@ -193,7 +196,7 @@ proptest! {
 }
 
 #[test]
-fn the_size_of_an_increment_is_proportional_to_its_changes() {
+fn the_size_of_an_incremental_snapshot_is_proportional_to_its_changes() {
     let mut bench = Bench::new();
     let value = "v".repeat(1000);
     for number in 0..1000 {
@@ -222,7 +225,7 @@ fn the_size_of_an_increment_is_proportional_to_its_changes() {
 }
 
 #[test]
-fn an_increment_needs_a_base_from_the_history_of_the_same_store() {
+fn saving_an_incremental_snapshot_fails_if_its_base_is_foreign_compacted_or_ahead_of_the_store() {
     let refusal = |bench: &Bench, older: &[u8]| save(bench, Some(older), 100).unwrap_err().api();
     let mut bench = Bench::new();
     let mut other = Bench::new();

@@ -169,7 +169,10 @@ fn verify(bench: &Bench, model: &Model, hashes: &[u128], queries: &[RangeRequest
 
 proptest! {
     #[test]
-    fn the_store_agrees_with_the_model(steps in steps(), queries in queries()) {
+    fn the_store_agrees_with_a_model_under_random_commands_on_every_engine(
+        steps in steps(),
+        queries in queries()
+    ) {
         let mut agreed: Option<(u128, Vec<u128>)> = None;
         for engine in Engine::all() {
             let mut model = Model::new();
@@ -200,7 +203,7 @@ proptest! {
     }
 
     #[test]
-    fn members_that_build_no_replies_reach_the_same_state(steps in steps()) {
+    fn commands_give_the_same_state_whether_or_not_their_replies_are_built(steps in steps()) {
         let mut loud = Bench::new();
         let mut silent = Bench::new();
         for step in &steps {

@@ -74,7 +74,7 @@ fn previous_in(reply: &CommandResponse) -> usize {
 }
 
 #[test]
-fn all_previous_values_are_returned_up_to_the_limit() {
+fn a_write_returns_all_previous_values_if_they_fit_the_reply_size_limit() {
     for command in [
         Command::DeleteRange(delete_all(true)),
         Command::Txn(in_pieces()),
@@ -85,7 +85,7 @@ fn all_previous_values_are_returned_up_to_the_limit() {
 }
 
 #[test]
-fn too_many_previous_values_are_refused_before_anything_changes() {
+fn a_write_whose_previous_values_exceed_the_reply_size_limit_is_rejected_and_changes_nothing() {
     // Members with another engine, or without a client, reach the same decision.
     for engine in [crate::btree::NAME, crate::backend::memory::NAME] {
         let mut bench = full(engine, true);
@@ -110,7 +110,7 @@ fn too_many_previous_values_are_refused_before_anything_changes() {
 }
 
 #[test]
-fn previous_values_count_with_their_length_before_compression() {
+fn previous_values_count_towards_the_reply_size_limit_with_their_uncompressed_length() {
     let backend = Engine::new(crate::btree::NAME).backend();
     let mut bench = Bench::on(compressed::wrap(backend, Compression::Lz4).unwrap());
     bench.put("k", &"v".repeat(1 << 20));

@@ -102,7 +102,7 @@ fn a_long_key_needs_cluster_version_3() {
 }
 
 #[test]
-fn a_key_over_the_limit_is_rejected_and_never_found() {
+fn a_key_over_the_length_limit_is_rejected_by_a_put_and_not_found_by_a_read_or_delete() {
     let mut bench = Bench::new();
     let long = "k".repeat(varve_types::MAX_LONG_KEY_BYTES + 1);
     assert_eq!(
@@ -267,7 +267,7 @@ fn key_and_range_end_select_keys_as_in_etcd() {
 }
 
 #[test]
-fn a_limit_truncates_the_keys_but_not_the_count() {
+fn the_limit_of_a_range_request_shortens_the_list_of_keys_but_does_not_change_the_count() {
     let mut bench = Bench::new();
     numbers(&mut bench);
     for (limit, kvs, more) in [

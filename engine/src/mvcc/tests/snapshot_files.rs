@@ -48,7 +48,7 @@ fn load(file: &[u8]) -> Result<Bench, SnapshotFileError> {
 }
 
 #[test]
-fn a_compressed_file_is_shorter_and_corruption_never_yields_wrong_content() {
+fn a_compressed_snapshot_file_is_smaller_and_never_loads_wrong_data_if_corrupted() {
     let mut bench = filled();
     for number in 0..10 {
         bench.put(&format!("pod{number}"), &"phase: Pending; ".repeat(100));

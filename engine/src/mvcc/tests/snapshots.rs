@@ -70,7 +70,7 @@ fn a_snapshot_restores_the_same_store_with_any_chunk_size() {
 }
 
 #[test]
-fn an_empty_store_can_be_copied() {
+fn a_snapshot_of_an_empty_store_restores_to_revision_1() {
     let bench = Bench::new();
     let target = empty();
     let info = copy(bench.view(), Arc::clone(&target), 100).unwrap();
@@ -79,7 +79,7 @@ fn an_empty_store_can_be_copied() {
 }
 
 #[test]
-fn an_interrupted_transfer_resumes_at_its_position() {
+fn an_interrupted_snapshot_transfer_resumes_at_the_receivers_position() {
     let bench = filled();
     let target = empty();
     let mut sink = SnapshotSink::new(Arc::clone(&target)).unwrap();
@@ -125,7 +125,7 @@ fn loading_a_snapshot_resumes_from_the_progress_saved_in_the_store() {
 }
 
 #[test]
-fn a_damaged_chunk_is_refused_and_can_be_sent_again() {
+fn a_damaged_snapshot_chunk_is_rejected_and_can_be_sent_again() {
     let bench = filled();
     let chunks = chunks(&bench, 900);
     let target = empty();
@@ -146,7 +146,7 @@ fn a_damaged_chunk_is_refused_and_can_be_sent_again() {
 }
 
 #[test]
-fn a_half_loaded_store_does_not_open() {
+fn a_store_with_a_partly_loaded_snapshot_fails_to_open() {
     let bench = filled();
     let chunks = chunks(&bench, 900);
     for sent in 1..chunks.len() {

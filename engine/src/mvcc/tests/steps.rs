@@ -151,7 +151,7 @@ fn a_range_read_in_steps_returns_the_state_as_of_its_first_step() {
 }
 
 #[test]
-fn counts_at_old_revisions_also_run_in_steps() {
+fn a_count_only_read_at_an_old_revision_runs_in_steps_and_ignores_writes_between_them() {
     let (mut bench, before) = changed();
     let count = RangeRequest {
         count_only: true,

@@ -246,7 +246,7 @@ fn one_write_with_a_wrong_clock_loses_only_its_own_timestamp() {
 }
 
 #[test]
-fn a_clock_that_went_back_is_trusted_once_it_has_run_as_long_as_the_old_clock() {
+fn a_clock_set_back_is_trusted_after_running_for_the_span_of_the_future_timestamps_or_10_minutes() {
     let mut bench = Bench::new();
     let times = bench.put_by_leader([100, 9000, 9030, 200, 229]);
     assert_eq!(times, [100, 9000, 9030, 0, 0]);
@@ -259,7 +259,7 @@ fn a_clock_that_went_back_is_trusted_once_it_has_run_as_long_as_the_old_clock() 
 }
 
 #[test]
-fn a_members_own_clock_never_replaces_a_stored_timestamp() {
+fn a_local_clock_far_behind_the_stored_timestamps_never_replaces_them() {
     let mut bench = Bench::new();
     bench.put_at(9000, &["a"]);
     bench.put_at(100, &["a"]);

@@ -116,7 +116,7 @@ fn a_read_at_an_explicit_revision_does_not_see_the_earlier_writes_of_its_txn() {
 }
 
 #[test]
-fn compares_work_on_every_target() {
+fn a_txn_can_compare_the_value_version_create_revision_mod_revision_and_lease() {
     use CompareResult::{Equal, Greater, Less, NotEqual};
     let mut bench = Bench::new();
     bench.put("a", "1");
@@ -145,7 +145,7 @@ fn compares_work_on_every_target() {
 }
 
 #[test]
-fn a_missing_key_compares_as_zero_but_never_by_value() {
+fn a_missing_key_has_zero_version_revisions_and_lease_and_fails_every_value_compare() {
     use CompareResult::{Equal, NotEqual};
     let mut bench = Bench::new();
     for (result, target, expected) in [
@@ -214,7 +214,7 @@ fn a_future_revision_in_the_branch_not_taken_does_not_fail_the_txn() {
 }
 
 #[test]
-fn a_range_at_a_bad_revision_refuses_the_whole_txn() {
+fn a_txn_that_reads_a_future_or_compacted_revision_fails_and_changes_nothing() {
     let mut bench = Bench::new();
     bench.put("a", "1");
     bench.put("a", "2");
@@ -366,7 +366,7 @@ fn a_key_that_changes_twice_in_a_txn_has_both_events() {
 }
 
 #[test]
-fn a_txn_may_replace_all_keys() {
+fn a_txn_may_delete_all_keys_and_then_recreate_one_of_them() {
     let clear = || RequestOp::DeleteRange(DeleteRangeRequest::new(b"\0", b"\0"));
     let mut bench = Bench::new();
     bench.put("a", "0");

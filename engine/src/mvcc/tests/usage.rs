@@ -145,7 +145,7 @@ fn quota_compaction_spares_the_newest_revision_unless_its_history_exceeds_the_qu
 /// The writer is never idle, and the quota compacts thousands of short values to make room for each
 /// long one.
 #[test]
-fn history_removal_keeps_up_when_long_values_follow_short_ones() {
+fn physical_compaction_keeps_stored_history_within_the_quota_when_long_values_follow_short_ones() {
     const QUOTA: u64 = 4_000_000;
     let mut bench = Bench::new();
     let applied = bench.next();

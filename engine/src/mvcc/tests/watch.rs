@@ -10,7 +10,7 @@ use super::super::{BatchOptions, EventLimits, LiveEvents, Revision};
 use super::{ALL, Bench, events, put};
 
 #[test]
-fn a_replay_returns_all_events_from_its_start_revision_on() {
+fn an_event_replay_returns_all_events_from_its_start_revision_on() {
     let mut bench = Bench::new();
     bench.put("a", "1");
     bench.put("b", "1");

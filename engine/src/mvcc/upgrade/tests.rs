@@ -80,7 +80,7 @@ fn downgrade(backend: &dyn Backend, state: &MvccState) {
 }
 
 #[test]
-fn an_upgrade_survives_a_power_loss_at_every_operation() {
+fn a_store_format_upgrade_survives_a_power_loss_at_every_disk_operation() {
     let disk = SimDisk::new();
     let mut store = Store::open(open(&disk)).unwrap();
     fill(&mut store);

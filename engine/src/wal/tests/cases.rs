@@ -168,7 +168,7 @@ fn leftover_bytes_of_a_torn_write_never_make_a_later_torn_write_look_intact() {
 }
 
 #[test]
-fn a_half_prepared_segment_does_not_prevent_recovery() {
+fn a_preallocated_segment_without_a_valid_header_does_not_prevent_recovery() {
     let disk = three_segments();
     let last = disk.list(dir()).unwrap().len() as u64;
     assert!(disk.exists(&segment(last)).unwrap());

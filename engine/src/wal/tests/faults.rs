@@ -315,7 +315,7 @@ fn a_failed_segment_preallocation_is_reported_while_the_log_still_accepts_writes
 }
 
 #[test]
-fn a_failed_read_is_an_error_and_changes_nothing() {
+fn an_io_error_while_reading_or_opening_the_log_is_returned_and_a_retry_succeeds() {
     let disk = SimDisk::new();
     let (mut wal, ..) = open(&disk).unwrap();
     let lsn = commit(&mut wal, &[b"x"]).first_lsn;

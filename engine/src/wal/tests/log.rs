@@ -229,7 +229,7 @@ fn visit_from(disk: &SimDisk, first: Lsn) -> Result<Vec<Lsn>> {
 }
 
 #[test]
-fn recovery_can_start_at_any_record_and_detects_corruption_from_its_group_on() {
+fn recovery_can_start_at_any_record_and_detects_corruption_in_that_records_group_or_a_later_one() {
     let disk = SimDisk::new();
     let (mut wal, ..) = open(&disk).unwrap();
     for _ in 0..12 {

@@ -85,7 +85,7 @@ fn groups_complete_in_order_and_queued_groups_are_merged() {
 }
 
 #[test]
-fn the_writer_appends_a_sync_mark_when_idle_and_at_shutdown() {
+fn the_writer_appends_a_durability_marker_when_idle_and_at_shutdown() {
     let disk = SimDisk::new();
     let (wal, ..) = open(&disk).unwrap();
     let (sender, completions) = mpsc::channel();
@@ -306,7 +306,7 @@ fn a_segment_release_runs_before_a_queued_group_that_waits_for_disk_space() {
 }
 
 #[test]
-fn an_outdated_or_useless_segment_release_does_not_overtake_writes_waiting_for_space() {
+fn a_segment_release_that_is_outdated_or_frees_nothing_never_overtakes_writes_waiting_for_space() {
     assert!(!passes_after_early_release(|it| it.after_groups -= 1));
     assert!(!passes_after_early_release(|it| it.lsn = Some(FIRST_LSN)));
 }

@@ -268,7 +268,7 @@ fn put_and_keep_moves_a_compressed_value_without_re_encoding_it() {
 }
 
 #[test]
-fn compressed_values_bases_and_the_ledger_have_their_golden_bytes() {
+fn compressed_values_delta_bases_and_the_counters_of_bases_encode_to_their_golden_bytes() {
     let bench = Bench::new(Method::Lz4);
     for (value, stored) in [(&b"abc"[..], &b"abc"[..]), (b"\x80abc", b"\x81\x80abc")] {
         bench.put(b"key", value);

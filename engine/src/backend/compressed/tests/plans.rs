@@ -20,7 +20,7 @@ fn record(value: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn announced_puts_share_delta_bases_and_store_their_first_bytes_uncompressed() {
+fn values_passed_to_expect_puts_share_delta_bases_and_keep_their_first_bytes_uncompressed() {
     // 6 puts are too few to be searched on other threads, and 60 are enough.
     for count in [6, 60] {
         let bench = Bench::new(Method::Delta);
@@ -46,7 +46,7 @@ fn announced_puts_share_delta_bases_and_store_their_first_bytes_uncompressed() {
 }
 
 #[test]
-fn a_put_stores_its_actual_value_even_if_a_delta_was_prepared_for_another() {
+fn a_put_stores_its_actual_value_even_if_a_delta_was_precomputed_for_a_different_value() {
     let bench = Bench::new(Method::Delta);
     bench.put(b"first", &object(1, 0));
     let expected = [(1, object(1, 1)), (2, object(1, 2)), (3, object(1, 3))];
@@ -59,7 +59,7 @@ fn a_put_stores_its_actual_value_even_if_a_delta_was_prepared_for_another() {
 }
 
 #[test]
-fn the_advance_search_for_bases_pauses_while_most_announced_puts_do_not_happen() {
+fn expect_puts_stops_precomputing_deltas_while_most_expected_puts_do_not_happen() {
     let bench = Bench::new(Method::Delta);
     bench.put(b"first", &object(1, 0));
     let puts = Vec::from_iter((0..10).map(|key| (key, object(1, 1))));
@@ -71,7 +71,7 @@ fn the_advance_search_for_bases_pauses_while_most_announced_puts_do_not_happen()
 }
 
 #[test]
-fn an_announced_put_does_not_use_a_delta_base_from_an_aborted_batch() {
+fn a_precomputed_delta_does_not_use_a_base_from_an_aborted_batch() {
     let bench = Bench::new(Method::Delta);
     let mut dropped = bench.store.begin().unwrap();
     dropped.put(NEWEST, b"first", &object(1, 0)).unwrap();

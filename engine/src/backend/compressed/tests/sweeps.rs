@@ -36,7 +36,7 @@ fn removing_a_few_long_values_makes_a_sweep_of_bases_due_even_after_a_restart() 
 }
 
 #[test]
-fn growing_bases_make_a_sweep_due_however_few_bytes_were_counted_as_dropped() {
+fn after_large_delta_bases_were_added_overwriting_one_short_value_makes_a_sweep_of_bases_due() {
     let bench = Bench::new(Method::Delta);
     for key in 0..4 {
         bench.put(&[key], &noise(200_000, 16, key.into()));
