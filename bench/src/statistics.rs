@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn intervals_of_medians_are_those_of_the_sign_test() {
+    fn the_confidence_interval_of_a_median_matches_the_sign_tests_interval() {
         for (count, low, high, percent) in [
             (1, 1.0, 1.0, 0.0),
             (3, 1.0, 3.0, 75.0),
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pair_with_an_unusual_ratio_is_reported_as_an_outlier() {
+    fn a_pair_of_measurements_with_an_unusual_ratio_is_reported_as_an_outlier() {
         let mut pairs = pairs(&mut Random::new(2), 10, 1.0, 0.01);
         assert_eq!(Ratio::of(&pairs, Confidence::Strict).outlier, None);
         pairs[3][1] /= 2.0;

@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sweep_stops_only_after_three_failures_at_the_same_rate() {
+    fn a_rate_sweep_stops_only_after_the_system_fails_to_keep_up_three_times_at_one_rate() {
         let mut tried = Vec::new();
         let mut next = Some(1.0);
         for kept_up in [true, false, false, true, false, true, false, false, false] {

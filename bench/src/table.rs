@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_column_of_figures_becomes_a_plot() {
+    fn a_numeric_result_column_of_a_table_becomes_a_plot() {
         let mut table = Table::new("system,nodes,keys", "puts/s");
         table.cell("etcd").numbers(&[1.0, 5.0, 2000.0]);
         table.cell("varve").numbers(&[1.0, 6.0]).cell("none");

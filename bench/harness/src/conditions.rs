@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn without_an_iops_limit_a_testbed_prints_and_serializes_like_its_machine() {
+    fn without_an_iops_limit_a_testbed_has_the_same_text_and_json_as_its_machine_description() {
         for profile in [Profile::default(), Profile::CLOUD] {
             let machine = Machine::describe(None).with(profile);
             let testbed = machine.clone().under(profile.into());

@@ -214,7 +214,7 @@ fn directory_entries_survive_a_power_loss_once_their_directory_is_synced() {
 }
 
 #[test]
-fn a_rename_is_undone_entirely_or_not_at_all() {
+fn a_power_loss_undoes_a_rename_entirely_or_not_at_all() {
     let mut seen = std::collections::BTreeSet::new();
     for seed in 0..60 {
         let (_folder, image) = image();

@@ -34,7 +34,7 @@ fn survives(disk: &PowerDisk, name: &str, seed: u64) -> bool {
 
 #[test]
 #[ignore = "needs root and FUSE"]
-fn a_checkpoint_survives_unless_a_sync_is_missing() {
+fn a_checkpoint_survives_a_power_loss_unless_file_or_directory_syncs_are_omitted() {
     let folder = tempfile::tempdir().unwrap();
     let Ok(disk) = PowerDisk::new(folder.path(), "disk", &folder.path().join("files")) else {
         return varve_testing::skip::unsupported("no file system that loses power can be mounted");

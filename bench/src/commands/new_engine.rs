@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn cargo_accepts_the_new_crate() {
+    fn cargo_resolves_the_dependencies_of_the_crate_that_new_engine_generates() {
         let temp = tempfile::tempdir().unwrap();
         let folder = temp.path().join("mine");
         let args = NewEngineArgs {

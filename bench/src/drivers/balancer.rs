@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_with_one_connection_retries_its_call_at_the_next_member() {
+    async fn a_client_with_one_connection_retries_at_the_next_member_when_that_connection_closes() {
         let endpoints = [healthy().await, leaving(1).await.0];
         let client = Balancer::failing_over(&endpoints, 1);
         let (member, answer) = client.call(etcd::PUT, EMPTY_MESSAGE).await;

@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deleted_key_stays_absent_until_its_next_put() {
+    fn the_read_back_expects_a_deleted_key_to_be_absent_until_its_next_put() {
         let mut ledger = Ledger::new(4);
         ledger.deletion_issued(3);
         ledger.acknowledged(3, 18, DELETION).unwrap();

@@ -109,7 +109,7 @@ fn the_xref_table_of_a_pdf_points_to_its_objects() {
 }
 
 #[test]
-fn a_limit_line_is_drawn_inside_the_plot_even_if_it_exceeds_all_points() {
+fn a_threshold_line_is_drawn_inside_the_plot_even_if_it_is_above_all_points() {
     let mut plot = Plot::curves("Latency", "", Axis::log("nodes"), Axis::log("ms"));
     plot.add("varve", 1e3, 2.0);
     plot.add("varve", 1e4, 3.0);

@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn zipfian_ranks_hash_evenly_to_keys_and_an_insert_remaps_only_its_own_share() {
+    fn zipfian_ranks_hash_evenly_to_keys_and_an_insert_remaps_ranks_only_to_the_new_key() {
         let mut counts = [0; 10];
         for rank in 0..100_000 {
             let key = scattered(rank, 2, 10);
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn ycsb_d_reads_mostly_new_keys_that_exist() {
+    fn ycsb_d_reads_only_existing_keys_and_mostly_the_newest_ones() {
         let mut ledger = Ledger::new(1_000);
         let mut workload = Workload::new(&Description::of(OpMix::YcsbD), &ledger, 0, 1);
         let mut random = Random::new(1);

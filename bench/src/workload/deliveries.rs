@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_duplicated_reordered_and_foreign_events_are_detected() {
+    fn missing_duplicated_reordered_and_unexpected_watch_events_are_detected() {
         assert_eq!(violations(&[0, 2, 4]), [""; 0]);
         let missing = "key 0: watcher 2: 2 of 3 events came in order";
         assert_eq!(violations(&[0, 2]), [missing]);

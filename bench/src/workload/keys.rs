@@ -219,7 +219,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn key_numbers_survive_encoding_and_iterate_in_byte_order() {
+    fn key_numbers_round_trip_through_their_keys_and_are_iterated_in_the_keys_byte_order() {
         let orders = [InsertOrder::Hashed, InsertOrder::Ordered];
         for (count, length, order, inserts) in
             iproduct!([1, 2, 30, 100], [8, 19, 40], orders, [0, 7, 400])

@@ -219,7 +219,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_ledger_keeps_the_highest_revision_in_any_order_of_acknowledgements() {
+    fn the_ledger_keeps_a_keys_highest_revision_if_writes_are_acknowledged_out_of_order() {
         let mut ledger = Ledger::new(2);
         ledger.acknowledged(1, 9, 50).unwrap();
         ledger.acknowledged(1, 7, 60).unwrap();

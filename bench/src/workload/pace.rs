@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn connections_have_staggered_due_times_and_skip_no_overdue_operation() {
+    async fn at_a_fixed_rate_connections_send_at_staggered_times_and_skip_no_overdue_operation() {
         let start = Instant::now();
         let window = window(start, 100);
         let mut second = OpPace::Open(Schedule::new(10.0, 1, 4, start, window).unwrap());

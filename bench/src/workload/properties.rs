@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_share_property_fixes_one_operations_fraction_and_rescales_the_others() {
+    fn a_property_like_readshare_pins_one_operations_fraction_and_rescales_the_others() {
         for (mix, property, expected) in [
             (OpMix::YcsbA, "readshare=0.9", "90 % read, 10 % update;"),
             (OpMix::YcsbA, "readshare=0", ": 100 % update;"),
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn later_properties_do_not_change_an_operations_fixed_share() {
+    fn later_properties_do_not_change_the_fraction_that_readshare_or_scanshare_has_set() {
         let with = |text: &str| {
             let properties = Properties::parse("a", text.as_bytes()).unwrap();
             properties.applied_to(Description::of(OpMix::YcsbA))

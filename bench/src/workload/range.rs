@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_entry_must_reflect_known_writes_up_to_the_responses_revision() {
+    fn the_range_check_requires_a_known_write_only_if_it_is_not_newer_than_the_response() {
         let ledger = ledger();
         let mut rest = Rest::new(2, 10, &ledger);
         let mut take = |key, revision| rest.take(&ledger.space().bytes(key), revision, &ledger);

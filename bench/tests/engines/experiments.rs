@@ -41,7 +41,7 @@ fn the_vary_flag_sweeps_and_plots_a_ycsb_property_a_flag_or_an_engine_setting() 
 }
 
 #[test]
-fn a_varied_proportion_is_a_fraction_of_all_operations_and_plots_show_warnings() {
+fn vary_treats_readproportion_as_a_fraction_of_all_operations_and_its_plots_show_warnings() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
     let line = "engines memory --op ycsb-a --keys 100 --duration 10ms --repeats 1 --touch-mib 0 -p colour=red";

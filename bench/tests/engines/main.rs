@@ -49,7 +49,7 @@ fn read(file: &Path) -> Value {
 }
 
 #[test]
-fn all_engines_get_the_same_work() {
+fn all_engines_are_benchmarked_with_the_same_operation_counts() {
     let folder = tempfile::tempdir().unwrap();
     let flags = "--repeats 1 --threads 2 --in-flight 4 --baseline varve --json all.json";
     let printed = succeed(folder.path(), &format!("{SMALL} {flags}"));
@@ -89,11 +89,11 @@ fn all_engines_get_the_same_work() {
 /// A separate test, because the test above skips RocksDB if its library is missing.
 #[test]
 #[ignore = "needs RocksDB"]
-fn rocksdb_gets_the_same_work_as_the_other_engines() {
+fn rocksdb_is_benchmarked_with_the_same_operation_counts_as_the_other_engines() {
     if !has_rocksdb() {
         return varve_testing::skip::missing("RocksDB");
     }
-    all_engines_get_the_same_work();
+    all_engines_are_benchmarked_with_the_same_operation_counts();
 }
 
 #[test]

@@ -133,7 +133,7 @@ fn cache_trace() -> String {
 }
 
 #[test]
-fn a_cache_trace_replays_at_full_speed_in_real_time_and_on_copied_keys() {
+fn a_cache_trace_replays_at_full_speed_or_in_real_time_or_scaled_up_to_more_keys() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
     c_engine(folder, "mine", TEMPLATE);
@@ -153,7 +153,7 @@ fn a_cache_trace_replays_at_full_speed_in_real_time_and_on_copied_keys() {
 }
 
 #[test]
-fn a_piped_cache_trace_resumes_only_with_the_same_requests() {
+fn the_replay_of_a_piped_cache_trace_resumes_only_if_the_trace_has_the_same_requests() {
     let folder = tempfile::tempdir().unwrap();
     let replay = |repeats, trace: &[u8]| {
         let line = format!("replay - memory --dir . --json all.json --resume --repeats {repeats}");

@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn three_consecutive_seeds_cover_the_native_the_cloud_and_a_slower_profile() {
+    fn any_three_consecutive_seeds_select_no_added_delay_the_cloud_profile_and_a_slower_profile() {
         for first in 0..100 {
             let mut profiles = [first, first + 1, first + 2].map(draw);
             profiles.sort_by_key(|profile| profile.rtt);
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn killing_during_a_slow_write_cannot_be_combined_with_a_simulated_slow_disk() {
+    fn the_fault_that_kills_during_a_slow_write_cannot_be_combined_with_a_simulated_slow_disk() {
         let fault = "--fault=kill -9 during a slow write";
         assert!(!chosen(&["--seed=2", fault]).slows_disks());
         assert!(TortureArgs::of(&["--cloud", fault]).check().is_err());

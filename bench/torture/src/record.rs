@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn write_stalls_are_attributed_to_their_fault_unless_the_driver_was_suspended() {
+    fn write_stalls_are_attributed_to_the_current_fault_unless_the_test_driver_was_suspended() {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         let mut progress = Progress {

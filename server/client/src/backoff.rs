@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn delays_double_up_to_the_maximum() {
+    fn backoff_delays_double_up_to_the_maximum() {
         let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(5));
         let delays = [(); 5].map(|()| backoff.advance().as_secs());
         assert_eq!(delays, [1, 2, 4, 5, 5]);

@@ -445,7 +445,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_and_values_are_escaped() {
+    fn keys_and_query_values_are_percent_encoded_in_v2_urls() {
         let path = keys_path("/a b/ü?", &[("prevValue", "x&y=1")]);
         assert_eq!(path, "/v2/keys/a%20b/%C3%BC%3F?prevValue=x%26y%3D1");
         assert_eq!(keys_path("/", &[]), "/v2/keys/");

@@ -188,7 +188,7 @@ async fn concurrent_calls_on_one_connection_get_their_replies_in_any_order() {
 }
 
 #[tokio::test]
-async fn a_write_that_was_not_executed_is_retried_elsewhere() {
+async fn a_write_goes_to_the_next_endpoint_if_the_first_refuses_the_connection() {
     let node = node(|_, id, _| put_done(id)).await;
     let (_socket, refusing) = nobody();
     let endpoints = [refusing, node.endpoint.clone()];
@@ -242,7 +242,7 @@ async fn a_write_that_may_have_happened_is_not_retried() {
 }
 
 #[tokio::test]
-async fn reads_are_always_retried() {
+async fn a_read_is_retried_at_the_next_node_after_a_closed_connection_or_a_leader_change() {
     let dying = node(|_, _, _| Act::Close(Vec::new())).await;
     let unsure = node(|_, id, _| fails(id, opcode::RANGE, ApiError::LeaderChanged)).await;
     let good = node(|_, id, _| found(id, b"v")).await;
@@ -393,7 +393,7 @@ async fn the_client_fails_over_from_a_silent_node() {
 }
 
 #[tokio::test]
-async fn the_reason_for_closing_a_connection_is_reported() {
+async fn a_call_fails_with_the_reason_that_the_server_gave_for_closing_the_connection() {
     let node = node(|_, _, _| {
         let mut out = Vec::new();
         encode_connection_error(&mut out, &ApiError::TooManyRequests.into());

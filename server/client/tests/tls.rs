@@ -259,7 +259,7 @@ async fn a_raw_connection_pipelines_20000_puts_over_tls() {
 }
 
 #[tokio::test]
-async fn a_client_needs_a_certificate_if_the_server_says_so() {
+async fn a_client_without_a_certificate_is_rejected_if_the_server_requires_one() {
     let directory = tempfile::tempdir().unwrap();
     let authority = authority();
     let ca = write(directory.path(), "ca.pem", &authority.pem());
@@ -315,7 +315,7 @@ async fn https_works_directly_and_through_a_proxy() {
 }
 
 #[tokio::test]
-async fn a_trusted_ca_certificate_is_accepted_as_a_server_certificate() {
+async fn a_self_signed_ca_certificate_works_as_a_server_certificate_if_trusted_and_valid() {
     let directory = tempfile::tempdir().unwrap();
     let write = |name, text: String| Some(write(directory.path(), name, &text));
     for (host, last_year, is_trusted, is_accepted) in [

@@ -109,7 +109,7 @@ fn json_errors_name_the_expected_type_and_the_line_and_column() {
 }
 
 #[test]
-fn hostile_nesting_and_long_lists_are_refused() {
+fn deeply_nested_transactions_and_overlong_lists_fail_to_decode() {
     let open = r#"{"success":[{"request_txn":"#.repeat(1000);
     let error = read::<TxnRequest>(&open).unwrap_err();
     assert!(error.contains("recursion limit"), "{error}");
@@ -131,7 +131,7 @@ fn length(bytes: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn json_omits_default_values_in_the_gateway_and_go_styles() {
+fn the_json_of_the_grpc_gateway_and_of_go_structs_omits_default_values() {
     let kv = varve_types::KeyValue {
         key: b"foo".to_vec(),
         lease: -1,
@@ -178,7 +178,7 @@ fn json_omits_default_values_in_the_gateway_and_go_styles() {
 }
 
 #[test]
-fn enum_names_are_written_only_in_the_gateways_style() {
+fn enums_are_names_in_the_grpc_gateways_json_and_numbers_in_the_json_of_go_structs() {
     let event = varve_etcd_api::Event {
         kind: Enum::of(EventKind::Delete),
         ..Default::default()
@@ -197,7 +197,9 @@ fn enum_names_are_written_only_in_the_gateways_style() {
 proptest! {
     /// A message that can be read is the same after writing and reading it again, in both encodings.
     #[test]
-    fn any_message_survives_both_encodings(bytes in prop::collection::vec(any::<u8>(), 0..64)) {
+    fn arbitrary_responses_round_trip_through_protobuf_and_transactions_through_json(
+        bytes in prop::collection::vec(any::<u8>(), 0..64),
+    ) {
         if let Ok(response) = ResponseOp::decode(&bytes[..]) {
             prop_assert_eq!(ResponseOp::decode(&response.encode_to_vec()[..]).unwrap(), response);
         }

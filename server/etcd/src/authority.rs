@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_invalid_authority_is_replaced() {
+    fn an_http2_authority_header_is_replaced_only_if_it_is_invalid() {
         let long = |byte| [&b"\x41\x7f\x01"[..], &[byte; 128]].concat();
         let cases: [(u8, &[u8], &[u8]); 6] = [
             (0, b"\x83\x41\x03a:1\x86", b"\x83\x41\x03a:1\x86"),

@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_keeps_its_connection_only_if_its_call_waited_for_the_settings_frame() {
+    fn only_a_client_whose_call_waited_for_the_delayed_settings_frame_is_not_redirected() {
         let start = Instant::now();
         let at = |millis| start + Duration::from_millis(millis);
         let opened = at(10) + SETTINGS_HOLD_PERIOD;

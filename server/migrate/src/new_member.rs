@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_restore_removes_its_own_log_but_not_that_of_a_node() {
+    fn a_failed_restore_removes_the_log_that_it_wrote_but_keeps_a_log_that_a_node_has_used() {
         assert!(!is_log_kept(RESTORED_RECORDS));
         assert!(is_log_kept(RESTORED_RECORDS + 1));
     }

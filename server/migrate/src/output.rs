@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unfinished_file_replaces_nothing() {
+    fn an_unfinished_output_file_is_removed_and_leaves_the_existing_file_unchanged() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
         write(&path, "whole");
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn file_descriptors_and_devices_are_written_directly() {
+    fn output_to_a_file_descriptor_or_a_device_is_written_without_a_temporary_file() {
         let file = NamedTempFile::new().unwrap();
         let descriptor = std::os::fd::AsRawFd::as_raw_fd(file.as_file());
         for text in ["earlier ", "content"] {
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn directories_and_symlink_loops_are_refused() {
+    fn a_directory_or_a_symlink_loop_is_refused_as_an_output_path() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("circle");
         symlink("circle", &path).unwrap();

@@ -92,7 +92,7 @@ mod tests {
     /// The kernel evicts only clean pages, so a page that has left the page cache has been written
     /// to the disk.
     #[test]
-    fn only_the_last_chunk_stays_in_the_page_cache() {
+    fn paced_writes_leave_at_most_one_chunk_of_the_file_in_the_page_cache() {
         // Use the test program's directory, because the system's temporary directory may be a
         // tmpfs.
         let program = std::env::current_exe().unwrap();

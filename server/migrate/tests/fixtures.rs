@@ -86,7 +86,7 @@ fn keys_of_the_v2_api_are_imported() {
 }
 
 #[test]
-fn the_log_of_a_crashed_etcd_is_applied() {
+fn importing_a_crashed_etcd_replays_the_writes_that_are_only_in_its_log() {
     let dir = tempdir().unwrap();
     let crashed = dir.path().join("etcd");
     stopped_etcd("etcd-3.4.23.crashed", &crashed);

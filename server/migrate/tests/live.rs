@@ -392,7 +392,7 @@ fn keys_of_the_v2_api_are_imported() {
 
 #[test]
 #[ignore = "needs etcd"]
-fn a_killed_etcd_is_imported_with_its_log() {
+fn importing_a_killed_etcd_replays_the_writes_that_are_only_in_its_log() {
     let Some((program, version)) = etcd() else {
         return;
     };

@@ -175,7 +175,7 @@ fn setting(name: &str) -> Vec<&str> {
 }
 
 #[test]
-fn systemd_never_gives_up_on_a_node_that_cannot_start_yet() {
+fn the_systemd_unit_restarts_a_failing_node_after_a_delay_and_without_a_limit() {
     assert_eq!(setting("Restart"), ["on-failure"]);
     assert_eq!(setting("StartLimitIntervalSec"), ["0"]);
     let pause: u32 = setting("RestartSec")[0].parse().unwrap();
@@ -183,7 +183,7 @@ fn systemd_never_gives_up_on_a_node_that_cannot_start_yet() {
 }
 
 #[test]
-fn the_unit_allows_the_system_calls_of_the_node() {
+fn the_systemd_unit_allows_the_system_calls_that_the_node_needs() {
     // The group `@system-service` has all other system calls that the node needs.
     assert_eq!(setting("SystemCallFilter"), ["@system-service", "mincore"]);
 }
@@ -240,7 +240,7 @@ fn the_tarball_unpacks_into_one_folder() {
 }
 
 #[test]
-fn the_image_has_all_libraries_of_its_programs() {
+fn the_container_image_has_all_shared_libraries_that_its_programs_need() {
     let image = read_tar(&write("image", SMALL).1);
     let manifest: serde_json::Value =
         serde_json::from_slice(&image["manifest.json"].bytes).unwrap();

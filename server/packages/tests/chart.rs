@@ -106,7 +106,7 @@ fn each_chart_value_appears_in_every_resource_that_uses_it() {
 
 #[test]
 #[ignore = "needs helm"]
-fn the_pod_template_is_unchanged_by_the_replica_count_or_missing_values() {
+fn the_pod_template_does_not_change_with_the_replica_count_or_with_unset_optional_chart_values() {
     if !has_helm() {
         return;
     }

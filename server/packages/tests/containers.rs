@@ -173,7 +173,7 @@ fn the_image_runs_a_node_with_etcds_command_line() {
 
 #[test]
 #[ignore = "needs docker or podman"]
-fn a_container_runs_as_any_user_without_writable_files() {
+fn the_container_runs_as_an_arbitrary_user_with_a_read_only_root_file_system() {
     let Some(engine) = engine() else { return };
     let node = Container::start(
         engine,
@@ -209,7 +209,7 @@ fn pod_command(number: usize) -> String {
 
 #[test]
 #[ignore = "needs docker or podman"]
-fn the_pods_of_the_manifest_form_a_cluster() {
+fn containers_that_run_the_kubernetes_manifests_pod_command_form_a_cluster() {
     let Some(engine) = engine() else { return };
     let host = "varve-members.default.svc";
     let network = format!("varve-test-{}", std::process::id());

@@ -64,7 +64,7 @@ fn an_error_reply_matches_its_golden_bytes() {
 }
 
 #[test]
-fn http_requests_are_rejected_by_the_magic_bytes() {
+fn the_frame_decoder_rejects_http_requests_because_they_lack_the_magic_bytes() {
     for start in ["GET ", "POST", "PUT ", "HEAD", "DELETE", "OPTIONS", "PRI *"] {
         assert_ne!(start.as_bytes()[0], MAGIC[0]);
         let error = Decoder::new(100).step(start.as_bytes()).unwrap_err();
@@ -74,7 +74,7 @@ fn http_requests_are_rejected_by_the_magic_bytes() {
 }
 
 #[test]
-fn every_flipped_bit_is_detected() {
+fn the_decoder_accepts_no_frame_with_a_flipped_bit() {
     let wire = put_frame();
     for bit in 0..wire.len() * 8 {
         let mut broken = wire.clone();
@@ -101,7 +101,7 @@ fn every_flipped_bit_is_detected() {
 }
 
 #[test]
-fn garbage_is_refused_at_the_first_byte() {
+fn a_wrong_magic_or_protocol_version_is_rejected_before_the_whole_header_arrives() {
     assert_eq!(
         Decoder::new(10).step(b"\x16\x03"),
         Err(FrameError::BadMagic {
@@ -260,7 +260,7 @@ impl Random {
 }
 
 #[test]
-fn the_corpus_covers_every_opcode() {
+fn the_fuzz_corpus_covers_every_opcode() {
     let corpus = fuzz::corpus();
     assert_eq!(fuzz::repair(&corpus), corpus);
     let mut seen = [false; 256];
@@ -294,7 +294,7 @@ fn decoding_mutated_frames_never_panics() {
 
 #[test]
 #[ignore = "slow"]
-fn decoding_many_more_mutated_frames_never_panics() {
+fn decoding_mutated_frames_never_panics_in_a_long_run() {
     decode_mutations(1_001..=20_000);
 }
 

@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn every_command_and_flag_of_etcds_tools_is_accepted_or_refused_on_purpose() {
+    fn every_command_and_flag_of_etcds_tools_is_accepted_or_explicitly_reported_as_unsupported() {
         let table = include_str!("../../testdata/etcdctl-commands.txt");
         let mut problems = Vec::new();
         for line in table.lines().filter(|line| !line.starts_with('#')) {

@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_script_parses_into_comparisons_and_both_branches() {
+    fn a_txn_script_parses_into_comparisons_and_the_success_and_failure_requests() {
         let script = read(
             "mod(\"k\") > \"0\"\n  ver(\"k\")  =  \"1\" extra \nc(\"a\\x00\") != \"-2\"\n\
              value(\"k\") < \"a b\"\nlease(\"k\") = \"9\"\n \n\
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn each_section_of_a_script_gets_its_prompt() {
+    fn the_txn_parser_prompts_for_comparisons_then_success_requests_then_failure_requests() {
         let mut seen = Vec::new();
         let prompt = |text: &str| {
             seen.push(text.to_owned());
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn script_errors_have_etcdctls_messages_and_exit_codes() {
+    fn txn_script_errors_have_etcdctls_messages_and_exit_codes() {
         // The output of etcdctl 3.4.23.
         for (text, code, message) in [
             ("val(\"k\") = \"v\"", 3, "EOF"),
@@ -407,7 +407,7 @@ mod tests {
 
     /// Random input is built from pieces that are meaningful to the grammar.
     #[test]
-    fn random_input_never_panics() {
+    fn the_txn_parser_never_panics_on_random_input() {
         let pieces = [
             "mod(",
             "val(",

@@ -61,7 +61,7 @@ fn bundle_create_rewrites_only_the_files_that_differ_from_the_member_list() {
 }
 
 #[test]
-fn a_list_that_omits_a_member_with_a_bundle_is_refused() {
+fn bundle_create_refuses_a_member_list_that_omits_a_member_that_already_has_a_bundle() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path();
     create(path, "a=10.0.0.1 b=10.0.0.2").unwrap();
@@ -135,7 +135,7 @@ fn an_invalid_member_list_is_refused_before_any_file_is_written() {
 }
 
 #[test]
-fn client_env_quotes_shell_metacharacters_in_the_folder_name() {
+fn the_generated_client_env_file_quotes_shell_metacharacters_in_the_folder_name() {
     let folder = tempfile::tempdir().unwrap();
     let odd = folder.path().join("it's $(a) `b`");
     fs::create_dir(&odd).unwrap();

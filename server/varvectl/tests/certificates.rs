@@ -94,7 +94,7 @@ fn existing_certificates_are_overwritten_only_with_the_force_flag() {
 }
 
 #[test]
-fn revoked_certificates_stay_revoked() {
+fn revoking_a_certificate_keeps_the_earlier_entries_of_the_revocation_list_without_duplicates() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
     cert(path, &["ca"]).unwrap();

@@ -138,7 +138,7 @@ fn set_get_and_ls_print_what_etcdctl_prints() {
 }
 
 #[test]
-fn exec_watch_tells_the_command_what_has_changed() {
+fn exec_watch_passes_the_change_to_its_command_in_environment_variables() {
     let server = Server::start(&[
         // An empty reply: the server ends the long poll without a change.
         (200, ""),
@@ -174,7 +174,7 @@ fn exec_watch_tells_the_command_what_has_changed() {
 }
 
 #[test]
-fn users_and_roles_are_changed_as_etcdctl_does() {
+fn v2_user_and_role_commands_send_the_same_requests_and_print_the_same_text_as_etcdctl() {
     let server = Server::start(&[
         (404, r#"{"message":"auth: User joe does not exist."}"#),
         (201, r#"{"user":"joe","roles":[]}"#),
@@ -222,7 +222,7 @@ fn users_and_roles_are_changed_as_etcdctl_does() {
 }
 
 #[test]
-fn cluster_health_names_each_member() {
+fn cluster_health_prints_each_members_health_and_an_unreachable_cluster_is_an_error() {
     let server = Server::start(&[]);
     let url = &server.url;
     let healthy =

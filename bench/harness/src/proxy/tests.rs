@@ -169,7 +169,7 @@ fn the_connections_of_a_throttled_link_share_its_bandwidth() {
 }
 
 #[test]
-fn a_proxy_refuses_connections_until_its_member_listens_again() {
+fn a_proxy_refuses_connections_until_the_server_behind_it_listens_again() {
     let (proxies, member) = network(Duration::ZERO);
     shutdown(&member, Shutdown::Read).unwrap();
     let mut first = TcpStream::connect(proxies.address(1)).unwrap();

@@ -225,7 +225,7 @@ fn assert_charge(model: DiskModel, (name, flags, write, sync): Way, runs_per_syn
 
 #[test]
 #[ignore = "needs seccomp, cachestat and temporary files on a disk"]
-fn the_same_blocks_cost_the_same_disk_work_with_any_write_call() {
+fn the_slow_disk_charges_the_same_io_for_the_same_blocks_with_any_write_system_call() {
     let Some(model) = model() else { return };
     for way in BUFFERED.iter().chain(APPENDING_OR_DURABLE) {
         assert_charge(model, *way, 1);
@@ -280,7 +280,7 @@ fn a_sync_is_charged_for_writes_that_were_not_intercepted() {
 
 #[test]
 #[ignore = "needs seccomp, cachestat and temporary files on a disk"]
-fn concurrent_syncs_are_charged_once_and_a_write_during_them_is_charged_too() {
+fn concurrent_syncs_charge_the_same_dirty_bytes_once_and_the_next_sync_charges_a_later_write() {
     let Some(_) = model() else { return };
     let measure = |is_seen: bool| {
         let file = tempfile::NamedTempFile::new().unwrap();

@@ -178,13 +178,13 @@ mod tests {
     }
 
     #[test]
-    fn sync_delays_overlap_and_apply_only_to_syncs() {
+    fn concurrent_syncs_wait_out_the_sync_delay_in_parallel_and_other_calls_are_not_delayed() {
         let calls = [(0, 0, true), (500, 0, true), (600, 0, false)];
         assert_eq!(ends(&calls), [2000, 2500, 600]);
     }
 
     #[test]
-    fn a_sync_starts_after_its_transfer_and_idle_time_earns_no_credit() {
+    fn the_sync_delay_follows_the_data_transfer_and_an_idle_disk_earns_no_burst_credit() {
         assert_eq!(ends(&[(1_000_000, 125_000, true)]), [1_003_000]);
     }
 
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_sync_of_a_file_waits_for_the_bytes_of_the_first() {
+    fn a_second_sync_of_a_file_waits_until_the_first_sync_has_transferred_its_bytes() {
         let first = DiskWork::new(Transfer::of_run(1_250_000), true);
         let mut second = DiskWork::new(Transfer::default(), true);
         second.behind.push(0);

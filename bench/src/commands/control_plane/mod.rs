@@ -283,7 +283,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_size_search_stops_close_to_the_largest_sustainable_cluster() {
+    fn the_search_for_the_largest_sustainable_kubernetes_cluster_stops_close_to_the_true_limit() {
         for (limit, expected) in [(70_000, Some(70_000)), (1_000, Some(937)), (0, None)] {
             let mut trials = Vec::new();
             let mut next = Some(5_000);

@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_verifies_only_for_its_own_key_and_update_round() {
+    fn the_value_check_accepts_a_value_only_for_its_own_key_and_update_round() {
         for compressible in [false, true] {
             for size in [8, 17, 256, 1 << 20] {
                 let values = Values::new(size, compressible);

@@ -402,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_syncs_drift_and_noisy_neighbours_are_reported() {
+    fn results_warn_of_too_few_syncs_throughput_drift_and_cpu_use_by_other_processes() {
         let steady = [100.0, 90.0, 103.0];
         assert_eq!(warnings_of(&trials("a", 1, 1.0, &steady)), "");
         assert_eq!(warnings_of(&trials("a", 16, 0.1, &steady)), "");

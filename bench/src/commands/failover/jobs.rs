@@ -209,7 +209,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn failover_time_lasts_until_the_last_failed_or_late_call() {
+    fn failover_time_lasts_until_the_start_of_the_last_failed_or_slow_call() {
         let zero = Instant::now();
         let at = |millis| zero + Duration::from_millis(millis);
         let call = |began, latency, is_failed: bool| TimedCall {

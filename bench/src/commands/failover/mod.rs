@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_without_grpc_is_refused() {
+    fn the_failover_benchmark_rejects_a_system_without_grpc() {
         let args = parsed(&["varve"]);
         let error = args.spawn.find_with_grpc(&args.systems).unwrap_err();
         assert!(error.to_string().starts_with("varve has no gRPC"));

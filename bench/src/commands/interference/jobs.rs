@@ -375,7 +375,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_server_binary_is_backed_up_with_the_cli_tool_beside_it() {
+    fn the_backup_job_uses_the_varvectl_or_etcdctl_in_the_server_binarys_directory() {
         for (target, node, tool) in [
             (TargetKind::Varve, "/a/varve-old", "/a/varvectl-old"),
             (TargetKind::Varve, "/a/node", "/a/varvectl"),

@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn more_disruptions_or_clearly_longer_times_than_etcds_are_flagged_as_worse() {
+    fn a_system_is_flagged_as_worse_than_etcd_for_more_disruptions_or_a_clearly_slower_recovery() {
         let journals = [TargetKind::Etcd, TargetKind::VarveEtcd].map(journal);
         let [etcd, varve] = &journals;
         etcd.note_harm(HarmKind::ProbeFailed, "", "");

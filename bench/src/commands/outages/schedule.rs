@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn fault_durations_cover_every_interval_between_a_members_timeouts() {
+    fn the_fault_durations_include_one_between_each_two_consecutive_timeouts_of_a_member() {
         let timeouts = [
             0, 300, 1000, 1400, 1500, 2000, 3000, 4000, 5000, 7000, 60_000,
         ];

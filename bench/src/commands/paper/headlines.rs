@@ -132,7 +132,7 @@ fn plot(bars: &[(&str, f64)]) -> String {
 }
 
 #[test]
-fn the_readme_has_the_figures_of_the_papers() {
+fn the_numbers_in_the_readme_match_the_tables_of_the_papers() {
     let readme = readme();
     let sources = sources(&readme);
     assert!(!sources.is_empty());

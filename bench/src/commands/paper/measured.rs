@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn cells_are_found_by_the_names_of_rows_and_columns() {
+    fn measured_values_are_matched_to_a_papers_table_cells_by_row_and_column_name() {
         let page = "\
 text
 | size | op | put/s | p99 |

@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_papers_run_time_is_summed_from_the_comments_of_its_commands() {
+    fn a_papers_run_time_is_the_sum_of_the_durations_annotated_on_its_commands() {
         let page = PaperPage::read(PAGE.to_owned()).unwrap();
         let commands: Vec<_> = page.steps.iter().map(|step| &step.command[..]).collect();
         let load = "varve-bench load --clients 1 --duration 1m";
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_keeps_the_warnings_of_its_last_measurement() {
+    fn rewriting_a_paper_replaces_a_tables_warnings_with_those_of_the_new_measurement() {
         let output =
             "| disk | writes/s | p50 / p99, us |\n|---|--:|--:|\n| old | 1 | 2 |\n| new | 4 | |\n";
         let rewrite = |text, warnings: &str| {

@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_commands_comment_sets_its_duration_run_count_and_requirements() {
+    fn a_trailing_comment_on_a_papers_command_sets_its_duration_run_count_and_requirements() {
         let step = PageStep::read("a  b  # 0.5 min, as root, 3 runs, case 2,000 puts, may fail ");
         let expected = PageStep {
             command: "a b".to_owned(),

@@ -407,7 +407,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn repeated_runs_merge_into_one_bar_and_the_read_plot_has_its_own_caption() {
+    fn the_report_merges_repeated_runs_into_one_bar_and_captions_only_the_put_plot_as_synced() {
         let step = |rate: u32| {
             let run = |op| json!({"target": "varve", "nodes": 1, "op": op, "ops_per_sec": rate});
             json!({"section": "systems", "result": {"runs": [run("put"), run("get")]}})

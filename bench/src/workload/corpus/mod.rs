@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn successive_writes_to_a_key_follow_one_objects_versions_and_never_repeat() {
+    fn values_written_to_a_key_are_successive_versions_of_one_corpus_object_and_never_repeat() {
         let versions = |object: u8| {
             (0..=object)
                 .map(|it| vec![0, 1, 2, 3, 200, object, it])

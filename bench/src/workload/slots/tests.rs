@@ -175,7 +175,7 @@ fn a_read_modify_write_is_counted_as_one_operation() {
 }
 
 #[test]
-fn only_answers_within_the_measurement_window_are_measured() {
+fn only_replies_that_arrive_within_the_measurement_window_count_towards_the_results() {
     let mut worker = random(OpMix::Put, 4);
     let start = Instant::now();
     let at = |ms| start + Duration::from_millis(ms);

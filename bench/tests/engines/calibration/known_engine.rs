@@ -64,7 +64,7 @@ fn injected_delays_cpu_time_and_extra_bytes_show_in_the_matching_metrics() {
 }
 
 #[test]
-fn each_workload_detects_a_single_wrong_entry() {
+fn workloads_detect_an_engine_that_corrupts_a_value_skips_a_key_or_keeps_a_deleted_key() {
     let folder = laboratory();
     let steps = "--scans 50 --in-flight 1 --rest-seconds 0";
     let deletes = "-p deleteproportion=1 -p scanproportion=1 -p maxscanlength=9 -p insertproportion=1 \

@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_comparison_finds_the_first_missing_or_changed_key() {
+    fn comparing_two_key_lists_finds_the_first_missing_or_changed_key() {
         let kv = |key: &'static str, lease| KeyValue {
             key: key.into(),
             lease,

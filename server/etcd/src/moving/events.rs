@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn spooling_events_fails_if_the_watch_stops_inside_a_revision() {
+    fn buffering_etcds_events_on_disk_fails_if_the_watch_stops_partway_through_a_revision() {
         let (sender, receiver) = channel();
         let mut watch = CutWatch(Some(sender));
         let work = move || Ok(receiver.recv());

@@ -181,7 +181,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn split_messages_are_reassembled(
+        fn grpc_messages_that_arrive_in_pieces_are_reassembled(
             keys in vec(vec(any::<u8>(), 0..40), 0..6), piece in 1..20_usize,
         ) {
             let sent: Vec<_> = keys.into_iter().map(|key| UnlockRequest { key: key.into() }).collect();
@@ -196,7 +196,7 @@ mod tests {
         }
 
         #[test]
-        fn the_decoder_waits_for_more_bytes_only_within_the_size_limit(
+        fn the_decoder_waits_for_the_rest_of_a_grpc_message_only_if_its_length_is_within_the_limit(
             bytes in vec(prop_oneof![Just(0), any::<u8>()], 5..40),
         ) {
             let length = (&bytes[1..]).get_u32() as usize;

@@ -87,7 +87,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn each_key_is_listed_once(
+        fn paging_through_etcds_keys_lists_each_key_once(
             keys in btree_set(vec(prop_oneof![Just(0), Just(255), any::<u8>()], 1..5), 0..200),
             limit in 1..9_usize,
         ) {
@@ -98,7 +98,7 @@ mod tests {
 
     /// If the requests had no upper bound, etcd would count each of these keys 500 times.
     #[test]
-    fn paging_makes_etcd_count_under_20_keys_per_listed_key() {
+    fn paging_makes_etcd_scan_fewer_than_20_keys_for_each_key_that_it_returns() {
         let shapes: [fn(u64) -> Vec<u8>; 4] = [
             |it| format!("/key/{it}").into(),
             |it| mix(it).to_be_bytes().into(),

@@ -161,7 +161,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn move_signals_and_other_alarms_are_parsed_from_a_status_response(
+        fn migration_signals_and_real_alarms_are_told_apart_in_etcds_status_response(
             number: u32, gap in " {1,2}", other in "[^:]*", is_full: bool,
         ) {
             let signals = [Signal::Go(number), Signal::Fence(number)];

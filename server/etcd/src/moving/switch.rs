@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_tally_fails_unless_all_members_vote_for_the_same_digest() {
+    fn the_migration_switch_fails_unless_all_members_report_the_same_digest_of_their_copies() {
         let members = ["a", "b"].map(|name| Member {
             name: name.to_owned(),
             ..Member::default()

@@ -39,7 +39,7 @@ async fn the_debug_log_omits_http2_frames() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn calls_that_arrive_together_share_a_proposal_and_a_read_view() {
+async fn grpc_calls_that_arrive_together_are_batched_into_shared_proposals_and_read_batches() {
     let cluster = Cluster::start(2, &[]);
     let member = &cluster.members[0];
     let grpc = Grpc::to(&cluster.members[0]).await;
@@ -171,7 +171,7 @@ fn help_version_and_log_identify_the_program_as_varve_etcd() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_unknown_methods_are_unimplemented() {
+async fn only_unknown_grpc_methods_return_the_status_unimplemented() {
     let (_cluster, grpc) = node(&[]).await;
     let grpc = grpc.with("grpc-timeout", "500m");
     for method in Method::ALL {
@@ -278,7 +278,7 @@ async fn keep_alives_are_answered_in_order_even_for_unknown_leases() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_waiting_lock_request_is_cancelled_with_its_call() {
+async fn a_lock_waiter_leaves_the_queue_when_its_grpc_call_is_cancelled_or_times_out() {
     const LOCK: &str = "v3lockpb.Lock/Lock";
     let (cluster, grpc) = node(&[]).await;
     let keys = || cluster.members[0].metric("etcd_debugging_mvcc_keys_total");
@@ -308,7 +308,7 @@ async fn a_waiting_lock_request_is_cancelled_with_its_call() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tls_negotiates_the_protocol_and_the_certificate_identifies_the_user() {
+async fn tls_negotiates_http1_or_http2_and_the_client_certificate_identifies_the_user() {
     let mut cluster = Cluster::prepare(1, &["--bcrypt-cost=4"]);
     let files = Authority::new(cluster.path(), "ca").certify("root", &["127.0.0.1"]);
     let address = cluster.members[0].endpoint();

@@ -207,7 +207,7 @@ async fn last_stream(socket: &mut TcpStream) -> u8 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_isolated_member_lets_clients_repeat_their_calls_elsewhere() {
+async fn an_isolated_member_sends_goaway_so_that_clients_retry_their_calls_at_another_member() {
     const KEY: &[u8; 3] = b"\x0a\x01b";
     let cluster = Cluster::start(2, &[]);
     let mut idle = greet(&cluster.members[0]).await;
@@ -334,7 +334,7 @@ async fn join(cluster: &mut Cluster, is_learner: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_learner_refuses_with_the_code_that_makes_its_caller_retry() {
+async fn a_learner_rejects_calls_with_the_status_code_that_the_clients_version_retries_on() {
     let mut cluster = Cluster::found(1, 2, &[]);
     join(&mut cluster, true).await;
     cluster.wait_healthy();
@@ -364,7 +364,7 @@ async fn a_new_member_accepts_writes_as_soon_as_it_sends_its_settings_frame() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_joining_member_reports_no_stale_revision() {
+async fn a_joining_member_rejects_grpc_status_calls_while_it_has_not_caught_up() {
     // At this rate limit, the snapshot takes half a minute to reach the new member.
     let mut cluster = Cluster::found(1, 2, &["--snapshot-rate-limit-mib=1"]);
     let leader = Grpc::to(&cluster.members[0]).await;

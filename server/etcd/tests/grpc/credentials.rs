@@ -315,7 +315,7 @@ async fn with_json_web_tokens_revoked_credentials_are_rejected_and_valid_ones_wo
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_has_not_applied_auth_enable_accepts_a_new_token_for_member_list() {
+async fn a_member_that_has_not_yet_enabled_auth_accepts_a_new_token_in_a_member_list_call() {
     let network = Network::start(&FLAGS).await;
     let behind = network.followers[0];
     let client = network.member(network.leader).client();
@@ -374,7 +374,7 @@ async fn a_lagging_member_accepts_valid_passwords_and_certificates() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn in_the_v2_api_a_certificate_without_a_user_is_a_guest() {
+async fn a_certificate_that_names_an_unknown_user_gets_guest_permissions_only_in_the_v2_api() {
     let table = Table::start("--auth-token=simple").await;
     let leader = table.network.leader;
     let mut guest = new_user("guest", "shop");

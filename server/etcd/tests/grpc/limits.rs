@@ -14,7 +14,7 @@ use crate::client::{everything, framed, node};
 use crate::watch::create;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_bad_message_fails_only_its_call() {
+async fn a_malformed_or_oversized_grpc_message_fails_its_call_but_not_the_connection() {
     let (_cluster, grpc) = node(&[]).await;
     let cases: [(&[u8], _, _); 8] = [
         (b"", 13, "exactly one message"),

@@ -98,7 +98,7 @@ fn transactions() -> Vec<TxnRequest> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_watch_header_has_a_revision_beyond_the_events_sent() {
+async fn no_watch_response_header_has_a_revision_beyond_the_events_sent_so_far() {
     LocalSet::new().run_until(write_and_watch()).await;
 }
 

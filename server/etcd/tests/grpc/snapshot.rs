@@ -54,7 +54,7 @@ async fn end_of(mut call: Call) -> Status {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_slow_snapshot_download_is_aborted_only_if_it_holds_up_other_work() {
+async fn a_slow_snapshot_download_is_aborted_if_another_snapshot_waits_for_it_but_not_otherwise() {
     let flags = ["--slow-snapshot-timeout=2s"];
     let (cluster, grpc) = node(&flags).await;
     let other = cluster.start_another(1, &flags);

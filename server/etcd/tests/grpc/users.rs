@@ -29,7 +29,7 @@ pub(crate) async fn enable_auth(grpc: &Grpc) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_call_of_a_connection_has_its_own_user() {
+async fn each_grpc_call_on_a_shared_connection_is_authorized_by_its_own_token() {
     let (_cluster, grpc) = node(&["--bcrypt-cost=4"]).await;
     enable_auth(&grpc).await;
     let stale = grpc.with("token", "stale");
@@ -90,7 +90,7 @@ async fn writes_that_arrive_together_are_each_authorized_as_their_own_user() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_a_user_who_may_write_its_keys_renews_a_lease() {
+async fn a_user_can_renew_a_lease_only_with_write_permission_for_the_leases_keys() {
     let (cluster, grpc) = node(&["--bcrypt-cost=4"]).await;
     for id in [1, 2] {
         let grant = LeaseGrantRequest { id, ttl: 600 };
@@ -118,7 +118,7 @@ async fn only_a_user_who_may_write_its_keys_renews_a_lease() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn keep_alives_extend_a_token_and_an_expired_token_fails_only_new_watches() {
+async fn lease_keep_alives_extend_an_auth_token_and_an_expired_token_fails_only_new_watches() {
     let (cluster, grpc) = node(&["--bcrypt-cost=4", "--auth-token-ttl=5"]).await;
     enable_auth(&grpc).await;
     let mut tokens = Vec::new();

@@ -81,7 +81,7 @@ async fn a_progress_notification_never_lowers_a_clients_revision() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_idle_watch_outlives_a_compaction() {
+async fn an_idle_watch_is_not_cancelled_by_a_compaction() {
     let (_cluster, grpc) = node(&[]).await;
     let mut call = grpc.open("Watch/Watch");
     call.send(create("idle", |_| ()));
@@ -149,7 +149,7 @@ async fn a_watch_from_a_negative_revision_is_refused_with_a_reason() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn watches_wait_for_memory_and_never_split_a_revision() {
+async fn watches_wait_if_client_memory_runs_out_and_split_a_revision_only_if_asked_to_fragment() {
     let (cluster, grpc) = node(&["--client-memory-mib=16"]).await;
     let mut txn = TxnRequest::default();
     for key in ["a1", "a2", "a3"] {

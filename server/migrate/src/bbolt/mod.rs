@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn written_buckets_are_read_back() {
+    fn buckets_written_to_a_bbolt_file_are_read_back_unchanged() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("db");
         // Enough entries for a tree of three levels. Some values are longer than a page.
@@ -214,7 +214,7 @@ mod tests {
     proptest! {
         /// bbolt panics when it merges a page whose parent has no other child.
         #[test]
-        fn every_branch_but_the_root_has_two_children(
+        fn every_branch_page_of_a_written_bbolt_file_has_at_least_two_children(
             count in 0..400_usize,
             key_bytes in 2..1500_usize,
             value_bytes in prop::collection::vec(prop_oneof![Just(0), 0..300_usize, 2000..9000_usize], 1..5),
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn under_a_tenth_of_the_file_is_wasted_at_any_value_size() {
+    fn under_a_tenth_of_a_written_bbolt_file_is_overhead_at_any_value_size() {
         for size in [1000, 1400, 2048, 3000, 4096, 9000] {
             let mut writer = BoltWriter::new(tempfile::tempfile().unwrap()).unwrap();
             let mut bucket = writer.bucket(b"keys");

@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn migration_signals_round_trip_through_their_golden_alarm_member_ids() {
+    fn migration_signals_encode_to_fixed_member_ids_of_etcd_alarms_and_decode_back() {
         let vote = Signal::Vote {
             member: 2,
             digest: 7,

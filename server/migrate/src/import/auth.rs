@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn the_token_key_is_random_for_one_member_and_provisional_for_several() {
+    fn the_token_signing_key_is_random_for_one_imported_member_and_deterministic_for_several() {
         let users = [User {
             password: "hash".into(),
             ..User::default()

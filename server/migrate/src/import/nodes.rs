@@ -164,7 +164,7 @@ mod tests {
     /// The import must take the current time of the v2 store from etcd's log. With the system
     /// clock, members that are imported at different times would get different data.
     #[test]
-    fn the_v2_clock_is_read_from_the_log_even_if_the_last_entries_have_no_time() {
+    fn an_import_reads_the_v2_stores_time_from_etcds_log_even_if_the_last_entries_have_none() {
         let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data");
         let dir = tempfile::tempdir().unwrap();
         let snap_dir = dir.path().join("snap");

@@ -358,7 +358,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn log_replay_skips_a_failed_request_only_if_etcd_also_rejects_it() {
+    fn replaying_etcds_log_skips_a_failed_request_only_if_etcd_also_rejects_it() {
         with_loader(|mut loader| {
             let missing = LeaseRevokeRequest { id: 7 };
             loader.apply(&Command::LeaseRevoke(missing)).unwrap();
@@ -375,7 +375,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn the_keys_of_a_large_lease_are_deleted_in_one_revision() {
+    fn replaying_the_revocation_of_a_lease_with_10001_keys_deletes_them_in_one_revision() {
         with_loader(|mut loader| {
             let grant = LeaseGrantRequest { id: 7, ttl: 60 };
             loader.apply(&Command::LeaseGrant(grant)).unwrap();

@@ -88,7 +88,7 @@ mod tests {
     );
 
     #[test]
-    fn move_json_round_trips_in_format_1_and_other_formats_are_rejected() {
+    fn the_file_move_json_round_trips_in_format_version_1_and_other_versions_are_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(FILE);
         std::fs::write(&path, FORMAT_1).unwrap();

@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_two_spellings_of_a_name_parse_to_the_same_backup_file() {
+    fn a_backup_file_name_with_a_changed_character_does_not_parse_to_the_same_file() {
         for name in [
             "00000012-20261224T180000Z-77.snap",
             "00000012-20261224T180000Z-000a9cd7.51c2e0b4.9e8f7a6b-77.snap",

@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn the_leaders_timestamps_select_the_revision_while_the_clocks_agree() {
+    fn a_point_in_time_restore_uses_the_leaders_timestamps_if_the_backup_hosts_clock_agrees() {
         let files: &[(_, &[_])] = &[(100, &[90, 103]), (200, &[150, 160]), (201, &[195])];
         let found = [102, 103, 149, 150, 194, 195].map(|second| find(second, files));
         let later = [3, 3, 4, 5, 6].map(Found::Revision);
@@ -184,21 +184,21 @@ mod tests {
     }
 
     #[test]
-    fn undated_writes_make_the_revision_unknown_only_during_a_gap_in_the_backup() {
+    fn writes_without_timestamps_make_the_restore_revision_unknown_only_between_backup_files() {
         let files: &[(_, &[_])] = &[(100, &[90]), (200, &[0, 0]), (201, &[201])];
         assert_eq!(find(150, files), Found::Unknown { least: 2, most: 4 });
         assert_eq!(find(200, files), Found::Revision(4));
     }
 
     #[test]
-    fn a_later_write_bounds_the_time_of_a_write_with_a_wrong_timestamp() {
+    fn a_wrong_timestamp_makes_the_restore_revision_unknown_only_until_a_correct_one_follows() {
         let files: &[(_, &[_])] = &[(100, &[YEAR]), (110, &[110]), (112, &[112])];
         assert_eq!(find(105, files), Found::Unknown { least: 1, most: 2 });
         assert_eq!(find(111, files), Found::Revision(3));
     }
 
     #[test]
-    fn a_clock_jump_on_the_backup_host_never_selects_an_older_revision() {
+    fn after_a_clock_jump_on_the_backup_host_the_restore_revision_is_unknown_instead_of_too_old() {
         let files: &[(_, &[_])] = &[(100, &[90]), (YEAR, &[101]), (YEAR + 1, &[102, 103])];
         assert_eq!(
             find(102, files),
@@ -211,7 +211,7 @@ mod tests {
 
     /// In each run, one clock is right and the other makes large jumps.
     #[test]
-    fn the_revision_found_for_a_time_is_correct_despite_random_clock_jumps() {
+    fn a_point_in_time_restore_finds_no_wrong_revision_despite_random_clock_jumps() {
         let mut seed = 62;
         let mut below = |bound: u64| (varve_engine::random::next(&mut seed) % bound) as i64;
         let mut exact = 0;

@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn rates_and_latencies_cover_the_interval_between_two_samples() {
+    fn rates_and_latencies_are_computed_from_the_difference_between_two_load_samples() {
         let before = load(1000, [5, 0, 0, 0]);
         let after = load(3000, [5, 98, 1, 1]);
         let traffic = before.traffic(&after.members[0], WRITES);

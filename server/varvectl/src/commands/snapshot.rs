@@ -406,7 +406,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_revision_bump_exceeds_all_revisions_and_is_stable_under_a_few_more_writes() {
+    fn a_restore_bumps_past_all_backed_up_revisions_by_the_same_amount_after_a_few_more_writes() {
         let billions = |highest| bump_past(highest, 12, None) / DEFAULT_BUMP;
         assert_eq!([12, 400_000_000].map(billions), [1, 1]);
         assert_eq!([1_000_000_002, 1_000_000_062].map(billions), [2, 2]);

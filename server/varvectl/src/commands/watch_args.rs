@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn key_range_revision_and_command_are_parsed_from_arguments_and_environment() {
+    fn watch_parses_its_key_range_revision_and_command_from_arguments_and_environment() {
         let none = env("", "");
         let echo = &["echo", "Hello", "World"][..];
         for (line, env, want) in [

@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn long_cells_wrap() {
+    fn long_table_cells_wrap_at_spaces() {
         assert_eq!(wrap(""), Vec::<String>::new());
         assert_eq!(
             wrap("memberID:1 alarm:NOSPACE , etcdserver: no leader"),

@@ -197,7 +197,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_read_has_several_valid_versions_only_if_write_batches_overlap() {
+    fn the_read_check_allows_several_versions_of_a_key_only_if_write_batches_overlap() {
         let versions = Versions::new(KeySpace::usual(1));
         let allowed = |expected: Expected<'_>| {
             Vec::from_iter((0..5).filter(|it| expected.allows(0, Some(*it))))

@@ -164,7 +164,7 @@ fn the_documented_kubeadm_commands_migrate_a_member_with_mutual_tls() {
 
 #[test]
 #[ignore = "needs etcd"]
-fn a_prepared_host_keeps_running_etcd_if_a_late_v2_write_invalidates_its_copy() {
+fn a_host_prepared_for_migration_keeps_running_etcd_if_a_late_v2_write_invalidates_its_copy() {
     let Some(mut host) = Host::new() else { return };
     host.cluster.flags.push("--enable-v2".to_owned());
     host.must("systemctl start etcd");

@@ -25,7 +25,7 @@ fn put_leased_key(site: &Site) -> String {
 
 #[test]
 #[ignore = "needs etcd"]
-fn a_migration_under_load_loses_no_write_although_each_step_is_killed() {
+fn a_migration_under_load_loses_no_write_when_its_copy_and_switch_commands_are_killed_and_rerun() {
     let Some(mut site) = Site::start(3, &[]) else {
         return;
     };
@@ -113,7 +113,7 @@ fn a_migration_under_load_loses_no_write_although_each_step_is_killed() {
 
 #[test]
 #[ignore = "needs etcd"]
-fn a_missing_vote_aborts_the_switch_and_varve_then_refuses_to_start_on_the_copies() {
+fn the_switch_aborts_if_a_host_does_not_confirm_its_copy_and_varve_then_starts_on_no_copy() {
     let Some(mut site) = Site::start(2, &[]) else {
         return;
     };
@@ -164,7 +164,7 @@ fn a_revision_split_into_watch_fragments_is_copied_completely() {
 
 /// As on kubeadm's first host, the node's flags list no other member.
 #[test]
-fn a_host_that_missed_the_switch_does_not_bootstrap_a_new_cluster() {
+fn a_host_that_missed_the_switch_from_etcd_does_not_bootstrap_a_new_cluster() {
     let top = tempfile::tempdir().unwrap();
     std::fs::create_dir_all(top.path().join("data/member.move")).unwrap();
     let (code, said) = run_to_end(&["--data-dir=data"], top.path());
@@ -205,7 +205,7 @@ fn move_check_reports_each_obstacle_to_the_migration_and_changes_nothing() {
 
 #[test]
 #[ignore = "needs etcd"]
-fn the_final_snapshot_freezes_etcds_leases_and_restores_to_a_working_node() {
+fn move_snapshot_blocks_lease_revocation_in_etcd_and_its_file_restores_to_a_working_cluster() {
     let Some(mut site) = Site::start(3, &[]) else {
         return;
     };

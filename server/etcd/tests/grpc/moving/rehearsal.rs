@@ -45,7 +45,7 @@ impl Drop for Mount {
 
 #[test]
 #[ignore = "needs etcd"]
-fn a_peer_certificate_without_a_host_needs_san_verification_disabled() {
+fn move_check_accepts_a_peer_certificate_without_a_host_only_if_san_verification_is_skipped() {
     let Some(mut site) = Site::prepare(1, &[]) else {
         return;
     };
@@ -79,7 +79,7 @@ fn a_peer_certificate_without_a_host_needs_san_verification_disabled() {
 
 #[test]
 #[ignore = "needs etcd"]
-fn flags_that_varve_cannot_start_with_are_rejected_and_etcd_keeps_its_files() {
+fn move_copy_rejects_flags_that_varve_cannot_start_with_and_a_failed_start_keeps_etcds_files() {
     let Some(mut site) = Site::start(1, &[]) else {
         return;
     };
@@ -103,7 +103,7 @@ fn flags_that_varve_cannot_start_with_are_rejected_and_etcd_keeps_its_files() {
 
 #[test]
 #[ignore = "needs etcd"]
-fn a_member_directory_that_is_a_mount_point_is_refused() {
+fn move_check_fails_if_etcds_member_directory_is_a_mount_point() {
     let Some(mut site) = Site::prepare(1, &[]) else {
         return;
     };
@@ -117,7 +117,7 @@ fn a_member_directory_that_is_a_mount_point_is_refused() {
 
 #[test]
 #[ignore = "needs etcd"]
-fn the_copy_of_etcds_data_is_removed_before_the_disk_is_full() {
+fn move_copy_fails_and_removes_its_copy_of_etcds_data_when_the_disk_is_nearly_full() {
     let Some(mut site) = Site::prepare(1, &[]) else {
         return;
     };

@@ -8,7 +8,7 @@ use crate::common::wait_until;
 
 #[test]
 #[ignore = "needs etcd"]
-fn the_first_member_list_after_a_takeover_has_all_client_urls() {
+fn the_first_member_list_after_varve_takes_over_from_etcd_has_all_client_urls() {
     let Some(mut site) = Site::start(3, &[]) else {
         return;
     };
@@ -24,7 +24,7 @@ fn the_first_member_list_after_a_takeover_has_all_client_urls() {
 
 #[test]
 #[ignore = "needs etcd"]
-fn copies_of_etcd_agree_although_a_compaction_removed_part_of_a_transaction() {
+fn the_hosts_copies_of_etcds_data_match_although_a_compaction_removed_part_of_a_transaction() {
     let Some(mut site) = Site::start(2, &[]) else {
         return;
     };
@@ -43,7 +43,7 @@ fn copies_of_etcd_agree_although_a_compaction_removed_part_of_a_transaction() {
 
 #[test]
 #[ignore = "needs etcd"]
-fn a_v2_key_written_during_the_copy_aborts_the_switch() {
+fn a_v2_key_written_while_etcd_is_being_copied_aborts_the_switch_to_varve() {
     let Some(site) = Site::start(1, &["--enable-v2"]) else {
         return;
     };
@@ -59,7 +59,7 @@ fn a_v2_key_written_during_the_copy_aborts_the_switch() {
 
 #[test]
 #[ignore = "needs etcd"]
-fn a_lease_id_granted_again_during_the_copy_gets_its_new_ttl() {
+fn a_lease_revoked_and_granted_again_while_etcd_is_being_copied_migrates_with_its_new_ttl() {
     let Some(mut site) = Site::start(1, &[]) else {
         return;
     };

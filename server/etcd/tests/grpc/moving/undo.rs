@@ -64,7 +64,7 @@ fn has_varves_files(site: &Site, index: usize) -> bool {
 
 #[test]
 #[ignore = "needs etcd"]
-fn an_uncommitted_write_does_not_block_the_undo_on_the_last_host() {
+fn an_uncommitted_write_on_the_last_varve_host_does_not_block_the_rollback_to_etcd() {
     let Some(mut site) = moved() else { return };
     let members = &site.cluster.members;
     let leads = |index: &usize| members[*index].metric("etcd_server_is_leader") == 1.0;
@@ -88,7 +88,7 @@ fn an_uncommitted_write_does_not_block_the_undo_on_the_last_host() {
 
 #[test]
 #[ignore = "needs etcd"]
-fn a_rolled_back_host_rejoins_varve_after_another_host_refuses_the_undo() {
+fn a_host_rolled_back_to_etcd_rejoins_varve_after_another_host_refuses_to_roll_back() {
     let Some(mut site) = moved() else { return };
     site.cluster.members[0].signal("TERM");
     undo(&site, 0).wait_for("is etcd's again");

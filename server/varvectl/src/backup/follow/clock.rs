@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_lasting_clock_jump_is_accepted() {
+    fn the_backup_clock_follows_a_wall_clock_jump_only_after_the_jump_has_lasted_a_minute() {
         let mut clock = SteadyClock::new();
         clock.believed = Duration::from_secs(1000);
         let start = clock.read_at;

@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_that_cannot_be_removed_does_not_stop_the_cleanup() {
+    fn an_unfinished_backup_folder_that_cannot_be_removed_does_not_stop_the_removal_of_others() {
         let directory = tempfile::tempdir().unwrap();
         let unfinished = |number| {
             let folder = directory.path().join(folder_name(number));
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chain_is_removed_only_while_an_intact_replacement_exists() {
+    fn a_backup_chain_is_removed_only_if_another_intact_chain_reaches_its_last_revision() {
         let directory = tempfile::tempdir().unwrap();
         let folder = |number| directory.path().join(folder_name(number));
         let old = write_chain(&folder(1), 5);

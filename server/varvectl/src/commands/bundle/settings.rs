@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn edited_settings_still_parse_and_incomplete_ones_are_rejected() {
+    fn a_bundles_member_conf_parses_with_changed_whitespace_or_quotes_but_not_if_truncated() {
         let all = ["a=10.0.0.1", "b=fd00::2,b.example"].map(|it| Holder::member(it).unwrap());
         let text = render(&all[1], &all);
         let parse = |text: &str| Place::parse(text, Path::new("file"));

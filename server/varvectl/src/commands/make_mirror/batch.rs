@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_keeps_to_the_limits_of_a_transaction() {
+    fn a_make_mirror_batch_stays_within_a_transactions_limits_and_has_no_duplicate_key() {
         let mut batch = MirrorBatch::new(3);
         assert!(batch.has_room(&change("large", MAX_BYTES + 1)));
         batch.push(change("a", 1));

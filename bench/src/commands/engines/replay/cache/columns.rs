@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn no_request_is_mistaken_for_a_comment_or_a_header() {
+    fn no_request_in_a_cache_trace_is_mistaken_for_a_comment_or_a_header() {
         let requests = read("key=1,size=2", b"# 2 requests\n#tag,100\nb,100\n").unwrap();
         assert_eq!(requests.len(), 2);
         for (columns, text) in [
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_comment_is_mistaken_for_neither_a_request_nor_the_header() {
+    fn a_comment_in_a_cache_trace_is_mistaken_for_neither_a_request_nor_the_header() {
         for (columns, head) in [
             ("key=1,size=2", "#version 2"),
             ("key=1,size=2", "## 2 requests"),
